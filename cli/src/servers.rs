@@ -157,7 +157,7 @@ async fn told_to_stop(mut signals: Signals, core: Arc<NodeCore>) {
     match signals.next().await {
         StopSignal::Interrupt => {}
         StopSignal::Terminate => {
-            core.stopping.hand_over_first();
+            core.engine.stopping.hand_over_first();
             let once_more = async { while signals.next().await == StopSignal::Terminate {} };
             if tokio::time::timeout(SAID_TWICE, once_more).await.is_err() {
                 signals.next().await;

@@ -13,7 +13,7 @@ async fn a_refusal_of_the_meta_group_reaches_the_client_in_redis_words() {
     let id = other.registered().await;
     let join = v1::JoinVerb { node: id.0.to_vec().into(), shard: None, new_shard: vec![8u8; 20].into() };
     metas.propose(v1::verb::Verb::Join(join)).await;
-    until("the owner knows the other shard", || owner.core.topology.load().led_by(id).is_some()).await;
+    until("the owner knows the other shard", || owner.core.engine.topology().led_by(id).is_some()).await;
     let mut client = owner.client().await;
     client.write_all(format!("CLUSTER REPLICATE {id}\r\n").as_bytes()).await.expect("connected");
     let told = String::from_utf8(all_that_comes(&mut client, b"\r\n").await).expect("text");

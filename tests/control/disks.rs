@@ -77,7 +77,7 @@ async fn a_node_that_watches_a_meta_server_which_has_fallen_behind_hears_the_new
     disk.stop();
     metas.set("cluster-require-full-coverage", "no").await;
     until("the node has heard of it", || {
-        node.core.topology.load().setting("cluster-require-full-coverage") == Some("no")
+        node.core.engine.topology().setting("cluster-require-full-coverage") == Some("no")
     })
     .await;
     disk.go_on();

@@ -40,17 +40,17 @@ impl Pair {
         let join = v1::JoinVerb { node: node.0.to_vec().into(), shard, new_shard: Vec::new().into() };
         metas.propose(Verb::Join(join)).await;
         until("the primary serves", || serves(&primary)).await;
-        replica.core.log.start_over(at(1, 41), Vec::new());
-        replica.core.report.set_whole_of(Some(WholeOf { shard: SHARD, epoch: ShardEpoch(1) }));
+        replica.core.engine.log.start_over(at(1, 41), Vec::new());
+        replica.core.engine.report.set_whole_of(Some(WholeOf { shard: SHARD, epoch: ShardEpoch(1) }));
         until("the copy is known to be whole", || {
-            primary.core.topology.load().nodes.get(&node).is_some_and(|row| row.whole)
+            primary.core.engine.topology().nodes.get(&node).is_some_and(|row| row.whole)
         })
         .await;
         Self { metas, primary, replica, _dir: dir }
     }
 
     fn shard(&self) -> ShardRow {
-        self.replica.core.topology.load().shards[&SHARD].clone()
+        self.replica.core.engine.topology().shards[&SHARD].clone()
     }
 
     async fn history(&self) -> String {
@@ -88,17 +88,17 @@ fn serves(node: &Node) -> bool {
 fn hands_over(core: Arc<NodeCore>) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         let attempt = loop {
-            let phase = core.topology.load().shards.get(&SHARD).map(|shard| shard.phase.clone());
+            let phase = core.engine.topology().shards.get(&SHARD).map(|shard| shard.phase.clone());
             if let Some(ShardPhase::Planned { attempt, .. }) = phase {
                 break attempt;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         };
-        core.report.set_handed_over(Some(HandedOver { attempt, position: at(1, 99) }));
-        while core.topology.load().shards[&SHARD].epoch == ShardEpoch(1) {
+        core.engine.report.set_handed_over(Some(HandedOver { attempt, position: at(1, 99) }));
+        while core.engine.topology().shards[&SHARD].epoch == ShardEpoch(1) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        core.report.set_handed_over(None);
+        core.engine.report.set_handed_over(None);
     })
 }
 
@@ -106,14 +106,14 @@ fn hands_over(core: Arc<NodeCore>) -> tokio::task::JoinHandle<()> {
 async fn a_proof_of_death_promotes_the_whole_replica_at_once_and_the_history_says_why() {
     let mut pair = Pair::start().await;
     let id = pair.primary.id().await;
-    let token = pair.primary.core.topology.load().nodes[&id].incarnation.token;
+    let token = pair.primary.core.engine.topology().nodes[&id].incarnation.token;
     long_lease(&pair.metas, &pair.primary).await;
     pair.primary.end().await;
     let told = pair.replica.now();
     assert!(pair.metas.dead(id, token).await.known);
     until("the replica serves", || serves(&pair.replica)).await;
     timing::report("grant-after-proof", pair.replica.now().since(told));
-    pair.replica.core.report.served(pair.replica.now());
+    pair.replica.core.engine.report.served(pair.replica.now());
     let history = pair.told("served its first command of shard 1 in epoch 2").await;
     for word in [
         "the primary's process has ended",
@@ -132,7 +132,7 @@ async fn a_proof_of_death_promotes_the_whole_replica_at_once_and_the_history_say
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_proof_the_lease_is_waited_for() {
     let mut pair = Pair::start().await;
-    let lease_ends = pair.primary.core.serving.until();
+    let lease_ends = pair.primary.core.engine.serving.until();
     pair.primary.end().await;
     let stopped = pair.replica.now();
     until("the replica serves", || serves(&pair.replica)).await;
@@ -168,7 +168,7 @@ async fn a_primary_that_does_not_hand_over_keeps_its_shard_when_the_attempt_is_e
     let history = pair.told("ended planned failover 1 of shard 1 without a promotion").await;
     assert!(history.contains("did not hand over within"), "{history}");
     let core = &pair.primary.core;
-    assert!(core.serving.covers(core.env.clock.boot()), "it never lost its lease");
+    assert!(core.engine.serving.covers(core.engine.env.clock.boot()), "it never lost its lease");
     until("it has seen the end of the attempt", || serves(&pair.primary)).await;
     assert_eq!(pair.shard().primary, pair.primary.id().await);
     pair.primary.stop().await;
@@ -204,11 +204,11 @@ async fn a_drained_node_and_one_that_is_about_to_stop_hand_over_what_they_lead()
     hands.await.expect("it does not panic");
     assert!(pair.told("the primary is drained").await.contains(&format!("node {id} is drained")));
     // The drained one is no candidate, so the other keeps the shard though it wants to stop.
-    pair.replica.core.report.set_wants_handover(true);
-    until("it is heard", || pair.replica.core.topology.load().shards[&SHARD].epoch == ShardEpoch(2)).await;
+    pair.replica.core.engine.report.set_wants_handover(true);
+    until("it is heard", || pair.replica.core.engine.topology().shards[&SHARD].epoch == ShardEpoch(2)).await;
     pair.metas.propose(Verb::Drain(v1::DrainVerb { node: id.0.to_vec().into(), end: true })).await;
     // Nor is it one before it has caught up.
-    pair.primary.core.report.set_whole_of(Some(WholeOf { shard: SHARD, epoch: ShardEpoch(2) }));
+    pair.primary.core.engine.report.set_whole_of(Some(WholeOf { shard: SHARD, epoch: ShardEpoch(2) }));
     pair.told("the primary is about to stop").await;
     pair.primary.stop().await;
     pair.replica.stop().await;
@@ -222,7 +222,7 @@ async fn both_machines_lose_power_only_the_primarys_comes_back_and_an_operator_f
     primary.stop().await;
     let back = Node::start(&metas, dir.path().join("a"));
     until("it has registered, empty", || {
-        back.core.topology.load().nodes.values().any(|row| row.incarnation.counter == 2 && !row.whole)
+        back.core.engine.topology().nodes.values().any(|row| row.incarnation.counter == 2 && !row.whole)
     })
     .await;
     let verb = |args: &[&str]| tokio::task::block_in_place(|| metas.verb(args));
@@ -245,11 +245,11 @@ async fn both_machines_lose_power_only_the_primarys_comes_back_and_an_operator_f
 async fn a_primary_whose_replicas_have_all_ended_goes_on_writing_while_the_meta_group_elects() {
     let mut pair = Pair::start().await;
     let id = pair.replica.id().await;
-    let token = pair.replica.core.topology.load().nodes[&id].incarnation.token;
+    let token = pair.replica.core.engine.topology().nodes[&id].incarnation.token;
     pair.replica.end().await;
     assert!(pair.metas.dead(id, token).await.known);
     let primary = &pair.primary;
-    until("the primary knows of it", || primary.core.topology.load().nodes[&id].dead).await;
+    until("the primary knows of it", || primary.core.engine.topology().nodes[&id].dead).await;
     // Its writes are logged, so somebody has to send them on.
     let sending = tokio::spawn(run_batcher(Arc::clone(&primary.core.engine)));
     let mut client = primary.client().await;
@@ -259,7 +259,7 @@ async fn a_primary_whose_replicas_have_all_ended_goes_on_writing_while_the_meta_
     let of_the_next_leader = hangs.after(TTL + Duration::from_secs(1));
     let writing = slowest_write(primary, &mut client, || {
         assert!(primary.serves(), "no leader was elected in time");
-        primary.core.serving.until() > of_the_next_leader
+        primary.core.engine.serving.until() > of_the_next_leader
     });
     // Something has to be written there, or the group keeps its leader.
     let (slowest, ()) = tokio::join!(writing, pair.metas.set("cluster-require-full-coverage", "no"));

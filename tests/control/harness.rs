@@ -303,8 +303,8 @@ impl Node {
     }
 
     pub(crate) async fn id(&self) -> NodeId {
-        until("the node knows its id", || self.core.id.get().is_some()).await;
-        *self.core.id.get().expect("just seen")
+        until("the node knows its id", || self.core.engine.id().is_some()).await;
+        *self.core.engine.id().expect("just seen")
     }
 
     /// Its row is in its own copy of the cluster state.
@@ -312,22 +312,22 @@ impl Node {
         let id = self.id().await;
         // Until then it shows a row of incarnation 0.
         let is_there =
-            || self.core.topology.load().nodes.get(&id).is_some_and(|row| row.incarnation.counter > 0);
+            || self.core.engine.topology().nodes.get(&id).is_some_and(|row| row.incarnation.counter > 0);
         until("the node is registered", is_there).await;
         id
     }
 
     pub(crate) fn now(&self) -> Boot {
-        self.core.env.clock.boot()
+        self.core.engine.env.clock.boot()
     }
 
     pub(crate) fn serves(&self) -> bool {
-        self.core.serving.covers(self.now())
+        self.core.engine.serving.covers(self.now())
     }
 
     pub(crate) fn owns(&self, slot: u16) -> bool {
         let slot = Slot::new(slot).expect("a slot");
-        let lane = self.core.lanes.lock(self.core.lanes.of(slot));
+        let lane = self.core.engine.lanes.lock(self.core.engine.lanes.of(slot));
         lane.slot(slot).access() == capstan_node::store::Access::Mine
     }
 
@@ -350,7 +350,7 @@ impl Node {
 
     /// The same for a node that is looked at afterwards.
     pub(crate) async fn end(&mut self) {
-        self.core.stopping.begin();
+        self.core.engine.stopping.begin();
         let ended = tokio::time::timeout(LIMIT, &mut self.running).await.expect("it ends");
         ended.expect("it does not panic").expect("it ends when it is told to");
         is_free(&self.core).await;
@@ -359,6 +359,6 @@ impl Node {
 
 /// What a node was writing when it ended, a process would have finished or not begun.
 async fn is_free(core: &NodeCore) {
-    let dir = core.config.text(Key::Dir);
+    let dir = core.engine.config.text(Key::Dir);
     until("its folder is free", || Folder::open(&Env::real(), &dir).is_ok()).await;
 }

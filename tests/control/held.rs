@@ -34,7 +34,7 @@ async fn serves_through_two_leases(metas: &Metas, node: &Node) {
         until("the change is in force", || {
             assert!(node.serves(), "no lease {:?} after it began", node.now().since(begun));
             // What is at its default is not among the settings.
-            node.core.topology.load().setting(SETTING).unwrap_or("yes") == value
+            node.core.engine.topology().setting(SETTING).unwrap_or("yes") == value
         })
         .await;
     }
@@ -56,7 +56,7 @@ async fn a_lane_that_is_held_for_longer_than_a_lease_holds_back_nothing_but_the_
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     let (let_go, held) = mpsc::channel::<()>();
     let (taken, is_taken) = oneshot::channel();
-    let lanes = Arc::clone(&node.core.lanes);
+    let lanes = Arc::clone(&node.core.engine.lanes);
     let holder = std::thread::spawn(move || {
         let lane = lanes.lock_long(5);
         let _ = taken.send(());
@@ -64,10 +64,10 @@ async fn a_lane_that_is_held_for_longer_than_a_lease_holds_back_nothing_but_the_
         drop(lane);
     });
     is_taken.await.expect("it is free");
-    let before = node.core.topology.load().version;
+    let before = node.core.engine.topology().version;
     serves_through_two_leases(&metas, &node).await;
     assert!(confirmed(&said(&metas).await) <= before, "a command may still run by what was so before (8)");
-    let newest = node.core.topology.load().version;
+    let newest = node.core.engine.topology().version;
     drop(let_go);
     holder.join().expect("no panic");
     let is_confirmed = async || (confirmed(&said(&metas).await) >= newest).then_some(());
@@ -86,7 +86,7 @@ async fn a_disk_that_hangs_stops_neither_the_lease_nor_the_next_version_and_the_
     let health = said(&metas).await.health.unwrap_or_default();
     assert!(health.disk_ms > LEASE_TTL_FLOOR_MS, "{health:?}");
     disk.go_on();
-    let newest = Arc::clone(&node.core.topology.load());
+    let newest = Arc::clone(&node.core.engine.topology());
     node.stop().await;
     // The newest state is what the disk gets when it moves again, if the node still lives then.
     let kept = Folder::open(&Env::real(), &dir.path().join("node").to_string_lossy());
@@ -129,7 +129,7 @@ async fn a_transaction_cannot_ask_the_whole_cluster_for_a_setting_and_a_client_c
     );
     let replies = format!("+OK\r\n{}*3\r\n+OK\r\n{refused}+OK\r\n", "+QUEUED\r\n".repeat(3));
     says(&mut client, &transaction, &replies).await;
-    assert_eq!(node.core.topology.load().settings.get(SETTING), None, "nobody was asked");
+    assert_eq!(node.core.engine.topology().settings.get(SETTING), None, "nobody was asked");
     // The command behind it waits for the answer, and finds the setting in force.
     let shown = format!("+OK\r\n*2\r\n${}\r\n{SETTING}\r\n$2\r\nno\r\n", SETTING.len());
     says(&mut client, &format!("{set}CONFIG GET {SETTING}\r\n"), &shown).await;
@@ -156,16 +156,16 @@ async fn the_folder_of_a_node_stays_locked_until_its_last_client_is_done() {
         let _ = stopped.await;
     }));
     until("the node is registered", || core.control.admin.get().is_some()).await;
-    metas.give_all_slots(*core.id.get().expect("registered")).await;
+    metas.give_all_slots(*core.engine.id().expect("registered")).await;
     // A lease may come before the slots do.
-    let owns = || core.lanes.lock(0).slots().all(|(_, slot)| slot.access() == Access::Mine);
-    until("the node serves", || owns() && core.serving.covers(core.env.clock.boot())).await;
+    let owns = || core.engine.lanes.lock(0).slots().all(|(_, slot)| slot.access() == Access::Mine);
+    until("the node serves", || owns() && core.engine.serving.covers(core.engine.env.clock.boot())).await;
     let mut client = TcpStream::connect(address).await.expect("it listens");
     says(&mut client, "SET a 1\r\n", "+OK\r\n").await;
 
     let (let_go, held) = mpsc::channel::<()>();
     let (taken, is_taken) = oneshot::channel();
-    let lanes = Arc::clone(&core.lanes);
+    let lanes = Arc::clone(&core.engine.lanes);
     let holder = std::thread::spawn(move || {
         let all = lanes.lock_all();
         let _ = taken.send(());
@@ -173,9 +173,10 @@ async fn the_folder_of_a_node_stays_locked_until_its_last_client_is_done() {
         drop(all);
     });
     is_taken.await.expect("nobody holds them for long");
-    let received = core.stats.bytes_in.load(Ordering::Relaxed);
+    let received = core.engine.stats.bytes_in.load(Ordering::Relaxed);
     client.write_all(b"SET a 2\r\n").await.expect("connected");
-    until("the command has been read", || core.stats.bytes_in.load(Ordering::Relaxed) > received).await;
+    until("the command has been read", || core.engine.stats.bytes_in.load(Ordering::Relaxed) > received)
+        .await;
     stop.send(()).expect("it serves");
     let admin = Arc::clone(core.control.admin.get().expect("registered"));
     let ask = || admin.change(Verb::SetSetting { name: SETTING, value: "yes".to_owned() });

@@ -88,7 +88,7 @@ async fn a_meta_server_that_knows_no_leader_is_asked_again_on_the_same_connectio
 }
 
 async fn until_confirmed(metas: &Metas, node: &Node) {
-    let (id, index) = (node.id().await, node.core.topology.load().version.index);
+    let (id, index) = (node.id().await, node.core.engine.topology().version.index);
     let has = |report: v1::NodeReport| {
         let confirmed = report.last.and_then(|said| said.confirmed);
         report.node[..] == id.0 && confirmed.is_some_and(|confirmed| confirmed.index >= index)
@@ -103,17 +103,17 @@ async fn a_change_that_is_about_others_is_confirmed_without_a_lane_being_taken()
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     // A lease that ended on a busy machine would change its shard's row.
     long_lease(&metas, &node).await;
-    until("the level is raised", || node.core.topology.load().level == capstan_proto::level::Level::NEWEST)
+    until("the level is raised", || node.core.engine.topology().level == capstan_proto::level::Level::NEWEST)
         .await;
     // That changes its own row, which does affect its lanes.
     let own = node.id().await;
-    let is_recorded = || node.core.topology.load().nodes[&own].holding != Default::default();
+    let is_recorded = || node.core.engine.topology().nodes[&own].holding != Default::default();
     until("the state says whether it keeps a log", is_recorded).await;
     until_confirmed(&metas, &node).await;
-    let lane = node.core.lanes.lock_long(5);
+    let lane = node.core.engine.lanes.lock_long(5);
     let other = Node::start(&metas, dir.path().join("other"));
     let id = other.registered().await;
-    until("it knows of the other", || node.core.topology.load().nodes.contains_key(&id)).await;
+    until("it knows of the other", || node.core.engine.topology().nodes.contains_key(&id)).await;
     until_confirmed(&metas, &node).await;
     assert!(!lane.is_stale());
     drop(lane);

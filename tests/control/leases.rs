@@ -31,7 +31,7 @@ pub(crate) async fn primary_in(env: Env, metas: &Metas, dir: &tempfile::TempDir)
 /// Gives a primary a lease that outlasts the test: whatever happens after this has not waited for its end.
 pub(crate) async fn long_lease(metas: &Metas, primary: &Node) {
     metas.set("cluster-node-timeout", &(10 * LIMIT).as_millis().to_string()).await;
-    until("the lease is long", || primary.core.serving.until() > primary.now().after(5 * LIMIT)).await;
+    until("the lease is long", || primary.core.engine.serving.until() > primary.now().after(5 * LIMIT)).await;
 }
 
 pub(crate) fn folder() -> tempfile::TempDir {
@@ -57,12 +57,12 @@ async fn traffic_goes_on_while_the_meta_leader_is_replaced() {
     let node = primary(&metas, &dir).await;
     let old = metas.stop_leader().await;
     let stopped = node.now();
-    let lease_then = node.core.serving.until();
+    let lease_then = node.core.engine.serving.until();
     // Until a lease of the next leader has come, the node must never have been without one.
     let ttl = Duration::from_millis(LEASE_TTL_FLOOR_MS);
     until("a lease that only the next leader can have granted", || {
         assert!(node.serves(), "no lease {:?} after the leader stopped", node.now().since(stopped));
-        node.core.serving.until() > lease_then.after(ttl)
+        node.core.engine.serving.until() > lease_then.after(ttl)
     })
     .await;
     assert_ne!(metas.state().await.leader, old);
@@ -74,13 +74,13 @@ async fn without_any_meta_server_a_node_serves_to_the_end_of_its_lease_and_recov
     let (mut metas, dir) = (Metas::start(1), folder());
     let node = primary(&metas, &dir).await;
     tokio::task::block_in_place(|| metas.stop_all());
-    let granted = node.core.serving.until();
+    let granted = node.core.engine.serving.until();
     // A last grant may still be on its way; it counts from a heartbeat that was sent before.
     let latest = node.now().after(Duration::from_millis(LEASE_TTL_FLOOR_MS));
     until("the end of the lease", || {
         let before = node.now();
         let serves = node.serves();
-        let (after, ends) = (node.now(), node.core.serving.until());
+        let (after, ends) = (node.now(), node.core.engine.serving.until());
         assert!(ends <= latest, "nobody can have extended it");
         assert!(serves || after >= granted, "it stopped {:?} early", granted.since(after));
         assert!(!serves || before < ends, "it went on {:?} too long", before.since(ends));
@@ -97,7 +97,7 @@ async fn without_any_meta_server_a_node_serves_to_the_end_of_its_lease_and_recov
 async fn the_next_life_of_a_primary_in_the_same_folder_serves_in_a_new_epoch_without_waiting_for_a_lease() {
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary(&metas, &dir).await;
-    let (id, shard) = (node.registered().await, node.core.topology.load().shards.clone());
+    let (id, shard) = (node.registered().await, node.core.engine.topology().shards.clone());
     long_lease(&metas, &node).await;
     node.stop().await;
     let again = Node::start(&metas, dir.path().join("node"));
@@ -105,7 +105,7 @@ async fn the_next_life_of_a_primary_in_the_same_folder_serves_in_a_new_epoch_wit
     until("it serves again", || again.serves() && again.owns(0)).await;
     timing::report("restart-in-place", again.now().since(started));
     assert_eq!(again.id().await, id);
-    let topology = again.core.topology.load_full();
+    let topology = again.core.engine.topology_snapshot();
     let (before, after) = (shard.values().next().expect("one"), topology.led_by(id).expect("it leads"));
     assert_eq!(after.epoch, before.epoch.next());
     assert_eq!(after.incarnation.counter, before.incarnation.counter + 1);
@@ -120,13 +120,13 @@ async fn a_copied_folder_waits_for_ever_while_the_first_node_lives() {
     std::fs::create_dir(&copy).expect("fresh");
     std::fs::copy(dir.path().join("node/identity"), copy.join("identity")).expect("copied");
     let second = Node::start(&metas, copy);
-    let first_lease = node.core.serving.until();
+    let first_lease = node.core.engine.serving.until();
     let ttl = Duration::from_millis(LEASE_TTL_FLOOR_MS);
     // Long enough that the lease of then would be over: the first node must have gone on getting grants.
     until("a lease later", || {
         assert!(node.serves(), "the living node lost its lease to a copy");
         assert!(!second.serves());
-        node.core.serving.until() > first_lease.after(ttl)
+        node.core.engine.serving.until() > first_lease.after(ttl)
     })
     .await;
     assert!(!node.has_ended());
@@ -141,7 +141,7 @@ async fn a_setting_of_the_cluster_is_in_force_here_when_its_sender_gets_the_answ
     let admin = node.core.control.admin.get().expect("registered").clone();
     let ttl = |value: &str| Verb::SetSetting { name: "cluster-node-timeout", value: value.to_owned() };
     admin.change(ttl("4000")).await.expect("committed");
-    assert_eq!(node.core.topology.load().lease_ttl_ms(), 4000);
+    assert_eq!(node.core.engine.topology().lease_ttl_ms(), 4000);
     assert!(admin.change(ttl("nonsense")).await.is_err());
     node.stop().await;
 }

@@ -22,11 +22,11 @@ async fn once_all_read_the_newest_level_it_is_used_and_who_reads_less_is_turned_
     let node = Node::start(&metas, dir.path().join("node"));
     let id = node.registered().await;
     metas.give_all_slots(id).await;
-    until("the level is raised", || node.core.topology.load().level == Level::NEWEST).await;
-    until("the log's writers use it", || node.core.lanes.tagging().level() == Level::NEWEST).await;
+    until("the level is raised", || node.core.engine.topology().level == Level::NEWEST).await;
+    until("the log's writers use it", || node.core.engine.lanes.tagging().level() == Level::NEWEST).await;
     until("it serves", || node.serves() && node.owns(0)).await;
 
-    let row = node.core.topology.load().nodes[&id].clone();
+    let row = node.core.engine.topology().nodes[&id].clone();
     let channel = transport::channel(&Env::real(), &Secret::NONE, &metas.list()).expect("an address");
     let old = v1::RegisterRequest {
         node: vec![9; 20].into(),

@@ -32,16 +32,16 @@ async fn a_registration_that_arrives_after_the_next_life_has_registered_changes_
     let id = first.registered().await;
     metas.give_all_slots(id).await;
     until("the first life serves", || first.serves() && first.owns(0)).await;
-    let old = first.core.topology.load().nodes[&id].clone();
+    let old = first.core.engine.topology().nodes[&id].clone();
     first.stop().await;
     let second = Node::start(&metas, folder);
     second.registered().await;
     until("the second life serves", || second.serves() && second.owns(0)).await;
     // So that the leader has nothing of its own to write down meanwhile.
-    until("the level is raised", || second.core.topology.load().level == Level::NEWEST).await;
-    let is_recorded = || second.core.topology.load().nodes[&id].holding != Default::default();
+    until("the level is raised", || second.core.engine.topology().level == Level::NEWEST).await;
+    let is_recorded = || second.core.engine.topology().nodes[&id].holding != Default::default();
     until("the state says whether it keeps a log", is_recorded).await;
-    let before = second.core.topology.load().clone();
+    let before = second.core.engine.topology().clone();
     assert!(before.nodes[&id].incarnation.counter > old.incarnation.counter);
     let decided = metas.history().await.len();
     // Nothing there proves an end; a living primary would be asked to wait for, and stopped, by a stranger.
@@ -65,8 +65,8 @@ async fn a_registration_that_arrives_after_the_next_life_has_registered_changes_
     }
     // Whatever they had done would be seen before this.
     metas.set("cluster-require-full-coverage", "no").await;
-    until("the node sees what came after", || !second.core.topology.load().settings.is_empty()).await;
-    let after = second.core.topology.load();
+    until("the node sees what came after", || !second.core.engine.topology().settings.is_empty()).await;
+    let after = second.core.engine.topology();
     assert_eq!((&after.nodes, &after.shards), (&before.nodes, &before.shards));
     assert!(second.serves() && second.owns(0));
     let history = metas.history().await;
@@ -81,7 +81,7 @@ async fn a_node_that_is_on_record_as_ended_and_lives_makes_room_for_its_next_lif
     let folder = dir.path().join("node");
     let cut_off = Node::start(&metas, folder.clone());
     let id = cut_off.registered().await;
-    let life = cut_off.core.topology.load().nodes[&id].incarnation;
+    let life = cut_off.core.engine.topology().nodes[&id].incarnation;
     assert!(metas.dead(id, life.token).await.known);
     let why = tokio::time::timeout(LIMIT, cut_off.ended()).await.expect("it ends by itself");
     assert!(
@@ -92,8 +92,8 @@ async fn a_node_that_is_on_record_as_ended_and_lives_makes_room_for_its_next_lif
     let next = Node::start(&metas, folder);
     until("the next life is registered", || {
         next.core
-            .topology
-            .load()
+            .engine
+            .topology()
             .nodes
             .get(&id)
             .is_some_and(|row| !row.dead && row.incarnation.counter == life.counter + 1)

@@ -46,8 +46,8 @@ async fn node(rules: Rules) -> (Arc<NodeCore>, Arc<Pausing>, TcpStream) {
     let env = Env { clock: Arc::clone(&clock) as Arc<dyn Clock>, rules, ..Env::real() };
     let flags = [("meta".to_owned(), "127.0.0.1:1".to_owned())];
     let core = NodeCore::new(env, load::load(None, |_| None, flags).expect("good settings"));
-    core.lanes.set_access(|_| Access::Mine);
-    core.serving.set_until(LEASE_END);
+    core.engine.lanes.set_access(|_| Access::Mine);
+    core.engine.serving.set_until(LEASE_END);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let address = listener.local_addr().expect("bound");
     tokio::spawn(accept::clients(Arc::clone(&core), listener));
@@ -82,7 +82,7 @@ async fn a_write_that_executed_before_a_pause_is_not_answered_after_the_lease_an
         b"",
         "neither a reply nor an error: the outcome is unknown"
     );
-    assert!(core.stats.processed.load(Ordering::SeqCst) >= 2, "it did execute");
+    assert!(core.engine.stats.processed.load(Ordering::SeqCst) >= 2, "it did execute");
 }
 
 #[tokio::test]
@@ -98,11 +98,11 @@ async fn without_reply_under_lease_the_same_write_is_answered_after_the_lease() 
 #[tokio::test]
 async fn after_the_lease_nothing_is_executed_and_clients_are_told_so() {
     let (core, _clock, mut client) = node(Rules::ALL).await;
-    core.serving.set_until(Boot(0));
+    core.engine.serving.set_until(Boot(0));
     client.write_all(b"SET key 1\r\n").await.expect("connected");
     let reply = all_that_comes(&mut client, b"\r\n").await;
     assert!(reply.starts_with(b"-CLUSTERDOWN"), "{}", String::from_utf8_lossy(&reply));
-    core.serving.set_until(LEASE_END);
+    core.engine.serving.set_until(LEASE_END);
     client.write_all(b"EXISTS key\r\n").await.expect("still connected");
     assert_eq!(all_that_comes(&mut client, b"\r\n").await, b":0\r\n");
 }
@@ -149,7 +149,7 @@ async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String
     let mut client = node.client().await;
     let each = long_takes(&node, &mut client).await;
     tokio::task::block_in_place(|| metas.stop_all());
-    let left = || node.core.serving.until().since(node.now());
+    let left = || node.core.engine.serving.until().since(node.now());
     until("the lease is nearly over", || left() <= LAST).await;
     let left = left();
     let long = (LONGER * left.as_nanos() / each.as_nanos().max(1)) as usize + 1;

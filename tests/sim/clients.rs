@@ -59,7 +59,7 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
     let mut session = Session { authenticated: true, ..Session::default() };
     let mut waiting = VecDeque::new();
     loop {
-        let chance = core.env.random.u64();
+        let chance = core.engine.env.random.u64();
         let pause = COMMAND_EVERY.start + chance % (COMMAND_EVERY.end - COMMAND_EVERY.start);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         answer(stage, machine, core, &mut waiting);
@@ -95,11 +95,11 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
 /// Lets the replies go whose batch was sent, unless lease or epoch have ended (rule `reply-under-lease`).
 fn answer(stage: &Stage, machine: &str, core: &NodeCore, waiting: &mut VecDeque<Waiting>) {
     let now = stage.now.millis();
-    let may_go = |one: &Waiting| one.due <= now && core.log.is_sent(one.stamp.batch);
+    let may_go = |one: &Waiting| one.due <= now && core.engine.log.is_sent(one.stamp.batch);
     let (going, staying) = std::mem::take(waiting).into_iter().partition::<VecDeque<_>, _>(may_go);
     *waiting = staying;
     for Waiting { stamp, slot, key, about, .. } in going {
-        if stamp.may_leave(core) {
+        if stamp.may_leave(&core.engine) {
             let serial = if let About::Write(serial) = about { Some(serial) } else { None };
             stage.answered(machine, &Answered { slot, epoch: stamp.tenure.epoch, key: &key, serial });
         }
@@ -163,8 +163,8 @@ pub(crate) fn execute(core: &NodeCore, session: &mut Session, command: &[u8]) ->
 
 /// Whether a process could execute a command of a slot at this instant.
 pub(crate) fn is_able(core: &NodeCore, slot: Slot) -> bool {
-    let mine = core.lanes.lock(core.lanes.of(slot)).slot(slot).access() == Access::Mine;
-    mine && core.serving.covers(core.env.clock.boot())
+    let mine = core.engine.lanes.lock(core.engine.lanes.of(slot)).slot(slot).access() == Access::Mine;
+    mine && core.engine.serving.covers(core.engine.env.clock.boot())
 }
 
 #[test]

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 /// Every key, with what it is rebuilt from.
 fn all(core: &NodeCore) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    for number in 0..core.lanes.count() {
-        core.lanes.lock(number).slots().for_each(|(_, table)| add(table, &mut found));
+    for number in 0..core.engine.lanes.count() {
+        core.engine.lanes.lock(number).slots().for_each(|(_, table)| add(table, &mut found));
     }
     found
 }
@@ -18,7 +18,9 @@ fn all(core: &NodeCore) -> BTreeMap<String, String> {
 /// The same of some slots.
 pub(crate) fn of(core: &NodeCore, slots: SlotRange) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    slots.slots().for_each(|slot| add(core.lanes.lock(core.lanes.of(slot)).slot(slot), &mut found));
+    slots
+        .slots()
+        .for_each(|slot| add(core.engine.lanes.lock(core.engine.lanes.of(slot)).slot(slot), &mut found));
     found
 }
 
@@ -37,8 +39,8 @@ fn add(table: &SlotTable, found: &mut BTreeMap<String, String>) {
 /// The numbers under the keys that count.
 pub(crate) fn serials(core: &NodeCore) -> BTreeMap<String, u64> {
     let mut found = BTreeMap::new();
-    for number in 0..core.lanes.count() {
-        let lane = core.lanes.lock(number);
+    for number in 0..core.engine.lanes.count() {
+        let lane = core.engine.lanes.lock(number);
         for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
             let Some(value) = entry.text().filter(|_| entry.key().starts_with(b"v:")) else { continue };
             let (key, value) = (String::from_utf8_lossy(entry.key()), String::from_utf8_lossy(value));

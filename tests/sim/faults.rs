@@ -53,7 +53,7 @@ impl World {
                 if let Some(core) = self.stage.core(&home) {
                     self.stage.event(&format!("{home} is told to hand over and end"));
                     self.stage.count("hand-over");
-                    core.stopping.hand_over_first();
+                    core.engine.stopping.hand_over_first();
                     self.handing_over.insert(home, down_ms);
                 }
             }

@@ -58,7 +58,7 @@ fn level(shared: &Shared, shard: &ShardRow) -> Option<String> {
     let Some(primary) = shared.process_of(shard.primary) else {
         return Some(format!("liveness: the primary of shard {number} does not run"));
     };
-    if !primary.core.serving.covers(primary.core.env.clock.boot()) {
+    if !primary.core.engine.serving.covers(primary.core.engine.env.clock.boot()) {
         return Some(format!("liveness: {} of shard {number} has no lease", primary.name));
     }
     let topology = shared.checks.newest()?;
@@ -68,7 +68,7 @@ fn level(shared: &Shared, shard: &ShardRow) -> Option<String> {
             let who = at(row.addresses.port).map(|node| node + 1);
             return Some(format!("liveness: replica {who:?} of shard {number} is not whole in a healed run"));
         };
-        let (ours, theirs) = (primary.core.log.last(), process.core.log.last());
+        let (ours, theirs) = (primary.core.engine.log.last(), process.core.engine.log.last());
         if ours != theirs {
             return Some(format!("liveness: {} is at {theirs}, its primary at {ours}", process.name));
         }

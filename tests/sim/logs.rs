@@ -20,13 +20,13 @@ impl Logs {
         core: &NodeCore,
         seen: &mut Position,
     ) -> Option<String> {
-        let last = core.log.last();
+        let last = core.engine.log.last();
         if last == *seen {
             return None;
         }
         let from = std::mem::replace(seen, last);
         // A log that began anew, or that was copied: what it had before it was looked at is left out.
-        let fresh = core.log.read_after(from, usize::MAX).ok()?;
+        let fresh = core.engine.log.read_after(from, usize::MAX).ok()?;
         fresh.iter().find_map(|frame| self.frame(shard, name, frame.position(), frame.bytes()))
     }
 

@@ -42,7 +42,7 @@ fn core(env: &Env, machine: &str, node: usize, settings: &Settings) -> Result<Ar
     let config = load::load(None, |_| None, flags).map_err(|error| error.to_string())?;
     let core = NodeCore::new(env.clone(), config);
     // Nobody was before: the core is a new one.
-    let _ = core.port.set(port(node));
+    core.engine.set_port(port(node));
     core.replication.prepare(secret());
     Ok(core)
 }

@@ -46,19 +46,19 @@ impl Process {
 
     /// Who it is, once it is registered.
     pub(crate) fn life(&self) -> Option<Life> {
-        let view = self.core.view.load();
+        let view = self.core.engine.view();
         Some((view.me(), view.incarnation()?))
     }
 
     /// The shard that it leads, and its epoch.
     pub(crate) fn leads(&self) -> Option<(ShardId, ShardEpoch)> {
-        let view = self.core.view.load();
+        let view = self.core.engine.view();
         view.topology().shards.values().find(|shard| view.leads(shard)).map(|shard| (shard.id, shard.epoch))
     }
 
     /// The cluster state that it has, if it was not checked yet.
     pub(crate) fn fresh_state(&mut self) -> Option<Arc<Topology>> {
-        let topology = self.core.topology.load_full();
+        let topology = self.core.engine.topology_snapshot();
         if self.seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, &topology)) {
             return None;
         }
@@ -68,7 +68,7 @@ impl Process {
 
     /// Notes whether it leads something new; says what is missing there.
     pub(crate) fn look(&mut self, ledger: &mut Ledger) -> Option<String> {
-        let view = self.core.view.load_full();
+        let view = self.core.engine.view_snapshot();
         if self.view.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, &view)) {
             return None;
         }
@@ -86,15 +86,15 @@ impl Process {
             epoch: shard.epoch,
             by: &self.name,
             life: (view.me(), view.incarnation()?),
-            whole: was_whole || self.core.report.told().whole_of.is_some(),
-            batch: self.core.log.last().batch.0,
+            whole: was_whole || self.core.engine.report.told().whole_of.is_some(),
+            batch: self.core.engine.log.last().batch.0,
             contents: &contents,
         })
     }
 
     /// Notes whether it holds a complete copy.
     pub(crate) fn look_whole(&mut self) {
-        if self.core.report.told().whole_of.is_some() {
+        if self.core.engine.report.told().whole_of.is_some() {
             self.whole = true;
         }
     }
@@ -107,7 +107,7 @@ impl Process {
         disturbed: impl Fn(&Life) -> bool,
     ) {
         let Some((shard, epoch)) = self.leads() else { return };
-        for follower in self.core.log.followers() {
+        for follower in self.core.engine.log.followers() {
             let life = (follower.who, follower.incarnation);
             ledger.holds(shard, epoch, life, follower.acked);
             let sent = self.sent.entry(life).or_default();
@@ -124,8 +124,8 @@ impl Process {
 
     /// Looks at what its log has got; says what disagrees with another.
     pub(crate) fn look_log(&mut self, logs: &mut Logs) -> Option<String> {
-        let me = self.core.id.get()?;
-        let shard = self.core.topology.load().nodes.get(me)?.shard?;
+        let me = self.core.engine.id()?;
+        let shard = self.core.engine.topology().nodes.get(me)?.shard?;
         logs.look(shard, &self.name, &self.core, &mut self.log_seen)
     }
 }

@@ -102,10 +102,10 @@ pub(crate) fn configure(config: &Config) {
 
 /// Follows `CONFIG SET loglevel` from now on. Within a runtime.
 pub(crate) fn follow_loglevel(core: Arc<NodeCore>) {
-    let (mut changes, mut level) = (core.config.watch(), core.config.shown(Key::Loglevel));
+    let (mut changes, mut level) = (core.engine.config.watch(), core.engine.config.shown(Key::Loglevel));
     tokio::spawn(async move {
         while changes.changed().await.is_ok() {
-            let wanted = core.config.shown(Key::Loglevel);
+            let wanted = core.engine.config.shown(Key::Loglevel);
             if wanted != level {
                 set_level(&wanted);
                 level = wanted;

@@ -100,7 +100,8 @@ fn the_port_answers_while_data_loads_and_all_lanes_are_held_and_no_worker_runs()
     let core = node.core();
     core.disk.begin_loading(200);
     core.disk.loaded(50);
-    let _held: Vec<_> = (0..core.lanes.count()).map(|lane| core.lanes.lock_long(lane)).collect();
+    let _held: Vec<_> =
+        (0..core.engine.lanes.count()).map(|lane| core.engine.lanes.lock_long(lane)).collect();
     assert_eq!(get(port, "/healthz").unwrap(), (200, "ok\n".to_owned()));
     await_readiness(port, "loading: the node is loading its data (25.00%)");
     let page = Scrape::until(port, "a stall", |page| page.find("capstan_workers_stall_seconds") > Some(0.0));

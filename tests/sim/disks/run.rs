@@ -83,7 +83,7 @@ fn key(serial: Serial) -> String {
 fn keys(core: &NodeCore) -> Keys {
     let mut keys = Keys::new();
     for slot in TAGS.map(|tag| Slot::of_key(tag.as_bytes())) {
-        let lane = core.lanes.lock(core.lanes.of(slot));
+        let lane = core.engine.lanes.lock(core.engine.lanes.of(slot));
         for entry in lane.slot(slot).entries() {
             let serial = entry.text().and_then(|value| str::from_utf8(value).ok()?.parse().ok());
             keys.insert(serial.unwrap_or(Serial::MAX));
@@ -204,7 +204,7 @@ impl Run {
     /// Why the members do not all have the present state, if they do not.
     fn unwell(&self) -> Option<String> {
         let Some((_, primary)) = self.server() else { return Some("nobody serves".to_owned()) };
-        let (state, history) = (primary.topology.load(), &self.world.shared.lock().judge.history);
+        let (state, history) = (primary.engine.topology(), &self.world.shared.lock().judge.history);
         let members = state.nodes.values().filter(|row| row.shard == Some(SHARD));
         members.filter(|row| !self.destroyed.contains(&row.id)).find_map(|row| {
             let node = self.nodes.iter().find(|node| node.life == Some((row.id, row.incarnation)));
@@ -261,7 +261,7 @@ impl Run {
         if how == Stop::Sigterm {
             self.world.stage.event(&format!("{name} gets SIGTERM"));
             self.nodes[node].got_sigterm = true;
-            return self.nodes[node].core.iter().for_each(|core| core.stopping.hand_over_first());
+            return self.nodes[node].core.iter().for_each(|core| core.engine.stopping.hand_over_first());
         }
         self.world.stage.ended(&name, &format!("{how:?}"));
         self.stopped(node, how);
@@ -347,16 +347,17 @@ impl Run {
         if node.is_up && node.life.is_none() {
             node.life = stage.life(name);
             node.core = stage.core(name).filter(|core| core.disk.is_open());
-            if let Some(id) = node.core.as_ref().and_then(|core| core.id.get()) {
+            if let Some(id) = node.core.as_ref().and_then(|core| core.engine.id()) {
                 node.id = Some(*id);
                 judge.started(*id, name, host.log);
             }
             node.life = node.life.filter(|_| node.core.is_some());
         }
         let (Some(core), Some(id)) = (&node.core, node.id) else { return Ok(()) };
-        for (write, stamp) in node.waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.log.leaves_up_to())
+        for (write, stamp) in
+            node.waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.engine.log.leaves_up_to())
         {
-            if stamp.may_leave(core) {
+            if stamp.may_leave(&core.engine) {
                 stage.count("writes acknowledged");
                 stage.event(&format!("{name} acknowledges write {write}"));
                 judge.acknowledged(id, write)?;
@@ -368,7 +369,7 @@ impl Run {
     fn look_at_epoch(&mut self, at: usize) -> Result<(), String> {
         let (Some(core), Some(id)) = (&self.nodes[at].core, self.nodes[at].id) else { return Ok(()) };
         let (epoch, stage, judge) =
-            (core.log.leads(), &self.world.stage, &mut self.world.shared.lock().judge);
+            (core.engine.log.leads(), &self.world.stage, &mut self.world.shared.lock().judge);
         if epoch <= judge.epoch {
             return Ok(());
         }
@@ -386,9 +387,9 @@ impl Run {
     fn look_at_copy(&mut self, at: usize) -> Result<(), String> {
         let (node, judge) = (&mut self.nodes[at], &mut self.world.shared.lock().judge);
         let (Some(core), Some(id)) = (&node.core, node.id) else { return Ok(()) };
-        let (state, last) = (core.topology.load(), core.log.last());
+        let (state, last) = (core.engine.topology(), core.engine.log.last());
         let (epoch, member) = (judge.epoch, judge.member(id));
-        if member.followed < epoch && last.epoch == epoch && core.report.told().whole_of.is_some() {
+        if member.followed < epoch && last.epoch == epoch && core.engine.report.told().whole_of.is_some() {
             member.believed = true;
             if core.replication.link().up {
                 member.followed = epoch;

@@ -202,14 +202,16 @@ impl Run {
         let source = self.core(self.primary(Side::Source)).ok()?;
         let target = self.core(self.primary(Side::Target)).ok()?;
         let slot = self.slots.first;
-        let is_held = source.lanes.lock(source.lanes.of(slot)).slot(slot).access() == Access::Held;
+        let is_held =
+            source.engine.lanes.lock(source.engine.lanes.of(slot)).slot(slot).access() == Access::Held;
         if self.is_over() {
             let replica = self.core(self.replica(Side::Source)).ok()?;
             let is_left = self.has_moved() && self.users.held_by(&replica).contains(&true);
             return is_left.then_some(if is_held { Phase::Committed } else { Phase::Freeing });
         }
-        let lead = Lead { shard: self.shard(Side::Target), epoch: target.log.leads() };
-        let is_whole = target.report.taken_in(Some(lead)).iter().any(|(_, taken)| taken.whole_at.is_some());
+        let lead = Lead { shard: self.shard(Side::Target), epoch: target.engine.log.leads() };
+        let is_whole =
+            target.engine.report.taken_in(Some(lead)).iter().any(|(_, taken)| taken.whole_at.is_some());
         let copied = self.users.held_by(&target);
         Some(match (is_whole, is_held, copied.contains(&true), copied.contains(&false)) {
             (true, ..) => Phase::Whole,
@@ -284,9 +286,9 @@ impl Run {
         let of_node = |node: usize| {
             let name = self.world.home(node);
             let Ok(core) = self.core(node) else { return Some(format!("{name} does not run")) };
-            if core.topology.load().version != self.state(|state| state.version) {
+            if core.engine.topology().version != self.state(|state| state.version) {
                 Some(format!("{name} has an old cluster state"))
-            } else if !core.hold.migrations().is_empty() {
+            } else if !core.engine.hold.migrations().is_empty() {
                 Some(format!("{name} holds clients"))
             } else if node == self.primary(Side::Source) && !is_able(&core, self.slots.first) {
                 Some(format!("{name} does not serve its slots"))

@@ -58,7 +58,7 @@ impl Users {
     /// Of each slot with such keys, whether a node holds anything in it.
     pub(super) fn held_by(&self, core: &NodeCore) -> Vec<bool> {
         let slots = self.tags[..OLD_TAGS].iter().map(|tag| Slot::of_key(tag.as_bytes()));
-        slots.map(|slot| !core.lanes.lock(core.lanes.of(slot)).slot(slot).is_empty()).collect()
+        slots.map(|slot| !core.engine.lanes.lock(core.engine.lanes.of(slot)).slot(slot).is_empty()).collect()
     }
 
     /// The lists, as the node that serves them shows them.
@@ -73,11 +73,11 @@ impl Users {
 
     /// The client of one process. Ends when something does not hold.
     pub(super) async fn run(self: Arc<Self>, stage: Stage, name: String, core: Arc<NodeCore>) {
-        let (mut waiting, mut news) = (Vec::new(), (core.topology.load().version, 0));
+        let (mut waiting, mut news) = (Vec::new(), (core.engine.topology().version, 0));
         loop {
-            let (version, now) = (core.topology.load().version, stage.now.millis());
+            let (version, now) = (core.engine.topology().version, stage.now.millis());
             news = if news.0 == version { news } else { (version, now) };
-            let pause = if now < news.1 + BUSY_MS { 1 + core.env.random.u64() % 3 } else { SLOW_MS };
+            let pause = if now < news.1 + BUSY_MS { 1 + core.engine.env.random.u64() % 3 } else { SLOW_MS };
             tokio::time::sleep(Duration::from_millis(pause)).await;
             if self.at_work.load(Relaxed)
                 && let Err(why) = self.turn(&stage, &name, &core, &mut waiting).await
@@ -94,7 +94,7 @@ impl Users {
         core: &NodeCore,
         waiting: &mut Vec<(u64, Stamp)>,
     ) -> Result<(), String> {
-        let chance = core.env.random.u64();
+        let chance = core.engine.env.random.u64();
         let tag = &self.tags[chance as usize % self.tags.len()];
         if is_able(core, Slot::of_key(tag.as_bytes())) {
             let deed = if (chance >> 32).is_multiple_of(DELETES_ONE_IN) { Deed::Delete } else { Deed::Push };
@@ -109,8 +109,8 @@ impl Users {
             }
         }
         // As a connection's outbox lets them go (rules `reply-under-lease`, `isolation-withholds-replies`).
-        let sent = waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.log.leaves_up_to());
-        let mut leaving = sent.filter(|(_, stamp)| stamp.may_leave(core));
+        let sent = waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.engine.log.leaves_up_to());
+        let mut leaving = sent.filter(|(_, stamp)| stamp.may_leave(&core.engine));
         leaving.try_for_each(|(number, _)| self.book.lock().acknowledge(number))
     }
 

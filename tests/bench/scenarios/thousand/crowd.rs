@@ -47,7 +47,7 @@ pub(super) enum Wanted {
 
 impl Wanted {
     fn is_so(self, core: &NodeCore) -> bool {
-        let view = core.view.load();
+        let view = core.engine.view();
         match self {
             Self::At(index) => view.topology().version.index >= index,
             Self::Registered => {
@@ -55,7 +55,8 @@ impl Wanted {
             }
             Self::Whole => view.is_whole_replica(),
             Self::Serving => {
-                core.serving.covers(core.env.clock.boot()) && view.shard().is_some_and(|own| view.leads(own))
+                core.engine.serving.covers(core.engine.env.clock.boot())
+                    && view.shard().is_some_and(|own| view.leads(own))
             }
         }
     }
@@ -135,7 +136,7 @@ pub(crate) fn live(members: Members) -> io::Result<()> {
     let cores = addresses.map(|ip| runtime.block_on(node(ip, members.port, &metas)));
     let cores = cores.collect::<io::Result<Vec<_>>>()?;
     until(&cores, Wanted::Registered)?;
-    let views = cores.iter().map(|core| core.view.load());
+    let views = cores.iter().map(|core| core.engine.view());
     let lives: Vec<_> = views.filter_map(|view| Some((view.me(), view.incarnation()?.token))).collect();
     println!("{}", serde_json::to_string(&lives)?);
     for question in io::stdin().lines() {
@@ -161,7 +162,7 @@ async fn node(ip: Ipv4Addr, port: u16, metas: &str) -> io::Result<Arc<NodeCore>>
     let config = load::load(None, |_| None, flags.map(|(name, value)| (name.to_owned(), value)));
     let core = NodeCore::new(Env::real(), config.map_err(io::Error::other)?);
     // Nobody was before: the core is a new one.
-    let _ = core.port.set(port);
+    core.engine.set_port(port);
     core.replication.prepare(Secret::NONE);
     for listener in peer_port::bind(&core.control.services, &Secret::NONE).await.map_err(io::Error::other)? {
         tokio::spawn(peer_port::run(Arc::clone(&core.control.services), listener, Secret::NONE));
