@@ -1,7 +1,7 @@
 //! From bytes that were read to replies that can be sent: the hot path, without any waiting.
 //!
 //! [`run`] takes the complete commands of a read in chunks: `batch` parses them, finds their rows, keys, slots and
-//! hashes, and prefetches what they will touch; `execute` takes them one by one through all checks and their lanes' locks; `commands/invoke/call.rs` is
+//! hashes, and prefetches what they will touch; `execute` takes them one by one through all checks and their lanes' locks; `commands/framework/invoke/call.rs` is
 //! how each is run, whoever asks for it. What cannot go on without waiting (a lane held by a long command, a full reply buffer, a
 //! command that belongs off the I/O workers) is handed back to the connection as a [`Step`].
 
