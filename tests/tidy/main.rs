@@ -21,7 +21,7 @@ const FUNCTION_LINES: usize = 70;
 const UNSAFE_MODULE: &str = "node/store/src/raw";
 const UNSAFE_ROOT: &str = "node/store/src/lib.rs";
 /// The only place that reads clocks and draws random numbers.
-const ENV: &str = "proto/src/env/";
+const ENV: &str = "proto/io/src/env/";
 
 /// The top of the checkout.
 fn top() -> PathBuf {
@@ -209,7 +209,7 @@ fn unsafe_code_lives_in_one_module_and_every_other_crate_forbids_it() {
 
 #[test]
 fn server_code_does_not_unwrap() {
-    let servers = ["proto/src/", "meta/src/", "node/", "cli/src/"];
+    let servers = ["proto/", "meta/src/", "node/", "cli/src/"];
     let breaches = sources()
         .into_iter()
         .filter(|s| servers.iter().any(|dir| s.path.starts_with(dir)))
@@ -224,14 +224,14 @@ fn server_code_does_not_unwrap() {
 #[test]
 fn every_rule_with_a_switch_is_named_in_a_test() {
     let sources = sources();
-    let rules = sources.iter().find(|s| s.path == "proto/src/rules.rs").expect("the rules");
+    let rules = sources.iter().find(|s| s.path == "proto/base/src/rules.rs").expect("the rules");
     let body = rules.text.split("pub enum Rule {").nth(1).expect("the list of rules");
     let rows = body.split('}').next().expect("its end").lines();
     let rows: Vec<(&str, &str)> =
         rows.filter_map(|row| row.trim().trim_end_matches(',').split_once(" = ")).collect();
     assert!(rows.len() >= 7, "the list of rules was not read");
     let tests: String =
-        sources.iter().filter(|s| s.path != "proto/src/rules.rs").map(Source::tests).collect();
+        sources.iter().filter(|s| s.path != "proto/base/src/rules.rs").map(Source::tests).collect();
     let untested = rows.into_iter().filter(|(name, number)| {
         !tests.contains(&format!("Rule::{name}")) && !lex::has_number(&tests, '►', number)
     });

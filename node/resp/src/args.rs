@@ -3,7 +3,7 @@
 use crate::Error;
 use crate::key::{Key, KeyAt, Span};
 use crate::numbers::text::{parse_float, parse_int};
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 
 /// The arguments of one command; the name is argument 0.
 #[derive(Debug, Clone, Copy)]

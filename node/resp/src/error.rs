@@ -3,7 +3,7 @@
 //! A command returns one of these; nobody compares texts. What Redis words differently from case to case carries the
 //! differing part as a field.
 
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 
 /// An error reply, and nothing executed.
 #[derive(Debug, Clone, PartialEq, Eq)]

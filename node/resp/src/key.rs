@@ -1,6 +1,6 @@
 //! What every layer calls a key: its bytes, slot and hash, and where it lies in a command. Knows nothing of any of them.
 
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 
 /// Where one argument lies in its command's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

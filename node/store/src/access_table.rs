@@ -7,8 +7,8 @@
 
 use super::effect::{Change, Effect, KeyChange};
 use super::lane::{Access, Lane};
-use capstan_proto::slot::Slot;
-use capstan_proto::topology::{ShardVersions, SlotVersion};
+use capstan_base::slot::Slot;
+use capstan_base::slot_version::{ShardVersions, SlotVersion};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -96,7 +96,7 @@ impl Lane {
 mod tests {
     use super::*;
     use crate::Lanes;
-    use capstan_proto::slot::SlotRange;
+    use capstan_base::slot::SlotRange;
 
     #[test]
     fn a_released_slot_of_a_held_lane_is_emptied_once_by_its_next_holder_and_nobody_waits() {

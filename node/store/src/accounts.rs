@@ -7,7 +7,7 @@
 //! * An account is the sum of [`SlotTable::occupied`] over its slots, in the node's lanes and in all its shadows.
 
 use super::lane::{Access, Lane, SlotTable};
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 
 /// Where the memory of a slot is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

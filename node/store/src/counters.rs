@@ -4,7 +4,7 @@
 //! several lanes is no instant of the whole node; within a transaction that asks for it every lane is held, and it is.
 
 use crate::expiry::Deadline;
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

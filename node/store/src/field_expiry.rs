@@ -5,7 +5,7 @@ use crate::events::Class;
 use crate::key::Key;
 use crate::object::{Collection, Done, Hash, Kind, Object, Value, hash};
 use crate::{Change, Effect, Entry, Lane, observe};
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 
 /// The earliest deadline of a field, if the entry is a hash that has one.
 #[inline]

@@ -17,7 +17,7 @@
 use crate::codec::{self, DecodeError};
 use crate::{Effect, NodeWide};
 use bytes::{Bytes, BytesMut};
-use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
+use capstan_base::ids::{BatchNumber, Position, ShardEpoch};
 
 /// Bytes before the body.
 pub const HEAD: usize = 40;
@@ -305,7 +305,7 @@ impl Head {
 mod tests {
     use super::*;
     use crate::Change;
-    use capstan_proto::slot::Slot;
+    use capstan_base::slot::Slot;
     use proptest::prelude::*;
 
     fn at(epoch: u64, batch: u64) -> Position {

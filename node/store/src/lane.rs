@@ -26,9 +26,9 @@ use super::usage::{Stamper, Usage};
 use super::waiting::Waiting;
 use super::watch::Watchers;
 use crate::key::Key;
-use capstan_proto::env::UnixMs;
-use capstan_proto::slot::Slot;
-use capstan_proto::topology::SlotVersion;
+use capstan_base::slot::Slot;
+use capstan_base::slot_version::SlotVersion;
+use capstan_base::time::UnixMs;
 use std::sync::Arc;
 
 pub use super::counters::{DatabaseCount, LaneStats};
@@ -192,7 +192,7 @@ impl Lane {
         reclaimer: Arc<Reclaimer>,
         (sum, usage): (Arc<MemorySum>, Arc<Usage>),
     ) -> Self {
-        let slots = usize::from(capstan_proto::slot::SLOTS) / lanes;
+        let slots = usize::from(capstan_base::slot::SLOTS) / lanes;
         Self {
             number,
             slots: (0..slots).map(|_| SlotTable::default()).collect(),

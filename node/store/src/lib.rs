@@ -45,10 +45,10 @@ pub use lane::{Access, Lane, SlotTable};
 pub use lanes::{Busy, Held, Lanes, Patience};
 pub use raw::{Entry, SHORT_MAX};
 
+use capstan_base::slot::Slot;
+use capstan_base::time::UnixMs;
 use capstan_node_resp::key::{self, Key};
 use capstan_node_resp::numbers;
-use capstan_proto::env::UnixMs;
-use capstan_proto::slot::Slot;
 use waiting::Ready;
 use watch::{Watched, WatchedKey};
 

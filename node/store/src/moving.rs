@@ -3,7 +3,7 @@
 //! Waiting only spares the way from being in vain. That no write is lost rests on nobody's patience: a key is removed at
 //! the end of its way only if nothing has changed it since it was sent ([`super::watch`]).
 
-use capstan_proto::env::{Boot, Clock};
+use capstan_base::time::{Boot, Clock};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -5,7 +5,7 @@
 use crate::effect::{Change, Effect, KeyChange};
 use crate::events::{self, Class};
 use crate::{Access, Lane};
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 use std::cell::Cell;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};

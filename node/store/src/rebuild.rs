@@ -9,7 +9,7 @@ use super::effect::{Change, KeyChange};
 use super::field_expiry;
 use super::object::{End, Kind, Places, Room, Value, Whole, array, hash, list, set, whole, zset};
 use super::raw::Entry;
-use capstan_proto::level::Level;
+use capstan_base::level::Level;
 
 /// What one piece holds at least, unless it is the last.
 pub const PIECE_BYTES: usize = 256 * 1024;
@@ -172,8 +172,8 @@ mod tests {
     use super::*;
     use crate::object::Score;
     use crate::{Effect, Lanes, SHORT_MAX};
-    use capstan_proto::env::UnixMs;
-    use capstan_proto::slot::Slot;
+    use capstan_base::slot::Slot;
+    use capstan_base::time::UnixMs;
 
     const KEY: &[u8] = b"key";
 

@@ -17,7 +17,7 @@ use super::lane::Lane;
 use super::lanes::Lanes;
 use super::raw::Entry;
 use super::replay::Share;
-use capstan_proto::slot::{SLOTS, Slot};
+use capstan_base::slot::{SLOTS, Slot};
 
 /// The copy in the making.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ mod tests {
     use crate::key::Key;
     use crate::watch::Watched;
     use crate::{Access, Data, Locked};
-    use capstan_proto::env::UnixMs;
+    use capstan_base::time::UnixMs;
 
     fn set<'a>(key: &'a [u8], value: &'a [u8]) -> Effect<'a> {
         Effect { slot: Slot::of_key(key), db: 0, key, change: Change::set(value, None) }

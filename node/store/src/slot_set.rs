@@ -1,6 +1,6 @@
 //! A set of slots: one bit each. Pure.
 
-use capstan_proto::slot::{SLOTS, Slot, SlotRange};
+use capstan_base::slot::{SLOTS, Slot, SlotRange};
 
 const WORDS: usize = SLOTS as usize / 64;
 

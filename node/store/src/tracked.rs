@@ -6,7 +6,7 @@
 use crate::hash::Hasher;
 use crate::key::Key;
 use crate::observe::{self, Audience, Observers, TrackerId};
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 use hashbrown::HashTable;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

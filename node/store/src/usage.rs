@@ -14,7 +14,7 @@ use super::effect::places::Spot;
 use super::lane::Lane;
 use super::raw::{ACCESS_BITS, Entry};
 use crate::key::Key;
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::key_filter::Marks;
 use crate::key::Key;
 use crate::object::Kind;
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 

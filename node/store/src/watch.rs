@@ -8,7 +8,7 @@ use super::hash::Hasher;
 use super::key_filter::Marks;
 use super::observe::Observers;
 use super::tracked::Tracked;
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -5,10 +5,12 @@
 use super::transport::{self, BadAddress};
 use crate::auth::{self, Secret, Service, Side};
 use crate::env::{Env, Stream};
-use crate::tls::{Connector, Spoken};
+use capstan_io::tls::Spoken;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Channel;
+
+pub use capstan_io::tls::{ClientOptions, Connector, TlsError};
 
 /// The first byte of HTTP/2 in plain text.
 pub(super) const HTTP2_FIRST_BYTE: u8 = b'P';

@@ -14,10 +14,11 @@ mod table;
 mod versions;
 
 pub use addresses::{Addresses, EndpointType};
+pub use capstan_base::slot_version::{ShardVersions, SlotVersion};
 pub use owners::SlotRun;
 pub use row_key::RowKey;
 pub use table::{Key, Table};
-pub use versions::{ShardVersions, SlotVersion, SlotVersions};
+pub use versions::SlotVersions;
 
 use crate::holding::Holding;
 use crate::ids::{

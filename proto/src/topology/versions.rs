@@ -1,111 +1,11 @@
-//! When each shard last released and acquired each slot (rule `free-on-release`). Pure.
-//!
-//! The moves of a slot are numbered 1, 2, 3 and so on. A shard's data carries the same record for each slot, so a node can tell
-//! keys of an earlier ownership from current ones. Small numbers let neighbouring slots share one run, even when they were moved
-//! one at a time.
+//! The slot versions of all shards, and the rows of the cluster state that change them. Pure.
 
 use super::Row;
 use crate::ids::ShardId;
-use crate::slot::{Slot, SlotRange};
-use serde::{Deserialize, Serialize};
+use crate::slot::SlotRange;
+use capstan_base::slot_version::{ShardVersions, SlotVersion};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The last moves of a slot that concerned one shard; 0: there was none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct SlotVersion {
-    /// The move that took the slot's keys away from the shard, or whose copy to the shard was undone.
-    pub released: u32,
-    /// The move that has brought the slot to the shard since.
-    pub acquired: u32,
-}
-
-impl SlotVersion {
-    /// For keys that were read from somebody else's file: no release covers them.
-    pub const IMPORTED: Self = Self { released: u32::MAX, acquired: 0 };
-
-    /// The later of the two moves.
-    #[must_use]
-    pub fn number(self) -> u32 {
-        self.released.max(self.acquired)
-    }
-
-    /// Whether keys that were stored under this version are covered by the release in `current`.
-    #[must_use]
-    pub fn is_released_by(self, current: Self) -> bool {
-        self.number() < current.released
-    }
-}
-
-/// The versions of one shard's slots.
-///
-/// *Invariant:* the slots whose version is not the default, as the fewest runs, in order.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ShardVersions(Arc<Vec<(SlotRange, SlotVersion)>>);
-
-impl ShardVersions {
-    /// The version of a slot.
-    #[must_use]
-    pub fn of(&self, slot: Slot) -> SlotVersion {
-        let run = self.0.get(self.0.partition_point(|(run, _)| run.last < slot));
-        run.filter(|(run, _)| run.has(slot)).map(|(_, version)| *version).unwrap_or_default()
-    }
-
-    /// The slots that have moved, in order.
-    #[must_use]
-    pub fn runs(&self) -> &[(SlotRange, SlotVersion)] {
-        &self.0
-    }
-
-    /// All slots of a range as the fewest runs, those that never moved included.
-    #[must_use]
-    pub fn within(&self, range: SlotRange) -> Vec<(SlotRange, SlotVersion)> {
-        merged(range.slots().map(|slot| (SlotRange { first: slot, last: slot }, self.of(slot))))
-    }
-
-    /// Gives slots a version, and says whether that changed anything.
-    pub fn set(&mut self, range: SlotRange, version: SlotVersion) -> bool {
-        if range.first > range.last {
-            return false;
-        }
-        // The runs that it overlaps or touches are written again.
-        let from = self.0.partition_point(|(old, _)| old.last.index() + 1 < range.first.index());
-        let to = self.0.partition_point(|(old, _)| old.first.index() <= range.last.index() + 1);
-        let old = &self.0[from..to];
-        let before = old.first().zip(range.first.number().checked_sub(1).and_then(Slot::new));
-        let before = before.map(|((run, version), last)| (SlotRange { last, ..*run }, *version));
-        let after = old.last().zip(range.last.number().checked_add(1).and_then(Slot::new));
-        let after = after.map(|((run, version), first)| (SlotRange { first, ..*run }, *version));
-        let parts = [before, Some((range, version)), after].into_iter().flatten();
-        let mut fresh = merged(parts.filter(|(run, _)| run.first <= run.last));
-        fresh.retain(|(_, version)| *version != SlotVersion::default());
-        let differs = fresh != old;
-        if differs {
-            Arc::make_mut(&mut self.0).splice(from..to, fresh);
-        }
-        differs
-    }
-}
-
-impl FromIterator<(SlotRange, SlotVersion)> for ShardVersions {
-    fn from_iter<I: IntoIterator<Item = (SlotRange, SlotVersion)>>(runs: I) -> Self {
-        let mut versions = Self::default();
-        runs.into_iter().for_each(|(range, version)| _ = versions.set(range, version));
-        versions
-    }
-}
-
-/// Joins equal neighbours among runs that follow each other without a gap.
-fn merged(runs: impl Iterator<Item = (SlotRange, SlotVersion)>) -> Vec<(SlotRange, SlotVersion)> {
-    let mut all: Vec<(SlotRange, SlotVersion)> = Vec::new();
-    for (run, version) in runs {
-        match all.last_mut() {
-            Some((last, same)) if *same == version => last.last = run.last,
-            Some(_) | None => all.push((run, version)),
-        }
-    }
-    all
-}
 
 /// The versions of all shards. A shard that has never released or acquired a slot has no entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -166,33 +66,5 @@ impl SlotVersions {
 
     pub(super) fn remove(&mut self, shard: ShardId) {
         Arc::make_mut(&mut self.0).remove(&shard);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::slot::SLOTS;
-    use proptest::prelude::*;
-
-    proptest! {
-        #[test]
-        fn the_fewest_runs_say_what_a_cell_for_each_slot_would(
-            base in prop::sample::select(vec![0, SLOTS - 16]),
-            steps in prop::collection::vec((0..16u16, 0..16u16, 0..3u32), 0..40),
-        ) {
-            let (mut versions, mut cells) = (ShardVersions::default(), [SlotVersion::default(); 16]);
-            let slot = |at| Slot::new(base + at).expect("a slot");
-            for (one, other, released) in steps {
-                let (first, last, was) = (one.min(other), one.max(other), cells);
-                let version = SlotVersion { released, acquired: 0 };
-                cells[usize::from(first)..=usize::from(last)].fill(version);
-                prop_assert_eq!(versions.set(SlotRange { first: slot(first), last: slot(last) }, version), cells != was);
-                prop_assert!((0..16).map(|at| versions.of(slot(at))).eq(cells));
-                let mut fewest = versions.within(SlotRange { first: slot(0), last: slot(15) });
-                fewest.retain(|(_, version)| version.released > 0);
-                prop_assert_eq!(versions.runs(), fewest);
-            }
-        }
     }
 }

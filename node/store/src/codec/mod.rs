@@ -14,10 +14,10 @@
 //!
 //! The value of HashSet is field and value together; that of ListRemove are indices of four bytes each; that of Put is
 //! described in `store/object/whole.rs`; that of Rename is the other key. Put and Rename are written only where everybody
-//! reads them: [`capstan_proto::level::Level::SECOND`]. Clear has neither key nor value, and is written from
-//! [`capstan_proto::level::Level::THIRD`] on. Room has the type as its number (0: a string) and the size as its value, four
-//! bytes, and is written from [`capstan_proto::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
-//! value; it is written from [`capstan_proto::level::Level::SIXTH`] on. So are the effects on streams, whose values
+//! reads them: [`capstan_base::level::Level::SECOND`]. Clear has neither key nor value, and is written from
+//! [`capstan_base::level::Level::THIRD`] on. Room has the type as its number (0: a string) and the size as its value, four
+//! bytes, and is written from [`capstan_base::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
+//! value; it is written from [`capstan_base::level::Level::SIXTH`] on. So are the effects on streams, whose values
 //! `store/object/stream/change.rs` describes, and Room with type 5, a stream.
 //! So are those on arrays (`store/object/array/change.rs`), and Room with type 6.
 //! So are HashSetExpiring, which is HashSet with the field's deadline as its expiry, and HashExpire, whose value is the field.
@@ -27,9 +27,9 @@
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
 use super::object::{End, Kind, Room, Score, Whole, array, hash, list, set, stream, zset};
-use capstan_proto::env::UnixMs;
-use capstan_proto::slot::Slot;
-use capstan_proto::topology::SlotVersion;
+use capstan_base::slot::Slot;
+use capstan_base::slot_version::SlotVersion;
+use capstan_base::time::UnixMs;
 
 const OP_SET: u8 = 1;
 const OP_WRITE: u8 = 2;

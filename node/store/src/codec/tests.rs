@@ -38,7 +38,7 @@ fn built<'a>(kind: u8, value: &'a [u8], at: Option<u64>, offset: u32) -> Change<
         17 => Change::Key(KeyChange::Marker { copy: u64::from(offset), piece: at.map_or(7, |at| at.0) }),
         18 => Change::Key(KeyChange::Rename { to: value }),
         19 if offset.is_multiple_of(2) => {
-            Change::Key(KeyChange::Version(capstan_proto::topology::SlotVersion {
+            Change::Key(KeyChange::Version(capstan_base::slot_version::SlotVersion {
                 released: offset,
                 acquired: !offset,
             }))
@@ -89,7 +89,7 @@ proptest! {
     #[test]
     fn what_was_written_reads_back_one_after_the_other(
         effects in proptest::collection::vec(
-            (0..capstan_proto::slot::SLOTS, any::<u8>(), proptest::collection::vec(any::<u8>(), 0..40), change()),
+            (0..capstan_base::slot::SLOTS, any::<u8>(), proptest::collection::vec(any::<u8>(), 0..40), change()),
             0..8)
     ) {
         let mut bytes = Vec::new();

@@ -13,8 +13,8 @@ use super::object::{Collection, Done, Value, hash};
 use super::raw::Entry;
 use super::{Data, Lane, rebuild};
 use crate::key::Key;
-use capstan_proto::env::UnixMs;
-use capstan_proto::level::Level;
+use capstan_base::level::Level;
+use capstan_base::time::UnixMs;
 use std::marker::PhantomData;
 
 /// A smaller value is put anew under its next key: a copy of the slot that is under way need not begin again for it.

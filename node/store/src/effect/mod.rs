@@ -9,10 +9,10 @@ use super::object::{
 };
 use super::raw::Entry;
 use super::reclaim::Garbage;
-use capstan_proto::env::UnixMs;
-use capstan_proto::level::Level;
-use capstan_proto::slot::Slot;
-use capstan_proto::topology::SlotVersion;
+use capstan_base::level::Level;
+use capstan_base::slot::Slot;
+use capstan_base::slot_version::SlotVersion;
+use capstan_base::time::UnixMs;
 
 pub(super) mod places;
 

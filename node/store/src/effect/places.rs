@@ -7,8 +7,8 @@ use crate::lane::Lane;
 use crate::object::{Collection, Hash, Kind, Object, Value, list::ChangeCounters};
 use crate::raw::Entry;
 use crate::reclaim::Garbage;
-use capstan_proto::env::UnixMs;
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
+use capstan_base::time::UnixMs;
 
 /// Where a key belongs.
 #[derive(Debug, Clone, Copy)]

@@ -7,7 +7,7 @@ pub(crate) mod replica;
 
 use crate::key::Key;
 use crate::{Access, Change, Data, Effect, Lane, observe};
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 use std::fmt::{self, Write as _};
 
 /// A set of the letters of `notify-keyspace-events`.

@@ -16,8 +16,8 @@ use super::lanes::Lanes;
 use super::raw::Entry;
 use super::usage::{Dice, Reading};
 use crate::key::Key;
-use capstan_proto::env::{Boot, UnixMs};
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
+use capstan_base::time::{Boot, UnixMs};
 use std::time::Duration;
 use weights::{Probe, Weights};
 

@@ -7,7 +7,7 @@ use super::{KEYS_A_PROBE, Progress, ROUND_KEYS, Scope};
 use crate::lane::{Access, SlotTable};
 use crate::lanes::Lanes;
 use crate::usage::Dice;
-use capstan_proto::slot::{SLOTS, Slot};
+use capstan_base::slot::{SLOTS, Slot};
 
 /// Slots of one lane that are refreshed together.
 const BLOCK_MAX: usize = 64;

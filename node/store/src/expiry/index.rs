@@ -15,8 +15,8 @@ use super::min_tree::MinTree;
 use crate::effect::places::{self, Spot};
 use crate::entries::Entries;
 use crate::{Entry, Lane};
-use capstan_proto::env::UnixMs;
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
+use capstan_base::time::UnixMs;
 
 /// Buckets that share one bound. They hold about ten entries.
 const BLOCK_BUCKETS: usize = 16;

@@ -13,8 +13,8 @@ use crate::accounts::Account;
 use crate::effect::places::{self, Share, Spot};
 use crate::key::Key;
 use crate::{Data, Entry, Held, Lane, Lanes, Locked, field_expiry};
-use capstan_proto::env::UnixMs;
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
+use capstan_base::time::UnixMs;
 
 /// Steps that a writer owes for each deadline: twice what the deadline can cause, so that a backlog shrinks.
 const STEPS_PER_DEADLINE: usize = 4;

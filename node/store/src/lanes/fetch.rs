@@ -4,7 +4,7 @@ use super::Lanes;
 use crate::entries::{Entries, Reach, Step};
 use crate::raw::prefetch;
 use crate::{Lane, SlotTable};
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 
 /// Keys whose lines are asked for in one go: enough for the first to have come when the last is asked for.
 const TOGETHER: usize = 32;

@@ -4,7 +4,7 @@ use super::{Held, Lanes, PARKED_MAX};
 use crate::accounts::Account;
 use crate::lane::DatabaseCount;
 use crate::usage::Usage;
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Acquire, Ordering::Relaxed};
 

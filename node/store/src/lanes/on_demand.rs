@@ -127,8 +127,8 @@ impl<'a> Locked<'a> {
 mod tests {
     use super::*;
     use crate::{Busy, Change, Effect};
-    use capstan_proto::env::UnixMs;
-    use capstan_proto::slot::Slot;
+    use capstan_base::slot::Slot;
+    use capstan_base::time::UnixMs;
 
     #[test]
     fn a_holder_of_several_lanes_gives_way_to_a_script_that_wants_a_lower_one() {

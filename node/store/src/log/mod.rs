@@ -22,7 +22,7 @@ pub(crate) mod together;
 use super::codec;
 use super::effect::{Effect, NodeWide};
 use super::lanes::LANES_MAX;
-use capstan_proto::level::Level;
+use capstan_base::level::Level;
 use parking_lot::{Mutex, MutexGuard};
 use std::cell::Cell;
 use std::collections::VecDeque;

@@ -7,7 +7,7 @@ use super::table::{Table, Text};
 use super::{Array, Kind, Object, hash, list, zset};
 use crate::hash::Hasher;
 use crate::raw::{Entry, LENGTH_MAX};
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 
 /// No room is made for more elements on somebody's word alone (I12): a larger table grows when they come.
 const ELEMENTS_MAX: usize = 1 << 26;

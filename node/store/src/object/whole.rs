@@ -11,7 +11,7 @@ use super::{
 use crate::effect::Change;
 use crate::hash::Hasher;
 use crate::raw::Entry;
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 use std::borrow::Cow;
 
 /// A collection's type and elements, checked when it was made.

@@ -84,7 +84,7 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use capstan_proto::env::UnixMs;
+    use capstan_base::time::UnixMs;
 
     #[test]
     fn lengths_at_the_limits_of_the_header_and_the_stamp_survive_every_change() {

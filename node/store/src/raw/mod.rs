@@ -28,7 +28,7 @@
 use super::object::{Kind, Object};
 use super::prefault;
 use crate::key::same;
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 

@@ -4,7 +4,7 @@
 //! to ask its host for the memory that lasts 4 ms.
 
 use super::{Entry, Shape};
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 use rustix::mm::{Advice, madvise};
 use std::ops::Range;
 

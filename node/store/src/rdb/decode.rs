@@ -13,7 +13,7 @@ use crate::numbers::double;
 use crate::object::{
     Collection, Done, End, Hash, List, Object, Score, Set, Value, Zset, hash, list, set, zset,
 };
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 use std::marker::PhantomData;
 
 /// Where a value will be.

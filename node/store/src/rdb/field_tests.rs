@@ -6,7 +6,7 @@ use crate::Entry;
 use crate::hash::Hasher;
 use crate::object::hash::{Change, DEADLINE_MAX};
 use crate::object::{Collection, Hash, Kind, Value};
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ use super::{Fault, Foreign, crc64, form, output};
 use crate::hash::Hasher;
 use crate::object::{End, Hash, Kind, List, Score, Set, Zset, hash, list, set, zset};
 use crate::{Entry, rebuild};
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 use proptest::prelude::*;
 
 fn hasher() -> Hasher {

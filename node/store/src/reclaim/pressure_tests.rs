@@ -6,7 +6,7 @@ use crate::hash::Hasher;
 use crate::object::list::{self, End};
 use crate::object::{hash, set};
 use crate::{Change, Effect, Lane};
-use capstan_proto::slot::Slot;
+use capstan_base::slot::Slot;
 
 /// Returns a lane whose reclaimer has no thread. The receiver keeps the reclaimer from noticing that.
 fn starved_lane() -> (Lane, Receiver<Job>) {

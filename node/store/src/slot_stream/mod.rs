@@ -21,9 +21,9 @@ use super::lane::{Lane, SlotTable};
 use super::object::{Kind, Room};
 use super::raw::Entry;
 use super::rebuild;
-use capstan_proto::level::Level;
-use capstan_proto::slot::Slot;
-use capstan_proto::topology::SlotVersion;
+use capstan_base::level::Level;
+use capstan_base::slot::Slot;
+use capstan_base::slot_version::SlotVersion;
 use parts::{Parts, Went};
 use std::collections::BTreeSet;
 

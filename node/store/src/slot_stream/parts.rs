@@ -12,7 +12,7 @@ use crate::object::stream::Walk;
 use crate::object::{Array, End, Kind, Object, Room};
 use crate::raw::Entry;
 use crate::rebuild::{self, Place};
-use capstan_proto::level::Level;
+use capstan_base::level::Level;
 
 /// A value that has begun so often is taken in one hold. A table has grown 128-fold by then.
 const BEGINNINGS_MAX: u32 = 8;

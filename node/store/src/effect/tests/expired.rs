@@ -3,9 +3,9 @@
 use crate::key::Key;
 use crate::watch::Watched;
 use crate::{Access, Change, Data, Entry, Lanes, Locked};
-use capstan_proto::env::UnixMs;
-use capstan_proto::level::Level;
-use capstan_proto::slot::Slot;
+use capstan_base::level::Level;
+use capstan_base::slot::Slot;
+use capstan_base::time::UnixMs;
 
 /// An expired key, and what somebody sees two milliseconds later who may do this with its slot.
 fn expired(access: Access) -> (Lanes, Key<'static>) {

@@ -7,7 +7,7 @@ use crate::hash::Hasher;
 use crate::object::table::{Keyed, Table};
 use crate::object::{Done, Places};
 use crate::raw::class;
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 
 /// The position of a pair that has no deadline.
 const NO_TIMER: u32 = u32::MAX;

@@ -1,7 +1,7 @@
 //! A hash as clients see it at one moment: without the fields that have expired and are not removed yet.
 
 use super::View;
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 
 /// A field with all that belongs to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

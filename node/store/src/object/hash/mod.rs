@@ -16,7 +16,7 @@ use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX
 use crate::effect;
 use crate::hash::Hasher;
 use crate::raw::Entry;
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 
 /// The latest deadline that the files of Redis can hold.
 pub const DEADLINE_MAX: UnixMs = UnixMs((1 << 48) - 1);

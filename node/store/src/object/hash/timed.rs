@@ -11,7 +11,7 @@ use super::{Field, View};
 use crate::object::packed::{self, Head, Packed};
 use crate::object::{Done, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX};
 use crate::raw::Entry;
-use capstan_proto::env::UnixMs;
+use capstan_base::time::UnixMs;
 
 /// The marks: some field has a deadline, or none has at present.
 const SOME: u8 = 0xff;

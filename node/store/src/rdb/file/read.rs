@@ -9,8 +9,8 @@ use crate::hash::Hasher;
 use crate::rdb::decode::{self, Place};
 use crate::rdb::input::Input;
 use crate::rdb::{Fault, Foreign, Origin, crc64, form, skip, stream};
-use capstan_proto::env::UnixMs;
-use capstan_proto::slot::{Slot, SlotRange};
+use capstan_base::slot::{Slot, SlotRange};
+use capstan_base::time::UnixMs;
 
 /// From this version on a checksum ends the file.
 const SUMMED_FROM: u16 = 5;

@@ -16,9 +16,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The first bytes of every connection between servers: a name and the version of this handshake.
-pub(crate) const MAGIC: [u8; 8] = *b"capstan\x01";
+pub const MAGIC: [u8; 8] = *b"capstan\x01";
 /// What a server that requires TLS sends in place of [`MAGIC`] to a peer that speaks plain text.
-pub(crate) const NEEDS_TLS: [u8; 8] = *b"use tls\x01";
+pub const NEEDS_TLS: [u8; 8] = *b"use tls\x01";
 const NONCE: usize = 32;
 const PROOF: usize = 32;
 /// The beginning of a nonce of whoever names the service in his proof. The first release does not, and neither does who

@@ -12,6 +12,9 @@ use std::path::{Path, PathBuf};
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::{self, AnyRef, Decode, Encode, Reader, SliceReader, Tag, TagNumber, Tagged};
 
+/// The module's path in release 0.2.0, which operators' log filters may name.
+const LOG_TARGET: &str = "capstan_proto::tls::files";
+
 /// A larger file is not a PEM file. A system's bundle of CAs has about 200 KB.
 const FILE_MAX: u64 = 4 << 20;
 /// The extensions of the files that are read in a CA directory without hashed names.
@@ -124,7 +127,7 @@ pub(super) fn authorities(path: &Path) -> Result<Vec<CaEntry>, TlsError> {
     });
     ignored.dedup_by(|a, b| a.file == b.file);
     for entry in ignored {
-        tracing::warn!(path = %entry.file.display(), "this file in the CA directory is ignored: to trust it, {remedy}");
+        tracing::warn!(target: LOG_TARGET, path = %entry.file.display(), "this file in the CA directory is ignored: to trust it, {remedy}");
     }
     if found.is_empty() {
         let why =

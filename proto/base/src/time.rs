@@ -1,7 +1,4 @@
-//! The one file that reads clocks.
-//!
-//! Leases are counted on `CLOCK_BOOTTIME`, which goes on while a machine sleeps (docs/internals/leases.md). Waiting is tokio's
-//! business (`tokio::time::sleep`), which a simulation runs in virtual time.
+//! Instants on the boot clock and the wall clock, and the trait that provides them. The real clock is in `capstan-io`.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -38,28 +35,4 @@ pub trait Clock: Send + Sync + 'static {
     fn wall_lately(&self) -> UnixMs {
         self.wall()
     }
-}
-
-/// The machine's own clocks.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct RealClock;
-
-impl Clock for RealClock {
-    fn boot(&self) -> Boot {
-        let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Boot(t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64)
-    }
-
-    fn wall(&self) -> UnixMs {
-        unix_ms(rustix::time::ClockId::Realtime)
-    }
-
-    fn wall_lately(&self) -> UnixMs {
-        unix_ms(rustix::time::ClockId::RealtimeCoarse)
-    }
-}
-
-fn unix_ms(clock: rustix::time::ClockId) -> UnixMs {
-    let t = rustix::time::clock_gettime(clock);
-    UnixMs(t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000)
 }

@@ -126,7 +126,7 @@ impl Connector {
     }
 
     /// Runs the handshake with a meta server, which chooses one of the protocols.
-    pub(crate) async fn negotiate(
+    pub async fn negotiate(
         &self,
         address: &str,
         stream: Stream,

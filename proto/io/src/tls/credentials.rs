@@ -24,6 +24,9 @@ use std::time::Duration;
 use tokio::io::BufReader;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
+/// The module's path in release 0.2.0, which operators' log filters may name.
+const LOG_TARGET: &str = "capstan_proto::tls::credentials";
+
 /// How often the files are checked for changes.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -127,7 +130,7 @@ impl Settings {
         if self.for_cluster || self.client_auth == ClientAuth::Required {
             return Err(error);
         }
-        tracing::warn!(%error, "client certificates with the same kind of signature will be refused");
+        tracing::warn!(target: LOG_TARGET, %error, "client certificates with the same kind of signature will be refused");
         Ok(())
     }
 
@@ -208,11 +211,11 @@ impl Loaded {
     fn read_and_check(settings: &Settings) -> Result<Self, TlsError> {
         let loaded = Self::read(settings)?;
         if loaded.expires.is_some_and(|at| at.0 < RealClock.wall().0) {
-            tracing::error!("the TLS certificate or its CA has expired, and others will refuse it: renew it");
+            tracing::error!(target: LOG_TARGET, "the TLS certificate or its CA has expired, and others will refuse it: renew it");
         }
         for key in [&settings.key, &settings.client_key].into_iter().flatten() {
             if std::fs::metadata(key).is_ok_and(|about| about.mode() & 0o007 != 0) {
-                tracing::warn!(path = %key.display(), "the TLS key can be read by every user: chmod 600 it");
+                tracing::warn!(target: LOG_TARGET, path = %key.display(), "the TLS key can be read by every user: chmod 600 it");
             }
         }
         Ok(loaded)
@@ -263,10 +266,10 @@ impl Tls {
         match Loaded::read_and_check(&source.0) {
             Ok(loaded) => {
                 *self.loaded.lock() = Arc::new(loaded);
-                tracing::info!("reloaded the TLS certificates");
+                tracing::info!(target: LOG_TARGET, "reloaded the TLS certificates");
             }
             Err(error) => {
-                tracing::warn!(%error, "the changed TLS files are invalid: keeping the previous ones")
+                tracing::warn!(target: LOG_TARGET, %error, "the changed TLS files are invalid: keeping the previous ones")
             }
         }
     }

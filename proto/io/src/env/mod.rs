@@ -22,7 +22,8 @@ mod sled_store;
 mod sled_store_tests;
 
 pub use ailing::{AilingDisk, cut_power};
-pub use clock::{Boot, Clock, RealClock, UnixMs};
+pub use capstan_base::time::{Boot, Clock, UnixMs};
+pub use clock::RealClock;
 pub use disk::{Disk, FolderLock, Op, Pace, Pair, RealDisk, Store};
 pub use faulty_store::{Answers, Fault, FaultyStore, HangingDisk};
 pub use files::{File, Files, RealFiles};
@@ -31,7 +32,7 @@ pub use mem_store::{MemDisk, MemStore};
 pub use net::{Io, Listener, Net, RealNet, Secured, Stream};
 pub use random::{Random, RealRandom};
 
-use crate::rules::Rules;
+use capstan_base::rules::Rules;
 use std::pin::Pin;
 use std::sync::Arc;
 

@@ -3,9 +3,9 @@
 //! A file says what ails the large files at the moment: `full`, `read-only`, `failing`, `slow`, `hung` (a drive: syncs hang, and
 //! soon writes behind them) or `frozen` (every call at once). How far each file was synced is noted beside their folder.
 
-use super::clock::{Boot, Clock, RealClock};
 use super::disk::{Disk, FolderLock, RealDisk, Store};
 use super::files::{File, Files, RealFiles};
+use super::{Boot, Clock, RealClock};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::BTreeMap;

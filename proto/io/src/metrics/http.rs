@@ -18,6 +18,9 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
+/// The module's path in release 0.2.0, which operators' log filters may name.
+const LOG_TARGET: &str = "capstan_proto::metrics::http";
+
 /// Connections at one address. One more closes the oldest, so idle connections cannot keep a probe out.
 const CONNECTIONS_MAX: usize = 32;
 /// The size of a request's line and headers.
@@ -89,17 +92,20 @@ async fn listen(env: &Env, bind: &str, port: u16) -> Result<Vec<Box<dyn Listener
         let listener = env.net.listen(&at).await;
         match listener {
             Ok(listener) => {
-                tracing::info!(%address, "listening for metrics");
+                tracing::info!(target: LOG_TARGET, %address, "listening for metrics");
                 is_covered |= covers_all(&address);
                 listeners.push(listener);
             }
             Err(error) if is_covered && error.kind() == io::ErrorKind::AddrInUse => {}
-            Err(error) if is_optional => tracing::debug!(%address, %error, "not listening for metrics"),
+            Err(error) if is_optional => {
+                tracing::debug!(target: LOG_TARGET, %address, %error, "not listening for metrics")
+            }
             Err(error) => return Err(EndpointError::Listen { at, error }),
         }
     }
     if listeners.is_empty() {
         tracing::warn!(
+            target: LOG_TARGET,
             bind,
             port,
             "no metrics are served: the port cannot be opened at any of these addresses"
@@ -127,7 +133,7 @@ async fn accept(mut listener: Box<dyn Listener>, routes: Arc<Routes>) {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::debug!(%error, "a connection to the metrics port was not accepted");
+                tracing::debug!(target: LOG_TARGET, %error, "a connection to the metrics port was not accepted");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -143,7 +149,7 @@ async fn accept(mut listener: Box<dyn Listener>, routes: Arc<Routes>) {
         let served = tokio::time::timeout(CONNECTION_LIMIT, connection(stream, Arc::clone(&routes)));
         open.push_back(tokio::spawn(async move {
             if let Err(error) = served.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                tracing::debug!(%from, %error, "a connection to the metrics port failed");
+                tracing::debug!(target: LOG_TARGET, %from, %error, "a connection to the metrics port failed");
             }
         }));
     }

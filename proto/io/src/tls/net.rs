@@ -9,6 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 
+/// The module's path in release 0.2.0, which operators' log filters may name.
+const LOG_TARGET: &str = "capstan_proto::tls::net";
+
 /// `tls-cluster`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ClusterMode {
@@ -62,7 +65,7 @@ impl TlsNet {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) if self.mode == ClusterMode::Optional => {
                 if error.kind() == io::ErrorKind::PermissionDenied {
-                    tracing::warn!(to, %error, "connecting in plain text instead: mend this before tls-cluster yes");
+                    tracing::warn!(target: LOG_TARGET, to, %error, "connecting in plain text instead: mend this before tls-cluster yes");
                 }
                 self.plain.connect(to).await
             }

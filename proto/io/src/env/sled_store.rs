@@ -20,6 +20,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// The module's path in release 0.2.0, which operators' log filters may name.
+const LOG_TARGET: &str = "capstan_proto::env::sled_store";
+
 /// 20 entries of a page times this, with their keys, stay below sled's 128 KiB.
 const PART: usize = 4 << 10;
 const FORMAT: u8 = 1;
@@ -63,7 +66,7 @@ impl SledStore {
                 if !set_index_aside(dir)? {
                     return Err(refuse(dir, &first));
                 }
-                tracing::warn!(dir = %dir.display(), cause = %first, "rebuilding the store's index files");
+                tracing::warn!(target: LOG_TARGET, dir = %dir.display(), cause = %first, "rebuilding the store's index files");
                 open_once(dir).map_err(|again| match again {
                     Refusal::Io(error) => error,
                     Refusal::Damaged(why) => refuse(dir, &why),

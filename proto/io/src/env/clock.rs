@@ -1,0 +1,30 @@
+//! The one file that reads clocks.
+//!
+//! Leases are counted on `CLOCK_BOOTTIME`, which goes on while a machine sleeps (docs/internals/leases.md). Waiting is tokio's
+//! business (`tokio::time::sleep`), which a simulation runs in virtual time.
+
+use capstan_base::time::{Boot, Clock, UnixMs};
+
+/// The machine's own clocks.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RealClock;
+
+impl Clock for RealClock {
+    fn boot(&self) -> Boot {
+        let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        Boot(t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64)
+    }
+
+    fn wall(&self) -> UnixMs {
+        unix_ms(rustix::time::ClockId::Realtime)
+    }
+
+    fn wall_lately(&self) -> UnixMs {
+        unix_ms(rustix::time::ClockId::RealtimeCoarse)
+    }
+}
+
+fn unix_ms(clock: rustix::time::ClockId) -> UnixMs {
+    let t = rustix::time::clock_gettime(clock);
+    UnixMs(t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000)
+}
