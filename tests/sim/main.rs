@@ -150,6 +150,8 @@ fn every_choice_on_the_control_path_is_biased() {
         .expect("tests/sim lies in the workspace");
     let folders = [
         "proto/src",
+        "proto/base/src",
+        "proto/io/src",
         "meta/src",
         "node/src/control",
         "node/engine/src/view",
