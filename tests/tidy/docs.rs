@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Folders whose files are named in documents as `folder/…`.
-const FOLDERS: [&str; 8] = ["proto/", "meta/", "node/", "cli/", "jepsen/", "tests/", "docs/", ".ci/"];
+const FOLDERS: [&str; 9] =
+    ["proto/", "meta/", "node/", "cli/", "jepsen/", "bench/", "tests/", "docs/", ".ci/"];
 
 /// Relative links, and paths in back-quotes, that lead nowhere.
 pub(crate) fn dead_links(top: &Path, path: &str, text: &str) -> Vec<String> {

@@ -158,7 +158,7 @@ fn nothing_is_left_for_later_in_the_code() {
 
 #[test]
 fn tests_skip_only_through_the_testkit() {
-    let is_exempt = |path: &str| path == "testkit/src/skip.rs" || path.starts_with("tests/bench/");
+    let is_exempt = |path: &str| path == "testkit/src/skip.rs" || path.starts_with("bench/");
     let marker = concat!("\"skip", "ped:");
     let printing = sources()
         .into_iter()
@@ -280,7 +280,7 @@ fn the_commands_of_the_readme_are_the_ones_that_the_gate_runs() {
 fn scripts_say_what_runs_them_and_stop_at_unset_names() {
     let top = top();
     let mut paths = Vec::new();
-    for dir in [".ci", "tests/bench", "tests/real-clients", "tests/garbage"] {
+    for dir in [".ci", "bench", "tests/real-clients", "tests/garbage"] {
         if top.join(dir).is_dir() {
             walk(&top.join(dir), &mut paths);
         }

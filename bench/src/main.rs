@@ -43,7 +43,7 @@ static ALLOCATOR: capstan_node::store::raw::Heap = capstan_node::store::raw::Hea
 
 /// Capstan beside Redis, in the same run.
 #[derive(Parser)]
-#[command(name = "capstan-bench", about, long_about = None)]
+#[command(name = "capstan-bench", long_about = None)]
 struct Args {
     #[command(subcommand)]
     scenario: Scenario,
