@@ -99,12 +99,14 @@ pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
 /// Shows the changes after which a key has exactly this value, whatever it had before, to readers of a level. From the
 /// second one on nothing is missing in between: the first piece replaces what was there, the others add to it.
 pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
-    if matches!(Value::of(entry), Value::Text(_)) {
-        return all(entry, each);
-    }
-    if matches!(entry.kind(), Kind::Stream | Kind::Array) {
-        each(Change::Key(KeyChange::Room(Room::like(entry))));
-        return all(entry, each);
+    match entry.kind() {
+        Kind::Text => return all(entry, each),
+        // `Put` cannot carry these types, so an empty value replaces the old one.
+        Kind::Stream | Kind::Array => {
+            each(Change::Key(KeyChange::Room(Room::like(entry))));
+            return all(entry, each);
+        }
+        Kind::Hash | Kind::List | Kind::Set | Kind::Zset => {}
     }
     if level < Level::SECOND {
         each(Change::DELETE);
@@ -132,11 +134,7 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
 /// The feature level from which a value may exist.
 #[must_use]
 pub fn level(entry: &Entry) -> Level {
-    if matches!(entry.kind(), Kind::Stream | Kind::Array) || field_expiry::earliest(entry).is_some() {
-        Level::SIXTH
-    } else {
-        Level::FIRST
-    }
+    if field_expiry::earliest(entry).is_some() { Level::SIXTH } else { entry.kind().level() }
 }
 
 /// What an element costs beside its own bytes.

@@ -227,10 +227,15 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(effect.key);
     out.extend_from_slice(first);
     out.extend_from_slice(second);
-    if let Change::Stream(change) = &effect.change {
-        finish(start, out, |out| change.encode(out));
-    } else if let Change::Array(change) = &effect.change {
-        finish(start, out, |out| change.encode(out));
+    match &effect.change {
+        Change::Stream(change) => finish(start, out, |out| change.encode(out)),
+        Change::Array(change) => finish(start, out, |out| change.encode(out)),
+        Change::Key(_)
+        | Change::Text(_)
+        | Change::Hash(_)
+        | Change::List(_)
+        | Change::Set(_)
+        | Change::Zset(_) => {}
     }
 }
 

@@ -138,10 +138,10 @@ impl<'a> Change<'a> {
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
-            Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. })
-            | Self::Stream(_)
-            | Self::Array(_)
-            | Self::Key(KeyChange::Room(Room { kind: Kind::Stream | Kind::Array, .. })) => Level::SIXTH,
+            Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) => Level::SIXTH,
+            Self::Stream(_) => Kind::Stream.level(),
+            Self::Array(_) => Kind::Array.level(),
+            Self::Key(KeyChange::Room(room)) => room.kind.level(),
             Self::Key(_) | Self::Text(_) | Self::Hash(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) => {
                 Level::FIRST
             }

@@ -32,6 +32,7 @@ pub use zset::Zset;
 use super::effect::Change;
 use super::hash::Hasher;
 use super::raw::Entry;
+use capstan_base::level::Level;
 use packed::Packed;
 use table::{Table, Text};
 
@@ -62,8 +63,21 @@ pub enum Kind {
 
 impl Kind {
     /// Every type there is, by its number.
-    pub const ALL: [Self; 7] =
-        [Self::Text, Self::Hash, Self::List, Self::Set, Self::Zset, Self::Stream, Self::Array];
+    pub const ALL: [Self; 7] = match Self::Text {
+        // The match exists so that a new type fails to compile here. Add it to both the pattern and the list.
+        Self::Text | Self::Hash | Self::List | Self::Set | Self::Zset | Self::Stream | Self::Array => {
+            [Self::Text, Self::Hash, Self::List, Self::Set, Self::Zset, Self::Stream, Self::Array]
+        }
+    };
+
+    /// Returns the lowest feature level at which a value of this type may exist.
+    #[must_use]
+    pub const fn level(self) -> Level {
+        match self {
+            Self::Text | Self::Hash | Self::List | Self::Set | Self::Zset => Level::FIRST,
+            Self::Stream | Self::Array => Level::SIXTH,
+        }
+    }
 
     /// As TYPE and SCAN call it.
     #[must_use]

@@ -75,35 +75,33 @@ impl Parts {
         level: Level,
         mut put: impl FnMut(Change<'_>),
     ) -> Went {
-        if let Some(Object::Stream(stream)) = entry.object() {
-            let walk = self.walk.get_or_insert_with(|| {
-                put(blank(entry, level));
-                Walk::default()
-            });
-            // Each effect names the key.
-            let most = bytes / (1 + entry.key().len() / 32);
-            let goes_on = walk.part(stream, most, &mut |change| put(Change::Stream(change)));
-            return if goes_on { Went::On } else { Went::ToTheEnd };
-        }
-        if let Some(Object::Array(array)) = entry.object() {
-            if self.indexes.is_none() {
-                put(blank(entry, level));
+        let seen = match entry.object() {
+            None => return self.of_text(entry.value(), bytes, put),
+            Some(Object::Stream(stream)) => {
+                let walk = self.walk.get_or_insert_with(|| {
+                    put(blank(entry, level));
+                    Walk::default()
+                });
+                // Each effect names the key.
+                let most = bytes / (1 + entry.key().len() / 32);
+                let goes_on = walk.part(stream, most, &mut |change| put(Change::Stream(change)));
+                return if goes_on { Went::On } else { Went::ToTheEnd };
             }
-            return self.of_array(array, bytes / (1 + entry.key().len() / 32), put);
-        }
-        let seen = entry.object().map(|object| match object {
-            Object::List(list) => Seen::List(list.wear),
-            Object::Hash(_) | Object::Set(_) | Object::Zset(_) | Object::Stream(_) | Object::Array(_) => {
-                Seen::Moves(object.moves())
+            Some(Object::Array(array)) => {
+                if self.indexes.is_none() {
+                    put(blank(entry, level));
+                }
+                return self.of_array(array, bytes / (1 + entry.key().len() / 32), put);
             }
-        });
+            Some(Object::List(list)) => Seen::List(list.wear),
+            Some(table @ (Object::Hash(_) | Object::Set(_) | Object::Zset(_))) => Seen::Moves(table.moves()),
+        };
         let from = match (self.seen, seen) {
-            (_, None) => return self.of_text(entry.value(), bytes, put),
-            (Some(Seen::Moves(then)), Some(Seen::Moves(now))) => {
+            (Some(Seen::Moves(then)), Seen::Moves(now)) => {
                 (then == now).then_some((self.at, Spoilt::Exactly(0)))
             }
-            (Some(Seen::List(then)), Some(Seen::List(now))) => now.since(then, self.at),
-            (None | Some(Seen::Moves(_) | Seen::List(_)), Some(_)) => None,
+            (Some(Seen::List(then)), Seen::List(now)) => now.since(then, self.at),
+            (None | Some(Seen::Moves(_) | Seen::List(_)), _) => None,
         };
         let left = entry.object().map_or(0, Object::len).saturating_sub(from.map_or(0, |(at, _)| at));
         // A list that changes faster than it is copied gets larger parts, or there would be no last one.
@@ -133,7 +131,7 @@ impl Parts {
         let Some(Place(at)) = rebuild::part(entry, from, most.max(1), &mut put) else {
             return Went::ToTheEnd;
         };
-        (self.at, self.seen) = (at, seen);
+        (self.at, self.seen) = (at, Some(seen));
         Went::On
     }
 
