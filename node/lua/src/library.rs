@@ -226,7 +226,7 @@ fn named_arguments(call: &Call<'_>, table: &Table) -> mlua::Result<Registration>
 }
 
 fn flags(names: &Table) -> mlua::Result<Flags> {
-    names.sequence_values::<Value>().try_fold(Flags::NONE, |flags, name| {
+    names.sequence_values::<Value>().try_fold(Flags::empty(), |flags, name| {
         let flag = name?.as_string().and_then(|name| Flags::named(&name.as_bytes().to_ascii_lowercase()));
         Ok(flags | flag.ok_or_else(|| refusal("unknown flag given"))?)
     })

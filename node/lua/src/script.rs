@@ -55,24 +55,24 @@ impl fmt::Display for Sha {
     }
 }
 
-/// What a script or a function declares about itself.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Flags(u8);
+bitflags::bitflags! {
+    /// What a script or a function declares about itself.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    pub struct Flags: u8 {
+        /// `no-writes`: it only reads.
+        const NO_WRITES = 1;
+        /// `allow-oom`: it may run when memory is full.
+        const ALLOW_OOM = 1 << 1;
+        /// `allow-stale`: it may run on a replica that has lost its primary.
+        const ALLOW_STALE = 1 << 2;
+        /// `no-cluster`: it must not run in a cluster.
+        const NO_CLUSTER = 1 << 3;
+        /// `allow-cross-slot-keys`: it may use keys of several slots.
+        const ALLOW_CROSS_SLOT_KEYS = 1 << 4;
+    }
+}
 
 impl Flags {
-    /// No flag.
-    pub const NONE: Self = Self(0);
-    /// `no-writes`: it only reads.
-    pub const NO_WRITES: Self = Self(1);
-    /// `allow-oom`: it may run when memory is full.
-    pub const ALLOW_OOM: Self = Self(2);
-    /// `allow-stale`: it may run on a replica that has lost its primary.
-    pub const ALLOW_STALE: Self = Self(4);
-    /// `no-cluster`: it must not run in a cluster.
-    pub const NO_CLUSTER: Self = Self(8);
-    /// `allow-cross-slot-keys`: it may use keys of several slots.
-    pub const ALLOW_CROSS_SLOT_KEYS: Self = Self(16);
-
     const NAMES: [(Self, &str); 5] = [
         (Self::NO_WRITES, "no-writes"),
         (Self::ALLOW_OOM, "allow-oom"),
@@ -81,28 +81,13 @@ impl Flags {
         (Self::ALLOW_CROSS_SLOT_KEYS, "allow-cross-slot-keys"),
     ];
 
-    /// Whether all of `other` are set.
-    #[inline]
-    #[must_use]
-    pub const fn has(self, other: Self) -> bool {
-        self.0 & other.0 == other.0
-    }
-
     /// The names of the flags that are set, in the order of FUNCTION LIST.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        Self::NAMES.into_iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| name)
+        Self::NAMES.into_iter().filter(move |(flag, _)| self.contains(*flag)).map(|(_, name)| name)
     }
 
     pub(crate) fn named(name: &[u8]) -> Option<Self> {
         Self::NAMES.into_iter().find(|(_, known)| known.as_bytes() == name).map(|(flag, _)| flag)
-    }
-}
-
-impl std::ops::BitOr for Flags {
-    type Output = Self;
-
-    fn bitor(self, other: Self) -> Self {
-        Self(self.0 | other.0)
     }
 }
 
@@ -177,7 +162,7 @@ fn shebang_flags(line: &[u8]) -> Result<Flags, Error> {
     if engine != "#!lua" {
         return Err(Error::err(format!("Unexpected engine in script shebang: {engine}")));
     }
-    let mut flags = Flags::NONE;
+    let mut flags = Flags::empty();
     for option in options {
         let names = option
             .strip_prefix("flags=")

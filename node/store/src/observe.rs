@@ -88,8 +88,8 @@ impl Observers {
 
     /// Selects the events to raise. Without `K` or `E` there is no channel for them, and none is raised.
     pub fn select(&self, classes: Class) {
-        let has_channel = classes.has(Class::KEYSPACE) || classes.has(Class::KEYEVENT);
-        self.replace(CLASSES, if has_channel { classes.0.into() } else { 0 });
+        let has_channel = classes.intersects(Class::KEYSPACE | Class::KEYEVENT);
+        self.replace(CLASSES, if has_channel { classes.bits().into() } else { 0 });
     }
 
     /// Sets how many clients have tracking on, and how many of them in broadcast mode.
@@ -122,7 +122,7 @@ impl Observers {
 
     #[inline]
     pub(crate) fn classes(&self) -> Class {
-        Class((self.wanted.load(Relaxed) & CLASSES) as u16)
+        Class::from_bits_retain((self.wanted.load(Relaxed) & CLASSES) as u16)
     }
 
     pub(crate) fn broadcasts(&self) -> bool {

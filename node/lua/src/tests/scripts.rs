@@ -130,7 +130,7 @@ fn a_shebang_line_gives_flags_or_an_error() {
     let flags =
         |source: &str| Script::new(source.as_bytes()).map(|script| script.flags()).map_err(|error| error.0);
     assert_eq!(flags("return 1"), Ok(None));
-    assert_eq!(flags("#!lua flags=\n"), Ok(Some(Flags::NONE)));
+    assert_eq!(flags("#!lua flags=\n"), Ok(Some(Flags::empty())));
     assert_eq!(flags("#!lua flags=no-writes,allow-oom\n"), Ok(Some(Flags::NO_WRITES | Flags::ALLOW_OOM)));
     for (source, error) in [
         ("#!lua", "ERR Invalid script shebang"),

@@ -57,8 +57,16 @@ const OP_ZSET_SET: u8 = 27;
 const OP_ZSET_REMOVE: u8 = 28;
 const OP_HASH_SET_EXPIRING: u8 = 29;
 const OP_HASH_EXPIRE: u8 = 30;
-const FLAG_DB: u8 = 1;
-const FLAG_EXPIRES: u8 = 2;
+
+bitflags::bitflags! {
+    /// The optional fields that follow the head of an encoded effect.
+    #[derive(Clone, Copy)]
+    struct Flags: u8 {
+        const DB = 1;
+        const EXPIRES = 1 << 1;
+    }
+}
+
 const HEAD: usize = 12;
 /// A marker's value: its copy and its piece.
 const MARKER: usize = 16;
@@ -201,18 +209,19 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     let mut place = [0; MARKER];
     let Parts { op, expires, number, score, value: [first, second] } = Parts::of(effect.change, &mut place);
     let value_len = first.len() + second.len();
-    let db = u8::from(effect.db != 0) * FLAG_DB;
-    let flags = db | (u8::from(expires.is_some()) * FLAG_EXPIRES);
+    let mut flags = Flags::empty();
+    flags.set(Flags::DB, effect.db != 0);
+    flags.set(Flags::EXPIRES, expires.is_some());
     let mut head = [0; HEAD];
     head[0] = op;
-    head[1] = flags;
+    head[1] = flags.bits();
     head[2..4].copy_from_slice(&effect.slot.number().to_le_bytes());
     head[4..8].copy_from_slice(&(effect.key.len() as u32).to_le_bytes());
     head[8..12].copy_from_slice(&(value_len as u32).to_le_bytes());
     out.reserve(HEAD + BETWEEN_MAX + effect.key.len() + value_len);
     let start = out.len();
     out.extend_from_slice(&head);
-    if db != 0 {
+    if flags.contains(Flags::DB) {
         out.push(effect.db);
     }
     if let Some(expires) = expires {
@@ -259,11 +268,11 @@ pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     let value_len = u32::from_le_bytes([head[8], head[9], head[10], head[11]]) as usize;
     let may_expire =
         matches!(op, OP_SET | OP_EXPIRE | OP_PUT | OP_ROOM | OP_HASH_SET_EXPIRING | OP_HASH_EXPIRE);
-    if flags & !(FLAG_DB | FLAG_EXPIRES) != 0 || (flags & FLAG_EXPIRES != 0 && !may_expire) {
-        return Err(DecodeError::Flags(op, flags));
-    }
-    let ([db], rest) = if flags & FLAG_DB != 0 { take::<1>(rest)? } else { ([0], rest) };
-    let (expires, rest) = if flags & FLAG_EXPIRES != 0 {
+    let flags = Flags::from_bits(flags)
+        .filter(|flags| may_expire || !flags.contains(Flags::EXPIRES))
+        .ok_or(DecodeError::Flags(op, flags))?;
+    let ([db], rest) = if flags.contains(Flags::DB) { take::<1>(rest)? } else { ([0], rest) };
+    let (expires, rest) = if flags.contains(Flags::EXPIRES) {
         let (at, rest) = take::<8>(rest)?;
         (Some(UnixMs(u64::from_le_bytes(at))), rest)
     } else {

@@ -10,9 +10,42 @@ use crate::{Access, Change, Data, Effect, Lane, observe};
 use capstan_base::slot::Slot;
 use std::fmt::{self, Write as _};
 
-/// A set of the letters of `notify-keyspace-events`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Class(pub(crate) u16);
+bitflags::bitflags! {
+    /// A set of the letters of `notify-keyspace-events`.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct Class: u16 {
+        /// `g`: commands for keys of any type.
+        const GENERIC = 1;
+        /// `$`: string commands.
+        const STRING = 1 << 1;
+        /// `l`: list commands.
+        const LIST = 1 << 2;
+        /// `s`: set commands.
+        const SET = 1 << 3;
+        /// `h`: hash commands.
+        const HASH = 1 << 4;
+        /// `z`: sorted set commands.
+        const ZSET = 1 << 5;
+        /// `x`: a key expired.
+        const EXPIRED = 1 << 6;
+        /// `e`: a key was evicted.
+        const EVICTED = 1 << 7;
+        /// `t`: stream commands.
+        const STREAM = 1 << 8;
+        /// `d`: module types. The letter is accepted, and nothing raises it.
+        const MODULE = 1 << 9;
+        /// `n`: a key was created.
+        const NEW = 1 << 10;
+        /// `m`: a read found no key.
+        const MISS = 1 << 11;
+        /// `K`: publish on `__keyspace@<db>__:<key>`.
+        const KEYSPACE = 1 << 12;
+        /// `E`: publish on `__keyevent@<db>__:<event>`.
+        const KEYEVENT = 1 << 13;
+        /// `a`: array commands.
+        const ARRAY = 1 << 14;
+    }
+}
 
 /// The classes that `A` stands for, in the order in which Redis shows them.
 const IN_ALL: [(char, Class); 11] = [
@@ -37,59 +70,23 @@ const OTHERS: [(char, Class); 4] =
 pub struct UnknownClass;
 
 impl Class {
-    /// `g`: commands for keys of any type.
-    pub const GENERIC: Self = Self(1);
-    /// `$`: string commands.
-    pub const STRING: Self = Self(1 << 1);
-    /// `l`: list commands.
-    pub const LIST: Self = Self(1 << 2);
-    /// `s`: set commands.
-    pub const SET: Self = Self(1 << 3);
-    /// `h`: hash commands.
-    pub const HASH: Self = Self(1 << 4);
-    /// `z`: sorted set commands.
-    pub const ZSET: Self = Self(1 << 5);
-    /// `x`: a key expired.
-    pub const EXPIRED: Self = Self(1 << 6);
-    /// `e`: a key was evicted.
-    pub const EVICTED: Self = Self(1 << 7);
-    /// `t`: stream commands.
-    pub const STREAM: Self = Self(1 << 8);
-    /// `d`: module types. The letter is accepted, and nothing raises it.
-    pub const MODULE: Self = Self(1 << 9);
-    /// `n`: a key was created.
-    pub const NEW: Self = Self(1 << 10);
-    /// `m`: a read found no key.
-    pub const MISS: Self = Self(1 << 11);
-    /// `K`: publish on `__keyspace@<db>__:<key>`.
-    pub const KEYSPACE: Self = Self(1 << 12);
-    /// `E`: publish on `__keyevent@<db>__:<event>`.
-    pub const KEYEVENT: Self = Self(1 << 13);
-    /// `a`: array commands.
-    pub const ARRAY: Self = Self(1 << 14);
-    const ALL: Self = Self(((1 << 10) - 1) | Self::ARRAY.0);
+    /// `A`: the classes of [`IN_ALL`]. Unlike [`Self::all`], it leaves out `n`, `m`, `K` and `E`.
+    const ALL: Self = Self::from_bits_retain((1 << 10) - 1).union(Self::ARRAY);
 
     /// Reads the value of the setting.
     pub fn parse(letters: &str) -> Result<Self, UnknownClass> {
         letters.chars().try_fold(Self::default(), |set, letter| {
             let mut known = IN_ALL.iter().chain(&OTHERS).chain(&[('A', Self::ALL)]);
             let (_, class) = known.find(|(name, _)| *name == letter).ok_or(UnknownClass)?;
-            Ok(Self(set.0 | class.0))
+            Ok(set | *class)
         })
-    }
-
-    /// Whether all of `other` is in this set.
-    #[inline]
-    #[must_use]
-    pub const fn has(self, other: Self) -> bool {
-        self.0 & other.0 == other.0
     }
 }
 
 impl fmt::Display for Class {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first: &[_] = if self.has(Self::ALL) { &[('A', Self::ALL)] } else { &IN_ALL };
-        let mut shown = first.iter().chain(&OTHERS).filter(|(_, class)| self.has(*class));
+        let first: &[_] = if self.contains(Self::ALL) { &[('A', Self::ALL)] } else { &IN_ALL };
+        let mut shown = first.iter().chain(&OTHERS).filter(|(_, class)| self.contains(*class));
         shown.try_for_each(|(letter, _)| f.write_char(*letter))
     }
 }
@@ -109,7 +106,7 @@ impl Lane {
     #[inline]
     pub fn notify(&self, db: u8, class: Class, name: &'static str, key: &[u8]) {
         let observers = self.watchers.observers();
-        if observers.classes().has(class) {
+        if observers.classes().contains(class) {
             observers.raise(db, name, key);
         }
     }
@@ -118,7 +115,7 @@ impl Lane {
     #[inline]
     pub(crate) fn notify_new(&self, slot: Slot, db: u8, key: &[u8]) {
         let observers = self.watchers.observers();
-        if observers.classes().has(Class::NEW) && self.slot(slot).access() != Access::Staged {
+        if observers.classes().contains(Class::NEW) && self.slot(slot).access() != Access::Staged {
             observers.raise(db, "new", key);
         }
     }
@@ -129,14 +126,14 @@ impl Data<'_> {
     #[inline]
     #[must_use]
     pub fn raises_events(&self) -> bool {
-        self.lanes.observers().classes() != Class::default()
+        !self.lanes.observers().classes().is_empty()
     }
 
     /// Raises an event about a key that the command has changed, if its class is selected.
     #[inline]
     pub fn notify(&self, class: Class, name: &'static str, key: Key<'_>) {
         let observers = self.lanes.observers();
-        if observers.classes().has(class) {
+        if observers.classes().contains(class) {
             observers.raise(self.db, name, key.bytes);
         }
     }
@@ -155,7 +152,7 @@ impl Data<'_> {
 
     /// Raises `new` if a key exists whose value is about to be replaced: Redis deletes such a key and adds it again.
     pub fn notify_replaced(&mut self, key: Key<'_>) {
-        if self.lanes.observers().classes().has(Class::NEW) && self.peek(key).is_some() {
+        if self.lanes.observers().classes().contains(Class::NEW) && self.peek(key).is_some() {
             self.notify(Class::NEW, "new", key);
         }
     }
