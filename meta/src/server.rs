@@ -305,7 +305,13 @@ async fn take_part(
     host.sit(Seated { raft: raft.clone(), controller: Arc::clone(&controller) });
     let mut leading = JoinSet::new();
     leading.spawn(duties(raft.clone()));
-    leading.spawn(members::relocation::run(raft.clone(), config.clone()));
+    let relocation = members::relocation::Config {
+        id: config.id,
+        announce: config.announce.clone(),
+        peers: config.peers.clone(),
+        secret: config.secret.clone(),
+    };
+    leading.spawn(members::relocation::run(raft.clone(), relocation));
     leading.spawn(maintenance::run(raft.clone(), controller.clone()));
     leading.spawn(controller.run());
     let ended = tokio::select! {

@@ -1,6 +1,6 @@
 //! What the subcommands say of strict shards. Pure.
 
-use super::health::Finding;
+use super::finding::Finding;
 use super::view::{self, View};
 use crate::output::counted;
 use capstan_meta::state::in_sync;

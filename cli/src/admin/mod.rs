@@ -6,6 +6,7 @@
 pub(crate) mod admission;
 pub(crate) mod change;
 pub(crate) mod client;
+mod finding;
 #[cfg(test)]
 mod fixtures;
 pub(crate) mod formation;

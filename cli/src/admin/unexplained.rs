@@ -1,7 +1,7 @@
 //! Keys that a primary holds in slots of other shards, with no migration and no open slot to explain them (rule `free-on-release`).
 
 use super::client::{AskError, Client};
-use super::health::Finding;
+use super::finding::Finding;
 use super::view::View;
 use crate::output::counted;
 use capstan_proto::ids::Version;

@@ -6,8 +6,9 @@
 //! search ends if two servers answer for one directory, and only servers of the list are asked to record an address.
 
 use super::ask_all;
+use crate::bootstrap::Peer;
 use crate::raft::{MemberRow, MetaRaft};
-use crate::server::MetaConfig;
+use capstan_proto::auth::Secret;
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::change_members_request::Change;
 use capstan_proto::rpc::{redirect, transport, v1};
@@ -20,8 +21,18 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How long a server may take to answer the request to record an address.
 const ASK_LIMIT: Duration = Duration::from_secs(8);
 
+/// The flags of this server that the search needs.
+pub(crate) struct Config {
+    /// This server's number in `peers`.
+    pub(crate) id: u64,
+    /// The address at which the other servers reach this one now.
+    pub(crate) announce: Option<String>,
+    pub(crate) peers: Vec<Peer>,
+    pub(crate) secret: Secret,
+}
+
 /// Runs until every member answers at its recorded address. Does nothing if `--peers` agrees with the record.
-pub(crate) async fn run(raft: MetaRaft, config: MetaConfig) {
+pub(crate) async fn run(raft: MetaRaft, config: Config) {
     while raft.members().is_empty() {
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -66,7 +77,7 @@ pub(crate) async fn run(raft: MetaRaft, config: MetaConfig) {
 }
 
 /// Whether `--peers` gives a member, or this server, another address than the recorded one.
-fn disagrees(raft: &MetaRaft, config: &MetaConfig) -> bool {
+fn disagrees(raft: &MetaRaft, config: &Config) -> bool {
     raft.members().iter().any(|row| {
         let listed_as = if row.id == raft.me() { config.id } else { row.id.0 };
         config.peers.iter().any(|peer| peer.id == listed_as && peer.address != row.node.address)
@@ -96,7 +107,7 @@ fn note_found(listed: &[(&str, v1::ServerStatus)], missing: &[MemberRow], found:
 
 /// Asks the leader to record this server's address. It tries every server of `--peers`: a server that has moved hears from no
 /// leader, and a redirect may name an old address.
-async fn record(raft: &MetaRaft, config: &MetaConfig, address: &str) -> Result<(), String> {
+async fn record(raft: &MetaRaft, config: &Config, address: &str) -> Result<(), String> {
     let mut why = "no leader answers".to_owned();
     for peer in &config.peers {
         match ask(raft, config, &peer.address, address).await {
@@ -108,7 +119,7 @@ async fn record(raft: &MetaRaft, config: &MetaConfig, address: &str) -> Result<(
     Err(why)
 }
 
-async fn ask(raft: &MetaRaft, config: &MetaConfig, server: &str, address: &str) -> Result<(), Status> {
+async fn ask(raft: &MetaRaft, config: &Config, server: &str, address: &str) -> Result<(), Status> {
     let mut id = vec![0; 16];
     raft.env().random.fill(&mut id);
     let request = v1::ChangeMembersRequest {

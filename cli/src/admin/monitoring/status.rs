@@ -3,7 +3,8 @@
 //! What is wrong is judged in [`health`]; here it is counted and put into lines.
 
 use crate::admin::client::{Client, connect};
-use crate::admin::health::{self, Finding};
+use crate::admin::finding::Finding;
+use crate::admin::health;
 use crate::admin::migration::MigrationProgress;
 use crate::admin::view::{Role, View};
 use crate::admin::{in_sync, levels, names};

@@ -4,7 +4,7 @@
 
 use super::status::{self, StatusReport};
 use crate::admin::client::connect;
-use crate::admin::health::Finding;
+use crate::admin::finding::Finding;
 use crate::args::options::Ask;
 use crate::output::{self, Ended};
 use capstan_proto::env::Env;

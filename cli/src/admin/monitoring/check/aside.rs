@@ -1,6 +1,6 @@
 //! What `capstan check` says of data that nodes have set aside (rule `set-aside-only-copy`). Pure.
 
-use crate::admin::health::Finding;
+use crate::admin::finding::Finding;
 use crate::admin::view::View;
 use crate::output;
 use capstan_node::persistence::aside::entries::Reason;

@@ -1,6 +1,6 @@
 //! TLS certificates that have expired, or will soon.
 
-use crate::admin::health::Finding;
+use crate::admin::finding::Finding;
 use crate::admin::view::View;
 use crate::output;
 use capstan_proto::env::UnixMs;

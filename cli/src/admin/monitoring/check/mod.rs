@@ -8,7 +8,8 @@ mod passwords;
 mod settings;
 
 use crate::admin::client::connect;
-use crate::admin::health::{self, Finding};
+use crate::admin::finding::Finding;
+use crate::admin::health;
 use crate::admin::plan::machine;
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::{self, Role, View, address};

@@ -1,6 +1,6 @@
 //! Nodes whose `requirepass` differs. They report a tag of it, never the password.
 
-use crate::admin::health::Finding;
+use crate::admin::finding::Finding;
 use crate::admin::view::View;
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Cluster-wide settings for which a node's own configuration has another value than the cluster.
 
-use crate::admin::health::Finding;
+use crate::admin::finding::Finding;
 use crate::admin::view::View;
 use std::collections::BTreeMap;
 
