@@ -14,10 +14,10 @@
 //!
 //! The value of HashSet is field and value together; that of ListRemove are indices of four bytes each; that of Put is
 //! described in `store/object/whole.rs`; that of Rename is the other key. Put and Rename are written only where everybody
-//! reads them: [`capstan_proto::level::Level::SECOND`]. Clear has neither key nor value, and is written from
-//! [`capstan_proto::level::Level::THIRD`] on. Room has the type as its number (0: a string) and the size as its value, four
-//! bytes, and is written from [`capstan_proto::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
-//! value; it is written from [`capstan_proto::level::Level::SIXTH`] on. So are the effects on streams, whose values
+//! reads them: [`capstan_base::level::Level::SECOND`]. Clear has neither key nor value, and is written from
+//! [`capstan_base::level::Level::THIRD`] on. Room has the type as its number (0: a string) and the size as its value, four
+//! bytes, and is written from [`capstan_base::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
+//! value; it is written from [`capstan_base::level::Level::SIXTH`] on. So are the effects on streams, whose values
 //! `store/object/stream/change.rs` describes, and Room with type 5, a stream.
 //! So are those on arrays (`store/object/array/change.rs`), and Room with type 6.
 //! So are HashSetExpiring, which is HashSet with the field's deadline as its expiry, and HashExpire, whose value is the field.
@@ -27,9 +27,9 @@
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
 use super::object::{End, Kind, Room, Score, Whole, array, hash, list, set, stream, zset};
-use capstan_proto::env::UnixMs;
-use capstan_proto::slot::Slot;
-use capstan_proto::topology::SlotVersion;
+use capstan_base::slot::Slot;
+use capstan_base::slot_version::SlotVersion;
+use capstan_base::time::UnixMs;
 
 const OP_SET: u8 = 1;
 const OP_WRITE: u8 = 2;
@@ -57,8 +57,16 @@ const OP_ZSET_SET: u8 = 27;
 const OP_ZSET_REMOVE: u8 = 28;
 const OP_HASH_SET_EXPIRING: u8 = 29;
 const OP_HASH_EXPIRE: u8 = 30;
-const FLAG_DB: u8 = 1;
-const FLAG_EXPIRES: u8 = 2;
+
+bitflags::bitflags! {
+    /// The optional fields that follow the head of an encoded effect.
+    #[derive(Clone, Copy)]
+    struct Flags: u8 {
+        const DB = 1;
+        const EXPIRES = 1 << 1;
+    }
+}
+
 const HEAD: usize = 12;
 /// A marker's value: its copy and its piece.
 const MARKER: usize = 16;
@@ -201,18 +209,19 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     let mut place = [0; MARKER];
     let Parts { op, expires, number, score, value: [first, second] } = Parts::of(effect.change, &mut place);
     let value_len = first.len() + second.len();
-    let db = u8::from(effect.db != 0) * FLAG_DB;
-    let flags = db | (u8::from(expires.is_some()) * FLAG_EXPIRES);
+    let mut flags = Flags::empty();
+    flags.set(Flags::DB, effect.db != 0);
+    flags.set(Flags::EXPIRES, expires.is_some());
     let mut head = [0; HEAD];
     head[0] = op;
-    head[1] = flags;
+    head[1] = flags.bits();
     head[2..4].copy_from_slice(&effect.slot.number().to_le_bytes());
     head[4..8].copy_from_slice(&(effect.key.len() as u32).to_le_bytes());
     head[8..12].copy_from_slice(&(value_len as u32).to_le_bytes());
     out.reserve(HEAD + BETWEEN_MAX + effect.key.len() + value_len);
     let start = out.len();
     out.extend_from_slice(&head);
-    if db != 0 {
+    if flags.contains(Flags::DB) {
         out.push(effect.db);
     }
     if let Some(expires) = expires {
@@ -227,10 +236,15 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(effect.key);
     out.extend_from_slice(first);
     out.extend_from_slice(second);
-    if let Change::Stream(change) = &effect.change {
-        finish(start, out, |out| change.encode(out));
-    } else if let Change::Array(change) = &effect.change {
-        finish(start, out, |out| change.encode(out));
+    match &effect.change {
+        Change::Stream(change) => finish(start, out, |out| change.encode(out)),
+        Change::Array(change) => finish(start, out, |out| change.encode(out)),
+        Change::Key(_)
+        | Change::Text(_)
+        | Change::Hash(_)
+        | Change::List(_)
+        | Change::Set(_)
+        | Change::Zset(_) => {}
     }
 }
 
@@ -254,11 +268,11 @@ pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     let value_len = u32::from_le_bytes([head[8], head[9], head[10], head[11]]) as usize;
     let may_expire =
         matches!(op, OP_SET | OP_EXPIRE | OP_PUT | OP_ROOM | OP_HASH_SET_EXPIRING | OP_HASH_EXPIRE);
-    if flags & !(FLAG_DB | FLAG_EXPIRES) != 0 || (flags & FLAG_EXPIRES != 0 && !may_expire) {
-        return Err(DecodeError::Flags(op, flags));
-    }
-    let ([db], rest) = if flags & FLAG_DB != 0 { take::<1>(rest)? } else { ([0], rest) };
-    let (expires, rest) = if flags & FLAG_EXPIRES != 0 {
+    let flags = Flags::from_bits(flags)
+        .filter(|flags| may_expire || !flags.contains(Flags::EXPIRES))
+        .ok_or(DecodeError::Flags(op, flags))?;
+    let ([db], rest) = if flags.contains(Flags::DB) { take::<1>(rest)? } else { ([0], rest) };
+    let (expires, rest) = if flags.contains(Flags::EXPIRES) {
         let (at, rest) = take::<8>(rest)?;
         (Some(UnixMs(u64::from_le_bytes(at))), rest)
     } else {
