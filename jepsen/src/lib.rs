@@ -9,7 +9,8 @@ pub mod cluster;
 pub mod connection;
 pub mod counter;
 pub mod hosts;
-pub mod resp;
 pub mod serving;
 pub mod slots;
 pub mod sockets;
+
+pub use capstan_resp_client as resp;

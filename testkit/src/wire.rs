@@ -4,12 +4,12 @@
 
 use crate::wait::LIMIT;
 use bytes::BytesMut;
-use capstan_jepsen::resp::{Decoder, encode_command};
+use capstan_resp_client::{Decoder, encode_command};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-pub use capstan_jepsen::resp::{Value, info_field};
+pub use capstan_resp_client::{Value, info_field};
 
 /// One connection.
 pub struct Wire {

@@ -3,6 +3,7 @@
 //! The decoder goes on where it stopped (it never reads a byte twice), reserves nothing on the word of a header, and
 //! refuses what passes its [`Limits`]. It refuses streamed types (`$?`, `*?`): no server that we test sends them.
 //! Pure: no I/O. The product's own codec is another one on purpose, so that the two can disagree.
+#![forbid(unsafe_code)]
 
 use bytes::{Buf, Bytes, BytesMut};
 use std::fmt;
@@ -490,5 +491,4 @@ fn number<T: std::str::FromStr>(kind: u8, text: &[u8]) -> Result<T, DecodeError>
 }
 
 #[cfg(test)]
-#[path = "resp_tests.rs"]
 mod tests;
