@@ -2,6 +2,8 @@
 //! and the checkers of counters and of serving traces.
 //!
 //! The program `capstan-jepsen` (`main.rs`) runs workloads under faults with it. Nothing here is linked into the product.
+//!
+//! This crate is internal to Capstan and has no stable API.
 
 #![forbid(unsafe_code)]
 

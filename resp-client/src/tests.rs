@@ -129,3 +129,27 @@ fn malformed_bytes_are_refused() {
         assert!(outcome(bytes.as_bytes(), Limits::default()).is_err(), "{bytes:?}");
     }
 }
+
+#[test]
+fn a_replica_skips_keepalives_and_reads_a_snapshot_between_replies() {
+    let mut decoder = Decoder::for_replica(Limits::default());
+    decoder.feed(b"\n+FULLRESYNC\r\n\n\n$3\r\n\nab*1\r\n$1\r\n\n\r\n");
+    assert_eq!(decoder.decode(), Ok(Some(Value::Simple("FULLRESYNC".into()))));
+    assert_eq!(decoder.take_line(), Ok(Some("$3".into())));
+    assert_eq!(decoder.take_raw(3), "\nab");
+    assert_eq!(decoder.decode(), Ok(Some(Value::Array(vec![Value::Bulk("\n".into())]))));
+    assert_eq!(decoder.buffered(), 0);
+}
+
+#[test]
+fn a_replica_refuses_resp3() {
+    let mut decoder = Decoder::for_replica(Limits::default());
+    decoder.feed(b"%1\r\n");
+    assert_eq!(decoder.decode(), Err(DecodeError::UnknownType(b'%')));
+}
+
+#[test]
+fn huge_counts_do_not_overflow_without_a_limit_on_values() {
+    let bytes = format!("*{}\r\n", i64::MAX).repeat(3);
+    assert_eq!(outcome(bytes.as_bytes(), Limits { values_max: usize::MAX, ..Limits::default() }), Ok(None));
+}

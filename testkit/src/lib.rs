@@ -1,6 +1,8 @@
 //! The library of the integration tests: ports, processes, clusters and blocking RESP clients.
 //!
 //! It depends on neither the data node nor the meta server, so the tests of every crate can use it.
+//!
+//! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]
 
 pub mod admin;

@@ -2,15 +2,20 @@
 
 use crate::resp::{self, Reply};
 use crate::{Error, Result};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use capstan_proto::env::Stream;
+use capstan_resp_client::{Decoder, Limits};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 const READ_BYTES: usize = 64 << 10;
-const LINE_MAX: usize = 64 << 10;
-const BULK_MAX: usize = u32::MAX as usize;
-const DEPTH_MAX: usize = 16;
+/// An array may have any length: memory grows only with the elements that arrive.
+const LIMITS: Limits = Limits {
+    bulk_bytes_max: u32::MAX as usize,
+    line_bytes_max: 64 << 10,
+    values_max: usize::MAX,
+    depth_max: 16,
+};
 
 pub(crate) struct Connection {
     pub(crate) reader: Reader,
@@ -19,7 +24,7 @@ pub(crate) struct Connection {
 
 pub(crate) struct Reader {
     half: ReadHalf<Stream>,
-    buffer: BytesMut,
+    decoder: Decoder,
     received: u64,
     /// What messages call the server.
     pub(crate) label: String,
@@ -36,7 +41,8 @@ impl Connection {
     pub(crate) fn new(stream: Stream, label: String, timeout: Duration) -> Self {
         let (read, write) = tokio::io::split(stream);
         let writer = Writer { half: write, label: label.clone() };
-        Self { reader: Reader { half: read, buffer: BytesMut::new(), received: 0, label, timeout }, writer }
+        let decoder = Decoder::for_replica(LIMITS);
+        Self { reader: Reader { half: read, decoder, received: 0, label, timeout }, writer }
     }
 
     pub(crate) async fn call<W: AsRef<[u8]> + Sync>(&mut self, words: &[W]) -> Result<Reply> {
@@ -69,12 +75,13 @@ impl Writer {
 impl Reader {
     /// How many bytes have been taken from the connection.
     pub(crate) fn consumed(&self) -> u64 {
-        self.received - self.buffer.len() as u64
+        self.received - self.decoder.buffered() as u64
     }
 
     async fn fill(&mut self) -> Result<()> {
-        self.buffer.reserve(READ_BYTES);
-        let why = match tokio::time::timeout(self.timeout, self.half.read_buf(&mut self.buffer)).await {
+        let buffer = self.decoder.buffer();
+        buffer.reserve(READ_BYTES);
+        let why = match tokio::time::timeout(self.timeout, self.half.read_buf(buffer)).await {
             Ok(Ok(0)) => "closed the connection".to_owned(),
             Ok(Ok(count)) => {
                 self.received += count as u64;
@@ -95,64 +102,27 @@ impl Reader {
 
     /// At least one byte, and at most `limit`.
     pub(crate) async fn some(&mut self, limit: usize) -> Result<Bytes> {
-        if self.buffer.is_empty() {
+        if self.decoder.buffered() == 0 {
             self.fill().await?;
         }
-        Ok(self.buffer.split_to(limit.min(self.buffer.len())).freeze())
+        Ok(self.decoder.take_raw(limit))
     }
 
     /// The next line that is not empty. A primary sends empty lines while it prepares a snapshot.
     pub(crate) async fn line(&mut self) -> Result<Bytes> {
         loop {
-            match self.buffer.iter().position(|byte| *byte == b'\n') {
-                Some(0) => self.buffer.advance(1),
-                Some(end) if self.buffer[end - 1] == b'\r' => {
-                    let line = self.buffer.split_to(end - 1).freeze();
-                    self.buffer.advance(2);
-                    return Ok(line);
-                }
-                None if self.buffer.len() <= LINE_MAX => self.fill().await?,
-                Some(_) | None => return Err(self.malformed()),
+            match self.decoder.take_line().map_err(|_| self.malformed())? {
+                Some(line) => return Ok(line),
+                None => self.fill().await?,
             }
         }
     }
 
-    async fn bulk(&mut self, len: usize) -> Result<Reply> {
-        // The buffer grows with the bytes that arrive, not with the length that was announced.
-        while self.buffer.len() < len + 2 {
-            self.fill().await?;
-        }
-        let bytes = self.buffer.split_to(len).freeze();
-        self.buffer.advance(2);
-        Ok(Reply::Text(bytes))
-    }
-
     pub(crate) async fn reply(&mut self) -> Result<Reply> {
-        let mut open: Vec<(usize, Vec<Reply>)> = Vec::new();
         loop {
-            let line = self.line().await?;
-            let Some((kind, rest)) = line.split_first() else { return Err(self.malformed()) };
-            let mut reply = match (kind, resp::number::<i64>(rest)) {
-                (b'+', _) => Reply::Text(line.slice(1..)),
-                (b'-', _) => Reply::Error(String::from_utf8_lossy(rest).into_owned()),
-                (b':', Some(number)) => Reply::Integer(number),
-                (b'$' | b'*', Some(-1)) => Reply::Nil,
-                (b'$', Some(len @ 0..)) if len as usize <= BULK_MAX => self.bulk(len as usize).await?,
-                (b'*', Some(0)) => Reply::Array(Vec::new()),
-                (b'*', Some(len @ 1..)) if open.len() < DEPTH_MAX => {
-                    open.push((len as usize, Vec::new()));
-                    continue;
-                }
-                _ => return Err(self.malformed()),
-            };
-            loop {
-                let Some((len, mut items)) = open.pop() else { return Ok(reply) };
-                items.push(reply);
-                if items.len() < len {
-                    open.push((len, items));
-                    break;
-                }
-                reply = Reply::Array(items);
+            match self.decoder.decode().map_err(|_| self.malformed())? {
+                Some(value) => return Reply::from_value(value).ok_or_else(|| self.malformed()),
+                None => self.fill().await?,
             }
         }
     }

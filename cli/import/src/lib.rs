@@ -2,6 +2,8 @@
 //!
 //! [`import`] and [`compare`] are the two jobs. The other modules are the client that both use: it speaks RESP2 to a single
 //! server or a cluster, and knows nothing of Capstan's meta group.
+//!
+//! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]
 
 mod client;

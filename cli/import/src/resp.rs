@@ -1,7 +1,9 @@
-//! RESP2 as a client needs it: commands out, replies in.
+//! Replies as the import sees them, and which errors it retries. The codec is [`capstan_resp_client`].
 
 use bytes::Bytes;
-use std::io::Write;
+use capstan_resp_client::{Value, encode_command};
+
+pub(crate) use capstan_resp_client::info_field as field;
 
 /// Errors after which the same command may succeed on the same or another node.
 const TRANSIENT: [&str; 9] = [
@@ -30,6 +32,27 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    /// Converts a decoded value. Returns `None` for a type that only RESP3 has.
+    pub(crate) fn from_value(value: Value) -> Option<Self> {
+        Some(match value {
+            Value::Simple(bytes) | Value::Bulk(bytes) => Self::Text(bytes),
+            Value::Error(bytes) => Self::Error(String::from_utf8_lossy(&bytes).into_owned()),
+            Value::Integer(number) => Self::Integer(number),
+            Value::Array(items) => {
+                Self::Array(items.into_iter().map(Self::from_value).collect::<Option<_>>()?)
+            }
+            Value::Null => Self::Nil,
+            Value::Map(_)
+            | Value::Set(_)
+            | Value::Push(_)
+            | Value::Double(_)
+            | Value::Boolean(_)
+            | Value::BigNumber(_)
+            | Value::Verbatim(..)
+            | Value::BulkError(_) => return None,
+        })
+    }
+
     /// The content of a status or bulk string; empty for any other reply.
     pub(crate) fn bytes(&self) -> &[u8] {
         if let Self::Text(bytes) = self { bytes } else { &[] }
@@ -54,23 +77,12 @@ impl Reply {
 /// A command as an array of bulk strings.
 pub(crate) fn encode<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
     let mut out = Vec::with_capacity(words.iter().map(|word| word.as_ref().len() + 16).sum());
-    // Writing to a vector cannot fail.
-    let _ = write!(out, "*{}\r\n", words.len());
-    for word in words.iter().map(AsRef::as_ref) {
-        let _ = write!(out, "${}\r\n", word.len());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
+    encode_command(words, &mut out);
     out
 }
 
 pub(crate) fn number<T: std::str::FromStr>(bytes: &[u8]) -> Option<T> {
     std::str::from_utf8(bytes).ok()?.parse().ok()
-}
-
-/// A field of INFO.
-pub(crate) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
 /// The databases that `INFO keyspace` lists, each with its number of keys.
