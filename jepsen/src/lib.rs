@@ -13,6 +13,5 @@ pub mod counter;
 pub mod hosts;
 pub mod serving;
 pub mod slots;
-pub mod sockets;
 
 pub use capstan_resp_client as resp;

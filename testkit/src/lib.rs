@@ -11,6 +11,7 @@ pub mod dev;
 pub mod fleet;
 pub mod ports;
 pub mod process;
+pub mod proxy;
 pub mod skip;
 pub mod talk;
 pub mod wait;

@@ -1,13 +1,13 @@
 //! Data that may exist nowhere else: it wins where it is the newest, and is set aside where something else replaces it (rule `set-aside-only-copy`).
 
 use crate::cluster::{Asked, LIMIT, Shard, alive, signal};
-use crate::proxy::Link;
 use crate::returns::fill;
 use crate::talk::ask;
 use crate::wired::{Links, Wired};
 use capstan_tests::admin::run;
 use capstan_tests::ports::local;
 use capstan_tests::process::{capstan, capstan_node_in, on_path, redis_server, wait_until};
+use capstan_tests::proxy::Link;
 use capstan_tests::wire::{encode, tell};
 use rustix::process::Signal;
 use serde_json::Value;

@@ -5,9 +5,9 @@ use crate::cluster::{Asked, TTL_FLOOR_MS, now};
 use crate::faults::{Fault, report, rounds};
 use crate::load::Load;
 use crate::pauses::{address, key_of};
-use crate::proxy::Link;
 use crate::wired::{Links, Wired};
 use capstan_tests::process::wait_until;
+use capstan_tests::proxy::Link;
 use capstan_tests::wire::tell;
 use std::time::Duration;
 

@@ -83,7 +83,7 @@ fn a_restarted_replica_waits_for_its_primary_however_late_that_returns() {
 #[test]
 fn a_replica_that_was_disconnected_waits_for_its_primary_under_a_new_meta_leader_too() {
     let (mut cluster, shard) = filled(Links::Relayed);
-    cluster.cuts.cut(crate::proxy::Link::Peers(shard.primary));
+    cluster.cuts.cut(capstan_tests::proxy::Link::Peers(shard.primary));
     replace_keys(&shard);
     let check = |cluster: &Wired| cluster.printed(&["check", "--json"]);
     cluster.wait("it is on record", || check(&cluster).contains("\"disconnected\""));
@@ -99,7 +99,7 @@ fn a_replica_that_was_disconnected_waits_for_its_primary_under_a_new_meta_leader
 fn a_replica_beyond_the_validity_factor_is_promoted_only_once_the_factor_is_0() {
     let (mut cluster, shard) = filled(Links::Relayed);
     assert_eq!(ask(shard.primary, "CONFIG SET cluster-slave-validity-factor 1"), "+OK");
-    cluster.cuts.cut(crate::proxy::Link::Peers(shard.primary));
+    cluster.cuts.cut(capstan_tests::proxy::Link::Peers(shard.primary));
     replace_keys(&shard);
     let check = |cluster: &Wired| cluster.printed(&["check", "--json"]);
     cluster.wait("it is stale", || check(&cluster).contains("than cluster-replica-validity-factor allows"));

@@ -28,7 +28,6 @@ mod moves;
 mod open;
 mod pauses;
 mod planned;
-mod proxy;
 mod pubsub;
 mod redis;
 mod restarts;

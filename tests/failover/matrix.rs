@@ -7,11 +7,11 @@
 use crate::cluster::{Asked, Shard, TTL_FLOOR_MS, alive, signal};
 use crate::load::{Load, Outcome};
 use crate::pauses::address;
-use crate::proxy::Link;
 use crate::wired::{Links, Wired};
 use capstan_proto::slot::Slot;
 use capstan_tests::matrix::{Blow, Cell, Hit, Phase, Side, table};
 use capstan_tests::process::wait_until;
+use capstan_tests::proxy::Link;
 use capstan_tests::wire::{Wire, encode, number};
 use rustix::process::Signal;
 use serde_json::Value;

@@ -3,10 +3,10 @@
 
 use crate::cluster::LIMIT;
 use crate::pauses::address;
-use crate::proxy::{CLIENTS, Cuts, Front, Link, relay};
 use crate::silence::{RATE, paced, say_lost};
 use capstan_tests::ports::PEER_OFFSET;
 use capstan_tests::process::{Server, free_port, redis_server, wait_until};
+use capstan_tests::proxy::{CLIENTS, Cuts, Front, Link, relay};
 use capstan_tests::skip;
 use capstan_tests::wait::eventually;
 use std::net::SocketAddr;

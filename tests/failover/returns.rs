@@ -3,9 +3,9 @@
 
 use crate::cluster::{Asked, Shard};
 use crate::pauses::{address, key_of};
-use crate::proxy::Link;
 use crate::talk::{Talk, ask};
 use crate::wired::{Links, Wired};
+use capstan_tests::proxy::Link;
 use capstan_tests::wire::{Wire, encode};
 
 const OLD_KEYS: usize = 20_000;

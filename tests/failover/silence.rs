@@ -5,8 +5,8 @@
 use crate::cluster::{Asked, TTL_FLOOR_MS, now};
 use crate::faults::rounds;
 use crate::load::{Load, Outcome};
-use crate::proxy::Link;
 use crate::wired::{Links, Wired};
+use capstan_tests::proxy::Link;
 use std::net::SocketAddr;
 use std::time::Duration;
 

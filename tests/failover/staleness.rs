@@ -1,10 +1,10 @@
 //! What asynchronous replication says of itself: `replica-max-lag` bounds stale reads, and a failover names what it may have lost.
 
 use crate::cluster::{Asked, now, pause, signal};
-use crate::proxy::Link;
 use crate::talk::{Talk, ask};
 use crate::wired::{Links, Wired};
 use capstan_proto::env::{Clock, RealClock};
+use capstan_tests::proxy::Link;
 use rustix::process::Signal;
 use serde_json::Value;
 

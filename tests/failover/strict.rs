@@ -3,9 +3,9 @@
 
 use crate::cluster::{Asked, Shard};
 use crate::load::Load;
-use crate::proxy::Link;
 use crate::talk::{Talk, ask};
 use crate::wired::{Disks, Links, Wired};
+use capstan_tests::proxy::Link;
 use rustix::process::Signal;
 use std::time::Duration;
 

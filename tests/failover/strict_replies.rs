@@ -1,9 +1,9 @@
 //! Strict mode, replies that take another way than a keyed command's: which of them wait, and which must not (I8).
 
 use crate::cluster::Asked;
-use crate::proxy::Link;
 use crate::talk::{Talk, ask};
 use crate::wired::{Links, Wired};
+use capstan_tests::proxy::Link;
 
 /// A primary that is cut off from its only replica, with the write of `k` that it has executed and cannot acknowledge.
 fn with_a_waiting_write(prepare: impl Fn(&Wired)) -> (Wired, u16, Talk) {

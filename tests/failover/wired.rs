@@ -3,12 +3,12 @@
 
 use crate::cluster::{Asked, alive, check_traces, now, pause, signal};
 use crate::device::{Device, reboot};
-use crate::proxy::{Cuts, Front, relay};
 use capstan_proto::env::cut_power;
 use capstan_tests::admin::Admin;
 use capstan_tests::fleet::{Fleet, log_tails};
 use capstan_tests::ports::{PEER_OFFSET, free_port, local};
 use capstan_tests::process::{Process, capstan};
+use capstan_tests::proxy::{Cuts, Front, relay};
 use capstan_tests::wire::tell;
 use rustix::process::Signal;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! What tests of the whole product share: the modules of `capstan-testkit`, and a few of their own.
 #![forbid(unsafe_code)]
 
-pub use capstan_testkit::{admin, deadline, dev, fleet, ports, process, skip, talk, wait, wire};
+pub use capstan_testkit::{admin, deadline, dev, fleet, ports, process, proxy, skip, talk, wait, wire};
 
 pub mod matrix;
 pub mod newer;

@@ -3,7 +3,7 @@
 //! All connections come from 127.0.0.1, so the sender is found by which of our servers owns the other end of the socket.
 
 use super::site::process_tree;
-use capstan_jepsen::sockets::{inode, is_open_in};
+use capstan_testkit::proxy::sockets::{inode, is_open_in};
 use std::collections::HashSet;
 use std::io;
 use std::net::Ipv4Addr;

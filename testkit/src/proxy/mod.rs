@@ -4,7 +4,9 @@
 //! silent, and after the cut all of it arrives. A relay knows whose connection it carries by asking the kernel which process has
 //! the other end; a connection of a process that nobody has named is never held back.
 
-use capstan_jepsen::sockets::{inode, is_open_in};
+pub mod sockets;
+
+use sockets::{inode, is_open_in};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -15,11 +17,11 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// In the place of a data node's port: the process that the clients are in. Named so, it need not be looked for again and again.
-pub(crate) const CLIENTS: u16 = 0;
+pub const CLIENTS: u16 = 0;
 
 /// What a data node, named by its port, is connected with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Link {
+pub enum Link {
     /// With the meta servers.
     Meta(u16),
     /// With the other data nodes, by whoever dialled.
@@ -28,7 +30,7 @@ pub(crate) enum Link {
 
 /// The rules, shared by all relays.
 #[derive(Debug, Default)]
-pub(crate) struct Cuts {
+pub struct Cuts {
     rules: Mutex<Rules>,
     changed: Condvar,
 }
@@ -48,34 +50,34 @@ struct Rules {
 
 impl Cuts {
     /// Cuts a link.
-    pub(crate) fn cut(&self, link: Link) {
+    pub fn cut(&self, link: Link) {
         self.rules.lock().expect("no panic").cut.insert(link);
     }
 
     /// Mends every link.
-    pub(crate) fn mend(&self) {
+    pub fn mend(&self) {
         self.cut_only(&[]);
     }
 
     /// Cuts these links, and in the same moment lets everything else go on.
-    pub(crate) fn cut_only(&self, links: &[Link]) {
+    pub fn cut_only(&self, links: &[Link]) {
         let mut rules = self.rules.lock().expect("no panic");
         (rules.cut, rules.stop, rules.has_stopped) = (links.iter().copied().collect(), None, false);
         self.changed.notify_all();
     }
 
     /// Where one data node sends these bytes to another, that direction of their connection stops before them.
-    pub(crate) fn stop_before(&self, bytes: &[u8]) {
+    pub fn stop_before(&self, bytes: &[u8]) {
         self.rules.lock().expect("no panic").stop = Some(bytes.to_vec());
     }
 
     /// Whether one has.
-    pub(crate) fn has_stopped(&self) -> bool {
+    pub fn has_stopped(&self) -> bool {
         self.rules.lock().expect("no panic").has_stopped
     }
 
     /// How many bytes data nodes have sent each other.
-    pub(crate) fn carried(&self) -> usize {
+    pub fn carried(&self) -> usize {
         self.rules.lock().expect("no panic").carried
     }
 
@@ -100,7 +102,7 @@ impl Cuts {
     }
 
     /// This process serves for that data node.
-    pub(crate) fn name(&self, pid: u32, node: u16) {
+    pub fn name(&self, pid: u32, node: u16) {
         self.rules.lock().expect("no panic").processes.insert(pid, node);
     }
 
@@ -137,7 +139,7 @@ impl Carried {
 
 /// Whose connections a relay carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Front {
+pub enum Front {
     /// It stands in front of a meta server.
     Meta,
     /// It stands in front of the peer port of this data node.
@@ -160,7 +162,7 @@ impl Front {
 }
 
 /// Relays connections to `relay` on to `target`, for as long as the process lives.
-pub(crate) fn relay(cuts: &Arc<Cuts>, front: Front, relay: SocketAddr, target: SocketAddr) {
+pub fn relay(cuts: &Arc<Cuts>, front: Front, relay: SocketAddr, target: SocketAddr) {
     let listener = TcpListener::bind(relay).expect("a port that was free a moment ago");
     inode((relay.port(), 0)).expect("the kernel's socket diagnostics, without which no cut takes effect");
     let cuts = Arc::clone(cuts);
@@ -202,7 +204,7 @@ fn pump(cuts: &Cuts, carried: &Carried, mut from: TcpStream, mut to: TcpStream) 
 #[test]
 fn a_cut_link_holds_bytes_back_and_gives_them_up_when_it_is_mended() {
     let target = TcpListener::bind("127.0.0.1:0").expect("loopback");
-    let front = crate::pauses::address(capstan_tests::process::free_port().expect("a free port"));
+    let front = crate::ports::local(crate::ports::free_port().expect("a free port"));
     let cuts = Arc::new(Cuts::default());
     cuts.name(std::process::id(), 7);
     relay(&cuts, Front::Meta, front, target.local_addr().expect("bound"));
