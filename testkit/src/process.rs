@@ -148,6 +148,16 @@ pub fn alive(pid: u32) -> bool {
     state(format!("/proc/{pid}/stat")).is_some_and(|state| !matches!(state, 'Z' | 'X'))
 }
 
+/// A process and its descendants, parents first.
+#[must_use]
+pub fn process_tree(pid: u32) -> Vec<u32> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let children: String =
+        threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok()).collect();
+    let children = children.split_ascii_whitespace().filter_map(|child| child.parse().ok());
+    std::iter::once(pid).chain(children.flat_map(process_tree)).collect()
+}
+
 /// Our binary: `CAPSTAN_BIN`, else the one beside the test executable.
 pub fn capstan_binary() -> io::Result<PathBuf> {
     if let Some(path) = std::env::var_os("CAPSTAN_BIN").filter(|p| !p.is_empty()) {

@@ -6,7 +6,7 @@ use crate::pauses::address;
 use crate::silence::{RATE, paced, say_lost};
 use capstan_tests::ports::PEER_OFFSET;
 use capstan_tests::process::{Server, free_port, redis_server, wait_until};
-use capstan_tests::proxy::{CLIENTS, Cuts, Front, Link, relay};
+use capstan_tests::proxy::{Cuts, Front, Link, relay};
 use capstan_tests::skip;
 use capstan_tests::wait::eventually;
 use std::net::SocketAddr;
@@ -32,7 +32,6 @@ fn text(server: &Server, question: &[&str]) -> String {
 impl Redis {
     fn start(program: &Path, timeout_ms: u64) -> Self {
         let cuts = Arc::new(Cuts::default());
-        cuts.name(std::process::id(), CLIENTS);
         let timeout = timeout_ms.to_string();
         let one = |_| {
             let ports = [free_port(), free_port()].map(|port| port.expect("a free port"));
@@ -41,8 +40,9 @@ impl Redis {
             let known = ["--cluster-announce-port", &shown, "--cluster-announce-bus-port", &peers];
             let server = redis_server(program, &[&cluster[..], &known].concat()).expect("it starts");
             let real = server.address();
-            relay(&cuts, Front::Clients(ports[0]), address(ports[0]), real);
-            relay(&cuts, Front::Peers(ports[0]), address(ports[1]), address(real.port() + PEER_OFFSET));
+            relay(&cuts, Front::Clients(ports[0]), address(ports[0]), real).expect("the relay starts");
+            relay(&cuts, Front::Peers(ports[0]), address(ports[1]), address(real.port() + PEER_OFFSET))
+                .expect("the relay starts");
             cuts.name(server.pid(), ports[0]);
             ((ports[0], server), peers)
         };

@@ -93,7 +93,7 @@ impl Wired {
 
     fn relayed(&self, front: Front, shown: u16, real: u16) {
         if self.links == Links::Relayed {
-            relay(&self.cuts, front, local(shown), local(real));
+            relay(&self.cuts, front, local(shown), local(real)).expect("the relay starts");
         }
     }
 

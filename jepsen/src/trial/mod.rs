@@ -7,7 +7,6 @@ pub(crate) mod faults;
 pub(crate) mod flags;
 mod load;
 mod nemesis;
-mod proxy;
 mod secure;
 mod sequences;
 mod site;
@@ -118,7 +117,6 @@ async fn with_own_cluster(
     let (kinds, unavailable) = faults::select(&flags.faults, means)?;
     let flags = &target::with_needed_settings(flags, &kinds);
     let (mut site, cluster) = target::start(flags, means, &kinds, dir)
-        .await
         .map_err(|why| format!("the servers cannot be started: {why}"))?;
     interrupt
         .or(target::form(flags, &mut site, &cluster))

@@ -3,9 +3,11 @@
 //! Every command that changes a network or a mount runs inside the run's own namespaces. Signals go only to its own
 //! processes, and dropping the site kills them all.
 
-use super::proxy::Proxy;
 use capstan_jepsen::hosts::{self, Bed};
 use capstan_proto::env::{Random, RealRandom};
+use capstan_testkit::ports::local;
+use capstan_testkit::process::process_tree;
+use capstan_testkit::proxy::{Cuts, Front, Link, relay};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,6 +15,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A node's peer port is so much above its client port.
@@ -44,7 +47,8 @@ impl Host {
 
 enum Network {
     Namespaces(Bed),
-    Loopback(Proxy),
+    /// Each server announces the port of a relay. The proxy knows a server by the index of its host.
+    Loopback(Arc<Cuts>),
 }
 
 pub(super) struct Site {
@@ -54,15 +58,6 @@ pub(super) struct Site {
     cuts: Vec<(usize, usize)>,
     /// The host whose link has a queueing discipline.
     shaped: Option<usize>,
-}
-
-/// A process and its descendants, parents first.
-pub(super) fn process_tree(pid: u32) -> Vec<u32> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let children: String =
-        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
-    let children = children.split_ascii_whitespace().filter_map(|child| child.parse().ok());
-    std::iter::once(pid).chain(children.flat_map(process_tree)).collect()
 }
 
 fn send(pids: &[u32], signal: Signal) {
@@ -107,7 +102,7 @@ fn free_ports(wanted: Option<u16>, count: u16) -> io::Result<u16> {
 
 impl Site {
     /// Hosts with these names, none of them running. They are namespaces if this process is inside a bed.
-    pub(super) async fn new(
+    pub(super) fn new(
         names: Vec<String>,
         program: PathBuf,
         dir: &Path,
@@ -121,7 +116,7 @@ impl Site {
         let network = if hosts::is_isolated() {
             Network::Namespaces(Bed::new()?)
         } else {
-            Network::Loopback(Proxy::default())
+            Network::Loopback(Arc::default())
         };
         let first = if hosts::is_isolated() { 7000 } else { free_ports(port, 2 * names.len() as u16)? };
         let mut all = Vec::new();
@@ -130,8 +125,9 @@ impl Site {
                 Network::Namespaces(_) => (hosts::address(11 + at as u8), first, first),
                 Network::Loopback(proxy) => {
                     let port = first + 2 * at as u16;
-                    proxy.forward(at, port, port + 1).await?;
-                    proxy.forward(at, port + BUS_OFFSET, port + 1 + BUS_OFFSET).await?;
+                    for announced in [port, port + BUS_OFFSET] {
+                        relay(proxy, Front::Server(at as u16), local(announced), local(announced + 1))?;
+                    }
                     (Ipv4Addr::LOCALHOST, port + 1, port)
                 }
             };
@@ -179,7 +175,7 @@ impl Site {
             .child
             .insert(command.spawn().map_err(|why| io::Error::other(format!("util-linux is needed: {why}")))?);
         if let Network::Loopback(proxy) = &self.network {
-            proxy.rules().processes.push((at, child.id()));
+            proxy.name(child.id(), at as u16);
         }
         Ok(())
     }
@@ -197,7 +193,7 @@ impl Site {
 
     fn forget(&self, hosts: &[usize]) {
         if let Network::Loopback(proxy) = &self.network {
-            proxy.rules().processes.retain(|(at, _)| !hosts.contains(at));
+            hosts.iter().for_each(|at| proxy.forget(*at as u16));
         }
     }
 
@@ -260,7 +256,10 @@ impl Site {
     /// Drops all that goes from the first host of each pair to the second, and ends all other cuts. Clients reach every host.
     pub(super) fn cut(&mut self, pairs: Vec<(usize, usize)>) -> io::Result<()> {
         match &self.network {
-            Network::Loopback(proxy) => proxy.rules().cuts = pairs.iter().copied().collect(),
+            Network::Loopback(proxy) => {
+                let link = |(from, to): &(usize, usize)| Link::OneWay { from: *from as u16, to: *to as u16 };
+                proxy.cut_only(&Vec::from_iter(pairs.iter().map(link)));
+            }
             // Frames go to an Ethernet address that nobody has, so the sender gets no error.
             Network::Namespaces(bed) => {
                 let mut changing = Vec::new();
@@ -294,7 +293,7 @@ impl Site {
     pub(super) fn delay(&mut self, at: usize, delay: Duration) -> io::Result<String> {
         let milliseconds = delay.as_millis();
         match &self.network {
-            Network::Loopback(proxy) => proxy.rules().delay = Some((at, delay)),
+            Network::Loopback(proxy) => proxy.set_delay(Some((at as u16, delay))),
             Network::Namespaces(bed) => {
                 let netem =
                     self.shell(bed, at, &format!("tc qdisc add dev eth0 root netem delay {milliseconds}ms"));
@@ -329,7 +328,7 @@ impl Site {
         match (self.shaped.take(), &self.network) {
             (Some(at), Network::Namespaces(bed)) => self.shell(bed, at, "tc qdisc del dev eth0 root")?,
             (None, Network::Namespaces(_)) => {}
-            (_, Network::Loopback(proxy)) => proxy.rules().delay = None,
+            (_, Network::Loopback(proxy)) => proxy.set_delay(None),
         }
         (0..self.hosts.len()).try_for_each(|at| {
             self.signal(at, Signal::CONT);

@@ -141,18 +141,13 @@ pub(super) fn with_needed_settings(flags: &Flags, kinds: &[Kind]) -> Flags {
 }
 
 /// Starts all servers. The data nodes are the first hosts.
-pub(super) async fn start(
-    flags: &Flags,
-    means: Means,
-    kinds: &[Kind],
-    dir: &Path,
-) -> io::Result<(Site, Cluster)> {
+pub(super) fn start(flags: &Flags, means: Means, kinds: &[Kind], dir: &Path) -> io::Result<(Site, Cluster)> {
     let program = program(flags).map_err(io::Error::other)?;
     let (replicas, more) = flags.replicas();
     let count = usize::from(flags.shards) * (replicas + 1) + more;
     let metas = (1..=META_SERVERS).filter(|_| means.is_capstan).map(|number| format!("meta-{number}"));
     let names = (1..=count).map(|number| format!("node-{number}")).chain(metas).collect();
-    let mut site = Site::new(names, program.clone(), dir, flags.port).await?;
+    let mut site = Site::new(names, program.clone(), dir, flags.port)?;
     let (nodes, metas) = site.hosts.split_at_mut(count);
     let shards = usize::from(flags.shards);
     let addresses = nodes.iter().map(Host::address).collect();

@@ -2,7 +2,7 @@
 //! resolved by their request id.
 
 use crate::asker::{Answer, Asker, Confirmed, NO_ANSWER};
-use crate::cut::Cut;
+use crate::cut::{isolate, relay_between};
 use crate::servers::{Server, group, group_to_be};
 use capstan_proto::env::{Disk, Env, Fault, FaultyStore, FolderLock, MemDisk, Store};
 use capstan_proto::ids::RequestId;
@@ -157,8 +157,8 @@ async fn without_a_quorum_changes_are_refused_or_unknown_in_bounded_time_and_it_
 /// know that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_history_that_a_quorum_must_confirm_is_not_told_by_a_server_that_missed_its_end() {
-    let (mut servers, cut) = (group_to_be(3), Cut::default());
-    cut.over(&mut servers);
+    let mut servers = group_to_be(3);
+    let cuts = relay_between(&mut servers);
     servers.iter_mut().for_each(Server::start);
     let mut asker = Asker::of(&servers);
     let before = asker.fresh_id();
@@ -170,7 +170,7 @@ async fn a_history_that_a_quorum_must_confirm_is_not_told_by_a_server_that_misse
     while !all_it_has(&mut alone).await.contains_key(&before.to_string()) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    cut.off(by_id(&mut servers, late).address());
+    isolate(&cuts, &servers, late);
     let after = asker.fresh_id();
     assert_eq!(asker.set(after, "1001", SOON).await, Answer::Done { repeated: false });
     let old = all_it_has(&mut alone).await;
@@ -179,7 +179,7 @@ async fn a_history_that_a_quorum_must_confirm_is_not_told_by_a_server_that_misse
     if let Ok(told) = alone.told(Confirmed::ByQuorum, Duration::from_secs(2)).await {
         assert!(told.contains_key(&after.to_string()), "an old history was told as a confirmed one");
     }
-    cut.heal();
+    cuts.mend();
     assert_eq!(alone.done_by().await.get(&after.to_string()), Some(&1));
 }
 

@@ -3,21 +3,22 @@
 //! As in a network that drops packets, nothing is closed by a cut: bytes that were sent wait, new connections open and stay
 //! silent, and after the cut all of it arrives. A relay knows whose connection it carries by asking the kernel which process has
 //! the other end; a connection of a process that nobody has named is never held back.
+//!
+//! The caller gives each server a number, such as its client port, and uses that number in every rule.
 
-pub mod sockets;
+mod sockets;
+#[cfg(test)]
+mod tests;
 
-use sockets::{inode, is_open_in};
+use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a relay waits before it looks at the rules again.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-
-/// In the place of a data node's port: the process that the clients are in. Named so, it need not be looked for again and again.
-pub const CLIENTS: u16 = 0;
+/// The pause after a failed `accept`, as when the process is out of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(20);
 
 /// What a data node, named by its port, is connected with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +27,13 @@ pub enum Link {
     Meta(u16),
     /// With the other data nodes, by whoever dialled.
     Peers(u16),
+    /// The bytes that one server sends to another, whichever of the two dialled.
+    OneWay {
+        /// The sender.
+        from: u16,
+        /// The receiver.
+        to: u16,
+    },
 }
 
 /// The rules, shared by all relays.
@@ -38,8 +46,12 @@ pub struct Cuts {
 #[derive(Debug, Default)]
 struct Rules {
     cut: BTreeSet<Link>,
-    /// The port of the data node that a process serves for.
+    /// The server whose output is delayed, and the delay of each read.
+    delay: Option<(u16, Duration)>,
+    /// The server that each named process, with its descendants, belongs to.
     processes: BTreeMap<u32, u16>,
+    /// The number of calls of [`Cuts::name`]. An unknown dialler is looked up again only when this has changed.
+    namings: u64,
     /// What data nodes send each other is held back from these bytes on.
     stop: Option<Vec<u8>>,
     /// They have come.
@@ -51,7 +63,7 @@ struct Rules {
 impl Cuts {
     /// Cuts a link.
     pub fn cut(&self, link: Link) {
-        self.rules.lock().expect("no panic").cut.insert(link);
+        self.rules.lock().cut.insert(link);
     }
 
     /// Mends every link.
@@ -61,56 +73,85 @@ impl Cuts {
 
     /// Cuts these links, and in the same moment lets everything else go on.
     pub fn cut_only(&self, links: &[Link]) {
-        let mut rules = self.rules.lock().expect("no panic");
+        let mut rules = self.rules.lock();
         (rules.cut, rules.stop, rules.has_stopped) = (links.iter().copied().collect(), None, false);
         self.changed.notify_all();
     }
 
     /// Where one data node sends these bytes to another, that direction of their connection stops before them.
     pub fn stop_before(&self, bytes: &[u8]) {
-        self.rules.lock().expect("no panic").stop = Some(bytes.to_vec());
+        self.rules.lock().stop = Some(bytes.to_vec());
     }
 
     /// Whether one has.
     pub fn has_stopped(&self) -> bool {
-        self.rules.lock().expect("no panic").has_stopped
+        self.rules.lock().has_stopped
+    }
+
+    /// Delays everything that one server sends. `None` ends the delay.
+    pub fn set_delay(&self, delay: Option<(u16, Duration)>) {
+        self.rules.lock().delay = delay;
     }
 
     /// How many bytes data nodes have sent each other.
     pub fn carried(&self) -> usize {
-        self.rules.lock().expect("no panic").carried
+        self.rules.lock().carried
+    }
+
+    /// Declares that a process and its descendants belong to `server`.
+    pub fn name(&self, pid: u32, server: u16) {
+        let mut rules = self.rules.lock();
+        rules.processes.insert(pid, server);
+        rules.namings += 1;
+    }
+
+    /// Forgets the processes of a server that has exited, because their ids may be reused.
+    pub fn forget(&self, server: u16) {
+        self.rules.lock().processes.retain(|_, owner| *owner != server);
     }
 
     /// Sends on what has come, as the rules allow.
-    fn send(&self, carried: &Carried, mut bytes: &[u8], to: &mut TcpStream) -> std::io::Result<()> {
-        self.pass(carried);
+    fn send(
+        &self,
+        carried: &Carried,
+        direction: Direction,
+        mut bytes: &[u8],
+        mut to: &TcpStream,
+    ) -> io::Result<()> {
+        self.pass(carried, direction);
         if let Front::Peers(_) = carried.front {
-            self.rules.lock().expect("no panic").carried += bytes.len();
+            self.rules.lock().carried += bytes.len();
         }
-        let stop = self.rules.lock().expect("no panic").stop.clone();
+        let stop = self.rules.lock().stop.clone();
         if let (Front::Peers(_), Some(wanted)) = (carried.front, &stop)
             && let Some(at) = bytes.windows(wanted.len()).position(|some| some == wanted)
         {
             to.write_all(&bytes[..at])?;
             bytes = &bytes[at..];
-            let mut rules = self.rules.lock().expect("no panic");
+            let mut rules = self.rules.lock();
             rules.has_stopped |= rules.stop == stop;
-            drop(self.changed.wait_while(rules, |rules| rules.stop == stop));
-            self.pass(carried);
+            self.changed.wait_while(&mut rules, |rules| rules.stop == stop);
+            drop(rules);
+            self.pass(carried, direction);
         }
         to.write_all(bytes)
     }
 
-    /// This process serves for that data node.
-    pub fn name(&self, pid: u32, node: u16) {
-        self.rules.lock().expect("no panic").processes.insert(pid, node);
-    }
-
-    /// Returns when no link of a connection is cut.
-    fn pass(&self, carried: &Carried) {
-        let mut rules = self.rules.lock().expect("no panic");
-        while !rules.cut.is_empty() && carried.links(&rules).iter().any(|link| rules.cut.contains(link)) {
-            rules = self.changed.wait_timeout(rules, LOOK_EVERY).expect("no panic").0;
+    /// Waits out the sender's delay, and then until no cut applies to this direction of a connection.
+    fn pass(&self, carried: &Carried, direction: Direction) {
+        let delay = self.rules.lock().delay;
+        if let Some((server, delay)) = delay
+            && direction.ends(carried.front, carried.dialler(self)).0 == Some(server)
+        {
+            self.changed.wait_while_for(&mut self.rules.lock(), |_| true, delay);
+        }
+        while !self.rules.lock().cut.is_empty() {
+            let links = carried.front.links(carried.dialler(self), direction);
+            let mut rules = self.rules.lock();
+            if !links.iter().any(|link| rules.cut.contains(link)) {
+                return;
+            }
+            self.changed.wait(&mut rules);
         }
     }
 }
@@ -119,21 +160,59 @@ impl Cuts {
 #[derive(Debug)]
 struct Carried {
     front: Front,
-    /// The kernel's number of the dialler's socket.
-    socket: Option<u32>,
-    /// The data node whose process that is, once it is known. A process may be named after it has dialled.
-    dialler: OnceLock<u16>,
+    dialler: Mutex<Dialler>,
+}
+
+/// The server that opened a connection.
+#[derive(Debug, Clone, Copy)]
+enum Dialler {
+    Known(u16),
+    /// No named process had the socket with this inode at that value of `Rules::namings`.
+    /// A process may be named after it has dialled.
+    Unknown {
+        socket: Option<u32>,
+        namings: u64,
+    },
 }
 
 impl Carried {
-    fn links(&self, rules: &Rules) -> Vec<Link> {
-        if self.dialler.get().is_none()
-            && let Some(socket) = self.socket
-            && let Some((_, node)) = rules.processes.iter().find(|(pid, _)| is_open_in(**pid, socket))
-        {
-            let _ = self.dialler.set(*node);
+    /// Returns the server that dialled, or `None` for a client. The lookup reads `/proc`, so it does not hold the rules' lock.
+    fn dialler(&self, cuts: &Cuts) -> Option<u16> {
+        let mut dialler = self.dialler.lock();
+        let (socket, looked_up_at) = match *dialler {
+            Dialler::Known(server) => return Some(server),
+            Dialler::Unknown { socket, namings } => (socket?, namings),
+        };
+        let rules = cuts.rules.lock();
+        let namings = rules.namings;
+        if namings == looked_up_at {
+            return None;
         }
-        self.front.links(self.dialler.get().copied())
+        let processes = rules.processes.clone();
+        drop(rules);
+        let owner = sockets::owner(socket, &processes);
+        *dialler = owner.map_or(Dialler::Unknown { socket: Some(socket), namings }, Dialler::Known);
+        owner
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Direction {
+    ToTarget,
+    ToDialler,
+}
+
+impl Direction {
+    /// Returns the sending and the receiving server, where they are known.
+    fn ends(self, front: Front, dialler: Option<u16>) -> (Option<u16>, Option<u16>) {
+        let target = match front {
+            Front::Meta => None,
+            Front::Peers(server) | Front::Clients(server) | Front::Server(server) => Some(server),
+        };
+        match self {
+            Self::ToTarget => (dialler, target),
+            Self::ToDialler => (target, dialler),
+        }
     }
 }
 
@@ -146,79 +225,89 @@ pub enum Front {
     Peers(u16),
     /// It stands in front of the client port of this data node, where other data nodes may connect, too.
     Clients(u16),
+    /// It stands in front of any port of this server. Only [`Link::OneWay`] cuts its connections.
+    Server(u16),
 }
 
 impl Front {
-    fn links(self, dialler: Option<u16>) -> Vec<Link> {
-        match self {
-            Self::Meta => dialler.map(Link::Meta).into_iter().collect(),
-            Self::Peers(node) => [Some(node), dialler].into_iter().flatten().map(Link::Peers).collect(),
-            Self::Clients(node) => match dialler {
-                Some(CLIENTS) | None => Vec::new(),
-                Some(peer) => vec![Link::Peers(node), Link::Peers(peer)],
-            },
+    /// Returns the links that one direction of a connection depends on.
+    fn links(self, dialler: Option<u16>, direction: Direction) -> Vec<Link> {
+        let mut links = match (self, dialler) {
+            (Self::Meta, Some(dialler)) => vec![Link::Meta(dialler)],
+            (Self::Peers(node) | Self::Clients(node), Some(peer)) => {
+                vec![Link::Peers(node), Link::Peers(peer)]
+            }
+            (Self::Peers(node), None) => vec![Link::Peers(node)],
+            (Self::Meta | Self::Clients(_), None) | (Self::Server(_), _) => Vec::new(),
+        };
+        if let (Some(from), Some(to)) = direction.ends(self, dialler) {
+            links.push(Link::OneWay { from, to });
         }
+        links
     }
 }
 
 /// Relays connections to `relay` on to `target`, for as long as the process lives.
-pub fn relay(cuts: &Arc<Cuts>, front: Front, relay: SocketAddr, target: SocketAddr) {
-    let listener = TcpListener::bind(relay).expect("a port that was free a moment ago");
-    inode((relay.port(), 0)).expect("the kernel's socket diagnostics, without which no cut takes effect");
+pub fn relay(cuts: &Arc<Cuts>, front: Front, relay: SocketAddr, target: SocketAddr) -> io::Result<()> {
+    let listener = TcpListener::bind(relay)?;
+    // Without the kernel's socket diagnostics no cut would take effect.
+    sockets::inode((relay.port(), 0))?;
+    serve(cuts, front, listener, target, move |from| Dialler::Unknown {
+        socket: sockets::inode((from.port(), relay.port())).ok(),
+        namings: 0,
+    });
+    Ok(())
+}
+
+/// Starts a relay to `target` that only the server `dialler` uses, and returns its address. It is for servers that share a
+/// process, which the kernel cannot tell apart.
+pub fn relay_for(cuts: &Arc<Cuts>, dialler: u16, front: Front, target: SocketAddr) -> io::Result<SocketAddr> {
+    let listener = TcpListener::bind(crate::ports::local(0))?;
+    let address = listener.local_addr()?;
+    serve(cuts, front, listener, target, move |_| Dialler::Known(dialler));
+    Ok(address)
+}
+
+fn serve(
+    cuts: &Arc<Cuts>,
+    front: Front,
+    listener: TcpListener,
+    target: SocketAddr,
+    identify: impl Fn(SocketAddr) -> Dialler + Copy + Send + 'static,
+) {
     let cuts = Arc::clone(cuts);
     std::thread::spawn(move || {
-        while let Ok((near, from)) = listener.accept() {
+        loop {
+            let Ok((near, from)) = listener.accept() else {
+                std::thread::park_timeout(ACCEPT_RETRY);
+                continue;
+            };
             let cuts = Arc::clone(&cuts);
             std::thread::spawn(move || {
-                let socket = inode((from.port(), relay.port())).ok();
-                let carried = Arc::new(Carried { front, socket, dialler: OnceLock::new() });
-                carry(&cuts, &carried, near, target);
+                carry(&cuts, &Carried { front, dialler: Mutex::new(identify(from)) }, &near, target);
             });
         }
     });
 }
 
-fn carry(cuts: &Arc<Cuts>, carried: &Arc<Carried>, near: TcpStream, target: SocketAddr) {
-    cuts.pass(carried);
+fn carry(cuts: &Cuts, carried: &Carried, near: &TcpStream, target: SocketAddr) {
+    cuts.pass(carried, Direction::ToTarget);
     let Ok(far) = TcpStream::connect(target) else { return };
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
-    let (Ok(near_too), Ok(far_too)) = (near.try_clone(), far.try_clone()) else { return };
-    let (of_back, carried_back) = (Arc::clone(cuts), Arc::clone(carried));
-    let back = std::thread::spawn(move || pump(&of_back, &carried_back, far_too, near_too));
-    pump(cuts, carried, near, far);
-    let _ = back.join();
+    std::thread::scope(|scope| {
+        scope.spawn(|| pump(cuts, carried, Direction::ToDialler, &far, near));
+        pump(cuts, carried, Direction::ToTarget, near, &far);
+    });
 }
 
 /// Carries one direction until its end, which passes the cut as bytes do.
-fn pump(cuts: &Cuts, carried: &Carried, mut from: TcpStream, mut to: TcpStream) {
+fn pump(cuts: &Cuts, carried: &Carried, direction: Direction, mut from: &TcpStream, to: &TcpStream) {
     let mut bytes = [0; 64 << 10];
     loop {
         let count = from.read(&mut bytes).unwrap_or_default();
-        if cuts.send(carried, &bytes[..count], &mut to).is_err() || count == 0 {
+        if cuts.send(carried, direction, &bytes[..count], to).is_err() || count == 0 {
             let _ = (to.shutdown(Shutdown::Write), from.shutdown(Shutdown::Read));
             return;
         }
     }
-}
-
-#[test]
-fn a_cut_link_holds_bytes_back_and_gives_them_up_when_it_is_mended() {
-    let target = TcpListener::bind("127.0.0.1:0").expect("loopback");
-    let front = crate::ports::local(crate::ports::free_port().expect("a free port"));
-    let cuts = Arc::new(Cuts::default());
-    cuts.name(std::process::id(), 7);
-    relay(&cuts, Front::Meta, front, target.local_addr().expect("bound"));
-    let mut near = TcpStream::connect(front).expect("it listens");
-    let (mut far, _) = target.accept().expect("it is relayed");
-    near.write_all(b"a").expect("sent");
-    let mut byte = [0];
-    far.read_exact(&mut byte).expect("it arrives");
-    cuts.cut(Link::Meta(7));
-    far.set_read_timeout(Some(Duration::from_millis(200))).expect("a socket");
-    near.write_all(b"b").expect("sent");
-    assert!(far.read_exact(&mut byte).is_err(), "it passed the cut");
-    cuts.mend();
-    far.set_read_timeout(None).expect("a socket");
-    far.read_exact(&mut byte).expect("it arrives after all");
-    assert_eq!(&byte, b"b");
 }

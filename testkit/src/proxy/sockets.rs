@@ -1,11 +1,13 @@
 //! Which process has the other end of a loopback connection. A proxy needs that to cut the links of one server.
 
+use crate::process::process_tree;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
+use std::collections::BTreeMap;
 use std::{fs, io};
 
 /// The inode of the loopback socket with these ports, from the kernel's socket diagnostics. /proc/net/tcp has it too, but
 /// reading that takes long enough to be a fault of its own.
-pub fn inode((local, remote): (u16, u16)) -> io::Result<u32> {
+pub(super) fn inode((local, remote): (u16, u16)) -> io::Result<u32> {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     let loopback = [127, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     // A `nlmsghdr` with NLM_F_REQUEST, and an `inet_diag_req_v2` for IPv4 and TCP in any state, without a cookie.
@@ -29,9 +31,14 @@ pub fn inode((local, remote): (u16, u16)) -> io::Result<u32> {
     }
 }
 
+/// Returns the server whose processes have the socket with this inode. `processes` maps the root of a process tree to its server.
+pub(super) fn owner(inode: u32, processes: &BTreeMap<u32, u16>) -> Option<u16> {
+    let has_socket = |root: u32| process_tree(root).into_iter().any(|pid| is_open_in(pid, inode));
+    processes.iter().find(|(root, _)| has_socket(**root)).map(|(_, server)| *server)
+}
+
 /// Whether a process has the socket with this inode open.
-#[must_use]
-pub fn is_open_in(pid: u32, inode: u32) -> bool {
+fn is_open_in(pid: u32, inode: u32) -> bool {
     let socket = format!("socket:[{inode}]");
     let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     files.any(|file| fs::read_link(file.path()).is_ok_and(|link| link.as_os_str() == socket.as_str()))
