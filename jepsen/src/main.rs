@@ -16,24 +16,17 @@ mod edn;
 mod facts;
 mod history;
 mod html;
-mod kill;
-mod ledger;
-mod load;
-mod marks;
-mod plots;
-mod redis_cluster;
-mod report;
-mod run;
-mod shards;
+mod increments;
 mod soak;
 mod synthetic;
-mod timeline;
 mod trial;
 mod verdict;
 
 use clap::{Parser, Subcommand};
+use increments::{load, marks};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use trial::redis_cluster;
 
 /// Workloads against a cluster of Capstan or Redis, under faults.
 #[derive(Parser)]
@@ -138,8 +131,8 @@ fn counting(command: Counting) -> ExitCode {
         runtime.block_on(async {
             match command {
                 Counting::Count(flags) => count::run(flags).await,
-                Counting::Increments(args) => run::increments(args).await,
-                Counting::Kills(args) => run::kills(args).await,
+                Counting::Increments(args) => increments::increments(args).await,
+                Counting::Kills(args) => increments::kills(args).await,
                 Counting::Mark { file, label } => marks::add(&file, &label).map_err(|why| why.to_string()),
                 Counting::RedisCluster(flags) => {
                     redis_cluster::run(flags).await.map_err(|why| why.to_string())

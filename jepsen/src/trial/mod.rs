@@ -7,6 +7,7 @@ pub(crate) mod faults;
 pub(crate) mod flags;
 mod load;
 mod nemesis;
+pub(crate) mod redis_cluster;
 mod secure;
 mod sequences;
 mod site;

@@ -1,8 +1,8 @@
 //! What a run comes to: figures from raw instants and counts. Pure; the shell writes the files.
 
-use crate::kill::Kill;
-use crate::ledger::Verdict;
-use crate::load::{Counts, Shared};
+use super::kill::Kill;
+use super::ledger::Verdict;
+use super::load::{Counts, Shared};
 use capstan_proto::env::Boot;
 use serde::Serialize;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The fault: the process of a shard's primary is killed with SIGKILL, by its pid, and the next one not before its shard
 //! has a replica again that follows.
 
+use super::load::Shared;
 use crate::facts;
-use crate::load::Shared;
 use capstan_jepsen::connection::Options;
 use capstan_proto::env::{Boot, Clock, RealClock};
 use rustix::process::{Pid, Signal, kill_process};

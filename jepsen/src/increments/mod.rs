@@ -1,12 +1,24 @@
 //! The two workloads from start to end: who serves what, the load, the faults, the last reads, the files of the report.
+//!
+//! These workloads measure the length of an outage to the millisecond. They pipeline tens of thousands of increments a
+//! second and keep only counts, whereas [`crate::trial`] records every operation in a history.
 
-use crate::kill::{Kill, Plan, Replicas};
-use crate::ledger::{Ledger, Verdict};
-use crate::load::{Flags, Load, Shared};
-use crate::report::{self, Outage, Totals};
-use crate::{Increments, Kills, facts, marks, plots, shards};
+mod kill;
+mod ledger;
+pub(crate) mod load;
+pub(crate) mod marks;
+mod plots;
+mod report;
+mod shards;
+mod timeline;
+
+use crate::{Increments, Kills, facts};
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_proto::env::{Boot, Clock, Random, RealClock, RealRandom};
+use kill::{Kill, Plan, Replicas};
+use ledger::{Ledger, Verdict};
+use load::{Flags, Load, Shared};
+use report::{Outage, Totals};
 use serde::Serialize;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -40,7 +52,7 @@ struct Summary<'a> {
     flags: &'a Flags,
     servers: &'a [facts::Server],
     seconds: f64,
-    counts: crate::load::Counts,
+    counts: load::Counts,
     totals: Totals,
     /// Of each shard, over the whole run, in milliseconds.
     longest_silences: Vec<f64>,

@@ -3,9 +3,9 @@
 //! Each client has one slot map per shard that it writes to, follows redirects, and never sends an increment again whose
 //! outcome it does not know. One that certainly did not happen is dropped: another one follows soon.
 
-use crate::ledger::Ledger;
-use crate::shards::Shard;
-use crate::timeline::Timeline;
+use super::ledger::Ledger;
+use super::shards::Shard;
+use super::timeline::Timeline;
 use capstan_jepsen::cluster::{ClusterClient, is_refusal};
 use capstan_jepsen::connection::{CallError, Options};
 use capstan_jepsen::resp::Value;
