@@ -14,7 +14,7 @@ use std::io::{self, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +36,26 @@ pub(super) struct Host {
 }
 
 impl Host {
+    fn new(name: String, ip: Ipv4Addr, listens: u16, port: u16, parent_dir: &Path) -> Self {
+        let dir = parent_dir.join(&name);
+        Self {
+            name,
+            ip,
+            listens,
+            port,
+            dir,
+            arguments: Vec::new(),
+            env: Vec::new(),
+            child: None,
+            is_booted: false,
+        }
+    }
+
+    /// Returns the id of the host's first process, if it runs.
+    pub(super) fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
     pub(super) fn address(&self) -> String {
         format!("{}:{}", self.ip, self.port)
     }
@@ -49,6 +69,8 @@ enum Network {
     Namespaces(Bed),
     /// Each server announces the port of a relay. The proxy knows a server by the index of its host.
     Loopback(Arc<Cuts>),
+    /// Loopback without a proxy. It has no network faults.
+    Direct,
 }
 
 pub(super) struct Site {
@@ -113,29 +135,37 @@ impl Site {
                 "this kernel does not list a process's children (CONFIG_PROC_CHILDREN)",
             ));
         }
-        let network = if hosts::is_isolated() {
-            Network::Namespaces(Bed::new()?)
-        } else {
-            Network::Loopback(Arc::default())
+        let proxy = (!hosts::is_isolated()).then(Arc::<Cuts>::default);
+        let network = match &proxy {
+            None => Network::Namespaces(Bed::new()?),
+            Some(proxy) => Network::Loopback(Arc::clone(proxy)),
         };
         let first = if hosts::is_isolated() { 7000 } else { free_ports(port, 2 * names.len() as u16)? };
         let mut all = Vec::new();
         for (at, name) in names.into_iter().enumerate() {
-            let (ip, listens, port) = match &network {
-                Network::Namespaces(_) => (hosts::address(11 + at as u8), first, first),
-                Network::Loopback(proxy) => {
+            let host = match &proxy {
+                None => Host::new(name, hosts::address(11 + at as u8), first, first, dir),
+                Some(proxy) => {
                     let port = first + 2 * at as u16;
                     for announced in [port, port + BUS_OFFSET] {
                         relay(proxy, Front::Server(at as u16), local(announced), local(announced + 1))?;
                     }
-                    (Ipv4Addr::LOCALHOST, port + 1, port)
+                    Host::new(name, Ipv4Addr::LOCALHOST, port + 1, port, dir)
                 }
             };
-            let (dir, arguments, env) = (dir.join(&name), Vec::new(), Vec::new());
-            fs::create_dir_all(dir.join("data"))?;
-            all.push(Host { name, ip, listens, port, dir, arguments, env, child: None, is_booted: false });
+            fs::create_dir_all(host.data())?;
+            all.push(host);
         }
         Ok(Self { hosts: all, program, network, cuts: Vec::new(), shaped: None })
+    }
+
+    /// Creates hosts that listen on these loopback ports without a proxy, none of them running. Each is named after its port.
+    pub(super) fn direct(ports: impl Iterator<Item = u16>, program: PathBuf, dir: &Path) -> io::Result<Self> {
+        let hosts = Vec::from_iter(
+            ports.map(|port| Host::new(port.to_string(), Ipv4Addr::LOCALHOST, port, port, dir)),
+        );
+        hosts.iter().try_for_each(|host| fs::create_dir_all(&host.dir))?;
+        Ok(Self { hosts, program, network: Network::Direct, cuts: Vec::new(), shaped: None })
     }
 
     /// Starts a host's server, unless it runs.
@@ -154,7 +184,7 @@ impl Site {
                 }
                 bed.command(&host.name, "env")?
             }
-            Network::Loopback(_) => {
+            Network::Loopback(_) | Network::Direct => {
                 let mut command = Command::new("setpriv");
                 command.args(["--pdeathsig", "KILL", "env"]).process_group(0);
                 command
@@ -182,13 +212,15 @@ impl Site {
 
     /// The hosts whose servers have exited without being told to. They count as stopped from now on.
     pub(super) fn exited(&mut self) -> Vec<usize> {
-        let has_exited = |host: &mut Host| {
-            host.child.take_if(|child| child.try_wait().is_ok_and(|ended| ended.is_some())).is_some()
-        };
-        let exited: Vec<usize> =
-            (0..self.hosts.len()).filter(|at| has_exited(&mut self.hosts[*at])).collect();
-        self.forget(&exited);
-        exited
+        (0..self.hosts.len()).filter(|at| self.reap(*at).is_some()).collect()
+    }
+
+    /// Returns the exit status of a host's server if it has exited by itself. The host then counts as stopped.
+    pub(super) fn reap(&mut self, at: usize) -> Option<ExitStatus> {
+        let status = self.hosts[at].child.as_mut()?.try_wait().ok()??;
+        self.hosts[at].child = None;
+        self.forget(&[at]);
+        Some(status)
     }
 
     fn forget(&self, hosts: &[usize]) {
@@ -236,7 +268,7 @@ impl Site {
     pub(super) fn power_off(&mut self, at: usize) -> io::Result<()> {
         match &self.network {
             Network::Namespaces(bed) => bed.disconnect(&self.hosts[at].name)?,
-            Network::Loopback(_) => {
+            Network::Loopback(_) | Network::Direct => {
                 let pairs = (0..self.hosts.len()).flat_map(|other| [(at, other), (other, at)]);
                 self.cut(pairs.chain(self.cuts.iter().copied()).collect())?;
             }
@@ -260,6 +292,7 @@ impl Site {
                 let link = |(from, to): &(usize, usize)| Link::OneWay { from: *from as u16, to: *to as u16 };
                 proxy.cut_only(&Vec::from_iter(pairs.iter().map(link)));
             }
+            Network::Direct => return Err(io::Error::other("it needs a proxy or namespaces")),
             // Frames go to an Ethernet address that nobody has, so the sender gets no error.
             Network::Namespaces(bed) => {
                 let mut changing = Vec::new();
@@ -294,6 +327,7 @@ impl Site {
         let milliseconds = delay.as_millis();
         match &self.network {
             Network::Loopback(proxy) => proxy.set_delay(Some((at as u16, delay))),
+            Network::Direct => return Err(io::Error::other("it needs a proxy or namespaces")),
             Network::Namespaces(bed) => {
                 let netem =
                     self.shell(bed, at, &format!("tc qdisc add dev eth0 root netem delay {milliseconds}ms"));
@@ -327,7 +361,7 @@ impl Site {
         self.cut(Vec::new())?;
         match (self.shaped.take(), &self.network) {
             (Some(at), Network::Namespaces(bed)) => self.shell(bed, at, "tc qdisc del dev eth0 root")?,
-            (None, Network::Namespaces(_)) => {}
+            (None, Network::Namespaces(_)) | (_, Network::Direct) => {}
             (_, Network::Loopback(proxy)) => proxy.set_delay(None),
         }
         (0..self.hosts.len()).try_for_each(|at| {

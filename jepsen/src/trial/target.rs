@@ -317,23 +317,49 @@ pub(super) async fn form(flags: &Flags, site: &mut Site, cluster: &Cluster) -> R
             admin.run(&["settings", "set", name, value]).await?;
         }
     } else {
-        let (primaries, replicas) = cluster.nodes.split_at(cluster.shards);
-        for (at, node) in cluster.nodes.iter().enumerate() {
-            cluster.call(node, &["CLUSTER", "SET-CONFIG-EPOCH", &(at + 1).to_string()]).await?;
-        }
-        for (at, node) in primaries.iter().enumerate() {
-            let [first, next] = [at, at + 1].map(|at| usize::from(SLOTS) * at / cluster.shards);
-            cluster
-                .call(node, &["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &(next - 1).to_string()])
-                .await?;
-        }
-        for node in &cluster.nodes[1..] {
-            cluster.meet(node, &cluster.nodes[0]).await?;
-        }
-        for (replica, primary) in replicas.iter().zip(primaries.iter().cycle()) {
-            let id = cluster.text(primary, &["CLUSTER", "MYID"]).await?;
-            eventually(async || cluster.call(replica, &["CLUSTER", "REPLICATE", &id]).await).await?;
-        }
+        form_redis(cluster).await?;
     }
     eventually(async || cluster.health().await).await.map(drop)
+}
+
+/// Makes a cluster of new Redis or Valkey servers. The first `cluster.shards` nodes become the primaries.
+pub(super) async fn form_redis(cluster: &Cluster) -> Result<(), String> {
+    let (primaries, replicas) = cluster.nodes.split_at(cluster.shards);
+    for (at, node) in cluster.nodes.iter().enumerate() {
+        cluster.call(node, &["CLUSTER", "SET-CONFIG-EPOCH", &(at + 1).to_string()]).await?;
+    }
+    for (at, node) in primaries.iter().enumerate() {
+        let (first, last) = slots_of(at, cluster.shards);
+        cluster.call(node, &["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]).await?;
+    }
+    for node in cluster.nodes.iter().skip(1) {
+        cluster.meet(node, &cluster.nodes[0]).await?;
+    }
+    for (replica, primary) in replicas.iter().zip(primaries.iter().cycle()) {
+        let id = cluster.text(primary, &["CLUSTER", "MYID"]).await?;
+        eventually(async || cluster.call(replica, &["CLUSTER", "REPLICATE", &id]).await).await?;
+    }
+    Ok(())
+}
+
+/// The slots of one of the shards.
+fn slots_of(shard: usize, shards: usize) -> (usize, usize) {
+    let slots = usize::from(SLOTS);
+    (slots * shard / shards, slots * (shard + 1) / shards - 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_slots_of_the_shards_are_all_slots_each_once() {
+        let mut next = 0;
+        for shard in 0..3 {
+            let (first, last) = slots_of(shard, 3);
+            assert_eq!(first, next);
+            next = last + 1;
+        }
+        assert_eq!(next, 16384);
+    }
 }
