@@ -1,6 +1,6 @@
 //! The consistency checker of the tutorial on a thread of its own, beside whatever a test does to a cluster.
 
-use crate::group::LIMIT;
+use crate::operator::LIMIT;
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::Options;
 use capstan_jepsen::counter::{Counter, Tally};

@@ -1,10 +1,9 @@
 //! Libraries of functions and cached scripts in a cluster: on every node, and through failovers, restarts and backups.
 
-use crate::group::Group;
-use crate::nodes::{Nodes, RedisCli, ask};
+use crate::nodes::{RedisCli, add_nodes, ask};
+use crate::operator::start_meta_group;
 use capstan_proto::library;
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::{free_port, local};
 use capstan_tests::process::{capstan, capstan_node_in, signal};
 use capstan_tests::talk::key_in;
@@ -142,13 +141,14 @@ fn imported_libraries_join_those_of_the_cluster_and_replace_none() {
 
 #[test]
 fn a_member_without_a_log_offers_the_libraries_of_another_servers_dump_once() {
-    let (group, mut fleet) = (Group::start(), Fleet::with_secret());
+    let mut fleet = start_meta_group();
     let other = capstan_node_in(&fleet.path("other"), &[]).expect("a node");
     assert_eq!(call(other.address(), &["FUNCTION", "LOAD", &source("a", 1)]), "a");
     assert_eq!(ask(other.address(), "SAVE"), "+OK");
     let (at, dir) = (local(free_port().expect("a port")), fleet.path("member"));
     let mut live = |appendonly: &str, life: &dyn Fn()| {
-        let mut node = capstan(&["node", "--port", &at.port().to_string(), "--meta", &group.admin().meta]);
+        let mut node =
+            capstan(&["node", "--port", &at.port().to_string(), "--meta", &fleet.meta_admin().meta]);
         fleet.start("member", node.args(["--appendonly", appendonly, "--save", ""]));
         life();
         assert!(fleet.take("member").stop(Signal::INT).success());
@@ -174,9 +174,9 @@ fn a_member_without_a_log_offers_the_libraries_of_another_servers_dump_once() {
 #[test]
 fn a_spare_node_changes_no_library_and_gets_all_when_redis_cli_adds_it() {
     let Some(cli) = RedisCli::found() else { return };
-    let group = Group::start();
-    let nodes = Nodes::start(&group, 2);
-    let (member, spare) = (nodes.at[0], nodes.at[1]);
+    let mut fleet = start_meta_group();
+    let nodes = add_nodes(&mut fleet, 2);
+    let (member, spare) = (nodes[0], nodes[1]);
     assert_eq!(ask(member, "CLUSTER ADDSLOTSRANGE 0 16383"), "+OK");
     assert_eq!(call(member, &["FUNCTION", "LOAD", &source("a", 1)]), "a");
 

@@ -1,8 +1,8 @@
 //! `capstan machine`, three times: 127.0.0.1, 127.0.0.2 and 127.0.0.3 stand for the machines.
 
 use crate::counting::Counting;
-use crate::group::{Ended, LIMIT, Operator};
 use crate::nodes::ask;
+use crate::operator::{Ended, LIMIT, Operator};
 use capstan_tests::admin::{Admin, run};
 use capstan_tests::fleet::Fleet;
 use capstan_tests::process::utility;

@@ -4,12 +4,12 @@
 mod counting;
 mod dragonfly;
 mod functions;
-mod group;
 mod machines;
 mod meeting;
 mod meta_faults;
 mod metrics;
 mod nodes;
+mod operator;
 mod redis_cli;
 mod tls;
 mod traffic;

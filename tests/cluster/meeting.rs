@@ -1,7 +1,7 @@
 //! A cluster that is made command by command, as scripts do it that were written for Redis.
 
-use crate::group::{Group, LIMIT};
-use crate::nodes::{Nodes, ask};
+use crate::nodes::{add_nodes, ask};
+use crate::operator::{LIMIT, start_meta_group};
 use capstan_tests::process::wait_until;
 use std::net::SocketAddr;
 
@@ -16,9 +16,9 @@ fn shows(at: SocketAddr, facts: &[&str]) {
 
 #[test]
 fn nodes_bring_their_slots_along_whoever_says_meet_and_a_forgotten_one_comes_back_under_its_id() {
-    let group = Group::start();
-    let nodes = Nodes::start(&group, 3);
-    let [first, invited, asking] = [0, 1, 2].map(|n| nodes.at[n]);
+    let mut fleet = start_meta_group();
+    let nodes = add_nodes(&mut fleet, 3);
+    let [first, invited, asking] = [0, 1, 2].map(|n| nodes[n]);
     let meet = |at, other: SocketAddr| does(at, &format!("MEET 127.0.0.1 {}", other.port()));
     assert!(wait_until(LIMIT, || ask(first, "CLUSTER ADDSLOTSRANGE 0 16000") == "+OK"));
     does(invited, "ADDSLOTSRANGE 16001 16382");
@@ -28,7 +28,7 @@ fn nodes_bring_their_slots_along_whoever_says_meet_and_a_forgotten_one_comes_bac
     meet(first, invited);
     meet(asking, first);
     meet(first, asking);
-    nodes.at.iter().for_each(|at| shows(*at, &["known_nodes:3", "state:ok"]));
+    nodes.iter().for_each(|at| shows(*at, &["known_nodes:3", "state:ok"]));
     shows(invited, &["my_epoch:7"]);
 
     let id = ask(asking, "CLUSTER MYID");

@@ -2,11 +2,14 @@
 //! restarted, all under a stream of `capstan` commands. Every acknowledged one is there once, rejected ones are not,
 //! unknown ones are resolved by their request id.
 
-use crate::group::{Ended, Group, LIMIT, Operator};
+use crate::operator::{Ended, LIMIT, Operator, start_meta_group};
 use capstan_proto::env::{Random, RealRandom};
 use capstan_tests::admin::run;
+use capstan_tests::fleet::{Fleet, meta_name};
 use capstan_tests::process::{capstan, free_port, wait_until};
+use capstan_tests::wait::until;
 use rustix::process::Signal;
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -126,17 +129,29 @@ impl Stream {
     }
 }
 
+/// Returns the id of the leader, once it has a quorum.
+fn leader_id(group: &Fleet) -> u64 {
+    Operator::of(group).leader().id
+}
+
+/// Starts a meta server that waits to be added to the group, and returns its address.
+fn start_newcomer(group: &mut Fleet, id: u64) -> String {
+    group.start_meta(id, free_port().expect("a free port"), &["--join"]);
+    until("the newcomer listens", || TcpStream::connect(group.meta_address(id)).is_ok());
+    group.meta_address(id).to_string()
+}
+
 /// Three times the leader is taken away under a stream of commands, and brought back when it has a successor.
-fn leaders_are_lost(take_away: fn(&mut Group, u64), bring_back: fn(&mut Group, u64)) {
-    let mut group = Group::start();
-    let operator = group.operator();
+fn leaders_are_lost(take_away: fn(&mut Fleet, u64), bring_back: fn(&mut Fleet, u64)) {
+    let mut group = start_meta_group();
+    let operator = Operator::of(&group);
     let stream = Stream::start(&operator.impatient());
     for _ in 0..3 {
         stream.goes_on(5);
-        let leader = group.leader();
+        let leader = leader_id(&group);
         take_away(&mut group, leader);
         stream.goes_on(5);
-        assert_ne!(group.leader(), leader);
+        assert_ne!(leader_id(&group), leader);
         bring_back(&mut group, leader);
     }
     stream.goes_on(5);
@@ -145,27 +160,27 @@ fn leaders_are_lost(take_away: fn(&mut Group, u64), bring_back: fn(&mut Group, u
 
 #[test]
 fn leaders_are_killed_under_a_stream_of_commands() {
-    leaders_are_lost(Group::kill_9, Group::start_one);
+    leaders_are_lost(Fleet::kill_meta, Fleet::restart_meta);
 }
 
 /// A frozen leader takes commands and never answers; when it goes on it may still try to have them committed.
 #[test]
 fn leaders_are_frozen_under_a_stream_of_commands() {
-    leaders_are_lost(Group::freeze, Group::thaw);
+    leaders_are_lost(Fleet::pause_meta, Fleet::resume_meta);
 }
 
 /// What the leader had in its log when its quorum was gone is committed if it leads again, and only then.
 #[test]
 fn a_verb_whose_leader_loses_its_quorum_before_it_answers_ends_with_3_and_its_outcome_is_found_out() {
-    let mut group = Group::start();
-    let operator = group.operator();
+    let mut group = start_meta_group();
+    let operator = Operator::of(&group);
     let mut unknown = Unknown::default();
     for round in 0..4 {
-        let leader = group.leader();
+        let leader = leader_id(&group);
         let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-        followers.iter().for_each(|id| group.freeze(*id));
+        followers.iter().for_each(|id| group.pause_meta(*id));
         let (value, request) = ((5_000 + round).to_string(), fresh_request());
-        let ended = group.operator_of(leader).impatient().set(&value, &request);
+        let ended = Operator::of_one(&group, leader).impatient().set(&value, &request);
         let Ended::Unknown(why) = &ended else { panic!("{ended:?} without a quorum") };
         assert!(why.contains(&format!("capstan outcome {request}")), "{why}");
         let asked = operator.impatient().outcome(&request);
@@ -174,8 +189,8 @@ fn a_verb_whose_leader_loses_its_quorum_before_it_answers_ends_with_3_and_its_ou
         let taken = why.contains("no answer in time");
         // One follower alone does not elect itself against the longer log; two elect one of them.
         let (first, rest) = followers.split_at(if round % 2 == 0 { 1 } else { 2 });
-        first.iter().for_each(|id| group.thaw(*id));
-        group.wait_for_quorum();
+        first.iter().for_each(|id| group.resume_meta(*id));
+        Operator::of(&group).leader();
         let command = Sent { value, request, ended };
         if taken && first.len() == 1 {
             let found = operator.outcome(&command.request);
@@ -183,7 +198,7 @@ fn a_verb_whose_leader_loses_its_quorum_before_it_answers_ends_with_3_and_its_ou
         }
         let resolved = unknown.resolve(&operator, &command);
         assert!(matches!(resolved, Ended::Done(_)), "{resolved:?}");
-        rest.iter().for_each(|id| group.thaw(*id));
+        rest.iter().for_each(|id| group.resume_meta(*id));
         assert!(matches!(operator.outcome(&command.request), Ended::Done(_)));
         let what = format!("set restart-wait to {} ", command.value);
         assert_eq!(operator.history().iter().filter(|event| event.starts_with(&what)).count(), 1);
@@ -195,16 +210,16 @@ fn a_verb_whose_leader_loses_its_quorum_before_it_answers_ends_with_3_and_its_ou
 /// acknowledgement must not come from there.
 #[test]
 fn a_history_shows_what_was_acknowledged_before_it_was_asked_for_whichever_server_was_just_started() {
-    let mut group = Group::start();
-    let operator = group.operator();
+    let mut group = start_meta_group();
+    let operator = Operator::of(&group);
     for round in 0..4 {
-        let follower = group.leader() % 3 + 1;
-        group.kill_9(follower);
+        let follower = leader_id(&group) % 3 + 1;
+        group.kill_meta(follower);
         let value = (4_000 + round).to_string();
         let set = operator.set(&value, &fresh_request());
         assert!(matches!(set, Ended::Done(_)), "{set:?}");
-        group.start_one(follower);
-        let alone = group.operator_of(follower);
+        group.restart_meta(follower);
+        let alone = Operator::of_one(&group, follower);
         let shown = || {
             alone
                 .history()
@@ -218,48 +233,52 @@ fn a_history_shows_what_was_acknowledged_before_it_was_asked_for_whichever_serve
 
 #[test]
 fn two_of_three_are_killed_and_come_back() {
-    let mut group = Group::start();
-    let operator = group.operator();
+    let mut group = start_meta_group();
+    let operator = Operator::of(&group);
     let stream = Stream::start(&operator);
     stream.goes_on(5);
-    let leader = group.leader();
+    let leader = leader_id(&group);
     let gone: Vec<u64> = (1..=3).filter(|id| *id != leader % 3 + 1).collect();
-    gone.iter().for_each(|id| group.kill_9(*id));
+    gone.iter().for_each(|id| group.kill_meta(*id));
     let alone = operator.set("77", &fresh_request());
     assert!(!matches!(alone, Ended::Done(_)), "done without a quorum");
     let members = operator.members().expect("the one that is left answers");
     assert_eq!(members["quorum"], false, "{members}");
-    gone.iter().for_each(|id| group.start_one(*id));
+    gone.iter().for_each(|id| group.restart_meta(*id));
     stream.goes_on(10);
     stream.check(&operator);
 }
 
 #[test]
 fn a_member_that_lost_its_folder_is_replaced_and_one_is_added_and_removed() {
-    let mut group = Group::start();
-    let stream = Stream::start(&group.operator());
+    let mut group = start_meta_group();
+    let stream = Stream::start(&Operator::of(&group));
     stream.goes_on(3);
-    let lost = group.leader() % 3 + 1;
-    group.kill_9(lost);
-    std::fs::remove_dir_all(group.dir(lost)).expect("it was there");
-    group.start_one(lost);
-    let told = wait_until(LIMIT, || group.log(lost).contains("capstan meta members replace"));
-    assert!(told, "an empty folder in the place of a member does not say what to do: {}", group.log(lost));
-    let operator = group.operator();
-    let address = group.address(lost);
+    let lost = leader_id(&group) % 3 + 1;
+    group.kill_meta(lost);
+    std::fs::remove_dir_all(group.path(&meta_name(lost))).expect("it was there");
+    group.restart_meta(lost);
+    let told = wait_until(LIMIT, || group.log(&meta_name(lost)).contains("capstan meta members replace"));
+    assert!(
+        told,
+        "an empty folder in the place of a member does not say what to do: {}",
+        group.log(&meta_name(lost))
+    );
+    let operator = Operator::of(&group);
+    let address = group.meta_address(lost).to_string();
     let same = operator.verb(&["meta", "members", "replace", &lost.to_string(), &lost.to_string(), &address]);
     assert!(matches!(&same, Ended::Refused(why) if why.contains("used before")), "{same:?}");
     let replaced = operator.verb(&["meta", "members", "replace", &lost.to_string(), "4", &address]);
     assert!(matches!(replaced, Ended::Done(_)), "{replaced:?}");
     stream.goes_on(3);
-    let fifth = group.newcomer(5);
+    let fifth = start_newcomer(&mut group, 5);
     let added = operator.verb(&["meta", "members", "add", "5", &fifth]);
     assert!(matches!(added, Ended::Done(_)), "{added:?}");
     stream.goes_on(3);
     let removed = operator.verb(&["meta", "members", "remove", "5"]);
     assert!(matches!(removed, Ended::Done(_)), "{removed:?}");
-    assert_eq!(group.ended(5).code(), Some(1), "a removed server ends");
-    assert!(group.log(5).contains("removed from the meta group"), "{}", group.log(5));
+    assert_eq!(group.take(&meta_name(5)).wait().code(), Some(1), "a removed server ends");
+    assert!(group.log(&meta_name(5)).contains("removed from the meta group"), "{}", group.log(&meta_name(5)));
     let members = operator.members().expect("a quorum");
     let voters: Vec<u64> =
         members["members"].as_array().expect("rows").iter().filter_map(|m| m["id"].as_u64()).collect();
@@ -270,17 +289,17 @@ fn a_member_that_lost_its_folder_is_replaced_and_one_is_added_and_removed() {
 
 #[test]
 fn the_whole_group_is_restarted_in_order_and_by_kill_9() {
-    let mut group = Group::start();
-    let operator = group.operator();
+    let mut group = start_meta_group();
+    let operator = Operator::of(&group);
     let stream = Stream::start(&operator);
     for signal in [Signal::TERM, Signal::KILL] {
         stream.goes_on(8);
         for id in 1..=3 {
-            let status = group.signal(id, signal);
+            let status = group.take(&meta_name(id)).stop(signal);
             assert!(signal == Signal::KILL || status.success(), "meta {id} ended with {status:?}");
         }
-        group.start_all();
-        group.wait_for_quorum();
+        group.meta_ids().into_iter().for_each(|id| group.restart_meta(id));
+        Operator::of(&group).leader();
     }
     stream.goes_on(8);
     stream.check(&operator);
@@ -288,9 +307,9 @@ fn the_whole_group_is_restarted_in_order_and_by_kill_9() {
 
 #[test]
 fn a_second_process_on_the_same_folder_is_refused() {
-    let (group, port) = (Group::start(), free_port().expect("a free port"));
+    let (group, port) = (start_meta_group(), free_port().expect("a free port"));
     let mut second = capstan(&["meta", "--port", &port.to_string(), "--dir"]);
-    second.arg(group.dir(group.leader())).arg("--secret-file").arg(group.fleet.path("secret"));
+    second.arg(group.path(&meta_name(leader_id(&group)))).arg("--secret-file").arg(group.path("secret"));
     let (code, _, error) = run(&mut second);
     assert_eq!(code, 1);
     assert!(error.contains("another process uses"), "{error}");

@@ -1,56 +1,18 @@
 //! Data nodes as an operator starts them by hand: real processes that no shard has taken in yet, and `redis-cli --cluster`.
 
-use crate::group::Group;
 use capstan_tests::deadline::WaitInTime;
 use capstan_tests::fleet::Fleet;
-use capstan_tests::ports::{free_port, local};
-use capstan_tests::process::capstan;
 use capstan_tests::skip;
-use capstan_tests::wait::until;
 use capstan_tests::wire::tell;
-use rustix::process::Signal;
 use std::fs::File;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// Some nodes of one meta group.
-pub(crate) struct Nodes {
-    pub(crate) at: Vec<SocketAddr>,
-    fleet: Fleet,
-}
-
-impl Nodes {
-    /// So many, each of which knows itself only.
-    pub(crate) fn start(group: &Group, count: usize) -> Self {
-        let mut nodes = Self { at: Vec::new(), fleet: Fleet::with_secret() };
-        Vec::from_iter((0..count).map(|_| nodes.spawn(group))).into_iter().for_each(wait_until_registered);
-        nodes
-    }
-
-    /// One more.
-    pub(crate) fn add(&mut self, group: &Group) -> SocketAddr {
-        let at = self.spawn(group);
-        wait_until_registered(at);
-        at
-    }
-
-    fn spawn(&mut self, group: &Group) -> SocketAddr {
-        let port = free_port().expect("a free port");
-        let mut command = capstan(&["node", "--port", &port.to_string(), "--meta", &group.admin().meta]);
-        command.args(["--enable-debug-command", "local"]);
-        // After SIGINT a primary does not look for a successor.
-        self.fleet.start(&format!("node-{port}"), &mut command).stop_with = Signal::INT;
-        self.at.push(local(port));
-        local(port)
-    }
-}
-
-fn wait_until_registered(at: SocketAddr) {
-    until("a node joins its meta group", || {
-        tell(at, "CLUSTER NODES").is_ok_and(|text| text.contains("myself"))
-    });
+/// Starts `count` data nodes that accept DEBUG and are in no shard, and waits until they have registered.
+pub(crate) fn add_nodes(fleet: &mut Fleet, count: usize) -> Vec<SocketAddr> {
+    fleet.add_cluster_nodes(count, &["--enable-debug-command", "local"])
 }
 
 /// What a node answers to one command, a bulk string without its length.

@@ -1,7 +1,7 @@
 //! What clients of the data nodes notice when the meta group loses its leader, or its quorum: nothing, or CLUSTERDOWN
 //! when the leases end and not a moment of it after a quorum is back. Default settings.
 
-use crate::group::{LIMIT, Operator};
+use crate::operator::{LIMIT, Operator};
 use crate::writers::{Seen, Writers};
 use capstan_proto::env::{Boot, Clock, RealClock};
 use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};

@@ -8,7 +8,7 @@ use capstan_proto::rpc::login::{self, TokenWay};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient, watch_client::WatchClient};
 use capstan_tests::admin::{Admin, run};
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::fleet::Fleet;
+use capstan_tests::fleet::{Fleet, meta_name};
 use capstan_tests::ports::{free_port, local};
 use capstan_tests::process::{capstan, pause, signal};
 use capstan_tests::talk::{Routed, Talk, ask};
@@ -220,17 +220,13 @@ fn planted_passwords_and_tokens_are_found_nowhere_and_a_backup_carries_the_users
 fn a_stale_file_undoes_nothing_and_a_restart_without_the_meta_group_opens_nothing() {
     let mut fleet = Fleet::with_secret();
     let [meta, port, new] = [(); 3].map(|()| free_port().expect("a free port"));
-    let address = local(meta).to_string();
-    let peers = format!("--peers=1@{address}");
-    fleet.start("meta", &mut capstan(&["meta", "--port", &meta.to_string(), "--id=1", &peers]));
+    fleet.start_meta_group(&[meta]);
     let start = |fleet: &mut Fleet, port: u16| {
-        let mut command = capstan(&["node", "--port", &port.to_string(), "--meta", &address]);
-        command.args(["--user", "old on >p +@all"]);
-        fleet.start(&format!("node-{port}"), &mut command).stop_with = Signal::INT;
+        fleet.start_cluster_node(port, &["--user", "old on >p +@all"]);
         until("the node listens", || tell(local(port), "PING").is_ok());
     };
     start(&mut fleet, port);
-    let operator = fleet.admin(address.clone());
+    let operator = fleet.meta_admin();
     until("a cluster", || operator.run(&["create", &local(port).to_string(), "--yes"]).0 == 0);
     until("it takes the configured user", || operator.run(&["history"]).1.contains("created ACL user old"));
     let mut client = Talk::to(port);
@@ -241,9 +237,9 @@ fn a_stale_file_undoes_nothing_and_a_restart_without_the_meta_group_opens_nothin
     until("a new node has the users", || ask(new, "PING").starts_with("-NOAUTH"));
     assert_eq!(settled(&mut logged_in(new, "root"), "ACL USERS"), "*1 default");
 
-    let meta_pid = fleet.running["meta"].pid();
+    let meta_pid = fleet.running[&meta_name(1)].pid();
     pause(meta_pid);
-    fleet.take(&format!("node-{port}")).stop(Signal::INT);
+    fleet.take_node(port).stop(Signal::INT);
     start(&mut fleet, port);
     assert!(ask(port, "PING").starts_with("-NOAUTH"));
     assert_eq!(settled(&mut Talk::to(port), "AUTH old p").split(' ').next(), Some("-WRONGPASS"));

@@ -1,10 +1,8 @@
 //! The servers under test: a cluster of two shards with a replica each, or a standalone node.
 
 use crate::model::{Command, command};
-use capstan_tests::admin::Admin;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::{free_port, local, port_of};
-use capstan_tests::process::capstan;
 use capstan_tests::wait::{eventually, until};
 use capstan_tests::wire::{Value, Wire, encode, info_field, tell};
 use rustix::process::Signal;
@@ -16,8 +14,6 @@ const PIPELINE: usize = 200;
 
 pub(crate) struct Site {
     fleet: Fleet,
-    /// `None` for a standalone node.
-    admin: Option<Admin>,
     flags: Vec<String>,
     /// The ports of each shard's nodes, the primary first.
     pub(crate) shards: Vec<Vec<u16>>,
@@ -29,7 +25,7 @@ impl Site {
     fn with_flags(policy: &str, more: &[&str]) -> Self {
         let limit = MAXMEMORY_BYTES.to_string();
         let flags = command(&[&["--maxmemory", &limit, "--maxmemory-policy", policy], more].concat());
-        Self { fleet: Fleet::default(), admin: None, flags, shards: Vec::new(), owners: vec![0; SLOTS] }
+        Self { fleet: Fleet::default(), flags, shards: Vec::new(), owners: vec![0; SLOTS] }
     }
 
     pub(crate) fn standalone(policy: &str, appendonly: &str) -> Self {
@@ -44,8 +40,7 @@ impl Site {
         let meta_port = free_port().expect("a port");
         let meta = local(meta_port).to_string();
         let mut site = Self::with_flags(policy, &["--meta", &meta]);
-        site.fleet.start("meta", &mut capstan(&["meta", "--port", &meta_port.to_string()]));
-        site.admin = Some(site.fleet.admin(meta));
+        site.fleet.start_meta(1, meta_port, &[]);
         let ports: Vec<u16> = (0..4).map(|_| free_port().expect("a port")).collect();
         ports.iter().for_each(|port| site.start_node(*port));
         until("all nodes have registered, and the feature level is raised", || {
@@ -65,7 +60,7 @@ impl Site {
     }
 
     pub(crate) fn is_cluster(&self) -> bool {
-        self.admin.is_some()
+        !self.fleet.meta_ids().is_empty()
     }
 
     pub(crate) fn primary(&self, shard: usize) -> u16 {
@@ -78,18 +73,19 @@ impl Site {
     }
 
     pub(crate) fn start_node(&mut self, port: u16) {
-        let mut node = capstan(&["node", "--bind", "127.0.0.1", "--port", &port.to_string()]);
-        self.fleet.start(&format!("node-{port}"), node.args(&self.flags)).stop_with = Signal::INT;
+        let flags = ["--bind", "127.0.0.1"].into_iter().chain(self.flags.iter().map(String::as_str));
+        self.fleet.start_node(port, &Vec::from_iter(flags));
     }
 
     pub(crate) fn stop_node(&mut self, port: u16) {
-        assert!(self.fleet.take(&format!("node-{port}")).stop(Signal::TERM).success(), "node {port} stops");
+        assert!(self.fleet.take_node(port).stop(Signal::TERM).success(), "node {port} stops");
     }
 
     /// Runs a subcommand of `capstan`, and returns its exit code, output and errors.
     pub(crate) fn try_run(&self, line: &str) -> (i32, String, String) {
         let words: Vec<&str> = line.split(' ').chain(["--timeout", "60"]).collect();
-        self.admin.as_ref().expect("a cluster").run(&words)
+        assert!(self.is_cluster(), "a standalone node has no meta group");
+        self.fleet.meta_admin().run(&words)
     }
 
     /// Runs a subcommand that must succeed, and returns its output.

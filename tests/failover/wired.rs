@@ -5,7 +5,7 @@ use crate::cluster::{Asked, alive, check_traces, now, pause, signal};
 use crate::device::{Device, reboot};
 use capstan_proto::env::cut_power;
 use capstan_tests::admin::Admin;
-use capstan_tests::fleet::{Fleet, log_tails};
+use capstan_tests::fleet::{Fleet, log_tails, meta_name, node_name};
 use capstan_tests::ports::{PEER_OFFSET, free_port, local};
 use capstan_tests::process::{Process, capstan};
 use capstan_tests::proxy::{Cuts, Front, relay};
@@ -102,7 +102,7 @@ impl Wired {
         let peers: Vec<String> = (1..=METAS).map(|id| format!("{id}@{}", shown(id))).collect();
         let (port, announced) = (self.meta_ports[&id].0, shown(id));
         let line = format!("meta --port {port} --id {id} --announce {announced} --peers {}", peers.join(","));
-        self.spawn(&format!("meta-{id}"), capstan(&[]).args(line.split(' ')));
+        self.spawn(&meta_name(id), capstan(&[]).args(line.split(' ')));
     }
 
     fn start_node(&mut self) -> u16 {
@@ -120,7 +120,7 @@ impl Wired {
 
     /// The same with more flags.
     pub(crate) fn start_with(&mut self, port: u16, flags: &[&str]) {
-        let name = format!("node-{port}");
+        let name = node_name(port);
         let mut command = capstan(&["node", "--port", &port.to_string(), "--bind", "127.0.0.1"]);
         command.args(["--meta", &self.admin().meta]);
         command.args(["--cluster-announce-bus-port", &self.peer_ports[&port].to_string()]);
@@ -191,12 +191,12 @@ impl Wired {
 
     /// What a data node has logged.
     pub(crate) fn log(&self, port: u16) -> String {
-        self.fleet.log(&format!("node-{port}"))
+        self.fleet.log(&node_name(port))
     }
 
     /// The client ports of the data nodes that run.
     fn ports(&self) -> impl Iterator<Item = u16> {
-        self.fleet.running.keys().filter_map(|name| name.strip_prefix("node-")?.parse().ok())
+        self.fleet.node_ports()
     }
 
     /// Where clients connect.
@@ -205,7 +205,7 @@ impl Wired {
     }
 
     fn supervisor(&self, port: u16) -> u32 {
-        self.fleet.running[&format!("node-{port}")].pid()
+        self.fleet.running[&node_name(port)].pid()
     }
 
     /// The process that serves on this port.
@@ -242,18 +242,16 @@ impl Wired {
 
     pub(crate) fn meta_followers(&self) -> Vec<u64> {
         let leader = self.meta_leader();
-        (1..=METAS)
-            .filter(|id| *id != leader && self.fleet.running.contains_key(&format!("meta-{id}")))
-            .collect()
+        (1..=METAS).filter(|id| *id != leader && self.fleet.running.contains_key(&meta_name(*id))).collect()
     }
 
     pub(crate) fn kill_meta(&mut self, id: u64) {
-        self.fleet.take(&format!("meta-{id}")).stop(Signal::KILL);
+        self.fleet.kill_meta(id);
     }
 
     /// Stops a data node in good order, and waits until its end is on record.
     pub(crate) fn stop(&mut self, port: u16) {
-        self.fleet.take(&format!("node-{port}")).stop(Signal::TERM);
+        self.fleet.take_node(port).stop(Signal::TERM);
         self.wait("its end is on record", || self.node(port).dead);
     }
 
@@ -268,14 +266,14 @@ impl Wired {
         ports.iter().for_each(|port| pause(self.supervisor(*port)));
         let workers: Vec<u32> = ports.iter().flat_map(|port| self.workers(*port)).collect();
         let mut metas: Vec<Process> =
-            metas.iter().filter_map(|id| self.fleet.running.remove(&format!("meta-{id}"))).collect();
+            metas.iter().filter_map(|id| self.fleet.running.remove(&meta_name(*id))).collect();
         let struck = now();
         workers.iter().for_each(|pid| signal(*pid, Signal::KILL));
         metas.iter_mut().for_each(|meta| meta.signal(Signal::KILL));
         // The last thread of a process lets go of its folder and its ports.
         let threads = |pid| std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         self.wait("the workers have ended", || workers.iter().all(|pid| !alive(*pid) && threads(*pid) <= 1));
-        ports.iter().for_each(|port| drop(self.fleet.take(&format!("node-{port}"))));
+        ports.iter().for_each(|port| drop(self.fleet.take_node(*port)));
         struck
     }
 
@@ -289,12 +287,12 @@ impl Wired {
     }
 
     pub(crate) fn device(&self, port: u16) -> Option<&Device> {
-        self.devices.get(&format!("node-{port}"))
+        self.devices.get(&node_name(port))
     }
 
     /// The folder of a data node.
     pub(crate) fn dir(&self, port: u16) -> PathBuf {
-        self.fleet.path(&format!("node-{port}"))
+        self.fleet.path(&node_name(port))
     }
 
     /// Returns whether the disk faults that the test needs can be injected. If not, reports the skip.

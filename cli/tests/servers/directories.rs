@@ -1,6 +1,7 @@
 //! Servers on directories that have data before they start.
 
 use super::Servers;
+use capstan_testkit::fleet::node_name;
 use capstan_testkit::ports::port_of;
 use capstan_testkit::process::utility;
 use std::net::TcpStream;
@@ -27,7 +28,7 @@ impl Servers {
 
     /// The `--dir` of the data node at this address.
     pub(crate) fn dir(&self, address: &str) -> PathBuf {
-        self.path(&format!("node-{}", port_of(address)))
+        self.path(&node_name(port_of(address)))
     }
 
     /// Starts a server without `--meta`, and waits until it has loaded.
@@ -41,12 +42,12 @@ impl Servers {
     /// Starts a server without `--meta`, and waits until it has said why it does not run.
     pub(crate) fn standalone_is_refused(&mut self, address: &str, why: &str) {
         self.start_node(address, &[]);
-        self.wait(why, |all| all.fleet.log(&format!("node-{}", port_of(address))).contains(why));
+        self.wait(why, |all| all.fleet.log(&node_name(port_of(address))).contains(why));
     }
 
     /// Starts a data node of this meta group on whatever its directory holds.
     pub(crate) fn node_at(&mut self, address: &str, flags: &[&str]) {
-        let meta = self.admin().meta;
+        let meta = self.fleet.meta_admin().meta;
         self.start_node(address, &[&["--meta", &meta], flags].concat());
     }
 }

@@ -4,9 +4,9 @@
 mod directories;
 
 use capstan_testkit::admin::Admin;
-use capstan_testkit::fleet::Fleet;
+use capstan_testkit::fleet::{Fleet, meta_name, node_name};
 use capstan_testkit::ports::{free_ports, local, port_of};
-use capstan_testkit::process::{Process, capstan, signal};
+use capstan_testkit::process::{Process, signal};
 use capstan_testkit::talk::Routed;
 use capstan_testkit::wait::wait_until;
 use capstan_testkit::wire::{info_field, tell};
@@ -24,20 +24,16 @@ const LIMIT: Duration = Duration::from_secs(90);
 const PORTS: u16 = 20;
 
 pub(crate) struct Servers {
-    fleet: Fleet,
+    pub(crate) fleet: Fleet,
     first: u16,
-    /// The id and the port of each meta server that runs.
-    metas: Vec<(u16, u16)>,
     /// The port of each data node that runs.
     nodes: Vec<u16>,
-    /// Variables for the servers that are started from now on.
-    pub(crate) env: Vec<(&'static str, &'static str)>,
 }
 
 impl Servers {
     fn empty() -> Self {
         let first = free_ports(&Vec::from_iter(0..PORTS)).expect("free ports");
-        Self { fleet: Fleet::default(), first, metas: Vec::new(), nodes: Vec::new(), env: Vec::new() }
+        Self { fleet: Fleet::default(), first, nodes: Vec::new() }
     }
 
     /// A founded meta group, and data nodes on these hosts that have been started.
@@ -50,16 +46,15 @@ impl Servers {
 
     /// Starts a meta group of so many.
     pub(crate) fn found(&mut self, metas: u16) {
-        let peers = Vec::from_iter((1..=metas).map(|id| format!("{id}@127.0.0.1:{}", self.meta_port(id))));
-        for id in 1..=metas {
-            self.meta(id, self.meta_port(id), &["--peers", &peers.join(",")]);
-        }
+        let ports = Vec::from_iter((1..=metas).map(|id| self.meta_port(id)));
+        self.fleet.start_meta_group(&ports);
         self.wait("a meta group", |all| all.verb(&["meta", "members"]).0 == 0);
     }
 
     /// Kills all meta servers, and removes their directories.
     pub(crate) fn lose_metas(&mut self) {
-        let names = Vec::from_iter(self.metas.drain(..).map(|(id, _)| format!("meta-{id}")));
+        let names = Vec::from_iter(self.fleet.meta_ids().into_iter().map(meta_name));
+        self.fleet.meta_ids().into_iter().for_each(|id| self.fleet.forget_meta(id));
         names.iter().for_each(|name| signal(self.fleet.running[name].pid(), Signal::KILL));
         for name in names {
             self.fleet.take(&name).wait();
@@ -69,9 +64,7 @@ impl Servers {
 
     /// Starts a meta server on the directory with this number.
     pub(crate) fn meta(&mut self, id: u16, port: u16, more: &[&str]) {
-        let mut command = capstan(&["meta", "--id", &id.to_string(), "--port", &port.to_string()]);
-        self.fleet.start(&format!("meta-{id}"), command.args(more).envs(self.env.clone()));
-        self.metas.push((id, port));
+        self.fleet.start_meta(id.into(), port, &[&["--id", &id.to_string()], more].concat());
     }
 
     /// Starts one more data node, and returns its address.
@@ -82,25 +75,22 @@ impl Servers {
     }
 
     fn start_node(&mut self, address: &str, flags: &[&str]) {
-        let port = port_of(address);
-        let mut command = capstan(&["node", "--port", &port.to_string()]);
-        let node = self.fleet.start(&format!("node-{port}"), command.args(flags).envs(self.env.clone()));
-        // After SIGINT a primary does not look for a successor.
-        node.stop_with = Signal::INT;
-        self.nodes.push(port);
+        self.fleet.start_node(port_of(address), flags);
+        self.nodes.push(port_of(address));
     }
 
     /// Stops the meta server on this port.
     pub(crate) fn stop_meta(&mut self, port: u16) {
-        let at = self.metas.iter().position(|(_, own)| *own == port).expect("it runs");
-        self.stop(&format!("meta-{}", self.metas[at].0));
-        self.metas.remove(at);
+        let is_on_port = |id: &u64| self.fleet.meta_address(*id).port() == port;
+        let id = self.fleet.meta_ids().into_iter().find(is_on_port).expect("it runs");
+        self.stop(&meta_name(id));
+        self.fleet.forget_meta(id);
     }
 
     /// Stops the data node at this address.
     pub(crate) fn stop_node(&mut self, address: &str) {
         self.nodes.retain(|port| *port != port_of(address));
-        self.stop(&format!("node-{}", port_of(address)));
+        self.stop(&node_name(port_of(address)));
     }
 
     /// Sends SIGTERM, and SIGKILL if the server does not exit in time.
@@ -130,7 +120,7 @@ impl Servers {
 
     /// Ends the data node at this address as the loss of its host does: nobody reports it, and its directory is gone.
     pub(crate) fn lose_host(&mut self, address: &str) {
-        let mut supervisor = self.fleet.take(&format!("node-{}", port_of(address)));
+        let mut supervisor = self.fleet.take_node(port_of(address));
         capstan_testkit::process::pause(supervisor.pid());
         self.kill_worker(address);
         supervisor.stop(Signal::KILL);
@@ -150,30 +140,25 @@ impl Servers {
         self.first + 8
     }
 
-    fn admin(&self) -> Admin {
-        self.fleet
-            .admin(Vec::from_iter(self.metas.iter().map(|(_, port)| local(*port).to_string())).join(","))
-    }
-
     /// Exit code, output and errors of a subcommand.
     pub(crate) fn verb(&self, args: &[&str]) -> (i32, String, String) {
-        self.admin().run(args)
+        self.fleet.meta_admin().run(args)
     }
 
     /// What a subcommand prints with `--json`. It must succeed.
     #[track_caller]
     pub(crate) fn json(&self, args: &[&str]) -> Value {
-        self.admin().json(args)
+        self.fleet.meta_admin().json(args)
     }
 
     /// A subcommand that goes on until it is stopped.
     pub(crate) fn going_on(&self, args: &[&str]) -> GoingOn {
-        GoingOn::start(&mut self.admin().command(args)).expect("the binary runs")
+        GoingOn::start(&mut self.fleet.meta_admin().command(args)).expect("the binary runs")
     }
 
     /// A subcommand on a terminal, by a line of the shell; none where `script` is not installed.
     pub(crate) fn on_a_terminal(&self, line: &str) -> Option<GoingOn> {
-        let (Admin { binary, meta, .. }, mut script) = (self.admin(), Command::new("script"));
+        let (Admin { binary, meta, .. }, mut script) = (self.fleet.meta_admin(), Command::new("script"));
         script.args(["-qefc", &format!("exec '{}' {line}", binary.display()), "/dev/null"]);
         GoingOn::start(script.env("SHELL", "/bin/sh").env("CAPSTAN_META", meta).stdin(Stdio::piped()))
     }

@@ -21,7 +21,7 @@ impl Shards {
     /// `order` says which node leads the first shard, the second, and so on.
     fn of(order: &[usize]) -> Self {
         let mut servers = started(0);
-        servers.env.push(("CAPSTAN_DISK_AILS", "ails"));
+        servers.fleet.env.push(("CAPSTAN_DISK_AILS", "ails"));
         let all = Vec::from_iter(order.iter().map(|_| servers.node(HOST)));
         servers.wait("all have registered", |servers| addresses(servers).len() == all.len());
         servers.wait("the level is raised", |all| all.json(&["topology"])["level"].as_u64() >= Some(6));

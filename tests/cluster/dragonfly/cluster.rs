@@ -1,11 +1,10 @@
 //! Nodes with admin ports, and what Dragonfly's users send to them.
 
-use crate::group::Group;
+use crate::operator::{Operator, start_meta_group};
 use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
-use capstan_tests::fleet::Fleet;
+use capstan_tests::fleet::{Fleet, node_name};
 use capstan_tests::ports::{free_port, local};
-use capstan_tests::process::capstan;
 use capstan_tests::talk::{Routed, ask};
 use capstan_tests::wait::{eventually, until};
 use capstan_tests::wire::{Wire, tell};
@@ -28,7 +27,6 @@ pub(super) struct Node {
 pub(super) struct Cluster {
     pub(super) fleet: Fleet,
     pub(super) nodes: Vec<Node>,
-    pub(super) group: Group,
 }
 
 pub(super) fn ranges(all: &[(u16, u16)]) -> Value {
@@ -40,7 +38,7 @@ impl Cluster {
     pub(super) fn start(count: usize) -> Self {
         let port = || free_port().expect("a free port");
         let nodes = (0..count).map(|_| Node { port: port(), admin: port(), id: String::new() }).collect();
-        let mut cluster = Self { fleet: Fleet::with_secret(), nodes, group: Group::start() };
+        let mut cluster = Self { fleet: start_meta_group(), nodes };
         (0..count).for_each(|n| cluster.spawn(n));
         for n in 0..count {
             cluster.nodes[n].id = cluster.id_of(n);
@@ -51,11 +49,8 @@ impl Cluster {
     }
 
     pub(super) fn spawn(&mut self, n: usize) {
-        let (port, admin) = (self.nodes[n].port.to_string(), self.nodes[n].admin);
-        let mut command = capstan(&["node", "--port", &port, "--meta", &self.group.admin().meta]);
-        command.arg(format!("--admin-port={admin}"));
-        // After SIGINT a primary does not look for a successor.
-        self.fleet.start(&format!("node-{n}"), &mut command).stop_with = Signal::INT;
+        let Node { port, admin, .. } = self.nodes[n];
+        self.fleet.start_cluster_node(port, &[&format!("--admin-port={admin}")]);
     }
 
     pub(super) fn id_of(&self, n: usize) -> String {
@@ -65,12 +60,12 @@ impl Cluster {
 
     /// Stops a node without a handover.
     pub(super) fn stop(&mut self, n: usize) {
-        self.fleet.take(&format!("node-{n}")).stop(Signal::INT);
+        self.fleet.take_node(self.nodes[n].port).stop(Signal::INT);
     }
 
     pub(super) fn kill_meta_leader(&mut self) {
-        let leader = self.group.leader();
-        self.group.kill_9(leader);
+        let leader = Operator::of(&self.fleet).leader().id;
+        self.fleet.kill_meta(leader);
     }
 
     /// What a node answers on its admin port.
@@ -102,8 +97,8 @@ impl Cluster {
     /// Sends it to every running node at once. Each must accept it.
     #[track_caller]
     pub(super) fn push(&self, config: &Value) {
-        let running = (0..self.nodes.len()).filter(|n| self.fleet.running.contains_key(&format!("node-{n}")));
-        let ports: Vec<u16> = running.map(|n| self.nodes[n].admin).collect();
+        let running = self.nodes.iter().filter(|node| self.fleet.running.contains_key(&node_name(node.port)));
+        let ports: Vec<u16> = running.map(|node| node.admin).collect();
         // An election, or a node whose heartbeat is late, is a reason to send it again.
         let is_passing = |reply: &str| {
             reply.contains("again") || reply.contains("is down") || reply.contains("CONFIG failed: the ")
@@ -121,7 +116,7 @@ impl Cluster {
     /// The cluster as `capstan apply` exports it.
     pub(super) fn export(&self) -> Value {
         let exported = || {
-            let (code, out, _) = self.group.admin().run(&["apply", "--export", "--format", "dragonfly"]);
+            let (code, out, _) = self.fleet.meta_admin().run(&["apply", "--export", "--format", "dragonfly"]);
             (code == 0).then_some(out)
         };
         serde_json::from_str(&eventually("an export", exported)).expect("JSON")
@@ -150,7 +145,7 @@ impl Cluster {
 
     /// How many events of the history begin with this.
     pub(super) fn events(&self, what: &str) -> usize {
-        self.group.operator().history().iter().filter(|event| event.starts_with(what)).count()
+        Operator::of(&self.fleet).history().iter().filter(|event| event.starts_with(what)).count()
     }
 
     /// Waits until a node is a replica that has everything of its primary.

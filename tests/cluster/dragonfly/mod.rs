@@ -4,7 +4,7 @@ mod cluster;
 
 use crate::counting::Counting;
 use capstan_tests::ports::{free_port, local};
-use capstan_tests::process::{capstan, capstan_node};
+use capstan_tests::process::capstan_node;
 use capstan_tests::talk::{Talk, ask, key_in};
 use capstan_tests::wait::until;
 use capstan_tests::wire::tell;
@@ -150,7 +150,7 @@ fn a_declared_migration_outlives_the_meta_leader_and_apply_reads_the_same_json()
 
     let (file, next) = (cluster.fleet.path("next.json"), cluster.config(&[(&[1, 0], ALL)]));
     std::fs::write(&file, format!("\u{feff}{next:#}")).expect("a file");
-    let (code, _, error) = cluster.group.admin().run(&["apply", "--yes", "-f", &file.to_string_lossy()]);
+    let (code, _, error) = cluster.fleet.meta_admin().run(&["apply", "--yes", "-f", &file.to_string_lossy()]);
     assert_eq!(code, 0, "{error}");
     assert_eq!(cluster.export(), next);
     cluster.holds(1, &"v".repeat(2000));
@@ -184,9 +184,7 @@ fn a_node_that_brings_keys_becomes_no_replica_and_keeps_them_as_a_master_of_a_ne
     let mut cluster = Cluster::start(2);
     cluster.stop(1);
     let (port, key) = (cluster.nodes[1].port, key_in(9000));
-    cluster
-        .fleet
-        .start("node-1", &mut capstan(&["node", "--port", &port.to_string(), "--appendonly", "yes"]));
+    cluster.fleet.start_node(port, &["--appendonly", "yes"]);
     until("the key is stored", || {
         tell(local(port), &format!("SET {key} mine")).is_ok_and(|reply| reply == "+OK")
     });

@@ -2,8 +2,8 @@
 
 use super::{Cluster, SLOTS_COUNTED, id, on, slots, tell, value, well};
 use crate::counting::{KEYS_A_SLOT, key};
-use crate::group::LIMIT;
 use crate::nodes::ask;
+use crate::operator::LIMIT;
 use capstan_tests::process::wait_until;
 use capstan_tests::wire::{Wire, encode};
 use std::net::SocketAddr;
@@ -188,7 +188,7 @@ fn fix_ends_a_move_whose_source_has_crashed() {
         (0..4).for_each(|_| cluster.counting.noticed_nothing());
         last_words(owner, &["DEBUG", "SEGFAULT"]);
         cluster.counting.survived_a_crash();
-        well(&cluster.group);
+        well(&cluster.fleet);
         cluster.fixes(OPEN, NO_OWNER);
         owns(other, 0, &[]);
     });

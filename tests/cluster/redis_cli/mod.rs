@@ -8,8 +8,9 @@ mod newer;
 mod verbs;
 
 use crate::counting::Counting;
-use crate::group::{Ended, Group, LIMIT};
-use crate::nodes::{Nodes, RedisCli, ask};
+use crate::nodes::{RedisCli, add_nodes, ask};
+use crate::operator::{Ended, LIMIT, Operator, start_meta_group};
+use capstan_tests::fleet::Fleet;
 use capstan_tests::process::wait_until;
 use std::net::SocketAddr;
 
@@ -23,8 +24,8 @@ struct Cluster {
     /// The primaries as they were at first, in the order of their slots.
     owners: Vec<SocketAddr>,
     cli: RedisCli,
-    nodes: Nodes,
-    group: Group,
+    nodes: Vec<SocketAddr>,
+    fleet: Fleet,
 }
 
 /// Runs a test on a cluster of so many nodes. Afterwards it is well, and the checker has noticed only what the test excused.
@@ -37,18 +38,18 @@ fn on(nodes: usize, test: impl FnOnce(&mut Cluster)) {
 /// The same with a certain tool.
 fn with(cli: RedisCli, nodes: usize, test: impl FnOnce(&mut Cluster)) {
     let count = std::env::var("CAPSTAN_NODES").map_or(nodes, |text| text.parse().expect("a number"));
-    let group = Group::start();
-    let nodes = Nodes::start(&group, count);
-    let at: Vec<String> = nodes.at.iter().map(ToString::to_string).collect();
+    let mut fleet = start_meta_group();
+    let nodes = add_nodes(&mut fleet, count);
+    let at: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     cli.does(&words(&format!("create {} --cluster-replicas 1 --cluster-yes", at.join(" "))), COVERED);
     // No test is about the patience of a crowded machine.
-    tell(nodes.at[0], "CONFIG SET hold-limit 5000");
-    well(&group);
-    let mut owners: Vec<SocketAddr> = nodes.at.iter().copied().filter(|at| !slots(*at).is_empty()).collect();
+    tell(nodes[0], "CONFIG SET hold-limit 5000");
+    well(&fleet);
+    let mut owners: Vec<SocketAddr> = nodes.iter().copied().filter(|at| !slots(*at).is_empty()).collect();
     owners.sort_by_cached_key(|at| slots(*at)[0]);
     assert_eq!(owners.len(), count / 2);
     let counted = owners.iter().flat_map(|at| slots(*at).into_iter().take(SLOTS_COUNTED.into()));
-    let mut cluster = Cluster { counting: Counting::start(&nodes.at, counted), owners, cli, nodes, group };
+    let mut cluster = Cluster { counting: Counting::start(&nodes, counted), owners, cli, nodes, fleet };
     cluster.all_see(|nodes| nodes.matches("slave").count() == count - cluster.owners.len());
     test(&mut cluster);
     cluster.agrees();
@@ -84,7 +85,8 @@ impl Cluster {
 
     /// Starts a node, and has `add-node` take it in.
     fn grow(&mut self, flags: &str) -> SocketAddr {
-        let fresh = self.nodes.add(&self.group);
+        let fresh = add_nodes(&mut self.fleet, 1)[0];
+        self.nodes.push(fresh);
         self.add(fresh, flags);
         fresh
     }
@@ -99,7 +101,7 @@ impl Cluster {
     /// Waits until CLUSTER NODES is so on every node.
     #[track_caller]
     fn all_see(&self, is_so: impl Fn(&str) -> bool) {
-        for at in &self.nodes.at {
+        for at in &self.nodes {
             assert!(wait_until(LIMIT, || is_so(&ask(*at, "CLUSTER NODES"))), "{}", ask(*at, "CLUSTER NODES"));
         }
     }
@@ -116,8 +118,8 @@ impl Cluster {
 
 /// Waits until every slot is served and every copy complete.
 #[track_caller]
-fn well(group: &Group) {
-    let status = || group.operator().verb(&["status", "--check"]);
+fn well(fleet: &Fleet) {
+    let status = || Operator::of(fleet).verb(&["status", "--check"]);
     assert!(wait_until(LIMIT, || matches!(status(), Ended::Done(_))), "{:?}", status());
 }
 

@@ -2,8 +2,8 @@
 
 use super::{COVERED, Cluster, id, own_line, slots, tell, value, well, with, words};
 use crate::counting::key;
-use crate::group::LIMIT;
 use crate::nodes::{RedisCli, ask};
+use crate::operator::LIMIT;
 use capstan_tests::newer::Newer;
 use capstan_tests::process::{redis_server, wait_until};
 use std::path::Path;
@@ -31,7 +31,7 @@ fn every_subcommand(tool: Newer) {
             grow_and_shrink(cluster, "--cluster-use-atomic-slot-migration");
         }
         import_and_back_up(cluster, &server);
-        well(&cluster.group);
+        well(&cluster.fleet);
     });
 }
 
@@ -74,7 +74,7 @@ fn grow_and_shrink(cluster: &mut Cluster, flags: &str) {
     cluster.agrees();
     assert_eq!((slots(primary).len(), &*ask(primary, "DBSIZE")), (0, ":0"));
     remove(primary);
-    cluster.nodes.at.retain(|at| ![primary, replica].contains(at));
+    cluster.nodes.retain(|at| ![primary, replica].contains(at));
 }
 
 fn import_and_back_up(cluster: &Cluster, server: &Path) {

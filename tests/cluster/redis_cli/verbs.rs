@@ -1,8 +1,8 @@
 //! Every verb but `fix`. Values of every type go through `import` and `backup` in `tests/compat/import.rs`.
 
 use super::{COVERED, id, on, own_line, slots, tell, value, well, words};
-use crate::group::LIMIT;
 use crate::nodes::ask;
+use crate::operator::LIMIT;
 use capstan_tests::process::{redis_server, wait_until};
 use capstan_tests::skip;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use std::path::PathBuf;
 #[test]
 fn create_gives_each_primary_its_share_and_a_replica_and_takes_no_node_twice() {
     on(7, |cluster| {
-        let followed: Vec<String> = cluster.nodes.at.iter().map(|at| own_line(*at).remove(3)).collect();
+        let followed: Vec<String> = cluster.nodes.iter().map(|at| own_line(*at).remove(3)).collect();
         assert_eq!(followed.iter().filter(|primary| *primary == "-").count(), cluster.owners.len());
         for owner in &cluster.owners {
             assert!(slots(*owner).len().abs_diff(16384 / cluster.owners.len()) <= 1);
@@ -24,10 +24,10 @@ fn create_gives_each_primary_its_share_and_a_replica_and_takes_no_node_twice() {
 #[test]
 fn check_sees_the_same_cluster_from_every_node() {
     on(8, |cluster| {
-        for at in &cluster.nodes.at {
+        for at in &cluster.nodes {
             let (well, said) = cluster.cli.cluster(&["check", &at.to_string()]);
             assert!(well && said.contains(COVERED) && said.contains("[OK] All nodes agree"), "{said}");
-            assert_eq!(said.matches("replicates ").count(), cluster.nodes.at.len() - cluster.owners.len());
+            assert_eq!(said.matches("replicates ").count(), cluster.nodes.len() - cluster.owners.len());
         }
     });
 }
@@ -43,7 +43,7 @@ fn info_counts_keys_and_primaries() {
 #[test]
 fn call_reaches_all_nodes_or_those_of_a_role() {
     on(7, |cluster| {
-        let (all, primaries) = (cluster.nodes.at.len(), cluster.owners.len());
+        let (all, primaries) = (cluster.nodes.len(), cluster.owners.len());
         for (only, count) in
             [("", all), ("--cluster-only-masters", primaries), ("--cluster-only-replicas", all - primaries)]
         {
@@ -55,10 +55,8 @@ fn call_reaches_all_nodes_or_those_of_a_role() {
 #[test]
 fn set_timeout_holds_on_every_node() {
     on(8, |cluster| {
-        cluster.does("set-timeout", "7000", &format!("{} OK, 0 ERR.", cluster.nodes.at.len()));
-        assert!(
-            cluster.nodes.at.iter().all(|at| ask(*at, "CONFIG GET cluster-node-timeout").ends_with("7000"))
-        );
+        cluster.does("set-timeout", "7000", &format!("{} OK, 0 ERR.", cluster.nodes.len()));
+        assert!(cluster.nodes.iter().all(|at| ask(*at, "CONFIG GET cluster-node-timeout").ends_with("7000")));
     });
 }
 
@@ -118,7 +116,7 @@ fn del_node_lets_go_whoever_has_no_slots_and_he_can_come_back_at_once() {
             assert_eq!(id(at), node);
             cluster.all_see(|lines| !lines.contains(&node) || lines.lines().count() == 1);
         };
-        let [.., one, other] = cluster.nodes.at[..] else { panic!("replicas") };
+        let [.., one, other] = cluster.nodes[..] else { panic!("replicas") };
         // A replica, whose copy must not be in its way when it comes back.
         remove(one);
         cluster.add(one, "");
@@ -130,7 +128,7 @@ fn del_node_lets_go_whoever_has_no_slots_and_he_can_come_back_at_once() {
         // A primary, whose replica goes over to another.
         remove(one);
         assert!(cluster.owners.iter().any(|owner| id(*owner) == own_line(other)[3]));
-        well(&cluster.group);
+        well(&cluster.fleet);
     });
 }
 

@@ -1,5 +1,9 @@
 //! Servers that a test starts one by one in a temporary directory. Unlike `capstan dev`, nothing restarts them.
 
+mod cluster;
+
+pub use cluster::{meta_name, node_name};
+
 use crate::admin::Admin;
 use crate::process::{Process, capstan_binary};
 use rustix::process::Signal;
@@ -11,13 +15,23 @@ use std::process::Command;
 pub struct Fleet {
     /// Those that were started and not taken out.
     pub running: BTreeMap<String, Process>,
+    /// Environment variables for the servers that are started from now on.
+    pub env: Vec<(&'static str, &'static str)>,
+    /// The meta servers, in the order in which they were added.
+    metas: Vec<cluster::MetaServer>,
     secret: Option<PathBuf>,
     root: tempfile::TempDir,
 }
 
 impl Default for Fleet {
     fn default() -> Self {
-        Self { running: BTreeMap::new(), secret: None, root: tempfile::tempdir().expect("a directory") }
+        Self {
+            running: BTreeMap::new(),
+            env: Vec::new(),
+            metas: Vec::new(),
+            secret: None,
+            root: tempfile::tempdir().expect("a directory"),
+        }
     }
 }
 
@@ -45,7 +59,7 @@ impl Fleet {
 
     /// Starts a server with `--dir` and `--secret-file` added. It replaces an earlier process of that name.
     pub fn start(&mut self, name: &str, command: &mut Command) -> &mut Process {
-        command.arg("--dir").arg(self.path(name));
+        command.arg("--dir").arg(self.path(name)).envs(self.env.iter().copied());
         if let Some(secret) = &self.secret {
             command.arg("--secret-file").arg(secret);
         }
