@@ -5,6 +5,8 @@
 //! `increments` counts up keys; `kills` does so while it kills the primaries in turn; both say per shard how long nothing
 //! was acknowledged and per key what was lost. The same program runs against Capstan and against Redis: only addresses and
 //! the list of processes differ. `redis-cluster` starts the latter. `count` is for watching: it says each second what it has seen.
+//!
+//! `increments/` has the load and the reports of `increments` and `kills`.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)] // a program whose product is its output

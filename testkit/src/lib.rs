@@ -1,4 +1,4 @@
-//! The library of the integration tests: ports, processes, clusters and blocking RESP clients.
+//! The library of the integration tests: ports, processes, clusters, a fault proxy and blocking RESP clients.
 //!
 //! It depends on neither the data node nor the meta server, so the tests of every crate can use it.
 //!
