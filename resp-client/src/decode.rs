@@ -1,212 +1,7 @@
-//! RESP2 and RESP3 as a client sees them: one value type, an encoder, and a decoder that can be fed any bytes.
-//!
-//! The decoder goes on where it stopped (it never reads a byte twice), reserves nothing on the word of a header, and
-//! refuses what passes its [`Limits`]. It refuses streamed types (`$?`, `*?`): no server that we test sends them.
-//! Pure: no I/O. The product's own codec is another one on purpose, so that the two can disagree.
+//! An incremental decoder of replies, with limits on their size and nesting.
 
+use crate::Value;
 use bytes::{Buf, Bytes, BytesMut};
-use std::fmt;
-
-/// A reply, or an argument.
-#[derive(Clone)]
-pub enum Value {
-    /// `+`: a status line.
-    Simple(Bytes),
-    /// `-`: an error line.
-    Error(Bytes),
-    /// `:`
-    Integer(i64),
-    /// `$`: bytes.
-    Bulk(Bytes),
-    /// `_`, `$-1` or `*-1`.
-    Null,
-    /// `*`
-    Array(Vec<Value>),
-    /// `%`, in the order sent.
-    Map(Vec<(Value, Value)>),
-    /// `~`, in the order sent.
-    Set(Vec<Value>),
-    /// `>`: out of band.
-    Push(Vec<Value>),
-    /// `,`
-    Double(f64),
-    /// `#`
-    Boolean(bool),
-    /// `(`: decimal digits.
-    BigNumber(Bytes),
-    /// `=`: three letters of format and a text.
-    Verbatim([u8; 3], Bytes),
-    /// `!`
-    BulkError(Bytes),
-}
-
-impl PartialEq for Value {
-    fn eq(&self, other: &Self) -> bool {
-        use Value as V;
-        match (self, other) {
-            (V::Simple(a), V::Simple(b))
-            | (V::Error(a), V::Error(b))
-            | (V::Bulk(a), V::Bulk(b))
-            | (V::BigNumber(a), V::BigNumber(b))
-            | (V::BulkError(a), V::BulkError(b)) => a == b,
-            (V::Integer(a), V::Integer(b)) => a == b,
-            (V::Null, V::Null) => true,
-            (V::Array(a), V::Array(b)) | (V::Set(a), V::Set(b)) | (V::Push(a), V::Push(b)) => a == b,
-            (V::Map(a), V::Map(b)) => a == b,
-            // A NaN equals itself here: values are compared as what was sent.
-            (V::Double(a), V::Double(b)) => a == b || (a.is_nan() && b.is_nan()),
-            (V::Boolean(a), V::Boolean(b)) => a == b,
-            (V::Verbatim(f, a), V::Verbatim(g, b)) => f == g && a == b,
-            (_, _) => false,
-        }
-    }
-}
-
-impl fmt::Debug for Value {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = |b: &Bytes| String::from_utf8_lossy(&b[..b.len().min(200)]).into_owned();
-        match self {
-            Self::Simple(b) => write!(f, "+{}", text(b)),
-            Self::Error(b) => write!(f, "-{}", text(b)),
-            Self::Integer(n) => write!(f, ":{n}"),
-            Self::Bulk(b) => write!(f, "{:?}", text(b)),
-            Self::Null => f.write_str("null"),
-            Self::Array(items) => f.debug_list().entries(items).finish(),
-            Self::Map(pairs) => f.debug_map().entries(pairs.iter().map(|(k, v)| (k, v))).finish(),
-            Self::Set(items) => f.debug_set().entries(items).finish(),
-            Self::Push(items) => f.debug_tuple("Push").field(items).finish(),
-            Self::Double(d) => write!(f, ",{d}"),
-            Self::Boolean(b) => write!(f, "#{b}"),
-            Self::BigNumber(b) => write!(f, "({}", text(b)),
-            Self::Verbatim(format, b) => write!(f, "={}:{}", String::from_utf8_lossy(format), text(b)),
-            Self::BulkError(b) => write!(f, "!{}", text(b)),
-        }
-    }
-}
-
-impl Value {
-    /// The bytes of a string of any kind, an error's among them.
-    #[must_use]
-    pub fn bytes(&self) -> Option<&Bytes> {
-        match self {
-            Self::Simple(b) | Self::Error(b) | Self::Bulk(b) | Self::BigNumber(b) | Self::BulkError(b) => {
-                Some(b)
-            }
-            Self::Verbatim(_, b) => Some(b),
-            Self::Integer(_)
-            | Self::Null
-            | Self::Array(_)
-            | Self::Map(_)
-            | Self::Set(_)
-            | Self::Push(_)
-            | Self::Double(_)
-            | Self::Boolean(_) => None,
-        }
-    }
-
-    /// The same as text, with what is not UTF-8 replaced.
-    #[must_use]
-    pub fn text(&self) -> Option<String> {
-        self.bytes().map(|b| String::from_utf8_lossy(b).into_owned())
-    }
-
-    /// The text of an error reply.
-    #[must_use]
-    pub fn error(&self) -> Option<String> {
-        if let Self::Error(_) | Self::BulkError(_) = self { self.text() } else { None }
-    }
-
-    /// A number, also when it came as text.
-    #[must_use]
-    pub fn integer(&self) -> Option<i64> {
-        match self {
-            Self::Integer(n) => Some(*n),
-            other => other.text()?.parse().ok(),
-        }
-    }
-
-    /// The members of an array, a set or a push.
-    #[must_use]
-    pub fn items(&self) -> Option<&[Value]> {
-        if let Self::Array(items) | Self::Set(items) | Self::Push(items) = self { Some(items) } else { None }
-    }
-
-    /// Whether this is the status `OK`.
-    #[must_use]
-    pub fn is_ok(&self) -> bool {
-        matches!(self, Self::Simple(b) if b.as_ref() == b"OK")
-    }
-}
-
-/// The value of the line `name:value` of INFO.
-#[must_use]
-pub fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
-}
-
-/// Appends a command as clients send it: an array of bulk strings.
-pub fn encode_command<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
-    header(b'*', args.len(), out);
-    for arg in args {
-        bulk(b'$', arg.as_ref(), out);
-    }
-}
-
-/// Appends a value as RESP3. Only the kinds that RESP2 has look the same there; [`Value::Null`] is written `_`.
-pub fn encode(value: &Value, out: &mut Vec<u8>) {
-    match value {
-        Value::Simple(b) => line(b'+', b, out),
-        Value::Error(b) => line(b'-', b, out),
-        Value::Integer(n) => line(b':', n.to_string().as_bytes(), out),
-        Value::Bulk(b) => bulk(b'$', b, out),
-        Value::Null => out.extend_from_slice(b"_\r\n"),
-        Value::Array(items) => list(b'*', items, out),
-        Value::Set(items) => list(b'~', items, out),
-        Value::Push(items) => list(b'>', items, out),
-        Value::Map(pairs) => {
-            header(b'%', pairs.len(), out);
-            for (key, value) in pairs {
-                encode(key, out);
-                encode(value, out);
-            }
-        }
-        Value::Double(d) if d.is_nan() => out.extend_from_slice(b",nan\r\n"),
-        Value::Double(d) => line(b',', d.to_string().as_bytes(), out),
-        Value::Boolean(b) => out.extend_from_slice(if *b { b"#t\r\n" } else { b"#f\r\n" }),
-        Value::BigNumber(b) => line(b'(', b, out),
-        Value::Verbatim(format, b) => {
-            header(b'=', b.len() + 4, out);
-            out.extend_from_slice(format);
-            out.push(b':');
-            out.extend_from_slice(b);
-            out.extend_from_slice(b"\r\n");
-        }
-        Value::BulkError(b) => bulk(b'!', b, out),
-    }
-}
-
-fn line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
-    out.push(kind);
-    out.extend_from_slice(text);
-    out.extend_from_slice(b"\r\n");
-}
-
-fn header(kind: u8, len: usize, out: &mut Vec<u8>) {
-    line(kind, len.to_string().as_bytes(), out);
-}
-
-fn bulk(kind: u8, bytes: &[u8], out: &mut Vec<u8>) {
-    header(kind, bytes.len(), out);
-    out.extend_from_slice(bytes);
-    out.extend_from_slice(b"\r\n");
-}
-
-fn list(kind: u8, items: &[Value], out: &mut Vec<u8>) {
-    header(kind, items.len(), out);
-    for item in items {
-        encode(item, out);
-    }
-}
 
 /// What a decoder accepts of one reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -234,7 +29,7 @@ pub enum DecodeError {
     #[error("a reply begins with byte {0:#04x}")]
     UnknownType(u8),
     /// A length or a number that is none.
-    #[error("bad number in a line of type {0:?}: {1:?}")]
+    #[error("bad number in a line of type '{kind}': \"{text}\"", kind = .0, text = .1.escape_debug())]
     BadNumber(char, String),
     /// A string is not followed by CR LF, or a line holds a CR alone.
     #[error("CR LF missing")]
@@ -269,8 +64,17 @@ enum Expect {
     Body { kind: u8, len: usize },
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    /// RESP2 and RESP3.
+    Any,
+    /// RESP2, with bare line feeds between lines.
+    Replica,
+}
+
 /// Turns bytes as they arrive into values.
 pub struct Decoder {
+    dialect: Dialect,
     limits: Limits,
     buffer: BytesMut,
     /// So many bytes of the buffer are known to hold no line end.
@@ -291,6 +95,7 @@ impl Decoder {
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self {
+            dialect: Dialect::Any,
             limits,
             buffer: BytesMut::new(),
             scanned: 0,
@@ -298,6 +103,25 @@ impl Decoder {
             stack: Vec::new(),
             values: 0,
         }
+    }
+
+    /// Creates a decoder for a connection that may become a replication link. It refuses the types of RESP3, and skips the
+    /// bare line feeds that a primary sends as keepalives while it prepares a snapshot.
+    #[must_use]
+    pub fn for_replica(limits: Limits) -> Self {
+        Self { dialect: Dialect::Replica, ..Self::new(limits) }
+    }
+
+    /// Returns the number of bytes that have arrived and are not yet consumed.
+    #[must_use]
+    pub fn buffered(&self) -> usize {
+        self.buffer.len()
+    }
+
+    /// Takes up to `limit` buffered bytes without decoding them, as for a snapshot. Call it only between replies.
+    pub fn take_raw(&mut self, limit: usize) -> Bytes {
+        self.scanned = 0;
+        self.buffer.split_to(limit.min(self.buffer.len())).freeze()
     }
 
     /// The buffer into which a socket may be read.
@@ -338,7 +162,12 @@ impl Decoder {
         }
     }
 
-    fn take_line(&mut self) -> Result<Option<Bytes>, DecodeError> {
+    /// Takes the next line without its CR LF and without decoding it. Returns `None` until the line is complete.
+    /// Call it only between replies.
+    pub fn take_line(&mut self) -> Result<Option<Bytes>, DecodeError> {
+        while self.dialect == Dialect::Replica && self.buffer.first() == Some(&b'\n') {
+            self.buffer.advance(1);
+        }
         let found = self.buffer[self.scanned..].iter().position(|&b| b == b'\n');
         let Some(end) = found.map(|at| at + self.scanned) else {
             self.scanned = self.buffer.len();
@@ -376,6 +205,9 @@ impl Decoder {
     /// A value if the line is one by itself; else what it announces is remembered.
     fn on_line(&mut self, line: &Bytes) -> Result<Option<Value>, DecodeError> {
         let Some(&kind) = line.first() else { return Err(DecodeError::Malformed("empty line")) };
+        if self.dialect == Dialect::Replica && !matches!(kind, b'+' | b'-' | b':' | b'$' | b'*') {
+            return Err(DecodeError::UnknownType(kind));
+        }
         let rest = line.slice(1..);
         Ok(Some(match kind {
             b'+' => Value::Simple(rest),
@@ -422,11 +254,11 @@ impl Decoder {
             return Ok(Some(Value::Null));
         };
         let missing = if matches!(list, ListKind::Map | ListKind::Attribute) { len * 2 } else { len };
-        self.values += missing;
+        self.values = self.values.saturating_add(missing);
         if self.values > self.limits.values_max {
             return Err(DecodeError::TooMuch("values a reply", self.limits.values_max));
         }
-        if self.stack.len() >= self.limits.depth_max {
+        if missing > 0 && self.stack.len() >= self.limits.depth_max {
             return Err(DecodeError::TooMuch("levels of nesting", self.limits.depth_max));
         }
         // Room for a few only: a header is not to be trusted with memory.
@@ -488,7 +320,3 @@ fn number<T: std::str::FromStr>(kind: u8, text: &[u8]) -> Result<T, DecodeError>
     let parsed = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     parsed.ok_or_else(|| DecodeError::BadNumber(kind as char, String::from_utf8_lossy(text).into_owned()))
 }
-
-#[cfg(test)]
-#[path = "resp_tests.rs"]
-mod tests;
