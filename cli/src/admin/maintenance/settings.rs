@@ -67,7 +67,9 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
         }
         Some(SettingsCommand::Set { name, value, request_id, shard: None }) => {
             let plain = without_unit(&name, &value).map_err(Ended::refused)?;
-            let value = if args.ask.json { plain.clone() } else { with_unit(&name, &plain) };
+            // The meta group raises a value that is below the minimum, and refuses an invalid one.
+            let stored = checked(&name, &value).map_or_else(|_| plain.clone(), |(_, stored, _)| stored);
+            let value = if args.ask.json { plain.clone() } else { with_unit(&name, &stored) };
             let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: plain });
             let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
             let said = format!("{name} = {value}{note}");

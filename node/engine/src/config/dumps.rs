@@ -80,7 +80,7 @@ pub(crate) fn dump_name(text: &str) -> Result<String, String> {
     if !is_name(text) {
         Err("argument must be a file name, not a path".into())
     } else if is_reserved || is_derived {
-        Err("the node uses this name for another file of its directory: choose a name that ends in .rdb"
+        Err("the node uses this name for another file of its directory: choose another, such as dump.rdb"
             .into())
     } else {
         Ok(text.to_owned())

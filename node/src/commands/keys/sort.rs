@@ -5,6 +5,7 @@
 
 mod pattern;
 
+use crate::commands::invoke::call::Within;
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec, acl};
 use crate::config::Mode;
 use crate::core::NodeCore;
@@ -180,8 +181,8 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
         Some(Value::List(list)) if turns => list.iter_from(0).rev().map(Into::into).collect(),
         Some(Value::List(list)) => list.iter_from(0).map(Into::into).collect(),
         Some(Value::Set(set)) => {
-            // What is stored has to have an order that anybody can foresee.
-            if options.stores && !options.sorts {
+            // A stored result, and one that a script sees, must not depend on the order of the hash table.
+            if (options.stores || ctx.within == Within::Script) && !options.sorts {
                 (options.sorts, options.alpha, options.by) = (true, true, None);
             }
             set.iter().map(|member| (*member).into()).collect()

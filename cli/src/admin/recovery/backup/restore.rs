@@ -45,7 +45,8 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
         let there = consent(&peer::primaries(ask, &view).await?, args)?;
         all_keys_are_explained(&mut client, &view).await?;
         said.extend(
-            args.replace.then(|| format!("all existing keys are deleted: {}", output::counted(there, "key"))),
+            args.replace
+                .then(|| format!("all existing keys will be deleted: {}", output::counted(there, "key"))),
         );
         said.push(format!(
             "the cluster gets the {} of the backup of {}",
