@@ -27,8 +27,6 @@ class ByHand(Capstan):
     def __init__(self, binary, folder, shape):
         super().__init__(binary, folder, shape)
         self.older, self.processes = shape.older, {}
-        version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout
-        self.newer_level = int(re.search(r"feature level (\d+)", version)[1])
         self.logs = self.folder / "logs"
         last, most = self.data[-1], [*self.meta, *self.data[:-1]]
         self.plan = [(port, binary) for port in most] + [(port, self.older) for port in reversed(most)]
@@ -109,9 +107,15 @@ class ByHand(Capstan):
         if self.plan:
             self.hold_level(self.shape.older_level, f"{self.data[-1]} is of the older release")
         else:
-            servers.wait_for("the newer formats are used", RAISED_LIMIT_S, lambda: self.level() == self.newer_level, self.alive)
-            if self.newer_level > self.shape.older_level:
+            newer_level = self.newer_level()
+            servers.wait_for("the newer formats are used", RAISED_LIMIT_S, lambda: self.level() == newer_level, self.alive)
+            if newer_level > self.shape.older_level:
                 self.turn_away()
+
+    def newer_level(self) -> int:
+        """Returns the highest feature level that the newer release supports."""
+        version = subprocess.run([self.binary, "--version"], capture_output=True, text=True, check=True).stdout
+        return int(re.findall(r"feature level (\d+)", version)[0])
 
     def level(self):
         status = self.verb("status")
