@@ -192,6 +192,7 @@ impl Link {
     }
 
     /// Decodes a reply. After a failure the next large message gets a new connection.
+    #[expect(clippy::result_large_err, reason = "openraft defines the error type")]
     fn decode<A: DeserializeOwned, E: std::error::Error + DeserializeOwned>(
         &mut self,
         reply: Reply,
