@@ -58,9 +58,16 @@ impl Authorities {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<Names, CertificateError> {
+        let parsed = Certificate::parse(leaf);
+        if purpose == Purpose::Client && parsed.as_ref().is_some_and(|it| !it.may_authenticate()) {
+            return Err(refusal("has key usages without digitalSignature: issue it again with that usage"));
+        }
         // A listed self-signed certificate identifies its holder, whether or not it is a CA.
         let listed = self.entry_of(leaf).filter(|it| it.certificate.is_self_issued());
         if let Some(entry) = listed.filter(|entry| entry.is_trusted_for(purpose)) {
+            if !entry.certificate.allows(purpose) {
+                return Err(CertificateError::InvalidPurpose);
+            }
             return entry.certificate.check_validity(now).map(|()| Names::Unconstrained);
         }
         let mut adapter = Adapter::default();
@@ -98,9 +105,12 @@ impl Authorities {
             (Err(webpki::Error::UnknownIssuer) | Ok(_), _) => return Err(self.unknown_issuer(leaf)),
             (Err(error), _) => return Err(translate(error)),
         };
-        if names == Names::Constrained && Certificate::parse(leaf).is_some_and(|it| it.is_version_1()) {
+        // A client's common name can name a user, and webpki does not apply name constraints to it.
+        let escapes_constraints =
+            |it: Certificate| it.is_version_1() || (purpose == Purpose::Client && it.has_host_as_only_name());
+        if names == Names::Constrained && parsed.is_none_or(escapes_constraints) {
             return Err(refusal(
-                "has no alternative names, and its CA is restricted to certain names: add them",
+                "has no alternative DNS names, and its CA is restricted to certain names: add them",
             ));
         }
         Ok(names)
@@ -140,7 +150,7 @@ impl Authorities {
             let key = &ca.fields().subject_public_key_info;
             let mut listed =
                 self.entries.iter().filter(|it| it.certificate.fields().subject_public_key_info == *key);
-            if !ca.is_ca() || listed.any(|entry| entry.is_rejected_for(purpose)) {
+            if !ca.is_ca() || listed.any(|entry| !entry.is_trusted_for(purpose)) {
                 return Err(refusal(
                     "has an intermediate CA that may not sign it: check that CA's key usage",
                 ));

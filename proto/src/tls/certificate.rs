@@ -14,7 +14,7 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 const ANY_PURPOSE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
 
 /// The side of a connection that a certificate identifies.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Server,
     Client,
@@ -91,6 +91,22 @@ impl Certificate {
     pub(super) fn allows(&self, purpose: Purpose) -> bool {
         let usages = self.fields().get::<ExtendedKeyUsage>();
         usages.is_ok_and(|usages| usages.is_none_or(|(_, usages)| purpose.is_in(&usages.0)))
+    }
+
+    /// Returns whether the key usages, if there are any, let a client authenticate with the key.
+    pub(super) fn may_authenticate(&self) -> bool {
+        let usage = self.fields().get::<KeyUsage>();
+        usage.is_ok_and(|usage| usage.is_none_or(|(_, it)| it.digital_signature() || it.key_agreement()))
+    }
+
+    /// Returns whether the common name looks like a host name and no alternative name is one.
+    ///
+    /// OpenSSL applies a CA's name constraints to such a common name.
+    pub(super) fn has_host_as_only_name(&self) -> bool {
+        let names = self.fields().get::<SubjectAltName>().ok().flatten();
+        let has_dns_name = names
+            .is_some_and(|(_, names)| names.0.iter().any(|name| matches!(name, GeneralName::DnsName(_))));
+        !has_dns_name && self.common_name().is_some_and(|name| name.contains('.'))
     }
 
     pub(super) fn constrains_names(&self) -> bool {

@@ -26,12 +26,8 @@ pub(super) struct CaEntry {
 }
 
 impl CaEntry {
-    pub(super) fn is_rejected_for(&self, purpose: Purpose) -> bool {
-        purpose.is_in(&self.trust.rejected)
-    }
-
     pub(super) fn is_trusted_for(&self, purpose: Purpose) -> bool {
-        !self.is_rejected_for(purpose)
+        !purpose.is_in(&self.trust.rejected)
             && self.trust.trusted.as_ref().is_none_or(|usages| purpose.is_in(usages))
     }
 }

@@ -144,6 +144,34 @@ fn the_limits_of_a_root_apply_to_its_listed_intermediate() {
 }
 
 #[test]
+fn a_common_name_does_not_escape_name_constraints() {
+    let Some(pki) = Pki::new() else { return };
+    pki.issue("dev", "dev", "basicConstraints=CA:TRUE\nnameConstraints=permitted;DNS:dev.example");
+    pki.issue("admin.prod.example", "dev", "basicConstraints=CA:FALSE");
+    assert_refused(pki.admit("admin.prod.example", "dev.crt"), "its CA is restricted to certain names");
+    pki.issue("app.dev.example", "dev", "subjectAltName=DNS:app.dev.example");
+    assert_eq!(pki.admit("app.dev.example", "dev.crt"), Ok(()));
+    pki.issue("alice", "dev", "basicConstraints=CA:FALSE");
+    assert_eq!(pki.admit("alice", "dev.crt"), Ok(()));
+}
+
+#[test]
+fn a_client_certificate_must_be_meant_for_clients() {
+    let Some(pki) = Pki::new() else { return };
+    for usage in ["keyUsage=keyEncipherment", "basicConstraints=CA:TRUE\nkeyUsage=keyCertSign"] {
+        pki.issue("guest", "ca", usage);
+        assert_refused(pki.admit("guest", "ca.crt"), "without digitalSignature");
+    }
+    pki.issue("pinned", "pinned", "extendedKeyUsage=serverAuth");
+    assert!(pki.admit("pinned", "pinned.crt").is_err());
+
+    pki.issue("middle", "ca", CA);
+    pki.openssl("x509 -in middle.crt -addtrust serverAuth -trustout -out for-servers.crt");
+    pki.concatenate("both.crt", &["ca.crt", "for-servers.crt"]);
+    assert_refused(pki.admit_signed_by("middle", "both.crt"), "an intermediate CA that may not sign it");
+}
+
+#[test]
 fn a_directory_does_not_trust_retired_files() {
     let Some(pki) = Pki::new() else { return };
     pki.issue("old", "old", CA);
