@@ -16,6 +16,8 @@ mod scan_tests;
 mod single;
 mod sort;
 mod sort_rows;
+#[cfg(test)]
+mod sort_tests;
 mod whole;
 
 pub(crate) use expiry_rows::ROWS as EXPIRY_ROWS;

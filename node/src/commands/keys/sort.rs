@@ -6,6 +6,7 @@
 mod pattern;
 
 use crate::commands::invoke::call::Within;
+use crate::commands::limits::value_bytes_max;
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec, acl};
 use crate::config::Mode;
 use crate::core::NodeCore;
@@ -42,6 +43,30 @@ impl Get<'_> {
             Self::Null => Ok(None),
             Self::Lookup(pattern) => pattern.look_up(ctx, element),
         }
+    }
+}
+
+/// The bytes that BY and GET may still copy. Patterns multiply: every element can name the same large value.
+#[derive(Debug)]
+struct Budget(u64);
+
+impl Budget {
+    /// Allows one copy of `elements`, and `proto-max-bulk-len` beyond that.
+    fn new(core: &NodeCore, elements: &[Box<[u8]>]) -> Self {
+        Self(value_bytes_max(core) + elements.iter().map(|element| Self::cost(element)).sum::<u64>())
+    }
+
+    fn cost(value: &[u8]) -> u64 {
+        (value.len() + size_of::<Box<[u8]>>()) as u64
+    }
+
+    /// Counts `value` and returns it, or fails if the budget is used up.
+    fn spend(&mut self, value: Option<Box<[u8]>>) -> Result<Option<Box<[u8]>>, Error> {
+        let left = self.0.checked_sub(Self::cost(value.as_deref().unwrap_or_default()));
+        self.0 = left.ok_or_else(|| {
+            Error::err("the values that SORT looks up exceed proto-max-bulk-len: use LIMIT or fewer patterns")
+        })?;
+        Ok(value)
     }
 }
 
@@ -196,13 +221,14 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
     let (begin, end) = options.window(elements.len());
     let shown = &elements[begin..end];
     let get: &[Get<'_>] = if options.get.is_empty() { &[Get::Itself] } else { &options.get };
+    let mut budget = Budget::new(ctx.core, shown);
     if options.stores {
-        return store(ctx, args, shown, get);
+        return store(ctx, args, shown, get, budget);
     }
     ctx.out.array(shown.len() * get.len());
     for element in shown {
         for get in get {
-            let value = get.value(ctx, element)?;
+            let value = budget.spend(get.value(ctx, element)?)?;
             ctx.out.bulk_or_null(value.as_deref());
         }
     }
@@ -212,7 +238,8 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
 fn put_in_order(ctx: &mut Ctx<'_>, elements: &mut Vec<Box<[u8]>>, options: &Options<'_>) -> Outcome {
     let directed = |order: Ordering| if options.descending { order.reverse() } else { order };
     if let Some(by) = options.by.filter(|_| options.alpha) {
-        let weigh = |element: Box<[u8]>| Ok((by.look_up(ctx, &element)?, element));
+        let mut budget = Budget::new(ctx.core, elements);
+        let weigh = |element: Box<[u8]>| Ok((budget.spend(by.look_up(ctx, &element)?)?, element));
         let mut weighed = elements.drain(..).map(weigh).collect::<Result<Vec<_>, Error>>()?;
         // A missing weight is the lowest. Elements of equal weight keep their order.
         weighed.sort_by(|a, b| directed(a.0.cmp(&b.0)));
@@ -244,11 +271,17 @@ fn put_in_order(ctx: &mut Ctx<'_>, elements: &mut Vec<Box<[u8]>>, options: &Opti
 }
 
 /// The destination is a list of what would have been shown, or is gone if that is nothing.
-fn store(ctx: &mut Ctx<'_>, args: Args<'_>, shown: &[Box<[u8]>], get: &[Get<'_>]) -> Outcome {
+fn store(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    shown: &[Box<[u8]>],
+    get: &[Get<'_>],
+    mut budget: Budget,
+) -> Outcome {
     let mut values = Vec::with_capacity(shown.len());
     for element in shown {
         for get in get {
-            values.push(get.value(ctx, element)?.unwrap_or_default());
+            values.push(budget.spend(get.value(ctx, element)?)?.unwrap_or_default());
         }
     }
     let (key, changes) = (args.key(1), values.iter().map(|value| Change::Push { end: End::Right, value }));
