@@ -210,10 +210,11 @@ fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
 
 /// Says what will happen to a node that the restore has left above `maxmemory`.
 fn excess_warning(core: &Backups) -> Option<String> {
-    let limit = core.memory.limit().filter(|_| core.memory.is_full())?;
+    let limit = core.memory.limit()?;
     let consequence = match crate::config::memory::policy(&core.config) {
-        Some(_) => "the next write evicts keys",
-        None => "writes that need memory are refused",
+        Some(_) if core.memory.counted() > core.memory.usual_threshold(limit) => "the next write evicts keys",
+        None if core.memory.is_full() => "writes that need memory are refused",
+        Some(_) | None => return None,
     };
     let bytes = core.memory.counted();
     Some(format!(

@@ -112,9 +112,15 @@ impl MemoryBudget {
     pub fn eviction_threshold(&self) -> usize {
         let Some(limit) = self.limit() else { return usize::MAX };
         match self.placing_bytes.load(Acquire) {
-            0 => limit.saturating_sub(self.startup_bytes()),
+            0 => self.usual_threshold(limit),
             backup_bytes => limit.max(backup_bytes).saturating_add(self.excess_max()),
         }
+    }
+
+    /// Returns the eviction threshold for a `maxmemory` of `limit` while no restore places keys.
+    #[inline]
+    pub(crate) fn usual_threshold(&self, limit: usize) -> usize {
+        limit.saturating_sub(self.startup_bytes())
     }
 
     /// Returns the bytes by which clients may take the data above its limit while eviction is held up.
