@@ -40,7 +40,7 @@ macro_rules! hex_id {
             type Err = BadId;
             fn from_str(text: &str) -> Result<Self, BadId> {
                 let bad = || BadId { text: text.to_owned(), what: $what, want: $want };
-                if text.len() != 2 * $bytes || !text.is_ascii() {
+                if text.len() != 2 * $bytes || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                     return Err(bad());
                 }
                 let mut out = [0u8; $bytes];
