@@ -3,8 +3,8 @@
 use crate::args::CertsArgs;
 use crate::args::access::{CLIENT_NAME, SERVER_NAME};
 use crate::output::{self, Ended};
+use capstan_io::tls::common_name;
 use capstan_proto::env::{Env, UnixMs};
-use capstan_proto::tls::common_name;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,

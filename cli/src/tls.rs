@@ -3,10 +3,10 @@
 use crate::args::TlsArgs;
 use crate::certs;
 use crate::output::Ended;
+use capstan_io::tls::{ClientAuth, ClientOptions, ClusterMode, Connector, Settings, Tls, TlsNet};
 use capstan_node::config::{Config, Key};
 use capstan_proto::env::Env;
 use capstan_proto::rpc::login::TokenWay;
-use capstan_proto::tls::{ClientAuth, ClientOptions, ClusterMode, Connector, Settings, Tls, TlsNet};
 use std::path::Path;
 
 /// Where `capstan dev --tls` keeps its certificates, in its directory.

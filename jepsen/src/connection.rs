@@ -4,8 +4,8 @@
 //! thing than silence after it. It retries nothing.
 
 use crate::resp::{Decoder, Value, encode_command};
+use capstan_io::tls::Connector;
 use capstan_proto::env::Stream;
-use capstan_proto::tls::Connector;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};

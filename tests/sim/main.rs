@@ -57,28 +57,26 @@ const EXECUTED_FLOOR: u64 = 10_000;
 /// Seeds within which a planted bug must be found.
 const BUDGET: u64 = 100;
 
-/// The rules of a run: all, but for the one that CAPSTAN_SIM_WITHOUT names by its number.
-fn rules(without: Option<u8>) -> Rules {
-    let rule = [
-        Rule::DecisionsNameTheirLeader,
-        Rule::PromotionIsJudged,
-        Rule::LeaderCountsLonger,
-        Rule::NewLeaderWaits,
-        Rule::StopGrantingFirst,
-        Rule::GrantWaitsForVersion,
-        Rule::CheckUnderLaneLock,
-        Rule::CheckBeforeReply,
-        Rule::EpochOpensWithBatch,
-        Rule::DeathNeedsProof,
-        Rule::AttemptEndsByCommit,
-        Rule::MarkerBeginsCopy,
-        Rule::TargetIsWhole,
-        Rule::HoldersAreAwaited,
-    ]
-    .into_iter()
-    .find(|rule| Some(*rule as u8) == without);
-    assert_eq!(rule.is_some(), without.is_some(), "the simulation cannot switch rule {without:?} off");
-    rule.map_or(Rules::ALL, |rule| Rules::ALL.without(rule))
+/// The rules that the simulation can switch off.
+const SWITCHABLE: [Rule; 14] = [
+    Rule::DecisionsNameTheirLeader,
+    Rule::PromotionIsJudged,
+    Rule::LeaderCountsLonger,
+    Rule::NewLeaderWaits,
+    Rule::StopGrantingFirst,
+    Rule::GrantWaitsForVersion,
+    Rule::CheckUnderLaneLock,
+    Rule::CheckBeforeReply,
+    Rule::EpochOpensWithBatch,
+    Rule::DeathNeedsProof,
+    Rule::AttemptEndsByCommit,
+    Rule::MarkerBeginsCopy,
+    Rule::TargetIsWhole,
+    Rule::HoldersAreAwaited,
+];
+
+fn rules(without: Option<Rule>) -> Rules {
+    without.map_or(Rules::ALL, |rule| Rules::ALL.without(rule))
 }
 
 /// The run of the seed that the environment names; nothing without one.

@@ -30,9 +30,17 @@ pub(crate) fn run_wanted(run: fn(u64, Rules, bool) -> Outcome) {
     assert!(!aloud || outcome.broken.is_empty(), "{:#?}", outcome.broken);
 }
 
-/// The number of the rule that the environment switches off.
-pub(crate) fn rule_off() -> Option<u8> {
-    number(WITHOUT).and_then(|rule| u8::try_from(rule).ok())
+/// Returns the rule that `CAPSTAN_SIM_WITHOUT` switches off, by its name or its number.
+pub(crate) fn rule_off() -> Option<Rule> {
+    let text = std::env::var(WITHOUT).ok().filter(|text| !text.is_empty())?;
+    let rule =
+        crate::SWITCHABLE.into_iter().find(|rule| text == rule.name() || text.parse() == Ok(*rule as u8));
+    let names = crate::SWITCHABLE.map(Rule::name).join(", ");
+    Some(
+        rule.unwrap_or_else(|| {
+            panic!("the simulation cannot switch rule '{text}' off; choose one of {names}")
+        }),
+    )
 }
 
 /// A number that the environment names.
@@ -46,12 +54,12 @@ pub(crate) struct Scenario(pub(crate) &'static str);
 
 impl Scenario {
     /// Runs one seed.
-    pub(crate) fn one(self, seed: u64, without: Option<u8>) -> Outcome {
+    pub(crate) fn one(self, seed: u64, without: Option<Rule>) -> Outcome {
         let mut command = Command::new(std::env::current_exe().expect("this binary"));
         command.args(["--exact", self.0, "--nocapture", "--test-threads", "1"]);
         command.env(SEED, seed.to_string()).env(CHILD, "1").env_remove(WITHOUT);
         if let Some(rule) = without {
-            command.env(WITHOUT, rule.to_string());
+            command.env(WITHOUT, rule.name());
         }
         let output = command.output_in_time().expect("this binary runs again");
         let text = String::from_utf8_lossy(&output.stdout);
@@ -67,7 +75,7 @@ impl Scenario {
     pub(crate) fn many(
         self,
         seeds: impl Iterator<Item = u64> + Send,
-        without: Option<u8>,
+        without: Option<Rule>,
         enough: impl Fn(&Outcome) -> bool + Sync,
     ) -> Vec<Outcome> {
         let (seeds, stop, outcomes) = (Mutex::new(seeds), AtomicBool::new(false), Mutex::new(Vec::new()));
@@ -106,23 +114,19 @@ impl Scenario {
     /// A rule is switched off: one of these seeds notices by a check that begins with one of `signs`, and does so again. The first
     /// one is likely to, and runs alone. A seed that breaks in another way must be sound with the rule on.
     pub(crate) fn finds(self, rule: Rule, mut seeds: impl Iterator<Item = u64> + Send, signs: &[&str]) {
-        let number = rule as u8;
+        let name = rule.name();
         let notices = |outcome: &Outcome| {
             outcome.broken.first().is_some_and(|first| signs.iter().any(|sign| first.starts_with(sign)))
         };
-        let mut outcomes = self.many(seeds.next().into_iter(), Some(number), notices);
+        let mut outcomes = self.many(seeds.next().into_iter(), Some(rule), notices);
         if !outcomes.iter().any(notices) {
-            outcomes.extend(self.many(seeds, Some(number), notices));
+            outcomes.extend(self.many(seeds, Some(rule), notices));
         }
         let (found, tried) = (outcomes.iter().find(|outcome| notices(outcome)), outcomes.len());
-        let found =
-            found.unwrap_or_else(|| panic!("no seed of {tried} finds {signs:?} while ►{number} is off"));
-        println!(
-            "►{number} switched off: found by seed {}, {tried} were run: {}",
-            found.seed, found.broken[0]
-        );
+        let found = found.unwrap_or_else(|| panic!("no seed of {tried} finds {signs:?} while {name} is off"));
+        println!("{name} switched off: found by seed {}, {tried} were run: {}", found.seed, found.broken[0]);
         let others = outcomes.iter().filter(|outcome| !outcome.broken.is_empty() && !notices(outcome));
         self.assert_sound(&self.many(others.map(|outcome| outcome.seed), None, |_| false));
-        assert_eq!(*found, self.one(found.seed, Some(number)), "the seed does not replay");
+        assert_eq!(*found, self.one(found.seed, Some(rule)), "the seed does not replay");
     }
 }

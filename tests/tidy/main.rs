@@ -233,10 +233,8 @@ fn every_rule_with_a_switch_is_named_in_a_test() {
     assert!(rows.len() >= 7, "the list of rules was not read");
     let tests: String =
         sources.iter().filter(|s| s.path != "proto/base/src/rules.rs").map(Source::tests).collect();
-    let untested = rows.into_iter().filter(|(name, number)| {
-        !tests.contains(&format!("Rule::{name}")) && !lex::has_number(&tests, '►', number)
-    });
-    against_exceptions('►', untested.map(|(_, number)| format!("untested ►{number}")).collect());
+    let untested = rows.into_iter().filter(|(name, _)| !tests.contains(&format!("Rule::{name}")));
+    none("a test switches each rule off", untested.map(|(name, _)| format!("Rule::{name}")));
 }
 
 #[test]

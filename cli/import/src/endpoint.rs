@@ -5,8 +5,8 @@ use crate::connection::Connection;
 use crate::layout::Route;
 use crate::resp::Reply;
 use crate::{Error, Result};
+use capstan_io::tls::Connector;
 use capstan_proto::env::{Net, RealNet};
-use capstan_proto::tls::Connector;
 use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 6379;

@@ -3,12 +3,12 @@
 use crate::args::options::Ask;
 use crate::output::Ended;
 use crate::{secret, tls};
+use capstan_io::tls::Connector;
 use capstan_proto::access::Token;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::rpc::login::{self, TokenWay};
 use capstan_proto::rpc::transport::{self, BadAddress};
-use capstan_proto::tls::Connector;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Arguments for TLS: those of meta servers and admin subcommands, and of `certs`. A node's are settings.
 
 use super::host::Host;
-use capstan_proto::tls::ClusterMode;
+use capstan_io::tls::ClusterMode;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use std::path::PathBuf;

@@ -1,9 +1,9 @@
 //! Asks a data node, as a client would, whether it serves the whole cluster and all commands.
 
 use crate::output;
+use capstan_io::tls::Connector;
 use capstan_proto::env::Stream;
 use capstan_proto::level::Level;
-use capstan_proto::tls::Connector;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

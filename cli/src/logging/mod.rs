@@ -8,10 +8,10 @@ mod repeats;
 
 use crate::args::{Cli, LogFormat};
 use crate::output;
+use capstan_io::panics;
 use capstan_node::config::{Config, Key};
 use capstan_node::core::NodeCore;
 use capstan_proto::env::Env;
-use capstan_proto::panics;
 use lines::Lines;
 use repeats::Repeats;
 use std::fs::File;

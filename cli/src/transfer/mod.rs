@@ -6,7 +6,7 @@ mod import;
 use crate::args::transfer::{Sides, TransferCommand};
 use crate::output::Ended;
 use capstan_import::{Address, Endpoint, Selection};
-use capstan_proto::tls::{ClientOptions, Connector};
+use capstan_io::tls::{ClientOptions, Connector};
 use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;

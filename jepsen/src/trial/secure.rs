@@ -1,6 +1,6 @@
 //! Gives the cluster client of the `redis` crate the TLS that the naive client has. The crate's own cannot send another server name.
 
-use capstan_proto::tls::Connector;
+use capstan_io::tls::Connector;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::cluster_async::Connect;
 use redis::{AsyncConnectionConfig, Cmd, IntoConnectionInfo, Pipeline, RedisFuture, Value};

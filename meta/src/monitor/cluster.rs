@@ -3,8 +3,8 @@
 //! Failovers are counted by shard epochs and dated by the history, so every server reports the same, also after a restart.
 
 use crate::state::{Event, State};
+use capstan_io::metrics::Page;
 use capstan_proto::ids::NodeId;
-use capstan_proto::metrics::Page;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::{NodeRow, ShardRow, SlotRun, Topology};
 use std::collections::BTreeMap;

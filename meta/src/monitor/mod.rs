@@ -4,7 +4,7 @@ mod cluster;
 
 use crate::host::{Host, SOFTWARE, Seated};
 use crate::raft::MetaRaft;
-use capstan_proto::metrics::{Page, Reason, Source};
+use capstan_io::metrics::{Page, Reason, Source};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 

@@ -12,7 +12,6 @@ const TEXT_MAX: usize = 1024;
 
 /// What was refused. Where several selectors refuse a command, the highest reason is reported, as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs)]
 pub enum Reason {
     Command,
     Key,

@@ -50,7 +50,6 @@ impl std::fmt::Debug for PasswordHash {
 
 /// Why a rule is refused. All but the last have Redis' words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)]
 pub enum RuleError {
     #[error("Syntax error")]
     Syntax,
@@ -82,7 +81,6 @@ pub(super) const fn check_room(len: usize) -> Result<(), RuleError> {
 
 /// Why a user is not changed. The text may quote a password, so it is only for the client that sent it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)]
 pub enum UserError {
     #[error("Error in ACL SETUSER modifier '{0}': {1}")]
     Rule(String, RuleError),

@@ -70,7 +70,7 @@ pub struct Activity {
 }
 
 /// A client's socket, and its TLS state if it has one.
-type Socket = (Arc<TcpStream>, Option<Box<capstan_proto::tls::Session>>);
+type Socket = (Arc<TcpStream>, Option<Box<capstan_io::tls::Session>>);
 
 /// One connected client.
 #[derive(Debug)]

@@ -3,8 +3,8 @@
 //! Up to [`TIMED_PER_SECOND`] commands a second, every command is timed. Above that, one chunk of a pipeline in N is, and each
 //! of its commands counts N times. Commands that are timed anyway (long ones, those of EXEC and of scripts) count once.
 
+use capstan_io::metrics::Buckets;
 use capstan_proto::env::Boot;
-use capstan_proto::metrics::Buckets;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;

@@ -63,6 +63,41 @@ pub enum Rule {
     OnlyMembersArePromoted = 28,
 }
 
+impl Rule {
+    /// Returns the name by which comments and the manual cite this rule.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::DecisionsNameTheirLeader => "decision-names-leader",
+            Self::PromotionIsJudged => "validate-promotion",
+            Self::LeaderCountsLonger => "leader-counts-longer",
+            Self::NewLeaderWaits => "new-leader-waits",
+            Self::StopGrantingFirst => "stop-granting-first",
+            Self::GrantWaitsForVersion => "grant-waits-for-version",
+            Self::CheckUnderLaneLock => "check-under-lane-lock",
+            Self::CheckBeforeReply => "reply-under-lease",
+            Self::OwnerLetsGoFirst => "owner-stops-first",
+            Self::EpochOpensWithBatch => "batch-opens-epoch",
+            Self::DeathNeedsProof => "death-needs-proof",
+            Self::AttemptEndsByCommit => "commit-ends-attempt",
+            Self::TailIsNotContinued => "rewind-diverged-log",
+            Self::JoinerIsAwaited => "wait-before-proposing",
+            Self::AcknowledgementsNameTheirEpoch => "acks-per-epoch",
+            Self::ReadsWaitForInSync => "primary-expires-keys",
+            Self::SwitchEmptiesTheSet => "mode-change-empties-set",
+            Self::LostGroupIsFenced => "one-meta-group",
+            Self::MarkerBeginsCopy => "marker-begins-copy",
+            Self::TargetIsWhole => "target-has-all-data",
+            Self::SilenceHoldsReplies => "isolation-withholds-replies",
+            Self::HoldersAreAwaited => "wait-for-holders",
+            Self::KeysGoByRelease => "free-on-release",
+            Self::OnlyCopyIsSetAside => "set-aside-only-copy",
+            Self::RepliesWaitForInSync => "reply-waits-for-in-sync",
+            Self::OnlyMembersArePromoted => "promote-in-sync-only",
+        }
+    }
+}
+
 /// A defect that a debug build of the servers can be given, to show that the consistency checker finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Break {

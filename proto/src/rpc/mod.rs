@@ -15,7 +15,7 @@ pub mod transport;
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// Generated from `capstan/v1/*.proto`.
-#[allow(missing_docs, unreachable_pub, clippy::all, clippy::disallowed_methods, clippy::unwrap_used)]
+#[allow(unreachable_pub, clippy::all, clippy::disallowed_methods, clippy::unwrap_used)]
 pub mod v1 {
     tonic::include_proto!("capstan.v1");
 }

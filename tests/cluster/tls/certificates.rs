@@ -1,7 +1,7 @@
 //! Certificates: made, refused, expired, of the kinds that OpenSSL makes, and replaced while the node runs.
 
 use super::{Certs, Secure, assert_says, require_redis_cli, standalone};
-use capstan_proto::tls::ClientOptions;
+use capstan_io::tls::ClientOptions;
 use capstan_tests::admin::run;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::process::capstan;

@@ -1,7 +1,7 @@
 //! The TLS port of a standalone node: traffic of every size, pushes, limits, and clients that do it wrong.
 
 use super::{Certs, Secure, assert_says, require_redis_cli, standalone, within};
-use capstan_proto::tls::ClientOptions;
+use capstan_io::tls::ClientOptions;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::local;
 use capstan_tests::wait::{LIMIT, until};

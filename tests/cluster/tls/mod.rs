@@ -6,9 +6,9 @@ mod clusters;
 mod redis_rs;
 mod roles;
 
+use capstan_io::tls::{ClientOptions, Connector};
 use capstan_jepsen::resp::Decoder;
 use capstan_proto::env::Stream;
-use capstan_proto::tls::{ClientOptions, Connector};
 use capstan_testkit::skip;
 use capstan_tests::admin::run;
 use capstan_tests::fleet::Fleet;

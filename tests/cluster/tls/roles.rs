@@ -1,11 +1,11 @@
 //! Admin roles on a running cluster: every route under every role, the subcommands, revocation, and real grpcurl.
 
 use super::{Certs, assert_says};
+use capstan_io::tls::{ClientOptions, Connector};
 use capstan_proto::access::Token;
 use capstan_proto::env::{Env, RealRandom};
 use capstan_proto::rpc::login::{self, TokenWay};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient, watch_client::WatchClient};
-use capstan_proto::tls::{ClientOptions, Connector};
 use capstan_tests::admin::{Admin, run};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::process::on_path;

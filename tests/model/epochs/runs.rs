@@ -16,7 +16,7 @@ fn the_highest_position_is_that_of_the_latest_history_through_several_primaries(
 
 fn breaks(rule: Rule, property: &'static str) {
     let bounds = Bounds { rules: Rules::ALL.without(rule), ..bounds() };
-    explore::breaks(&format!("►{} off", rule as u8), property, Epochs(bounds));
+    explore::breaks(&format!("without {}", rule.name()), property, Epochs(bounds));
 }
 
 #[test]

@@ -105,7 +105,7 @@ fn three_strict_nodes_keep_what_they_have_told_whichever_replica_takes_over() {
 
 fn breaks(rule: Rule, property: &'static str, faults: (u8, &'static [Fault])) {
     let bounds = Bounds { rules: Rules::ALL.without(rule), faults, ..PAIR };
-    explore::breaks(&format!("►{} off", rule as u8), property, InSync::new(bounds));
+    explore::breaks(&format!("without {}", rule.name()), property, InSync::new(bounds));
 }
 
 #[test]

@@ -321,7 +321,7 @@ impl Client {
     }
 
     /// Its TLS credentials, for the client ports of data nodes.
-    pub(crate) fn connector(&self) -> Option<capstan_proto::tls::Connector> {
+    pub(crate) fn connector(&self) -> Option<capstan_io::tls::Connector> {
         self.env.net.tls().map(|tls| tls.connector()).or_else(|| self.login.connector())
     }
 

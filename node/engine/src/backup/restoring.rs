@@ -215,12 +215,14 @@ fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
 
 /// Says what will happen to a node that the restore has left above `maxmemory`.
 fn excess_warning(core: &Backups) -> Option<String> {
-    let limit = core.engine.memory.limit().filter(|_| core.engine.memory.is_full())?;
+    let memory = &core.engine.memory;
+    let limit = memory.limit()?;
     let consequence = match crate::config::memory::policy(&core.engine.config) {
-        Some(_) => "the next write evicts keys",
-        None => "writes that need memory are refused",
+        Some(_) if memory.counted() > memory.usual_threshold(limit) => "the next write evicts keys",
+        None if memory.is_full() => "writes that need memory are refused",
+        Some(_) | None => return None,
     };
-    let bytes = core.engine.memory.counted();
+    let bytes = memory.counted();
     Some(format!(
         "its keys take {bytes} bytes and maxmemory is {limit}, so {consequence} unless you raise it"
     ))

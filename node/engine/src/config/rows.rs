@@ -194,7 +194,7 @@ rows! {
         LogFormat "log-format": one_of(&["text", "json"]), "text", Node, Start, "Format of the server log, which goes to standard error";
         SecretFile "secret-file": Kind::Text, "", Node, Start, "File with the cluster secret";
         TlsPort "tls-port": PORT, "0", Node, Start, "Client port for TLS; 0 means none";
-        TlsCluster "tls-cluster": one_of(capstan_proto::tls::ClusterMode::WORDS), "no", Node, Start, "Mutual TLS on the peer port, to the meta group and for MIGRATE; optional also speaks plain text, for a rolling switch";
+        TlsCluster "tls-cluster": one_of(capstan_io::tls::ClusterMode::WORDS), "no", Node, Start, "Mutual TLS on the peer port, to the meta group and for MIGRATE; optional also speaks plain text, for a rolling switch";
         TlsReplication "tls-replication": Kind::YesNo, "no", Node, Start, "Replication must be encrypted; in a cluster this needs tls-cluster, which encrypts it anyway";
         TlsCertFile "tls-cert-file": Kind::Text, "", Node, Running, "Certificate chain of this node, in PEM format";
         TlsKeyFile "tls-key-file": Kind::Text, "", Node, Running, "Private key of that certificate, in PEM format and not encrypted";

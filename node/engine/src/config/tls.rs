@@ -1,7 +1,7 @@
 //! The `tls-*` settings as a whole: what they ask to be loaded, and which combinations are refused. Pure.
 
 use super::{Change, Config, Key, PEER_PORT_OFFSET};
-use capstan_proto::tls::{ClientAuth, ClusterMode, Settings};
+use capstan_io::tls::{ClientAuth, ClusterMode, Settings};
 use std::path::PathBuf;
 use std::time::Duration;
 

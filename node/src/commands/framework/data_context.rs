@@ -46,16 +46,21 @@ pub(crate) struct StreamWait {
     pub(crate) timeout: Option<Duration>,
 }
 
+/// Returns the length of the longest string that a command may create: `proto-max-bulk-len`, but no more than an entry
+/// can hold (I12).
+pub(crate) fn value_bytes_max(core: &NodeCore) -> u64 {
+    core.config().size(Setting::ProtoMaxBulkLen).min(LENGTH_MAX as u64)
+}
+
 impl<'a> DataCtx<'_, 'a> {
     /// Returns the node's source of random numbers.
     pub(crate) fn random(&self) -> &'a dyn Random {
         &*self.core.engine.env.random
     }
 
-    /// Returns the length of the longest string that a command may create: `proto-max-bulk-len`, but no more than an
-    /// entry can hold (I12).
+    /// See [`value_bytes_max`].
     pub(crate) fn value_bytes_max(&self) -> u64 {
-        self.core.config().size(Setting::ProtoMaxBulkLen).min(LENGTH_MAX as u64)
+        value_bytes_max(self.core)
     }
 
     /// Returns `hll-sparse-max-bytes`, the size above which a HyperLogLog becomes dense.

@@ -202,7 +202,6 @@ impl Flags {
 
 /// The family of a command, as COMMAND DOCS names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Group {
     Generic,
     String,
@@ -251,7 +250,6 @@ impl Group {
 
 /// What an argument is, as COMMAND DOCS names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum ArgKind {
     String,
     Integer,

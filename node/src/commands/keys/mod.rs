@@ -14,6 +14,8 @@ mod scan_tests;
 mod single;
 mod sort;
 mod sort_rows;
+#[cfg(test)]
+mod sort_tests;
 pub(crate) mod transfer;
 mod whole;
 

@@ -6,7 +6,7 @@ use crate::replication::facts::{FollowerFacts, ReplicationFacts};
 use crate::view::moves::{Fate, Side};
 use crate::view::render::info::{self, Lease};
 use crate::view::role::Role;
-use capstan_proto::metrics::Page;
+use capstan_io::metrics::Page;
 use std::time::Duration;
 
 /// Fields of CLUSTER INFO, with the name and the help of their metrics.

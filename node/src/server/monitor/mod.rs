@@ -8,7 +8,7 @@ mod usage;
 use crate::commands::server::info::facts::Facts;
 use crate::config::Key;
 use crate::core::NodeCore;
-use capstan_proto::metrics::{Endpoint, EndpointError, Page, Reason, Source};
+use capstan_io::metrics::{Endpoint, EndpointError, Page, Reason, Source};
 use lag::Timeline;
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use crate::acl::Trust;
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::replication::facts::ReplicationFacts;
-use capstan_proto::metrics::Reason;
+use capstan_io::metrics::Reason;
 
 pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
     let stopping =

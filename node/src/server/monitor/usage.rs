@@ -4,7 +4,7 @@ use crate::commands::framework::lookup::Command;
 use crate::commands::server::info::facts::Facts;
 use crate::commands::table;
 use crate::core::NodeCore;
-use capstan_proto::metrics::Page;
+use capstan_io::metrics::Page;
 
 /// Samples of one label with fixed values.
 fn by<const N: usize>(samples: [(&str, u64); N]) -> [([String; 1], u64); N] {

@@ -78,7 +78,6 @@ impl MemoryFacts {
 
 /// Totals since the start or since CONFIG RESETSTAT.
 #[derive(Debug, Clone, Copy, Default)]
-#[allow(missing_docs)]
 pub(crate) struct TotalFacts {
     pub connections: u64,
     pub connections_rejected: u64,
@@ -98,7 +97,6 @@ pub(crate) struct TotalFacts {
 
 /// Everything.
 #[derive(Debug, Clone, Default)]
-#[allow(missing_docs)]
 pub(crate) struct Facts {
     pub unix_micros: u64,
     pub uptime: Duration,

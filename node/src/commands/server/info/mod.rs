@@ -9,7 +9,6 @@ pub(crate) mod text;
 
 /// A section, in the order in which they are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub(crate) enum Section {
     Server,
     Clients,

@@ -132,7 +132,7 @@ pub(super) fn flags_of(function: &Function) -> Flags {
         Flags::ALLOW_CROSS_SLOT_KEYS,
     ];
     let named = |name: &String| all.into_iter().find(|flag| flag.names().any(|there| there == name));
-    function.flags.iter().filter_map(named).fold(Flags::NONE, |flags, flag| flags | flag)
+    function.flags.iter().filter_map(named).fold(Flags::empty(), |flags, flag| flags | flag)
 }
 
 /// The flags of the script that a command calls. `None` if it has no shebang line, or cannot be called.

@@ -25,7 +25,9 @@ pub(crate) fn of_call(
     digest: &mut Option<Sha>,
 ) -> Reach {
     let sha = match (flags, spec.name) {
-        (Some(flags), _) if flags.has(lua::Flags::ALLOW_CROSS_SLOT_KEYS) => return Reach::SeveralSlots,
+        (Some(flags), _) if flags.intersects(lua::Flags::ALLOW_CROSS_SLOT_KEYS) => {
+            return Reach::SeveralSlots;
+        }
         (None, "evalsha" | "evalsha_ro") => Sha::parse(args.at(1)),
         // Hashing a long source is too much work for an I/O worker, so its recorded reach cannot be looked up.
         (None, "eval" | "eval_ro") if args.at(1).len() > find::LONG_SOURCE => return Reach::SeveralSlots,
