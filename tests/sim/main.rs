@@ -106,7 +106,7 @@ fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
 
 #[test]
 fn a_seed_replays_to_the_same_trace() {
-    for (seed, without) in [(3, None), (41, None), (20, Some(Rule::MarkerBeginsCopy as u8))] {
+    for (seed, without) in [(3, None), (41, None), (20, Some(Rule::MarkerBeginsCopy))] {
         let (first, second) = (FAILOVERS.one(seed, without), FAILOVERS.one(seed, without));
         assert_eq!(first, second, "seed {seed} ran differently the second time");
     }

@@ -87,7 +87,7 @@ fn gate_in_cluster(
         // gate must be able to see that.
         let lanes = next_lanes();
         gate.keep();
-        gate.set_awaited((0..core.lanes().count()).filter(|lane| lanes.intersects(*lane)));
+        gate.set_awaited((0..core.lanes().count()).filter(|lane| lanes.has(*lane)));
     }
     Ok(Some(guard))
 }

@@ -4,7 +4,7 @@
 
 pub(crate) mod categories;
 mod context;
-mod data_context;
+pub(crate) mod data_context;
 pub(crate) mod help;
 pub(crate) mod invoke;
 pub(crate) mod key_specs;
