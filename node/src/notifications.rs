@@ -37,7 +37,7 @@ fn publish(core: &NodeCore, channels: Class, db: u8, name: &'static str, key: &[
     for (class, start, subject, message) in
         [(Class::KEYSPACE, b"__keyspace@", key, name), (Class::KEYEVENT, b"__keyevent@", name, key)]
     {
-        if channels.intersects(class) {
+        if channels.contains(class) {
             channel.clear();
             for part in [start.as_slice(), db, b"__:".as_slice(), subject] {
                 channel.extend_from_slice(part);

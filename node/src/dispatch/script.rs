@@ -58,7 +58,7 @@ pub(super) fn before<'c>(
     let flags = script::declared_flags(core, spec, call.args);
     let reach = reach::of_call(core, (spec, call.args), flags, &mut session.scripts.source_digest);
     let lanes = || LaneSet::of(core, call.keys);
-    let may_read = session.readonly && flags.is_none_or(|flags| flags.intersects(lua::Flags::NO_WRITES));
+    let may_read = session.readonly && flags.is_none_or(|flags| flags.contains(lua::Flags::NO_WRITES));
     Ok((gate_in_cluster(core, reach, lanes, patience)?, if may_read { &ON_REPLICA } else { spec }))
 }
 

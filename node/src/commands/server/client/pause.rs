@@ -109,7 +109,7 @@ pub(crate) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> boo
     match (spec.container, spec.name) {
         ("", "eval" | "evalsha" | "fcall") => {
             crate::commands::server::script::declared_flags(core, spec, args)
-                .is_none_or(|flags| !flags.intersects(capstan_node_lua::Flags::NO_WRITES))
+                .is_none_or(|flags| !flags.contains(capstan_node_lua::Flags::NO_WRITES))
         }
         ("", "publish" | "spublish" | "pfcount") | ("function", "load" | "delete" | "flush" | "restore") => {
             true

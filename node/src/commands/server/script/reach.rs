@@ -25,7 +25,7 @@ pub(crate) fn of_call(
     digest: &mut Option<Sha>,
 ) -> Reach {
     let sha = match (flags, spec.name) {
-        (Some(flags), _) if flags.intersects(lua::Flags::ALLOW_CROSS_SLOT_KEYS) => {
+        (Some(flags), _) if flags.contains(lua::Flags::ALLOW_CROSS_SLOT_KEYS) => {
             return Reach::SeveralSlots;
         }
         (None, "evalsha" | "evalsha_ro") => Sha::parse(args.at(1)),

@@ -65,13 +65,13 @@ impl<'r, 'c> Run<'r, 'c> {
     ) -> Result<Self, Error> {
         let core = ctx.core;
         let flags = declared.unwrap_or_default();
-        let is_read_only = form == Form::ReadOnly || flags.intersects(lua::Flags::NO_WRITES);
+        let is_read_only = form == Form::ReadOnly || flags.contains(lua::Flags::NO_WRITES);
         let is_out_of_memory =
-            !is_read_only && !flags.intersects(lua::Flags::ALLOW_OOM) && ctx.session.scripts.is_out_of_memory;
-        if flags.intersects(lua::Flags::NO_CLUSTER) && core.engine.mode == Mode::Cluster {
+            !is_read_only && !flags.contains(lua::Flags::ALLOW_OOM) && ctx.session.scripts.is_out_of_memory;
+        if flags.contains(lua::Flags::NO_CLUSTER) && core.engine.mode == Mode::Cluster {
             return Err(Error::err("Can not run script on cluster, 'no-cluster' flag is set."));
         }
-        if declared.is_some() && !flags.intersects(lua::Flags::NO_WRITES) {
+        if declared.is_some() && !flags.contains(lua::Flags::NO_WRITES) {
             if form == Form::ReadOnly {
                 return Err(Error::err("Can not execute a script with write flag using *_ro command."));
             }
@@ -83,7 +83,7 @@ impl<'r, 'c> Run<'r, 'c> {
             }
             may_write(ctx, &[])?;
         }
-        let may_cross = declared.is_none() || flags.intersects(lua::Flags::ALLOW_CROSS_SLOT_KEYS);
+        let may_cross = declared.is_none() || flags.contains(lua::Flags::ALLOW_CROSS_SLOT_KEYS);
         let now = core.now();
         Ok(Self {
             slots: Slots::new(args, may_cross),
