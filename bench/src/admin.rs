@@ -1,24 +1,24 @@
-//! Questions to a server, one at a time, and what INFO answers.
+//! Sends single admin commands to a server, and parses INFO.
 
 use capstan_tests::wire::{Value, Wire, encode, info_field};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// FLUSHALL of some million keys may take seconds.
+/// Reply timeout. FLUSHALL of a few million keys can take seconds.
 const REPLY_MAX: Duration = Duration::from_secs(120);
 
-/// A connection that asks one thing at a time.
+/// A connection that sends one command at a time.
 pub(crate) struct Admin(pub(crate) Wire);
 
-/// How replication stands, by INFO.
+/// A server's replication state, from INFO.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Replication {
-    /// Whether it is a primary.
+    /// Whether the server is a primary.
     pub(crate) primary: bool,
-    /// How much is in its own log: bytes for Redis, batches for Capstan.
+    /// The server's log position, in bytes for Redis and in batches for Capstan.
     pub(crate) offset: u64,
-    /// As a replica: the link to the primary works, and no copy is on its way.
+    /// For a replica, whether the link to its primary is up and no full sync is in progress.
     pub(crate) link_up: bool,
 }
 

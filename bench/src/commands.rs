@@ -1,10 +1,10 @@
-//! What the load generator says: commands written from a template, a key's digits put in. Pure and cheap (a copy and
-//! twelve divisions), so that one thread can keep a server busy.
+//! Generates the load's commands by filling a key's digits into a template. Pure and cheap (a copy and twelve
+//! divisions), so that one thread can keep a server busy.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// A command of one key.
+/// A single-key command that the load generator can send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verb {
     /// SET key value
@@ -13,7 +13,7 @@ pub(crate) enum Verb {
     Get,
     /// INCR key
     Incr,
-    /// HSET key field value, of a field that is there
+    /// HSET key field value, on an existing field
     Hset,
     /// HGET key field
     Hget,
@@ -23,7 +23,7 @@ pub(crate) enum Verb {
     Lpop,
     /// SADD key member, one of several integers
     Sadd,
-    /// ZADD key score member, another score for a member that is there
+    /// ZADD key score member, changing the score of an existing member
     Zadd,
     /// EVALSHA of [`LIMITER`], with one key and one argument
     Evalsha,
@@ -31,9 +31,9 @@ pub(crate) enum Verb {
     Publish,
 }
 
-/// A small script, as rate limiters have them.
+/// A small script, typical of rate limiters.
 pub(crate) const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return n";
-/// Its SHA-1.
+/// The SHA-1 of `LIMITER`.
 const LIMITER_SHA: &str = "48c498783e0713464295b58efbb06f20970fe481";
 
 impl Verb {
@@ -86,21 +86,20 @@ impl Verb {
     }
 }
 
-/// A small collection: five elements.
+/// The type of a small collection of five elements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// Fields of 6 bytes.
+    /// A hash with 6-byte fields.
     Hash,
-    /// Values.
+    /// A list.
     List,
-    /// Integers of six digits.
+    /// A set of six-digit integers.
     Integers,
-    /// Members of 8 bytes.
+    /// A sorted set with 8-byte members.
     Zset,
 }
 
 impl Shape {
-    /// Every one.
     pub(crate) const ALL: [Self; 4] = [Self::Hash, Self::List, Self::Integers, Self::Zset];
 
     /// For a report.
@@ -155,12 +154,12 @@ fn value(bytes: usize) -> String {
     (0..bytes).map(|at| char::from(b'a' + (at % 26) as u8)).collect()
 }
 
-/// Which key comes next.
+/// How the next key is chosen.
 #[derive(Debug, Clone)]
 pub(crate) enum Keys {
-    /// Any of the first so many, evenly.
+    /// Uniformly at random among this many keys.
     Random(u64, SmallRng),
-    /// One after the other from here on.
+    /// Sequentially, starting at this number.
     Sequence(u64),
 }
 
@@ -186,7 +185,7 @@ struct Template {
     digits_at: Vec<usize>,
 }
 
-/// Digits of a key after its four letters: keys are 16 bytes, `key:000000123456`.
+/// Number of digits after a key's four-character prefix. Keys are 16 bytes, such as `key:000000123456`.
 const DIGITS: usize = 12;
 
 impl Template {
@@ -219,7 +218,7 @@ impl Template {
     }
 }
 
-/// An endless stream of commands: some verbs in turn, on keys of one kind.
+/// An endless stream of commands that cycles through several templates, on keys of one kind.
 pub(crate) struct Commands {
     templates: Vec<Template>,
     turn: usize,

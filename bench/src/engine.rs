@@ -1,6 +1,7 @@
-//! The load generator: one thread, one epoll, non-blocking sockets. Closed loop here, open loop in `paced`.
+//! The load generator: one thread, one epoll instance, and non-blocking sockets. The closed loop is here, and
+//! the open loop is in `paced`.
 //!
-//! It shares the machine with the server, so it does as little as it can for a reply: count it, take a time.
+//! It shares the machine with the server, so it only counts and times each reply.
 
 use crate::commands::Commands;
 use crate::replies::{Scanner, Tally};
@@ -15,9 +16,9 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// No reply for this long means that the server is stuck.
+/// A server that sends no reply for this long is considered stuck.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Bytes a read can take.
+/// Size of the read buffer.
 const READ_BYTES: usize = 256 << 10;
 
 /// A socket, and its TLS session if it has one.
@@ -62,14 +63,15 @@ impl Link {
     }
 }
 
-/// A connection, its unsent bytes, and the times for which replies are owed.
+/// A connection, with its unsent bytes and outstanding replies.
 pub(crate) struct Conn {
     link: Link,
     pub(crate) out: Vec<u8>,
     written: usize,
     blocked: bool,
     scanner: Scanner,
-    /// When each owed reply's command was due, and how many replies share that time.
+    /// For the outstanding replies: the time when their commands were due, and the number of commands due at
+    /// that time.
     pub(crate) due: VecDeque<(u64, u32)>,
     pub(crate) owed: usize,
 }
@@ -80,29 +82,29 @@ pub(crate) struct Engine {
     pub(crate) conns: Vec<Conn>,
     events: Vec<epoll::Event>,
     buffer: Vec<u8>,
-    /// Every reply since the last [`Engine::take_tally`].
+    /// Counts of the replies since the last [`Engine::take_tally`].
     tally: Tally,
 }
 
-/// What a closed loop found.
+/// The result of a closed-loop run.
 #[derive(Debug, Clone)]
 pub(crate) struct Closed {
-    /// Commands answered.
+    /// Number of commands answered.
     pub(crate) ops: u64,
-    /// How long it took.
+    /// The duration of the run.
     pub(crate) took: Duration,
     /// Nanoseconds from sending a batch to its last reply.
     pub(crate) latency: Histogram<u64>,
-    /// What was answered.
+    /// Counts of the replies by kind.
     pub(crate) tally: Tally,
 }
 
-/// What a connection gave.
+/// The result of reading from a connection.
 #[derive(Debug)]
 pub(crate) struct Received {
-    /// Replies that ended.
+    /// Number of replies that were completed.
     pub(crate) ended: usize,
-    /// Why there will be no more, if so.
+    /// The reason why the connection closed, if it did.
     pub(crate) closed: Option<io::Error>,
 }
 

@@ -1,11 +1,11 @@
-//! `capstan-bench`: Capstan beside Redis on this machine, in the same run, the two taking turns.
+//! `capstan-bench`: compares Capstan with Redis on this machine, alternating between the two in one run.
 //!
-//! Figures are ratios, because a machine is never the same twice; every single run is printed, and a bound that is
-//! missed ends the program with code 1. What is compared by default: `capstan dev --shards 1` (a node of a real
-//! cluster, serving under a lease, one worker) and `redis-server --cluster-enabled yes` without persistence.
+//! Results are ratios, because a machine's speed varies. Every run is printed, and a missed bound makes the
+//! program exit with code 1. By default it compares `capstan dev --shards 1` (a cluster node that serves
+//! under a lease, with one worker) and `redis-server --cluster-enabled yes` without persistence.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::print_stdout, clippy::print_stderr)] // a program whose product is its output
+#![allow(clippy::print_stdout, clippy::print_stderr)] // this program prints its results
 
 mod admin;
 mod commands;
@@ -37,11 +37,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// As in `capstan` itself: the nodes of `thousand` live in this program.
+/// The same allocator as in `capstan`, because the nodes of `thousand` run inside this program.
 #[global_allocator]
 static ALLOCATOR: capstan_node::store::raw::Heap = capstan_node::store::raw::Heap;
 
-/// Capstan beside Redis, in the same run.
+/// Benchmarks Capstan against Redis in the same run.
 #[derive(Parser)]
 #[command(name = "capstan-bench", long_about = None)]
 struct Args {
@@ -56,28 +56,29 @@ struct Args {
     /// For `types`, `applications`, `security` and `strict`: Valkey's binary (default: Valkey 9.1 as `.ci/setup` installs it). Each figure is then compared with the better of Redis and Valkey.
     #[arg(long, global = true)]
     valkey: Option<PathBuf>,
-    /// A node alone instead of a node of a cluster: no lease is checked.
+    /// Use a standalone node, which checks no lease, instead of a cluster node.
     #[arg(long, global = true)]
     emulated: bool,
-    /// Redis on both sides: what differs then is noise.
+    /// Run Redis on both sides, to measure noise.
     #[arg(long, global = true, conflicts_with = "emulated")]
     null: bool,
-    /// Another build of Capstan in Redis' place, to compare the two: its columns are called redis all the same.
+    /// Compare with this other build of Capstan instead of Redis. Its columns are still labelled redis.
     #[arg(long, global = true, conflicts_with_all = ["null", "redis"])]
     beside: Option<PathBuf>,
     /// Meta servers of the cluster (default: 3, and 1 for `held`).
     #[arg(long, global = true)]
     meta: Option<u16>,
-    /// How often the servers take turns.
+    /// Number of rounds in which the servers alternate.
     #[arg(long, global = true, default_value_t = 5)]
     rounds: usize,
-    /// Operations of each run, as a part of the usual number.
+    /// Scale factor for the number of operations in each run.
     #[arg(long, global = true, default_value_t = 1.0)]
     scale: f64,
-    /// For `failovers`, `types`, `applications` and `security`: only the figures with this in their name.
+    /// For `failovers`, `types`, `applications` and `security`: measure only the figures whose name contains
+    /// this text.
     #[arg(long, global = true, default_value = "")]
     only: String,
-    /// Where NAME.json and NAME.svg go.
+    /// Directory for NAME.json and NAME.svg.
     #[arg(long, global = true, default_value = "target/bench")]
     out: PathBuf,
 }
@@ -86,28 +87,28 @@ struct Args {
 enum Scenario {
     /// Server CPU per SET and GET at pipeline 1, 16, 64; a million random keys, 32-byte values.
     Ratios {
-        /// How many keys.
+        /// Number of keys.
         #[arg(long, default_value_t = 1_000_000)]
         keys: u64,
-        /// At this pipeline only.
+        /// Measure only this pipeline depth.
         #[arg(long)]
         pipeline: Option<usize>,
     },
-    /// The same with 16-KiB values, and SET with a replica too.
+    /// Like `ratios` with 16-KiB values, and also SET with a replica.
     Large {
         /// SET with a replica only.
         #[arg(long)]
         replica: bool,
     },
-    /// Small collections: resident bytes per key, and server CPU per HSET, LPUSH and their kin.
+    /// Small collections: resident bytes per key, and server CPU per HSET, LPUSH and similar commands.
     Collections {
-        /// How many of each type.
+        /// Number of keys of each type.
         #[arg(long, default_value_t = 200_000)]
         keys: u64,
         /// Memory only.
         #[arg(long, conflicts_with = "pipeline")]
         memory: bool,
-        /// Server CPU at this pipeline only, and no memory.
+        /// Measure only server CPU, at this pipeline depth.
         #[arg(long)]
         pipeline: Option<usize>,
     },
@@ -121,7 +122,8 @@ enum Scenario {
     Applications,
     /// Server CPU per SET and GET over TLS, and as a user with key patterns.
     Security,
-    /// SET throughput with one replica in strict mode, beside async mode and beside `WAIT 1` after each write.
+    /// SET throughput with one replica in strict mode, compared with async mode and with `WAIT 1` after each
+    /// write.
     Strict,
     /// Resident bytes per key at 1 and at 5 million keys.
     Memory,
@@ -133,59 +135,62 @@ enum Scenario {
     Tails,
     /// Server CPU per SET of a primary and of its replica at pipeline 1, 16, 64.
     Replica {
-        /// How many keys.
+        /// Number of keys.
         #[arg(long, default_value_t = 1_000_000)]
         keys: u64,
     },
     /// Acknowledged writes missing at the replica when the primary is killed -9 at pipeline 1 and 16.
     Kills {
-        /// Kills of each server at each depth.
+        /// Number of kills per server and pipeline depth.
         #[arg(long, default_value_t = 20)]
         trials: usize,
-        /// Draws the moments of the kills.
+        /// Seed for the timing of the kills.
         #[arg(long)]
         seed: Option<u64>,
     },
     /// How long failovers, slot migrations and hung disks keep clients waiting (ours only; needs the checkout and cargo).
     Failovers,
-    /// A whole copy to a replica under load: seconds, clients' p99, memory of the source.
+    /// A full sync under load: its duration, the clients' p99, and the primary's memory.
     Resync {
-        /// How many keys.
+        /// Number of keys.
         #[arg(long, default_value_t = 1_000_000)]
         keys: u64,
-        /// Commands a second of the clients.
+        /// Client commands per second.
         #[arg(long, default_value_t = 20_000.0)]
         rate: f64,
     },
-    /// What clients of other lanes feel while a command that has written holds a lane for seconds (ours only).
+    /// Latency in other lanes while a write command holds one lane for seconds (Capstan only).
     Held {
-        /// How long, in seconds.
+        /// How long the lane is held.
         #[arg(long, default_value_t = 9.0)]
         seconds: f64,
-        /// Commands a second of the clients.
+        /// Client commands per second.
         #[arg(long, default_value_t = 20_000.0)]
         rate: f64,
     },
-    /// Data on disk: what the log costs, a checkpoint under load, a start. `--scale` counts for keys too.
+    /// Persistence: the cost of the WAL, a checkpoint under load, and startup. `--scale` also scales the
+    /// number of keys.
     Disk(disk::Plan),
-    /// 1,000 slots move to and fro under writes: what is lost, holds, other clients' p99, keys a second.
+    /// Moves 1,000 slots back and forth under writes: lost writes, pauses, other clients' p99, and keys per
+    /// second.
     Moves(moves::Plan),
-    /// `capstan import` beside `redis-cli --cluster import`, and the pause of its cutover.
+    /// `capstan import` compared with `redis-cli --cluster import`, and the pause of its cutover.
     Import(import::Plan),
-    /// Burns so many seconds of processor time: what `held` compares with.
+    /// Consumes CPU time, as the baseline for `held`.
     #[command(hide = true)]
     Burn {
-        /// Seconds.
+        /// Seconds of CPU time.
         seconds: f64,
     },
-    /// A thousand nodes under three meta servers: at rest, a change, half of all primaries killed (ours only).
+    /// A thousand nodes under three meta servers: idle load, propagation of a change, and killing half of all
+    /// primaries (Capstan only).
     Thousand(thousand::Plan),
     /// A quarter of the nodes of `thousand`.
     #[command(hide = true)]
     Crowd(thousand::crowd::Members),
-    /// All of the above in small: does it run, and what does it print? Bounds are shown, not enforced.
+    /// Small versions of the scenarios, to check that they run. Bounds are shown but not enforced.
     Smoke,
-    /// Everything.
+    /// Run all scenarios.
     All,
 }
 

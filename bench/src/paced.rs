@@ -1,5 +1,5 @@
-//! The open loop: commands are due at fixed times, whatever the server does, and latency counts from when a command
-//! was due. A server that stalls is thus charged for everybody who would have come meanwhile.
+//! The open loop: commands are due at fixed times regardless of the server, and latency is measured from the
+//! due time. A stall therefore counts against every command that would have been sent during it.
 
 use crate::commands::Commands;
 use crate::engine::{Engine, now};
@@ -9,44 +9,44 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// More owed replies than this: the server will not catch up, the run is void.
+/// Maximum number of outstanding replies. Beyond it the server will not catch up, and the run is invalid.
 const OWED_MAX: usize = 4_000_000;
-/// The longest sleep: somebody else may end the run. Between commands it sleeps too, though the kernel wakes it some 50 us
-/// late: that is little beside a tail, and spinning would take from the server what the two share.
+/// Maximum sleep in nanoseconds, so that a stop request from another thread is noticed. The generator sleeps
+/// between commands although the kernel wakes it about 50 us late: that is small compared with tail latency,
+/// and spinning would take CPU from the server.
 const NAP: u64 = 1_000_000;
-/// How long the replies still owed at the end may take.
+/// Timeout for the replies that are outstanding at the end.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
 /// What a stream sends.
 pub(crate) enum Source {
-    /// Ever new commands.
+    /// Generated commands.
     Commands(Commands),
-    /// The same bytes: one command.
+    /// The same encoded command every time.
     Fixed(Vec<u8>),
 }
 
 /// One kind of client in an open loop.
 pub(crate) struct Stream {
-    /// What it sends.
     pub(crate) source: Source,
-    /// Which of the engine's connections it uses, in turn.
+    /// The engine's connections that this stream uses, in rotation.
     pub(crate) conns: Range<usize>,
-    /// When it begins.
+    /// When the stream starts, relative to the start of the run.
     pub(crate) starts: Duration,
-    /// Commands a second, `burst` of them at a time.
+    /// Commands per second, sent `burst` at a time.
     pub(crate) rate: f64,
-    /// Commands that are due together.
+    /// Number of commands that are due at the same time.
     pub(crate) burst: u32,
-    /// It ends after so many.
+    /// Total number of commands to send.
     pub(crate) limit: u64,
 }
 
-/// How one command fared: when it was due, from the start of the run, and how long it took from then on.
+/// The timing of one command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sample {
-    /// Nanoseconds from the start of the run.
+    /// When the command was due, in nanoseconds from the start of the run.
     pub(crate) due: u64,
-    /// Nanoseconds.
+    /// Nanoseconds from the due time to the reply.
     pub(crate) took: u64,
 }
 
@@ -126,13 +126,13 @@ pub(crate) fn run(
 /// When an open loop ends.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Lasting<'a> {
-    /// After this time.
+    /// After this duration.
     For(Duration),
-    /// As soon as somebody else says so.
+    /// When another thread sets this flag.
     Until(&'a AtomicBool),
-    /// This long after every stream but the first has had all its replies.
+    /// After every stream except the first has received all its replies.
     UntilDone {
-        /// How much longer the first stream goes on.
+        /// How much longer the first stream continues.
         after: Duration,
     },
 }

@@ -1,5 +1,5 @@
-//! A primary with all slots and one replica that follows it: Redis' by CLUSTER MEET and REPLICATE, ours as
-//! `capstan dev --replicas 1` makes them.
+//! A primary with all slots, and one replica. Redis is set up with CLUSTER MEET and REPLICATE, and Capstan
+//! with `capstan dev --replicas 1`.
 
 use crate::admin::Admin;
 use crate::process::{Process, kill_9};
@@ -12,26 +12,25 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a replica may take to apply what its primary has.
+/// Timeout for a replica to catch up with its primary.
 const LEVEL_MAX: Duration = Duration::from_secs(120);
-/// How long a replica may take to serve in the place of its primary.
+/// Timeout for a replica to take over from its primary.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(60);
 
 /// A primary and its replica.
 pub(crate) struct Pair {
-    /// Serves all slots.
+    /// The primary, which serves all slots.
     pub(crate) primary: Server,
-    /// Follows it.
     pub(crate) replica: Server,
     keeper: Keeper,
     _folder: tempfile::TempDir,
 }
 
-/// Who starts a process again that was killed.
+/// What restarts a killed process.
 enum Keeper {
-    /// `capstan dev` itself.
+    /// `capstan dev` restarts it.
     Dev(Process, capstan_tests::admin::Admin),
-    /// Nobody but us: the primary's and the replica's process.
+    /// The benchmark restarts it. Holds the primary's and the replica's process.
     Us([Process; 2]),
 }
 

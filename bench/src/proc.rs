@@ -1,21 +1,21 @@
-//! What the kernel says of a process and of this machine.
+//! Reads process and machine statistics from the kernel.
 
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-/// CPU time of a process and the threads it had.
+/// A process's CPU time, and its threads at the time of the sample.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cpu {
     /// Nanoseconds on a CPU, summed over the threads.
     pub(crate) nanos: u64,
     threads: BTreeSet<String>,
-    /// The same of the whole process, ended threads included, in ticks.
+    /// CPU time of the whole process, including exited threads, in ticks.
     ticks: u64,
 }
 
-/// The kernel's tick of `utime` and `stime`, the same on every Linux (`USER_HZ`).
+/// Length of a tick of `utime` and `stime` (`USER_HZ`).
 const TICK_NANOS: u64 = 10_000_000;
 
 impl Cpu {
@@ -99,7 +99,7 @@ pub(crate) fn load_average() -> f64 {
     text.split_ascii_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(f64::NAN)
 }
 
-/// The machine that the figures belong to.
+/// A description of the machine that the benchmark ran on.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Machine {
     cpu: String,

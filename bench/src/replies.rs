@@ -1,24 +1,25 @@
-//! Counts replies without keeping them: where each ends, of which kind it is. Pure.
+//! Counts replies by kind without storing them. Pure.
 //!
-//! Only what the load generator asks for can come back (statuses, integers, bulk strings, arrays of them, errors); anything else is
-//! counted as an error, so a run cannot pass on replies that it did not understand.
+//! Only the replies that the load generator expects are recognised: statuses, integers, bulk strings, arrays
+//! of them, and errors. Anything else counts as an error, so a run cannot pass with replies that it did not
+//! understand.
 
-/// What came back so far.
+/// Counts of the replies received so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     /// `+` lines.
     pub(crate) statuses: u64,
     /// `:` lines.
     pub(crate) integers: u64,
-    /// Strings that are there.
+    /// Non-null bulk strings.
     pub(crate) bulks: u64,
-    /// Their bytes.
+    /// Total bytes in those bulk strings.
     pub(crate) bulk_bytes: u64,
-    /// Missing keys, and empty arrays.
+    /// Null replies and empty arrays.
     pub(crate) nils: u64,
-    /// `-` lines and whatever was not understood.
+    /// `-` lines and unrecognised replies.
     pub(crate) errors: u64,
-    /// The first of them.
+    /// The text of the first error.
     pub(crate) first_error: Option<String>,
 }
 
@@ -32,11 +33,11 @@ impl Tally {
 /// Finds the ends of replies in a byte stream.
 #[derive(Debug, Default)]
 pub(crate) struct Scanner {
-    /// Bytes still to come of a string and of the CR LF after it.
+    /// Remaining bytes of the current bulk string, including its CR LF.
     missing: usize,
-    /// A line that began in earlier bytes.
+    /// The start of a line that is not complete yet.
     line: Vec<u8>,
-    /// Elements still to come of the arrays that are open.
+    /// Remaining elements of the arrays being read.
     elements: usize,
 }
 

@@ -1,4 +1,4 @@
-//! What was measured, as lines for people, as JSON for programs, as bars for the eye.
+//! Formats the results as text, JSON and bar charts.
 
 use crate::proc::Machine;
 use crate::servers::Configuration;
@@ -7,22 +7,23 @@ use std::fmt::Write as _;
 use std::io;
 use std::path::Path;
 
-/// One thing that was measured on both servers, with all its runs.
+/// One measurement on both servers, with all its runs.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Row {
-    /// What: `SET pipeline 16`.
+    /// The name of the measurement, such as `SET pipeline 16`.
     pub(crate) name: String,
-    /// Of the figures.
+    /// The unit of the values.
     pub(crate) unit: &'static str,
-    /// Ours, run by run.
+    /// Capstan's value in each run.
     pub(crate) capstan: Vec<f64>,
-    /// Theirs, run by run, each beside ours.
+    /// The other server's value in each run, paired with `capstan`.
     pub(crate) redis: Vec<f64>,
-    /// The figure that counts: a median of paired ratios, or of ours where the bound is absolute.
+    /// The value that is compared with `bound`: the median of the paired ratios, or of Capstan's values if
+    /// the bound is absolute.
     pub(crate) result: f64,
-    /// At most this is asked.
+    /// The highest acceptable `result`.
     pub(crate) bound: Option<f64>,
-    /// More about it: latencies, operations a second.
+    /// Additional details, such as latencies and operations per second.
     pub(crate) notes: Vec<String>,
 }
 
@@ -33,20 +34,17 @@ impl Row {
     }
 }
 
-/// A whole run of the program.
+/// The results of one invocation of the benchmark.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Report {
-    /// Which scenario.
     pub(crate) scenario: String,
-    /// Where.
     pub(crate) machine: Machine,
-    /// Of both servers.
+    /// The configuration of each server.
     pub(crate) servers: Vec<Configuration>,
-    /// The figures.
     pub(crate) rows: Vec<Row>,
 }
 
-/// Settings that are worth a line on the screen; all of them are in the JSON file.
+/// The settings that are printed. The JSON file has all of them.
 const SHOWN: [&str; 12] = [
     "appendonly",
     "cluster-enabled",

@@ -1,4 +1,4 @@
-//! The servers that are compared: real processes on loopback, in folders of their own, stopped by pid.
+//! The servers under comparison: real processes on loopback, each in its own directory.
 
 use crate::admin::Admin;
 use crate::engine::now;
@@ -13,39 +13,36 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long a server may take to serve its slots.
+/// Timeout for a server to start serving its slots.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
-/// A question while servers come and go.
+/// Reply timeout for polling servers that are starting or stopping.
 pub(crate) const SHORT: Duration = Duration::from_secs(2);
 
-/// What is started.
+/// The kind of server to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// `capstan dev --shards 1`: a node of a real cluster, serving under a lease.
     CapstanCluster {
-        /// The binary.
         binary: PathBuf,
-        /// How many meta servers.
+        /// Number of meta servers.
         meta: u16,
     },
-    /// `capstan node` alone: no meta group, no lease.
+    /// A standalone `capstan node`, with no meta group or lease.
     CapstanEmulated {
-        /// The binary.
         binary: PathBuf,
     },
     /// `redis-server` in cluster mode with all slots, without persistence.
     Redis {
-        /// The binary.
         binary: PathBuf,
     },
 }
 
-/// What the figures belong to.
+/// A server's version and settings, for the report.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Configuration {
     /// `capstan` or `redis`.
     pub(crate) name: String,
-    /// As `INFO server` says.
+    /// The version from `INFO server`.
     pub(crate) version: String,
     /// The command line.
     pub(crate) command: String,
@@ -56,21 +53,20 @@ pub(crate) struct Configuration {
 /// One process that answers clients.
 #[derive(Debug, Clone)]
 pub(crate) struct Server {
-    /// For tables.
+    /// The name shown in tables.
     pub(crate) name: &'static str,
-    /// Where it serves.
+    /// The client address.
     pub(crate) address: SocketAddr,
-    /// The process that serves.
+    /// The PID of the process that serves clients.
     pub(crate) pid: u32,
-    /// What started it.
+    /// The command line that started the server.
     pub(crate) command: String,
 }
 
 /// A server that serves all slots, without a replica.
 pub(crate) struct Running {
-    /// What the figures are about.
     pub(crate) server: Server,
-    // Stopped before its folder goes.
+    // Declared before the directory, so that the process stops before the directory is removed.
     process: Process,
     _folder: tempfile::TempDir,
 }

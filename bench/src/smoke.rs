@@ -1,4 +1,4 @@
-//! `capstan-bench smoke`: shows that the scenarios run.
+//! `capstan-bench smoke`: checks that the scenarios run.
 
 use crate::pairs::Pair;
 use crate::report::Row;

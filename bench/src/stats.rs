@@ -25,13 +25,12 @@ pub(crate) fn paired_ratio(ours: &[f64], theirs: &[f64]) -> f64 {
 pub(crate) struct Latency {
     /// Median.
     pub(crate) p50: f64,
-    /// 99 %.
+    /// 99th percentile.
     pub(crate) p99: f64,
-    /// 99.9 %.
+    /// 99.9th percentile.
     pub(crate) p999: f64,
-    /// The worst.
     pub(crate) max: f64,
-    /// How many.
+    /// Number of samples.
     pub(crate) count: u64,
 }
 

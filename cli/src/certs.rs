@@ -1,4 +1,5 @@
-//! `capstan certs`: a CA, a server certificate and a client certificate that work together. It never overwrites a file.
+//! `capstan certs`: generates a CA with a matching server certificate and client certificate. It never
+//! overwrites a file.
 
 use crate::args::CertsArgs;
 use crate::args::access::{CLIENT_NAME, SERVER_NAME};
@@ -23,12 +24,12 @@ const CLIENT_KEY: &str = "client.key";
 const ADMIN_CERT: &str = "admin.crt";
 const ADMIN_KEY: &str = "admin.key";
 
-/// The server certificate is always valid for these.
+/// The names for which the server certificate is always valid.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 const CA_DAYS: u16 = 3650;
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Makes the files, and says how to use them.
+/// Writes the files and prints how to use them.
 pub(crate) fn run(args: &CertsArgs) -> Ended {
     let names = match make(args, Env::real().clock.wall()) {
         Ok(names) => names,
@@ -67,19 +68,20 @@ pub(crate) fn run(args: &CertsArgs) -> Ended {
     Ended::Well
 }
 
-/// Makes a set for a cluster on this machine, unless the directory is there. The caller holds the lock of its parent.
+/// Generates certificates for a cluster on this machine, unless `dir` exists. The caller must hold the lock
+/// on its parent directory.
 pub(crate) fn make_for_dev(dir: &Path, now: UnixMs) -> Result<(), String> {
     if dir.exists() {
         return Ok(());
     }
-    // By rename, so that a crash never leaves half a set.
+    // Write to a temporary directory and rename it, so that a crash never leaves a partial set.
     let fresh = dir.with_extension("new");
     let _ = std::fs::remove_dir_all(&fresh);
     make(&CertsArgs { dir: fresh.clone(), host: Vec::new(), days: CA_DAYS, ca: None, admin: None }, now)?;
     std::fs::rename(&fresh, dir).map_err(|why| format!("{}: {why}", dir.display()))
 }
 
-/// Returns the names of the files that it wrote.
+/// Writes the files and returns their names.
 fn make(args: &CertsArgs, now: UnixMs) -> Result<Vec<&'static str>, String> {
     let files = contents(args, now)?;
     let failed = |path: &Path, why: io::Error| format!("{}: {why}", path.display());
@@ -99,7 +101,7 @@ fn make(args: &CertsArgs, now: UnixMs) -> Result<Vec<&'static str>, String> {
     Ok(files.into_iter().map(|(name, _)| name).collect())
 }
 
-/// The name and the text of each file.
+/// Generates the name and PEM text of each file.
 fn contents(args: &CertsArgs, now: UnixMs) -> Result<Vec<(&'static str, String)>, String> {
     let failed = |why: rcgen::Error| format!("the certificates cannot be made: {why}");
     let new_key = || KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed);
@@ -107,7 +109,8 @@ fn contents(args: &CertsArgs, now: UnixMs) -> Result<Vec<(&'static str, String)>
         Some(dir) => read_ca(dir).map(|(key, cert)| (key, Some(cert)))?,
         None => (new_key()?, None),
     };
-    // The name follows from the key, so that the key alone is enough to sign later, and two CAs never share a name.
+    // The CA's name is derived from its key, so that the key alone is enough to sign later, and different CAs
+    // get different names.
     let name = format!("Capstan CA {:08x}", crc32c::crc32c(ca_key.public_key_raw()));
     let mut ca = params(&name, Vec::new(), now, args.days.max(CA_DAYS)).map_err(failed)?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -146,7 +149,8 @@ fn contents(args: &CertsArgs, now: UnixMs) -> Result<Vec<(&'static str, String)>
     Ok(files)
 }
 
-/// Valid from yesterday on, for clocks that are behind.
+/// Returns the parameters of a certificate that is valid from one day before `now`, to tolerate clocks that
+/// are behind.
 fn params(name: &str, hosts: Vec<String>, now: UnixMs, days: u16) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();

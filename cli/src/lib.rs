@@ -1,7 +1,8 @@
-//! `capstan`: the one product binary. `node` and `meta` serve, `dev` runs a whole cluster on this machine and
-//! `machine` its part of one; every other subcommand asks or tells a meta group something and ends.
+//! `capstan`, the product's only binary. `node` and `meta` run servers, `dev` runs a whole cluster on this
+//! machine, and `machine` runs this machine's part of a cluster. The admin subcommands send requests to a
+//! meta group and exit.
 //!
-//! Only reading the command line, starting a runtime and the exit code are decided here.
+//! This file only reads the command line, dispatches the subcommand and sets the exit code.
 #![forbid(unsafe_code)]
 
 mod admin;

@@ -1,4 +1,5 @@
-//! The `capstan` binary. Its code is a library, because cargo compiles a library while its dependencies are still optimised.
+//! The `capstan` binary. Its code is in a library, because cargo can start compiling a library while its
+//! dependencies are still being optimised.
 #![forbid(unsafe_code)]
 
 use capstan_allocator as _;

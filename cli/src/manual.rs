@@ -1,4 +1,4 @@
-//! The command line for shells and for `man`, from the same definitions that read it.
+//! Generates shell completions and man pages from the clap definitions.
 
 use crate::args;
 use crate::output::{self, Ended};

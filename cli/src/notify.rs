@@ -1,7 +1,9 @@
-//! Tells a service manager how far this process is: systemd's notification protocol, on the socket that `NOTIFY_SOCKET` names.
+//! Reports this process's state to a service manager, using systemd's notification protocol on the socket in
+//! `NOTIFY_SOCKET`.
 //!
-//! Only the process that the manager started speaks. Its children are started without the variable and report to their parent.
-//! The `sd-notify` crate is not used because it knows no abstract sockets, and blocks when the manager does not read.
+//! Only the process that the manager started sends notifications. Its children are started without the
+//! variable and report to their parent. The `sd-notify` crate is not used because it does not support
+//! abstract sockets, and blocks when the manager does not read.
 
 use capstan_node::server::ServiceState;
 use std::ffi::OsStr;
@@ -12,37 +14,38 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Once;
 use std::time::Duration;
 
-/// What a meta server says to its keeper when a program begins in it.
+/// The line that a meta server prints for its keeper when it starts or re-executes.
 pub(crate) const BEGUN: &str = "begun";
-/// What a data node says to its keeper every second while it loads its data.
+/// The line that a data node prints for its keeper every second while it loads its data.
 pub(crate) const LOADING: &str = "loading";
 
 /// The environment variable with the manager's socket.
 pub(crate) const SOCKET: &str = "NOTIFY_SOCKET";
-/// Each report of loading asks for so much more time. Reports come every second.
+/// Each loading report extends the start timeout by this much. Reports are sent every second.
 const EXTENSION: Duration = Duration::from_secs(30);
 
-/// The start is complete.
+/// Reports that startup is complete.
 pub(crate) fn ready() {
     send("READY=1\nSTATUS=ready\n");
 }
 
-/// Data is being loaded: the start must not time out.
+/// Reports that data is being loaded, and extends the start timeout.
 pub(crate) fn loading() {
     send(&format!("STATUS=loading data\nEXTEND_TIMEOUT_USEC={}\n", EXTENSION.as_micros()));
 }
 
-/// The process is about to exit. Not for one that goes on as a newer program: the manager would kill it.
+/// Reports that the process is about to exit. Must not be called before a re-exec, because the manager would
+/// kill the process.
 pub(crate) fn stopping() {
     send("STOPPING=1\nSTATUS=stopping\n");
 }
 
-/// The line that `systemctl status` shows.
+/// Sets the line that `systemctl status` shows.
 pub(crate) fn status(text: &str) {
     send(&format!("STATUS={}\n", text.replace('\n', " ")));
 }
 
-/// Passes on what a data node reports.
+/// Forwards a data node's state to the service manager.
 pub(crate) fn node(state: ServiceState) {
     match state {
         ServiceState::Loading => loading(),

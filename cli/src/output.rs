@@ -6,24 +6,25 @@ use comfy_table::{ColumnConstraint, Table, Width, presets};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
-/// No line is wider on a terminal.
+/// Maximum line width on a terminal.
 pub(crate) const WIDTH: usize = 100;
-/// A last column is not made narrower than this.
+/// Minimum width of a table's last column.
 const LAST_MIN: usize = 20;
-/// Between two columns.
+/// Number of spaces between columns.
 const GAP: usize = 2;
 
-/// The exit codes; a contract with scripts (docs/reference/cli.md).
+/// The exit codes. Scripts rely on them (docs/reference/cli.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Code {
-    /// It was refused, or could not be asked: nothing has changed.
+    /// The request was refused or could not be sent. Nothing has changed.
     Refused = 1,
-    /// The command line makes no sense. clap uses the same number.
+    /// The command line is invalid. clap uses the same code.
     Usage = 2,
-    /// It was asked for and no answer came: it may have been done.
+    /// The request was sent but not answered. It may have taken effect.
     Unknown = 3,
-    /// Somebody pressed Ctrl-C: what was asked for goes on. Shells say the same of a program that did not survive it.
+    /// Interrupted by Ctrl-C. A request that was already sent is not cancelled. Shells use the same code for
+    /// a program killed by SIGINT.
     Interrupted = 130,
 }
 
@@ -32,11 +33,12 @@ pub(crate) enum Code {
 pub(crate) enum Ended {
     /// Exit code 0.
     Well,
-    /// Another exit code, and why.
+    /// A non-zero exit code, with a message to print.
     Badly { code: Code, message: String },
-    /// This exit code; why was said already, by a process that this one started.
+    /// Exit with this code without a message, because the reason has already been printed, for example by a
+    /// child process.
     Said { code: u8 },
-    /// Not at all: the process goes on as the program that now lies at its path.
+    /// Instead of exiting, re-execute the binary that is now installed at this program's path.
     Anew,
 }
 
@@ -45,7 +47,7 @@ impl Ended {
         Self::Badly { code: Code::Refused, message: why.to_string() }
     }
 
-    /// Why it did not end well.
+    /// Returns the failure message, or an empty string if there is none.
     pub(crate) fn why(&self) -> &str {
         match self {
             Self::Badly { message, .. } => message,
@@ -58,22 +60,23 @@ impl Ended {
     }
 }
 
-/// Prints a line. A reader that went away (`capstan nodes | head -1`) is no error.
+/// Prints a line, wrapped on a terminal. A closed pipe (`capstan nodes | head -1`) is not an error.
 pub(crate) fn line(text: impl AsRef<str>) {
     verbatim(within(text.as_ref(), width()));
 }
 
-/// The same for what is read by programs or copied by people: it stays one line on a terminal, too.
+/// Prints a line without wrapping it, for text that programs parse or users copy.
 pub(crate) fn verbatim(text: impl AsRef<str>) {
     let _ = write(text.as_ref(), "\n");
 }
 
-/// Prints a line for a reader who is to go on reading; an error if he has gone.
+/// Prints a line without wrapping it. Returns `Err(Ended::Success)` if the write fails, so that the caller
+/// stops when the reader has gone.
 pub(crate) fn line_for_a_reader(text: impl AsRef<str>) -> Result<(), Ended> {
     write(text.as_ref(), "\n").map_err(|_| Ended::Well)
 }
 
-/// Prints a text as it is.
+/// Prints text unchanged, without a trailing newline.
 pub(crate) fn text(text: &str) -> Result<(), Ended> {
     write(text, "").map_err(|_| Ended::Well)
 }
@@ -84,7 +87,7 @@ fn write(text: &str, end: &str) -> std::io::Result<()> {
     out.flush()
 }
 
-/// Whether a person looks at what is printed.
+/// Returns whether stdout is a terminal.
 pub(crate) fn on_a_terminal() -> bool {
     std::io::stdout().is_terminal()
 }
@@ -104,20 +107,21 @@ pub(crate) fn json(value: &impl Serialize) {
     }
 }
 
-/// Prints a value as JSON in one line, for a reader who is to go on reading.
+/// Prints a value as one line of JSON. Returns an error if the reader has gone.
 pub(crate) fn json_line(value: &impl Serialize) -> Result<(), Ended> {
     let text = serde_json::to_string(value)
         .map_err(|why| Ended::refused(format!("cannot encode the result as JSON: {why}")))?;
     line_for_a_reader(text)
 }
 
-/// A table without lines: the columns stay apart, `awk` and `grep` stay useful.
+/// Prints a table without borders, so that it works with `awk` and `grep`.
 pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
-    // Whoever reads no further has seen enough.
+    // A closed pipe is not an error.
     let _ = more_of_a_table(header, rows, 0);
 }
 
-/// A table for a reader who is to go on reading, without its first lines: they were printed before.
+/// Prints a table, skipping the first `known` lines, which were printed earlier. Returns an error if the
+/// reader has gone.
 pub(crate) fn more_of_a_table(
     header: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
@@ -128,7 +132,7 @@ pub(crate) fn more_of_a_table(
     lay_out(&rows, width()).iter().skip(known).try_for_each(line_for_a_reader)
 }
 
-/// Lines of a name and a text each, as wide as whoever reads them wants them.
+/// Formats pairs of a name and a text as two columns, wrapped if stdout is a terminal.
 pub(crate) fn lay_out_here(rows: impl IntoIterator<Item = (&'static str, String)>) -> Vec<String> {
     let rows: Vec<Vec<String>> = rows.into_iter().map(|(name, text)| vec![name.to_owned(), text]).collect();
     lay_out(&rows, width())
@@ -138,7 +142,7 @@ fn width() -> usize {
     if on_a_terminal() { WIDTH } else { usize::MAX }
 }
 
-/// The lines of a table. Only the last column wraps, or has cells of several lines.
+/// Formats `rows` as the lines of a table. Only the last column wraps or may have multi-line cells.
 fn lay_out(rows: &[Vec<String>], width: usize) -> Vec<String> {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -155,13 +159,13 @@ fn lay_out(rows: &[Vec<String>], width: usize) -> Vec<String> {
     table.lines().map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// A text with its control characters escaped, so that it cannot break a row or steer a terminal.
+/// Escapes control characters, so that the text cannot break a row or control the terminal.
 pub(crate) fn printable(text: &str) -> String {
     let escaped = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     text.chars().map(escaped).collect()
 }
 
-/// Wraps each line at the width, with a hanging indent, and makes it [`printable`].
+/// Wraps each line at `width`, with a hanging indent, and makes it [`printable`].
 pub(crate) fn within(text: &str, width: usize) -> String {
     let fit = |line: &str| {
         if line.chars().count() <= width {
@@ -174,7 +178,7 @@ pub(crate) fn within(text: &str, width: usize) -> String {
     text.split('\n').map(|line| fit(&printable(line))).collect::<Vec<_>>().join("\n")
 }
 
-/// A text in lines of at most this many characters, cut at spaces; a longer word stays whole.
+/// Splits `text` at spaces into lines of at most `width` characters. A longer word is not split.
 fn folded(text: &str, width: usize) -> Vec<String> {
     let (mut lines, mut line) = (Vec::new(), String::new());
     for word in text.split(' ') {
@@ -190,17 +194,17 @@ fn folded(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// A clause on how long clients were paused, if the node has reported that.
+/// Formats a clause on how long clients were paused (`us` microseconds), or an empty string for `None`.
 pub(crate) fn paused(us: Option<u64>) -> String {
     us.map(|us| format!("; clients were paused for {:.1} ms", us as f64 / 1000.0)).unwrap_or_default()
 }
 
-/// A count with its noun, in the plural unless it is 1.
+/// Formats a count with its noun, in the plural unless the count is 1.
 pub(crate) fn counted(count: u64, what: &str) -> String {
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Bytes as people read them.
+/// Formats a size in B, KiB, MiB or GiB.
 pub(crate) fn bytes(count: u64) -> String {
     match count {
         0..1024 => format!("{count} B"),

@@ -1,4 +1,5 @@
-//! Progress of a long subcommand: a bar on a terminal, else a line now and then. Nothing is shown with `--json`.
+//! Progress output for long subcommands: a bar on a terminal, otherwise periodic lines. Nothing is shown with
+//! `--json`.
 
 use crate::output;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -46,7 +47,7 @@ impl Meter {
         Self { bar, what, printed: Duration::ZERO, json }
     }
 
-    /// Shows this much as done, with an estimate of the time left.
+    /// Sets the progress to `done`, and shows an estimate of the remaining time.
     pub(crate) fn at(&mut self, done: u64) {
         let all = self.bar.length().unwrap_or_default();
         if (1..all).contains(&done) {
@@ -55,7 +56,7 @@ impl Meter {
         }
     }
 
-    /// Shows this much as done, with the caller's text.
+    /// Sets the progress to `done`, and shows `text`.
     pub(crate) fn show(&mut self, done: u64, text: String) {
         if self.json {
             return;

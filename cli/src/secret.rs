@@ -1,4 +1,4 @@
-//! The file with the cluster secret: read, or made for a cluster on this machine. Its content is never printed.
+//! Reads the cluster secret file, or creates one for a local cluster. The secret is never printed.
 
 use crate::output::Ended;
 use capstan_proto::auth::Secret;
@@ -7,12 +7,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Where the dev cluster of the current directory keeps its secret: the default of every admin subcommand.
+/// The secret file of the dev cluster in the current directory. Admin subcommands use it by default.
 pub(crate) const DEV_SECRET: &str = "./capstan-dev/secret";
-/// A longer secret file is a wrong file.
+/// Maximum size of a secret file. A larger file is assumed to be the wrong file.
 const SECRET_MAX: u64 = 64 << 10;
 
-/// Reads a secret file; none given means no secret.
+/// Reads a secret file. Returns `Secret::NONE` if `path` is `None`.
 pub(crate) fn read(path: Option<&Path>) -> Result<Secret, Ended> {
     let Some(path) = path else { return Ok(Secret::NONE) };
     let bad = |why: String| Ended::refused(format!("secret file {}: {why}", path.display()));
@@ -26,19 +26,19 @@ pub(crate) fn read(path: Option<&Path>) -> Result<Secret, Ended> {
     let text = std::fs::read_to_string(path).map_err(|e| bad(e.to_string()))?;
     let secret = Secret::from_text(&text).map_err(|e| bad(e.to_string()))?;
     if secret.is_short() {
-        // No refusal: a cluster that has lived with it must be able to upgrade.
+        // Only a warning: a cluster that already uses a short secret must be able to upgrade.
         tracing::warn!(path = %path.display(), "the secret can be guessed: give it 16 characters or more");
     }
     Ok(secret)
 }
 
-/// The secret file of an admin subcommand: the one that was named, else the dev cluster's if it is there.
+/// Reads the secret for an admin subcommand from `path`, or else from the dev cluster's file if it exists.
 pub(crate) fn read_or_dev(path: Option<&Path>) -> Result<Secret, Ended> {
     let dev = Path::new(DEV_SECRET);
     read(path.or_else(|| dev.exists().then_some(dev)))
 }
 
-/// Makes a secret file that only its owner reads, unless it is there already.
+/// Creates a secret file that only its owner can read, unless the file already exists.
 pub(crate) fn make(env: &Env, path: &Path) -> io::Result<()> {
     let mut bytes = [0; 32];
     env.random.fill(&mut bytes);
@@ -46,7 +46,7 @@ pub(crate) fn make(env: &Env, path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    // By rename, so that a crash never leaves half a secret. The caller holds the directory's lock.
+    // Write and rename, so that a crash never leaves a partial secret. The caller holds the directory's lock.
     let fresh = path.with_extension("new");
     let mut file =
         std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;

@@ -1,5 +1,5 @@
-//! Starts what serves: the settings, the secret, a runtime, the signals that stop it. What a server does is decided in
-//! its own crate.
+//! Starts a data node or a meta server: loads the settings and the secret, builds a runtime, and handles stop
+//! signals. The servers themselves are in their own crates.
 
 use crate::args::{self, MetaServer, NodeArgs, Settings};
 use crate::output::Ended;
@@ -29,32 +29,33 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind};
 
-/// Threads of a meta server: Raft, its RPCs; the disk has threads of its own.
+/// Runtime threads of a meta server, for Raft and its RPCs. Disk I/O uses separate threads.
 const META_THREADS: usize = 2;
 
-/// A session of its own, and no life after the process `parent`: asked for by a keeper of each of its children.
+/// Starts a new session, and has the kernel kill this process when `parent` exits. The keeper requests this
+/// for each of its children.
 pub(crate) fn die_with(parent: u32) -> Result<(), Ended> {
     let failed = |why: Errno| Ended::refused(format!("--die-with: {why}"));
     match setsid() {
-        // Started anew, this process has its own already.
+        // After a re-exec, this process already leads its own session.
         Err(Errno::PERM) if getsid(None) == Ok(getpid()) => {}
         made => drop(made.map_err(failed)?),
     }
     set_parent_process_death_signal(Some(rustix::process::Signal::KILL)).map_err(failed)?;
-    // The parent may have ended before the line above.
+    // The parent may have exited before the death signal was set.
     let alive = getppid().is_some_and(|pid| u32::try_from(pid.as_raw_nonzero().get()) == Ok(parent));
     if alive { Ok(()) } else { Err(Ended::refused("--die-with: that process is not the parent")) }
 }
 
-/// A session of its own for a worker. What happens at the terminal (Ctrl-C, or that it goes away) reaches its supervisor
-/// alone, which ends it in order.
+/// Moves a worker into its own session. Ctrl-C and terminal hangups then reach only its supervisor, which
+/// stops the worker cleanly.
 fn leave_the_terminal() {
-    // Refused only if it has a group of its own already.
+    // This fails only if the process already leads a process group.
     let _ = setsid();
 }
 
-/// Goes on as the program that now lies at this one's path: the same process, with the same arguments. One that cannot be
-/// started is named, and this program goes on as itself. Returns only if that cannot be either, or if it was told to stop.
+/// Re-executes the binary now installed at this program's path, with the same arguments. If that fails, logs
+/// the error and re-executes the running binary. Returns only if both fail, or if a stop signal has arrived.
 pub(crate) fn start_anew() -> Ended {
     if stops::came_before_leaving() {
         return Ended::Well;
@@ -71,24 +72,25 @@ pub(crate) fn start_anew() -> Ended {
     Ended::refused(format!("this program cannot be started again: {}", start(Path::new(ITSELF))))
 }
 
-/// The program that runs, even if its file was removed.
+/// Path of the running binary, valid even if its file was removed.
 const ITSELF: &str = "/proc/self/exe";
 
-/// The file that this process was started from, or what took its place. A path that was named is taken as it was: it may go by
-/// a link that leads to another release now.
+/// Returns the path of the installed binary, which may have been replaced since this process started. A path
+/// in `argv[0]` is not resolved, because it may go through a symlink that now points to another release.
 pub(crate) fn program() -> PathBuf {
     let named = std::env::args_os().next().map(PathBuf::from);
     if let Some(named) = named.filter(|path| path.components().count() > 1 && path.exists()) {
         return named;
     }
-    /// What the kernel says of a file that was replaced.
+    /// The suffix that the kernel adds to the path of a replaced file.
     const REPLACED: &str = " (deleted)";
     let here = std::env::current_exe().unwrap_or_default();
     let path = here.to_str().and_then(|path| path.strip_suffix(REPLACED)).map(PathBuf::from).unwrap_or(here);
     if path.exists() { path } else { PathBuf::from(ITSELF) }
 }
 
-/// Runs a data node until it is told to stop. In a cluster this process is its supervisor, and another one serves.
+/// Runs a data node until it is stopped. In a cluster, this process becomes the supervisor and starts a
+/// worker that serves.
 pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended {
     let started = settings(&args, flags).and_then(|config| {
         logging::configure(&config);
@@ -149,10 +151,12 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
     })
 }
 
-/// Who ends a whole service, as systemd does, tells the worker twice: itself, and through its supervisor.
+/// A second SIGTERM within this time is ignored. When systemd stops a whole service, the worker gets the
+/// signal twice: directly, and through its supervisor.
 const SAID_TWICE: Duration = Duration::from_secs(1);
 
-/// SIGTERM: a primary hands over first. SIGINT, or a second signal: returns, and the node stops at once.
+/// Completes when the node must stop immediately: on SIGINT, or on a second signal. A first SIGTERM only
+/// starts a graceful stop, in which a primary hands over.
 async fn told_to_stop(mut signals: Signals, core: Arc<NodeCore>) {
     match signals.next().await {
         StopSignal::Interrupt => {}
@@ -166,7 +170,7 @@ async fn told_to_stop(mut signals: Signals, core: Arc<NodeCore>) {
     }
 }
 
-/// The settings of a node: its file, then the environment, then the flags.
+/// Loads a node's settings from its file, the environment and the flags, in increasing order of precedence.
 fn settings(args: &NodeArgs, mut flags: Settings) -> Result<Config, Ended> {
     let variable = |name: &str| std::env::var(name).ok();
     let flag = flags.iter().rev().find(|(name, _)| name == "dir").map(|(_, value)| value.clone());
@@ -176,13 +180,13 @@ fn settings(args: &NodeArgs, mut flags: Settings) -> Result<Config, Ended> {
     let mut contents = match file.as_deref().map(|file| (file, config_file::bytes(file))) {
         None => Contents::default(),
         Some((file, Ok(bytes))) => config_file::contents(file, &bytes).map_err(Ended::usage)?,
-        // A file that was not named need not be there.
+        // The default file need not exist.
         Some((_, Err(why))) if why.kind() == io::ErrorKind::NotFound && named.is_none() => {
             Contents::default()
         }
         Some((file, Err(why))) => return Err(Ended::usage(format!("{}: {why}", file.display()))),
     };
-    // Beside a TOML file the flag stays, and is refused below.
+    // With a TOML file, the `include` flag is left in `flags` and rejected below.
     if flags.iter().any(|(name, _)| name == INCLUDE)
         && (contents.format == Format::Redis || contents.name.is_empty())
     {
@@ -203,7 +207,8 @@ fn settings(args: &NodeArgs, mut flags: Settings) -> Result<Config, Ended> {
     Ok(config)
 }
 
-/// `worker-threads`, or one less than there are CPUs: the control path and the kernel need a little of one.
+/// Returns `worker-threads`, or by default one less than the number of CPUs, to leave some for the control
+/// path and the kernel.
 fn workers(setting: i64, cpus: usize) -> usize {
     match usize::try_from(setting) {
         Ok(0) | Err(_) => cpus.saturating_sub(1).max(1),
@@ -211,7 +216,7 @@ fn workers(setting: i64, cpus: usize) -> usize {
     }
 }
 
-/// Runs a meta server until it is told to stop.
+/// Runs a meta server until it is stopped.
 pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
     // The store holds password hashes, and creates its files itself.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -277,8 +282,8 @@ async fn report_loading() {
     }
 }
 
-/// The world that a server runs in: this machine. A debug build can be told to have the disk under this very process hang, as
-/// long as a file is there; a release build knows nothing of that.
+/// Returns the real `Env`. In a debug build, environment variables can inject disk hangs and faults,
+/// controlled by a file.
 fn world() -> Env {
     #[cfg(debug_assertions)]
     if let Some(file) = std::env::var_os("CAPSTAN_DISK_HANGS_WHILE") {
@@ -295,7 +300,8 @@ fn world() -> Env {
     Env::real()
 }
 
-/// A debug build can be given a defect, to show that the consistency checker finds it.
+/// Injects the defect named by `CAPSTAN_BREAK`, to show that the consistency checker finds it. Debug builds
+/// only.
 #[cfg(debug_assertions)]
 fn with_break(env: Env) -> Result<Env, Ended> {
     let Some(name) = std::env::var_os("CAPSTAN_BREAK") else { return Ok(env) };
@@ -325,7 +331,7 @@ where
         let env = with_break(env)?;
         serve(env, signals).await
     });
-    // What still waits for a disk does not hold the process up.
+    // Tasks that are still blocked on the disk must not delay the exit.
     runtime.shutdown_background();
     match ended {
         Ok(()) => Ended::Well,
@@ -338,7 +344,7 @@ fn runtime(name: &str, threads: usize) -> io::Result<Runtime> {
         .worker_threads(threads)
         .thread_name(name)
         .enable_all()
-        // Not at a thread's start: blocking threads start too, but never park.
+        // Not `on_thread_start`: that also runs on blocking threads, which never park.
         .on_thread_unpark(flush::gather_on_this_thread)
         .on_thread_park(flush::depart)
         .build()

@@ -1,8 +1,9 @@
-//! A signal to stop is not lost while a process goes over to the program that now lies at its path.
+//! Ensures that a stop signal is not lost while the process re-executes.
 //!
-//! The handlers of a runtime only take a note, which the next program would never read; and they stay until it begins. So a second
-//! handler stands beside them, which ends the process at once from the last look on: it serves nothing by then. Of a signal and the
-//! last look each first says that it is there and then looks for the other, so one of the two ends the process.
+//! The runtime's handlers only record a signal, which the new binary would never see, and they stay installed
+//! until the exec. So additional handlers set `STOP_REQUESTED`, and exit the process immediately once
+//! `REEXECUTING` is set. Nothing is being served by then. The signal handler and the final check each set
+//! their own flag before reading the other's, so one of them always ends the process.
 
 use signal_hook::flag;
 use std::io;
@@ -21,7 +22,8 @@ pub(crate) fn listen(kind: SignalKind) -> io::Result<Signal> {
     Ok(heard)
 }
 
-/// The last look: whether the process was ever told to stop. If it is told later it ends on the spot, with code 0.
+/// Makes the final check before a re-exec, and returns whether a stop signal has ever arrived. A later signal
+/// exits the process immediately with code 0.
 pub(crate) fn came_before_leaving() -> bool {
     LEAVING.store(true, Ordering::SeqCst);
     TOLD.load(Ordering::SeqCst)
@@ -33,7 +35,7 @@ mod tests {
     use capstan_testkit::deadline::OutputInTime;
     use std::process::Command;
 
-    /// Set for the process of its own that each case needs.
+    /// Environment variable that selects the case in a child process. Each case needs its own process.
     const WHEN: &str = "CAPSTAN_TEST_STOP";
     const TEST: &str = "a_stop_that_no_runtime_reads_any_more_is_obeyed_before_and_after_the_last_look";
 
@@ -53,7 +55,7 @@ mod tests {
         stop("before");
         if !came_before_leaving() {
             stop("after");
-            // Here the next program would begin.
+            // The new binary would start here.
             std::process::exit(7);
         }
     }

@@ -12,7 +12,7 @@ fn utc(ms: u64) -> DateTime {
     EPOCH.saturating_add(Duration::from_millis(ms))
 }
 
-/// Milliseconds since 1970 as `2026-11-22T20:07:44.123Z`.
+/// Formats Unix milliseconds as `2026-11-22T20:07:44.123Z`.
 pub(crate) fn time(ms: u64) -> String {
     format!("{:.3}Z", utc(ms))
 }
@@ -37,7 +37,7 @@ pub(crate) fn between(from_ms: u64, until_ms: u64) -> String {
     }
 }
 
-/// A duration as `850 ms`, `4.2 s` or `3 mins 5 secs`.
+/// Formats milliseconds as `850 ms`, `4.2 s` or `3 mins 5 secs`.
 pub(crate) fn duration(ms: u64) -> String {
     let printer = SpanPrinter::new().spacing(Spacing::BetweenUnitsAndDesignators);
     let (printer, ms) = match ms {

@@ -9,15 +9,15 @@ use capstan_proto::env::Env;
 use capstan_proto::rpc::login::TokenWay;
 use std::path::Path;
 
-/// Where `capstan dev --tls` keeps its certificates, in its directory.
+/// The subdirectory in which `capstan dev --tls` keeps its certificates.
 pub(crate) const DEV_DIRECTORY: &str = "tls";
 
-/// The same `Env` with the credentials that these flags name, if they name any.
+/// Returns `env` with the TLS credentials from `args`, if there are any.
 pub(crate) fn with_flags(env: Env, args: &TlsArgs) -> Result<Env, Ended> {
     for_meta(env, args, "no")
 }
 
-/// The same for a server that has a metrics port, with the value of `metrics-tls`.
+/// Like `with_flags`, for a server with a metrics port. `metrics_tls` is the value of `metrics-tls`.
 pub(crate) fn for_meta(env: Env, args: &TlsArgs, metrics_tls: &str) -> Result<Env, Ended> {
     let given = |path: &Option<std::path::PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
     let settings = Settings {
@@ -45,13 +45,13 @@ pub(crate) fn for_meta(env: Env, args: &TlsArgs, metrics_tls: &str) -> Result<En
     Ok(TlsNet::around(env, Tls::load(settings).map_err(Ended::usage)?, mode))
 }
 
-/// The same with the credentials of a data node, if it uses TLS.
+/// Returns `env` with a data node's TLS credentials, if the node uses TLS.
 pub(crate) fn with_settings(env: Env, config: &Config) -> Result<Env, Ended> {
     capstan_node::server::with_tls(env, config).map_err(Ended::usage)
 }
 
 impl TlsArgs {
-    /// For the server certificate that `capstan certs` has made in a directory.
+    /// Returns the flags for the server certificate that `capstan certs` has created in `dir`.
     pub(crate) fn in_directory(dir: &Path, mode: &str) -> Self {
         Self {
             tls_cluster: Some(mode.to_owned()),
@@ -62,10 +62,10 @@ impl TlsArgs {
         }
     }
 
-    /// For the meta server and the admin subcommands that belong to data nodes with these settings.
+    /// Derives the TLS flags for a meta server or an admin subcommand from a data node's settings.
     pub(crate) fn of_node(config: &Config) -> Self {
         if config.tls_settings(&[]).is_none() {
-            // Certificates that only the environment names must not turn TLS on.
+            // Certificates that are set only in the environment must not turn TLS on.
             let mode = (!config.text(Key::TlsCertFile).is_empty()).then(|| "no".to_owned());
             return Self { tls_cluster: mode, ..Self::default() };
         }
@@ -81,7 +81,7 @@ impl TlsArgs {
         }
     }
 
-    /// As flags, for a child process or a hint.
+    /// Formats these options as command-line flags, for a child process or a hint.
     pub(crate) fn flags(&self) -> Vec<String> {
         let shown = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let all = [
@@ -96,14 +96,14 @@ impl TlsArgs {
         all.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?))).collect()
     }
 
-    /// The flags, each after a space.
+    /// Formats the flags as one string, each preceded by a space.
     pub(crate) fn hint(&self) -> String {
         self.flags().iter().flat_map(|flag| [" ", flag.as_str()]).collect()
     }
 }
 
-/// The `Env` of an admin subcommand. Without flags it uses the certificates of the dev cluster in the current directory,
-/// which may have been started without `--tls` since.
+/// Returns the `Env` for an admin subcommand. Without flags, it uses the certificates of the dev cluster in
+/// the current directory. TLS is then optional, because that cluster may have been restarted without `--tls`.
 pub(crate) fn for_admin(ask: &crate::args::options::Ask) -> Result<Env, Ended> {
     let dev = Path::new("./capstan-dev").join(DEV_DIRECTORY);
     if ask.secret_file.is_none() && ask.tls.flags().is_empty() && dev.join(certs::SERVER_KEY).exists() {
@@ -112,9 +112,10 @@ pub(crate) fn for_admin(ask: &crate::args::options::Ask) -> Result<Env, Ended> {
     with_flags(Env::real(), &ask.tls)
 }
 
-/// The same for a subcommand with a token, which needs no certificate of its own, and how the token may travel.
+/// Returns the `Env` for a subcommand that logs in with a token, and the transports over which the token may
+/// be sent. No client certificate is needed.
 ///
-/// Unlike between servers, the other side's name is always checked: whoever poses as a meta server would get the token.
+/// Unlike between servers, the server's name is always verified, because an impostor would receive the token.
 pub(crate) fn for_token(ask: &crate::args::options::Ask) -> Result<(Env, TokenWay), Ended> {
     let given = |path: &Option<std::path::PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
     let has_certificate = given(&ask.tls.tls_cert_file).is_some();

@@ -1,4 +1,4 @@
-//! The command line without a cluster: exit codes, and errors that say what to do.
+//! Tests of the command line without a cluster: exit codes and actionable error messages.
 
 use capstan_testkit::deadline::OutputInTime;
 use std::process::{Command, Output};
@@ -10,7 +10,7 @@ fn capstan(args: &[&str]) -> Output {
     command.output_in_time().expect("the binary runs")
 }
 
-/// Exit code and what was said on stderr.
+/// Runs `capstan`, and returns its exit code and stderr.
 fn ended(args: &[&str]) -> (i32, String) {
     let output = capstan(args);
     (output.status.code().expect("not killed"), String::from_utf8_lossy(&output.stderr).into_owned())
@@ -96,7 +96,7 @@ fn shells_complete_and_man_pages_tell_what_the_command_line_knows() {
 
 #[test]
 fn a_group_that_cannot_be_reached_is_named_and_nothing_was_asked() {
-    // Port 1 of loopback: nobody listens there without being root and asking for it.
+    // Port 1 is privileged, so nothing should be listening on it.
     for args in [
         &["status"][..],
         &["nodes"],
@@ -113,7 +113,8 @@ fn a_group_that_cannot_be_reached_is_named_and_nothing_was_asked() {
     }
 }
 
-/// Code 1 of this verb says that the request was refused; that nobody could be asked says nothing about it.
+/// For `capstan outcome`, exit code 1 means that the request was refused. An unreachable meta group does not
+/// show that.
 #[test]
 fn an_outcome_that_nobody_can_be_asked_for_stays_unknown() {
     let request = "00112233445566778899aabbccddeeff";
@@ -137,13 +138,13 @@ fn dev_refuses_what_is_too_large_and_taken_ports_before_it_makes_anything() {
     assert_eq!(code, 2);
     assert!(said.contains("1 to 50 data nodes") && !dir.path().join("cluster").exists(), "{said}");
 
-    // Far below the ports that connections take: none of those is in the way of another server.
+    // Far below the ephemeral port range, so that no outgoing connection occupies another server's port.
     let taken = (21_000..22_000u16)
         .step_by(100)
         .find_map(|port| std::net::TcpListener::bind(("127.0.0.1", port)).ok());
     let taken = taken.expect("loopback");
     let port = taken.local_addr().expect("bound").port();
-    // This is the port of the first node's peers.
+    // The occupied port is the first node's peer port.
     let (code, said) = ended(&["dev", "--port", &(port - 10_000).to_string(), "--dir", &cluster]);
     assert_eq!(code, 1, "{said}");
     assert!(said.contains(&port.to_string()) && said.contains("another --port"), "{said}");

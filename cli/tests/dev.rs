@@ -1,4 +1,4 @@
-//! `capstan dev` and the admin verbs against it, as a user runs them: real processes, real files.
+//! Tests of `capstan dev` and the admin subcommands, with real processes and files.
 
 use capstan_testkit::admin::run;
 use capstan_testkit::dev::{DevCluster, Shape};

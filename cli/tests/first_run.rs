@@ -1,4 +1,4 @@
-//! What a new user meets first: a standalone node's defaults, and a failover in `capstan dev`.
+//! Tests of a new user's first steps: a standalone node's defaults, and a failover in `capstan dev`.
 
 use capstan_testkit::dev::{DevCluster, Shape};
 use capstan_testkit::process::{capstan_node_in, signal};

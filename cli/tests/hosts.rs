@@ -1,10 +1,12 @@
-//! Servers as containers have them: wildcard binds, no IPv6, no machine id, process 1. Each test is a shell script in
-//! namespaces of its own, so its ports are free, nobody else can reach them, and all its processes end with it.
+//! Tests of servers in container-like conditions: wildcard binds, no IPv6, no machine id, PID 1. Each test is
+//! a shell script in its own namespaces, so its ports are free and isolated, and all its processes exit with
+//! it.
 
 use capstan_testkit::skip::{require, skip};
 use std::process::Command;
 
-/// `eventually COMMAND` tries for a minute. The host has the address 192.0.2.7 beside loopback.
+/// Setup for every script. `eventually COMMAND` retries for a minute. The host has the address 192.0.2.7 in
+/// addition to loopback.
 const PRELUDE: &str = r#"
 set -eu
 eventually() { for _ in $(seq 600); do if "$@" >/dev/null 2>&1; then return; fi; sleep 0.1; done; echo "never: $*"; "$@"; exit 1; }
@@ -16,7 +18,7 @@ export CAPSTAN_SECRET_FILE="$PWD/secret" CAPSTAN_META=192.0.2.7:7050
 "$CAPSTAN" meta --bind 192.0.2.7 --port 7050 --peers 1@192.0.2.7:7050 --dir meta >meta.log 2>&1 &
 "#;
 
-/// Runs a script as process 1 of its namespaces; it must end with 0.
+/// Runs a script as PID 1 in new namespaces, and asserts that it exits with 0.
 fn in_a_container(script: &str) {
     let unshare = |script: &str| {
         let dir = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! Servers as a service manager or a container runtime sees them: readiness, clean stops, and the CPU limit.
+//! Tests of servers under a service manager or container runtime: readiness, clean stops, and the CPU limit.
 
 use capstan_testkit::deadline::OutputInTime;
 use capstan_testkit::process::{PATIENT, Process, free_port, free_ports, wait_until};
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 const BINARY: &str = env!("CARGO_BIN_EXE_capstan");
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// A process in a directory of its own, and the socket on which its manager listens.
+/// A server process in its own directory, with the socket that receives its notifications.
 struct Service {
     process: Process,
     socket: UnixDatagram,
@@ -41,7 +41,7 @@ impl Service {
         Self { process, socket, heard: String::new(), dir }
     }
 
-    /// Reads on to the next notification with this text.
+    /// Reads notifications until one contains `text`.
     fn notifies(&mut self, text: &str) {
         let mut buffer = [0; 1024];
         loop {
@@ -70,7 +70,7 @@ impl Service {
     }
 }
 
-/// Returns when the node has answered, or has closed the connection instead.
+/// Sends a command, and waits until the node replies or closes the connection.
 fn send(port: u16, line: &str) {
     let _ = Talk::to(port).0.tell(line);
 }
@@ -141,7 +141,7 @@ fn a_node_that_never_reached_its_meta_group_does_not_wait_for_it_to_stop() {
     assert!(!node.log().contains("did not confirm"), "{}", node.log());
 }
 
-/// Only a debug build can be told that its disk hangs.
+/// Disk hangs can be injected only in a debug build.
 #[cfg(debug_assertions)]
 #[test]
 fn dev_extends_the_timeout_while_its_nodes_load_and_is_ready_when_the_cluster_serves() {
@@ -163,7 +163,7 @@ fn dev_extends_the_timeout_while_its_nodes_load_and_is_ready_when_the_cluster_se
     dev.stops_on(Signal::TERM);
 }
 
-/// Only a debug build can be told that its disk fails.
+/// Disk faults can be injected only in a debug build.
 #[cfg(debug_assertions)]
 #[test]
 fn a_stop_that_cannot_get_the_last_writes_to_the_disk_exits_with_1() {
@@ -175,7 +175,7 @@ fn a_stop_that_cannot_get_the_last_writes_to_the_disk_exits_with_1() {
         node.notifies("READY=1");
         assert_eq!(ask(port, "SET first 1"), "+OK");
         std::fs::write(node.dir.path().join("home/ails"), how).expect("written");
-        // In the second case memory has the only copy, and the first checkpoint fails.
+        // In the second case the only copy is in memory, and the first checkpoint fails.
         send(port, "SET last 2");
         send(port, "CONFIG SET appendonly yes");
         let (code, log) = (node.process.stop(Signal::TERM).code(), node.log());
@@ -225,7 +225,7 @@ fn a_replica_that_sigint_stops_is_recorded_as_stopped_and_a_primary_is_not() {
     assert!(history.matches(" stopped in ").count() == 1 && !history.contains(" died "), "{history}");
 }
 
-/// Runs its arguments under a made-up control group, in a mount namespace of their own.
+/// A script that runs its arguments under a fake cgroup, in a separate mount namespace.
 const IN_A_CGROUP: &str = r#"set -e
 echo "$MEMBERSHIP" >cgroup; mount --bind cgroup /proc/$$/cgroup; mount -t tmpfs none /sys/fs/cgroup
 (cd /sys/fs/cgroup; mkdir -p pod/app cpu/app; touch pod/app/cgroup.controllers

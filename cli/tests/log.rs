@@ -1,4 +1,4 @@
-//! What becomes of a node when its log cannot be written. Nothing: it is the log that suffers.
+//! Tests that a node keeps working when its log cannot be written. Only log lines are lost.
 
 use capstan_testkit::deadline::Deadline;
 use capstan_testkit::process::{Process, capstan};
@@ -6,11 +6,11 @@ use capstan_testkit::talk::Talk;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{ChildStderr, Stdio};
 
-/// A node that is alone, one client of it, and what it says.
+/// A standalone node and one client.
 struct Node {
     process: Process,
     client: Talk,
-    /// Ends every read of the log, and the wait for the process.
+    /// Kills the process on timeout, so that reading its log or waiting for it cannot hang.
     _deadline: Deadline,
 }
 
@@ -27,7 +27,7 @@ impl Node {
         (Self { process, client: Talk::to(port), _deadline: deadline }, log)
     }
 
-    /// Changes a setting so often, which says a line of two kilobytes each time. Every change is answered.
+    /// Changes a setting `times` times, and expects a reply each time. Each change logs a line of 2 KB.
     fn changes_a_setting(&mut self, times: usize) {
         for number in 0..times {
             let reply = self.client.ask(&format!("CONFIG SET cluster-announce-ip {number:02000}"));
@@ -36,7 +36,7 @@ impl Node {
     }
 }
 
-/// Reads on to the first line that holds a text.
+/// Returns the next line that contains `text`.
 fn line_with(log: &mut impl BufRead, text: &str) -> String {
     let found = log.lines().map_while(Result::ok).find(|line| line.contains(text));
     found.unwrap_or_else(|| panic!("the log ended without {text:?}"))
@@ -53,7 +53,7 @@ fn a_node_goes_on_when_the_reader_of_its_log_has_gone() {
 #[test]
 fn a_node_goes_on_when_nobody_reads_its_log_and_says_later_how_much_is_missing() {
     let (mut node, mut log) = Node::start();
-    // More than the pipe and the node keep.
+    // More lines than the pipe and the node's queue can hold.
     node.changes_a_setting(1500);
     let said = line_with(&mut log, "lines are missing here");
     let lost = said.split("lost=").nth(1).and_then(|text| text.trim().parse().ok());
@@ -61,7 +61,7 @@ fn a_node_goes_on_when_nobody_reads_its_log_and_says_later_how_much_is_missing()
     node.changes_a_setting(1);
     line_with(&mut log, "setting changed");
 
-    // It ends as well, although nobody reads again.
+    // The node can also exit while its log is not being read.
     node.changes_a_setting(1500);
     node.client.say("SHUTDOWN");
     assert_eq!(node.client.0.stream.read_to_end(&mut Vec::new()).expect("closed"), 0);

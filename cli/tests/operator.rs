@@ -1,4 +1,4 @@
-//! The subcommands that run a cluster as a whole, as an operator uses them: servers that were started by hand, and real files.
+//! Tests of the subcommands that manage a whole cluster, with manually started servers and real files.
 
 mod joining;
 mod manners;
@@ -39,7 +39,7 @@ fn node<'a>(nodes: &'a Value, address: &str) -> &'a Value {
         .unwrap_or_else(|| panic!("{address} in {nodes}"))
 }
 
-/// No text for people shows more of an id than it takes to name it.
+/// Asserts that the human-readable output shows only short ids.
 fn shows_no_long_id(servers: &Servers, verb: &[&str]) {
     let (code, out, err) = servers.verb(verb);
     assert_eq!(code, 0, "{verb:?}: {err}");
@@ -161,7 +161,7 @@ fn another_meta_server_leads_when_told_to_and_one_is_found_where_it_has_moved() 
     });
 }
 
-/// The supervisors keep their processes, so whoever looks after them notices nothing.
+/// The supervisors keep their PIDs, so a service manager does not notice the restart.
 #[test]
 fn every_process_is_restarted_one_after_the_other_and_no_shard_is_left_without_its_data() {
     let mut servers = Servers::start(3, &["127.0.0.1", "127.0.0.1", "127.0.0.1", "127.0.0.1"]);

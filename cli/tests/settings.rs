@@ -1,4 +1,4 @@
-//! Settings and logs of real servers: what is accepted is obeyed, and the log tells an operator what happened.
+//! Tests that real servers apply the settings they accept, and log what an operator needs to know.
 
 mod config_files;
 
@@ -11,7 +11,7 @@ use capstan_testkit::wire;
 use rustix::process::Signal;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-/// Servers in a temporary directory; the admin subcommands ask the one meta server.
+/// Servers in a temporary directory, with a single meta server for the admin subcommands.
 struct Servers {
     fleet: Fleet,
     admin: Admin,
@@ -77,7 +77,8 @@ fn a_cluster_wide_setting_in_a_file_is_the_initial_value_and_an_operator_overrid
 
     servers.admin.json(&["settings", "set", NAME, ""]);
     servers.fleet.take("b").stop(Signal::TERM);
-    // Both settings are in one heartbeat: when the second is adopted, the first has been passed over.
+    // Both settings are in one heartbeat, so once the second is adopted, the first is known to have been
+    // ignored.
     servers.member("b", b, "min-slaves-to-write = 2\nhold-limit = 777");
     until("b joins", || tell(b, &format!("CLUSTER MEET 127.0.0.1 {a}")) == "+OK");
     until("a setting that was never set is adopted", || servers.setting("hold-limit") == "777");

@@ -1,4 +1,4 @@
-//! What becomes of a node of a cluster when its terminal goes away.
+//! Tests of a cluster node whose terminal is closed.
 
 use capstan_testkit::deadline::Deadline;
 use capstan_testkit::process::Process;
@@ -8,17 +8,18 @@ use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
 use std::process::{ChildStderr, Stdio};
 
-/// A supervisor and its worker, in a group of processes as a shell starts them. No meta server ever answers them.
+/// A supervisor and its worker in one process group, as a shell starts them. They never reach a meta server.
 struct Node {
     supervisor: Process,
     log: BufReader<ChildStderr>,
-    /// Ends every read of the log, and the wait for the process: the worker ends with its supervisor.
+    /// Kills the supervisor on timeout, and the worker with it, so that reading the log or waiting cannot
+    /// hang.
     _deadline: Deadline,
     _folder: tempfile::TempDir,
 }
 
 impl Node {
-    /// Started by a shell that does this first.
+    /// Starts a node from a shell that runs the commands in `first` beforehand.
     fn start(first: &str) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         // Under `nohup` this test inherits an ignored SIGHUP, which a shell cannot undo.
@@ -34,7 +35,7 @@ impl Node {
         node
     }
 
-    /// Reads on to the first line that holds a text.
+    /// Reads the log until a line contains `text`.
     fn says(&mut self, text: &str) {
         let found = self.log.by_ref().lines().map_while(Result::ok).find(|line| line.contains(text));
         assert!(found.is_some(), "the log ended without {text:?}");

@@ -1,7 +1,8 @@
-//! A client of a whole cluster: it keeps a slot map, follows MOVED and ASK, and says what it could not learn.
+//! A cluster client that keeps a slot map, follows MOVED and ASK, and reports unknown outcomes.
 //!
-//! It retries only what certainly did not happen: a redirect, a refusal that names no effect (TRYAGAIN, CLUSTERDOWN,
-//! LOADING), a connection that never opened. An unknown outcome is handed to the caller at once: a checker must know.
+//! It retries only commands that certainly had no effect: after a redirect, a refusal (TRYAGAIN, CLUSTERDOWN,
+//! LOADING), or a failure to connect. An unknown outcome is returned to the caller immediately, because a
+//! checker must record it.
 
 use crate::connection::{CallError, Connection, Options};
 use crate::resp::Value;
@@ -9,19 +10,19 @@ use crate::slots::{Redirect, parse_slots};
 use capstan_proto::slot::Slot;
 use std::collections::HashMap;
 
-/// How often one call may be redirected or refused before it is given up.
+/// Maximum number of attempts for a call that is redirected or refused.
 pub const ATTEMPTS_MAX: usize = 64;
 
-/// A client that knows who serves which slot.
+/// A client that routes each command to the primary of its slot.
 pub struct ClusterClient {
     seeds: Vec<String>,
     options: Options,
-    /// For every slot the place of its primary in `nodes`.
+    /// For each slot, the index of its primary in `nodes`.
     owners: Vec<Option<u16>>,
     nodes: Vec<String>,
     connections: HashMap<String, Connection>,
     refusals: u64,
-    /// How often the slot map was read: each time another node is asked first.
+    /// Number of slot map refreshes. Each refresh asks a different node first.
     refreshes: usize,
 }
 

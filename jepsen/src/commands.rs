@@ -21,7 +21,8 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 const HISTORY_FILE: &str = "history.jsonl";
-/// Set for the process that records a run. It writes the history and nothing else, and stops when its input ends.
+/// Environment variable set for the process that records a run. That process only writes the history, and
+/// stops when its stdin closes.
 const RECORDER: &str = "CAPSTAN_JEPSEN_RECORDER";
 /// The exit code when no verdict was reached.
 const ERROR: u8 = 2;
@@ -47,7 +48,7 @@ pub(crate) enum Command {
     Simulate {
         #[command(flatten)]
         shape: Shape,
-        /// Decides the history
+        /// Random seed for the history
         #[arg(long, default_value_t = 0)]
         seed: u64,
     },
@@ -61,7 +62,7 @@ pub(crate) struct Check {
     /// Judge by this promise instead of the recorded one
     #[arg(long, value_enum)]
     promise: Option<Promise>,
-    /// Most choices in the search on one register, before it gives up
+    /// Maximum number of search steps per register before giving up
     #[arg(long, default_value_t = STEPS_DEFAULT)]
     steps: u64,
     /// Write the report and the EDN files of one history into this directory
@@ -167,7 +168,7 @@ async fn run(flags: &Flags, interrupt: &Interrupt) -> Result<Verdict, String> {
     Ok(judgement.verdict)
 }
 
-/// Where the recording process says what it does.
+/// Where the recording process writes its progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
     Terminal,

@@ -1,7 +1,7 @@
-//! One connection to one server: commands, pipelines, time limits.
+//! A connection to one server, with pipelining and timeouts. It never retries.
 //!
-//! It tells a caller whether a command can have been executed: an error before the first byte was written is another
-//! thing than silence after it. It retries nothing.
+//! Errors distinguish a command that was never sent from one that was sent but not answered, and so may have
+//! been executed.
 
 use crate::resp::{Decoder, Value, encode_command};
 use capstan_io::tls::Connector;
@@ -13,18 +13,17 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 
-/// How a client behaves.
+/// Timeouts and credentials of a client.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The longest wait for a connection.
     pub connect_timeout: Duration,
-    /// The longest wait for the replies to one call.
+    /// Timeout for all replies to one call.
     pub reply_timeout: Duration,
-    /// The pause of a cluster client after a refusal or a failed connection.
+    /// How long a cluster client waits after a refusal or a failed connection.
     pub pause: Duration,
-    /// User and password, if the server wants them.
+    /// User name and password, if the server requires them.
     pub auth: Option<(String, String)>,
-    /// What encrypts the connections, if anything.
+    /// The TLS connector, or `None` for plain text.
     pub tls: Option<Connector>,
 }
 
@@ -47,23 +46,21 @@ impl Default for Options {
     }
 }
 
-/// Why a call gave no reply.
+/// The reason why a call got no reply.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// Nothing was sent: the command did not happen.
+    /// Nothing was sent, so the command was not executed.
     #[error("not sent to {to}: {why}")]
     NotSent {
         /// `host:port`.
         to: String,
-        /// What went wrong.
         why: String,
     },
-    /// Bytes were sent and no reply came: the command may or may not have happened.
+    /// Bytes were sent and no reply arrived, so the command may or may not have been executed.
     #[error("unknown outcome at {to}: {why}")]
     Unknown {
         /// `host:port`.
         to: String,
-        /// What went wrong.
         why: String,
     },
 }
@@ -79,7 +76,7 @@ impl CallError {
     }
 }
 
-/// A connection. After an error it is of no use: drop it.
+/// A connection to one server. It must be dropped after an error.
 pub struct Connection {
     reader: ReadHalf<Stream>,
     writer: WriteHalf<Stream>,

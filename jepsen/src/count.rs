@@ -1,4 +1,5 @@
-//! `count`: the consistency checker at a terminal. A line each second, and a verdict when it is stopped.
+//! The `count` subcommand: an interactive consistency check that prints a line every second, and a verdict
+//! when it is stopped.
 
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::Options;
@@ -8,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::MissedTickBehavior;
 
 const SAY_EVERY: Duration = Duration::from_secs(1);
-/// A thousand keys a second: it watches, it is no load.
+/// Delay between keys. A thousand keys per second is enough to monitor a cluster without loading it.
 const STEP_EVERY: Duration = Duration::from_millis(1);
 
 #[derive(clap::Args)]

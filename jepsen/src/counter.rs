@@ -1,28 +1,30 @@
-//! The consistency checker of docs/tutorial.md: one client that counts keys up, one after the other, and knows what each must hold.
+//! The consistency checker of docs/tutorial.md: one client that increments keys in turn, and tracks the
+//! expected value of each.
 //!
-//! It is their only writer. So a value below what was acknowledged is a loss, and one above all that was sent is a surplus. An
-//! increment without an answer may happen or not, even late. A wrong value is counted once: then it is the one to go on from.
+//! The client is the only writer. A value below the acknowledged count is therefore a loss, and a value above
+//! the count sent is a surplus. An unanswered increment may take effect at any later time, or never. A wrong
+//! value is counted once, and then becomes the new baseline.
 
 use crate::cluster::ClusterClient;
 use crate::resp::Value;
 use std::fmt;
 
-/// What a counter has seen so far.
+/// The running totals of a `Counter`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Reads that were answered.
     pub reads: u64,
     /// Increments that were acknowledged.
     pub writes: u64,
-    /// Refusals that a cluster client hides by asking again: CLUSTERDOWN, TRYAGAIN.
+    /// Refusals (CLUSTERDOWN, TRYAGAIN) that the cluster client retried.
     pub retried: u64,
-    /// Commands that failed, or whose answer never came.
+    /// Commands that failed or got no reply.
     pub errors: u64,
-    /// What went wrong with the last of them.
+    /// The most recent error.
     pub last_error: String,
-    /// Increments that were acknowledged or seen, and are gone.
+    /// Increments that were acknowledged or observed, and later disappeared.
     pub lost: u64,
-    /// Increments that were never sent.
+    /// Increments that were observed but never sent.
     pub surplus: u64,
 }
 
@@ -36,11 +38,11 @@ impl fmt::Display for Tally {
     }
 }
 
-/// What a key may hold.
+/// The range of values that a key may have.
 #[derive(Debug, Clone, Copy)]
 struct Expected {
     least: u64,
-    /// So many increments had no answer, and were not seen since.
+    /// Number of increments that got no reply and have not been observed since.
     unknown: u64,
 }
 
@@ -54,10 +56,10 @@ impl Expected {
     }
 }
 
-/// The client, and what it knows.
+/// A client that increments keys and checks their values.
 pub struct Counter {
     client: ClusterClient,
-    /// A key begins with whatever it holds when it is first read.
+    /// Each key with its expected value, which is `None` until the first read sets it.
     keys: Vec<(String, Option<Expected>)>,
     next: usize,
     tally: Tally,

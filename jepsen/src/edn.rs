@@ -1,4 +1,5 @@
-//! Histories in EDN: all transactions in one file for Elle's list-append checker, and a file per register for Knossos.
+//! Exports histories as EDN: one file of all transactions for Elle's list-append checker, and one file per
+//! register for Knossos.
 
 use crate::history::{Action, History, Model, Op, Outcome, Step, or_nil};
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What the servers say of themselves: versions, settings, and whether a primary has a replica that follows it.
+//! Queries servers for their versions and settings, and for whether a primary has an online replica.
 
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::{CallError, Connection, Options};
@@ -6,12 +6,12 @@ use capstan_jepsen::resp::{Value, info_field};
 use capstan_jepsen::slots::{Range, parse_slots};
 use serde::Serialize;
 
-/// A server, as the report names it.
+/// A server's description in the report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Server {
     pub(crate) address: String,
     pub(crate) redis_version: String,
-    /// Nothing if it is no Capstan.
+    /// `None` if the server is not Capstan.
     pub(crate) capstan_version: Option<String>,
     pub(crate) node_timeout_ms: String,
 }

@@ -1,26 +1,27 @@
-//! The history of a run: what each client asked and was told, the faults, and the cluster's topology. One JSON object a line.
+//! The history of a run: each client's operations and results, the faults, and the cluster's topology. It is
+//! stored as JSON lines.
 //!
-//! Times are nanoseconds since the run began, on one monotonic clock.
+//! Times are nanoseconds since the start of the run, on one monotonic clock.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::{self, BufRead, Read, Write};
 
-/// The longest line that is read.
+/// Maximum length of a line in a history file.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 pub(crate) const SECOND: u64 = 1_000_000_000;
-/// Later times are refused, so that sums of times cannot overflow. It is 146 years.
+/// The latest accepted time (146 years), so that sums of times cannot overflow.
 const TIME_MAX: u64 = 1 << 62;
 
 /// How an operation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Outcome {
-    /// It took effect between its start and its end.
+    /// The operation took effect between its start and its end.
     Ok,
-    /// It had no effect.
+    /// The operation had no effect.
     Failed,
-    /// It may take effect at any time after its start, or never.
+    /// The operation may take effect at any time after its start, or never.
     Unknown,
 }
 
@@ -32,7 +33,8 @@ pub(crate) enum Step {
     Read(u32, Vec<i64>),
 }
 
-/// What an operation asked, and its result if it is ok. Outside registers, each value is written once to a key.
+/// An operation's request, and its result if the outcome is ok. Except in registers, each value is written to
+/// a key only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "f", rename_all = "kebab-case")]
 pub(crate) enum Action {
@@ -73,7 +75,7 @@ pub(crate) enum Action {
     Pop {
         value: Option<i64>,
     },
-    /// What is left in a queue at the end.
+    /// The elements left in a queue at the end of the run.
     Rest {
         values: Vec<i64>,
     },
@@ -86,7 +88,7 @@ pub(crate) enum Action {
     Ack {
         value: i64,
     },
-    /// A stream and its consumer group at the end.
+    /// The state of a stream and its consumer group at the end of the run.
     Audit {
         entries: Vec<i64>,
         pending: Vec<i64>,
@@ -125,18 +127,18 @@ impl Action {
 pub(crate) struct Op {
     pub(crate) process: u32,
     pub(crate) start: u64,
-    /// When the client had its reply, or stopped waiting.
+    /// The time when the client received the reply or timed out.
     pub(crate) end: u64,
     pub(crate) outcome: Outcome,
     pub(crate) key: String,
     #[serde(flatten)]
     pub(crate) action: Action,
-    /// The node that was asked, if the client knows it.
+    /// The node that the request was sent to, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) node: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
-    /// The reply was no error, and had a form that the command cannot return.
+    /// Whether the reply, though not an error, had a form that the command cannot return.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) malformed: bool,
 }
@@ -261,7 +263,7 @@ pub(crate) enum Promise {
     BestEffort,
 }
 
-/// What was run.
+/// The metadata of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Run {
@@ -272,13 +274,13 @@ pub(crate) struct Run {
     pub(crate) command: String,
     pub(crate) promise: Promise,
     pub(crate) failovers: usize,
-    /// The faults that this target or these hosts cannot have, each with the reason.
+    /// The faults that this target or these hosts do not support, each with the reason.
     pub(crate) unavailable: Vec<String>,
-    /// Why the evidence is incomplete. With any of these, a run cannot pass.
+    /// Reasons why the evidence is incomplete. A run with any of these cannot pass.
     pub(crate) incomplete: Vec<String>,
 }
 
-/// How the detail of a fault or change begins that was not carried out to its end.
+/// Prefix of `Fault::detail` for a fault or change that did not complete.
 pub(crate) const NOT_COMPLETED: &str = "not completed";
 
 /// A fault or a planned change.
@@ -293,14 +295,15 @@ pub(crate) struct Fault {
     pub(crate) detail: String,
 }
 
-/// A time in which the target's promise allows writes to some slots to be lost.
+/// A time range in which the target's promise allows writes to some slots to be lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Window {
     pub(crate) start: u64,
     pub(crate) end: u64,
     pub(crate) slots: Vec<(u16, u16)>,
     pub(crate) why: String,
-    /// It allows only the loss of writes that got no reply, which a read may have seen.
+    /// Whether the window allows only the loss of unacknowledged writes, which a read may nevertheless have
+    /// seen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) unacknowledged_only: bool,
 }
@@ -322,7 +325,7 @@ pub(crate) struct Topology {
     pub(crate) shards: Vec<Shard>,
 }
 
-/// From the first to the last command that a node executed as a shard's primary in one epoch.
+/// The time from the first to the last command that a node executed as a shard's primary in one epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tenure {
     pub(crate) shard: String,

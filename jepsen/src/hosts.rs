@@ -1,10 +1,13 @@
-//! A test bed of real hosts: Linux namespaces on a bridge, each with its own address, host name, machine id and boot id.
+//! A test bed of hosts: Linux namespaces on a bridge, each with its own address, host name, machine id and
+//! boot id.
 //!
-//! A program that uses it first starts itself again through [`isolated`]. There it makes a [`Bed`], and reaches the hosts with
-//! ordinary sockets, by name or address. The bridge, the hosts and their files exist only in that program's namespaces, so
-//! nothing is left when it ends or is killed, and nothing outside can be reached.
+//! A program first re-executes itself through [`isolated`]. It then creates a [`TestBed`], and connects to
+//! the hosts by name or address with ordinary sockets. The bridge, the hosts and their files exist only in
+//! that program's namespaces, so nothing remains after it exits or is killed, and nothing outside is
+//! reachable.
 //!
-//! It needs user namespaces (`unshare -r`), util-linux and iproute2; [`unavailable`] says what is missing.
+//! This needs user namespaces (`unshare -r`), util-linux and iproute2. [`unavailable`] reports what is
+//! missing.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -17,7 +20,7 @@ use std::process::{Child, Command, Stdio};
 /// Holds the shared hosts file and a directory for each host. It is in memory, and exists only inside the namespaces.
 const ROOT: &str = "/run/capstan-hosts";
 
-/// Process 1 of the bed. Its arguments are [`ROOT`] and the command to run.
+/// The script that runs as PID 1 of the test bed. Its arguments are [`ROOT`] and the command to run.
 const SET_UP_BED: &str = r#"
 set -e
 export PATH="$PATH:/usr/sbin:/sbin"
@@ -37,7 +40,8 @@ shift
 exit
 "#;
 
-/// Process 1 of a host, in the host's directory. It reaps orphans until its input ends; the kernel then kills all the others.
+/// The script that runs as PID 1 of a host, in the host's directory. It reaps orphans until its stdin closes.
+/// The kernel then kills the host's other processes.
 const SET_UP_HOST: &str = r#"
 set -e
 hostname "$1"
@@ -78,7 +82,7 @@ pub const fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, number)
 }
 
-/// The hosts that run, and the names that resolve.
+/// The running hosts, and the host names that resolve.
 #[derive(Debug)]
 pub struct Bed {
     running: BTreeMap<String, Host>,
@@ -90,7 +94,7 @@ pub struct Bed {
 struct Host {
     /// `unshare`, which holds the namespaces.
     holder: Child,
-    /// The bridge's end of its cable.
+    /// The name of the bridge's end of the host's veth pair.
     port: String,
     started: Vec<Child>,
 }

@@ -9,7 +9,7 @@
 //! `increments/` has the load and the reports of `increments` and `kills`.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::print_stdout, clippy::print_stderr)] // a program whose product is its output
+#![allow(clippy::print_stdout, clippy::print_stderr)] // this program prints its results
 
 mod check;
 mod commands;

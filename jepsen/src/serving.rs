@@ -1,8 +1,9 @@
-//! Whether two nodes ever served the same slots at the same instant (I4), from what `capstan node --trace-serving` wrote.
+//! Checks that no two nodes ever served the same slots at the same instant (I4), using the output of
+//! `capstan node --trace-serving`.
 //!
-//! Pure but for reading lines. All files are of one machine, whose clock they share. Two spans of different nodes on one lane of a
-//! shard must not overlap; a span marked `late` served nobody after its lease, so of it only the beginning counts. Nodes with
-//! different numbers of lanes are compared shard by shard, which is stricter.
+//! All traces must come from one machine, so that they share a clock. Spans of different nodes on the same
+//! lane of a shard must not overlap. A span marked `late` sent no reply after its lease expired, so only its
+//! start counts. Nodes with different numbers of lanes are compared by shard, which is stricter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead};
@@ -11,63 +12,62 @@ use std::sync::Arc;
 /// Nanoseconds of `CLOCK_BOOTTIME`.
 type Instant = u64;
 
-/// One span of serving.
+/// An interval in which a node served.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span {
-    /// When it began.
+    /// The start time.
     pub from: Instant,
-    /// When it had ended.
+    /// The end time.
     pub to: Instant,
-    /// Who served; one text for all spans of a node, since there are millions.
+    /// The node that served. The string is shared, because there are millions of spans.
     pub node: Arc<str>,
-    /// Under which shard epoch.
+    /// The shard epoch in which the node served.
     pub epoch: u64,
 }
 
-/// Two nodes that served the same at once.
+/// Two spans in which different nodes served the same slots at the same time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlap {
-    /// The shard.
     pub shard: String,
-    /// The lane; `None`: all of them.
+    /// The lane, or `None` for all lanes.
     pub lane: Option<u32>,
     /// The span that began first.
     pub first: Span,
-    /// The one that began before its end.
+    /// The span that began before `first` ended.
     pub second: Span,
 }
 
-/// What the traces say.
+/// The result of checking the traces.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Report {
-    /// How many spans there are.
+    /// Total number of spans.
     pub spans: usize,
-    /// How many of them outlasted their lease.
+    /// Number of spans that outlasted their lease.
     pub late: usize,
     /// Which nodes served each shard, and under which epochs.
     pub served: BTreeMap<String, BTreeSet<(u64, String)>>,
-    /// Where I4 is broken, the first of each lane.
+    /// The first violation of I4 in each lane.
     pub overlaps: Vec<Overlap>,
 }
 
-/// A line that is none of a trace.
+/// An error in a trace file, with its line number.
 #[derive(Debug, thiserror::Error)]
 pub enum TraceError {
-    /// It could not be read.
+    /// The line could not be read.
     #[error("line {0}: {1}")]
     Read(usize, io::Error),
-    /// It says nothing that is known.
-    #[error("line {0} is none of a serving trace: {1}")]
+    /// The line has an unknown format.
+    #[error("line {0} is not valid in a serving trace: {1}")]
     Parse(usize, String),
-    /// Spans before anybody said whose they are.
-    #[error("line {0}: nobody has said whose trace this is")]
+    /// A span appears before the `node` line.
+    #[error("line {0}: a span appears before the `node` line")]
     Nobody(usize),
 }
 
-/// The traces of a run, one file a node.
+/// The traces of a run, from one file per node.
 #[derive(Debug, Default)]
 pub struct Traces {
-    /// By shard and lane; no lane: spans over all of them.
+    /// Spans by shard and lane. The lane is `None` for spans that cover all lanes.
     spans: BTreeMap<String, BTreeMap<Option<u32>, Vec<Span>>>,
     lane_counts: BTreeMap<String, BTreeSet<u32>>,
     count: usize,

@@ -1,20 +1,18 @@
-//! What `CLUSTER SLOTS` and redirects say about who serves a slot. Pure: text in, addresses out.
+//! Parses `CLUSTER SLOTS` replies and redirects. Pure.
 
 use crate::resp::Value;
 
-/// A redirect, as an error reply states it.
+/// A redirect, parsed from an error reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Redirect {
-    /// The slot lives there from now on.
+    /// The slot has moved permanently.
     Moved {
-        /// Slot number.
         slot: u16,
         /// `host:port`.
         to: String,
     },
-    /// Ask there once, with ASKING.
+    /// Send this one command to the other node, preceded by ASKING.
     Ask {
-        /// Slot number.
         slot: u16,
         /// `host:port`.
         to: String,
@@ -44,7 +42,7 @@ impl Redirect {
 pub struct Range {
     /// First slot.
     pub from: u16,
-    /// Last slot, included.
+    /// Last slot, inclusive.
     pub to: u16,
     /// `host:port` of the primary.
     pub primary: String,

@@ -1,4 +1,5 @@
-//! A series of runs with consecutive seeds, several at a time: which of them count, and what they add up to.
+//! Executes a series of runs with consecutive seeds, several at a time. Decides which runs count, and totals
+//! their results.
 
 use crate::check::STEPS_DEFAULT;
 use crate::commands::{self, Progress};
@@ -12,7 +13,7 @@ use std::fs;
 use std::path::Path;
 use tokio::task::{JoinSet, LocalSet};
 
-/// A series gives up after so many times the runs that must count.
+/// A series gives up after this many tries per required run.
 const TRIES_PER_RUN: u64 = 3;
 
 #[derive(Debug, Clone, Copy, clap::Args)]

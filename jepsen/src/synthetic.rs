@@ -4,13 +4,13 @@ use crate::history::{Action, History, Model, Op, Outcome, Step, Window};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// How many of its key's operations a defect goes back at most.
+/// Maximum number of operations on its key that a defect reaches back.
 const DEPTH_MAX: usize = 12;
 
-/// What the store does wrong, once.
+/// A defect that the simulated store shows once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Defect {
-    /// A key forgets its last writes
+    /// A key loses its most recent writes
     Rollback,
     /// One operation runs on an old copy of its key
     OldCopy,
@@ -18,7 +18,7 @@ pub(crate) enum Defect {
     Repeat,
 }
 
-/// The shape of a history.
+/// The parameters of a simulated history.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Shape {
     /// The kind of object
@@ -39,7 +39,7 @@ pub(crate) struct Shape {
     /// Registers take only this many different values [default: each is new]
     #[arg(long, value_parser = clap::value_parser!(i64).range(1..))]
     pub(crate) values: Option<i64>,
-    /// What the store does wrong, once on each key
+    /// A defect to inject once on each key
     #[arg(long, value_enum)]
     pub(crate) defect: Option<Defect>,
 }

@@ -1,14 +1,14 @@
-//! The verdict on a history: what was observed, and separately whether the target's promise allows it.
+//! The verdict on a history: the anomalies found, and whether the target's promise allows them.
 
 use crate::check::{self, Anomaly, Cause};
 use crate::history::{History, NOT_COMPLETED, Op, Outcome, Promise, Window, name_of, printable, seconds};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Keys that were given up and are named in a summary.
+/// Maximum number of undecided keys that a summary names.
 const UNDECIDED_SHOWN: usize = 10;
 
-/// The answer, the best one first.
+/// The overall result, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Verdict {
@@ -37,19 +37,19 @@ impl Verdict {
     }
 }
 
-/// The anomalies of one name that are all allowed, or all ruled out.
+/// Anomalies with the same name that are either all allowed or all forbidden by the promise.
 pub(crate) struct Group<'h> {
     pub(crate) count: usize,
-    /// The one with the fewest operations, and among those the shortest in time.
+    /// The anomaly with the fewest operations, with ties broken by duration.
     pub(crate) smallest: Anomaly<'h>,
-    /// The window that allows the smallest one.
+    /// The window that allows `smallest`, if any.
     pub(crate) excuse: Option<&'h Window>,
 }
 
 pub(crate) struct Judgement<'h> {
     pub(crate) history: &'h History,
     pub(crate) verdict: Verdict,
-    /// Those that break the promise come first.
+    /// The anomalies by group. Groups that break the promise come first.
     pub(crate) groups: Vec<Group<'h>>,
     pub(crate) undecided: Vec<String>,
 }

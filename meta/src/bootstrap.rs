@@ -1,9 +1,9 @@
-//! Bootstrap: how a server becomes a member, by founding a group with its `--peers` or by invitation.
+//! Bootstrap: how a server becomes a member, either by founding a group with its `--peers` or by invitation.
 //!
-//! The founder is the server with the lowest number in `--peers`. It founds when every one of them answers, has
-//! neither log nor vote, and was started with the same list: so a folder that was lost is never mistaken for a new
-//! one, and no second group arises beside the first. The others only wait. What it refuses to do: decide anything
-//! while one of the founders is silent.
+//! The server with the lowest id in `--peers` founds the group, and the others wait for its invitation. It
+//! does so only when every peer answers, has neither a log nor a vote, and was started with the same list. A
+//! server that has lost its directory is therefore never mistaken for a new one, and cannot found a second
+//! group. Nothing is decided while any peer is unreachable.
 
 use crate::host::Host;
 use crate::raft::{MetaNode, StoreToken};
@@ -14,15 +14,15 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// How often the others are asked.
+/// How often the other founders are polled.
 const ASK_EVERY: Duration = Duration::from_millis(300);
 
-/// One founder of a group.
+/// A founding member of a meta group: one entry of `--peers`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
-    /// Its number in the group, from 1.
+    /// The server's id in the group, starting at 1.
     pub id: u64,
-    /// Where it is reached, HOST:PORT.
+    /// The server's address, as HOST:PORT.
     pub address: String,
 }
 
@@ -32,7 +32,7 @@ impl fmt::Display for Peer {
     }
 }
 
-/// A text that should have been a founder and is not.
+/// An invalid entry of `--peers`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a valid peer: use ID@HOST:PORT, with an ID of 1 or more")]
 pub struct BadPeer(pub String);
@@ -52,8 +52,8 @@ impl FromStr for Peer {
     }
 }
 
-/// Where a server without `--announce` is reached: at its own entry of `--peers` if that can lead to where it listens, which a
-/// wildcard or a name on either side allows. Otherwise where it listens.
+/// Returns the address of a server that has no `--announce`. This is its own entry in `peers` if the ports
+/// match and either address is a wildcard or a host name, and otherwise `listen`.
 pub(crate) fn default_address(listen: &str, id: u64, peers: &[Peer]) -> String {
     let is_exact = |address: &str| address.parse::<SocketAddr>().is_ok_and(|at| !at.ip().is_unspecified());
     let fits = |entry: &&Peer| {
@@ -63,23 +63,23 @@ pub(crate) fn default_address(listen: &str, id: u64, peers: &[Peer]) -> String {
     peers.iter().find(fits).map_or(listen, |entry| &entry.address).to_owned()
 }
 
-/// A seat that was got: its number, and all founders if this server is to found the group.
+/// The result of bootstrapping: this server's id, and all founders if this server must found the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Seat {
     pub(crate) id: u64,
     pub(crate) founders: Option<BTreeMap<u64, MetaNode>>,
 }
 
-/// What one look at the other founders says.
+/// The result of polling the founders once.
 #[derive(Debug, PartialEq, Eq)]
 enum Look {
-    /// All are there and new.
+    /// All founders are reachable and new.
     Ready(BTreeMap<u64, MetaNode>),
-    /// Not yet, and why.
+    /// The group cannot be founded yet, for the given reason.
     NotYet(String),
 }
 
-/// Waits until this server has a seat.
+/// Waits until this server has an id in a group, as its founder or by invitation.
 pub(crate) async fn wait_for_seat(host: &Host, me: u64, peers: &[Peer]) -> std::io::Result<Seat> {
     let mut taken = host.seat_taken();
     let founds = peers.iter().min().is_some_and(|first| first.id == me);

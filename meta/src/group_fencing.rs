@@ -1,8 +1,11 @@
-//! Fencing between a lost meta group and the one that replaces it (rule `one-meta-group`). Pure.
+//! Fencing between a lost meta group and its replacement (rule `one-meta-group`). Pure.
 //!
-//! The fresh group may listen where the lost one did, and the lost one may come back: so a node says whom it obeys, and nobody
-//! else answers it. Nodes that could not be told may still hold leases: the restore waits until those are over. Before it the
-//! group has no shard and grants nothing, so no later leader has to know of the wait.
+//! The new group may listen at the lost group's addresses, and the lost group may come back. Each node
+//! therefore names its group in its requests, and no other group answers it.
+//!
+//! Nodes that could not be adopted may still hold leases, so the restore waits until those have expired.
+//! Before the restore, the new group has no shards and grants no leases, so a later leader need not know
+//! about the wait.
 
 use crate::state::State;
 use capstan_proto::env::Boot;
@@ -13,7 +16,8 @@ use capstan_proto::timing::{LEASE_TTL_CEILING_MS, counted_by_leader};
 use capstan_proto::topology::Topology;
 use std::time::Duration;
 
-/// Whether a node is answered, or why not. Tools and earlier releases do not say whom they obey.
+/// Checks that this group may answer a node. Tools and earlier releases name no group, and are always
+/// answered.
 pub(crate) fn answers(state: &State, obeys: Option<&v1::Obeyed>, rules: Rules) -> Result<(), &'static str> {
     let Some(obeys) = obeys.filter(|_| rules.on(Rule::LostGroupIsFenced)) else { return Ok(()) };
     if state.group().is_none_or(|ours| ours.0 != obeys.group[..]) {
@@ -27,12 +31,13 @@ pub(crate) fn answers(state: &State, obeys: Option<&v1::Obeyed>, rules: Rules) -
     }
 }
 
-/// Which state this server was last asked to restore, and since when.
+/// Identifies the state that this server was last asked to restore, and records when it was first asked.
 #[derive(Debug, Default)]
 pub(crate) struct Interregnum(Option<((Option<GroupId>, Version), Boot)>);
 
 impl Interregnum {
-    /// How long a lease of the lost group may still last. Nodes may know of longer ones than its last TTL (rule `delay-shorter-lease`).
+    /// Returns how long a lease of the lost group may still last. `leases_ms` covers leases that nodes know
+    /// to be longer than the group's last TTL (rule `delay-shorter-lease`).
     pub(crate) fn left(&mut self, last: &Topology, leases_ms: u64, now: Boot, rules: Rules) -> Duration {
         if !rules.on(Rule::LostGroupIsFenced) {
             return Duration::ZERO;

@@ -1,8 +1,8 @@
-//! What a meta server is before and besides its seat in a group: a folder with a token, an address, a list of those it
-//! is to found a group with. The Raft service talks to it before there is any Raft.
+//! The part of a meta server that exists before it joins a group: its directory's identity, its address and
+//! its list of founders. The Raft service uses it before Raft has started.
 //!
-//! Decides whether a message of the group is for this folder, and takes a seat that is offered. A seat is taken once:
-//! only a folder without log and vote takes another.
+//! It checks that a Raft message is meant for this directory, and accepts invitations. A member id is
+//! assigned once: only a directory without a log or a vote accepts a different one.
 
 use crate::controller::Controller;
 use crate::raft::wire::End;
@@ -15,32 +15,32 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::{Mutex, watch};
 use tonic::Status;
 
-/// The version that this program announces.
+/// The software version that this server announces.
 pub(crate) const SOFTWARE: &str = env!("CARGO_PKG_VERSION");
 
-/// A server that takes part in a group.
+/// The parts of a server that exist once it is a member of a group.
 pub(crate) struct Seated {
     pub(crate) raft: MetaRaft,
     pub(crate) controller: Arc<Controller>,
 }
 
-/// What the services of a meta server stand on.
+/// The state shared by the services of a meta server.
 pub(crate) struct Host {
     pub(crate) env: Env,
-    /// How the others reach this server.
+    /// The address at which other servers reach this one.
     pub(crate) address: String,
-    /// `ID@HOST:PORT` of the founders it was started with, sorted.
+    /// The founders from `--peers`, as sorted `ID@HOST:PORT` strings.
     pub(crate) peers: Vec<String>,
     pub(crate) log: LogStore,
     pub(crate) machine: Arc<Machine>,
     pub(crate) links: Links,
     identity: Mutex<Identity>,
-    /// The seat that this server has, or takes now.
+    /// This server's id in the group, once it has one.
     taken: watch::Sender<Option<u64>>,
     seated: OnceLock<Seated>,
-    /// Becomes true when the server stops: open streams end.
+    /// Becomes `true` when the server stops, which ends all open streams.
     stopping: watch::Sender<bool>,
-    /// Becomes true when the process is to go on as the program now at its path.
+    /// Becomes `true` when the process must re-execute the binary at its path.
     renewed: watch::Sender<bool>,
     began: Boot,
 }
@@ -68,7 +68,7 @@ impl Host {
         }
     }
 
-    /// The server as a member, or why it answers nothing yet.
+    /// Returns the server's Raft handle and controller, or an error if it is not in a group yet.
     pub(crate) fn seated(&self) -> Result<&Seated, Status> {
         let waiting = || {
             Status::unavailable("this meta server is not in a group yet: it is waiting for the other servers")
@@ -76,8 +76,8 @@ impl Host {
         self.seated.get().ok_or_else(waiting)
     }
 
-    /// The server as a member of a group that has its identity: before that nobody is answered, so that no command is
-    /// rejected, and remembered as such, for coming a moment too early.
+    /// Like `member`, but also requires the group's id to be known. No request is served before that, so that
+    /// a command is not rejected, and remembered as rejected, merely for arriving too early.
     pub(crate) fn in_group(&self) -> Result<&Seated, Status> {
         let seated = self.seated()?;
         match seated.raft.state().group() {
@@ -86,7 +86,7 @@ impl Host {
         }
     }
 
-    /// From now on this server takes part.
+    /// Marks this server as a running member of its group.
     pub(crate) fn sit(&self, seated: Seated) {
         // Called once, by `server::run`.
         let _ = self.seated.set(seated);
@@ -96,15 +96,15 @@ impl Host {
         self.stopping.send_replace(true);
     }
 
-    /// The process is to go on as the program now at its path.
+    /// Requests that the process re-execute the binary at its path.
     pub(crate) fn renew(&self) {
         self.renewed.send_replace(true);
     }
 
-    /// Returns when it is to.
+    /// Waits until `renew` has been called.
     pub(crate) async fn renewed(&self) {
         let mut renewed = self.renewed.subscribe();
-        // Its sender lives as long as `self`.
+        // This cannot fail, because `self` owns the sender.
         let _ = renewed.wait_for(|renewed| *renewed).await;
     }
 
@@ -120,7 +120,7 @@ impl Host {
         self.taken.subscribe()
     }
 
-    /// Takes a seat, durably. A folder that has taken part under another number refuses.
+    /// Durably takes the member id `id`. Fails if this directory has already been a member under another id.
     pub(crate) async fn take_seat(&self, id: u64) -> io::Result<()> {
         let mut identity = self.identity.lock().await;
         if identity.seat == Some(id) {
@@ -141,8 +141,8 @@ impl Host {
         Ok(())
     }
 
-    /// Whether a message is for this folder. A folder that was offered a seat and restarted before it heard from the
-    /// group takes the seat when the group first speaks to it.
+    /// Checks that a message is meant for this directory. If the server was invited but restarted before the
+    /// group contacted it, the group's first message makes it join.
     pub(crate) async fn is_for_me(&self, to: End) -> Result<(), Status> {
         let identity = self.identity().await;
         if identity.store != to.store || identity.seat != Some(to.id) {
@@ -160,7 +160,7 @@ impl Host {
         Ok(())
     }
 
-    /// Who this server is, for the others.
+    /// Returns the status with which this server identifies itself to other servers.
     pub(crate) async fn status(&self) -> v1::ServerStatus {
         let identity = self.identity().await;
         let mut status = v1::ServerStatus {

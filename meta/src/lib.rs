@@ -1,4 +1,5 @@
-//! The meta group: the one place that decides who owns a slot, who is primary, which epoch it is.
+//! The meta group: the Raft group that alone decides which shard owns each slot, and each shard's primary and
+//! epoch.
 #![forbid(unsafe_code)]
 
 pub mod bootstrap;

@@ -1,8 +1,9 @@
-//! One meta server from start to stop: its folder, its port, its seat in the group, and how it leaves.
+//! The lifecycle of a meta server, from startup to shutdown.
 //!
-//! Numbered list of a start: 1 the folder's lock; 2 the store, read whole; 3 the port, open for whoever asks who is
-//! there; 4 a seat ([`crate::bootstrap`]); 5 Raft; 6 the group's identity, if there is none; 7 leases. It stops when it
-//! is told to, when openraft cannot go on (its storage failed), or when it was removed from the group.
+//! Startup takes these steps in order: lock the data directory, read the store, open the port (which can
+//! already answer status queries), get a member id ([`crate::bootstrap`]), start Raft, give the group an
+//! identity if it has none, and grant leases. The server stops on request, when openraft fails (for example
+//! on a storage error), or when it is removed from the group.
 
 use crate::bootstrap::{self, Peer, Seat};
 use crate::controller::Controller;
@@ -30,76 +31,77 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::HealthServer;
 
-/// The largest request for health or reflection, which anybody may send.
+/// The maximum size in bytes of a health or reflection request, which needs no authentication.
 const OPEN_MESSAGE_MAX: usize = 4 << 10;
-/// After the stop open calls get so long to end.
+/// How long calls in progress get to finish at shutdown.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
-/// After the stop the store's writer gets so long to end, so that the folder can be opened again.
+/// How long shutdown waits for the store to close, so that the data directory can be opened again.
 const RELEASE_LIMIT: Duration = Duration::from_secs(5);
 const RELEASE_LOOK_EVERY: Duration = Duration::from_millis(5);
-/// How often a leader looks whether something is left to do: the founding, a half change of the members.
+/// How often a leader checks whether it must found the group or finish a membership change.
 const DUTY_EVERY: Duration = Duration::from_millis(100);
-/// A server that finds itself removed says so after it has been so for this long.
+/// How often a server checks whether the applied membership has removed it.
 const REMOVED_LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// What a meta server is started with.
+/// The startup configuration of a meta server.
 #[derive(Debug, Clone)]
 pub struct MetaConfig {
-    /// Its number among the founders; without `peers` it founds a group of its own under it.
+    /// The server's id among the founding members. If `peers` is empty, the server founds a group of one
+    /// under this id.
     pub id: u64,
-    /// Where it listens, HOST:PORT.
+    /// The address to listen on, as HOST:PORT.
     pub listen: String,
-    /// How the others reach it; none: where it listens.
+    /// The address at which others reach this server. If `None`, it is derived from `listen` and `peers`.
     pub announce: Option<String>,
-    /// What a metrics port reads this server through.
+    /// The handle through which a metrics port reads this server's state.
     pub monitor: Monitor,
-    /// Its folder.
+    /// The data directory.
     pub dir: PathBuf,
-    /// The founders of a new group, this one among them; none: a group of one.
+    /// The founding members of a new group, including this server. Empty for a group of one.
     pub peers: Vec<Peer>,
-    /// It waits to be taken in by a group that is there, and founds none.
+    /// Wait to be added to an existing group instead of founding one.
     pub joins: bool,
-    /// The secret of the cluster; none: loopback only.
+    /// The cluster secret. Without one, the server may listen only on loopback.
     pub secret: Secret,
 }
 
-/// Why a meta server does not start, or does not go on.
+/// Why a meta server failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum MetaError {
-    /// What it was started with makes no sense.
+    /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
-    /// Without a secret anybody could rule the cluster.
+    /// The listen address is not loopback and there is no cluster secret, so any host could control the
+    /// cluster.
     #[error(
         "without a cluster secret a meta server listens on loopback only, not on {0}: give it --secret-file"
     )]
     Open(String),
-    /// Another process has the folder.
+    /// Another process has locked the data directory.
     #[error("another process uses {dir}: stop it first", dir = .0.display())]
     InUse(PathBuf),
-    /// The folder, or the store in it, cannot be used.
+    /// The data directory, or the store in it, cannot be used.
     #[error("{dir}: {error}", dir = .dir.display())]
     Folder {
-        /// Which.
         dir: PathBuf,
-        /// Why.
         error: io::Error,
     },
-    /// The port cannot be had.
+    /// The listen address cannot be bound.
     #[error("cannot listen on {at}: {error}")]
     Listen {
-        /// Where.
+        /// The listen address.
         at: String,
-        /// Why.
         error: io::Error,
     },
-    /// openraft stopped: its storage failed. What was acknowledged is on the other servers.
+    /// openraft stopped, for example because its storage failed. Acknowledged entries are still on the other
+    /// servers.
     #[error("this meta server cannot continue: {0}")]
     Stopped(String),
-    /// The leader said so, for an operator: the process is to go on as the program that now lies at its path.
+    /// An operator requested a restart through the leader. The process should execute the binary that is now
+    /// at its path.
     #[error("this meta server is restarting")]
     Renewed,
-    /// Another member said so, or the membership does.
+    /// This server was removed from the group, according to another member or to the applied membership.
     #[error("this server was removed from the meta group; its directory can be deleted")]
     Removed,
 }
@@ -115,8 +117,8 @@ pub async fn run(
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Async code is compiled in the crate that awaits it. Behind this box the whole server is compiled once, here, and not again in
-/// every binary and test that runs one.
+/// Boxes the server's future. Async code is compiled in the crate that awaits it, so without the box every
+/// binary and test would compile the whole server again.
 #[inline(never)]
 fn run_boxed(env: Env, config: MetaConfig, stop: Boxed<'_, ()>) -> Boxed<'_, Result<(), MetaError>> {
     Box::pin(run_until(env, config, stop))
@@ -224,7 +226,7 @@ async fn serve(
     ended
 }
 
-/// Answers on the port until told to end.
+/// Serves gRPC on `listener` until `end` completes.
 async fn answer(door: Door, host: Arc<Host>, listener: Box<dyn Listener>, end: impl Future<Output = ()>) {
     let gate = services(&host);
     let server = Server::builder()
@@ -236,7 +238,7 @@ async fn answer(door: Door, host: Arc<Host>, listener: Box<dyn Listener>, end: i
     }
 }
 
-/// All services, behind the check of who may call them.
+/// Builds all gRPC services, behind the access check.
 fn services(host: &Arc<Host>) -> Gate {
     macro_rules! sized {
         ($service:expr, $most:expr) => {
@@ -258,7 +260,7 @@ fn services(host: &Arc<Host>) -> Gate {
     })
 }
 
-/// Adds both versions of gRPC reflection: older clients know only the first.
+/// Adds both versions of gRPC reflection, because older clients know only `v1alpha`.
 fn with_reflection(routes: Routes) -> Routes {
     let described = || {
         tonic_reflection::server::Builder::configure()
@@ -297,7 +299,7 @@ async fn take_part(
         MetaRaft::start(&host.env, me, host.log.clone(), Arc::clone(&host.machine), host.links.clone());
     let raft = started.await.map_err(|fatal| MetaError::Stopped(fatal.to_string()))?;
     if let Some(founders) = seat.founders {
-        // A restart between this and the first entry of the log does it again.
+        // If the server restarts before the first log entry is written, it initializes the group again.
         raft.initialize(founders).await.map_err(MetaError::Stopped)?;
     }
     tracing::info!(number = seat.id, address = host.address, "this server is a member of the meta group");
@@ -326,10 +328,12 @@ async fn take_part(
     ended
 }
 
-/// What is left to do for whoever leads.
+/// While this server is the leader, founds the group if necessary and completes unfinished membership
+/// changes.
 async fn duties(raft: MetaRaft) {
     loop {
-        // Not the leader's watch: tokio wakes those who wait for one in an order that no seed reaches (tests/sim).
+        // Poll instead of watching the leader: tokio wakes a watch channel's waiters in an order that a
+        // simulation seed cannot reproduce (tests/sim).
         tokio::time::sleep(DUTY_EVERY).await;
         if raft.leads().is_none() {
             continue;
@@ -345,7 +349,8 @@ async fn duties(raft: MetaRaft) {
     }
 }
 
-/// Gives the group its identity. Two leaders in turn may both try: the second is rejected, which is as good.
+/// Proposes the group's identity. Two successive leaders may both try; the second proposal is rejected, which
+/// is harmless.
 async fn found(raft: &MetaRaft) {
     let env = raft.env();
     let (mut group, mut request) = ([0; 16], [0; 16]);
@@ -367,7 +372,7 @@ async fn found(raft: &MetaRaft) {
     }
 }
 
-/// Returns when this server was removed: its own membership says so, or another member does.
+/// Waits until this server has been removed, according to its applied membership or to another member.
 async fn removed(raft: &MetaRaft, host: &Host) {
     let mut told = host.links.removed();
     loop {
@@ -382,7 +387,7 @@ async fn removed(raft: &MetaRaft, host: &Host) {
     }
 }
 
-/// Waits until nobody holds the store any more: its file can be opened again.
+/// Waits until all references to the store are dropped, so that its files can be opened again.
 async fn released(store: &Weak<dyn Store>) {
     let gone = async {
         while store.strong_count() > 0 {

@@ -1,7 +1,7 @@
-//! A process that writes to the sled store is killed with SIGKILL, again and again: what it said is durable is there,
-//! nothing is there by half, and the store opens every time.
+//! Repeatedly kills a process that writes to the sled store with SIGKILL. Everything that it reported as
+//! durable must be there, no write may be partial, and the store must open every time.
 //!
-//! Longer: `CAPSTAN_KILLS=250 cargo test -p capstan-meta --test kill`.
+//! For a longer run: `CAPSTAN_KILLS=250 cargo test -p capstan-meta --test kill`.
 
 use capstan_proto::env::{Clock, Disk, Op, RealClock, RealDisk, Store};
 use capstan_testkit::deadline::Deadline;
@@ -11,9 +11,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Names the folder to the child.
+/// The environment variable that passes the directory to the child process.
 const FOLDER: &str = "CAPSTAN_KILL_FOLDER";
-/// How many keys a generation writes in one step.
+/// The number of keys that each generation writes atomically.
 const KEYS: u64 = 17;
 const KILLS_IN_CI: u32 = 12;
 
@@ -25,7 +25,7 @@ fn key(n: u64) -> Vec<u8> {
     [b"k", &n.to_be_bytes()[..]].concat()
 }
 
-/// Of very different sizes, so that some are cut into parts.
+/// Returns a value. Sizes vary widely, so that some values are split into parts.
 fn value(generation: u64, n: u64) -> Vec<u8> {
     let length = 8 + (n * 631 + generation * 97) % 9000;
     let mut value = generation.to_be_bytes().to_vec();
@@ -33,7 +33,7 @@ fn value(generation: u64, n: u64) -> Vec<u8> {
     value
 }
 
-/// The generation that the store holds, which must be one and the same in every key.
+/// Returns the generation in the store, which must be the same for every key.
 fn generation(store: &dyn Store) -> u64 {
     let pairs = store.scan(b"k", b"l", 100).expect("readable");
     let Some((_, first)) = pairs.first() else { return 0 };
@@ -45,7 +45,7 @@ fn generation(store: &dyn Store) -> u64 {
     generation
 }
 
-/// The child: not a test by itself.
+/// The entry point of the child process. It does nothing when run as an ordinary test.
 #[test]
 fn writer() {
     let Some(dir) = std::env::var_os(FOLDER) else { return };
@@ -73,11 +73,11 @@ fn what_was_durable_survives_kill_9() {
             .stdout(Stdio::piped())
             .spawn()
             .expect("a child");
-        // Ends a read that the child never answers.
+        // Ends the read if the child never writes.
         let _deadline = Deadline::of(&child);
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let mut durable = 0;
-        // At a moment that differs from time to time: after some steps, in the middle of the next.
+        // Vary the moment of the kill: after some steps, during the next one.
         let wanted = 3 + u64::from(kill * 7 % 40);
         let begun = RealClock.boot();
         while durable == 0 || steps < wanted {
@@ -90,7 +90,7 @@ fn what_was_durable_survives_kill_9() {
         }
         child.kill().expect("SIGKILL");
         child.wait().expect("it is gone");
-        // What it said between the last line that was read and the kill.
+        // The child's output between the last line that was read and the kill.
         let said =
             lines.map_while(Result::ok).filter_map(|line| line.strip_prefix("durable ")?.trim().parse().ok());
         durable = said.max().unwrap_or(durable).max(durable);

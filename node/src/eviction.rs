@@ -1,9 +1,10 @@
-//! Keeps the node within `maxmemory`: decides when keys are evicted and for how long. `engine/memory.rs` says what counts
-//! and how much of it may stay, and `store/eviction.rs` chooses the keys.
+//! Keeps the node within `maxmemory` by deciding when keys are evicted and for how long. `engine/memory.rs`
+//! defines which memory counts and how much is allowed, and the store's `eviction` module chooses the keys.
 //!
-//! A command that may need memory evicts first, before it takes its lanes. If its time runs out, the command runs anyway and
-//! a background task evicts the rest. Until that has caught up, a command evicts only what was added since the last one, so
-//! lowering `maxmemory` slows no client down and writers cannot outrun eviction.
+//! A command that may need memory evicts first, before it locks its lanes. If its time runs out, the command
+//! runs anyway and a background task evicts the rest. Until that task has caught up, each command evicts only
+//! the memory added since the previous one. So lowering `maxmemory` slows no client down, and writers cannot
+//! outrun eviction.
 
 use crate::config::memory::policy;
 use crate::config::{Config, Key};
@@ -15,20 +16,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-/// No worker evicts for longer at a stretch, whatever `maxmemory-eviction-tenacity` says.
+/// The longest time that a worker evicts without a break, regardless of `maxmemory-eviction-tenacity`.
 const STRETCH_MAX: Duration = Duration::from_millis(20);
-/// A writer that is far above the limit waits so long for another thread that is evicting.
+/// How long a writer waits for another evicting thread when memory is far above the limit.
 const WAIT_MAX: Duration = STRETCH_MAX.saturating_mul(2);
-/// Memory is far above a limit when it exceeds it by this part.
+/// Memory is far above the limit when the excess is more than the limit divided by this number.
 const FAR: usize = 32;
-/// Eviction goes below the limit by this part of it, so that the next few writes need none.
+/// Eviction frees an extra margin of the limit divided by this number, so that the next few writes need no
+/// eviction.
 const MARGIN: usize = 1024;
-/// And by at most so many bytes.
+/// The upper bound on that extra margin.
 const MARGIN_MAX: usize = 8 * 1024;
-/// Memory goes back to the system after the background task has freed at least so much, and an eighth of the data.
+/// Memory is returned to the operating system after the background task has freed at least this many bytes,
+/// and at least an eighth of the data.
 const GIVE_BACK_MIN: usize = 16 << 20;
 
-/// Whether a command that may need more memory can run; evicts for it. The caller should hold no lane.
+/// Evicts keys for a command that may need more memory, and returns whether the command can run. The caller
+/// should hold no lane.
 #[inline]
 pub(crate) fn make_room(core: &NodeCore) -> bool {
     core.engine.memory.limit().is_none() || make_room_within_limit(core)
@@ -44,13 +48,14 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
         return true;
     }
     if !may_evict(core) {
-        // The command is redirected, held or refused for the same reason, which tells its client more than OOM.
+        // The command will be redirected, paused or refused for the same reason, which is more useful to the
+        // client than OOM.
         return true;
     }
     let is_far = used - goal > limit / FAR;
     let evictor = if is_far { state.evictor.try_lock_for(WAIT_MAX) } else { state.evictor.try_lock() };
     let Some(mut evictor) = evictor else { return true };
-    // The thread that was waited for may have changed it.
+    // The thread that held the evictor may have changed this value.
     let level = state.level.load(Relaxed);
     let stretch = if level == 0 { stretch(core.config()) } else { STRETCH_MAX };
     let progress = evict(core, &mut evictor, policy, limit.max(level), stretch);
@@ -69,7 +74,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
     }
 }
 
-/// Whether the node may change data at this moment.
+/// Returns whether the node may change data at this moment.
 fn may_evict(core: &NodeCore) -> bool {
     let now = core.now();
     core.engine.serving.covers(now)
@@ -79,14 +84,16 @@ fn may_evict(core: &NodeCore) -> bool {
         && !core.engine.log.lacks_replicas()
 }
 
-/// How long one eviction may take, on Redis' scale: 50 us for each point of tenacity up to 10, then 15% more for each.
+/// Returns how long one eviction may take, on Redis' scale: 50 us for each point of tenacity up to 10, then
+/// 15% more for each further point.
 fn stretch(config: &Config) -> Duration {
     let tenacity = config.size(Key::MaxmemoryEvictionTenacity).min(100) as u32;
     let linear = Duration::from_micros(50) * tenacity.min(10);
     (10..tenacity).fold(linear, |time, _| time * 23 / 20).min(STRETCH_MAX)
 }
 
-/// Evicts until the data fits into `goal` or the time is over, and notes how far that has come.
+/// Evicts until the data fits into `goal` bytes or `stretch` has elapsed, and records the progress in the
+/// shared state.
 fn evict(
     core: &NodeCore,
     evictor: &mut Option<Evictor>,
@@ -116,7 +123,8 @@ fn evict(
         }
     };
     let (state, used) = (&core.eviction, core.engine.memory.counted());
-    // The lowest memory since it was first noted: it rises only after eviction has caught up.
+    // Keep the lowest memory use since the value was first set. It can rise again only after eviction has
+    // caught up.
     let lowest =
         |noted: &AtomicUsize| Some(noted.load(Relaxed)).filter(|it| *it != 0).map_or(used, |it| it.min(used));
     match progress {
@@ -130,7 +138,7 @@ fn evict(
     progress
 }
 
-/// Sets the access clock, and has the store follow the memory settings.
+/// Updates the access clock, and applies the memory settings to the store.
 pub(crate) fn follow_settings(engine: &Engine) {
     let config = &engine.config;
     let number = |key| u32::try_from(config.size(key)).unwrap_or(u32::MAX);
@@ -146,13 +154,13 @@ pub(crate) fn follow_settings(engine: &Engine) {
     engine.lanes.settle_memory(config.size(Key::Maxmemory));
 }
 
-/// Whether the policy is one of the two LFU policies.
+/// Returns whether the policy is one of the two LFU policies.
 #[must_use]
 pub(crate) fn counts_frequency(config: &Config) -> bool {
     policy(config).is_some_and(|policy| policy.order == Order::Lfu)
 }
 
-/// The background task: runs until it is dropped.
+/// Runs the background eviction task. Never returns.
 pub(crate) async fn run(core: Arc<NodeCore>) {
     loop {
         follow_settings(&core.engine);
@@ -172,12 +180,12 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
             core.lanes().give_memory_back();
         }
         core.eviction.note_exceeded(core.engine.memory.is_above_threshold(), core.now());
-        // Either way it is time to look again.
+        // Check again after either a notification or the timeout.
         let _ = tokio::time::timeout(Usage::TICK, core.eviction.wake.notified()).await;
     }
 }
 
-/// Evicts for one stretch if the node is above its limit. Says whether there is more to do.
+/// Evicts for one time slice if the node is above its limit. Returns whether there is more to evict.
 fn catch_up(core: &NodeCore) -> bool {
     let is_due = core.engine.memory.needs_background_eviction() && may_evict(core);
     let Some(policy) = policy(core.config()).filter(|_| is_due) else {
@@ -185,7 +193,7 @@ fn catch_up(core: &NodeCore) -> bool {
         core.eviction.blocked_at.store(0, Relaxed);
         return false;
     };
-    // If a command is evicting for longer than that, the next tick comes back here.
+    // If a command holds the evictor for longer than a time slice, try again at the next tick.
     let Some(mut evictor) = core.eviction.evictor.try_lock_for(stretch(core.config())) else {
         return false;
     };

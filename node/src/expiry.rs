@@ -1,10 +1,14 @@
-//! Decides when expired keys and hash fields are removed though no command asks for them. `store/expiry.rs` removes them.
+//! Active expiry: decides when to remove expired keys and hash fields that no command has accessed.
+//! `node/store/src/expiry/mod.rs` performs the removal.
 //!
-//! * A write removes expired data from its lanes in proportion to the deadlines that it sets: [`after_write`].
+//! * A write removes expired data from its lanes in proportion to the deadlines that it sets:
+//!   [`after_write`].
 //! * A node at `maxmemory` removes expired data before it evicts a key or refuses a write: [`make_room`].
-//! * The sweep removes the rest, ten times a second, in up to a quarter of one worker's time: [`run`].
+//! * A background sweep removes the rest, ten times a second, using up to a quarter of one worker's time:
+//!   [`run`].
 //!
-//! Removals are effects like any other (rule `primary-expires-keys`); a slot of which this node is not the primary is left alone.
+//! Removals are logged as ordinary effects, and happen only in slots for which this node is the primary (rule
+//! `primary-expires-keys`).
 
 use crate::core::NodeCore;
 use crate::engine::flush;
@@ -15,22 +19,25 @@ use capstan_proto::env::Boot;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the sweep looks at every lane.
+/// The interval between sweeps over all lanes.
 const ROUND: Duration = Duration::from_millis(100);
-/// The sweep leaves other tasks this many times as much time as it takes.
+/// The ratio of the time left to other tasks to the sweep's own time.
 const OTHERS_SHARE: u32 = 3;
-/// The sweep yields after this long, however long the other tasks have run.
+/// Maximum time that the sweep runs without yielding, however long the other tasks have run.
 const SLICE_MAX: Duration = Duration::from_millis(1);
-/// Steps of the sweep while it holds a lane.
+/// The number of expiry steps that the sweep performs each time it locks a lane.
 const STEPS_PER_HOLD: usize = 128;
-/// A write removes expired data for this long before it evicts keys.
+/// Maximum time that a write spends on removing expired data before it evicts keys.
 const BEFORE_EVICTION: Duration = Duration::from_millis(1);
-/// A write that would be refused removes expired data for this long. If there is still more, the write runs.
+/// Maximum time that a write spends on removing expired data before it is refused. If expired data remains
+/// after that, the write is allowed.
 const BEFORE_REFUSAL: Duration = Duration::from_millis(20);
-/// While expired data lies in busy lanes, writes run until memory exceeds the limit by this fraction of it.
+/// While expired data remains in busy lanes, writes are allowed until memory exceeds the limit by
+/// `limit / BUSY_EXCESS_DIVISOR`.
 const BUSY_EXCESS_DIVISOR: usize = 32;
 
-/// Whether the node may delete expired data now. A primary whose lease is over changes nothing (rule `check-under-lane-lock`).
+/// Returns whether the node may delete expired data now. A primary whose lease has expired must not change
+/// anything (rule `check-under-lane-lock`).
 fn may_expire(core: &NodeCore) -> bool {
     let clock = core.engine.env.clock.as_ref();
     !core.disk.is_loading()
@@ -44,8 +51,8 @@ pub(crate) fn after_write(core: &NodeCore, data: &mut Data<'_>) {
     data.pay_expiry_debt(|| may_expire(core));
 }
 
-/// Whether a command that may need more memory can run. Removes expired data for it, and then evicts. The caller should
-/// hold no lane.
+/// Frees memory if needed, first by removing expired data and then by evicting. Returns whether a command
+/// that may allocate can run. The caller should hold no lane.
 #[inline]
 pub(crate) fn make_room(core: &NodeCore) -> bool {
     core.engine.memory.limit().is_none() || make_room_within_limit(core)
@@ -67,7 +74,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
         }
 }
 
-/// Removes expired data until the data fits into `limit` bytes, or for `time_max`.
+/// Removes expired data until the data fits in `limit` bytes, or until `time_max` has passed.
 fn reclaim(core: &NodeCore, limit: usize, time_max: Duration) -> Reclaimed {
     let (clock, mut began) = (&core.engine.env.clock, None);
     loop {
@@ -82,7 +89,7 @@ fn reclaim(core: &NodeCore, limit: usize, time_max: Duration) -> Reclaimed {
     }
 }
 
-/// Sweeps until the future is dropped.
+/// Runs the background sweep until the future is dropped.
 pub(crate) async fn run(core: Arc<NodeCore>) {
     let clock = &core.engine.env.clock;
     loop {
@@ -108,7 +115,8 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 /// Sweeps a lane under one lock acquisition, and returns whether there is more to do. Skips a lane that a long command holds.
 fn sweep_lane(core: &NodeCore, number: usize) -> bool {
     let now = core.engine.wall_time();
-    // A lane with nothing due is taken too: that brings its access up to date, as after a promotion.
+    // Lock the lane even if nothing is due, because that updates its slots' access, for example after a
+    // promotion.
     let lane = match core.lanes().may_have_expired(number, now) {
         true => core.lanes().enter(number).ok(),
         false => core.lanes().try_lock(number),
@@ -163,7 +171,8 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Runs a round in holds of 50 us, with other tasks taking `others_us` at each yield. Returns the sweep's percentage.
+    /// Simulates a round in which each lock is held for 50 us and other tasks take `others_us` at each yield.
+    /// Returns the sweep's share of the time, in percent.
     fn share_of_a_round(others_us: u64) -> u128 {
         let mut now = Boot(0);
         let mut pace = Pace::new(now);

@@ -1,5 +1,5 @@
-//! Delivers what the lanes observe: keyspace events to subscribers, and invalidations to tracking clients. Also the task that
-//! keeps the tracking tables tidy.
+//! Delivers the events that lanes report: keyspace events to subscribers, and invalidations to tracking
+//! clients. Also contains the task that cleans up the tracking tables.
 
 use crate::config::Key;
 use crate::core::NodeCore;
@@ -14,17 +14,17 @@ use std::time::Duration;
 
 /// How often the lease and the limit of tracked keys are checked.
 const TICK: Duration = Duration::from_millis(50);
-/// The keys of departed clients are swept out once in so many ticks at most.
+/// The minimum number of ticks between two sweeps for the keys of departed clients.
 const SWEEP_TICKS: u32 = 10;
-/// So many keys are evicted from a lane's tracking table in one hold.
+/// Maximum number of keys evicted from a lane's tracking table each time the lane is locked.
 const EVICTIONS_A_HOLD: usize = 64;
 
-/// Puts `notify-keyspace-events` in force.
+/// Applies the `notify-keyspace-events` setting.
 pub(crate) fn follow_settings(engine: &Engine) {
     loop {
         let letters = engine.config.text(Key::NotifyKeyspaceEvents);
         engine.lanes.observers().select(Class::parse(&letters).unwrap_or_default());
-        // Of two concurrent changes the later one must stay.
+        // Repeat if the setting changed meanwhile, so that the later of two concurrent changes wins.
         if letters == engine.config.text(Key::NotifyKeyspaceEvents) {
             return;
         }
@@ -68,13 +68,14 @@ impl Listener for NodeCore {
     }
 }
 
-/// Runs until it is dropped.
+/// Runs the background tasks for tracking and for delayed keyspace events. Never returns.
 pub(crate) async fn run(core: Arc<NodeCore>) {
     let publish = |event: &Event| publish(&core, event.channels, event.db, event.name, &event.key);
     tokio::join!(follow_lease(&core), tidy(&core), held::run(&core.engine, &core.held_events, publish));
 }
 
-/// Empties the clients' caches when the lease ends. Another node may take over then, and this one may never hear of it.
+/// Invalidates all client-side caches when the lease ends. Another node may then take over without this node
+/// ever learning of it.
 async fn follow_lease(core: &NodeCore) {
     let mut held: Option<Tenure> = None;
     loop {
@@ -122,7 +123,8 @@ async fn enforce_limit(core: &NodeCore) {
     }
 }
 
-/// Removes departed clients from the tracking tables. Returns false if a long command kept it out of a lane.
+/// Removes departed clients from the tracking tables. Returns `false` if a lane was skipped because a long
+/// command held it.
 async fn sweep(core: &NodeCore) -> bool {
     if core.lanes().observers().tracked_keys() == 0 {
         return true;

@@ -1,4 +1,5 @@
-//! Clients that wait for elements: who is served, in which order, and how a wait ends otherwise.
+//! Tests of blocking commands: which clients are served, in which order, and the other ways in which a wait
+//! ends.
 
 mod wire;
 
@@ -10,7 +11,7 @@ use capstan_proto::env::{Boot, UnixMs};
 use capstan_proto::slot::Slot;
 use wire::{Client, Node, Parts, Value, wait_until};
 
-/// Sends a command that waits, and returns once the node counts `waiting` of them.
+/// Sends a blocking command, and returns once the node has `waiting` blocked clients.
 fn block(node: &Node, command: &str, waiting: usize) -> Client {
     let mut client = node.client();
     client.send(command);
@@ -22,7 +23,7 @@ fn block(node: &Node, command: &str, waiting: usize) -> Client {
 fn those_who_wait_are_served_in_the_order_in_which_they_came() {
     let node = Node::start(&[]);
     let mut waiting: Vec<Client> = (1..=5).map(|n| block(&node, "BLPOP list 0", n)).collect();
-    // One command feeds three of them, and nothing of what they took is seen in its wake.
+    // One command serves three of the clients, and later commands do not see the elements that they took.
     assert_eq!(node.client().ask("RPUSH list a b c"), Value::Integer(3));
     for (client, element) in waiting.iter_mut().zip(["a", "b", "c"]) {
         assert_eq!(client.read().expect("served").texts(), ["list", element]);
@@ -81,7 +82,7 @@ fn an_element_that_is_pushed_while_its_taker_leaves_stays() {
     let held = lanes.lock_long(lanes.of(slot));
     drop(gone);
     wait_until("its wait has ended", || node.core.blocking.count() == 0);
-    // Whoever had the lane before it left still finds it in the queue.
+    // A command that locked the lane before the client disconnected still finds the client in the queue.
     let mut data = Data::new(lanes, Locked::One(held), 0, UnixMs(0));
     let key = Key { bytes: b"list", slot, hash: lanes.hash(b"list") };
     data.apply(key, Change::List(list::Change::Push { end: End::Left, value: b"a" }));
@@ -117,7 +118,8 @@ fn what_is_sent_behind_a_waiting_command_runs_after_it() {
 
 #[test]
 fn a_chain_of_moves_is_served_in_one_go() {
-    // Keys of different slots, so of different lanes most likely: an emulated node serves them all the same.
+    // The keys are in different slots, and probably in different lanes. A standalone node still serves the
+    // whole chain.
     let node = Node::start(&[]);
     let mut last = block(&node, "BLPOP c 0", 1);
     let mut second = block(&node, "BLMOVE b c LEFT RIGHT 0", 2);
@@ -199,7 +201,7 @@ fn a_time_that_is_over_and_client_unblock_end_a_wait() {
         assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id}")), Value::Integer(0));
         wait_until("nobody waits", || node.core.blocking.count() == 0);
     }
-    // What nobody waits for any more stays.
+    // With no client blocked any more, the element stays in the list.
     client.ask("RPUSH nokey a");
     assert_eq!(client.ask("LLEN nokey"), Value::Integer(1));
 }
@@ -226,7 +228,7 @@ fn when_the_role_changes_or_the_slot_leaves_those_who_wait_are_told() {
     let mut leaves = block(&node, "BLPOP leaves 0", 2);
     let gone = Slot::of_key(b"leaves");
     node.core.engine.lanes.lock(node.core.engine.lanes.of(gone)).set_access(gone, Access::Elsewhere);
-    // A slot whose clients are held for a hand-over may stay.
+    // A slot that is paused for a hand-over may still stay on this node.
     let stays_here = Slot::of_key(b"stays");
     node.core.engine.lanes.lock(node.core.engine.lanes.of(stays_here)).set_access(stays_here, Access::Held);
     blocking::release_all(&node.core.engine, &node.core.blocking, Why::SlotsLeft);

@@ -1,4 +1,5 @@
-//! What redis-cli's cluster manager makes of a node alone, and that such a node keeps its id with its folder.
+//! Tests of a standalone node as a cluster of one: how `redis-cli --cluster` sees it, and that its id is
+//! stored in its data directory.
 
 mod wire;
 
@@ -6,7 +7,7 @@ use capstan_testkit::deadline::OutputInTime;
 use std::process::Command;
 use wire::{Node, Parts};
 
-/// Runs `redis-cli --cluster VERB ADDRESS MORE...`; its exit code and what it printed.
+/// Runs `redis-cli --cluster VERB ADDRESS MORE...`. Returns whether it succeeded, and its output.
 fn manager(node: &Node, verb: &str, more: &[&str]) -> (bool, String) {
     let mut command = Command::new("redis-cli");
     command.args(["--cluster", verb, &node.address.to_string()]).args(more);

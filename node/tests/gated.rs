@@ -1,4 +1,4 @@
-//! Clients of a node whose log is read: replies wait for the batcher, and nothing about that shows.
+//! Tests of a node whose log has a reader: replies wait for the batcher, and clients notice no difference.
 
 mod wire;
 
@@ -17,7 +17,8 @@ fn logged() -> Node {
     node.core.engine.log.open_epoch(ShardEpoch(1));
     node.core.engine.serving.set_epoch(ShardEpoch(1));
     node.core.engine.log.set_wanted(Wanted::Yes);
-    // Nobody answers it here. Without this its replies would wait once a test takes longer than that may last (rule `isolation-withholds-replies`).
+    // No replica or meta group responds here. Without this grant, a slow test would have its replies withheld
+    // (rule `isolation-withholds-replies`).
     node.core.engine.log.is_granted(Boot(u64::MAX));
     node
 }
@@ -87,7 +88,7 @@ fn a_client_that_does_not_read_its_replies_bounds_what_waits_and_gets_all_of_it_
     let writer = std::thread::spawn(move || {
         (0..rounds).try_for_each(|i| writing.write_all(format!("SET a {i}\r\nGET big\r\n").as_bytes()))
     });
-    // Others are served meanwhile.
+    // Other clients are served meanwhile.
     for _ in 0..100 {
         client.ok("SET b 1");
     }
@@ -167,7 +168,7 @@ fn a_pipeline_behind_a_write_is_executed_no_faster_than_its_replies_are_taken() 
     let mut reply = vec![0; 9 + 100_000 + 2];
     for read in 1..=READS {
         greedy.read_exact(&mut reply).expect("a value");
-        // The sockets of both sides take some megabytes, the node half of one.
+        // The socket buffers on both sides hold a few megabytes, and the node half a megabyte.
         let executed = (node.core.engine.stats.processed.load(Relaxed) - before) as usize;
         assert!(executed < read + 200, "{executed} executed, {read} read");
     }

@@ -1,4 +1,5 @@
-//! A lane that is held for long: whoever does not need it goes on, and whoever leaves waits for nobody.
+//! Tests with a lane that is held for a long time: commands that do not need it continue, and a disconnecting
+//! client does not wait for it.
 
 mod wire;
 
@@ -15,7 +16,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 use wire::{Client, Node, PATIENCE, Parts, Value, settings, wait_until};
 
-/// More than the node has workers: if each of them stopped one, nobody would be left.
+/// More than the node has workers: if each client blocked a worker, none would be left.
 const CLIENTS: usize = 5;
 
 fn clients(node: &Node) -> Vec<Client> {
@@ -37,7 +38,7 @@ fn what_looks_at_the_whole_node_is_answered_while_a_long_command_holds_a_lane() 
         assert_eq!(client.ask("DBSIZE"), Value::Integer(2));
         assert_eq!(client.ask("RANDOMKEY").string(), "b", "the other one cannot be looked at");
         client.ok("CONFIG RESETSTAT");
-        // A scan ends its call before the lane, and does not begin the next one there.
+        // SCAN ends its call before the held lane, and does not start the next call there.
         let next = client.ask("SCAN 0 COUNT 1000").list()[0].string();
         assert_ne!(next, "0");
         client.send(&format!("SCAN {next} COUNT 1000"));
@@ -114,7 +115,7 @@ fn a_write_is_answered_while_a_long_command_of_another_lane_has_written_and_goes
     assert_eq!(node.client().ask("GET a").string(), "1");
 }
 
-/// A list that takes long to search, in a lane before the last one.
+/// Creates a list that is slow to search, in a lane other than the last.
 fn long_list(client: &mut Client) {
     (0..10).for_each(|_| drop(client.ask(&format!("RPUSH a{}", " x".repeat(1000)))));
 }
@@ -152,7 +153,7 @@ fn whoever_looks_at_the_whole_node_and_waits_for_a_lane_leaves_the_others_their_
     }
 }
 
-/// The letters around a file that SYNC gives.
+/// The length of the marker before and after the file that SYNC sends.
 const MARK: usize = 40;
 
 #[test]
@@ -169,7 +170,7 @@ fn who_waits_for_an_answer_is_not_idle_however_long_that_takes() {
         let list = admin.ask("CLIENT LIST").string();
         ["cmd=lpos", "cmd=keys", "cmd=sync"].iter().all(|command| list.contains(command))
     });
-    // Silent for less long than the others.
+    // This client is inactive for a shorter time than the others.
     let mut idle = node.client();
     idle.ask("PING");
     admin.ok("CONFIG SET timeout 1");
@@ -181,7 +182,7 @@ fn who_waits_for_an_answer_is_not_idle_however_long_that_takes() {
     let mut file = Vec::new();
     copy.0.stream.read_to_end(&mut file).expect("a file");
     assert!(file.len() > 2 * MARK && file.ends_with(&file["$EOF:".len()..][..MARK]), "it was cut off");
-    // Nor are they idle a moment later, for having been silent all the time.
+    // The time that they spent waiting must not make them idle right afterwards either.
     wait_until("they count as heard of", || {
         let clients = node.core.clients.list();
         clients.iter().filter(|client| client.last_used() >= answered).count() >= 2
@@ -230,7 +231,7 @@ fn a_lane_that_is_asked_for_long_work_without_end_still_serves_the_others() {
                 while !stop.load(SeqCst) {
                     asked.fetch_add(1, SeqCst);
                     let held = node.core.engine.lanes.lock_long(number);
-                    // The other one stands behind this one before it lets go.
+                    // Wait until the other thread is queued for the lane before releasing it.
                     while asked.load(SeqCst) < 2 && !stop.load(SeqCst) {
                         std::thread::yield_now();
                     }
@@ -244,7 +245,7 @@ fn a_lane_that_is_asked_for_long_work_without_end_still_serves_the_others() {
     });
 }
 
-/// A long command ends, whatever happens elsewhere.
+/// The time after which a simulated long command ends, whatever the other threads do.
 const LONG: Duration = Duration::from_millis(200);
 
 #[test]
@@ -262,7 +263,7 @@ fn who_needs_several_lanes_gets_them_though_long_commands_take_turns_in_them_wit
                     let held = node.core.engine.lanes.lock_long(number);
                     last.store(number, SeqCst);
                     let began = RealClock.boot();
-                    // Until the other lane is held.
+                    // Wait until the other lane is held.
                     while last.load(SeqCst) == number
                         && !stop.load(SeqCst)
                         && RealClock.boot().since(began) < LONG
@@ -291,7 +292,7 @@ fn who_waits_for_one_of_several_lanes_keeps_nobody_from_the_others() {
         let held = lanes.lock_long(5);
         let all = scope.spawn(|| {
             let wanted = |lane| {
-                // It has come as far as the lane that it has to wait for.
+                // The thread has reached the lane that it must wait for.
                 let _ = (lane == 5).then(|| arrived.send(()));
                 true
             };
@@ -310,7 +311,7 @@ fn who_waits_for_one_of_several_lanes_keeps_nobody_from_the_others() {
 fn who_wants_several_lanes_and_who_wants_others_never_wait_for_each_other() {
     let lanes = Arc::new(Lanes::new(8, 1, 0));
     let (done, all) = mpsc::channel();
-    // No scope: if they wait for each other, the test ends all the same.
+    // The threads are not scoped, so that the test ends even if they deadlock.
     for thread in 0..4u32 {
         let (lanes, done) = (lanes.clone(), done.clone());
         std::thread::spawn(move || {
@@ -327,15 +328,16 @@ fn who_wants_several_lanes_and_who_wants_others_never_wait_for_each_other() {
 
 #[test]
 fn one_pipeline_does_not_keep_its_worker_from_the_other_clients() {
-    // Replies that are short, and some that fill the buffer again and again.
+    // Test both short replies and replies that repeatedly fill the buffer.
     for len in [1, 20_000] {
         let node = Node::on(1, settings(&[]));
         node.client().ask_args(&[b"SET", b"a", &vec![b'x'; len]]);
-        // The long ones fit into the socket: it never lets the worker wait.
+        // The long replies fit into the socket buffer, so the worker never waits for the socket.
         let gets = if len == 1 { 30_000 } else { 80 };
         let (mut first, mut other) = (node.client(), node.client());
         other.ask("PING");
-        // Held for a moment, as far as the worker knows: it waits for the lane, and has no other client served.
+        // To the worker this looks like a brief hold: it blocks on the lane, and serves no other client
+        // meanwhile.
         let held = node.core.engine.lanes.lock(lane(&node, "a"));
         first.0.send(format!("SET b 1\n{}", "GET a\n".repeat(gets)).as_bytes()).expect("sent");
         wait_until("the pipeline has begun", || node.core.engine.lanes.by_database()[0].keys == 2);
@@ -364,7 +366,7 @@ fn a_long_command_lets_those_pass_first_who_have_waited_for_the_one_before() {
     let mut context = Context::from_waker(Waker::noop());
     assert!(turn.as_mut().poll(&mut context).is_pending());
     drop(held);
-    // This one never comes, so the next long command waits for as long as it would for any.
+    // This waiter never takes its turn, so the next long command waits for the full time limit.
     let began = RealClock.boot();
     drop(lanes.lock_long(0));
     assert!(RealClock.boot().since(began) > Duration::from_millis(1));

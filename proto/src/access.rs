@@ -1,6 +1,7 @@
-//! Admin roles: who may ask what of the meta group without the cluster secret. Plain values and their messages.
+//! Admin roles and credentials, which give access to the meta group without the cluster secret, and their
+//! protobuf conversions.
 //!
-//! A token is 256 random bits, so one round of SHA-256 is all that its stored form needs.
+//! A token is 256 random bits, so a single round of SHA-256 is enough for its stored form.
 
 use crate::env::{Random, UnixMs};
 use crate::rpc::convert::BadMessage;
@@ -9,28 +10,28 @@ use sha2::{Digest, Sha256};
 use std::fmt;
 use std::str::FromStr;
 
-/// What every token begins with, so that people and secret scanners recognise one.
+/// The prefix of every token, so that people and secret scanners can recognise it.
 const TOKEN_PREFIX: &str = "capstan_";
 const TOKEN_BYTES: usize = 32;
-/// The longest name, in characters: the limit of a common name in X.509.
+/// The maximum length of a name, in characters. This is the limit of a common name in X.509.
 const NAME_MAX: usize = 64;
 
-/// What an administrator may do. Each role contains those before it.
+/// What an administrator may do. Each role includes the permissions of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Only reads.
+    /// May only read.
     Viewer,
-    /// Also does what loses no data: failovers, moves, drains, restarts.
+    /// May also run operations that lose no data: failovers, moves, drains and restarts.
     Operator,
-    /// Also destroys data and grants access.
+    /// May also destroy data and grant access.
     Owner,
 }
 
 impl Role {
-    /// From the least to the most.
+    /// All roles, from least to most privileged.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Owner];
 
-    /// As flags and messages spell it.
+    /// Returns the role's name as used in flags and messages.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -60,14 +61,14 @@ impl FromStr for Role {
 pub enum Kind {
     /// With a bearer token.
     Token,
-    /// With a client certificate, known by the common name of its subject.
+    /// With a client certificate, identified by the common name of its subject.
     Certificate,
 }
 
 impl Kind {
     const ALL: [Self; 2] = [Self::Token, Self::Certificate];
 
-    /// As messages spell it.
+    /// Returns the kind's name as used in messages.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -76,7 +77,7 @@ impl Kind {
         }
     }
 
-    /// What stands before the name in the history.
+    /// Returns the prefix of an author's name in the history.
     const fn prefix(self) -> &'static str {
         match self {
             Self::Token => "token:",
@@ -84,14 +85,15 @@ impl Kind {
         }
     }
 
-    /// The kind and the name in an author of the history, if that is an [`Identity`].
+    /// Splits the author of a history entry into kind and name. Returns `None` if the author is not an
+    /// [`Identity`].
     #[must_use]
     pub fn of_author(author: &str) -> Option<(Self, &str)> {
         Self::ALL.into_iter().find_map(|kind| Some((kind, author.strip_prefix(kind.prefix())?)))
     }
 }
 
-/// A named token or a certificate name. It is displayed as the history names it.
+/// A token name or a certificate name. `Display` formats it as it appears in the history.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
     kind: Kind,
@@ -99,7 +101,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Checks the name.
+    /// Creates an identity. If `name` is invalid, the error describes the valid names.
     pub fn new(kind: Kind, name: &str) -> Result<Self, &'static str> {
         let fits = (1..=NAME_MAX).contains(&name.chars().count());
         let (is_valid, rule) = match kind {
@@ -115,7 +117,6 @@ impl Identity {
         (fits && is_valid).then(|| Self { kind, name: name.to_owned() }).ok_or(rule)
     }
 
-    /// Token or certificate.
     #[must_use]
     pub const fn kind(&self) -> Kind {
         self.kind
@@ -128,13 +129,13 @@ impl fmt::Display for Identity {
     }
 }
 
-/// A bearer token. It has neither `Debug` nor `Display`.
+/// A bearer token. It implements neither `Debug` nor `Display`, so that it is not logged by accident.
 #[derive(Clone)]
 #[allow(missing_debug_implementations)]
 pub struct Token(String);
 
 impl Token {
-    /// A new one.
+    /// Generates a random token.
     #[must_use]
     pub fn draw(random: &dyn Random) -> Self {
         let mut bytes = [0; TOKEN_BYTES];
@@ -142,7 +143,7 @@ impl Token {
         Self(bytes.iter().fold(TOKEN_PREFIX.to_owned(), |text, byte| format!("{text}{byte:02x}")))
     }
 
-    /// The token in a text, without white space around it; `None` if it has another form.
+    /// Parses a token, ignoring surrounding whitespace. Returns `None` if `text` is not a well-formed token.
     #[must_use]
     pub fn from_text(text: &str) -> Option<Self> {
         let digits = text.trim().strip_prefix(TOKEN_PREFIX)?;
@@ -150,13 +151,13 @@ impl Token {
         is_valid.then(|| Self(text.trim().to_owned()))
     }
 
-    /// Its text, to show it once or to send it.
+    /// Returns the token's secret text, to be shown once or sent to a server.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// What the cluster state keeps.
+    /// Returns the hash that the cluster state stores instead of the token.
     #[must_use]
     pub fn hash(&self) -> TokenHash {
         TokenHash(Sha256::digest(&self.0).into())
@@ -173,29 +174,27 @@ impl fmt::Debug for TokenHash {
     }
 }
 
-/// Who has which role.
+/// The role granted to an identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credential {
-    /// Who.
     pub identity: Identity,
-    /// What they may do.
     pub role: Role,
-    /// Set for a token, and only for one.
+    /// The token's hash; `None` for a certificate.
     pub hash: Option<TokenHash>,
-    /// When it got this role.
+    /// When the role was granted.
     pub granted: UnixMs,
-    /// The author of that change.
+    /// The author of the grant.
     pub granted_by: String,
 }
 
 impl Credential {
-    /// One that is to be granted. The state adds the time and the author.
+    /// Creates a credential for a grant request. The cluster state fills in the time and the author.
     #[must_use]
     pub fn asked(identity: Identity, role: Role, hash: Option<TokenHash>) -> Self {
         Self { identity, role, hash, granted: UnixMs::default(), granted_by: String::new() }
     }
 
-    /// As an answer shows it: without the hash.
+    /// Converts to the message used in responses, which omits the hash.
     #[must_use]
     pub fn shown(&self) -> v1::Credential {
         v1::Credential {
@@ -206,7 +205,7 @@ impl Credential {
         }
     }
 
-    /// As the log and snapshots keep it.
+    /// Converts to the message stored in the Raft log and in snapshots, which includes the hash.
     #[must_use]
     pub fn stored(&self) -> v1::Credential {
         let token_sha256 = self.hash.map(|hash| hash.0.to_vec().into()).unwrap_or_default();
@@ -214,12 +213,12 @@ impl Credential {
     }
 }
 
-/// One change of the credentials.
+/// A change to the credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AccessChange {
     /// Adds a token, or gives a certificate name a role.
     Grant(Credential),
-    /// Removes one.
+    /// Removes a credential.
     Revoke(Identity),
 }
 

@@ -1,37 +1,38 @@
-//! Values as bytes: one version byte, then bincode (little endian, varint), with a limit on every length.
+//! Versioned binary encoding: one version byte, then bincode (little endian, varint), with a size limit on
+//! decoding.
 //!
-//! This is the one place that knows bincode. A format that changes gets a new version byte and keeps the decoder of
-//! the old one; bincode itself cannot tell the difference.
+//! This is the only module that uses bincode. Bincode cannot detect a change of format, so a changed format
+//! gets a new version byte and keeps the decoder for the old one.
 
 use bincode::config;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The most that one value may claim to need while it is read.
+/// The maximum number of bytes that decoding one value may claim.
 pub const DECODE_LIMIT: usize = 256 << 20;
 
-/// Why bytes were not the value that was expected.
+/// Why a value could not be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// Nothing there, not even a version.
+    /// The input is empty.
     #[error("no bytes where a version byte was expected")]
     Empty,
-    /// Written by another version of the format.
+    /// The input has another format version.
     #[error("format version {found}, but this version reads {known}")]
     Version {
-        /// What the first byte said.
+        /// The version byte of the input.
         found: u8,
-        /// What was asked for.
+        /// The expected version.
         known: u8,
     },
-    /// The bytes are not such a value.
+    /// The input is not a valid encoding of the type.
     #[error("corrupt or unrecognised data: {0}")]
     Malformed(String),
-    /// The value ended before the bytes did.
+    /// The input has this many extra bytes after the value.
     #[error("{0} bytes left after the value")]
     Trailing(usize),
 }
 
-/// Writes `version`, then the value.
+/// Encodes `version`, followed by `value`.
 pub fn encode<T: Serialize>(version: u8, value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![version];
     bincode::serde::encode_into_std_write(value, &mut bytes, config::standard())
@@ -39,7 +40,7 @@ pub fn encode<T: Serialize>(version: u8, value: &T) -> Result<Vec<u8>, CodecErro
     Ok(bytes)
 }
 
-/// Reads a value that [`encode`] wrote with this version. All bytes must belong to it.
+/// Decodes a value that [`encode`] wrote with `version`. Trailing bytes are an error.
 pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, CodecError> {
     let (&found, body) = bytes.split_first().ok_or(CodecError::Empty)?;
     if found != version {

@@ -1,21 +1,22 @@
-//! What the cluster state records of a member's copy of its shard (rule `wait-for-holders`), from feature level 6 on.
+//! What the cluster state records about each member's copy of its shard's data (rule `wait-for-holders`),
+//! from feature level 6 on.
 
 use crate::rpc::v1;
 
 /// Whether a member keeps its shard on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum DiskLog {
-    /// It has not said so since it joined the shard.
+    /// The member has not reported this since it joined the shard.
     #[default]
     Unknown,
-    /// It does, or did at some time since it joined.
+    /// The member keeps a WAL, or has kept one at some time since it joined.
     Kept,
-    /// It never has: its copy ends with its process.
+    /// The member has never kept a WAL, so its copy is lost when its process exits.
     Absent,
 }
 
 impl DiskLog {
-    /// What is recorded once the member has said whether it keeps a log now.
+    /// Returns the value to record after the member has reported whether it currently keeps a WAL.
     #[must_use]
     pub const fn after(self, is_kept: bool) -> Self {
         match (self, is_kept) {
@@ -25,28 +26,32 @@ impl DiskLog {
     }
 }
 
-/// A member's copy. All of it is reset when the node leaves its shard.
+/// The state of a member's copy. All fields are reset when the node leaves its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Holding {
     /// Whether the copy outlives the process.
     pub log: DiskLog,
-    /// The primary has not heard this replica for a node timeout, and has taken writes that it lacks.
+    /// The primary has had no contact with this replica for a node timeout, and has accepted writes that the
+    /// replica lacks.
     pub missed_writes: bool,
-    /// The node has started in another directory than before, which may be an older copy. Cleared by a promotion or a sync.
+    /// The node has restarted in a different directory, which may contain an older copy. Cleared by a
+    /// promotion or a sync.
     pub directory_replaced: bool,
-    /// It was the primary, and its successor was not a connected replica: what only it has is more than the tail of a failover,
-    /// and is never deleted by age (rule `set-aside-only-copy`). Cleared by a promotion or a sync.
+    /// The node was the primary, and its successor was not a connected replica. Data that only this node has
+    /// is therefore more than the tail of a failover, and is never deleted by age (rule
+    /// `set-aside-only-copy`). Cleared by a promotion or a sync.
     pub passed_over: bool,
 }
 
 impl Holding {
-    /// The same for a member that is up to date from now on.
+    /// Returns the record for a member that is now up to date: `log` is kept, and all flags are cleared.
     #[must_use]
     pub const fn current(self) -> Self {
         Self { log: self.log, missed_writes: false, directory_replaced: false, passed_over: false }
     }
 
-    /// Nothing for the default, so that a row below level 6 has the bytes that older releases write.
+    /// Returns `None` for the default value, so that below level 6 a row is encoded exactly as in older
+    /// releases.
     pub(crate) fn to_wire(self) -> Option<v1::Holding> {
         let Self { log, missed_writes, directory_replaced, passed_over } = self;
         let log = match log {

@@ -6,17 +6,17 @@ use crate::rpc::v1;
 use crate::settings::{MIN_IN_SYNC, WRITE_SAFETY};
 use crate::topology::{ShardRow, Topology};
 
-/// When a primary replies.
+/// When a primary replies to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum WriteSafety {
-    /// When it has sent a write to its replicas.
+    /// As soon as it has sent the write to its replicas.
     Async,
     /// When the in-sync set has acknowledged everything that the reply depends on (I7, I8).
     Strict,
 }
 
 impl WriteSafety {
-    /// The value of the setting.
+    /// Returns the value of the `write-safety` setting for this mode.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -25,45 +25,46 @@ impl WriteSafety {
         }
     }
 
-    /// Reads a value of the setting, in its canonical form.
+    /// Parses a value of the `write-safety` setting, which must be in canonical form.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         [Self::Async, Self::Strict].into_iter().find(|safety| safety.name() == name)
     }
 
-    /// The name under which the setting is set for one shard. An empty value returns the shard to the cluster's.
+    /// Returns the setting name that overrides `write-safety` for one shard. Setting it to an empty value
+    /// removes the override.
     #[must_use]
     pub fn setting_of(shard: ShardId) -> String {
         format!("{WRITE_SAFETY}@{shard}")
     }
 
-    /// The shard that such a name is for.
+    /// Returns the shard named in a per-shard setting name, or `None` for any other name.
     #[must_use]
     pub fn shard_of(setting: &str) -> Option<ShardId> {
         setting.strip_prefix(WRITE_SAFETY)?.strip_prefix('@')?.parse().ok()
     }
 }
 
-/// One incarnation of a replica.
+/// A member of an in-sync set: one incarnation of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
-    /// The node.
     pub node: NodeId,
-    /// The incarnation that has acknowledged.
+    /// The incarnation that acknowledged the writes.
     pub incarnation: Incarnation,
 }
 
 /// The replicas that hold every write which a strict shard has acknowledged. The primary holds them too, and is not listed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct InSyncSet {
-    /// Grows with every change. A proposal names the revision that it replaces, so a late one is rejected (rule `wait-before-proposing`).
+    /// Incremented with every change. A proposal names the revision that it replaces, so a stale proposal is
+    /// rejected (rule `wait-before-proposing`).
     pub revision: u64,
-    /// In order; empty in an asynchronous shard.
+    /// Sorted. Empty in an asynchronous shard.
     pub members: Vec<Member>,
 }
 
 impl InSyncSet {
-    /// The next revision.
+    /// Returns the next revision of the set, with the given members.
     #[must_use]
     pub fn replaced_by(&self, members: impl IntoIterator<Item = Member>) -> Self {
         let mut members: Vec<Member> = members.into_iter().collect();
@@ -71,24 +72,24 @@ impl InSyncSet {
         Self { revision: self.revision.saturating_add(1), members }
     }
 
-    /// The incarnation in which a node is a member.
+    /// Returns the incarnation of `node` that is in the set, or `None` if the node is not a member.
     #[must_use]
     pub fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
         self.members.iter().find(|member| member.node == node).map(|member| member.incarnation)
     }
 }
 
-/// A shard's part of strict mode.
+/// A shard's strict-mode state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Safety {
-    /// Its own `write-safety`; without one the cluster's applies.
+    /// The shard's own `write-safety`. With `None`, the cluster-wide setting applies.
     pub own: Option<WriteSafety>,
-    /// Its in-sync set.
     pub in_sync: InSyncSet,
 }
 
 impl Safety {
-    /// Nothing for the default, so that a row below level 6 has the bytes that older releases write.
+    /// Returns `None` for the default value, so that below level 6 a row is encoded exactly as in older
+    /// releases.
     pub(crate) fn to_wire(&self) -> Option<v1::ShardSafety> {
         let strict = self.own.map(|own| own == WriteSafety::Strict);
         (*self != Self::default()).then(|| v1::ShardSafety { strict, in_sync: Some((&self.in_sync).into()) })
@@ -125,20 +126,20 @@ impl TryFrom<v1::InSyncSet> for InSyncSet {
 }
 
 impl Topology {
-    /// The `write-safety` of a shard.
+    /// Returns the effective `write-safety` of a shard.
     #[must_use]
     pub fn write_safety(&self, shard: &ShardRow) -> WriteSafety {
         let of_cluster = || self.settings.get(WRITE_SAFETY).and_then(|name| WriteSafety::named(name));
         shard.safety.own.or_else(of_cluster).unwrap_or(WriteSafety::Async)
     }
 
-    /// Whether it is `strict`.
+    /// Returns whether the shard is in strict mode.
     #[must_use]
     pub fn is_strict(&self, shard: &ShardRow) -> bool {
         self.write_safety(shard) == WriteSafety::Strict
     }
 
-    /// How many replicas a shard needs in its in-sync set to take writes.
+    /// Returns how many replicas a shard needs in its in-sync set to accept writes.
     #[must_use]
     pub fn min_in_sync(&self, shard: &ShardRow) -> u64 {
         if self.is_strict(shard) { self.setting_number(MIN_IN_SYNC) } else { 0 }

@@ -1,19 +1,20 @@
-//! Slots on their way from one shard to another: what the cluster state says of it. Plain values.
+//! The cluster state's records of slots that are moving between shards.
 //!
-//! Two ways lead from one owner to the next, and both end in the same record, a [`Migration`]. Tools that know Redis open a
-//! slot on both sides ([`Mark`]), move its keys one by one, and then name the new owner; that is a migration of slots that
-//! must be empty by then. An operator of this cluster names slots and a target, and the shards copy what is in them. Either
-//! way the source stops serving before anybody else may (rule `owner-stops-first`), and only a commit says how it ended (rule `commit-ends-attempt`).
+//! Slots can move in two ways, and both are recorded as a [`Migration`]. Redis tools open a slot on both
+//! sides ([`Mark`]), move its keys one by one, and then name the new owner; the slot must be empty by then.
+//! Alternatively, an operator names slots and a target, and the shards copy the keys themselves. In both
+//! cases the source stops serving before the target starts (rule `owner-stops-first`), and only a commit
+//! determines the outcome (rule `commit-ends-attempt`).
 
 use crate::ids::{AttemptId, ConfigEpoch, ShardId};
 use crate::slot::{Slot, SlotRange};
 
-/// Which migration: attempts are numbered by the shard that gives.
+/// The id of a migration. Attempts are numbered per source shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MigrationId {
-    /// The shard that owns the slots until the end.
+    /// The shard that owns the slots until the migration completes.
     pub source: ShardId,
-    /// Its number there.
+    /// The attempt number within the source shard.
     pub attempt: AttemptId,
 }
 
@@ -23,56 +24,56 @@ impl std::fmt::Display for MigrationId {
     }
 }
 
-/// Slots that are about to leave a shard.
+/// A migration in progress: slots that are about to leave a shard.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Migration {
-    /// Which.
     pub id: MigrationId,
-    /// Who owns the slots afterwards; nobody, if they are given up.
+    /// The new owner of the slots, or `None` if they become unassigned.
     pub target: Option<ShardId>,
-    /// All of them, in order and apart from each other.
+    /// The slots, as sorted, disjoint ranges.
     pub slots: Vec<SlotRange>,
-    /// What becomes of the keys.
+    /// What happens to the keys.
     pub way: Way,
 }
 
-/// What becomes of the keys in slots that leave.
+/// What happens to the keys of migrating slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Way {
-    /// The target copies them while the source serves; clients wait only for the last of it.
+    /// The target copies the keys while the source keeps serving. Clients are paused only for the final part.
     Copied,
-    /// They have left one by one: if one is still there, the migration is undone.
+    /// The keys have already been moved one by one. If any key remains, the migration is aborted.
     Emptied,
-    /// They stay where they are, and nobody serves them.
+    /// The keys stay on the source, which no longer serves them.
     Left,
 }
 
-/// A slot that is open on one side: keys that are missing there are looked for on the other.
+/// A shard's MIGRATING or IMPORTING mark on an open slot. A key that is missing on the source is looked up on
+/// the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mark {
-    /// Its owner sends clients on for what it does not have.
+    /// The slot's owner redirects clients with ASK for keys that it does not have.
     Migrating {
-        /// To this shard.
+        /// The target shard.
         to: ShardId,
     },
-    /// Its next owner serves those who were sent on.
+    /// The slot's next owner serves clients that were redirected with ASK.
     Importing {
-        /// From this shard.
+        /// The source shard.
         from: ShardId,
     },
 }
 
-/// What a node without a shard has been told to bring along when it joins.
+/// The slots and config epoch assigned to a node that has no shard yet. They take effect when it joins.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Staged {
-    /// Slots, in order and apart from each other.
+    /// The slots, as sorted, disjoint ranges.
     pub slots: Vec<SlotRange>,
-    /// The epoch that clients are to see; 0: none was named.
+    /// The config epoch that clients will see, or 0 if none was set.
     pub config_epoch: ConfigEpoch,
 }
 
 impl Migration {
-    /// Whether it moves this slot.
+    /// Returns whether the migration includes `slot`.
     #[must_use]
     pub fn has(&self, slot: Slot) -> bool {
         self.slots.iter().any(|range| range.has(slot))
@@ -80,7 +81,7 @@ impl Migration {
 }
 
 impl Staged {
-    /// Whether it says nothing.
+    /// Returns whether neither slots nor a config epoch are staged.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

@@ -4,7 +4,8 @@ use crate::ids::{NodeId, ShardId};
 use crate::migration::MigrationId;
 use crate::topology::Topology;
 
-/// Digits shown of an id that is not in the cluster state; the command line accepts them as a name.
+/// The number of digits shown for an id that is not in the cluster state. The command line accepts such a
+/// prefix as a name.
 const SHOWN_DIGITS: usize = 8;
 
 fn short(id: impl ToString) -> String {
@@ -12,7 +13,7 @@ fn short(id: impl ToString) -> String {
 }
 
 impl Topology {
-    /// A node's `host:port`, or the start of its id if it is unknown.
+    /// Returns a node's `host:port`, or a prefix of its id if the node is unknown.
     #[must_use]
     pub fn node_name(&self, node: NodeId) -> String {
         let Some(row) = self.nodes.get(&node) else { return short(node) };
@@ -22,19 +23,19 @@ impl Topology {
         }
     }
 
-    /// A shard's number, or the start of its id if it is unknown.
+    /// Returns a shard's number, or a prefix of its id if the shard is unknown.
     #[must_use]
     pub fn shard_name(&self, shard: ShardId) -> String {
         self.shards.get(&shard).map_or_else(|| short(shard), |row| row.number.to_string())
     }
 
-    /// `3 of shard 1`.
+    /// Returns a migration's name, such as `3 of shard 1`.
     #[must_use]
     pub fn migration_name(&self, migration: MigrationId) -> String {
         self.with_names(&migration.to_string())
     }
 
-    /// A text with the ids of known nodes and shards replaced by their names.
+    /// Replaces the ids of known nodes and shards in `text` with their names.
     #[must_use]
     pub fn with_names(&self, text: &str) -> String {
         let is_gap = |c: char| !c.is_ascii_alphanumeric();

@@ -1,20 +1,23 @@
-//! Failure marks: what the cluster state records of a node that the meta leader does not hear, from feature level 6 on.
+//! Failure marks: what the cluster state records about a node whose heartbeats do not reach the meta leader,
+//! from feature level 6 on.
 //!
-//! The marks are for clients, which see them in the CLUSTER replies. They prove nothing: no failover and no deletion rests on them.
+//! The marks exist for clients, which see them in CLUSTER replies. They prove nothing, so no failover or
+//! deletion depends on them.
 
 use crate::rpc::v1;
 
 /// The failure marks of one incarnation of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Reach {
-    /// No heartbeat has come from it for a node timeout. Cleared by its next one.
+    /// No heartbeat has arrived for a node timeout. Cleared by the next heartbeat.
     pub unreachable: bool,
-    /// A failover replaced it as the primary without a handover, and it has not been back since.
+    /// A failover replaced the node as primary without a handover, and the node has not returned since.
     pub deposed: bool,
 }
 
 impl Reach {
-    /// Nothing for the default, so that a row below level 6 has the bytes that older releases write.
+    /// Returns `None` for the default value, so that below level 6 a row is encoded exactly as in older
+    /// releases.
     pub(crate) fn to_wire(self) -> Option<v1::Reach> {
         (self != Self::default())
             .then_some(v1::Reach { unreachable: self.unreachable, deposed: self.deposed })

@@ -1,35 +1,31 @@
-//! The settings of a cluster: one row each, with its default, its form and the check of a value.
+//! The table of cluster-wide settings, with the default, format and validation of each.
 //!
-//! Settings of one node are not here: they belong to the node's own configuration. Values travel as text in their
-//! canonical form. From feature level 6 on a reset to the default is stored too, so that no node's configuration undoes it.
+//! Per-node settings are part of the node's configuration instead. Values are stored and sent as text in
+//! canonical form. From feature level 6 on, a reset to the default is stored too, so that no node's
+//! configuration can undo it.
 
 use crate::level::Level;
 use crate::timing::{LEASE_TTL_CEILING_MS, LEASE_TTL_DEFAULT_MS, LEASE_TTL_FLOOR_MS};
 use crate::topology::Topology;
 
-/// The longest value that any setting takes.
+/// The maximum length of a setting's value.
 pub const VALUE_MAX: usize = 256;
 
-/// The form of a setting's value.
+/// The format of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// A whole number within bounds.
+    /// An integer in `min..=max`.
     Number {
-        /// The least.
         min: u64,
-        /// The most.
         max: u64,
     },
-    /// A number below `floor` is accepted and becomes `floor`, which is said so.
+    /// An integer up to `max`. A value below `floor` is accepted, raised to `floor` and reported as clamped.
     Clamped {
-        /// What a lower number becomes.
         floor: u64,
-        /// The most.
         max: u64,
     },
-    /// A number of bytes, also with `kb`, `mb`, `gb` as in Redis' configuration.
+    /// A number of bytes, with an optional suffix such as `kb`, `mb` or `gb`, as in Redis' configuration.
     Bytes {
-        /// The most.
         max: u64,
     },
     /// `yes` or `no`.
@@ -38,78 +34,77 @@ pub enum Form {
     Word(&'static [&'static str]),
 }
 
-/// One setting of the cluster.
+/// The definition of a cluster-wide setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClusterSetting {
-    /// Its name, as in CONFIG.
+    /// The name, as used in CONFIG.
     pub name: &'static str,
-    /// Its default, in canonical form.
+    /// The default value, in canonical form.
     pub default: &'static str,
-    /// What it takes.
     pub form: Form,
-    /// What a number counts: `ms`, `s`, `bytes`, nothing.
+    /// The unit of a numeric value: `ms`, `s`, `bytes`, or empty.
     pub unit: &'static str,
-    /// What it does, in a line.
+    /// A one-line description.
     pub about: &'static str,
 }
 
-/// A value that was accepted.
+/// A validated value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accepted {
     /// The value in its canonical form.
     pub value: String,
-    /// It lay below the floor, which it has become.
+    /// Whether the value was below the floor and has been raised to it.
     pub clamped: bool,
 }
 
-/// The lease TTL, as Redis users know it.
+/// The lease TTL, under the name that Redis users know.
 pub const NODE_TIMEOUT: &str = "cluster-node-timeout";
 /// Whether one slot without an owner stops the whole cluster.
 pub const FULL_COVERAGE: &str = "cluster-require-full-coverage";
-/// Whether reads go on while the cluster is down.
+/// Whether reads are served while the cluster is down.
 pub const READS_WHEN_DOWN: &str = "cluster-allow-reads-when-down";
-/// Whether a primary without a replica gets one of another shard.
+/// Whether a primary without a replica gets one from another shard.
 pub const REPLICA_MIGRATION: &str = "cluster-allow-replica-migration";
-/// How many replicas that other shard keeps.
+/// How many replicas a shard must keep when one of them migrates.
 pub const MIGRATION_BARRIER: &str = "cluster-migration-barrier";
 /// For how many node timeouts a replica may have been disconnected and still be promoted automatically.
 pub const VALIDITY_FACTOR: &str = "cluster-replica-validity-factor";
-/// How many replicas a primary must have to take writes.
+/// How many replicas a primary must have to accept writes.
 pub const MIN_REPLICAS_TO_WRITE: &str = "min-replicas-to-write";
-/// After how many seconds of silence a replica does not count for that.
+/// After how many seconds without a response a replica stops counting for `min-replicas-to-write`.
 pub const MIN_REPLICAS_MAX_LAG: &str = "min-replicas-max-lag";
 /// Whether replies wait for the in-sync set.
 pub const WRITE_SAFETY: &str = "write-safety";
-/// How many replicas a strict shard needs in that set to take writes.
+/// How many replicas a strict shard needs in its in-sync set to accept writes.
 pub const MIN_IN_SYNC: &str = "min-in-sync";
-/// How long a member of that set may owe an acknowledgement.
+/// How long a replica may take to acknowledge a write before it leaves the in-sync set.
 pub const STALLED_MEMBER_TIMEOUT: &str = "stalled-member-timeout";
-/// How long a planned change may hold commands back.
+/// How long a planned failover or a migration may pause clients.
 pub const HOLD_LIMIT: &str = "hold-limit";
-/// How many bytes of log a replica may lack and still be promoted at once.
+/// How many bytes of log a replica may lack and still be promoted immediately.
 pub const FAILOVER_MAX_LOSS: &str = "failover-max-loss";
-/// How long a member is waited for that may have more on its disk.
+/// How long a failover waits for the primary to restart if all replicas lag by more than `failover-max-loss`.
 pub const RESTART_WAIT: &str = "restart-wait";
-/// How many events are kept.
+/// How many events the history keeps.
 pub const HISTORY_LENGTH: &str = "history-length";
-/// For how many seconds nodes keep log that checkpoints have made needless.
+/// For how many seconds nodes keep WAL that a checkpoint has made obsolete.
 pub const LOG_RETENTION: &str = "log-retention";
-/// How many bytes of it each keeps at most.
+/// The maximum number of bytes of obsolete WAL that each node keeps.
 pub const LOG_RETENTION_SIZE: &str = "log-retention-size";
-/// How many bytes a second a node copies to other shards.
+/// The maximum number of bytes per second that a node sends in slot migrations.
 pub const MIGRATION_RATE: &str = "migration-rate";
-/// To how many migrations a node gives at a time, and of how many it takes.
+/// How many migrations a node may send at a time, and how many it may receive.
 pub const MIGRATIONS_PER_NODE: &str = "migrations-per-node";
-/// The mark of a `capstan create` that has not yet moved the slots of its first shard to the others.
+/// A marker that is set while `capstan create` has not yet moved slots from the first shard to the others.
 pub const UNFINISHED_CREATE: &str = "unfinished-create";
-/// The mark of a restore that has not finished: when its backup was taken, in Unix milliseconds.
+/// A marker that is set during a restore. Its value is the time of the backup, in Unix milliseconds.
 pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 
 const DAY_MS: u64 = 86_400_000;
 /// The start of the description of a setting that is stored but not acted on.
 const NO_EFFECT: &str = "No effect";
 
-/// All settings of the cluster, by name.
+/// All cluster-wide settings, sorted by name.
 pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: "cluster-allow-reads-when-down",
@@ -165,7 +160,7 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         default: "16777216",
         form: Form::Bytes { max: 1 << 40 },
         unit: "bytes",
-        about: "Replication lag up to which a replica is promoted without waiting for the primary to restart",
+        about: "Maximum replication lag at which a replica is promoted without waiting for the primary to restart",
     },
     ClusterSetting {
         name: HISTORY_LENGTH,
@@ -193,21 +188,21 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         default: "17179869184",
         form: Form::Bytes { max: 1 << 44 },
         unit: "bytes",
-        about: "Most old WAL that each node keeps for log-retention",
+        about: "Maximum size of old WAL that each node keeps for log-retention",
     },
     ClusterSetting {
         name: MIGRATION_RATE,
         default: "0",
         form: Form::Bytes { max: 1 << 40 },
         unit: "bytes",
-        about: "Most data per second that a node sends in slot migrations; 0 means no limit",
+        about: "Maximum bytes per second that a node sends in slot migrations; 0 means no limit",
     },
     ClusterSetting {
         name: MIGRATIONS_PER_NODE,
         default: "2",
         form: Form::Number { min: 1, max: 16 },
         unit: "",
-        about: "Concurrent slot migrations that a node sends, and that it receives",
+        about: "Maximum number of concurrent slot migrations per node in each direction",
     },
     ClusterSetting {
         name: MIN_IN_SYNC,
@@ -260,8 +255,8 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
     },
 ];
 
-/// Marks of verbs that take several steps. They are committed like settings, and are no configuration: no list of settings, no
-/// exported file and no restore carries them.
+/// Progress markers of multi-step subcommands. They are committed like settings but are not configuration, so
+/// lists of settings, exported files and restores omit them.
 static MARKS: &[ClusterSetting] = &[
     ClusterSetting {
         name: UNFINISHED_CREATE,
@@ -279,7 +274,7 @@ static MARKS: &[ClusterSetting] = &[
     },
 ];
 
-/// Whether a name is that of a mark, and not of a setting for operators.
+/// Returns whether `name` is a progress marker rather than a setting for operators.
 #[must_use]
 pub fn is_mark(name: &str) -> bool {
     MARKS.iter().any(|row| row.name.eq_ignore_ascii_case(name))
@@ -289,13 +284,13 @@ const _: () =
     assert!(LEASE_TTL_DEFAULT_MS == 5000, "the default of cluster-node-timeout stands in its row as text");
 
 impl ClusterSetting {
-    /// The setting with this name; case does not matter.
+    /// Looks up a setting or progress marker by case-insensitive name.
     #[must_use]
     pub fn find(name: &str) -> Option<&'static Self> {
         CLUSTER_SETTINGS.iter().chain(MARKS).find(|row| row.name.eq_ignore_ascii_case(name))
     }
 
-    /// From which level on everybody knows it.
+    /// Returns the feature level that introduced the setting.
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
@@ -306,13 +301,14 @@ impl ClusterSetting {
         }
     }
 
-    /// Whether this version stores the setting but does not act on it.
+    /// Returns whether this version stores the setting but does not act on it.
     #[must_use]
     pub fn has_no_effect(&self) -> bool {
         self.about.starts_with(NO_EFFECT)
     }
 
-    /// The value in its canonical form, or what would be one. The empty text stands for the default.
+    /// Validates `text` and converts it to canonical form. An empty text means the default. The error
+    /// describes the valid values.
     pub fn check(&self, text: &str) -> Result<Accepted, String> {
         let text = text.trim();
         let text = if text.is_empty() { self.default } else { text };
@@ -342,7 +338,7 @@ impl ClusterSetting {
         Ok(Accepted { value: (*word).to_owned(), clamped: false })
     }
 
-    /// What the setting takes, in words.
+    /// Describes the valid values of the setting, for error messages.
     #[must_use]
     pub fn want(&self) -> String {
         let unit = if self.unit.is_empty() { String::new() } else { format!(" ({})", self.unit) };
@@ -360,9 +356,9 @@ impl ClusterSetting {
     }
 }
 
-/// The known name that a mistyped one most likely means.
+/// Returns the name in `known` that `typed` is most likely a misspelling of, if any is close.
 pub fn closest<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    /// A shorter part of a name matches too many.
+    /// The minimum length for a substring match. Shorter substrings match too many names.
     const PART_MIN: usize = 6;
     let typed = typed.chars().take(VALUE_MAX).collect::<String>().to_ascii_lowercase().replace('_', "-");
     let scored = known.into_iter().map(|name| (strsim::osa_distance(&typed, name), name));
@@ -372,14 +368,16 @@ pub fn closest<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Opt
     near.min().map(|(_, name)| name)
 }
 
-/// ` (did you mean 'NAME'?)` for a mistyped setting of the cluster; empty if no name is close.
+/// Returns ` (did you mean 'NAME'?)` for a mistyped cluster-wide setting, or an empty string if no name is
+/// close.
 #[must_use]
 pub fn suggestion(typed: &str) -> String {
     let name = closest(typed, CLUSTER_SETTINGS.iter().map(|row| row.name)).filter(|name| *name != typed);
     name.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default()
 }
 
-/// Redis' memory sizes: `k`, `m`, `g` are powers of 1000, `kb`, `mb`, `gb` powers of 1024.
+/// Parses a Redis memory size: `k`, `m` and `g` are powers of 1000, and `kb`, `mb` and `gb` are powers
+/// of 1024.
 fn bytes_of(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, suffix) = text.split_at(digits);
@@ -397,27 +395,28 @@ fn bytes_of(text: &str) -> Option<u64> {
 }
 
 impl Topology {
-    /// The value of a setting of the cluster, its default if it is not set, nothing if there is no such setting.
+    /// Returns the value of a cluster-wide setting, or its default if it is not set. Returns `None` for an
+    /// unknown name.
     #[must_use]
     pub fn setting(&self, name: &str) -> Option<&str> {
         let row = ClusterSetting::find(name)?;
         Some(self.settings.get(row.name).map_or(row.default, String::as_str))
     }
 
-    /// The settings that differ from their defaults, with their values.
+    /// Returns the names and values of the settings that differ from their defaults.
     pub fn changed_settings(&self) -> impl Iterator<Item = (&String, &String)> {
         self.settings.iter().filter(|(name, value)| {
             !is_mark(name) && ClusterSetting::find(name).is_none_or(|row| row.default != value.as_str())
         })
     }
 
-    /// Whether a yes-or-no setting is on.
+    /// Returns whether a yes/no setting is `yes`.
     #[must_use]
     pub fn setting_on(&self, name: &str) -> bool {
         self.setting(name) == Some("yes")
     }
 
-    /// The number that a setting holds; 0 for one that holds none.
+    /// Returns the value of a numeric setting, or 0 if the setting is unknown or not numeric.
     #[must_use]
     pub fn setting_number(&self, name: &str) -> u64 {
         self.setting(name).and_then(|text| text.parse().ok()).unwrap_or_default()

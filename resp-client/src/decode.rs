@@ -3,16 +3,16 @@
 use crate::Value;
 use bytes::{Buf, Bytes, BytesMut};
 
-/// What a decoder accepts of one reply.
+/// Limits on the size of one reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// The longest string.
+    /// Maximum length of a string.
     pub bulk_bytes_max: usize,
-    /// The longest line: a header, a status, an error, a number.
+    /// Maximum length of a line: a header, status, error or number.
     pub line_bytes_max: usize,
-    /// How many values one reply may hold in all.
+    /// Maximum total number of values in one reply.
     pub values_max: usize,
-    /// How deep they may be nested.
+    /// Maximum nesting depth.
     pub depth_max: usize,
 }
 
@@ -22,20 +22,20 @@ impl Default for Limits {
     }
 }
 
-/// Why bytes are not a reply. The connection cannot be used after this.
+/// The reason why the input is not a valid reply. The connection cannot be used afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// No RESP type begins with this byte.
     #[error("a reply begins with byte {0:#04x}")]
     UnknownType(u8),
-    /// A length or a number that is none.
+    /// An invalid length or number.
     #[error("bad number in a line of type '{kind}': \"{text}\"", kind = .0, text = .1.escape_debug())]
     BadNumber(char, String),
-    /// A string is not followed by CR LF, or a line holds a CR alone.
+    /// A string is not followed by CR LF, or a line contains a lone CR.
     #[error("CR LF missing")]
     MissingCrLf,
-    /// A limit of the decoder was passed.
-    #[error("reply passes the limit of {1} {0}")]
+    /// A limit of the decoder was exceeded.
+    #[error("reply exceeds the limit of {1} {0}")]
     TooMuch(&'static str, usize),
     /// A verbatim string without its format, or a boolean that is neither t nor f.
     #[error("malformed {0}")]
@@ -48,7 +48,7 @@ enum ListKind {
     Set,
     Push,
     Map,
-    /// An attribute: read and dropped, it belongs to the value that follows.
+    /// An attribute, which annotates the next value. It is parsed and discarded.
     Attribute,
 }
 
@@ -72,12 +72,12 @@ enum Dialect {
     Replica,
 }
 
-/// Turns bytes as they arrive into values.
+/// An incremental decoder from bytes to values.
 pub struct Decoder {
     dialect: Dialect,
     limits: Limits,
     buffer: BytesMut,
-    /// So many bytes of the buffer are known to hold no line end.
+    /// Length of the buffer's prefix that is known to contain no line ending.
     scanned: usize,
     expect: Expect,
     stack: Vec<Frame>,

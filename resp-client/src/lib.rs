@@ -24,29 +24,29 @@ pub enum Value {
     Simple(Bytes),
     /// `-`: an error line.
     Error(Bytes),
-    /// `:`
+    /// `:`: an integer.
     Integer(i64),
-    /// `$`: bytes.
+    /// `$`: a bulk string.
     Bulk(Bytes),
     /// `_`, `$-1` or `*-1`.
     Null,
-    /// `*`
+    /// `*`: an array.
     Array(Vec<Value>),
-    /// `%`, in the order sent.
+    /// `%`: a map, in the order sent.
     Map(Vec<(Value, Value)>),
-    /// `~`, in the order sent.
+    /// `~`: a set, in the order sent.
     Set(Vec<Value>),
-    /// `>`: out of band.
+    /// `>`: an out-of-band push.
     Push(Vec<Value>),
-    /// `,`
+    /// `,`: a double.
     Double(f64),
-    /// `#`
+    /// `#`: a boolean.
     Boolean(bool),
-    /// `(`: decimal digits.
+    /// `(`: a big number, as decimal digits.
     BigNumber(Bytes),
-    /// `=`: three letters of format and a text.
+    /// `=`: a verbatim string, as a three-letter format and the text.
     Verbatim([u8; 3], Bytes),
-    /// `!`
+    /// `!`: a bulk error.
     BulkError(Bytes),
 }
 

@@ -1,4 +1,5 @@
-//! The client's codec: what is written is read back, in any pieces; garbage is refused without harm.
+//! Tests of the client's codec: values round-trip however they are split, and invalid input is rejected
+//! safely.
 
 use super::*;
 use proptest::collection::vec;

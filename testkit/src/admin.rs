@@ -1,4 +1,4 @@
-//! Subcommands of `capstan` against a meta group, each as a process of its own.
+//! Runs `capstan` subcommands against a meta group, each as a separate process.
 
 use crate::deadline::OutputInTime;
 use serde_json::Value;
@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 /// What a subcommand needs to reach a meta group.
 #[derive(Debug, Clone)]
 pub struct Admin {
-    /// The program.
+    /// Path of the `capstan` binary.
     pub binary: PathBuf,
     /// The meta servers, as `--meta` takes them.
     pub meta: String,

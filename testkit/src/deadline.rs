@@ -8,10 +8,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// No command of a test runs longer, even on an overloaded machine.
+/// Default deadline. No command in a test should run longer, even on an overloaded machine.
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// Kills a child process unless it is dropped in time.
+/// Kills a child process unless this guard is dropped before the deadline.
 pub struct Deadline {
     cancel: mpsc::Sender<()>,
     watchdog: JoinHandle<bool>,

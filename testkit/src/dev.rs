@@ -15,14 +15,14 @@ use std::process::{Command, Output};
 /// The distance from the first data node's port to the first meta server's.
 pub const META_OFFSET: u16 = 50;
 
-/// What `capstan dev` is asked for.
+/// The size of the cluster that `capstan dev` starts.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape {
-    /// Shards, each with one primary.
+    /// Number of shards.
     pub shards: u16,
-    /// Replicas of each.
+    /// Replicas per shard.
     pub replicas: u16,
-    /// Meta servers.
+    /// Number of meta servers.
     pub meta: u16,
 }
 
@@ -39,9 +39,9 @@ impl Shape {
 
 /// A running cluster. It is stopped with SIGTERM when it is dropped.
 pub struct DevCluster {
-    /// `capstan dev` itself.
+    /// The `capstan dev` process.
     pub process: Process,
-    /// Subcommands against it.
+    /// Runs subcommands against this cluster.
     pub admin: Admin,
     base: u16,
     shape: Shape,

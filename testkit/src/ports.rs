@@ -1,7 +1,7 @@
-//! Ports for the servers of tests. No port is handed out twice, neither in one test process nor in two that run at once.
+//! Allocates ports for test servers. No port is handed out twice, even across concurrent test processes.
 //!
-//! A process reserves a block of ports by binding an abstract Unix socket that is named after it. Such a name has the scope of
-//! a port, the network namespace, and the kernel releases it when the process exits.
+//! A process reserves a block of ports by binding an abstract Unix socket named after the block. Like a port,
+//! that name is scoped to the network namespace, and the kernel releases it when the process exits.
 
 use capstan_proto::env::{Random, RealRandom};
 use std::collections::BTreeSet;
@@ -12,7 +12,8 @@ use std::os::unix::net::{self, UnixDatagram};
 
 /// The distance from a client port to its peer port.
 pub const PEER_OFFSET: u16 = 10_000;
-/// Client ports are 11000-20999 and peer ports 21000-30999: apart from each other, and below the ephemeral range.
+/// The first client port. Client ports are 11000-20999 and peer ports 21000-30999, both below the ephemeral
+/// range.
 const FIRST: u16 = 11_000;
 const BLOCK: u16 = 100;
 const BLOCKS: u16 = PEER_OFFSET / BLOCK;
@@ -20,7 +21,8 @@ const BLOCKS: u16 = PEER_OFFSET / BLOCK;
 /// Client ports that this process has reserved, with their peer ports.
 struct Block {
     first: u16,
-    /// These count as in use even while nothing listens: a server may be about to start, or be down for a while.
+    /// Ports that were handed out. They count as in use even while nothing listens, because a server may be
+    /// about to start or temporarily down.
     given: BTreeSet<u16>,
     _reservation: UnixDatagram,
 }

@@ -1,4 +1,5 @@
-//! Child processes that are stopped when they are dropped, and standalone servers: a node of ours, or a redis-server to compare with.
+//! Child processes that are stopped on drop, and standalone servers: a Capstan node, or a redis-server to
+//! compare with.
 
 use crate::deadline::WaitInTime;
 use crate::ports::local;
@@ -16,18 +17,18 @@ use std::time::Duration;
 pub use crate::ports::{free_port, free_ports};
 pub use crate::wait::wait_until;
 
-/// For the environment of a cluster: a stall of this machine's disk is no reason for a failover.
+/// Environment variables that keep a disk stall on the test machine from causing a failover.
 pub const PATIENT: [(&str, &str); 1] = [("CAPSTAN_DISK_PATIENCE", "0")];
-/// A dropped process has so long to stop before it is killed.
+/// How long a dropped process may take to stop before it is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(20);
 
 /// A child process.
 pub struct Process {
-    /// For its pipes.
+    /// The underlying child, exposed for access to its pipes.
     pub child: Child,
-    /// The signal that it gets when it is dropped: SIGKILL, unless this is changed.
+    /// The signal sent on drop. Defaults to SIGKILL.
     pub stop_with: Signal,
-    /// Its log, and the length that the file had when it started.
+    /// The log file, and its length when the process started.
     log: (PathBuf, usize),
 }
 

@@ -1,7 +1,7 @@
-//! Skips a test that needs something this machine lacks, so that the skip can be seen and counted.
+//! Skips a test that needs something this machine lacks, in a way that can be seen and counted.
 //!
-//! Rust's test harness has no skip at run time, and hides what a passing test prints. These functions write
-//! `SKIPPED: TEST: REASON` past the harness's capture. With `CI` set they fail the test instead.
+//! Rust's test harness cannot skip at run time, and hides the output of passing tests. These functions write
+//! `SKIPPED: TEST: REASON`, bypassing the output capture. If `CI` is set, they fail the test instead.
 
 use crate::process::on_path;
 use std::io::Write;

@@ -4,7 +4,7 @@ use capstan_proto::env::{Clock, RealClock};
 use std::io;
 use std::time::Duration;
 
-/// Nothing that must happen by itself takes longer, even on a busy machine.
+/// Timeout for a condition that is expected to become true, even on a busy machine.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
 /// Polls until there is a value, or the time is over.

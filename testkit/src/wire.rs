@@ -1,6 +1,6 @@
-//! A blocking connection that returns each reply as the bytes that arrived, as a value, or as text.
+//! A blocking connection that returns each reply as raw bytes, as a value, or as text.
 //!
-//! It does not retry or follow redirects: that would hide the differences that comparing tests look for.
+//! It does not retry or follow redirects, which would hide the differences that comparison tests look for.
 
 use crate::wait::LIMIT;
 use bytes::BytesMut;
@@ -11,12 +11,11 @@ use std::time::Duration;
 
 pub use capstan_resp_client::{Value, info_field};
 
-/// One connection.
+/// A blocking RESP connection.
 pub struct Wire {
-    /// The socket.
     pub stream: TcpStream,
     decoder: Decoder,
-    /// What has arrived since the end of the last reply that was returned.
+    /// Bytes received after the last reply that was returned.
     arrived: BytesMut,
 }
 

@@ -1,4 +1,4 @@
-//! The consistency checker of the tutorial on a thread of its own, beside whatever a test does to a cluster.
+//! Runs the tutorial's consistency checker on its own thread while a test operates on a cluster.
 
 use crate::operator::LIMIT;
 use capstan_jepsen::cluster::ClusterClient;
@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between two keys: what is looked for is a wrong value, not speed.
+/// Delay between keys. The checker looks for wrong values, so speed does not matter.
 const PAUSE: Duration = Duration::from_millis(1);
-/// So many keys are counted in each slot: some can have moved, and others not.
+/// Several keys per slot, so that a slot can be partly moved.
 pub(crate) const KEYS_A_SLOT: usize = 3;
 
 /// The key with this number in a slot. The first ones are the checker's.
@@ -24,7 +24,7 @@ pub(crate) fn key(slot: u16, number: usize) -> String {
 /// A checker, which runs until this is dropped.
 pub(crate) struct Counting {
     seen: Arc<Mutex<Tally>>,
-    /// What a fault has excused.
+    /// The errors and losses that an injected fault accounts for.
     excused: Tally,
     pub(crate) keys: Vec<String>,
 }

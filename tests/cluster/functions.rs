@@ -1,4 +1,5 @@
-//! Libraries of functions and cached scripts in a cluster: on every node, and through failovers, restarts and backups.
+//! Tests that function libraries and cached scripts reach every node of a cluster, and survive failovers,
+//! restarts and backups.
 
 use crate::nodes::{RedisCli, add_nodes, ask};
 use crate::operator::start_meta_group;

@@ -1,4 +1,4 @@
-//! `capstan machine`, three times: 127.0.0.1, 127.0.0.2 and 127.0.0.3 stand for the machines.
+//! Tests of `capstan machine` on three machines, represented by 127.0.0.1, 127.0.0.2 and 127.0.0.3.
 
 use crate::counting::Counting;
 use crate::nodes::ask;

@@ -1,5 +1,5 @@
-//! Whole clusters of real processes under faults, found and killed by pid.
-#![allow(clippy::print_stdout, clippy::print_stderr)] // figures, and the logs of a failed run, are said aloud
+//! Tests of whole clusters of real processes under faults.
+#![allow(clippy::print_stdout, clippy::print_stderr)] // prints measurements, and the logs of a failed run
 
 mod counting;
 mod dragonfly;

@@ -1,4 +1,4 @@
-//! A cluster that is made command by command, as scripts do it that were written for Redis.
+//! Tests a cluster that is formed command by command, as scripts written for Redis do.
 
 use crate::nodes::{add_nodes, ask};
 use crate::operator::{LIMIT, start_meta_group};

@@ -1,6 +1,6 @@
-//! Faults of the meta group: leaders killed, two of three killed and back, members replaced, the whole group
-//! restarted, all under a stream of `capstan` commands. Every acknowledged one is there once, rejected ones are not,
-//! unknown ones are resolved by their request id.
+//! Tests of meta group faults under a stream of `capstan` commands: killed leaders, a lost quorum, replaced
+//! members, and a restart of the whole group. Each acknowledged command must be applied exactly once and each
+//! rejected one never. Unknown outcomes are resolved by request id.
 
 use crate::operator::{Ended, LIMIT, Operator, start_meta_group};
 use capstan_proto::env::{Random, RealRandom};
@@ -14,17 +14,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
-/// Operators at work at the same time.
+/// Number of concurrent operators.
 const OPERATORS: u64 = 2;
 
-/// One command of the stream: the value names it in the history.
+/// One command of the stream. `value` identifies it in the history.
 struct Sent {
     value: String,
     request: String,
     ended: Ended,
 }
 
-/// How commands ended whose verb had ended with an unknown outcome.
+/// Counts how commands with an unknown outcome were resolved: found by request id, or sent again.
 #[derive(Default)]
 struct Unknown {
     found: u64,
@@ -163,13 +163,14 @@ fn leaders_are_killed_under_a_stream_of_commands() {
     leaders_are_lost(Fleet::kill_meta, Fleet::restart_meta);
 }
 
-/// A frozen leader takes commands and never answers; when it goes on it may still try to have them committed.
+/// A frozen leader accepts commands but does not answer. When it resumes, it may still try to commit them.
 #[test]
 fn leaders_are_frozen_under_a_stream_of_commands() {
     leaders_are_lost(Fleet::pause_meta, Fleet::resume_meta);
 }
 
-/// What the leader had in its log when its quorum was gone is committed if it leads again, and only then.
+/// A command that was in the leader's log when it lost its quorum is committed if, and only if, that server
+/// leads again.
 #[test]
 fn a_verb_whose_leader_loses_its_quorum_before_it_answers_ends_with_3_and_its_outcome_is_found_out() {
     let mut group = start_meta_group();
@@ -206,8 +207,8 @@ fn a_verb_whose_leader_loses_its_quorum_before_it_answers_ends_with_3_and_its_ou
     println!("{unknown}");
 }
 
-/// A server that was down answers from what it had until it has caught up: a history that is asked for right after an
-/// acknowledgement must not come from there.
+/// A restarted server has stale state until it catches up. A history requested right after an acknowledgement
+/// must not be read from that state.
 #[test]
 fn a_history_shows_what_was_acknowledged_before_it_was_asked_for_whichever_server_was_just_started() {
     let mut group = start_meta_group();

@@ -1,4 +1,4 @@
-//! Data nodes as an operator starts them by hand: real processes that no shard has taken in yet, and `redis-cli --cluster`.
+//! Manually started data nodes that are in no shard yet, and a wrapper for `redis-cli --cluster`.
 
 use capstan_tests::deadline::WaitInTime;
 use capstan_tests::fleet::Fleet;
@@ -20,7 +20,7 @@ pub(crate) fn ask(at: SocketAddr, line: &str) -> String {
     tell(at, line).expect("it answers")
 }
 
-/// The real tool.
+/// Runs the real `redis-cli`.
 pub(crate) struct RedisCli {
     program: PathBuf,
     output: tempfile::TempDir,

@@ -1,4 +1,4 @@
-//! A meta group of real `capstan meta` processes, and the `capstan` verbs that an operator would run against it.
+//! A meta group of real `capstan meta` processes, and the admin subcommands that an operator runs against it.
 
 use capstan_tests::admin::Admin;
 use capstan_tests::fleet::Fleet;
@@ -8,10 +8,10 @@ use serde_json::Value;
 
 pub(crate) use capstan_tests::wait::LIMIT;
 
-/// A verb gives up after so many seconds.
+/// The `--patience` of a subcommand: how long it tries before giving up.
 const PATIENCE_SECONDS: &str = "5";
 
-/// The ends of a verb that scripts tell apart by its exit code.
+/// The outcome of a subcommand, as given by its exit code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Ended {
     Done(String),
@@ -27,7 +27,7 @@ pub(crate) fn start_meta_group() -> Fleet {
     fleet
 }
 
-/// Who leads a group.
+/// The leader of a meta group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Leader {
     pub(crate) id: u64,
@@ -35,7 +35,7 @@ pub(crate) struct Leader {
     pub(crate) term: u64,
 }
 
-/// Runs `capstan` verbs, each as a process of its own.
+/// Runs `capstan` subcommands, each as a separate process.
 #[derive(Clone)]
 pub(crate) struct Operator {
     admin: Admin,

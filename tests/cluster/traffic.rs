@@ -1,5 +1,5 @@
-//! What clients of the data nodes notice when the meta group loses its leader, or its quorum: nothing, or CLUSTERDOWN
-//! when the leases end and not a moment of it after a quorum is back. Default settings.
+//! Tests what clients see when the meta group fails, with default settings. Losing the leader has no effect.
+//! Losing the quorum gives CLUSTERDOWN from the end of the leases until the quorum is back.
 
 use crate::operator::{LIMIT, Operator};
 use crate::writers::{Seen, Writers};
@@ -13,9 +13,10 @@ use rustix::process::Signal;
 use std::time::Duration;
 
 const TTL: Duration = Duration::from_millis(LEASE_TTL_DEFAULT_MS);
-/// A write that is acknowledged this long after the end of a lease was executed under a later one.
+/// A write acknowledged this long after a lease expired must have run under a later lease.
 const MARGIN: Duration = Duration::from_secs(1);
-/// What a lease that ends may be younger than the instant at which the quorum was lost: a heartbeat and its round.
+/// Maximum age of the last lease renewal when the quorum is lost: one heartbeat interval, plus its round
+/// trip.
 const AGE: Duration = Duration::from_millis(2 * heartbeat_every_ms(LEASE_TTL_DEFAULT_MS));
 
 fn cluster() -> (DevCluster, Operator) {

@@ -1,6 +1,8 @@
-//! ACL users in a cluster: in force everywhere when a change answers, through pauses, restarts and backups, and never leaked.
+//! Tests of ACL users in a cluster. A change is in force on every node once it is acknowledged, survives
+//! pauses, restarts and backups, and leaks no secrets.
 //!
-//! `CAPSTAN_ACL_ROUNDS` sets the number of changes under load. Every 25th is made while a node is paused, and takes a TTL.
+//! `CAPSTAN_ACL_ROUNDS` sets the number of changes under load. Every 25th change is made while a node is
+//! paused, and takes one lease duration.
 
 use capstan_proto::access::{Credential, Identity, Kind, Role, Token};
 use capstan_proto::env::{Env, RealRandom};
@@ -43,7 +45,7 @@ fn admin(cluster: &DevCluster, args: &[&str]) -> String {
     out + &errors
 }
 
-/// Ends the load, also when an assertion fails.
+/// Stops the load on drop, even if an assertion fails.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {

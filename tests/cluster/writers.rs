@@ -1,5 +1,5 @@
-//! Clients at the client ports: one writer a node, each counting up a key of its own, who notes when it was answered,
-//! when it was refused and with which words.
+//! One writer per node, each incrementing its own key. Writers record when each write was acknowledged or
+//! refused, and the error.
 
 use capstan_proto::env::{Boot, Clock, RealClock};
 use capstan_tests::wire::{Wire, number};
@@ -9,17 +9,18 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The pause between two writes: what is looked for is silence, not speed.
+/// Delay between writes. The tests look for gaps in service, so speed does not matter.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// What one writer saw.
+/// The results of one writer.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Seen {
     /// When its writes were acknowledged.
     pub(crate) acknowledged: Vec<Boot>,
     /// When writes were refused, and the error.
     pub(crate) refused: Vec<(Boot, String)>,
-    /// Connections that ended under a write: it may have been executed (rule `reply-under-lease`).
+    /// Number of connections that closed during a write. Such a write may have been executed (rule
+    /// `reply-under-lease`).
     pub(crate) unknown: u64,
     /// The last count that was acknowledged.
     pub(crate) count: i64,

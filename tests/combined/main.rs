@@ -1,8 +1,8 @@
 //! Combines features at random on nearly full nodes, and compares the nodes with a model after every step.
 //!
-//! A seed draws the eviction policy, the write mode, the data and the order of the steps. The model's data always fits below
-//! `maxmemory`, so no step has a reason to evict a key or to refuse a write: every key must be exactly as the model says.
-//! `CAPSTAN_SEED=N` replays one seed, and `CAPSTAN_COMBINED_SEEDS=N` runs the first N.
+//! A seed determines the eviction policy, the write mode, the data and the order of the steps. The model's
+//! data always fits below `maxmemory`, so no step should evict a key or refuse a write: every key must match
+//! the model exactly. `CAPSTAN_SEED=N` replays one seed, and `CAPSTAN_COMBINED_SEEDS=N` runs the first N.
 
 #![allow(clippy::print_stdout)] // the seed and the steps are shown when a run fails
 

@@ -31,7 +31,7 @@ pub(crate) enum Step {
     RestoreOverData,
     /// Restores a backup into the flushed cluster, which must accept it.
     RestoreAfterFlush,
-    /// Imports short, similar keys from Redis, beside those that earlier steps wrote to other databases.
+    /// Imports short, similar keys from Redis, alongside those that earlier steps wrote to other databases.
     Import,
     /// Makes a replica copy its shard while it still has its old data, and promotes it.
     FullSyncAndFailover,

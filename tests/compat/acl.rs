@@ -1,7 +1,7 @@
-//! ACL users beside Redis: seeded rules and commands, and what a change does to connected clients.
+//! Compares ACL users with Redis: seeded rules and commands, and the effect of a change on connected clients.
 //!
-//! Redis 8.8 shows rules and words its errors as 7.2 does, so its replies must be equal byte by byte. Of Debian's 7.0 only
-//! the decisions are compared. `COMPAT_SEED=n COMPAT_STEPS=n` replays a run.
+//! Redis 8.8 formats rules and errors as 7.2 does, so its replies must match byte for byte. With Debian's
+//! 7.0, only the decisions are compared. `COMPAT_SEED=n COMPAT_STEPS=n` replays a run.
 
 use crate::pair::{Both, Pair, Protocol, show};
 use capstan_proto::env::{Random, RealRandom};
@@ -23,7 +23,7 @@ const SELECTOR_RULES: &str = "~* allkeys resetkeys resetkeys ~a* ~b? ~[ac]1 ~c1 
     +@connection +@transaction +@scripting +@blocking +@nope +get -get +SET -set +del +copy +eval +config -config \
     +config|get -config|get -config|set +client|id -client +select|0 +select -select +object|encoding +nope +config|nope \
     -select|0 +get|a1 +config|get|x +select|";
-/// `K` stands for a key or a channel. These are run too.
+/// Commands that are executed as well as checked with ACL DRYRUN. `K` stands for a key or a channel.
 const RUN: &str = "GET K,SET K 1,SET K 2 GET,STRLEN K,APPEND K 1,DEL K K,EXISTS K K,COPY K K REPLACE,MSET K 1 K 2,MGET K K,\
     GETDEL K,TYPE K,PERSIST K,SETNX K 1,BITOP OR K K K,BITFIELD K GET u8 0,PUBLISH K m,SPUBLISH K m,PING";
 const DRY: &str = "SELECT 0,SELECT 1,CONFIG GET x,CONFIG SET x y,CLIENT ID,CLIENT KILL x,OBJECT ENCODING K,LPUSH K x,\

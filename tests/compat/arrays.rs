@@ -1,4 +1,4 @@
-//! Arrays beside Redis 8.8: seeded command sequences, their events, and arrays in payloads and files.
+//! Compares arrays with Redis 8.8: seeded command sequences, their events, and arrays in payloads and files.
 //!
 //! `COMPAT_SEED=n` replays a run, and `COMPAT_STEPS` sets its length.
 
@@ -13,7 +13,8 @@ use rand::{Rng, SeedableRng};
 const DEBUGGING: [&str; 2] = ["--enable-debug-command", "yes"];
 const EVERYTHING: &str = "0 18446744073709551614";
 
-/// `a;b` is one of the two, and `_` joins words. The keys `a` and `b` have small indexes, because Redis' digest visits every one.
+/// Command patterns. `a;b` is a random choice, and `_` joins words. The keys `a` and `b` have small indexes,
+/// because Redis' digest visits every index.
 const PATTERNS: &[&str] = &[
     "ARSET <key> <index> <value> ;<value>;<value>_<value>_<value>",
     "ARSET <key> <index> <value> <value>",

@@ -1,14 +1,15 @@
-//! Compares what COMMAND and COMMAND DOCS say of each command that both servers have: numbers, flags, keys, categories,
-//! arguments. Never the words: summaries, costs and names of arguments are our own.
+//! Compares COMMAND and COMMAND DOCS for each command that both servers have: numbers, flags, keys,
+//! categories and arguments. Summaries, complexities and argument names are Capstan's own, and are not
+//! compared.
 
 use crate::pair::{Both, Pair, Protocol};
 use capstan_jepsen::resp::{Decoder, Limits, Value};
 use std::collections::BTreeMap;
 
-/// Facts by command and by what they are about.
+/// Values keyed by command and attribute.
 type Facts = BTreeMap<(String, &'static str), String>;
 
-/// What is meant to differ: the command, what it is about, what we say, and why.
+/// Intentional differences: the command, the attribute, Capstan's value, and the reason.
 const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
     ("blmove", "flags", "blocking denyoom write", IN_SCRIPTS),
     ("blpop", "flags", "blocking write", IN_SCRIPTS),
@@ -91,7 +92,7 @@ const SHORTEST_LINE: &str = "7.2 takes a command without arguments too, to say t
 const IN_SCRIPTS: &str = "7.2 lets scripts call it";
 const SINCE_7_2: &str = "7.2 says so";
 
-/// Not shown by us: nothing is ever loaded behind the back of a node that serves.
+/// A flag that Capstan never shows, because a node never loads data in the background while it serves.
 const NEVER_SHOWN: &str = "no_async_loading";
 
 #[test]

@@ -5,15 +5,16 @@ use crate::pair::Replies;
 /// How strictly two replies are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Check {
-    /// Every byte.
+    /// The replies must be identical.
     Exact,
-    /// Every byte, but integers may differ by this much: what is left of a time to live.
+    /// Like `Exact`, but integers may differ by this much. Used for remaining TTLs.
     Near(i64),
-    /// Arrays without an order of their own: the same elements.
+    /// The arrays must have the same elements, in any order.
     Sorted,
-    /// The same lines in any order, integers near as with `Near`: what EXEC answers for commands without an order.
+    /// The same lines in any order, with integers compared as in `Near`. Used for EXEC with commands whose
+    /// replies are unordered.
     Lines(i64),
-    /// The same kind of reply only: what is meant to be random.
+    /// Only the reply types must match. Used for random replies.
     Kind,
 }
 

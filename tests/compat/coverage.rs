@@ -1,4 +1,5 @@
-//! The list of missing commands, from which the command reference is generated, against the real servers.
+//! Checks the list of missing commands, from which the command reference is generated, against the real
+//! servers.
 
 use crate::starts::ask;
 use capstan_tests::newer::Newer;

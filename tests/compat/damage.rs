@@ -1,4 +1,5 @@
-//! Every damage in every kind of file: each start ends as the table in docs/operations/damaged-files.md says (I11).
+//! Damages every kind of file in every way, and checks that each start ends as the table in
+//! docs/operations/damaged-files.md specifies (I11).
 
 use crate::starts::{LIMIT, LOGGED, ask, copy, until_shown};
 use capstan_tests::deadline::OutputInTime;
@@ -13,9 +14,9 @@ use std::process::Command;
 
 const HEADING: &str = "| file | tail cut | a byte flipped | a page of zeros | deleted |";
 const DAMAGES: [Damage; 4] = [Damage::Cut, Damage::Flipped, Damage::Zeros, Damage::Deleted];
-/// The elements of one list: in a checkpoint, and in the logs of two lives.
+/// The ranges of one list's elements that are in a checkpoint, and in the WALs of two incarnations.
 const PARTS: [Range<usize>; 3] = [0..31, 31..62, 62..94];
-/// By a group that never answers.
+/// The contents of an `adoption` file that names an unreachable meta group.
 const ADOPTION: &[u8] = b"\x01a fresh group id\x0b127.0.0.1:1\x0b127.0.0.1:1\xbe\x0a\xbb\x67";
 
 #[derive(Debug, Clone, Copy)]

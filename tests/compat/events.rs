@@ -1,7 +1,9 @@
-//! Keyspace events and invalidations beside Redis: seeded sequences, and what these cannot generate.
+//! Compares keyspace events and invalidations with Redis, using seeded sequences and fixed cases that those
+//! cannot generate.
 //!
-//! Events are compared in order. Invalidations are compared as the set of keys after each step, because Redis groups and orders
-//! them by the turns of its event loop. [`excluded`] names the commands that are left out, each with its reason.
+//! Events are compared in order. Invalidations are compared as the set of keys after each step, because Redis
+//! groups and orders them by event loop iteration. [`excluded`] lists the commands that are left out, each
+//! with its reason.
 
 use crate::pair::{Pair, Protocol, show};
 use capstan_proto::env::{Random, RealRandom};
@@ -11,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 
-/// Steps of a run unless `COMPAT_STEPS` says otherwise.
+/// Steps per run, unless `COMPAT_STEPS` is set.
 const STEPS: u64 = 2500;
 const BARRIER: &str = "end-of-step";
 
@@ -46,7 +48,7 @@ fn invalidated(replies: &[String]) -> BTreeSet<String> {
 #[derive(Debug, PartialEq, Eq)]
 struct Received {
     events: Vec<String>,
-    /// By the two acting clients, and by the one in broadcast mode.
+    /// The keys invalidated for each of the two acting clients, and for the client in broadcast mode.
     invalidated: [BTreeSet<String>; 3],
 }
 

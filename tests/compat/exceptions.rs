@@ -1,19 +1,17 @@
-//! Every difference from Debian's Redis 7.0.15 that is meant, with its reason. 7.2.4 is right where the two differ
-//! (docs/compatibility.md).
+//! Every intentional difference from Debian's Redis 7.0.15, with its reason. Where 7.0.15 and 7.2.4 differ,
+//! Capstan follows 7.2.4 (docs/compatibility.md).
 
 use crate::pair::Replies;
 
-/// One meant difference.
+/// One intentional difference.
 pub(crate) struct Exception {
-    /// The command as the script writes it.
+    /// The command as written in the script.
     pub(crate) command: &'static str,
-    /// What Capstan answers instead.
+    /// Capstan's reply.
     pub(crate) capstan: &'static str,
-    /// Why.
     pub(crate) reason: &'static str,
 }
 
-/// The table.
 pub(crate) const EXCEPTIONS: &[Exception] = &[
     Exception { command: "OBJECT ENCODING float", capstan: "$3\r\nint\r\n", reason: ONE_STRING },
     Exception { command: "OBJECT ENCODING short", capstan: "$8\r\nlistpack\r\n", reason: SMALL_FORMS },
@@ -29,15 +27,15 @@ pub(crate) const EXCEPTIONS: &[Exception] = &[
     Exception { command: r#""EXEC""#, capstan: "_\r\n", reason: GREW_UNTOLD },
 ];
 
-/// Redis does not look whether the sum of INCRBYFLOAT is a whole number.
+/// Redis does not check whether the result of INCRBYFLOAT is an integer.
 const ONE_STRING: &str = "OBJECT ENCODING names what SET would give this value, whichever command has";
 
-/// What Redis 7.2 has and 7.0 has not.
+/// Encodings that were added in Redis 7.2.
 const SMALL_FORMS: &str = "Redis 7.2 keeps short lists and small sets of texts as listpacks";
 
-/// A wait without end that is not 0.
+/// Infinite or overflowing timeouts.
 const LONG_WAITS: &str = "7.2 says what is wrong; in 7.0 the number overflows and is called negative";
-/// The script writes this EXEC with quotes, so that it is the only one that this row explains.
+/// The script quotes this EXEC, so that the exception matches no other EXEC.
 const GREW_UNTOLD: &str = "a BITFIELD whose only write fails has made the string longer, or made one: Redis keeps that from \
                            those who watch the key, from its replicas and from its log; here it is a change like any other";
 

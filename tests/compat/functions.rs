@@ -1,4 +1,4 @@
-//! Libraries of functions move between Redis and Capstan in payloads and files, and survive a restart.
+//! Tests that function libraries move between Redis and Capstan in payloads and files, and survive a restart.
 
 use crate::pair::{Pair, Protocol};
 use capstan_tests::process::{Server, capstan_node_in, redis_server, signal};

@@ -1,6 +1,8 @@
-//! Seeded sequences of HyperLogLog, geo and conditional string commands, each beside a server that has them.
+//! Seeded sequences of HyperLogLog, geo and conditional string commands, each compared with a server that
+//! supports them.
 //!
-//! The seed is fixed unless `COMPAT_SEED` is set, because Redis breaks a tie in distance in no particular order.
+//! The seed is fixed unless `COMPAT_SEED` is set, because Redis breaks ties in geo distance in no particular
+//! order.
 
 use crate::compare::{Check, same};
 use crate::pair::{Pair, Protocol, show};
@@ -9,9 +11,9 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-/// Commands in one write.
+/// Number of commands sent in one write.
 const PIPELINE: usize = 50;
-/// Commands in each protocol unless `COMPAT_STEPS` says otherwise.
+/// Number of commands per protocol, unless `COMPAT_STEPS` is set.
 const STEPS: u64 = 1000;
 
 /// `[a|b|]` is a choice, and `<name>` is filled in by [`parameter`].

@@ -1,4 +1,4 @@
-//! HOTKEYS: its replies beside Redis 8.8, and that it finds hot keys among many cold ones.
+//! Compares HOTKEYS with Redis 8.8, and tests that it finds hot keys among many cold ones.
 
 use crate::starts::{LIMIT, ask};
 use capstan_tests::newer::Newer;

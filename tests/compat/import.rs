@@ -1,4 +1,5 @@
-//! redis-cli brings the keys of a Redis into a Capstan cluster, and saves the cluster as files that Redis starts with.
+//! Tests that redis-cli imports a Redis server's keys into a Capstan cluster, and backs the cluster up to
+//! files that Redis can load.
 
 use crate::files::fill;
 use crate::pair::Pair;
@@ -13,7 +14,7 @@ use capstan_tests::wire::{Wire, number};
 use std::path::Path;
 use std::process::Command;
 
-/// Forty zeros: the key is not there.
+/// The digest of a key that does not exist.
 const ABSENT: &str = "0000000000000000000000000000000000000000";
 
 /// Runs `redis-cli --cluster`, and says what it printed.

@@ -1,6 +1,8 @@
-//! Scripts beside Redis: fixed cases for errors, flags and commands, and seeded ones for conversions and libraries.
+//! Compares scripts with Redis: fixed cases for errors, flags and commands, and seeded ones for conversions
+//! and libraries.
 //!
-//! A failing run prints its seed; `COMPAT_SEED=n` replays it. `DIFFERENCES` names what is meant to differ.
+//! A failing run prints its seed, and `COMPAT_SEED=n` replays it. `DIFFERENCES` lists the intentional
+//! differences.
 
 use crate::pair::{Both, Pair, Protocol, show};
 use capstan_proto::env::{Random, RealRandom};
@@ -11,7 +13,7 @@ use rand::{Rng, SeedableRng};
 /// Commands with `|` between their arguments, one on each line; `\n` is a line break.
 const CASES: &str = include_str!("lua_cases.txt");
 
-/// A command, the start of our reply, and why Redis 7.0 gives another.
+/// Intentional differences: the command, the start of Capstan's reply, and why Redis 7.0 differs.
 const DIFFERENCES: &[(&str, &str, &str)] = &[
     ("SCRIPT|DEBUG|YES", "-ERR SCRIPT DEBUG is not supported", "there is no debugger"),
     ("EVAL|return 1|0", "-ERR The script was not run", "there is no debugger"),
@@ -108,7 +110,7 @@ fn value(rng: &mut SmallRng, depth: u32) -> String {
     }
 }
 
-/// A script; each `<...>` is filled in at random.
+/// Script templates. Each `<...>` is filled in at random.
 const PATTERNS: &[&str] = &[
     "return <value>",
     "redis.setresp(3) return <value>",

@@ -1,6 +1,7 @@
-//! Scripts on a standalone node: undeclared keys under contention, long scripts, the cache, and what is counted.
+//! Tests of scripts on a standalone node: undeclared keys under contention, long scripts, the cache, and
+//! statistics.
 //!
-//! Scripts in here have no spaces, since `Talk` splits at them.
+//! These scripts contain no spaces, because `Talk` splits commands at spaces.
 
 use capstan_tests::process::{Server, capstan_node, signal};
 use capstan_tests::talk::{Talk, key_in};
@@ -8,7 +9,7 @@ use capstan_tests::wait::until;
 use rustix::process::Signal;
 
 const FOR_EVER: &str = "repeat--[[]]until(false)";
-/// Takes long enough for the script to hand its worker over.
+/// A loop that runs long enough for the script to hand its I/O worker over to another thread.
 const LEAVE_WORKER: &str = "for--[[]]i=1,(1e6)do--[[]]end;";
 
 fn start(settings: &[&str]) -> (Server, impl Fn() -> Talk + use<>) {

@@ -1,8 +1,8 @@
 //! Compares a Capstan node with Debian's redis-server, reply by reply and byte by byte.
 //!
-//! `scripts/*.txt` are commands in redis-cli's notation (see `script.rs`), `random.rs` makes seeded sequences,
-//! `exceptions.rs` lists every difference that is meant, with its reason. Without redis-server on the PATH the tests
-//! are skipped.
+//! `scripts/*.txt` contain commands in redis-cli's notation (see `script.rs`), `random.rs` generates seeded
+//! sequences, and `exceptions.rs` lists every intentional difference with its reason. The tests are skipped
+//! if redis-server is not on the PATH.
 
 #![allow(clippy::print_stdout)] // a random run prints its seed
 
@@ -55,7 +55,7 @@ macro_rules! scripts {
             run_script($file, include_str!(concat!("scripts/", $file)));
         })*
 
-        /// Every script file is run: a forgotten one fails here.
+        /// Fails if a script file is missing from the list.
         #[test]
         fn every_script_is_listed() {
             let listed = [$($file),*];

@@ -1,4 +1,5 @@
-//! Nodes start with the files of Redis 8.8 and Valkey 9.1, and hold what those servers hold.
+//! Tests that nodes load the files of Redis 8.8 and Valkey 9.1, and end up with the same data as those
+//! servers.
 
 use crate::starts::{LIMIT, ask, copy, until_shown};
 use capstan_tests::newer::Newer;
@@ -11,10 +12,10 @@ use std::path::Path;
 const LOGGING: [&str; 6] =
     ["--appendonly", "yes", "--appendfsync", "no", "--auto-aof-rewrite-percentage", "0"];
 
-/// Hashes with deadlines, in both encodings, that go into the base file.
+/// Commands that create hashes with field expiry, in both encodings, for the base file.
 const BEFORE: &str = "HSET early a 1 b 2 c 3; HEXPIRE early 9000 FIELDS 2 a b; HSET wide a 1 b 2 LONG 3; \
     HEXPIRE wide 9000 FIELDS 1 a; HEXPIRE wide 8000 FIELDS 1 b";
-/// What both servers know.
+/// Commands that both Redis and Valkey support.
 const BOTH: &str = "HEXPIRE wide 8500 GT FIELDS 2 a b; RENAME early late; HPERSIST late FIELDS 1 a; HSET late b 5; \
     HGETEX wide PERSIST FIELDS 2 a b; SET s 1; SET s 2 IFEQ 1; SET s EX IFEQ 2 PXAT 4000000000000 GET; \
     SET s 3 IFEQ EX KEEPTTL; SET s 4 IFEQ 0; MSETEX 2 m 1 n 2 NX EXAT 4000000000; MSETEX 1 m 3 XX KEEPTTL; MSETEX 1 n 4; \

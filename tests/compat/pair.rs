@@ -1,14 +1,14 @@
-//! The two servers side by side, and connections that always talk to both.
+//! A Redis server and a Capstan node side by side, and connections that send every command to both.
 
 use capstan_tests::process::{Server, capstan_node, redis_server};
 use capstan_tests::skip;
 use capstan_tests::wire::{Wire, encode};
 use std::net::SocketAddr;
 
-/// Which protocol a connection speaks.
+/// The protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
-    /// What a connection starts with.
+    /// The default protocol.
     Resp2,
     /// After `HELLO 3`.
     Resp3,
@@ -20,16 +20,14 @@ pub(crate) struct Pair {
     capstan: Server,
 }
 
-/// What each of the two said.
+/// The raw replies of both servers to one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Replies {
-    /// Redis' bytes.
     pub(crate) redis: Vec<u8>,
-    /// Our bytes.
     pub(crate) capstan: Vec<u8>,
 }
 
-/// A connection to each of them.
+/// A connection to each of the two servers.
 pub(crate) struct Both {
     redis: Wire,
     capstan: Wire,

@@ -1,7 +1,9 @@
-//! Random command sequences, the same for both servers: every reply must agree, and at the end all data.
+//! Sends the same random command sequences to both servers. Every reply must match, and so must all data at
+//! the end.
 //!
-//! A failing run prints its seed and how to replay it: `COMPAT_SEED=n COMPAT_STEPS=n cargo test -p capstan-tests
-//! --test compat random`. Times to live are either far away or past, so that no reply depends on when it is asked.
+//! A failing run prints its seed and how to replay it: `COMPAT_SEED=n COMPAT_STEPS=n cargo test -p
+//! capstan-tests --test compat random`. Expiry times are either far in the future or in the past, so that no
+//! reply depends on timing.
 
 use crate::compare::{Check, same, sorted};
 use crate::pair::{Both, Pair, Protocol, show};
@@ -11,9 +13,9 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-/// Commands in one write.
+/// Number of commands sent in one write.
 const PIPELINE: usize = 64;
-/// Commands of a run unless `COMPAT_STEPS` says otherwise.
+/// Number of commands per run, unless `COMPAT_STEPS` is set.
 const STEPS: usize = 40_000;
 
 /// A parameter of a pattern, filled in at random.
@@ -128,9 +130,11 @@ fn at(rng: &mut SmallRng, unit: i64) -> String {
     }
 }
 
-/// Not DBSIZE: it counts expired keys that nobody has removed yet, and when that happens is each server's own affair.
+/// Command patterns. Each word is a literal or a `<parameter>`, and `[a|b|]` is a random choice that may be
+/// empty.
 ///
-/// What is generated: each word of a pattern is a literal or a parameter; `[...|...]` is one of, possibly none.
+/// DBSIZE is left out because it counts expired keys that have not been removed yet, and the timing of that
+/// differs between servers.
 pub(crate) const PATTERNS: &[&str] = &[
     "SET <key> <value>",
     "SET <key> <value> [NX|XX] [GET|]",

@@ -1,5 +1,5 @@
-//! What random sequences do to collections. Scores are numbers that doubles hold exactly: Redis 7.0 prints seventeen
-//! digits of any other, 7.2 the shortest that read back.
+//! Random command patterns for collections. Scores are numbers that a double represents exactly, because for
+//! other numbers Redis 7.0 prints 17 digits and 7.2 the shortest form that round-trips.
 
 /// Patterns as in `random.rs`.
 pub(crate) const PATTERNS: &[&str] = &[

@@ -1,7 +1,8 @@
-//! Files that other people's servers have written: those of Redis 6.2 in this repository, and any in the directory `RDB_SAMPLES`.
+//! Tests loading RDB files written by other servers: those of Redis 6.2 in this repository, and any in the
+//! directory named by `RDB_SAMPLES`.
 //!
-//! `NAME_data.json`, or `NAME.json`, says what is in `NAME.rdb`. Files whose names begin with one of [`REFUSED`] must not
-//! be read to their end.
+//! `NAME_data.json` or `NAME.json` describes the contents of `NAME.rdb`. Files whose names start with one of
+//! [`REFUSED`] must fail to load.
 
 use capstan_node::rdb::file::{self, Found, Trouble};
 use capstan_node::store::Entry;
@@ -11,7 +12,8 @@ use capstan_tests::process::capstan_node_in;
 use serde_json::{Map, Value};
 use std::path::Path;
 
-/// Newer than all that is known, damaged, and with collections that have no element.
+/// Name prefixes of files that must be rejected: those with an unknown future version, damaged ones, and
+/// those with empty collections.
 const REFUSED: [&str; 3] = ["future", "invalid", "corrupt"];
 
 #[test]

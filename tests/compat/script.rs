@@ -1,8 +1,12 @@
-//! Scripts: one command a line, quoted as in redis-cli (`"a\x00b"`, `'it'`); `#` starts a comment line.
+//! Runs the comparison scripts. A script has one command per line, quoted as in redis-cli (`"a\x00b"`,
+//! `'it'`). `#` starts a comment line.
 //!
-//! A line can start with how to compare (`@near 500`, `@sorted`, `@kind`), with the connection that sends it (`@on b`;
-//! without it, connection `a`), with `@send` (its reply is read later, by a line `@reply`), or with `@until REPLY` (ask until both answer these bytes, for what takes time).
-//! A line `@blocked N` waits until N clients of each server wait for elements. A line `== title` empties both servers, opens fresh connections and names what follows.
+//! * `@near 500`, `@sorted` or `@kind` before a command selects how the replies are compared.
+//! * `@on b` sends the command on connection `b` instead of `a`.
+//! * `@send` only sends the command. A later `@reply` line reads the reply.
+//! * `@until REPLY` repeats the command until both servers reply with these bytes.
+//! * A line `@blocked N` waits until each server has N blocked clients.
+//! * A line `== title` empties both servers, opens new connections, and names the next section.
 
 use crate::compare::{Check, same};
 use crate::exceptions;
@@ -11,7 +15,7 @@ use capstan_tests::process::wait_until;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long `@until` may take.
+/// Timeout for `@until`.
 const UNTIL_WITHIN: Duration = Duration::from_secs(60);
 
 /// One line of a script.
@@ -28,11 +32,11 @@ struct Line<'a> {
 enum Action {
     /// Sends a command and reads its reply.
     Ask,
-    /// Only sends it.
+    /// Sends a command without reading its reply.
     Send,
-    /// Only reads.
+    /// Reads the reply to an earlier command.
     Reply,
-    /// Waits until so many clients are blocked.
+    /// Waits until this many clients are blocked.
     Blocked(u32),
 }
 

@@ -1,4 +1,4 @@
-//! Nodes start with the files of a real Redis, and Redis with ours.
+//! Tests that nodes start from the files of a real Redis, and that Redis starts from Capstan's dumps.
 
 use crate::files::fill;
 use crate::import::cluster;
@@ -76,7 +76,7 @@ pub(crate) fn appending(dir: &Path) -> [&str; 6] {
     ["--dir", dir.to_str().expect("a name"), "--appendonly", "yes", "--appendfsync", "always"]
 }
 
-/// Commands that Redis logs in other words than it was told.
+/// Commands that Redis rewrites before it logs them.
 const LATER: &str = "SPOP largeset 5; INCRBYFLOAT number 0.5; EXPIRE hash 5000; BLPOP list 1; MULTI; LPUSH list x; ZINCRBY zset 2 a; EXEC; \
     SORT ints STORE sorted; SETEX later 9000 x; EVAL redis.call('SADD','scripted',1,2) 0; COPY zset copied; MOVE copied 3; SELECT 3; SET far 1";
 
@@ -216,11 +216,11 @@ fn a_pipe_in_the_place_of_a_file_is_refused() {
         let dir = tempfile::tempdir().expect("a folder");
         assert!(utility("mkfifo").arg(dir.path().join(name)).status().expect("it runs").success());
         let why = capstan_node_in(dir.path(), &[]).err().expect("refused").to_string();
-        assert!(why.contains(&format!("{name}: it is no regular file")), "{why}");
+        assert!(why.contains(&format!("{name}: not a regular file")), "{why}");
     }
 }
 
-/// `CAPSTAN_BROUGHT_KEYS=200` is the long form.
+/// Set `CAPSTAN_BROUGHT_KEYS=200` for the long version of this test.
 #[test]
 fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check() {
     let (Some(cli), Some(program)) = (skip::program("redis-cli"), skip::program("redis-server")) else {

@@ -1,7 +1,7 @@
-//! Streams beside Redis: seeded command sequences, and streams with groups through payloads and files.
+//! Compares streams with Redis: seeded command sequences, and streams with groups in payloads and files.
 //!
-//! `COMPAT_SEED=n` replays a run. Where 7.0 differs from 7.2 (lag, and when a consumer is created), nothing is compared here:
-//! the node's own tests have those replies.
+//! `COMPAT_SEED=n` replays a run. Behaviour that differs between 7.0 and 7.2 (lag, and when a consumer is
+//! created) is not compared here, but covered by the node's own tests.
 
 use crate::compare::{Check, same};
 use crate::pair::{Pair, Protocol, show};
@@ -14,7 +14,7 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use std::net::SocketAddr;
 
-/// `a|b` is one of the two, and `_` joins words.
+/// Command patterns. `a|b` is a random choice, and `_` joins words.
 const PATTERNS: &[&str] = &[
     "XADD <key> <next> a|b|7 <count>",
     "XADD <key> <next> a <id> b -1",

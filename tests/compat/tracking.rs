@@ -1,4 +1,5 @@
-//! CLIENT TRACKING: its commands and messages beside Redis, then limits, counters and the order under concurrent writes.
+//! Tests of CLIENT TRACKING: its commands and messages compared with Redis, and its limits, counters and
+//! ordering under concurrent writes.
 
 use crate::events::{exchange, parse};
 use crate::pair::Pair;

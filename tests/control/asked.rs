@@ -1,4 +1,4 @@
-//! What clients ask of the meta group through a node, and what they are told.
+//! Tests of client commands that a node forwards to the meta group, and of their replies.
 
 use super::harness::{Metas, Node, until};
 use super::replies::all_that_comes;

@@ -1,4 +1,4 @@
-//! Disks that hang: they give no error, and nobody may have to wait for them.
+//! Tests of hung disks. They return no error, and nothing may wait for them.
 
 use super::harness::{LIMIT, Metas, Node, until};
 use super::leases::{folder, primary_under};
@@ -68,7 +68,7 @@ async fn the_meta_leaders_disk_hangs_for_three_leases_and_no_client_notices() {
     node.stop().await;
 }
 
-/// As one that is cut off from the others: it goes on answering, and knows nothing new.
+/// Like a partitioned server, the lagging one keeps answering but learns of no new changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_watches_a_meta_server_which_has_fallen_behind_hears_the_news_from_another() {
     let (mut metas, dir) = (Metas::start(3), folder());

@@ -1,5 +1,6 @@
-//! Failovers between real meta servers and the control path of real nodes. What log and replication will say is said
-//! by the test: that a copy is complete, where a log stands, that a primary has handed over.
+//! Tests of failovers with real meta servers and the control path of real nodes. The test stands in for the
+//! log and replication: it reports that a copy is complete, a log's position, and that a primary has handed
+//! over.
 
 use super::disks::slowest_write;
 use super::harness::{Metas, Node, until};
@@ -240,7 +241,8 @@ async fn both_machines_lose_power_only_the_primarys_comes_back_and_an_operator_f
     back.stop().await;
 }
 
-/// rule `isolation-withholds-replies` holds back what a successor would not have. Nobody can take over here until this very primary has copied to him.
+/// Rule `isolation-withholds-replies` withholds replies to writes that a successor would lack. Here no
+/// replica can take over until it has synced from this primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_whose_replicas_have_all_ended_goes_on_writing_while_the_meta_group_elects() {
     let mut pair = Pair::start().await;

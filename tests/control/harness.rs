@@ -1,4 +1,5 @@
-//! Meta servers and nodes inside the test process, each on a runtime of its own, as a process would have it.
+//! Runs meta servers and nodes inside the test process, each on its own runtime as if it were a separate
+//! process.
 
 use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{self, MetaConfig};

@@ -1,5 +1,5 @@
-//! What hangs under a node and stops nobody: a lane that is held for longer than a lease, a disk that does not answer, a
-//! transaction that asks the whole cluster. And what the end of a node waits for.
+//! Tests that stalls inside a node block nothing else: a lane held for longer than a lease, a hung disk, or a
+//! transaction that needs the meta group. Also tests what a stopping node waits for.
 
 use super::harness::{LIMIT, Metas, Node, eventually, free_port, until};
 use super::leases::{folder, primary_in, primary_under};
@@ -124,8 +124,8 @@ async fn a_transaction_cannot_ask_the_whole_cluster_for_a_setting_and_a_client_c
     let set = format!("CONFIG SET {SETTING} no\r\n");
     let transaction = format!("MULTI\r\nSET x 1\r\n{set}SET x 2\r\nEXEC\r\n");
     let refused = format!(
-        "-ERR CONFIG SET failed (possibly related to argument '{SETTING}') - the whole cluster is asked for it, and a \
-         transaction waits for nobody\r\n"
+        "-ERR CONFIG SET failed (possibly related to argument '{SETTING}') - a cluster-wide setting cannot be changed \
+         inside a transaction\r\n"
     );
     let replies = format!("+OK\r\n{}*3\r\n+OK\r\n{refused}+OK\r\n", "+QUEUED\r\n".repeat(3));
     says(&mut client, &transaction, &replies).await;

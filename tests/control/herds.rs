@@ -1,4 +1,5 @@
-//! What a thousand of something would make unbearable: connections, silent sockets, changes that are about others.
+//! Tests of costs that would be too high at the scale of a thousand nodes: connections, idle sockets, and
+//! changes that concern other nodes.
 
 use super::harness::{Metas, Node, eventually, free_port, until};
 use super::leases::{folder, long_lease, primary_under};
@@ -58,7 +59,7 @@ async fn a_thousand_silent_sockets_keep_nobody_out() {
     transport::dial(&Env::real(), Service::Meta, &Secret::NONE, &address).await.expect("a node comes in");
 }
 
-/// The machine's network, and how many connections were opened.
+/// Wraps the real network, and counts the connections that are opened.
 #[derive(Default)]
 struct Counted(AtomicU32);
 
@@ -101,7 +102,7 @@ async fn until_confirmed(metas: &Metas, node: &Node) {
 async fn a_change_that_is_about_others_is_confirmed_without_a_lane_being_taken() {
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
-    // A lease that ended on a busy machine would change its shard's row.
+    // A lease that expired on a busy machine would change the shard's row.
     long_lease(&metas, &node).await;
     until("the level is raised", || node.core.engine.topology().level == capstan_proto::level::Level::NEWEST)
         .await;

@@ -1,4 +1,4 @@
-//! A node and its lease, while meta servers come and go.
+//! Tests of a node's lease while meta servers stop and start.
 
 use super::harness::{LIMIT, Metas, Node, until};
 use capstan_node::control::admin::Verb;

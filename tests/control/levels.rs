@@ -1,4 +1,4 @@
-//! The feature level between running meta servers and nodes.
+//! Tests of the feature level with running meta servers and nodes.
 
 use super::harness::{LIMIT, Metas, Node, free_port, until};
 use capstan_proto::auth::{Secret, Service};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tonic::{Code, Request, Response, Status};
 
-/// The first release knows of no levels, so it says nothing of them.
+/// The first release has no feature levels, so it does not report one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn once_all_read_the_newest_level_it_is_used_and_who_reads_less_is_turned_away_with_the_reason() {
     let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
@@ -44,14 +44,14 @@ async fn once_all_read_the_newest_level_it_is_used_and_who_reads_less_is_turned_
     node.stop().await;
 }
 
-/// Kinds of envelopes between meta servers: who is there, and take this seat.
+/// The envelope kinds between meta servers for a status query and, below, an invitation to join.
 const STATUS: u32 = 5;
 const INVITE: u32 = 6;
-/// A leader looks once a second whether everybody reads the next level, and waits for an answer to an invitation a little
-/// longer.
+/// Longer than the leader's one-second interval for checking whether the level can be raised. The leader
+/// waits somewhat longer still for the answer to an invitation.
 const BEYOND_A_LOOK: Duration = Duration::from_millis(1250);
 
-/// A meta server of the first release, as far as it is heard before it is in a group.
+/// A mock meta server of the first release. It handles only the messages sent before it joins a group.
 #[derive(Default)]
 struct OldServer {
     statuses: AtomicU64,
@@ -104,7 +104,8 @@ async fn level(metas: &Metas) -> u32 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_meta_server_that_joins_while_the_level_could_be_raised_keeps_it_where_it_can_read() {
-    // On a machine that is very slow the level is there first, or the invitation is given up: the next group has its chance.
+    // On a very slow machine the level may rise first, or the invitation may time out. Then retry with a new
+    // group.
     for _ in 0..9 {
         let metas = Metas::start(1);
         let (old, address) = OldServer::start().await;

@@ -1,5 +1,5 @@
-//! Lives that others have decided about: registrations that arrive late, over the real RPC, while the present life serves; a life
-//! that is on record as ended and goes on.
+//! Tests of superseded incarnations: a registration that arrives late over the real RPC while a newer
+//! incarnation serves, and an incarnation that is recorded as ended but still runs.
 
 use super::harness::{LIMIT, Metas, Node, until};
 use capstan_node::control::ControlError;
@@ -23,7 +23,8 @@ fn registration(row: &NodeRow, token: SpawnToken, last: Option<&Incarnation>) ->
     }
 }
 
-/// rule `death-needs-proof` Its process held the folder's lock when it sent this, and that proves nothing any more: another life holds it now.
+/// Rule `death-needs-proof`: the sender held the directory's lock when it registered. That no longer proves
+/// anything, because another incarnation holds the lock now.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_registration_that_arrives_after_the_next_life_has_registered_changes_nothing() {
     let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
@@ -74,7 +75,7 @@ async fn a_registration_that_arrives_after_the_next_life_has_registered_changes_
     second.stop().await;
 }
 
-/// As after `capstan lost`, of a node that was only cut off.
+/// This happens after `capstan lost` for a node that was only partitioned.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_on_record_as_ended_and_lives_makes_room_for_its_next_life() {
     let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));

@@ -1,7 +1,9 @@
-//! Leases between real meta servers and the control path of real nodes, in one process, over loopback.
+//! Tests of leases between real meta servers and the control path of real nodes, in one process over
+//! loopback.
 //!
-//! Default settings but the TTL, which is at its floor; whole servers with their folders and ports, stopped and started
-//! by the tests. What clients see of a lease is tested through the client port.
+//! Settings are the defaults, except that the lease duration is at its minimum. The tests stop and start
+//! complete servers, with their directories and ports. What clients see of a lease is tested through the
+//! client port.
 
 mod asked;
 mod disks;

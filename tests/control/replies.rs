@@ -1,7 +1,7 @@
-//! rule `reply-under-lease`: the lease is looked at once more before replies leave.
+//! Tests rule `reply-under-lease`: the lease is checked again before replies are sent.
 //!
-//! Either the process is "paused" between execution and reply, by a clock that jumps between the two looks at it; or a
-//! transaction goes on for longer than the lease that it began under.
+//! Either a clock that jumps between the two checks simulates a process pause between execution and reply, or
+//! a transaction outlasts the lease under which it began.
 
 use super::harness::{Metas, Node, until};
 use super::leases::{folder, primary_under};
@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 const START: u64 = 1_000_000_000;
 const LEASE_END: Boot = Boot(2 * START);
 
-/// Stands still; once armed, it jumps past the lease after the next look at it.
+/// A clock that stands still. Once armed, it jumps past the end of the lease after the next read.
 #[derive(Default)]
 struct Pausing {
     now: AtomicU64,
@@ -107,11 +107,11 @@ async fn after_the_lease_nothing_is_executed_and_clients_are_told_so() {
     assert_eq!(all_that_comes(&mut client, b"\r\n").await, b":0\r\n");
 }
 
-/// What a command that looks through everything has to look through.
+/// Number of keys that the slow command has to scan.
 const KEYS: usize = 50_000;
-/// So many of them are timed together.
+/// Number of slow commands that are timed together.
 const SAMPLE: usize = 30;
-/// Finds nothing, in all of them.
+/// The slow command: it scans all keys and matches none.
 const LONG: &[u8] = b"KEYS nothing*\r\n";
 
 /// How long [`LONG`] takes here at least, as one of many in a transaction: alone it lets the lanes go and has a reply of
@@ -135,10 +135,10 @@ async fn long_takes(node: &Node, client: &mut TcpStream) -> Duration {
     least
 }
 
-/// The last part of a lease, in which the transaction below is sent.
+/// The transaction is sent when this much of the lease remains.
 const LAST: Duration = Duration::from_secs(1);
-/// So many times as long as what is left of the lease the transaction should take. The commands that it is made of were
-/// timed among other tests: they are several times as quick when it has the machine for itself.
+/// The transaction should take this many times the remaining lease. Its commands are timed while other tests
+/// run, and can be several times faster on an idle machine.
 const LONGER: u128 = 6;
 
 /// Everything that a client hears which sends, in the last part of a real lease of real meta servers that were stopped,

@@ -1,5 +1,5 @@
-//! Disks that are full, read-only, failing, slow or hung under load: reads go on, a replica that can write takes over, else writers
-//! are told why not; and all goes on by itself.
+//! Tests of full, read-only, failing, slow or hung disks under load. Reads continue, and a replica with a
+//! working disk takes over. If there is none, writes get an error with the reason. Recovery is automatic.
 
 use crate::cluster::{Asked, Cluster, now};
 use crate::device::apart;

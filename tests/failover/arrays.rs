@@ -1,11 +1,11 @@
-//! A large array and its cursor through everything that copies data.
+//! Tests that a large array and its cursor survive every operation that copies data.
 
 use crate::cluster::{Asked, Cluster, pause, signal};
 use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;
 
-/// In slot 0. It takes several pieces of a copy.
+/// A key in slot 0. Its value is large enough to be copied in several pieces.
 const KEY: &str = "{afps}array";
 
 /// Inserts so many elements, and overwrites and deletes some.

@@ -1,4 +1,5 @@
-//! Data that may exist nowhere else: it wins where it is the newest, and is set aside where something else replaces it (rule `set-aside-only-copy`).
+//! Tests of data that may exist nowhere else. It is used if it is the newest, and set aside if other data
+//! replaces it (rule `set-aside-only-copy`).
 
 use crate::cluster::{Asked, LIMIT, Shard, alive, signal};
 use crate::returns::fill;

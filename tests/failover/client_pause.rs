@@ -1,4 +1,4 @@
-//! CLIENT PAUSE stops clients only: replication, heartbeats and failover go on.
+//! Tests that CLIENT PAUSE stops only clients, while replication, heartbeats and failover continue.
 
 use crate::cluster::Asked;
 use crate::pauses::key_of;

@@ -1,4 +1,4 @@
-//! What a test asks of a cluster and does to it: who leads what, what has happened, signals by pid.
+//! Helpers for inspecting and disturbing a cluster: shards, nodes, history, and signals to its processes.
 
 use crate::talk::ask;
 use capstan_proto::env::{Clock, RealClock};
@@ -15,9 +15,9 @@ use std::process::Output;
 pub(crate) use capstan_tests::process::{alive, pause, signal};
 pub(crate) use capstan_tests::wait::LIMIT;
 
-/// The lease at its floor, for tests in which one has to end.
+/// The minimum lease duration, for tests in which a lease must expire.
 pub(crate) const TTL_FLOOR_MS: u64 = 3000;
-/// A lease that outlasts [`LIMIT`] many times over: a test that waited for its end would fail.
+/// A lease duration far above [`LIMIT`], so that a test that waited for the lease to expire would fail.
 const TTL_LONG_MS: u64 = 600_000;
 /// Three shards with a replica each, three meta servers: what `capstan dev` starts by default.
 pub(crate) const DEFAULT: Shape = Shape { shards: 3, replicas: 1, meta: 3 };
@@ -56,15 +56,15 @@ pub(crate) struct Node {
     pub(crate) replica: bool,
 }
 
-/// Something that was decided.
+/// An entry of the cluster's history.
 #[derive(Debug, Clone)]
 pub(crate) struct Event {
     pub(crate) what: String,
-    /// Why, and on what evidence.
+    /// The reason and evidence for the decision.
     pub(crate) evidence: String,
 }
 
-/// A cluster that can be asked by `capstan`'s verbs.
+/// A cluster that can be queried with `capstan` subcommands.
 pub(crate) trait Asked: Sized {
     /// Runs a verb.
     fn verb(&self, args: &[&str]) -> Output;

@@ -1,4 +1,4 @@
-//! Copies: replicas that die while they are made, and a cluster that is stopped as a whole.
+//! Tests of full syncs that are interrupted, and of a cluster that is stopped as a whole.
 
 use crate::cluster::{Asked, Cluster, Shard, pause, signal};
 use crate::load::{KEYS_EACH, Load, counter};
@@ -8,11 +8,10 @@ use capstan_tests::dev::Shape;
 use capstan_tests::wire::{Wire, encode};
 use rustix::process::Signal;
 
-/// So many keys that a copy takes long enough to be interrupted.
+/// Enough keys that a full sync lasts long enough to be interrupted.
 const KEYS: usize = 200_000;
-/// Clients that write meanwhile.
+/// Number of clients that write during the sync.
 const CLIENTS: u64 = 4;
-/// Commands sent before their replies are read.
 const AT_ONCE: usize = 1000;
 
 /// Writes keys to the primary of the only shard.

@@ -1,5 +1,5 @@
-//! A primary that others cannot reach: which links matter for a failover, and that a primary that is cut off serves nobody once
-//! its lease is over.
+//! Tests of a partitioned primary: which links matter for a failover, and that the primary stops serving once
+//! its lease expires.
 
 use crate::cluster::{Asked, TTL_FLOOR_MS, now};
 use crate::faults::{Fault, report, rounds};

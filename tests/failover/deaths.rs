@@ -1,4 +1,5 @@
-//! Processes that are killed: the one that serves, its supervisor, both; and processes that must not be taken for them.
+//! Tests that kill the worker, its supervisor, or both, and that other processes are not mistaken for their
+//! successors.
 
 use crate::cluster::{Asked, Cluster, DEFAULT, Event, alive, now, signal};
 use crate::load::Load;
@@ -84,7 +85,7 @@ fn second(cluster: &Cluster, dir: &Path) -> Process {
 fn a_second_process_on_a_folder_is_refused_and_changes_nothing() {
     let cluster = Cluster::start(DEFAULT);
     let shard = cluster.shard(1);
-    // The leader may raise the feature level of a young cluster meanwhile.
+    // The leader may raise a new cluster's feature level in the meantime.
     let decided = || cluster.history().iter().filter(|event| !event.what.starts_with("raised the")).count();
     let (events, worker) = (decided(), cluster.worker(shard.primary));
     let dir = cluster.0.folder().join(format!("node-{}", shard.primary));

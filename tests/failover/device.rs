@@ -1,7 +1,8 @@
-//! A real file system under a server: ext4 on a loop device over an image file. It needs root.
+//! A real file system for a server: ext4 on a loop device over an image file. Needs root.
 //!
-//! A power cut leaves what the kernel had handed to the device, and drops the page cache and the open transaction of ext4's
-//! journal. A drive's own cache is not imitated: what was handed over and not flushed stays.
+//! A simulated power cut keeps what the kernel had sent to the device, and drops the page cache and the open
+//! transaction of ext4's journal. The drive's own cache is not simulated, so data that was sent but not
+//! flushed survives.
 
 use capstan_tests::deadline::WaitInTime;
 use capstan_tests::skip::{require, skip};
@@ -9,7 +10,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Set for the copy of the test that runs in the mount namespace.
+/// Environment variable set for the copy of the test that runs in the mount namespace.
 const IN_NAMESPACE: &str = "CAPSTAN_TEST_IN_MOUNT_NAMESPACE";
 
 /// Runs the calling test again in a mount namespace of its own. Its mounts and their loop devices end with the namespace.
@@ -50,7 +51,7 @@ pub(crate) fn reboot(folder: &Path) {
     );
 }
 
-/// One that is mounted there.
+/// A file system that is mounted at this path.
 pub(crate) struct Device(PathBuf);
 
 impl Device {

@@ -1,4 +1,5 @@
-//! Disks that hang under real processes that keep no data on them: no client waits for them, and `capstan status` names whose they are.
+//! Tests of hung disks under real processes that store no keys on them. No client waits for the disks, and
+//! `capstan status` names the affected servers.
 
 use crate::cluster::{Asked, TTL_FLOOR_MS, now};
 use crate::load::Load;
@@ -8,12 +9,12 @@ use capstan_tests::wire::Wire;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A disk hangs for three leases.
+/// How long a disk hangs, in nanoseconds: three leases.
 const HANGS_FOR: u64 = 3 * TTL_FLOOR_MS * 1_000_000;
-/// Clients that write, and how often each of them does.
+/// Number of writing clients.
 const CLIENTS: u64 = 6;
 const EVERY: Duration = Duration::from_millis(10);
-/// What else clients want to know.
+/// Other commands that must not wait for the disk.
 const QUESTIONS: [&[&str]; 5] =
     [&["PING"], &["GET", "key"], &["INFO"], &["CLUSTER", "SLOTS"], &["CONFIG", "GET", "*"]];
 

@@ -1,4 +1,5 @@
-//! Eviction in a cluster: replicas follow their primary's choices, through a failover and beside a slot move.
+//! Tests of eviction in a cluster: replicas apply their primary's evictions, including across a failover and
+//! during a slot move.
 
 use crate::cluster::{Asked, Cluster};
 use crate::talk::{Talk, ask};

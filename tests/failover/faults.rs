@@ -1,5 +1,5 @@
-//! Faults that only the end of a lease answers: done `CAPSTAN_FAULTS` times (once, if that is not set) to the same cluster, each
-//! time to whoever leads then, and how soon each was over.
+//! Runs faults that only a lease's expiry resolves, and measures the recovery times. Each is injected
+//! `CAPSTAN_FAULTS` times (default 1) into the same cluster, each time at the current primary.
 
 use crate::cluster::{Asked, Shard, now};
 use crate::cuts::answer;
@@ -15,14 +15,15 @@ pub(crate) fn rounds() -> impl Iterator<Item = u32> {
     1..=count
 }
 
-/// A fault from its beginning to the end of its round, in nanoseconds of `CLOCK_BOOTTIME`.
+/// The timestamps of one fault, in nanoseconds of `CLOCK_BOOTTIME`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fault {
-    /// It was done: no heartbeat of the old primary has come later, so its lease cannot count from a later instant.
+    /// When the fault was in effect. No heartbeat of the old primary arrived later, so its lease cannot start
+    /// later.
     pub(crate) done: u64,
-    /// Another primary has executed a command.
+    /// When another primary had executed a command.
     pub(crate) served: u64,
-    /// All is well again.
+    /// When the cluster had fully recovered.
     over: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Deadlines of hash fields through everything that copies data.
+//! Tests that the expiry times of hash fields survive every operation that copies data.
 
 use crate::cluster::{Asked, Cluster, pause, signal};
 use crate::talk::{Talk, ask};
@@ -6,7 +6,7 @@ use capstan_tests::dev::Shape;
 use rustix::process::Signal;
 use std::ops::Range;
 
-/// In slot 0. It takes several pieces of a copy.
+/// A key in slot 0. Its value is large enough to be copied in several pieces.
 const KEY: &str = "{afps}fields";
 const FAR: usize = 4_000_000_000_000;
 const FIELDS: usize = 1600;

@@ -1,4 +1,5 @@
-//! A shard's members go down and come back in awkward orders (rule `wait-for-holders`): no acknowledged key is missing and no deleted key is back.
+//! Tests in which a shard's members stop and return in awkward orders (rule `wait-for-holders`). No
+//! acknowledged key may be lost, and no deleted key may reappear.
 
 use crate::cluster::{Asked, Shard, now};
 use crate::returns::fill;

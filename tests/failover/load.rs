@@ -1,5 +1,5 @@
-//! Clients that increment counters while things happen, and what they know afterwards: what was acknowledged, what has an
-//! unknown outcome, and how long each shard answered nobody.
+//! A load of clients that increment counters during a test. It records acknowledged and unknown increments,
+//! and how long each shard was unavailable.
 
 use crate::cluster::{LIMIT, Shard, now};
 use capstan_jepsen::cluster::ClusterClient;
@@ -14,40 +14,40 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-/// Keys of each client: enough for every shard to have some of each.
+/// Number of keys per client. It is enough for every client to have keys in every shard.
 pub(crate) const KEYS_EACH: u64 = 40;
-/// A server that answers nothing is left after this long.
+/// A client abandons a server that has not replied for this long.
 pub(crate) const REPLY_WITHIN: Duration = Duration::from_secs(1);
 
 fn options(reply_timeout: Duration) -> Options {
     Options { connect_timeout: reply_timeout, reply_timeout, ..Options::default() }
 }
 
-/// An increment that was acknowledged: sent and answered at these instants, in nanoseconds.
+/// An acknowledged increment. `sent` and `at` are the times of the request and the reply, in nanoseconds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ack {
     pub(crate) at: u64,
     pub(crate) sent: u64,
     slot: u16,
-    /// The number of the client, and of its key.
+    /// The index of the client, and the index of its key.
     pub(crate) counter: (u64, u64),
-    /// What the counter was then.
+    /// The counter's value after the increment.
     pub(crate) value: u64,
 }
 
-/// What one client learnt.
+/// The results of one client.
 #[derive(Debug, Default)]
 struct Tally {
     acked: BTreeMap<String, u64>,
     unknown: BTreeMap<String, u64>,
     acks: Vec<Ack>,
-    /// Replies that are errors, and other reasons why nothing happened.
+    /// Counts of error replies and other failures that had no effect, by message.
     errors: BTreeMap<String, u64>,
-    /// CLUSTERDOWN and its like, which the client answered by trying again.
+    /// Number of refusals, such as CLUSTERDOWN, that the client retried.
     refusals: u64,
 }
 
-/// What was acknowledged so far.
+/// The acknowledgements so far, shared by all clients.
 #[derive(Default)]
 struct Acked {
     count: AtomicU64,
@@ -55,7 +55,7 @@ struct Acked {
     newest: parking_lot::Mutex<BTreeMap<(u64, u64), u64>>,
 }
 
-/// Clients at work.
+/// Running clients.
 pub(crate) struct Load {
     runtime: Runtime,
     seeds: Vec<String>,
@@ -64,20 +64,20 @@ pub(crate) struct Load {
     clients: Vec<JoinHandle<Tally>>,
 }
 
-/// What all of them learnt, and what the cluster says now.
+/// The combined results of all clients, compared with the cluster's final values.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) acked: u64,
     pub(crate) unknown: u64,
-    /// Acknowledged increments that are not there, by key.
+    /// Acknowledged increments that are missing, by key.
     pub(crate) lost: BTreeMap<String, u64>,
     pub(crate) errors: BTreeMap<String, u64>,
-    /// CLUSTERDOWN and its like, which clients answered by trying again.
+    /// Number of refusals, such as CLUSTERDOWN, that the clients retried.
     pub(crate) refusals: u64,
     acks: Acks,
 }
 
-/// All acknowledgements, in the order in which they came.
+/// All acknowledgements, in order of arrival.
 struct Acks(Vec<Ack>);
 
 impl std::fmt::Debug for Acks {

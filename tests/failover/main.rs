@@ -1,9 +1,10 @@
-//! Whole clusters of real processes that lose primaries, supervisors, meta servers and links: who takes over, how soon, and
-//! that nobody serves twice (I3, I4, I10).
+//! Tests of clusters of real processes that lose primaries, supervisors, meta servers and links. They check
+//! which node takes over, how soon, and that two nodes never serve at once (I3, I4, I10).
 //!
-//! The lease is at its floor where one has to end, and very long where none may be waited for. Everything is waited for by
-//! condition; no test is tried again. Times are printed as `worst NAME MS` for `capstan-bench failovers` and `tests/repeat`.
-#![allow(clippy::print_stdout, clippy::print_stderr)] // figures, and the logs of a failed run, are said aloud
+//! The lease is at its minimum where it must expire, and very long where a test must not wait for it. All
+//! waits are on conditions, and no test is retried. Timings are printed as `worst NAME MS` for
+//! `capstan-bench failovers` and `tests/repeat`.
+#![allow(clippy::print_stdout, clippy::print_stderr)] // prints measurements, and the logs of a failed run
 
 mod ailing;
 mod arrays;

@@ -1,6 +1,8 @@
-//! What clients see of a dead replica, a dead primary and a dead shard, beside a Redis Cluster after the same faults.
+//! Tests how a dead replica, primary or shard appears to clients, compared with a Redis Cluster after the
+//! same faults.
 //!
-//! A host dies when supervisor and worker end together, so that nobody reports the exit.
+//! A host's death is simulated by ending the supervisor and the worker together, so that the exit is not
+//! reported.
 
 use crate::cluster::{Asked, Cluster, LIMIT, TTL_FLOOR_MS, pause, signal};
 use crate::talk::{ask, key_in};
@@ -10,7 +12,7 @@ use capstan_tests::skip;
 use rustix::process::Signal;
 use std::process::Command;
 
-/// A primary and its replica by their ports, and a slot of theirs.
+/// The ports of a primary and its replica, and one of their slots.
 #[derive(Debug, Clone, Copy)]
 struct Pair {
     primary: u16,

@@ -1,8 +1,10 @@
-//! The crash matrix of moving slots with real processes: one cluster, and a move for each blow in each phase.
+//! The crash matrix of slot migration with real processes: one cluster, and one migration for each fault in
+//! each phase.
 //!
-//! The servers know nothing of it. The relays between them keep a move in its phase by holding back the message that would end
-//! that; once the cluster shows the phase the blow falls, and what was held back arrives late. CAPSTAN_MATRIX_RUNS says how many
-//! runs there are, CAPSTAN_MATRIX_FROM which is the first; 49 meet every cell.
+//! The servers need no test hooks. The relays between them keep a migration in its phase by withholding the
+//! message that would end the phase. Once the cluster shows the phase, the fault is injected and the withheld
+//! message is delivered late. `CAPSTAN_MATRIX_RUNS` sets the number of runs and `CAPSTAN_MATRIX_FROM` the
+//! first one. 49 runs cover every cell.
 
 use crate::cluster::{Asked, Shard, TTL_FLOOR_MS, alive, signal};
 use crate::load::{Load, Outcome};
@@ -18,25 +20,28 @@ use serde_json::Value;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// How many runs there are when nobody asks for more.
+/// Default number of runs.
 const RUNS: u64 = 3;
-/// The slots that move to and fro.
+/// The slots that move back and forth.
 const MOVING: RangeInclusive<u16> = 0..=2047;
-/// Lists that are there from the beginning, and that nobody changes.
+/// Number of lists that are written at the start and never changed.
 const OLD_KEYS: usize = 2000;
 const OLD_ELEMENTS: [&str; 3] = ["one", "two", "and a third that makes the copy more than one message long"];
 const CLIENTS: u64 = 8;
-/// A move cannot be kept in a phase for longer: leases and holds end. On a machine that slow the next one is tried.
+/// Timeout for the cluster to show a phase. Leases and pauses expire, so a migration cannot be held for
+/// longer. On a timeout, the next migration is tried.
 const SHOWN_WITHIN: Duration = Duration::from_secs(4);
 const MISSES_MAX: u32 = 10;
-/// A failover costs the writes of half a second at most; clients may hear of them as much later.
+/// Maximum time span of lost writes. A failover loses at most half a second of writes, and their replies may
+/// reach clients up to half a second later.
 const LOST_MS: u64 = 1000;
 
-/// How messages between the two primaries begin (`node/engine/src/replication/wire/migration.rs`): version, magic, kind.
+/// The prefixes of messages between the two primaries (`node/engine/src/replication/wire/migration.rs`):
+/// version, magic, kind.
 const WISH: &[u8] = &[2, 0xC9, 8, 0];
 const END: &[u8] = &[2, 0xC9, 13, 0];
 const TAKEN: &[u8] = &[2, 0xC9, 14, 0];
-/// What a target logs when it and its replica have everything.
+/// The line that a target logs when it and its replica have all keys.
 const IS_WHOLE: &str = "imported all keys";
 
 #[test]
@@ -54,7 +59,7 @@ fn slots_are_wholly_moved_or_wholly_back_whoever_dies_in_whichever_phase() {
     matrix.cluster.nobody_served_twice();
 }
 
-/// The two shards: the source is the one that has the slots.
+/// The two shards. The source is the one that currently owns the slots.
 #[derive(Debug, PartialEq, Eq)]
 struct Sides {
     source: Shard,
@@ -73,7 +78,7 @@ impl Sides {
 struct Matrix {
     cluster: Wired,
     old: Vec<String>,
-    /// Each move has clients of its own.
+    /// Number of migrations so far. Each one uses its own clients.
     moves: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Meta servers that are lost while a primary dies: nothing is decided without a quorum, and everything afterwards.
+//! Tests in which meta servers fail while a primary dies. Nothing is decided without a quorum, and the
+//! failover follows once there is one.
 
 use crate::cluster::{Asked, Cluster, DEFAULT, Event, now, signal};
 use crate::cuts::answer;

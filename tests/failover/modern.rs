@@ -1,4 +1,5 @@
-//! Moves in the words of Redis 8.4 and Valkey 9, and what clients hear who have asked to be told.
+//! Tests of slot migration through the commands of Redis 8.4 and Valkey 9, and of maintenance notifications
+//! to clients.
 
 use crate::cluster::{Asked, Cluster, pause, signal};
 use crate::talk::{Talk, ask, key_in};

@@ -1,4 +1,4 @@
-//! Slots that move between shards under load: nothing is lost, and clients notice no more than a short wait (I9, I10).
+//! Tests of slot migration under load: no write is lost, and clients see at most a short pause (I9, I10).
 
 use crate::cluster::{Asked, Cluster, DEFAULT, Event, Shard, signal};
 use crate::load::Load;

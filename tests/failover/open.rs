@@ -1,4 +1,4 @@
-//! Changes in the way that Redis knows, with something in between: a failover, a write.
+//! Tests of Redis-style slot changes that are interleaved with a failover or a write.
 
 use crate::cluster::{Asked, Cluster, pause, signal};
 use crate::talk::{Talk, ask, key_in};

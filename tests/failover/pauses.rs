@@ -1,4 +1,4 @@
-//! A primary that stands still for longer than its lease, and wakes up.
+//! Tests of a primary that is frozen for longer than its lease, and then resumes.
 
 use crate::cluster::{Asked, Cluster, DEFAULT, Shard, now, pause, signal};
 use crate::faults::{Fault, report, rounds};

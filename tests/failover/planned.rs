@@ -1,4 +1,5 @@
-//! Changes that somebody asked for: nothing acknowledged is lost (I10), and what was begun before them is not done after.
+//! Tests of planned changes. No acknowledged write is lost (I10), and an operation that began before the
+//! change does not execute after it.
 
 use crate::cluster::{Asked, Cluster, DEFAULT, Event, signal};
 use crate::load::Load;
@@ -6,7 +7,7 @@ use crate::pauses::{ended_or, key_of};
 use crate::talk::{Talk, ask};
 use rustix::process::Signal;
 
-/// Clients under a rolling restart.
+/// Number of clients during a rolling restart.
 const CLIENTS: u64 = 20;
 
 /// A cluster in which a planned change neither waits for a lease nor is given up because the machine is slow.

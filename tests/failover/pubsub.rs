@@ -1,4 +1,5 @@
-//! Pub/sub between the nodes of a cluster: order, routing, slots that move, and nodes that fail over, restart, hang or leave.
+//! Tests of pub/sub across a cluster: ordering, routing, moving slots, and nodes that fail over, restart,
+//! hang or leave.
 
 use crate::cluster::{Asked, Cluster, signal};
 use capstan_tests::dev::Shape;

@@ -1,5 +1,5 @@
-//! Redis in the place of Capstan: what the measure of `silence.rs` finds in a cluster that holds no replies back. Its primary
-//! goes on acknowledging until its node timeout is over, so this shows that the measure sees a loss where there is one.
+//! Runs the measurement of `silence.rs` against Redis, which does not withhold replies. Its primary keeps
+//! acknowledging writes until its node timeout, which shows that the measurement detects a real loss.
 
 use crate::cluster::LIMIT;
 use crate::pauses::address;
@@ -13,13 +13,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The default of Redis, and what is enough to see the loss.
+/// Redis' default node timeout. `TIMEOUT_SHORT_MS` is enough to show the loss.
 const TIMEOUT_DEFAULT_MS: u64 = 15_000;
 const TIMEOUT_SHORT_MS: u64 = 2000;
-/// The only shard with keys, and two primaries more, since a majority of them has to agree.
+/// The slot ranges of the only shard with keys, and of two more primaries, which are needed for a majority.
 const SLOTS: [[&str; 2]; 3] = [["0", "16381"], ["16382", "16382"], ["16383", "16383"]];
 
-/// Three primaries, and a replica of the first, with links that can be cut; each with the port that it is known by.
+/// Three primaries and a replica of the first, with links that can be cut. Each server is stored with its
+/// announced port.
 struct Redis {
     servers: Vec<(u16, Server)>,
     cuts: Arc<Cuts>,

@@ -1,7 +1,9 @@
-//! A whole cluster under load is killed at once, or loses power, and comes back in any order (I11).
+//! Tests in which a whole cluster under load is killed or loses power at once, and restarts in any order
+//! (I11).
 //!
-//! `CAPSTAN_RESTARTS` says how often each blow falls, `SEED` when and in which order. Only a run that asks for a number holds
-//! `everysec` to its 1.1 s: how long a sync takes is the machine's doing. A round is mostly waiting: run all side by side, with `--test-threads 8`.
+//! `CAPSTAN_RESTARTS` sets the number of crashes of each kind, and `SEED` their timing and order. The 1.1 s
+//! bound of `everysec` is enforced only if `CAPSTAN_RESTARTS` is set, because fsync time depends on the
+//! machine. The tests mostly wait, so run them in parallel with `--test-threads 8`.
 
 use crate::cluster::{Asked, Shard, now};
 use crate::device::apart;
@@ -18,13 +20,16 @@ use std::ops::Range;
 use std::time::Duration;
 
 const CLIENTS: u64 = 6;
-/// Each of them writes once in so long.
+/// Interval between the writes of each client.
 const PACE: Duration = Duration::from_millis(8);
-/// Keys of each shard that nobody changes: checkpoints and recoveries take long enough to be hit.
+/// Number of unchanging keys per shard. They make checkpoints and recoveries long enough for a crash to
+/// interrupt them.
 const OLD_KEYS: usize = 10_000;
-/// Nanoseconds within which no cluster is back: a reply that is read by then is from before the blow.
+/// No cluster restarts faster than this many nanoseconds, so a reply read within this time was sent before
+/// the crash.
 const NOT_BACK: u64 = 300_000_000;
-/// What `everysec` may lose; and on a machine whose disk is only just not sick.
+/// The span of writes that `everysec` may lose. `CROWDED_MS` is the bound on a machine whose disk is slow,
+/// but not quite slow enough to count as stalled.
 const PROMISED_MS: u64 = 1100;
 const CROWDED_MS: u64 = 11_000;
 
@@ -36,10 +41,10 @@ enum Blow {
 
 struct Run {
     cluster: Wired,
-    /// As they were before the blow.
+    /// The shards as they were before the crash.
     shards: Vec<Shard>,
     dice: SmallRng,
-    /// Each blow has clients of its own.
+    /// The ids of the current clients. Each crash uses new ones.
     clients: Range<u64>,
 }
 

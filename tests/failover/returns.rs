@@ -1,5 +1,5 @@
-//! One node comes back with what its disk holds: a replica, a primary that has more than its replica, one that was replaced, and
-//! one that was forgotten.
+//! Tests of a single node that restarts from its disk: a replica, a primary that is ahead of its replica, a
+//! replaced primary, and a forgotten node.
 
 use crate::cluster::{Asked, Shard};
 use crate::pauses::{address, key_of};

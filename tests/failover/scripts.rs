@@ -1,4 +1,5 @@
-//! Scripts in a cluster: which undeclared keys they may touch, on primaries, replicas and moving slots, and a long one.
+//! Tests of scripts in a cluster: which undeclared keys they may access on primaries, replicas and moving
+//! slots, and long-running scripts.
 
 use crate::cluster::{Asked, Cluster, signal};
 use crate::talk::{Talk, ask, key_in};
@@ -14,7 +15,8 @@ use std::time::Duration;
 const SET: &str = "'SET', key, 1";
 const NOT_LOCAL: &str = "-ERR Script attempted to access a non local key in a cluster node";
 
-/// Writes its undeclared keys only once somebody has subscribed to `go`, which needs no lane.
+/// A script that writes its undeclared keys only after a client has subscribed to `go`. Subscribing needs no
+/// lane.
 const WRITE_WAIT_WRITE: &str = "#!lua flags=allow-cross-slot-keys
     redis.call('INCR', KEYS[1])
     redis.call('PUBLISH', 'begun', '')

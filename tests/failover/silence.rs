@@ -1,6 +1,6 @@
-//! A primary that nobody hears acknowledges nobody (rule `isolation-withholds-replies`): what is lost when it is cut from everybody while clients still reach
-//! it, and that a cut from its replicas alone, or from the meta group alone, costs nothing. `tests/cuts` does both again and
-//! again, beside Redis.
+//! Tests that an isolated primary withholds write replies (rule `isolation-withholds-replies`). They measure
+//! the loss when it is cut off from all servers while clients still reach it, and check that a cut from only
+//! its replicas or only the meta group costs nothing. `tests/cuts` repeats both, and compares with Redis.
 
 use crate::cluster::{Asked, TTL_FLOOR_MS, now};
 use crate::faults::rounds;
@@ -10,12 +10,12 @@ use capstan_tests::proxy::Link;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Writes a second, by so many clients.
+/// Total writes per second.
 pub(crate) const RATE: u64 = 700;
 const CLIENTS: u64 = 7;
-/// So much of what was acknowledged may be lost with a primary that is cut from everybody.
+/// Maximum time span of acknowledged writes that a fully isolated primary may lose.
 const LOST_MS: u64 = 500;
-/// What a primary logs when it begins to hold replies back.
+/// The line that a primary logs when it starts to withhold replies.
 const HELD_BACK: &str = "replies of writes wait";
 
 /// The `n`th load of a cluster.

@@ -1,4 +1,5 @@
-//! What asynchronous replication says of itself: `replica-max-lag` bounds stale reads, and a failover names what it may have lost.
+//! Tests of what asynchronous replication reports: `replica-max-lag` bounds stale reads, and a failover
+//! reports what it may have lost.
 
 use crate::cluster::{Asked, now, pause, signal};
 use crate::talk::{Talk, ask};
@@ -8,7 +9,7 @@ use capstan_tests::proxy::Link;
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Less than an idle replica lags by at the usual pace of echoes.
+/// The `replica-max-lag` under test. It is below an idle replica's lag at the normal echo interval.
 const BOUND_MS: u64 = 400;
 
 fn start() -> Wired {

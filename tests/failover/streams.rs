@@ -1,11 +1,12 @@
-//! Streams with their groups and pending lists through everything that copies data, and the clients that wait for them.
+//! Tests that streams, their groups and pending lists survive every operation that copies data, and tests of
+//! blocked consumers.
 
 use crate::cluster::{Asked, Cluster, pause, signal};
 use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;
 
-/// In slot 0. The large one takes several pieces of a copy.
+/// A key in slot 0, like `EMPTY`. Its stream is large enough to be copied in several pieces.
 const LARGE: &str = "{afps}large";
 const EMPTY: &str = "{afps}empty";
 

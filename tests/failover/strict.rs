@@ -1,5 +1,5 @@
-//! Strict mode with real processes: no reply leaves before the in-sync set has what it tells of, and only a member takes over
-//! (I7, I8).
+//! Tests of strict mode with real processes. No reply is sent before the in-sync set has every write that it
+//! reflects, and only a member of that set is promoted (I7, I8).
 
 use crate::cluster::{Asked, Shard};
 use crate::load::Load;
@@ -9,7 +9,7 @@ use capstan_tests::proxy::Link;
 use rustix::process::Signal;
 use std::time::Duration;
 
-/// Longer than any test, so that no member is removed unless its process ends.
+/// A `stalled-member-timeout` longer than any test, so that a member is removed only if its process exits.
 const NEVER_STALLED: &str = "3600000";
 
 fn strict(cluster: Wired, settings: &[(&str, &str)]) -> Wired {
@@ -143,7 +143,7 @@ fn below_min_in_sync_writes_are_refused_and_reads_go_on() {
     cluster.wait("it takes writes", || ask(port, "SET k 3") == "+OK");
 }
 
-/// rule `promote-in-sync-only`
+/// Tests rule `promote-in-sync-only`.
 #[test]
 fn a_replica_outside_the_set_is_not_promoted_and_the_shard_waits_for_its_primary() {
     let settings = [("min-in-sync", "0"), ("stalled-member-timeout", "200"), ("restart-wait", "100")];
@@ -163,7 +163,7 @@ fn a_replica_outside_the_set_is_not_promoted_and_the_shard_waits_for_its_primary
     assert_eq!((served.primary, ask(served.primary, "GET k").as_str()), (shard.primary, "1"));
 }
 
-/// rule `mode-change-empties-set`
+/// Tests rule `mode-change-empties-set`.
 #[test]
 fn switching_both_ways_planned_failovers_and_slot_moves_go_unnoticed_under_load() {
     let cluster = Wired::start(2, 1, Links::Direct);

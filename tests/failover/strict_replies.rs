@@ -1,4 +1,5 @@
-//! Strict mode, replies that take another way than a keyed command's: which of them wait, and which must not (I8).
+//! Tests which replies wait in strict mode, and which must not, on paths other than that of an ordinary keyed
+//! command (I8).
 
 use crate::cluster::Asked;
 use crate::talk::{Talk, ask};
@@ -26,7 +27,7 @@ fn with_a_waiting_write(prepare: impl Fn(&Wired)) -> (Wired, u16, Talk) {
 fn a_strict_primary_that_loses_its_lease_tells_no_keyless_command_or_migrate_of_a_waiting_write() {
     let (cluster, port, mut writer) = with_a_waiting_write(Wired::short_lease);
     let mut mover = Talk::to(port);
-    // The replica refuses it, which says that the key was found.
+    // The replica refuses the key, which would reveal that the key exists.
     mover.say(&format!("MIGRATE 127.0.0.1 {} k 0 60000 COPY", cluster.shard(1).replicas[0]));
     cluster.wait("MIGRATE has run", || ask(port, "INFO commandstats").contains("cmdstat_migrate"));
     cluster.cuts.cut(Link::Meta(port));

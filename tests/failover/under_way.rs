@@ -1,6 +1,7 @@
-//! Slots that are under way for as long as a test likes: what operators see and can do, and what clients find.
+//! Tests of migrations that stay in progress for as long as the test needs: what operators and clients see
+//! and can do.
 //!
-//! At a rate of one byte a second the first piece is copied, and no second one.
+//! At a rate of one byte per second, only the first piece is copied.
 
 use crate::cluster::{Asked, Cluster};
 use crate::talk::Talk;
@@ -8,7 +9,7 @@ use capstan_tests::deadline::WaitInTime;
 use capstan_tests::dev::Shape;
 use serde_json::Value;
 
-/// Keys with the tag `{afps}` are in the first slot; so many fit into one piece.
+/// Number of keys, few enough to fit in one piece. Their tag `{afps}` maps to slot 0.
 const KEYS: usize = 100;
 
 fn primary(cluster: &Cluster, shard: u64) -> Talk {

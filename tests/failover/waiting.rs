@@ -1,4 +1,5 @@
-//! What applications rely on in a real cluster: WAITAOF, a replica's client count, and commands in a slot that migrates key by key.
+//! Tests of WAITAOF, a replica's client count, and commands on a slot that migrates key by key, in a real
+//! cluster.
 
 use crate::cluster::{Asked, Cluster};
 use crate::talk::{Talk, ask, key_in};

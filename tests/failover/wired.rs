@@ -1,5 +1,5 @@
-//! A cluster whose servers the test starts itself, one by one, with links that it can cut between data nodes, meta servers and
-//! each other. `capstan dev` would start again what is to stay down.
+//! A cluster whose servers the test starts individually, with links that can be cut. `capstan dev` is not
+//! used because it would restart servers that must stay down.
 
 use crate::cluster::{Asked, alive, check_traces, now, pause, signal};
 use crate::device::{Device, reboot};
@@ -17,42 +17,43 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-/// Meta servers of each cluster.
+/// Number of meta servers.
 pub(crate) const METAS: u64 = 3;
 
-/// Whether links can be cut.
+/// Whether links are direct, or go through relays that can cut them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Links {
     Direct,
     Relayed,
 }
 
-/// What lies under the servers, if they are of a debug build.
+/// The kind of disk under the servers. Injected faults need a debug build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Disks {
     Real,
-    /// They hang when they are told to, and no data is kept on them.
+    /// Disks that hang on demand. No keys are stored on them.
     Hanging,
-    /// Those of data nodes ail when they are told to, and lose power; logs are synced by this policy.
+    /// Data nodes' disks fail or lose power on demand. The value is the `appendfsync` policy.
     Ailing(&'static str),
-    /// The machine's own, with this policy.
+    /// The machine's own disk, with this `appendfsync` policy.
     Synced(&'static str),
-    /// A file system for each server, whatever its build.
+    /// A separate file system for each server, with this `appendfsync` policy. Works in any build.
     Devices(&'static str),
 }
 
-/// The servers, by meta id or client port.
+/// A manually started cluster. Servers are identified by meta id or client port.
 pub(crate) struct Wired {
-    /// By the names of their servers; they are unmounted before the directory is removed.
+    /// The file systems, by server name. Declared first, so that they are unmounted before the directory is
+    /// removed.
     devices: BTreeMap<String, Device>,
-    /// `meta-ID`, and the supervisor of each data node as `node-PORT`.
+    /// The processes: `meta-ID`, and each data node's supervisor as `node-PORT`.
     fleet: Fleet,
     links: Links,
     disks: Disks,
     pub(crate) cuts: Arc<Cuts>,
-    /// Where each meta server listens, and where it says it does.
+    /// Each meta server's listening port and announced port.
     meta_ports: BTreeMap<u64, (u16, u16)>,
-    /// Where each data node says that its peer port is.
+    /// Each data node's announced peer port.
     peer_ports: BTreeMap<u16, u16>,
 }
 

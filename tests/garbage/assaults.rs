@@ -1,5 +1,5 @@
-//! The assaults. Each ends with what it saw; the bounds on memory are checked here, that the victim lives by the
-//! caller.
+//! The kinds of invalid input ("assaults"). Each checks its own memory bounds and returns a summary. The
+//! caller checks that the server survives.
 
 use crate::port::{Port, Speaks};
 use crate::victim::Victim;
@@ -12,42 +12,42 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// A header may make resident memory grow by this.
+/// Maximum growth of resident memory caused by an oversized header.
 const HEADER_BYTES_MAX: u64 = 16 << 20;
-/// An idle connection may cost this.
+/// Maximum memory per idle connection.
 const IDLE_BYTES_MAX: u64 = 24 << 10;
-/// A client that never reads may cost this until it is cut.
+/// Maximum memory for a client that never reads, until it is disconnected.
 const NEVER_READING_BYTES_MAX: u64 = 64 << 20;
-/// Idle connections that are asked for.
+/// Number of idle connections to open.
 const IDLE_CONNECTIONS: u64 = 10_000;
-/// Held by whoever has thousands of connections open: the limit of open files belongs to this process, which runs the
-/// tests side by side, and there may be room for one of them only.
+/// Held by a test while it has thousands of connections open. Tests run in parallel and share this process's
+/// limit of open files, which may suffice for only one of them.
 static OPEN_FILES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-/// A connection may be silent for so long after garbage before we hang up.
+/// How long to wait for a response to garbage before closing the connection.
 const LISTEN: Duration = Duration::from_millis(100);
 
 /// A kind of garbage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Assault {
-    /// Bytes without sense, and such that begin sensibly.
+    /// Random bytes, some with a valid prefix.
     RandomBytes,
-    /// Sensible bytes, cut at every place.
+    /// Valid input, truncated at every position.
     TruncatedFrames,
     /// Headers that announce 512 MiB and more.
     VastHeaders,
-    /// A million arrays in each other.
+    /// A million nested arrays.
     DeepArray,
     /// One line that never ends.
     EndlessLine,
     /// Ten thousand connections that do nothing.
     IdleConnections,
-    /// Asks and asks, and reads no answer.
+    /// A client that keeps sending requests and never reads a reply.
     NeverReads,
 }
 
 impl Assault {
-    /// All of them. Memory is compared with that of the process before the first one, so those that could leave much
-    /// freed memory behind come last.
+    /// All assaults, in order. Memory is compared with the process before the first one, so those that may
+    /// leave much freed memory resident come last.
     pub(crate) const ALL: [Self; 7] = [
         Self::VastHeaders,
         Self::DeepArray,

@@ -1,11 +1,11 @@
-//! Garbage on every port (I12): after each assault every port still answers, the data is intact, the processes are the
-//! same ones, and their resident memory has stayed within its bounds.
+//! Sends garbage to every port (I12). After each assault, every port must still answer, the data must be
+//! intact, no process may have restarted, and resident memory must be within its bounds.
 //!
-//! The servers are real processes: a node alone, and a cluster with its client, peer and meta ports. Every random
-//! assault prints its seed when it fails; CAPSTAN_SEED replays it.
+//! The servers are real processes: a standalone node, and a cluster with its client, peer and meta ports. A
+//! random assault prints its seed when it fails, and `CAPSTAN_SEED` replays it.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::print_stdout)] // figures, and what was skipped, are said aloud
+#![allow(clippy::print_stdout)] // prints measurements and skipped cases
 
 mod assaults;
 mod port;

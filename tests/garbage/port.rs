@@ -1,4 +1,4 @@
-//! A port under assault: where it is, what it expects to hear, and how a connection to it begins.
+//! A port under test: its address, its protocol, and how to open a connection to it.
 
 use capstan_proto::auth::{Secret, Service, Side, handshake};
 use capstan_proto::env::{Env, RealRandom, Stream};
@@ -6,7 +6,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 
-/// What a server expects on a connection, and how far the assailant has come.
+/// The protocol that a server expects, and whether the test completes the handshake first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Speaks {
     /// RESP.
@@ -21,14 +21,12 @@ pub(crate) enum Speaks {
     PeerGreeted,
 }
 
-/// One of them.
+/// A port that garbage is sent to.
 #[derive(Debug, Clone)]
 pub(crate) struct Port {
-    /// Where.
     pub(crate) at: SocketAddr,
-    /// What it expects.
     pub(crate) speaks: Speaks,
-    /// The cluster's secret, for those who get past the handshake.
+    /// The cluster secret, for connections that complete the handshake.
     pub(crate) secret: Secret,
 }
 

@@ -1,5 +1,5 @@
-//! The servers under assault: their processes, the data that must stay as it is, and the questions that they must
-//! answer at any time.
+//! The servers under test: their processes, the data that must stay unchanged, and the requests that they
+//! must always answer.
 
 use crate::port::{Port, Speaks};
 use capstan_jepsen::connection::{CallError, Connection, Options};
@@ -12,27 +12,27 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long free memory may take to go back.
+/// How long freed memory may take to be returned to the OS.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
-/// And so much may stay, well below what any assault may cost.
+/// Memory counts as returned when no more than this remains. It is well below every assault's bound.
 const SETTLED_BYTES: u64 = 8 << 20;
-/// What earlier assaults have left is not counted against the next, up to so much: of what ten thousand connections took on one
-/// port, up to 30 MB were seen to stay resident.
+/// Up to this much memory left by earlier assaults is not counted against the next one. Up to 30 MB have been
+/// seen to stay resident after ten thousand connections on one port.
 const LEFT_BYTES_MAX: u64 = 64 << 20;
-/// Keys that must keep their values.
+/// Number of keys that must keep their values.
 const KEYS: usize = 2_000;
 
-/// What is under assault.
+/// The servers under test.
 pub(crate) struct Victim {
     node: SocketAddr,
     node_pid: u32,
     node_bytes: u64,
-    /// What earlier assaults have left in the process that is assailed now.
+    /// Resident memory that earlier assaults left in the process now under test.
     left_bytes: u64,
     meta: Option<Meta>,
 }
 
-/// A meta server, and how to ask it.
+/// A meta server's process and resident bytes, and a client for it.
 struct Meta {
     pid: u32,
     bytes: u64,

@@ -1,4 +1,4 @@
-//! Names in the place of addresses, and meta servers whose bare addresses change.
+//! Tests of host names used instead of addresses, and of meta servers whose IP addresses change.
 
 use crate::site::{
     HOSTS, META, Site, assert_healthy, capstan, eventually, on_the_bed, redis_cli, write_keys,

@@ -1,4 +1,4 @@
-//! The bed itself: what a host keeps across its death, and what its peers see of that.
+//! Tests of the test bed itself: what a host keeps across a crash, and what its peers observe.
 
 use crate::site::{eventually, on_the_bed};
 use capstan_jepsen::hosts::{self, address};

@@ -16,7 +16,7 @@ const ALL: [(&str, &str); 4] = [
     ("go-redis", "go-redis/rounds"),
     ("Lettuce", "java -XX:TieredStopAtLevel=1 -cp lettuce/target/classes:lettuce/target/dependency/* Rounds"),
 ];
-/// A client is served once so many rounds in a row had no error.
+/// A client counts as served after this many consecutive rounds without an error.
 const GOOD_ROUNDS: usize = 3;
 
 pub(crate) struct Clients(Vec<(&'static str, Child)>);

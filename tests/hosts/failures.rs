@@ -6,7 +6,8 @@ use crate::site::{
 };
 use capstan_jepsen::hosts::address;
 
-/// The last bytes of the hosts' addresses. After the restart two hosts have an address that another one had, as in compose.
+/// The last byte of each host's address. After the restart, two hosts have an address that another host had
+/// before, as happens with Docker Compose.
 const BEFORE: [u8; 3] = [11, 12, 13];
 const AFTER: [u8; 3] = [12, 13, 24];
 

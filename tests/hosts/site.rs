@@ -1,4 +1,4 @@
-//! Three hosts on the bed, and what an operator does on them.
+//! Three hosts on the test bed, and an operator's actions on them.
 
 use capstan_jepsen::hosts::{self, Bed};
 use capstan_tests::deadline::OutputInTime;
@@ -11,9 +11,9 @@ use std::time::Duration;
 
 pub(crate) const HOSTS: [&str; 3] = ["one", "two", "three"];
 pub(crate) const META: &str = "one:7050,two:7050,three:7050";
-/// The longest wait for any one condition.
+/// Timeout for any one condition.
 const LIMIT: Duration = Duration::from_secs(90);
-/// On the bed's own `/run`, which all hosts share.
+/// The secret file. It is on the test bed's own `/run`, which all hosts share.
 const SECRET_FILE: &str = "/run/secret";
 const PASSWORD: &str = "sesame";
 

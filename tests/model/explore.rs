@@ -1,12 +1,13 @@
-//! How a model is explored: exhaustively with all rules on, and with one off until a property breaks.
+//! Runs a model: exhaustively with all rules on, or with one rule off until a property is violated.
 
 use stateright::{Checker, HasDiscoveries, Model};
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// More transitions than any exploration here needs: one that gets there was not exhaustive.
+/// A limit on transitions, above what any exploration needs. An exploration that reaches it was not
+/// exhaustive.
 const ENOUGH: usize = 12_000_000;
-/// An exploration that sees less than this shows little.
+/// An exploration with fewer states than this proves too little.
 const STATES_MIN: usize = 100_000;
 
 /// Explores every schedule, prints how many states there were, and fails if a property breaks in one.

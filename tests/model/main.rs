@@ -1,9 +1,10 @@
-//! Models that explore every schedule within stated bounds, over the product's own pure files.
+//! Models that explore every schedule within stated bounds. All decisions are made by the product's own pure
+//! modules.
 //!
-//! Each prints its bounds and how many distinct states it saw; each rule that it covers is switched off once, and the
-//! schedule that then breaks an invariant is printed. A model holds no decision of its own: what decides is imported.
+//! Each model prints its bounds and the number of distinct states. Each rule that it covers is switched off
+//! once, and the schedule that then violates an invariant is printed.
 
-// What a model prints is its result: bounds, counts and traces.
+// The models print their results: bounds, counts and traces.
 #![allow(clippy::print_stdout)]
 
 mod epochs;

@@ -1,34 +1,34 @@
-//! What must hold: I2 and I3 at every version of the cluster state that anybody sees, I4 at every command that anybody
-//! executes, and that two who see one version see the same.
+//! The simulation's invariant checks: I2 and I3 on every observed version of the cluster state, I4 on every
+//! executed command, and that all observers of one version see the same state.
 
 use capstan_proto::ids::{NodeId, ShardEpoch, Version};
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::Topology;
 use std::collections::BTreeMap;
 
-/// Who executed the last command of a slot.
+/// The process that executed the last command on a slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Served {
-    /// The process: machine and life.
+    /// The process's name: its machine and incarnation.
     pub(crate) by: String,
-    /// Under which shard epoch.
+    /// The shard epoch in which the command ran.
     pub(crate) epoch: ShardEpoch,
-    /// When, in virtual nanoseconds.
+    /// The time of the command, in virtual nanoseconds.
     pub(crate) at: u64,
 }
 
-/// Everything that was seen so far.
+/// All observations so far.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     versions: BTreeMap<Version, Topology>,
     served: BTreeMap<Slot, Served>,
     /// The slots that may change their owner, all at once.
     pub(crate) moving: Option<SlotRange>,
-    /// What does not hold, in the order found.
+    /// The violations, in the order found.
     pub(crate) broken: Vec<String>,
-    /// Promotions seen: shard epochs beyond the first.
+    /// Number of promotions seen, which is the number of shard epochs after the first.
     pub(crate) promotions: u64,
-    /// Commands executed.
+    /// Number of commands executed.
     pub(crate) executed: u64,
 }
 

@@ -1,8 +1,8 @@
-//! Clients that execute commands in a node's process, and what they make of the replies.
+//! Simulated clients that execute commands inside a node's process, and check the replies.
 //!
-//! There are no client sockets: commands go straight to `dispatch`, which is what connections do with them, and a reply
-//! leaves as a connection's would: once its batch was sent, and after one more look at lease and epoch (rule `reply-under-lease`). Now and then
-//! one is late, as if its thread had been stopped.
+//! There are no client sockets: commands go straight to `dispatch`, as they do from a connection. A reply is
+//! released as a connection would release it, once its batch has been sent and the lease and epoch have been
+//! checked again (rule `reply-under-lease`). Some replies are delayed, as if their thread had been stopped.
 
 use crate::checks::Served;
 use crate::plan::SHARDS;
@@ -18,19 +18,19 @@ use capstan_proto::slot::{SLOTS, Slot};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Between two commands of a node's clients, milliseconds.
+/// Interval between the commands of a node's clients, in milliseconds.
 const COMMAND_EVERY: std::ops::Range<u64> = 5..40;
-/// Keys of each kind that clients use.
+/// Number of keys of each kind.
 const KEYS: u64 = 600;
-/// Names that are tried for one of the node's own shard.
+/// Number of key names tried to find one in the node's own shard.
 const TRIES: u64 = 6;
-/// One reply in so many is late, by up to so many milliseconds.
+/// One in this many replies is delayed, by up to `LATE_MAX_MS`.
 const LATE_ONE_IN: u64 = 50;
 const LATE_MAX_MS: u64 = 9_000;
-/// A quiet client looks up so often.
+/// Poll interval of a client during the quiet phase.
 const QUIET_LOOK: Duration = Duration::from_millis(100);
 
-/// What a command is to the ledger.
+/// How the ledger treats a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum About {
     Write(u64),
@@ -44,13 +44,13 @@ struct Command {
     words: Vec<String>,
 }
 
-/// A reply that has not left.
+/// A reply that has not been released yet.
 struct Waiting {
     stamp: Stamp,
     slot: Slot,
     key: String,
     about: About,
-    /// Not before this, milliseconds of the run.
+    /// The earliest release time, in milliseconds since the start of the run.
     due: u64,
 }
 

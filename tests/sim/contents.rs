@@ -1,4 +1,4 @@
-//! What a node holds, for comparing.
+//! Reads a node's keys and values, for comparison.
 
 use capstan_node::core::NodeCore;
 use capstan_node::store::object::Kind;

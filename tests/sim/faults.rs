@@ -1,4 +1,4 @@
-//! What the driver does to processes and links.
+//! The faults that the driver injects into processes and links.
 
 use crate::deaths::Death;
 use crate::plan::{Cut, Fault, Kill, METAS, NODES, SHARDS, Who};
@@ -6,21 +6,21 @@ use crate::world::{Deed, World, machine_of, meta_name};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A link that was broken is given up by both of its ends within this, and made anew.
+/// Both ends of a broken link give up on it and reconnect within this time.
 const LINKS_SETTLE_MS: u64 = 7_000;
-/// A word of a death that was delayed on its way comes so much later.
+/// The delay of a supervisor's exit report that arrives late.
 const WORD_LATE_MS: u64 = 2_500;
-/// A worker that ended by itself is started again after this.
+/// Delay before a worker that exited on its own is restarted.
 const RESPAWN_MS: u64 = 1_000;
 
-/// How a data node's process comes to its end.
+/// How a data node's process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// Its supervisor sees it.
+    /// The supervisor observes the exit.
     Witnessed,
-    /// Nobody sees it.
+    /// No supervisor observes the exit.
     Alone,
-    /// With its machine.
+    /// The machine loses power.
     PowerLoss,
 }
 

@@ -1,5 +1,5 @@
-//! What must hold at the end of a healed run: every shard is served, its replica holds the same, and no failover that
-//! was asked for has lost anything (I10).
+//! The checks at the end of a healed run: every shard is served, its replica has the same data, and no
+//! planned failover has lost a write (I10).
 
 use crate::contents;
 use crate::operator::Kind;
@@ -8,7 +8,7 @@ use crate::stage::{Shared, Stage, at};
 use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::ShardRow;
 
-/// The last command of a shard is not longer ago than this when clients become quiet.
+/// Each shard must have executed a command within this time before the clients go quiet.
 const SERVED_WITHIN_MS: u64 = 2_000;
 
 /// Checks a run that has healed; what does not hold is noted.

@@ -1,4 +1,4 @@
-//! How often what happened, over the seeds.
+//! Counts of events across all seeds.
 
 use crate::stage::Outcome;
 use std::collections::BTreeSet;

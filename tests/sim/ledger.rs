@@ -1,21 +1,23 @@
-//! What was written, and which of it a new primary must have.
+//! Records the writes, and which of them a new primary must have.
 //!
-//! Every written value is a number that grows over the whole run, so a key that shows an older one has lost a write. A
-//! write is *held* by a replica once its primary has counted the replica's acknowledgement, or was taken by the socket of
-//! a level replica over a link that nothing has happened to, a moment before: whatever kind of failover then makes that
-//! very process the primary, the write is there. What else was acknowledged and is gone is counted: a planned failover
-//! may lose none of that either (I10), the others may (docs/guarantees.md).
+//! Every written value is a number that increases over the run, so a key with an older value has lost a
+//! write. A replica *holds* a write once the primary has counted its acknowledgement, or shortly after the
+//! write went into the socket of a caught-up replica over an undisturbed link. If that process is then
+//! promoted by any kind of failover, the write must be there.
+//!
+//! Other acknowledged writes that are lost are only counted. A planned failover must not lose those either
+//! (I10), but other failovers may (docs/guarantees.md).
 
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId};
 use std::collections::BTreeMap;
 
-/// One process of a node, as the cluster knows it.
+/// One process of a node, as the cluster identifies it.
 pub(crate) type Life = (NodeId, Incarnation);
 
 #[derive(Debug, Clone, Copy)]
 struct Written {
     serial: u64,
-    /// The batch that holds it.
+    /// The batch that contains the write.
     batch: u64,
     acknowledged: bool,
 }
@@ -24,53 +26,51 @@ struct Written {
 struct Shard {
     epoch: ShardEpoch,
     written: BTreeMap<String, Written>,
-    /// Up to which batch each replica must have everything.
+    /// For each replica, the batch up to which it must have all writes.
     held: BTreeMap<Life, u64>,
 }
 
-/// A promotion as its new primary began with it.
+/// The result of a promotion, as of when the new primary opened its epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Opened {
-    /// Which shard, by its number.
+    /// The shard's number.
     pub(crate) number: u32,
-    /// Which epoch it opened.
+    /// The epoch that was opened.
     pub(crate) epoch: ShardEpoch,
-    /// The process.
+    /// The name of the new primary's process.
     pub(crate) by: String,
-    /// It has held a complete copy in this life.
+    /// Whether the new primary has had a complete copy in this incarnation.
     pub(crate) whole: bool,
-    /// Acknowledged writes that it does not have.
+    /// Number of acknowledged writes that the new primary lacks.
     pub(crate) lost: u64,
 }
 
-/// A new primary and what it begins with.
+/// A new primary, and its data when it opens its epoch.
 #[derive(Debug)]
 pub(crate) struct Opening<'a> {
-    /// The shard.
     pub(crate) shard: ShardId,
-    /// Its number.
+    /// The shard's number.
     pub(crate) number: u32,
-    /// The epoch.
     pub(crate) epoch: ShardEpoch,
-    /// The process.
+    /// The name of the new primary's process.
     pub(crate) by: &'a str,
-    /// As the cluster knows it.
+    /// The new primary's node id and incarnation.
     pub(crate) life: Life,
-    /// It has held a complete copy in this life.
+    /// Whether the new primary has had a complete copy in this incarnation.
     pub(crate) whole: bool,
-    /// The last batch of its log.
+    /// The last batch of the new primary's log.
     pub(crate) batch: u64,
-    /// The numbers that it has under the keys that count.
+    /// The new primary's value for each key that the ledger tracks.
     pub(crate) contents: &'a BTreeMap<String, u64>,
 }
 
-/// All shards.
+/// The writes and promotions of all shards.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     shards: BTreeMap<ShardId, Shard>,
     /// Every epoch after a shard's first, in the order seen.
     pub(crate) opened: Vec<Opened>,
-    /// Writes that clients were told of.
+    /// Number of acknowledged writes.
     pub(crate) acknowledged: u64,
 }
 

@@ -1,4 +1,5 @@
-//! I6: two logs of a shard that hold a batch with the same position agree on it, and by induction on all before it.
+//! Checks I6: two logs of a shard that have a batch at the same position agree on that batch, and by
+//! induction on all earlier ones.
 
 use capstan_node::core::NodeCore;
 use capstan_proto::ids::{Position, ShardId};

@@ -1,13 +1,13 @@
-//! The whole failover in virtual time: the shipped meta servers, and the nodes' control path, log and replication, on
-//! simulated machines, three shards of two nodes; with kills, restarts, cuts, slow links, clocks that differ, failovers by
-//! command, and disks that move while their process lives on.
+//! Simulates failover in virtual time. The real meta servers and the nodes' control path, log and replication
+//! run on simulated machines, as three shards of two nodes. Faults include kills, restarts, cut and slow
+//! links, clock drift, requested failovers, and disks that move while their process keeps running.
 //!
-//! A seed decides everything. Each runs in a process of its own (this test binary, executed again), because what one
-//! run leaves behind in a process changes the next. A failure prints its seed and how to replay it:
+//! A seed determines the whole run. Each seed runs in its own process (this test binary, executed again),
+//! because state left by one run would affect the next. A failure prints its seed and how to replay it:
 //! `CAPSTAN_SIM_SEED=N cargo test --workspace --test sim -- --exact one_seed --nocapture`.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::print_stdout)] // counts, and the story of a failed seed
+#![allow(clippy::print_stdout)] // prints counts, and the trace of a failed seed
 
 mod checks;
 mod clients;
@@ -36,12 +36,12 @@ use seeds::Scenario;
 
 const FAILOVERS: Scenario = Scenario("one_seed");
 
-/// How many seeds are run when nobody asks for more; CAPSTAN_SIM_SEEDS changes it, and `.ci/soak` asks for more.
+/// Default number of seeds. `CAPSTAN_SIM_SEEDS` overrides it, as `.ci/soak` does.
 const SEEDS: u64 = 4;
 
-/// From so many seeds on the sums must reach their floors.
+/// With at least this many seeds, the event counts must reach their floors.
 const ENOUGH_SEEDS: usize = 100;
-/// What so many seeds must have in sum, by the beginning of its name.
+/// The minimum total count of events with each name prefix.
 const FLOORS: [(&str, u64); 8] = [
     ("promotion: planned", 20),
     ("promotion: forced", 5),
@@ -52,9 +52,9 @@ const FLOORS: [(&str, u64); 8] = [
     ("kill: the meta leader", 20),
     ("cut: ", 20),
 ];
-/// Commands that so many seeds must have executed.
+/// The minimum number of executed commands.
 const EXECUTED_FLOOR: u64 = 10_000;
-/// Seeds within which a planted bug must be found.
+/// An injected bug must be found within this many seeds.
 const BUDGET: u64 = 100;
 
 /// The rules that the simulation can switch off.
@@ -79,7 +79,7 @@ fn rules(without: Option<Rule>) -> Rules {
     without.map_or(Rules::ALL, |rule| Rules::ALL.without(rule))
 }
 
-/// The run of the seed that the environment names; nothing without one.
+/// Runs the seed that is set in the environment, if any.
 #[test]
 fn one_seed() {
     seeds::run_wanted(world::run);
@@ -125,7 +125,7 @@ fn a_new_meta_leader_that_does_not_wait_is_found_and_replays_from_its_seed() {
 
 #[test]
 fn a_death_that_nobody_has_proved_is_found_and_replays_from_its_seed() {
-    // Two servers at once, or a node that lives on and counts as dead for ever.
+    // Either two nodes serve at once, or a running node is recorded as dead forever.
     is_found_and_replays(Rule::DeathNeedsProof, 3, &["I4", "liveness"]);
 }
 
@@ -139,7 +139,7 @@ fn a_copy_whose_marker_comes_too_late_is_found_and_replays_from_its_seed() {
     is_found_and_replays(Rule::MarkerBeginsCopy, 33, &["lost", "I6"]);
 }
 
-/// tokio's `select!` draws from chance that no seed reaches, unless it is `biased`.
+/// Unless it is `biased`, tokio's `select!` uses randomness that the seed does not control.
 #[test]
 fn every_choice_on_the_control_path_is_biased() {
     let top = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -1,4 +1,4 @@
-//! A data node of the simulation: the shipped core, its control path, its log and its peer port.
+//! A data node of the simulation: the real core, with its control path, log and peer port.
 
 use crate::clients;
 use crate::stage::Stage;
@@ -12,7 +12,7 @@ use capstan_proto::env::Env;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-/// The port of the first node; the others follow.
+/// The port of the first node. The others have consecutive ports.
 pub(crate) const FIRST_PORT: u16 = 7_001;
 
 /// The settings that depend on the scenario, by name.

@@ -1,6 +1,6 @@
-//! The people of the simulation: one who forms the cluster as `capstan dev` does, changes settings and asks for
-//! failovers; the supervisors of the data nodes; and one observer for each meta server who follows every version that it
-//! applies.
+//! The actors around the simulated cluster. An operator forms it as `capstan dev` does, changes settings and
+//! requests failovers. Supervisors report the exits of data nodes. One observer per meta server follows every
+//! version that the server applies.
 
 use crate::deaths::Deaths;
 use crate::node::{port, secret};
@@ -24,21 +24,21 @@ use tonic::Status;
 
 const PAUSE: Duration = Duration::from_millis(100);
 const LIMIT: Duration = Duration::from_secs(6);
-/// Between two looks at the history, in pauses.
+/// The history is polled once per this many `PAUSE` intervals.
 const HISTORY_EVERY: u32 = 20;
 
-/// How a promotion came about, as the history says.
+/// The kind of a promotion, according to the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// An operator's, or a node's that is about to stop.
+    /// Requested by an operator, or by a node that is about to stop.
     Planned,
-    /// An operator's, with his consent to loss.
+    /// Forced by an operator, who accepted data loss.
     Forced,
-    /// The primary's end was proved.
+    /// The primary's death was proved.
     Dead,
-    /// The primary's lease was over.
+    /// The primary's lease expired.
     LeaseOver,
-    /// The primary's next life, without its data.
+    /// The primary's next incarnation was promoted without its data.
     NoCopyLeft,
 }
 
@@ -66,14 +66,14 @@ impl Kind {
     }
 }
 
-/// What the operator is to do, and what he has found out.
+/// The operator's pending requests, and the promotions that it has found in the history.
 #[derive(Debug, Default)]
 pub(crate) struct Wishes {
-    /// The lease is to be this long, milliseconds.
+    /// The lease duration to set.
     pub(crate) ttl_ms: Option<u64>,
-    /// Shards that are to fail over, by the place of their first node; and whether by force.
+    /// Failovers to request: the index of the shard's first node, and whether to force it.
     pub(crate) failovers: VecDeque<(usize, bool)>,
-    /// Slots that are to move.
+    /// The migration to request.
     pub(crate) migration: Option<Migration>,
     /// Promotions by shard number and epoch.
     pub(crate) kinds: BTreeMap<(u32, u64), Kind>,
@@ -149,7 +149,7 @@ impl Wishes {
 }
 
 enum Forming {
-    /// This is to be done.
+    /// The next admin command to send.
     Next(Verb),
     /// A node has not registered yet.
     Wait,

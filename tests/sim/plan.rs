@@ -1,56 +1,56 @@
-//! What goes wrong in a run, and when: a pure function of the seed.
+//! Generates a run's faults and their times from the seed. Pure.
 //!
-//! Swarm: each seed draws which kinds of faults it has at all and how dense they are, so that runs differ in kind. The
-//! last part of each run heals: everything is up and connected, and the cluster must come back by itself, every shard with
-//! a primary under a lease and a replica that holds the same.
+//! This is swarm testing: each seed chooses which kinds of fault occur and how often, so that runs differ in
+//! character. In the last part of each run, everything is restarted and reconnected. The cluster must then
+//! recover by itself, with a leased primary and an identical replica in every shard.
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-/// Meta servers.
+/// Number of meta servers.
 pub(crate) const METAS: usize = 3;
-/// Shards.
+/// Number of shards.
 pub(crate) const SHARDS: usize = 3;
-/// Data nodes, two for each shard; each has a machine and a spare one.
+/// Number of data nodes, two per shard. Each has its own machine and a spare machine.
 pub(crate) const NODES: usize = 2 * SHARDS;
-/// A run lasts so long.
+/// The duration of a run.
 pub(crate) const RUN_MS: u64 = 60_000;
-/// Before this the cluster forms.
+/// The earliest time of a fault. The cluster forms before it.
 const FIRST_MS: u64 = 4_000;
-/// After this everything heals.
+/// The time at which all faults are healed.
 pub(crate) const HEAL_MS: u64 = 44_000;
-/// After this no client sends anything, so that the copies of a shard can be compared.
+/// The time at which clients stop, so that the copies of a shard can be compared.
 pub(crate) const QUIET_MS: u64 = 58_500;
-/// Clocks differ by less than 1 % between any two machines (docs/guarantees.md).
+/// Maximum drift of a clock, so that any two machines differ by less than 1% (docs/guarantees.md).
 const DRIFT_MAX_PPM: i64 = 4_900;
-/// Kinds of faults.
+/// Number of kinds of fault.
 const KINDS: u32 = 19;
 
-/// Which data node.
+/// Selects the data node that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Who {
-    /// This one, whatever it is then.
+    /// This node, whatever its role.
     Node(usize),
-    /// Whoever leads this shard then.
+    /// The primary of this shard at the time of the fault.
     Primary(usize),
 }
 
-/// A death.
+/// A fault that kills processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kill {
     /// A meta server's machine loses power.
     Meta { meta: usize, down_ms: u64 },
-    /// Whoever leads the meta group loses power.
+    /// The current meta leader loses power.
     Leader { down_ms: u64 },
     /// All meta servers lose power.
     AllMetas { down_ms: u64 },
-    /// A data node's worker is killed. Its supervisor tells the meta group, and starts the next. Perhaps the meta leader
-    /// dies in the same moment.
+    /// A data node's worker is killed. Its supervisor reports the exit and starts a new one. With `leader`,
+    /// the meta leader dies at the same moment.
     Worker { who: Who, respawn_ms: u64, leader: bool },
-    /// A data node's worker and its supervisor are killed: only the next life can prove the end.
+    /// A data node's worker and supervisor are killed, so only the next incarnation can prove the exit.
     WithSupervisor { who: Who, down_ms: u64 },
-    /// A data node's machine loses power: nobody is told anything, and the next boot proves nothing.
+    /// A data node's machine loses power. Nothing is reported, and the next boot does not prove the exit.
     Machine { who: Who, down_ms: u64 },
     /// Both workers of a shard are killed at once.
     Shard { shard: usize, respawn_ms: u64 },
@@ -58,51 +58,49 @@ pub(crate) enum Kill {
     Everything { down_ms: u64 },
 }
 
-/// A link that breaks, or is slow.
+/// A fault that cuts or slows a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cut {
-    /// A data node reaches no meta server, or only this one.
+    /// A data node can reach no meta server except `but`.
     FromMeta { who: Who, but: Option<usize>, for_ms: u64 },
-    /// The nodes of a shard do not reach each other.
+    /// The nodes of a shard cannot reach each other.
     Peers { shard: usize, for_ms: u64 },
-    /// The primaries of two shards do not: that matters while slots move between them.
+    /// The primaries of two shards cannot reach each other, which matters while slots move between them.
     Primaries { shards: [usize; 2], for_ms: u64 },
-    /// A data node reaches nobody.
+    /// A data node cannot reach any server.
     Off { who: Who, for_ms: u64 },
-    /// A meta server reaches nobody.
+    /// A meta server cannot reach any server.
     Meta { meta: usize, for_ms: u64 },
-    /// Messages between a data node and the meta servers take up to this long.
+    /// Messages between a data node and the meta servers take up to `latency_ms`.
     Slow { who: Who, latency_ms: u64, for_ms: u64 },
-    /// Messages between the nodes of a shard take up to this long.
+    /// Messages between the nodes of a shard take up to `latency_ms`.
     SlowPeers { shard: usize, latency_ms: u64, for_ms: u64 },
 }
 
-/// Something that goes wrong, or that an operator does.
+/// A fault, or an operator's action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// A death.
     Kill(Kill),
-    /// A link.
     Cut(Cut),
-    /// A data node is cut off and its disk is attached to the spare machine, where the node is started again: the first
-    /// process lives on. Perhaps the meta leader dies at about that time.
+    /// A data node is cut off, and its disk is attached to the spare machine. The node is started there while
+    /// the first process keeps running. With `kill_leader_ms`, the meta leader dies at about the same time.
     MoveNode { node: usize, start_ms: u64, kill_leader_ms: Option<u64>, for_ms: u64 },
-    /// An operator changes the lease.
+    /// An operator changes the lease duration.
     SetTtl { ms: u64 },
-    /// An operator has a shard fail over; forced: whether its replica has caught up or not.
+    /// An operator requests a failover. With `forced`, it happens whether or not the replica has caught up.
     Failover { shard: usize, forced: bool },
-    /// A data node is told to hand over and end (SIGTERM), and is started again.
+    /// A data node gets SIGTERM, hands over, exits, and is restarted.
     HandOver { who: Who, down_ms: u64 },
-    /// A primary's worker is killed while an operator has its shard fail over.
+    /// A primary's worker is killed during a planned failover of its shard.
     KillInFailover { shard: usize, after_ms: u64 },
 }
 
-/// A run.
+/// The plan of one run.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
-    /// Faults by the millisecond in which they begin.
+    /// The faults, each with its start time in milliseconds.
     pub(crate) faults: Vec<(u64, Fault)>,
-    /// Of the machines, in the order of the world.
+    /// The clock drift of each machine, in the world's order of machines.
     pub(crate) drifts_ppm: Vec<i64>,
 }
 

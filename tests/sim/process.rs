@@ -1,4 +1,4 @@
-//! A running node process as an observer from outside sees it.
+//! Observes a running node process from outside.
 
 use crate::contents;
 use crate::ledger::{Ledger, Life, Opening};
@@ -10,8 +10,8 @@ use capstan_proto::topology::Topology;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// A write that the socket of a level replica took is there after so long, over a link that nothing happens to:
-/// latencies are up to 4 ms, and a step of the simulation is one.
+/// A write in the socket of a caught-up replica has arrived after this long, if the link is undisturbed.
+/// Latency is up to 4 ms, and a simulation step is 1 ms.
 const SURELY_THERE_MS: u64 = 20;
 
 /// A running node process.
@@ -19,14 +19,14 @@ pub(crate) struct Process {
     pub(crate) name: String,
     pub(crate) node: usize,
     pub(crate) core: Arc<NodeCore>,
-    /// The last state of it that was checked.
+    /// The process's last cluster state that was checked.
     seen: Option<Arc<Topology>>,
-    /// The last view of it that was looked at.
+    /// The process's last view that was checked.
     view: Option<Arc<View>>,
     log_seen: Position,
-    /// It has held a complete copy.
+    /// Whether the process has had a complete copy.
     whole: bool,
-    /// What the sockets of its replicas had taken, a moment ago.
+    /// For each replica, recent samples of the time in milliseconds and the last batch written to its socket.
     sent: BTreeMap<Life, VecDeque<(u64, u64)>>,
 }
 

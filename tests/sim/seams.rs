@@ -1,5 +1,5 @@
-//! The simulated sides of the seams: a net inside turmoil, clocks that run at rates of their own, seeded chance, and a
-//! disk that can be moved from one machine to another.
+//! The simulated implementations of `Env`: a turmoil network, clocks with individual drift, seeded
+//! randomness, and a disk that can move between machines.
 
 use capstan_proto::env::{
     Boot, BoxFuture, Clock, Disk, Env, Files, FolderLock, Listener, MemDisk, MemFiles, Net, Random, Store,
@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Nanoseconds of virtual time since the run began; the driver moves it, tick by tick.
+/// Nanoseconds of virtual time since the start of the run. The driver advances it on each tick.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Now(Arc<AtomicU64>);
 
@@ -41,7 +41,7 @@ struct SimClock {
     now: Now,
     /// Parts per million that this clock runs too fast.
     drift_ppm: i64,
-    /// What it showed when the run began.
+    /// The clock's reading at the start of the run.
     begin: u64,
 }
 
@@ -65,7 +65,7 @@ impl Random for SimRandom {
     }
 }
 
-/// Connections between simulated machines. Names are machines; ports are as real ones.
+/// The network between simulated machines. Host names are machine names, and ports work as usual.
 struct SimNet;
 
 impl Net for SimNet {
@@ -101,13 +101,14 @@ impl Listener for SimListener {
     }
 }
 
-/// A disk as one machine sees it: the files are the disk's, but who the machine is stands on the machine.
+/// A disk as seen from one machine. The files belong to the disk, while the machine id and boot id belong to
+/// the machine.
 struct SimDisk {
     disk: MemDisk,
-    /// Without them a data node keeps no log.
+    /// The large files. With `None`, a data node has no WAL.
     files: Option<MemFiles>,
     machine: String,
-    /// How often the machine was switched on.
+    /// Number of times that the machine has booted.
     boot: u64,
 }
 
@@ -143,16 +144,17 @@ impl Disk for SimDisk {
     }
 }
 
-/// A machine: its clock and its chance. Its disk can change.
+/// A simulated machine, with its own clock and randomness. Its disk can be replaced.
 #[derive(Debug, Clone)]
 pub(crate) struct Machine {
-    /// As the net calls it.
+    /// The host name on the simulated network.
     pub(crate) name: String,
     /// Parts per million that its clock runs too fast.
     pub(crate) drift_ppm: i64,
-    /// Of its chance.
+    /// The seed of the machine's randomness.
     pub(crate) seed: u64,
-    /// How often it was switched on: a boot proves nothing about the lives before it (rule `death-needs-proof`).
+    /// Number of times that the machine has booted. A new boot proves nothing about earlier incarnations
+    /// (rule `death-needs-proof`).
     pub(crate) boots: Arc<AtomicU64>,
 }
 

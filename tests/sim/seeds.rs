@@ -1,4 +1,4 @@
-//! Runs of seeds in processes of their own, as many at once as there are cores.
+//! Runs each seed in its own process, with as many in parallel as there are cores.
 
 use crate::stage::Outcome;
 use capstan_proto::rules::{Rule, Rules};
@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const SEED: &str = "CAPSTAN_SIM_SEED";
 const WITHOUT: &str = "CAPSTAN_SIM_WITHOUT";
-/// Which of the servers' own log lines a replay prints, such as `info`.
+/// Environment variable with the filter for the servers' logs in a replay, such as `info`.
 const LOG: &str = "CAPSTAN_SIM_LOG";
-/// Set by the parent: the outcome is handed over as a line, and nothing else is printed.
+/// Environment variable set by the parent process. The child then prints only the outcome, as one line.
 const CHILD: &str = "CAPSTAN_SIM_CHILD";
-/// Before the outcome.
+/// The prefix of the outcome line.
 const MARK: &str = "OUTCOME ";
 
 /// Runs the seed that the environment names, if it names one, and gives the outcome to whoever asked.
@@ -48,7 +48,7 @@ pub(crate) fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
-/// What seeds are seeds of: the name of the test that runs one.
+/// A simulation scenario, identified by the name of the test that runs one of its seeds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scenario(pub(crate) &'static str);
 

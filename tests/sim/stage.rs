@@ -1,4 +1,5 @@
-//! What all simulated processes and the driver share: the time, who runs where, what was seen, the trace.
+//! State shared by the driver and all simulated processes: the time, the running processes, the observations,
+//! and the trace.
 
 use crate::checks::{Checks, Served};
 use crate::clients::is_able;
@@ -22,25 +23,25 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Starts the clients of a process with this name.
+/// A function that starts the clients of the process with the given name.
 pub(crate) type Users = Arc<dyn Fn(Stage, String, Arc<NodeCore>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct Shared {
-    /// In the place of those of `clients.rs`.
+    /// If set, these clients replace those of `clients.rs`.
     pub(crate) users: Option<Users>,
     pub(crate) processes: BTreeMap<String, Process>,
     pub(crate) checks: Checks,
     pub(crate) ledger: Ledger,
     logs: Logs,
-    /// How often what happened.
+    /// The number of occurrences of each event.
     counts: BTreeMap<String, u64>,
-    /// Until when the links between the nodes of a shard are not to be relied on, milliseconds.
+    /// For each node, the time in milliseconds until which its links to its shard are unreliable.
     disturbed: [u64; NODES],
-    /// Machines whose process ended by itself.
+    /// Machines whose process exited on its own.
     ended: Vec<String>,
     wishes: Wishes,
-    /// Deaths that supervisors have seen.
+    /// Worker exits that supervisors have observed.
     deaths: Vec<Death>,
     trace: DefaultHasher,
     events: u64,
@@ -48,42 +49,40 @@ pub(crate) struct Shared {
     leader: Option<u64>,
     formed: bool,
     quiet: bool,
-    /// Printed as they come.
+    /// Whether events are printed as they happen.
     aloud: bool,
 }
 
-/// Cheap to clone.
+/// A handle to the shared state. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Stage {
-    /// What time it is.
     pub(crate) now: Now,
     pub(crate) shared: Arc<Mutex<Shared>>,
     /// Wakes the supervisors.
     died: Arc<Notify>,
 }
 
-/// What a run has shown.
+/// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Outcome {
-    /// Of the run.
     pub(crate) seed: u64,
-    /// Of everything that happened, in order.
+    /// A hash of all events, in order.
     pub(crate) trace: String,
-    /// How often what happened.
+    /// The number of occurrences of each event.
     pub(crate) counts: BTreeMap<String, u64>,
-    /// What did not hold.
+    /// The invariant violations.
     pub(crate) broken: Vec<String>,
-    /// What came of a run of the crash matrix.
+    /// The result of the migration, in a run of the crash matrix.
     pub(crate) hit: Option<Hit>,
 }
 
-/// A reply that has left.
+/// A reply that was sent to a client.
 #[derive(Debug)]
 pub(crate) struct Answered<'a> {
     pub(crate) slot: Slot,
     pub(crate) epoch: ShardEpoch,
     pub(crate) key: &'a str,
-    /// Of a write that the ledger knows.
+    /// The serial number, if the command is a write that the ledger tracks.
     pub(crate) serial: Option<u64>,
 }
 

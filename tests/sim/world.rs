@@ -1,4 +1,4 @@
-//! The simulated machines, and the driver that moves their time and does to them what the plan says.
+//! The simulated machines, and the driver that advances their time and applies the plan.
 
 use crate::healed;
 use crate::node::{live, secret};
@@ -18,19 +18,19 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use turmoil::{Builder, Sim};
 
-/// A flush of a meta server's disk takes this long.
+/// The duration of a flush of a meta server's disk.
 const FLUSH: Duration = Duration::from_micros(300);
 const META_PORT: u16 = 7050;
-/// Messages take up to this long where nothing slows them down.
+/// Maximum message latency on a link that is not slowed down.
 pub(crate) const LATENCY: Duration = Duration::from_millis(4);
 
-/// A thing that the driver does at a given millisecond.
+/// An action that the driver performs at a given millisecond.
 #[derive(Debug, Clone)]
 pub(crate) enum Deed {
     Fault(Fault),
     /// A machine's process is started, if the machine has one.
     Restart(String),
-    /// As [`Self::Restart`], of a machine that was without power: nobody reached it.
+    /// Like [`Self::Restart`], for a machine that had lost power and was unreachable.
     SwitchOn(String),
     StartSpare {
         node: usize,
@@ -46,7 +46,7 @@ pub(crate) enum Deed {
 
 pub(crate) struct World {
     pub(crate) sim: Sim<'static>,
-    /// The millisecond of the next step.
+    /// The time of the next step, in milliseconds.
     pub(crate) ms: u64,
     pub(crate) stage: Stage,
     pub(crate) deeds: BTreeMap<u64, Vec<Deed>>,
@@ -54,13 +54,13 @@ pub(crate) struct World {
     pub(crate) node_disks: Vec<MemDisk>,
     /// Which machine each node's disk is attached to.
     pub(crate) homes: Arc<Mutex<Vec<String>>>,
-    /// How often each machine was switched on.
+    /// Number of times that each machine has booted.
     pub(crate) boots: BTreeMap<String, Arc<AtomicU64>>,
     /// Machines without a process, until they are started again.
     pub(crate) down: Vec<String>,
-    /// Until when a machine's supervisor reaches no meta server, milliseconds.
+    /// The time in milliseconds until which each machine's supervisor cannot reach a meta server.
     pub(crate) cut_off_until: BTreeMap<String, u64>,
-    /// Machines whose process was told to end, and for how long it stays away.
+    /// Machines whose process got SIGTERM, each with the time that it then stays down.
     pub(crate) handing_over: BTreeMap<String, u64>,
 }
 

@@ -1,4 +1,4 @@
-//! What tests of the whole product share: the modules of `capstan-testkit`, and a few of their own.
+//! Support code for tests of the whole product: the modules of `capstan-testkit`, and a few more.
 #![forbid(unsafe_code)]
 
 pub use capstan_testkit::{admin, deadline, dev, fleet, ports, process, proxy, skip, talk, wait, wire};

@@ -1,36 +1,36 @@
-//! The crash matrix of moving slots: who is struck, in which phase, and what came of it. Pure.
+//! The crash matrix of slot migration: the faults, the phases, and the results. Pure.
 //!
-//! The simulation and the runs with real processes walk the same cells and print the same table.
+//! The simulation and the tests with real processes cover the same cells and print the same table.
 
 use serde::{Deserialize, Serialize};
 
-/// How far a move is.
+/// The phase of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
-    /// The cluster state has it, and the target has nothing.
+    /// The migration is in the cluster state, and the target has no keys yet.
     Begun,
     /// The target has some of the keys.
     Copying,
-    /// It has all that were there, and the source still serves.
+    /// The target has all keys that existed at the start, and the source still serves.
     Following,
-    /// The source serves no more, and the target lacks the last of it.
+    /// The source has stopped serving, and the target lacks the last writes.
     LetGo,
-    /// The target and its replica have everything, and nobody has heard of a commit.
+    /// The target and its replica have everything, and no node has seen a commit.
     Whole,
-    /// The slots are the target's, and the source does not know.
+    /// The target owns the slots, and the source has not seen that yet.
     Committed,
-    /// It knows, and its shard still holds keys of them.
+    /// The source has seen the commit, and its shard still has keys of the slots.
     Freeing,
 }
 
-/// What happens to it.
+/// The fault that is injected during a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Blow {
     /// The primary of a side is killed.
     Kill(Side),
-    /// Its replica is.
+    /// The replica of a side is killed.
     KillReplica(Side),
-    /// The leader of the meta group is.
+    /// The meta leader is killed.
     KillMetaLeader,
     /// The primary of a side is cut off.
     Cut(Side),
@@ -39,9 +39,7 @@ pub enum Blow {
 /// One of the two shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Side {
-    /// It gives.
     Source,
-    /// It takes.
     Target,
 }
 
@@ -65,15 +63,13 @@ const BLOWS: [Blow; 7] = [
     Blow::KillReplica(Side::Source),
 ];
 
-/// So many runs in a row meet every cell once.
+/// The number of cells. This many consecutive runs cover each cell once.
 pub const CELLS: u64 = (PHASES.len() * BLOWS.len()) as u64;
 
-/// A blow in a phase.
+/// One fault in one phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cell {
-    /// What.
     pub blow: Blow,
-    /// When.
     pub phase: Phase,
 }
 
@@ -87,16 +83,15 @@ impl Cell {
     }
 }
 
-/// A run whose blow fell in the phase that it was meant for.
+/// The result of a run whose fault was injected in the intended phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hit {
-    /// Where.
     pub cell: Cell,
-    /// The slots are wholly the target's; else wholly back.
+    /// Whether all slots ended up at the target. Otherwise all stayed at the source.
     pub moved: bool,
-    /// Writes that clients were told of.
+    /// Number of acknowledged writes.
     pub acknowledged: u64,
-    /// Those of them that a failover has cost (docs/guarantees.md).
+    /// Number of acknowledged writes that a failover lost (docs/guarantees.md).
     pub lost: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Where the programs of Redis 8.8 and Valkey 9.1 are: `.ci/setup` installs them below `target/newer`.
+//! Locates the binaries of Redis 8.8 and Valkey 9.1, which `.ci/setup` installs under `target/newer`.
 
 use crate::skip::skip;
 use std::path::{Path, PathBuf};
@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 /// A server that is newer than Debian's, with its tools.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Newer {
-    /// Redis 8.8, or what the directory `REDIS8_BIN` holds.
+    /// Redis 8.8, or the binaries in the directory `REDIS8_BIN`.
     Redis,
-    /// Valkey 9.1, or what the directory `VALKEY_BIN` holds.
+    /// Valkey 9.1, or the binaries in the directory `VALKEY_BIN`.
     Valkey,
 }
 

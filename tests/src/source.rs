@@ -19,16 +19,16 @@ use std::time::Duration;
 /// Key `k:N` has the kind `N % KINDS`.
 const KINDS: u64 = 10;
 const WRITERS: u32 = 4;
-/// A writer that waits this long connects again, and so notices that it should stop.
+/// A writer reconnects after waiting this long, which also lets it notice a stop request.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Keys that are too large to copy for every write, each with the command that grows it.
 const LARGE: [&str; 3] = ["RPUSH large:list", "XADD large:stream * field", "ZINCRBY large:zset 1"];
 
 /// A Redis Cluster whose primaries have equal ranges of slots, in order.
 pub struct RedisCluster {
-    /// The first primaries.
+    /// The initial primaries.
     pub primaries: Vec<Server>,
-    /// None, or one for each primary.
+    /// Either empty, or one replica for each primary.
     pub replicas: Vec<Server>,
 }
 
@@ -153,7 +153,7 @@ pub fn fill(primaries: &[SocketAddr], keys: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Clients that write to the keys of [`fill`] until this is dropped. They go on after any error.
+/// Clients that write to the keys of [`fill`] until this is dropped. They continue after any error.
 pub struct Writers {
     shared: Arc<Tally>,
     threads: Vec<JoinHandle<()>>,

@@ -1,5 +1,5 @@
-//! Times that tests measure and never assert. `capstan-bench failovers` reads them from the tests' output and holds them
-//! against its targets, on a machine that does nothing else.
+//! Timings that tests measure but never assert. `capstan-bench failovers` reads them from the tests' output
+//! and compares them with its targets, on an otherwise idle machine.
 
 use std::time::Duration;
 

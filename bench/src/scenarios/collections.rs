@@ -1,4 +1,4 @@
-//! Small collections, five elements each: resident bytes a key, and server CPU of the usual commands on them.
+//! Small collections of five elements: resident bytes per key, and server CPU of their common commands.
 
 use super::memory::at_rest;
 use super::ratios::{self, Cell, Plan};
@@ -8,7 +8,6 @@ use crate::report::Row;
 use crate::servers::{Kind, Server};
 use std::io;
 
-/// Bytes of a value.
 const VALUE_BYTES: usize = 32;
 
 /// What is asked of the memory of each shape.

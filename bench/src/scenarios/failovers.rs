@@ -1,7 +1,8 @@
-//! How long failovers, slot migrations and hung disks keep clients waiting.
+//! Measures how long failovers, slot migrations and hung disks keep clients waiting.
 //!
-//! The scenarios are tests, which assert what is correct and only print their times (`capstan_tests::timing`). This runs them one
-//! at a time through cargo, in the checkout that it was built from, and holds the worst time of each against its target.
+//! The scenarios are tests, which assert correctness and only print their timings (`capstan_tests::timing`).
+//! This module runs them one at a time through cargo, in the checkout that it was built from, and compares
+//! each worst time with its target.
 
 use crate::report::Row;
 use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, LEASE_TTL_FLOOR_MS};
@@ -9,13 +10,13 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-/// A failover by the end of the shortest lease takes that lease, 1 % for the rate of clocks, and a second.
+/// Target for a failover by expiry of the shortest lease: the lease, 1% for clock drift, and one second.
 const REPLACED_MS: u64 = LEASE_TTL_FLOOR_MS + LEASE_TTL_FLOOR_MS / 100 + 1000;
-/// Clients add their own timeout of a second.
+/// Target as seen by clients, which add their own timeout of one second.
 const CLIENTS_MS: u64 = REPLACED_MS + 1000;
-/// The end of a default lease, and a second.
+/// The default lease duration plus one second.
 const DEFAULT_LEASE_MS: u64 = LEASE_TTL_DEFAULT_MS + 1000;
-/// Only the disk under a debug build can be told to hang.
+/// The test that needs a debug build, because only that can inject disk hangs.
 const NEEDS_DEBUG_BUILD: &str = "no_client_waits_for_a_disk_that_hangs";
 
 /// The test executable, a part of the test's name, and the figures that it prints with their targets in milliseconds.
@@ -50,7 +51,7 @@ const SCENARIOS: &[Scenario] = &[
     ("cluster", "clients_notice_nothing_while_the_leader", &[("meta-leader-lost", 1000)]),
     ("cluster", "without_a_quorum_clients_are_served", &[("no-quorum:refused", DEFAULT_LEASE_MS)]),
     ("control", "a_node_gets_its_lease", &[("first-lease", 1000)]),
-    ("control", "the_next_life_of_a_primary_in_the_same", &[("restart-in-place", LEASE_TTL_FLOOR_MS)]),
+    ("control", "primary_restarted_in_place_serves", &[("restart-in-place", LEASE_TTL_FLOOR_MS)]),
     ("control", "a_proof_of_death_promotes", &[("grant-after-proof", 1000)]),
     ("control", "without_a_proof_the_lease", &[("grant-without-proof", DEFAULT_LEASE_MS)]),
     ("control", "a_forced_failover_waits", &[("grant-after-force", DEFAULT_LEASE_MS)]),

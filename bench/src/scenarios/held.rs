@@ -1,11 +1,11 @@
-//! A command that has written holds a lane for seconds: what do the clients of other lanes feel, while the cluster state
-//! changes ten times a second and everything goes on that looks at the whole node? Measured beside the same load while
-//! another process burns the same processor time.
+//! Measures the latency in other lanes while a write command holds one lane for seconds. Meanwhile the
+//! cluster state changes ten times a second, and node-wide operations keep running. The baseline is the same
+//! load while another process uses the same CPU time.
 //!
-//! A p99.9 of nine seconds is made by the one or two longest stalls, and on a few cores those are the scheduler's. So the
-//! other process is a neighbour as any service is (a session of its own, since Linux shares cores out among sessions),
-//! and the cluster has one meta server: nobody runs three on the cores of the node that they guard, where the node and its
-//! clients would wait for each one's turn ten times a second.
+//! Over nine seconds, p99.9 is set by the one or two longest stalls, which on a few cores come from the
+//! scheduler. So the other process runs in its own session like any service, since Linux divides CPU among
+//! sessions. The cluster has only one meta server: with three on the same cores, which no deployment does,
+//! the node and its clients would wait for each of them ten times a second.
 
 use super::{VALUE_BYTES, no_errors};
 use crate::admin::Admin;
@@ -25,29 +25,28 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The lane that is held is this tag's.
+/// The hash tag whose lane is held.
 const HELD: &str = "{hh}";
-/// Tags of other lanes, as long as there are 64 of them.
+/// Hash tags in other lanes, assuming 64 lanes.
 const OTHERS: [&str; 8] = ["{aa}", "{ab}", "{ac}", "{ad}", "{ae}", "{af}", "{ag}", "{ah}"];
-/// Connections of each tag's clients.
+/// Client connections per tag.
 const CONNECTIONS: usize = 6;
-/// Keys of each tag.
+/// Keys per tag.
 const KEYS: u64 = 10_000;
-/// Two texts of this length are compared in some 80 ms.
+/// Length of two strings that take about 80 ms to compare.
 const TEXT: usize = 11_000;
-/// Between two changes of the cluster state.
+/// Interval between changes of the cluster state.
 const CHANGE_EVERY: Duration = Duration::from_millis(100);
-/// Added to 1.2 times the p99.9 beside a burner.
+/// The bound is 1.2 times the baseline's p99.9, plus this slack.
 const SLACK_US: f64 = 1000.0;
 
-/// How much of it.
+/// The parameters of the scenario.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     /// How long the lane is held.
     pub(crate) held: Duration,
-    /// Commands a second of the others, half SET and half GET.
+    /// Commands per second in the other lanes, half SET and half GET.
     pub(crate) rate: f64,
-    /// How often.
     pub(crate) rounds: usize,
 }
 

@@ -1,6 +1,8 @@
-//! `capstan import` beside `redis-cli --cluster import`, and how long its cutover keeps writers waiting.
+//! Compares `capstan import` with `redis-cli --cluster import`, and measures how long the cutover pauses
+//! writers.
 //!
-//! redis-cli reads only from a single server, so both copy from one. The cutover is measured with a source of three shards.
+//! redis-cli reads only from a single server, so both copy from one. The cutover is measured with a source of
+//! three shards.
 
 use crate::report::Row;
 use crate::stats::median;
@@ -20,10 +22,10 @@ const TARGET: Shape = Shape { shards: 3, replicas: 0, meta: 1 };
 
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct Plan {
-    /// How many keys, of every type.
+    /// Number of keys, of mixed types.
     #[arg(long, default_value_t = 2_000_000)]
     keys: u64,
-    /// Writes a second during the cutover.
+    /// Writes per second during the cutover.
     #[arg(long, default_value_t = 5000)]
     rate: u32,
 }

@@ -1,7 +1,8 @@
-//! kill -9 of a primary under load: how many of the writes that it acknowledged its replica does not have.
+//! Kills a primary with SIGKILL under load, and counts the acknowledged writes that its replica does not
+//! have.
 //!
-//! Every write has a key of its own, so nothing hides a lost one. What the clients' sockets still hold when the
-//! process is gone counts as acknowledged.
+//! Every write uses its own key, so no later write can hide a lost one. Replies still in the clients' sockets
+//! when the process dies count as acknowledged.
 
 use super::{CONNECTIONS, VALUE_BYTES, present};
 use crate::commands::{Commands, Keys, Verb};
@@ -18,26 +19,26 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-/// When the kill comes, in milliseconds of load.
+/// How long the load runs before the kill.
 const KILL_AFTER_MS: Range<u64> = 300..900;
-/// Connections of a dead process are closed at once: this is generous.
+/// Timeout for a killed process's connections to close, which normally happens immediately.
 const CLOSED_MAX: Duration = Duration::from_secs(10);
 
-/// How much.
+/// The parameters of the scenario.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
-    /// Kills of each server at each depth.
+    /// Number of kills per server and pipeline depth.
     pub(crate) trials: usize,
-    /// Draws the moments of the kills.
+    /// Seed for the timing of the kills.
     pub(crate) seed: u64,
 }
 
-/// How one kill ended.
+/// The result of one kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Loss {
     acknowledged: u64,
     missing: u64,
-    /// Missing ones with a later write of the same connection there.
+    /// Missing writes for which a later write of the same connection is present.
     holes: u64,
 }
 
@@ -166,7 +167,6 @@ fn load_and_kill(server: &Server, pipeline: usize, after: Duration) -> io::Resul
     }
 }
 
-/// The first letters of every key.
 const LETTERS: &str = "kil:";
 
 /// Which keys were written on which connection, and which of them were acknowledged.

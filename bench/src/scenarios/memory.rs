@@ -1,4 +1,4 @@
-//! Resident memory per key: a fresh process, filled; what it then holds more than when it was empty.
+//! Resident memory per key: how much a fresh process grows when it is filled.
 
 use super::load;
 use crate::proc::resident_bytes;
@@ -8,11 +8,11 @@ use capstan_tests::process::wait_until;
 use std::io;
 use std::time::Duration;
 
-/// The ratio that is asked at 1 and at 5 million keys.
+/// The maximum ratio to Redis, at 1 and at 5 million keys.
 const BOUND: f64 = 0.55;
-/// Memory has come to rest when it did not change for so many looks (some 5 ms apart).
+/// Memory counts as stable when it is unchanged for this many polls, about 5 ms apart.
 const LOOKS: u32 = 100;
-/// A table may still be rehashing when the last key is in.
+/// How long to wait for memory to stabilise. A table may still be rehashing after the last insert.
 const REST_MAX: Duration = Duration::from_secs(30);
 
 /// Measures each count of keys on servers of its own.

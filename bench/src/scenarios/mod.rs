@@ -1,4 +1,4 @@
-//! What is measured, scenario by scenario: each takes two running servers in turn and gives rows of a report.
+//! The benchmark scenarios. Each alternates between running servers and returns rows for the report.
 
 pub(crate) mod applications;
 pub(crate) mod collections;
@@ -26,11 +26,11 @@ use bytes::Bytes;
 use capstan_jepsen::resp::Value;
 use std::io;
 
-/// Connections of ordinary clients.
+/// Number of client connections in a typical run.
 pub(crate) const CONNECTIONS: usize = 50;
-/// Bytes of an ordinary value.
+/// Size of a typical value.
 pub(crate) const VALUE_BYTES: usize = 32;
-/// Keys asked for at once.
+/// Number of keys requested at once.
 const CHUNK: usize = 500;
 
 /// Fills a server with keys `from..to`, pipelined, and checks that all are there.

@@ -1,6 +1,6 @@
-//! Server CPU per operation, ours beside Redis', in a closed loop: the servers take turns on a loaded table and each
-//! pair of runs gives one ratio. The two runs of a pair are cut into slices and dealt into each other, since the speed of a
-//! shared machine changes by a quarter from one second to the next.
+//! Compares server CPU per operation with Redis, in a closed loop on a loaded table. Each pair of runs gives
+//! one ratio. The two runs are cut into slices and interleaved, because a shared machine's speed can change
+//! by 25% from one second to the next.
 
 use super::{CONNECTIONS, check, load};
 use crate::commands::{Commands, Keys, Verb};
@@ -11,32 +11,29 @@ use crate::servers::Server;
 use crate::stats::{Latency, median, paired_ratio};
 use std::io;
 
-/// Slices of a run. Each is still long enough to fill the caches many times over.
+/// Number of slices per run. Each slice is still long enough to fill the CPU caches many times.
 const SLICES: u64 = 8;
 
-/// What is asked of one verb at one depth.
+/// One command at one pipeline depth, with its bound.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cell {
-    /// The command.
     pub(crate) verb: Verb,
-    /// Commands sent at once.
+    /// The pipeline depth.
     pub(crate) pipeline: usize,
-    /// Commands of one run.
+    /// Number of commands per run.
     pub(crate) ops: u64,
-    /// The ratio that is asked.
+    /// The maximum acceptable ratio.
     pub(crate) bound: Option<f64>,
 }
 
-/// The whole table.
+/// The parameters of the scenario.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
-    /// What is measured.
     pub(crate) cells: Vec<Cell>,
-    /// How many random keys.
+    /// Number of keys to choose from at random.
     pub(crate) keys: u64,
-    /// Bytes of a value.
     pub(crate) value_bytes: usize,
-    /// How often the servers alternate.
+    /// Number of rounds in which the servers alternate.
     pub(crate) rounds: usize,
 }
 
@@ -67,12 +64,12 @@ fn both(cells: &[(usize, u64, f64)], scale: f64) -> Vec<Cell> {
     [Verb::Set, Verb::Get].iter().flat_map(|&verb| cells.iter().map(move |c| cell(verb, c))).collect()
 }
 
-/// What the runs of one cell on one server gave.
+/// The results of one cell's runs on one server.
 #[derive(Default)]
 pub(crate) struct Runs {
-    /// Microseconds of server CPU an operation.
+    /// Microseconds of server CPU per operation.
     pub(crate) cpu_us: Vec<f64>,
-    /// Thousands of operations a second.
+    /// Thousands of operations per second.
     pub(crate) kops: Vec<f64>,
     latency: Vec<Latency>,
 }
@@ -131,14 +128,14 @@ pub(crate) fn measure(
     all.into_iter().zip(runs).map(|(run, runs)| run.end(runs)).collect()
 }
 
-/// One cell on one server, once.
+/// One run of one cell on one server.
 struct Run<'a> {
     server: &'a Server,
     cell: Cell,
     value_bytes: usize,
     engine: Engine,
     commands: Commands,
-    /// All that the server does from here to the end counts, also between its slices.
+    /// The server's CPU time at the start. All later CPU time counts, including that between slices.
     before: Cpu,
     slices: Vec<Closed>,
 }

@@ -1,5 +1,5 @@
-//! What one replica costs: server CPU per SET of the primary and of the replica, ours beside Redis', counted until the
-//! replica has applied everything.
+//! Compares the cost of one replica with Redis: CPU per SET on the primary and on the replica, counted until
+//! the replica has applied everything.
 
 use super::ratios::{Cell, Runs, note};
 use super::{CONNECTIONS, VALUE_BYTES, check, load};
@@ -11,21 +11,22 @@ use crate::report::{Row, short};
 use crate::stats::{Latency, paired_ratio};
 use std::io;
 
-/// Pipeline, operations of a run, what is asked of the primary and of the replica.
+/// Pipeline depth, operations per run, and the maximum CPU ratios for the primary and for the replica.
 type Depth = (usize, u64, f64, f64);
 const SMALL: &[Depth] = &[(1, 400_000, 0.95, 0.7), (16, 2_000_000, 0.45, 0.25), (64, 4_000_000, 0.3, 0.2)];
-/// A run fits into the log: a replica that shares its core may lag by all of it.
+/// The cases for large values. A run must fit in the backlog, because a replica that shares its core may lag
+/// by the whole run.
 const LARGE: &[Depth] = &[(1, 30_000, 1.0, 1.0), (16, 30_000, 1.0, 1.0)];
 
-/// How much.
+/// The parameters of the scenario.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     depths: &'static [Depth],
     keys: u64,
     value_bytes: usize,
-    /// How often the pairs alternate.
+    /// Number of rounds in which the pairs alternate.
     rounds: usize,
-    /// Operations of each run, as a part of the usual number.
+    /// Scale factor for the number of operations in each run.
     scale: f64,
 }
 
@@ -41,7 +42,7 @@ impl Plan {
     }
 }
 
-/// Both servers of a pair.
+/// The results for both servers of a pair.
 #[derive(Default)]
 struct PairRuns {
     primary: Runs,

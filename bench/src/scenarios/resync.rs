@@ -1,5 +1,5 @@
-//! A whole copy under load: the replica is killed and comes back empty. How long until it is whole again, what the
-//! clients of the primary feel meanwhile, and how much memory the primary takes for it.
+//! A full sync under load: the replica is killed and restarts empty. Measures the time until it is in sync,
+//! the latency of the primary's clients meanwhile, and the primary's extra memory.
 
 use super::{CONNECTIONS, VALUE_BYTES, load, no_errors, present};
 use crate::commands::{Commands, Keys, Verb};
@@ -15,31 +15,29 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The first letters of every key.
 const LETTERS: &str = "key:";
-/// Between two looks at the memory.
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
-/// Between two looks at the replica.
+/// Interval for polling the replica.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A copy takes seconds.
+/// Timeout for a full sync, which normally takes seconds.
 const WHOLE_MAX: Duration = Duration::from_secs(180);
-/// How much of the memory before the copy the source may have at its peak.
+/// Maximum ratio of the primary's peak memory to its memory before the sync.
 const MEMORY_BOUND: f64 = 1.1;
 
-/// How much.
+/// The parameters of the scenario.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
-    /// How many keys are copied.
+    /// Number of keys to copy.
     pub(crate) keys: u64,
-    /// Commands a second of the clients, half of them SET and half GET, whatever the server does.
+    /// Client commands per second, half SET and half GET, in an open loop.
     pub(crate) rate: f64,
-    /// How often the pairs alternate.
+    /// Number of rounds in which the pairs alternate.
     pub(crate) rounds: usize,
-    /// How long the load without a copy lasts.
+    /// How long the load runs without a sync.
     pub(crate) quiet: Duration,
 }
 
-/// What one copy took.
+/// The measurements of one full sync.
 #[derive(Debug, Clone, Copy)]
 struct Copied {
     quiet: Latency,
@@ -48,7 +46,7 @@ struct Copied {
     memory: Memory,
 }
 
-/// Resident bytes of the source.
+/// The primary's resident bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Memory {
     before: u64,

@@ -1,4 +1,5 @@
-//! What TLS costs beside the faster of Redis and Valkey, and what a user with key patterns costs beside the default user.
+//! The cost of TLS compared with the faster of Redis and Valkey, and the cost of a user with key patterns
+//! compared with the default user.
 
 use super::applications::cpu_row;
 use super::{CONNECTIONS, VALUE_BYTES, check, load};
@@ -18,25 +19,25 @@ use std::process::Command;
 use std::sync::Arc;
 
 const KEYS: u64 = 200_000;
-/// The sides take turns so often within a run.
+/// Number of times that the servers alternate within a run.
 const SLICES: u64 = 8;
-/// Pipeline depth, operations of a run, and the ratio that is asked with TLS.
+/// Pipeline depth, operations per run, and the maximum ratio with TLS.
 const DEPTHS: [(usize, u64, f64); 2] = [(1, 200_000, 0.9), (16, 1_000_000, 0.6)];
-/// What key patterns may cost.
+/// Maximum cost of a user with key patterns, as a ratio to the default user.
 const PATTERNS_BOUND: f64 = 1.05;
-/// The keys match the last pattern.
+/// The command that creates the restricted user. The benchmark's keys match the last pattern.
 const USER: [&str; 9] =
     ["ACL", "SETUSER", "limited", "on", ">password", "+@all", "~session:*", "%R~config:*", "~key:*"];
 
-/// The whole scenario.
+/// The parameters of the scenario.
 pub(crate) struct Plan<'a> {
     /// Capstan first, then the others.
     pub(crate) kinds: &'a [&'a Kind],
     /// Capstan's binary, which makes the certificates.
     pub(crate) binary: &'a Path,
-    /// How often the servers take turns.
+    /// Number of rounds in which the servers alternate.
     pub(crate) rounds: usize,
-    /// Operations of each run, as a part of the usual number.
+    /// Scale factor for the number of operations in each run.
     pub(crate) scale: f64,
 }
 

@@ -1,5 +1,5 @@
-//! What strict mode costs: the time per SET of a shard with one replica, beside the same shard in async mode, and beside
-//! peers whose clients send `WAIT 1` after each write.
+//! The cost of strict mode: time per SET on a shard with one replica. It is compared with the same shard in
+//! async mode, and with other servers (peers) whose clients send `WAIT 1` after each write.
 
 use super::{CONNECTIONS, VALUE_BYTES, load};
 use crate::commands::{Commands, Keys};
@@ -16,19 +16,20 @@ use std::io;
 const KEYS: u64 = 200_000;
 /// Writes that a connection sends at once.
 const PIPELINE: usize = 16;
-/// Writes of a run of Capstan. The peers get a quarter.
+/// Writes per run on Capstan. The peers get a quarter as many.
 const WRITES: f64 = 2_000_000.0;
-/// The throughput that is asked, as a multiple of that of async mode, and of that of the faster peer.
+/// The required throughput, as a multiple of async mode's. `OF_PEER` is the required multiple of the faster
+/// peer's.
 const OF_ASYNC: f64 = 0.85;
 const OF_PEER: f64 = 3.0;
 
-/// One way to write, and its runs.
+/// One server in one write mode, with its results.
 struct Side<'a> {
     name: String,
     pair: &'a Pair,
-    /// Capstan's `write-safety`. A peer has none, and gets WAIT.
+    /// Capstan's `write-safety`, or `None` for a peer, which gets WAIT instead.
     mode: Option<&'static str>,
-    /// Microseconds per write: elapsed, and of the primary's CPU.
+    /// Elapsed microseconds per write. `cpu` is the primary's CPU time per write.
     elapsed: Vec<f64>,
     cpu: Vec<f64>,
 }

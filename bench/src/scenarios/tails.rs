@@ -1,5 +1,5 @@
-//! What other clients feel while a table of some million keys grows, and while it is flushed: the p99.9 of an open
-//! loop at half of Redis' peak, beside Redis' own quiet one.
+//! Other clients' latency while a table of millions of keys grows or is flushed. The p99.9 of an open loop at
+//! half of Redis' peak rate is compared with Redis' p99.9 when undisturbed.
 
 use super::{CONNECTIONS, VALUE_BYTES, load, no_errors};
 use crate::commands::{Commands, Keys, Verb};
@@ -12,34 +12,34 @@ use capstan_jepsen::resp::encode_command;
 use std::io;
 use std::time::Duration;
 
-/// Keys of the other clients.
+/// Number of keys that the other clients use.
 const PROBE_KEYS: u64 = 100_000;
-/// Added to 1.2 times Redis' quiet p99.9.
+/// The bound is 1.2 times Redis' undisturbed p99.9, plus this slack.
 const SLACK_US: f64 = 1000.0;
-/// Before a flush, and after its reply.
+/// How long the load runs before a flush and after its reply.
 const MARGIN: Duration = Duration::from_secs(2);
 
-/// What is done to the table while others work.
+/// The operation on the table during the measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// It grows from nothing to its full size.
+    /// The table grows from empty to its full size.
     Growth,
-    /// FLUSHALL of all of it.
+    /// FLUSHALL of the full table.
     Flush,
 }
 
-/// How much of it.
+/// The parameters of the scenario.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
-    /// Which phases, in this order.
+    /// The phases to run, in order.
     pub(crate) phases: Vec<Phase>,
-    /// Keys of the table.
+    /// Number of keys in the full table.
     pub(crate) keys: u64,
-    /// Keys a second while it grows.
+    /// Keys inserted per second during growth.
     pub(crate) growth_rate: f64,
-    /// Runs of each server.
+    /// Number of runs per server.
     pub(crate) rounds: usize,
-    /// How long the quiet loop lasts.
+    /// How long the undisturbed load runs.
     pub(crate) quiet: Duration,
 }
 

@@ -14,12 +14,12 @@ use tokio::task::JoinSet;
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 
-/// A command about one key.
+/// A command on one key.
 pub(crate) struct Request {
     db: u8,
     slot: Slot,
     command: Vec<u8>,
-    /// The node that an ASK has named.
+    /// The node that an ASK redirect has named.
     asked: Option<String>,
 }
 
@@ -37,14 +37,15 @@ pub(crate) struct Pipeline {
     pub(crate) count: usize,
 }
 
-/// The pauses between attempts, and their end.
+/// The backoff state of an operation that is being retried.
 #[derive(Default)]
 pub(crate) struct Retries {
     first_failure: Option<Boot>,
 }
 
 impl Retries {
-    /// Waits for the next attempt, or returns the error if there is none.
+    /// Waits before the next attempt. Returns `error` instead if it is permanent, or if `timeout` has passed
+    /// since the first failure.
     pub(crate) async fn after(&mut self, error: Error, timeout: Duration) -> Result<()> {
         let Some(first) = self.first_failure else {
             self.first_failure = Some(now());
@@ -59,15 +60,16 @@ impl Retries {
     }
 }
 
-/// A connection as its server knows it: the server's run id, and the client id.
+/// Identifies a connection on its server: the server's run id, and the client id.
 type Identity = (String, i64);
 
-/// Each database has its own connection, so that no command can follow a SELECT that failed.
+/// A connection to one database of one node, reopened on demand. Each database has its own connection, so
+/// that no command can follow a failed SELECT.
 #[derive(Default)]
 struct Line {
     connection: Option<Connection>,
     identity: Option<Identity>,
-    /// Of the server that the latest connection reached.
+    /// The run id of the server that the latest connection reached.
     run_id: String,
 }
 
@@ -88,7 +90,8 @@ impl Line {
         let info = connection.call(&["INFO", "server"]).await?;
         let info = accepted(info, "INFO", &connection.reader.label)?.text();
         let run_id = resp::field(&info, "run_id").unwrap_or_default().to_owned();
-        // Commands of the previous connection may still be on their way. They must not overtake newer ones.
+        // Commands of the previous connection may still be in flight. Kill it, so that they cannot run after
+        // newer ones.
         if let Some((_, id)) = self.identity.as_ref().filter(|(old, _)| *old == run_id && !old.is_empty()) {
             optional(&mut connection, &["CLIENT", "KILL", "ID", &id.to_string()]).await?;
         }
@@ -102,7 +105,7 @@ impl Line {
             }
             accepted(reply, "SELECT", &connection.reader.label)?;
         }
-        // Without this, which Redis has from 7.2, DUMP makes every key look recently used.
+        // Without NO-TOUCH (Redis 7.2 and later), DUMP makes every key look recently used.
         optional(&mut connection, &["CLIENT", "NO-TOUCH", "ON"]).await?;
         self.run_id.clone_from(&run_id);
         self.identity = match optional(&mut connection, &["CLIENT", "ID"]).await? {
@@ -124,7 +127,7 @@ pub(crate) fn unless_transient(reply: Reply, command: &str, server: &str) -> Res
     if reply.is_transient() { accepted(reply, command, server) } else { Ok(reply) }
 }
 
-/// Turns an error reply into an error.
+/// Converts an error reply to an `Error`, and returns any other reply.
 pub(crate) fn accepted(reply: Reply, command: &str, server: &str) -> Result<Reply> {
     let Reply::Error(why) = &reply else { return Ok(reply) };
     let advice = if why.starts_with("NOAUTH") {
@@ -140,7 +143,7 @@ pub(crate) struct Client {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) layout: Layout,
     pub(crate) is_cluster: bool,
-    /// The node that told the layout.
+    /// The node that reported the layout, which is asked first for the next one.
     informant: String,
     /// Whether the cluster sends its clients to host names (`cluster-preferred-endpoint-type`).
     prefers_host_names: bool,
@@ -213,7 +216,8 @@ impl Client {
         format!("the {} {address}", self.endpoint.name)
     }
 
-    /// The run id of the process that last answered for this node and database; empty if unknown.
+    /// Returns the run id of the process that last answered for `node` and `db`, or an empty string if it is
+    /// unknown.
     pub(crate) fn run_id(&self, node: &str, db: u8) -> &str {
         self.lines.get(&(node.to_owned(), db)).map_or("", |line| line.run_id.as_str())
     }
@@ -243,7 +247,8 @@ impl Client {
         outcome
     }
 
-    /// Sends pipelines at once, each to another node or database. The results are in the same order.
+    /// Sends `pipelines` concurrently, and returns the results in the same order. Each must be for a
+    /// different node or database.
     pub(crate) async fn exchange(&mut self, pipelines: Vec<Pipeline>) -> Vec<Result<Vec<Reply>>> {
         let mut results = vec![Err(Error::Refused("a connection's task has failed".into())); pipelines.len()];
         let mut tasks = JoinSet::new();
@@ -265,7 +270,7 @@ impl Client {
         results
     }
 
-    /// Sends one command to each of these nodes, once. Error replies are returned as replies.
+    /// Sends one command to each of `nodes`, without retries. Error replies are returned as replies.
     pub(crate) async fn call_each(&mut self, nodes: &[String], db: u8, command: &[u8]) -> Vec<Result<Reply>> {
         let to = |address: &String| Pipeline {
             address: address.clone(),
@@ -277,17 +282,17 @@ impl Client {
         results.into_iter().map(|result| Ok(result?.pop().unwrap_or(Reply::Nil))).collect()
     }
 
-    /// The same for one node.
+    /// Sends one command to one node, without retries. An error reply is returned as a reply.
     pub(crate) async fn call(&mut self, node: &str, db: u8, command: &[u8]) -> Result<Reply> {
         self.call_each(&[node.to_owned()], db, command).await.pop().unwrap_or(Ok(Reply::Nil))
     }
 
-    /// Sends one command to one node, once. An error reply is an error.
+    /// Sends one command to one node, without retries. An error reply is returned as an error.
     pub(crate) async fn ask(&mut self, node: &str, db: u8, words: &[&str]) -> Result<Reply> {
         accepted(self.call(node, db, &resp::encode(words)).await?, words[0], &self.label(node))
     }
 
-    /// The same for every primary.
+    /// Sends one command to every primary, without retries. An error reply is returned as an error.
     pub(crate) async fn ask_primaries(&mut self, words: &[&str]) -> Result<Vec<Reply>> {
         let nodes = self.layout.primaries.clone();
         let replies = self.call_each(&nodes, 0, &resp::encode(words)).await;
@@ -311,7 +316,7 @@ impl Client {
         self.layout.owner(slot).unwrap_or(&self.informant)
     }
 
-    /// Sends each request once. Requests about one key keep their order.
+    /// Sends each request once. Requests for the same key keep their order.
     pub(crate) async fn run_once(&mut self, requests: &[Request]) -> Vec<Result<Reply>> {
         let mut groups: HashMap<(&str, u8), Vec<usize>> = HashMap::new();
         for (index, request) in requests.iter().enumerate() {
@@ -380,7 +385,8 @@ impl Client {
         Ok(replies)
     }
 
-    /// The node that a redirect names. After MOVED, the node that sent it tells the next layout: it knows better than ours.
+    /// Handles a redirect from `node`. For ASK, returns the address to use. For MOVED, makes `node` the
+    /// source of the next layout, because its layout is newer than ours.
     fn redirect(&mut self, reply: &Reply, node: &str) -> Option<String> {
         let Reply::Error(text) = reply else { return None };
         match text.split(' ').collect::<Vec<_>>()[..] {
@@ -393,7 +399,7 @@ impl Client {
         }
     }
 
-    /// Which of these keys exist.
+    /// Returns whether each of `keys` exists.
     pub(crate) async fn exist<'k>(
         &mut self,
         keys: impl Iterator<Item = (u8, &'k [u8])>,

@@ -26,9 +26,9 @@ pub(crate) struct Reader {
     half: ReadHalf<Stream>,
     decoder: Decoder,
     received: u64,
-    /// What messages call the server.
+    /// The name of the server in messages.
     pub(crate) label: String,
-    /// How long the server may stay silent.
+    /// How long a read may wait for data.
     pub(crate) timeout: Duration,
 }
 
@@ -50,7 +50,7 @@ impl Connection {
         self.reader.reply().await
     }
 
-    /// Sends encoded commands, and reads this many replies.
+    /// Sends encoded commands, and reads `count` replies.
     pub(crate) async fn pipeline(&mut self, commands: &[u8], count: usize) -> Result<Vec<Reply>> {
         let Self { reader, writer } = self;
         let read = async {
@@ -73,7 +73,7 @@ impl Writer {
 }
 
 impl Reader {
-    /// How many bytes have been taken from the connection.
+    /// Returns the number of received bytes that have been consumed.
     pub(crate) fn consumed(&self) -> u64 {
         self.received - self.decoder.buffered() as u64
     }
@@ -100,7 +100,7 @@ impl Reader {
         ))
     }
 
-    /// At least one byte, and at most `limit`.
+    /// Reads at least one byte, and at most `limit` bytes.
     pub(crate) async fn some(&mut self, limit: usize) -> Result<Bytes> {
         if self.decoder.buffered() == 0 {
             self.fill().await?;
@@ -108,7 +108,7 @@ impl Reader {
         Ok(self.decoder.take_raw(limit))
     }
 
-    /// The next line that is not empty. A primary sends empty lines while it prepares a snapshot.
+    /// Reads the next non-empty line. A primary sends empty lines while it prepares a snapshot.
     pub(crate) async fn line(&mut self) -> Result<Bytes> {
         loop {
             match self.decoder.take_line().map_err(|_| self.malformed())? {

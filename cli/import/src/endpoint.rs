@@ -1,4 +1,4 @@
-//! How a server or cluster is reached. Every connection is opened by [`Endpoint::connect`].
+//! The address and credentials of a server or cluster. Every connection is opened by [`Endpoint::connect`].
 
 use crate::client::unless_transient;
 use crate::connection::Connection;
@@ -10,7 +10,8 @@ use capstan_proto::env::{Net, RealNet};
 use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 6379;
-/// A host that is down must not use up the whole timeout: its replica may have taken over.
+/// The longest wait for a connection. A host that is down must not use up the whole timeout, because its
+/// replica may have taken over.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// An address as users write it: `HOST[:PORT]`, or `redis://[USER@]HOST[:PORT]`, or the same with `rediss`.
@@ -58,10 +59,11 @@ impl std::str::FromStr for Address {
     }
 }
 
-/// A server, or a cluster by one of its nodes. It has no `Debug`, because it holds a password.
+/// A server, or a cluster identified by one of its nodes. It does not implement `Debug`, because it holds a
+/// password.
 #[derive(Clone)]
 pub struct Endpoint {
-    /// What messages call it: `source` or `target`.
+    /// The endpoint's name in messages: `source` or `target`.
     pub name: &'static str,
     /// `HOST:PORT`.
     pub address: String,
@@ -71,7 +73,7 @@ pub struct Endpoint {
     pub password: Option<Vec<u8>>,
     /// Set if connections use TLS.
     pub tls: Option<Connector>,
-    /// How long a server may stay silent or unavailable.
+    /// How long a server may be unresponsive or unavailable.
     pub timeout: Duration,
 }
 
@@ -99,7 +101,7 @@ impl Endpoint {
         matches!(tokio::time::timeout(self.timeout.min(CONNECT_MAX), ping).await, Ok(Ok(_)))
     }
 
-    /// Connects to one of its nodes, and authenticates.
+    /// Connects to a node by `route`, and authenticates.
     pub(crate) async fn connect(&self, route: &Route) -> Result<Connection> {
         let mut connection = match (self.dial(&route.first).await, &route.second) {
             (Err(first), Some(second)) => {

@@ -1,4 +1,4 @@
-//! Which primary serves which slot, as `CLUSTER NODES` tells it. A server without a cluster serves all slots.
+//! The mapping from slots to primaries, as `CLUSTER NODES` reports it. A standalone server serves all slots.
 
 use capstan_proto::slot::{SLOTS, Slot};
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub(crate) struct Layout {
     epochs: Vec<u64>,
     /// For each slot, an index into `primaries`.
     owners: Vec<Option<u16>>,
-    /// Replicas too: any of them can tell the next layout.
+    /// All nodes, including replicas. Any of them can report the next layout.
     pub(crate) nodes: Vec<String>,
     /// `HOSTNAME:PORT` of the nodes that are known by an IP address and announce a host name, by that address.
     pub(crate) host_names: BTreeMap<String, String>,
@@ -32,7 +32,8 @@ impl Layout {
         Self { primaries: nodes.clone(), epochs: vec![0], owners, nodes, host_names: BTreeMap::new() }
     }
 
-    /// Reads the answer of the node at `asked`. Certificates name hosts, so TLS prefers announced host names.
+    /// Parses the reply of the node at `asked`. With `prefers_names`, announced host names are used instead
+    /// of IP addresses, because TLS certificates name hosts.
     pub(crate) fn parse(text: &str, asked: &str, prefers_names: bool) -> Self {
         let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split(' ').collect()).collect();
         let (mut primaries, mut nodes, mut named) = (Vec::new(), Vec::new(), Vec::new());
@@ -76,14 +77,14 @@ impl Layout {
         self.owners[slot.index()].map(|index| &*self.primaries[usize::from(index)])
     }
 
-    /// The primaries that have slots.
+    /// Returns the primaries that have slots.
     pub(crate) fn serving(&self) -> Vec<String> {
         let mut serves = vec![false; self.primaries.len()];
         self.owners.iter().flatten().for_each(|index| serves[usize::from(*index)] = true);
         self.primaries.iter().zip(serves).filter(|(_, serves)| *serves).map(|(it, _)| it.clone()).collect()
     }
 
-    /// A primary's config epoch, and how many slots it has.
+    /// Returns a primary's config epoch and its number of slots.
     pub(crate) fn share(&self, node: &str) -> (u64, usize) {
         let Some(index) = self.primaries.iter().position(|it| it == node) else { return (0, 0) };
         (self.epochs[index], self.owners.iter().flatten().filter(|it| usize::from(**it) == index).count())
@@ -94,13 +95,13 @@ impl Layout {
     }
 }
 
-/// `FIRST-LAST` or `SLOT`. The markers of a moving slot are neither.
+/// Parses `FIRST-LAST` or `SLOT`. Returns `None` for the marker of a migrating or importing slot.
 fn range(text: &str) -> Option<(usize, usize)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some((first.parse().ok()?, last.parse().ok()?))
 }
 
-/// The address in `IP:PORT@BUS[,HOSTNAME[,...]]`.
+/// Extracts the address from `IP:PORT@BUS[,HOSTNAME[,...]]`.
 fn announced(text: &str, asked: &str, prefers_names: bool) -> String {
     let address = text.split(['@', ',']).next().unwrap_or_default();
     let name = text.split(',').nth(1).filter(|name| prefers_names && !name.is_empty());
@@ -110,7 +111,8 @@ fn announced(text: &str, asked: &str, prefers_names: bool) -> String {
     }
 }
 
-/// Makes an address from a server connectable. An unknown host is that of the server, and IPv6 needs brackets.
+/// Makes an address reported by the server at `asked` connectable: an unknown host becomes that server's
+/// host, and an IPv6 address gets brackets.
 pub(crate) fn complete(address: &str, asked: &str) -> String {
     match address.rsplit_once(':') {
         Some(("" | "?", port)) => {

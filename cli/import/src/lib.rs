@@ -26,7 +26,7 @@ use capstan_proto::env::{Boot, Clock, RealClock};
 /// Why a job or one of its steps failed. No message contains a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A server did not answer, or cannot serve now. Another attempt may succeed.
+    /// A server did not answer, or cannot serve at the moment. Another attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
     /// Another attempt would fail in the same way.

@@ -17,7 +17,8 @@ const TRANSIENT: [&str; 9] = [
     "BUSY",
     "NOREPLICAS",
 ];
-/// The beginnings of such errors that have no code of their own: `maxclients` is reached, or the fork for a snapshot has failed.
+/// The prefixes of transient errors that have no code of their own: `maxclients` is reached, or the fork for
+/// a snapshot has failed.
 const TRANSIENT_TEXTS: [&str; 2] = ["ERR max number of clients", "ERR BGSAVE failed"];
 
 /// A reply, or a command of a replication stream.
@@ -53,7 +54,7 @@ impl Reply {
         })
     }
 
-    /// The content of a status or bulk string; empty for any other reply.
+    /// Returns the content of a status or bulk string, or an empty slice for any other reply.
     pub(crate) fn bytes(&self) -> &[u8] {
         if let Self::Text(bytes) = self { bytes } else { &[] }
     }
@@ -62,7 +63,7 @@ impl Reply {
         String::from_utf8_lossy(self.bytes()).into_owned()
     }
 
-    /// The elements of an array; none for any other reply.
+    /// Returns the elements of an array, or an empty slice for any other reply.
     pub(crate) fn items(&self) -> &[Self] {
         if let Self::Array(items) = self { items } else { &[] }
     }
@@ -74,7 +75,7 @@ impl Reply {
     }
 }
 
-/// A command as an array of bulk strings.
+/// Encodes a command as an array of bulk strings.
 pub(crate) fn encode<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
     let mut out = Vec::with_capacity(words.iter().map(|word| word.as_ref().len() + 16).sum());
     encode_command(words, &mut out);
@@ -85,7 +86,7 @@ pub(crate) fn number<T: std::str::FromStr>(bytes: &[u8]) -> Option<T> {
     std::str::from_utf8(bytes).ok()?.parse().ok()
 }
 
-/// The databases that `INFO keyspace` lists, each with its number of keys.
+/// Returns the databases that `INFO keyspace` lists, each with its number of keys.
 pub(crate) fn databases(info: &str) -> impl Iterator<Item = (u32, u64)> {
     info.lines().filter_map(|line| {
         let (db, rest) = line.strip_prefix("db")?.split_once(":keys=")?;

@@ -55,7 +55,7 @@ impl Selection {
         self.database.map_or(db, |(_, target)| target)
     }
 
-    /// The same keys, seen from the target.
+    /// Returns the same selection with source and target swapped.
     pub(crate) fn reversed(&self) -> Self {
         Self {
             patterns: self.patterns.clone(),

@@ -21,7 +21,7 @@ const BATCH_KEYS_MAX: usize = 1024;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Dump {
     pub(crate) payload: Bytes,
-    /// In milliseconds since 1970.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub(crate) expires: Option<u64>,
 }
 
@@ -61,7 +61,8 @@ impl Fetcher {
         })
     }
 
-    /// Reads the first of `keys`: at least one, and as many as make a batch. A key that does not exist gives `None`.
+    /// Reads a prefix of `keys`: at least one key, and at most one batch. A key that does not exist gives
+    /// `None`.
     pub(crate) async fn fetch(
         &mut self,
         client: &mut Client,
@@ -88,7 +89,7 @@ impl Fetcher {
         Ok(dumps)
     }
 
-    /// Returns the memory of each key in bytes, or `None` if the server refuses to tell.
+    /// Returns the memory of each key in bytes, or `None` if the server refuses MEMORY USAGE.
     pub(crate) async fn measure(
         &mut self,
         client: &mut Client,
@@ -128,7 +129,8 @@ impl Fetcher {
         Ok(dumps)
     }
 
-    /// Joins the replies to DUMP and to the expiry command. The key may have come or gone between the two.
+    /// Combines the replies to DUMP and to the expiry command. Returns `None` if either shows no key, since
+    /// it may have been created or deleted between the two.
     pub(crate) fn dump(&self, payload: &Reply, expiry: &Reply) -> Option<Dump> {
         let (Reply::Text(payload), Reply::Integer(time @ -1..)) = (payload, expiry) else { return None };
         let base = if self.expiry_command == "PTTL" { unix_ms() } else { 0 };
@@ -137,7 +139,8 @@ impl Fetcher {
     }
 }
 
-/// Reads the first of `keys` from both `sides`, the source and the target: at least one key, and as many as make a batch.
+/// Reads a prefix of `keys` from both `sides`, the source and the target: at least one key, and at most one
+/// batch.
 pub(crate) async fn fetch_pairs<'k>(
     sides: [(&mut Fetcher, &mut Client); 2],
     keys: impl Iterator<Item = &'k Key>,

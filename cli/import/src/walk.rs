@@ -21,17 +21,17 @@ pub(crate) struct Walk {
     selection: Selection,
     /// The TYPE option of SCAN.
     only_type: Option<&'static str>,
-    /// The layout at the start; nothing before the first page.
+    /// The layout when the walk started. `None` before the first page.
     layout: Option<Layout>,
-    /// Nodes and databases to scan. The cursor belongs to the last.
+    /// The nodes and databases left to scan. The cursor belongs to the last one.
     left: Vec<(String, u8)>,
     cursor: String,
-    /// The process that gave the cursor. To any other it means something else.
+    /// The run id of the process that returned the cursor, which is valid only for that process.
     run_id: String,
     restarts: usize,
 }
 
-/// Each selected database that has keys: its primary, its number and how many keys it has.
+/// Returns the primary, the database number and the key count for each selected database that has keys.
 pub(crate) async fn census(client: &mut Client, selection: &Selection) -> Result<Vec<(String, u8, u64)>> {
     let (nodes, serving) = (client.layout.primaries.clone(), client.layout.serving());
     let replies = client.call_each(&nodes, 0, &resp::encode(&["INFO", "keyspace"])).await;

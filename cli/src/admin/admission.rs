@@ -1,7 +1,8 @@
-//! Whether a node may join a shard: it must be known to be empty, unless an operator has said `--with-keys`.
+//! Decides whether a node may join a shard: it must be known to be empty, unless the operator passes
+//! `--with-keys`.
 //!
-//! A node outside a shard takes no writes, so its last heartbeat tells what it holds, provided that the heartbeat is recent, is
-//! of its present incarnation, and was sent after loading had finished.
+//! A node outside a shard accepts no writes, so its last heartbeat gives its key count. That heartbeat must
+//! be recent, come from the current incarnation, and have been sent after loading finished.
 
 use super::client::Client;
 use super::health;
@@ -15,10 +16,12 @@ use capstan_proto::topology::NodeRow;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A node that was started a moment ago has told what it holds within this, and a new cluster has come to its feature level.
+/// How long to wait for a newly started node to report its keys, and for a new cluster to reach its feature
+/// level.
 const START_LIMIT: Duration = Duration::from_secs(3);
 
-/// How many keys of its own a node holds: those that are no copy of a shard. An error says why that is not known yet.
+/// Returns the number of keys on `node` that are not a copy of a shard. An error gives the reason that the
+/// number is not known yet.
 pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     let topology = &view.topology;
     let Some(row) = topology.nodes.get(&node) else { return Ok(0) };
@@ -43,7 +46,7 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     if report.version == Version::default() {
         return unknown("is still loading its data");
     }
-    // Keys of a shard or of slots that it has just left are about to be freed.
+    // Keys of a shard or of slots that the node has just left are about to be freed.
     let is_leaving = report.version < topology.version || row.shard.is_none() && report.whole_of.is_some();
     match report.health.keys {
         1.. if is_leaving => unknown("has not caught up with the cluster state"),
@@ -51,7 +54,7 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     }
 }
 
-/// Waits until it is known what these nodes hold, for at most `--timeout`. Returns the view that tells.
+/// Waits until the key counts of `nodes` are known, for at most `--timeout`. Returns the view that has them.
 pub(super) async fn known(
     client: &mut Client,
     mut view: View,
@@ -82,7 +85,8 @@ pub(super) async fn known(
     }
 }
 
-/// The cluster, once the nodes that were just started have told what they hold. One that takes long is not waited for.
+/// Returns a view of the cluster once all running nodes without a shard have reported their key counts, or
+/// after `STARTUP_WAIT`.
 pub(super) async fn with_spares(client: &mut Client) -> Result<View, Ended> {
     let until = RealClock.boot().after(START_LIMIT);
     loop {
@@ -94,7 +98,7 @@ pub(super) async fn with_spares(client: &mut Client) -> Result<View, Ended> {
     }
 }
 
-/// Why running nodes without a shard are not used as spares.
+/// Returns, for each running node without a shard that cannot be a spare, the reason.
 pub(super) fn no_spares(view: &View) -> impl Iterator<Item = String> {
     running_free(view)
         .filter_map(|node| must_be_empty(view, &[node]).err())
@@ -106,7 +110,7 @@ fn running_free(view: &View) -> impl Iterator<Item = NodeId> {
     free.map(|row| row.id).filter(|node| view.silent_for(*node).is_none())
 }
 
-/// For subcommands that have no `--with-keys`: refuses the first of these nodes that has no shard and may have keys.
+/// Fails for the first of `nodes` that has no shard and may have keys. For subcommands without `--with-keys`.
 pub(super) fn must_be_empty(view: &View, nodes: &[NodeId]) -> Result<(), String> {
     free(view, nodes.iter().copied()).into_iter().try_for_each(|node| match own_keys(view, node)? {
         0 => Ok(()),
@@ -114,7 +118,7 @@ pub(super) fn must_be_empty(view: &View, nodes: &[NodeId]) -> Result<(), String>
     })
 }
 
-/// The refusal of a node with keys, by a subcommand that has no `--with-keys`.
+/// Returns the error message for a node with keys, for subcommands without `--with-keys`.
 pub(crate) fn not_empty(view: &View, node: NodeId, keys: u64) -> String {
     let address = view.address(node);
     let way_in = match view.topology.shards.is_empty() {
@@ -124,7 +128,8 @@ pub(crate) fn not_empty(view: &View, node: NodeId, keys: u64) -> String {
     format!("{address} is not empty: it has {}. Start it on an empty --dir; {way_in}", counted(keys, "key"))
 }
 
-/// Servers of earlier releases erase the keys that a node brings.
+/// Fails below feature level 6, because servers of earlier releases erase the keys that a joining node
+/// brings.
 pub(super) fn must_keep_keys(view: &View, node: NodeId) -> Result<(), String> {
     (view.topology.level >= Level::SIXTH).then_some(()).ok_or_else(|| {
         format!(
@@ -134,7 +139,8 @@ pub(super) fn must_keep_keys(view: &View, node: NodeId) -> Result<(), String> {
     })
 }
 
-/// What becomes of a node's keys if it joins in this role; nothing if it has none. An error if it may not join.
+/// Describes what happens to a node's keys if it joins as `role`. Returns `None` if it has no keys, and an
+/// error if it may not join.
 pub(super) fn judge(view: &View, node: NodeId, role: Role, flag: WithKeys) -> Result<Option<String>, String> {
     let keys = match own_keys(view, node)? {
         0 => return Ok(None),
@@ -162,7 +168,8 @@ const fn fate(role: Role) -> &'static str {
     }
 }
 
-/// Waits until it is known what one node holds, and judges it. The first node of a cluster needs no flag: no slot is another's.
+/// Waits until the key count of `node` is known, and checks that the node may join. The first node of a
+/// cluster needs no `--with-keys`, because no slot has another owner.
 pub(super) async fn admit(
     client: &mut Client,
     view: View,
@@ -189,7 +196,7 @@ pub(super) fn must_have_copy(view: &View, shard: ShardId) -> Result<(), String> 
     ))
 }
 
-/// Those of these nodes that have no shard.
+/// Returns the elements of `nodes` that have no shard.
 pub(super) fn free(view: &View, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let is_free = |node: &NodeId| view.topology.nodes.get(node).is_some_and(|row| row.shard.is_none());
     nodes.into_iter().filter(is_free).collect()
@@ -206,7 +213,7 @@ pub(crate) mod tests {
 
     const NEW: NodeId = NodeId([4; 20]);
 
-    /// The heartbeat of a node in its first incarnation that has loaded so many keys.
+    /// Returns the heartbeat of a node in its first incarnation that has loaded `keys` keys.
     pub(crate) fn loaded(keys: u64) -> Report {
         let (version, health) =
             (Version { generation: 1, index: 1 }, v1::Health { keys, ..Default::default() });

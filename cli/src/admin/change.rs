@@ -1,7 +1,7 @@
-//! Subcommands that change the cluster state, and what becomes of a request whose answer was lost.
+//! Shared code for subcommands that change the cluster state: proposes the change and prints the result.
 //!
-//! Every change has a request id that is printed when the outcome is unknown: sent again with it, the request is
-//! answered again, not done again.
+//! Every change has a request id, which is printed if the outcome is unknown. A request that is sent again
+//! with the same id gets the same reply, and is not applied twice.
 
 use super::client::Client;
 use super::names;
@@ -13,29 +13,29 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use serde::Serialize;
 
-/// What is printed of a change that was done.
+/// The JSON output for a change that was applied.
 #[derive(Serialize)]
 struct ChangeReport<'a> {
     request_id: String,
     done: bool,
-    /// It had been done before, by this very request.
+    /// Whether an earlier attempt with the same request id had already applied the change.
     repeated: bool,
     version: String,
     said: &'a str,
-    /// What was done otherwise than it was asked for; empty if nothing was.
+    /// How the applied change differs from the requested one. Empty if it does not.
     note: &'a str,
 }
 
-/// A change that is asked for.
+/// A change to propose.
 pub(super) struct Change {
     pub(super) verb: Verb,
     pub(super) request_id: Option<RequestId>,
-    /// In the user's words, for the answer.
+    /// A description of the change for the user.
     pub(super) said: String,
     pub(super) json: bool,
 }
 
-/// Proposes a change and prints what came of it.
+/// Proposes a change and prints the result.
 pub(super) async fn propose(client: &mut Client, change: Change) -> Result<Ended, Ended> {
     let request = request_id(change.request_id);
     let reply = client.propose(request, &author(), change.verb).await?;
@@ -43,7 +43,7 @@ pub(super) async fn propose(client: &mut Client, change: Change) -> Result<Ended
     answer(request, &reply, &change.said, change.json)
 }
 
-/// Prints what a dry run has found.
+/// Prints the result of a dry run.
 pub(super) fn would(said: &str, json: bool) -> Ended {
     match json {
         true => output::json(&serde_json::json!({ "done": false, "said": said })),
@@ -52,7 +52,8 @@ pub(super) fn would(said: &str, json: bool) -> Ended {
     Ended::Well
 }
 
-/// Proposes one step of several. A refusal is an error, in its reader's words.
+/// Proposes one step of a multi-step subcommand. A rejection is returned as an error, with ids replaced by
+/// readable names.
 pub(crate) async fn ask(
     client: &mut Client,
     given: Option<RequestId>,
@@ -67,7 +68,7 @@ fn refused(reply: &v1::ProposeReply) -> Ended {
     Ended::refused(format!("refused: {} ({})", reply.rejected_why, reply.rejected_code))
 }
 
-/// A refusal as its reader would say it: the meta group knows shards and nodes by their ids only.
+/// Replaces the ids in a rejection with readable names. The meta group refers to shards and nodes only by id.
 pub(super) async fn in_words(client: &mut Client, mut reply: v1::ProposeReply) -> v1::ProposeReply {
     if !reply.done
         && let Ok(view) = View::now(client).await
@@ -102,7 +103,7 @@ fn line(version: &str, reply: &v1::ProposeReply, said: &str) -> String {
     format!("done at version {version}: {said}{before}{note}")
 }
 
-/// The id of a request: the one that was given, else a new one.
+/// Returns `given`, or else a new random request id.
 pub(crate) fn request_id(given: Option<RequestId>) -> RequestId {
     given.unwrap_or_else(|| {
         let mut bytes = [0; 16];
@@ -111,14 +112,14 @@ pub(crate) fn request_id(given: Option<RequestId>) -> RequestId {
     })
 }
 
-/// Who asks, for the history: user and machine.
+/// Returns the author to record in the history, as `USER@HOST`.
 pub(crate) fn author() -> String {
     let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     format!("{}@{host}", user.unwrap_or_else(|_| format!("uid {}", rustix::process::getuid().as_raw())))
 }
 
-/// The id of a new shard.
+/// Returns a random id for a new shard.
 pub(crate) fn new_shard_id() -> ShardId {
     let mut id = [0; 20];
     Env::real().random.fill(&mut id);

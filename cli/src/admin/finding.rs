@@ -4,16 +4,17 @@
 
 use serde::Serialize;
 
-/// Something that an operator should know.
+/// A problem to report to the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
-    /// For programs.
+    /// A stable identifier for programs, such as `no-quorum`.
     pub(super) kind: &'static str,
-    /// A node or a meta server by its address, a shard by its number, or nothing in particular.
+    /// The subject: usually the address of a node or meta server, or a shard number. Empty for the cluster as
+    /// a whole.
     pub(super) about: String,
-    /// What is the matter.
+    /// A description of the problem.
     pub(super) what: String,
-    /// What to do; empty if it passes by itself.
+    /// The suggested fix, or empty if there is none.
     pub(super) advice: String,
 }
 
@@ -26,12 +27,12 @@ impl Finding {
         Self { advice: advice.into(), ..self }
     }
 
-    /// What stays the same for as long as it lasts.
+    /// Returns the kind and subject, which identify the finding for as long as the problem lasts.
     pub(super) fn key(&self) -> (&'static str, &str) {
         (self.kind, &self.about)
     }
 
-    /// In one line.
+    /// Formats the description and the advice as one line.
     pub(super) fn line(&self) -> String {
         match self.advice.is_empty() {
             true => self.what.clone(),

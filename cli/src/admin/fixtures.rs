@@ -1,4 +1,4 @@
-//! A small cluster that is well, for tests of what is said about one.
+//! Test fixtures: a small healthy cluster, for tests of the subcommands' output.
 
 use super::view::{Report, View};
 use capstan_proto::ids::{AttemptId, ConfigEpoch, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
@@ -13,7 +13,7 @@ pub(super) fn life(counter: u64) -> Incarnation {
     Incarnation { counter, token: SpawnToken([counter as u8; 16]) }
 }
 
-/// A node that has registered and belongs to no shard.
+/// Returns a node that has registered and belongs to no shard.
 pub(super) fn free(id: NodeId, ip: &str, port: u16) -> NodeRow {
     NodeRow {
         id,
@@ -29,7 +29,7 @@ pub(super) fn free(id: NodeId, ip: &str, port: u16) -> NodeRow {
     }
 }
 
-/// One shard of all slots that is served, and its replica.
+/// Returns a healthy cluster: one shard with all slots, a primary and a replica.
 pub(super) fn well() -> View {
     let mut view = View::default();
     for (id, port) in [(PRIMARY, 7001), (REPLICA, 7002)] {

@@ -1,8 +1,9 @@
-//! How `create` and `machine` form a cluster of nodes that may have keys. Pure.
+//! Plans how `create` and `machine` form a cluster from nodes that may have keys. Pure.
 //!
-//! Empty nodes follow the [`plan`]. If exactly one node has keys, it founds the first shard and takes all slots, so every key is
-//! served from the start; then each other shard gets its slots by an ordinary migration. The cluster state is marked for as long
-//! as that lasts: the mark tells an interrupted run from a cluster whose slots an operator has placed, which is left alone.
+//! Empty nodes follow the [`plan`]. If exactly one node has keys, it becomes the primary of the first shard
+//! and takes all slots, so every key is served from the start. Each other shard then gets its slots by an
+//! ordinary migration. Meanwhile the cluster state carries a mark, which distinguishes an interrupted run
+//! from a cluster whose slots an operator has placed. The latter is left alone.
 
 use super::admission;
 use super::plan::{self, Part, Step};
@@ -17,22 +18,22 @@ use capstan_proto::settings::UNFINISHED_CREATE;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, SlotRun};
 
-/// Why there is no formation.
+/// The reason that the nodes cannot form a cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The number of nodes does not fit.
+    /// The number of nodes does not suit the requested layout.
     Count(String),
     /// A node has keys, or may have.
     Keys(String),
 }
 
-/// The shards to be, and what becomes of the keys that their nodes have.
+/// The planned shards, and what happens to the keys that their nodes have.
 #[derive(Debug)]
 pub(crate) struct Formation {
     pub(super) parts: Vec<Part>,
-    /// The first shard takes all slots, and the others get theirs from it.
+    /// Whether the first shard takes all slots, and the other shards get theirs from it by migration.
     pub(super) spreads: bool,
-    /// The nodes that join with keys, and what becomes of those, in words.
+    /// The nodes that join with keys, each with a description of what happens to those keys.
     pub(super) notes: Vec<(NodeId, String)>,
 }
 
@@ -72,7 +73,8 @@ impl Formation {
         Ok(Self { parts, spreads, notes })
     }
 
-    /// The next step; an error if the cluster is formed otherwise, or a node has keys that the plan did not show.
+    /// Returns the next step. Fails if the cluster does not match the plan, or if a node has keys that the
+    /// plan did not show.
     pub(crate) fn next(&self, view: &View, fresh: impl FnOnce() -> ShardId) -> Result<Step, String> {
         let is_marked = view.topology.setting_on(UNFINISHED_CREATE);
         let step = match self.spreads {
@@ -83,7 +85,7 @@ impl Formation {
             true if view.topology.shards.is_empty() => mark("yes", "the first shard will take all slots"),
             true | false => plan::next(&self.parts, view, fresh)?,
         };
-        // A node may have restarted on other files since the plan was shown.
+        // A node may have restarted with different data since the plan was shown.
         let Step::Propose { verb: Verb::Join(join), .. } = &step else { return Ok(step) };
         let node = NodeId::from_slice(&join.node).map_err(|bad| bad.to_string())?;
         if self.notes.iter().any(|(noted, _)| *noted == node) {
@@ -96,7 +98,8 @@ impl Formation {
         }
     }
 
-    /// The next migration from the first shard, one at a time; after the last the mark goes.
+    /// Returns the next migration from the first shard, one at a time. After the last one, returns the step
+    /// that clears the mark.
     fn spread(&self, view: &View) -> Step {
         let topology = &view.topology;
         if let Some(migration) = topology.migrations.values().next() {
@@ -126,14 +129,15 @@ fn mark(value: &str, said: &str) -> Step {
     Step::Propose { verb: Verb::SetSetting(setting), said: said.to_owned() }
 }
 
-/// The nodes with one of them in front, where the plan takes the founder of its first shard from.
+/// Returns `rows` with the node `first` moved to the front, which makes it the primary of the plan's first
+/// shard.
 fn led_by<'v>(rows: &[&'v NodeRow], first: Option<NodeId>) -> Vec<&'v NodeRow> {
     let mut rows = rows.to_vec();
     rows.sort_by_key(|row| Some(row.id) != first);
     rows
 }
 
-/// The same parts, of which the first has all slots.
+/// Returns a copy of `parts` in which the first part has all slots.
 fn widened(parts: &[Part]) -> Vec<Part> {
     let mut parts = parts.to_vec();
     if let (Some(first), Some(all)) = (parts.first_mut(), plan::slots(0, 1)) {
@@ -142,7 +146,8 @@ fn widened(parts: &[Part]) -> Vec<Part> {
     parts
 }
 
-/// The plan that an earlier run has followed. If a node had keys then, it is a member of the first shard now.
+/// Returns the plan that matches what an earlier run has done, or else the plan for the order given. If a
+/// node had keys in that run, it is now a member of the first shard.
 fn as_begun(view: &View, rows: &[&NodeRow], replicas: usize, spreads: bool) -> Result<Vec<Part>, String> {
     let as_named = plan::plan(rows, replicas)?;
     let first_shard = view.shards().into_iter().take(1);
@@ -175,7 +180,7 @@ mod tests {
         Formation::of(view, &rows, 1, WithKeys { with_keys })
     }
 
-    /// What the meta group and the nodes make of a request, at once.
+    /// Applies `verb` to `view` at once, as the meta group and the nodes would.
     fn carry_out(view: &mut View, verb: Verb) {
         match verb {
             Verb::SetSetting(v1::Setting { name, value }) => view.topology.set(Row::Setting { name, value }),
@@ -200,7 +205,7 @@ mod tests {
             let first = formation(&view, &ids, false).expect("one node may have keys");
             assert!(first.parts[0].nodes[0] == ids[place] && first.notes[0].1.contains("has 9 keys"));
             let mut sent = 0;
-            // Planned anew before every step, as by a fresh process.
+            // Plan again before every step, as a new process would.
             loop {
                 let again = formation(&view, &ids, false).expect("the same nodes");
                 assert_eq!(again.parts, first.parts, "after {sent} steps");

@@ -10,15 +10,17 @@ use capstan_proto::rules::Rules;
 use capstan_proto::settings::{UNFINISHED_RESTORE, VALIDITY_FACTOR};
 use capstan_proto::topology::{NodeRow, ShardRow};
 
-/// Slots by what is known of their primary.
+/// Slot counts, by what is known about the lease of each slot's primary.
 #[derive(Default)]
 pub(super) struct Served {
+    /// Slots whose primary holds a lease.
     pub(super) now: usize,
-    /// Their primary has not reported to a new meta leader yet: it serves under the last one's lease.
+    /// Slots whose primary has not reported to a new meta leader yet. It may still serve under a lease from
+    /// the previous leader.
     pub(super) perhaps: usize,
 }
 
-/// All that is wrong now.
+/// Returns the number of served slots and the cluster's current problems.
 pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Finding>) {
     let mut findings = of_meta(members);
     let mut served = Served::default();
@@ -46,7 +48,8 @@ pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Fin
     (served, findings)
 }
 
-/// What the present incarnation of a node says of its WAL.
+/// Returns the WAL status reported by the node's current incarnation, or `None` if the node is dead or
+/// unreachable.
 fn disk<'v>(view: &'v View, row: &NodeRow) -> Option<&'v v1::DiskLog> {
     let is_heard = !row.dead && view.silent_for(row.id).is_none();
     view.reports.get(&row.id).filter(|report| is_heard && report.life == Some(row.incarnation))?.disk.as_ref()
@@ -72,12 +75,12 @@ pub(super) fn of_disk(view: &View, row: &NodeRow) -> Option<Finding> {
     })
 }
 
-/// Whether a node's WAL is that of its shard.
+/// Returns whether the node reports a WAL that belongs to its shard.
 fn has_log(view: &View, row: &NodeRow) -> bool {
     disk(view, row).zip(row.shard).is_some_and(|(disk, shard)| disk.shard == shard.0[..])
 }
 
-/// Whether the present incarnation of a node is heard, and has read its disk.
+/// Returns whether the node's current incarnation is reachable and has finished loading from disk.
 fn has_shown(view: &View, row: &NodeRow) -> bool {
     let report = view.reports.get(&row.id).filter(|report| report.life == Some(row.incarnation));
     !row.dead
@@ -85,12 +88,13 @@ fn has_shown(view: &View, row: &NodeRow) -> bool {
         && report.is_some_and(|report| report.disk.as_ref().is_none_or(|disk| !disk.loading))
 }
 
-/// Whether nothing is left of a shard: every copy was declared lost, or has been shown not to exist (rule `wait-for-holders`).
+/// Returns whether the shard has no copy left: every holder was declared lost, or has reported that it has no
+/// data (rule `wait-for-holders`).
 pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
     disks::has_no_copy(&view.topology, shard, Rules::ALL, |row| has_shown(view, row) && !has_log(view, row))
 }
 
-/// For whom a shard without a primary waits, and what ends the wait.
+/// Returns advice for a shard without a primary: which nodes it waits for, and how to end the wait.
 fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     if has_no_copy(view, shard) {
         return Some(
@@ -119,7 +123,6 @@ fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     Some(advice)
 }
 
-/// What is wrong with the meta group.
 fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !members.quorum {
@@ -147,7 +150,7 @@ fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
     findings
 }
 
-/// Whether a shard is served, and what is wrong with its members.
+/// Adds the shard's slots to `served` if they are served, and its problems to `findings`.
 fn of_shard(
     view: &View,
     shard: &ShardRow,
@@ -172,7 +175,7 @@ fn of_shard(
         let finding = Finding::new("replicas-lost", number, what);
         findings.push(finding.advise(format!("add one with `capstan add-node HOST:PORT --shard {number}`")));
     }
-    // Without a quorum nobody hears of anybody.
+    // Without a quorum there are no current heartbeats to judge replicas by.
     let known = replicas.into_iter().filter(|row| quorum && !view.is_lost(row));
     findings.extend(known.filter_map(|row| of_replica(view, row)));
     findings.extend(in_sync::wrong(view, shard));
@@ -228,7 +231,8 @@ fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
     }
 }
 
-/// Whether a replica's link had been down for too long when its primary was last heard.
+/// Returns whether, at the primary's last heartbeat, the replica's link had been down too long for an
+/// automatic promotion.
 fn is_stale(view: &View, row: &NodeRow) -> bool {
     let shard = row.shard.and_then(|id| view.topology.shards.get(&id));
     let reports = shard.and_then(|shard| view.reports.get(&shard.primary)).zip(view.reports.get(&row.id));
@@ -237,7 +241,7 @@ fn is_stale(view: &View, row: &NodeRow) -> bool {
     })
 }
 
-/// Why nobody serves a shard, as far as the meta leader knows.
+/// Explains why the shard's primary holds no lease, as far as the meta leader knows.
 fn why_no_lease(view: &View, shard: &ShardRow) -> String {
     let Some(primary) = view.topology.nodes.get(&shard.primary) else { return "it is unknown".to_owned() };
     if view.unreadable(primary.id).is_some() {
@@ -263,7 +267,7 @@ fn why_no_lease(view: &View, shard: &ShardRow) -> String {
     refused.filter(|why| !why.is_empty()).unwrap_or_else(|| "it has not requested one yet".to_owned())
 }
 
-/// A restore that has begun to replace keys and has not finished.
+/// Returns a finding if a restore has begun to replace keys and has not finished.
 pub(super) fn unfinished_restore(view: &View) -> Option<Finding> {
     let taken_ms = Some(view.topology.setting_number(UNFINISHED_RESTORE)).filter(|taken_ms| *taken_ms > 0)?;
     let what = format!(

@@ -1,4 +1,4 @@
-//! What the subcommands say of strict shards. Pure.
+//! Strict-mode checks and messages shared by the admin subcommands. Pure.
 
 use super::finding::Finding;
 use super::view::{self, View};
@@ -11,44 +11,46 @@ use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::settings::{MIN_IN_SYNC, WRITE_SAFETY};
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 
-/// Whether a shard with this `write-safety` of its own is strict. It need not exist yet.
+/// Returns whether a shard with the `write-safety` override `own` is strict. The shard need not exist yet.
 pub(super) fn is_strict(topology: &Topology, own: Option<WriteSafety>) -> bool {
     own.or_else(|| WriteSafety::named(topology.setting(WRITE_SAFETY)?)) == Some(WriteSafety::Strict)
 }
 
-/// Why such a shard refuses writes while it has so many replicas; none if it takes them.
+/// Returns why a shard with the override `own` would refuse writes with `replicas` replicas in sync, or
+/// `None` if it would accept them.
 pub(super) fn refusal(topology: &Topology, own: Option<WriteSafety>, replicas: usize) -> Option<String> {
     let (min, has) = (topology.setting_number(MIN_IN_SYNC), counted(replicas as u64, "replica"));
     (is_strict(topology, own) && (replicas as u64) < min)
         .then(|| format!("it is strict, and would have {has} in sync where min-in-sync is {min}"))
 }
 
-/// The request that gives a shard this `write-safety` of its own.
+/// Builds the request that sets the shard's `write-safety` override, or clears it if `own` is `None`.
 pub(super) fn set_own(shard: ShardId, own: Option<WriteSafety>) -> Verb {
     let value = own.map(WriteSafety::name).unwrap_or_default().to_owned();
     Verb::SetSetting(v1::Setting { name: WriteSafety::setting_of(shard), value })
 }
 
-/// How many of a shard's replicas are running.
+/// Counts the shard's replicas that are neither dead nor unreachable.
 pub(super) fn living_replicas(view: &View, shard: &ShardRow) -> usize {
     let rows = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
     rows.filter(|row| !row.dead && view.silent_for(row.id).is_none()).count()
 }
 
-/// Why a shard that has slots refuses writes while one of its replicas is away.
+/// Returns why the shard would refuse writes with one running replica fewer, or `None` if it would accept
+/// them or has no slots.
 pub(super) fn refusal_without_one(view: &View, shard: &ShardRow) -> Option<String> {
     let left = living_replicas(view, shard).saturating_sub(1);
     refusal(&view.topology, shard.safety.own, left).filter(|_| !view.topology.runs_of(shard.id).is_empty())
 }
 
-/// The replicas of the in-sync set that still run in the incarnation that it names.
+/// Returns the replicas in the in-sync set that still run the incarnation recorded in the set.
 fn running<'a>(view: &'a View, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
     let row = |id| view.topology.nodes.get(id).filter(|row| !row.dead);
     let is_member = |row: &&NodeRow| shard.safety.in_sync.incarnation_of(row.id) == Some(row.incarnation);
     shard.replicas.iter().filter_map(row).filter(is_member)
 }
 
-/// The line of `status`; none if every shard is asynchronous.
+/// Returns the strict-mode line of `capstan status`, or `None` if every shard is asynchronous.
 pub(super) fn summary(view: &View) -> Option<String> {
     let strict: Vec<&ShardRow> =
         view.shards().into_iter().filter(|shard| view.topology.is_strict(shard)).collect();
@@ -61,7 +63,7 @@ pub(super) fn summary(view: &View) -> Option<String> {
     ))
 }
 
-/// Why a shard that is served refuses writes now; none if it takes them.
+/// Returns why the shard currently refuses writes, or `None` if it accepts them or is not being served.
 pub(super) fn refusal_now(view: &View, shard: &ShardRow) -> Option<String> {
     let topology = &view.topology;
     let (members, min) = (running(view, shard).count() as u64, topology.min_in_sync(shard));
@@ -71,7 +73,8 @@ pub(super) fn refusal_now(view: &View, shard: &ShardRow) -> Option<String> {
     })
 }
 
-/// What is wrong with a strict shard that is served.
+/// Returns a finding if a strict shard is being served but has too few replicas in its in-sync set, or has a
+/// replica outside the set.
 pub(super) fn wrong(view: &View, shard: &ShardRow) -> Option<Finding> {
     let (topology, number) = (&view.topology, shard.number);
     if !topology.is_strict(shard) || !view.holds_lease(shard.primary) {
@@ -94,7 +97,8 @@ pub(super) fn wrong(view: &View, shard: &ShardRow) -> Option<Finding> {
     (!names.is_empty()).then(|| Finding::new("not-in-sync", number, what))
 }
 
-/// What a strict shard without a primary waits for once all its nodes are back.
+/// Returns advice for a strict shard that has no primary although all its holders are back. Returns `None` if
+/// the in-sync set excludes no node.
 pub(super) fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     let members: Vec<String> =
         in_sync::members(&view.topology, shard).map(|row| view.address(row.id)).collect();

@@ -1,4 +1,5 @@
-//! What Ctrl-C leaves behind. Requests that were sent go on in the cluster; the message says how to resume or cancel them.
+//! The exit status and message after Ctrl-C. Requests that were already sent continue in the cluster, so the
+//! message explains how to resume or cancel them.
 
 use crate::args::AdminCommand;
 use crate::args::maintenance::MaintenanceCommand as Maintenance;
@@ -8,7 +9,7 @@ use crate::args::scaling::ScalingCommand as Scaling;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::UnixMs;
 
-/// The result of a subcommand that started `now`, if it is interrupted.
+/// Returns the result to report if `command` is interrupted. `now` is the time at which it started.
 pub(super) fn left_behind(command: &AdminCommand, now: UnixMs) -> Ended {
     let goes_on = match command {
         AdminCommand::Monitoring(Monitoring::Status(args)) if args.watch => return Ended::Well,

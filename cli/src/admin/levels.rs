@@ -1,6 +1,7 @@
-//! The feature level in `capstan status`: what is in force, and which processes hold the next one back.
+//! The feature level in `capstan status`: the current level, and the processes that prevent raising it.
 //!
-//! Who counts is the meta leader's own judgement ([`Census`]); this only puts it into a line.
+//! [`Census`], which the meta leader uses too, decides which processes count. This module only formats the
+//! result.
 
 use super::view::{Levels, View};
 use capstan_meta::maintenance::Census;
@@ -8,11 +9,10 @@ use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use serde::Serialize;
 
-/// As it is printed.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct FeatureLevel {
     level: u32,
-    /// Processes that do not read the newest level that this program knows.
+    /// Processes that do not support the newest level known to this binary.
     held_back_by: Vec<String>,
 }
 
@@ -26,7 +26,7 @@ impl FeatureLevel {
         Self { level: level.0, held_back_by: behind.unwrap_or_default() }
     }
 
-    /// Who does not read the newest level that this program knows, if anybody.
+    /// Returns `held_back_by` as a comma-separated list, or `None` if it is empty.
     pub(super) fn held_back(&self) -> Option<String> {
         (!self.held_back_by.is_empty()).then(|| self.held_back_by.join(", "))
     }

@@ -17,14 +17,14 @@ use tonic::service::Interceptor;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// The token itself. It has no flag, because a flag is visible in the process list.
+/// The environment variable that holds the token. There is no flag for it, because flags are visible in the
+/// process list.
 const TOKEN_VARIABLE: &str = "CAPSTAN_TOKEN";
-/// No more is read of a token file.
 const TOKEN_FILE_MAX: u64 = 4096;
 
-/// What is shown to a meta server.
+/// The credential presented to a meta server.
 pub(super) enum Login {
-    /// Also no secret, for servers that have none.
+    /// The cluster secret. It may be unset, for servers that run without one.
     Secret(Secret),
     Token(Token, TokenWay),
     Certificate(Connector),
@@ -44,7 +44,7 @@ impl Interceptor for Bearer {
 }
 
 impl Login {
-    /// The login that flags and environment name, and the `Env` with its TLS credentials.
+    /// Returns the `Env` with its TLS credentials, and the login selected by flags and environment variables.
     pub(super) fn of(ask: &Ask) -> Result<(Env, Self), Ended> {
         if let Some(token) = token(ask)? {
             let (env, way) = tls::for_token(ask)?;
@@ -56,7 +56,8 @@ impl Login {
         Ok((env, certificate.map_or(Self::Secret(secret), Self::Certificate)))
     }
 
-    /// For a subcommand that uses peer ports, which know only the secret. It ignores a token: that could hide ACL users from a backup.
+    /// Returns the login for a subcommand that uses peer ports, which accept only the cluster secret. A token
+    /// is ignored, because its role could hide ACL users from a backup.
     pub(super) fn for_peer_ports(ask: &Ask) -> Result<(Env, Self), Ended> {
         let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
         if !secret.is_set() && token(ask)?.is_some() {
@@ -84,7 +85,7 @@ impl Login {
         matches!(self, Self::Secret(secret) if secret.is_set())
     }
 
-    /// What a token's TLS trusts, for the client ports of data nodes.
+    /// Returns the TLS connector of a token login, for connecting to the client ports of data nodes.
     pub(super) fn connector(&self) -> Option<Connector> {
         let Self::Token(_, TokenWay::Tls(tls) | TokenWay::TlsOrLoopback(tls)) = self else { return None };
         Some(tls.clone())
@@ -98,7 +99,8 @@ pub(super) fn needs_secret() -> Ended {
     )
 }
 
-/// An error never shows what was read: it may be another secret.
+/// Reads the token from `--token-file` or the environment. Errors never include the text that was read, which
+/// may be another secret.
 fn token(ask: &Ask) -> Result<Option<Token>, Ended> {
     let (text, source) = match ask.token_file.as_deref().filter(|path| !path.as_os_str().is_empty()) {
         Some(path) if path.to_str().and_then(Token::from_text).is_some() => {

@@ -9,33 +9,32 @@ use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
 use serde::Serialize;
 
-/// How far a migration is.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub(super) struct MigrationProgress {
-    /// What people call it: the number of its source, and that of the attempt.
+    /// The migration's display name: `SOURCE_SHARD.ATTEMPT`.
     pub(super) name: String,
     pub(super) from: u32,
-    /// None: nobody owns the slots afterwards.
+    /// The target shard, or `None` if the slots are left without an owner.
     pub(super) to: Option<u32>,
     pub(super) slots: u32,
-    /// Those whose copy has begun.
+    /// The number of slots whose copy has begun.
     pub(super) slots_begun: u32,
     pub(super) phase: &'static str,
     pub(super) keys: u64,
     pub(super) keys_expected: u64,
     pub(super) bytes: u64,
-    /// Why it does not get on; empty if it does.
+    /// Why the migration is stalled, or empty if it is not.
     pub(super) trouble: String,
     pub(super) percent: u64,
-    /// Since the copy began; none before.
+    /// The average rate since the copy began, or `None` before that.
     pub(super) keys_per_second: Option<u64>,
     pub(super) bytes_per_second: Option<u64>,
-    /// How long it will still take at this pace.
+    /// The estimated time remaining at the average rate.
     pub(super) left_ms: Option<u64>,
 }
 
 impl MigrationProgress {
-    /// Reads it off what the meta group knows.
+    /// Computes the progress from the cluster state and the primaries' heartbeats.
     pub(super) fn of(view: &View, migration: &Migration) -> Self {
         let number = |shard: ShardId| view.topology.shards.get(&shard).map_or(0, |shard| shard.number);
         let report = |shard: Option<ShardId>| {
@@ -65,8 +64,9 @@ impl MigrationProgress {
         }
     }
 
-    /// What follows from a target's counts. Small keys take their time by their number and large ones by their bytes, so
-    /// each of the two makes half of the whole.
+    /// Derives rates and percentage from the target's counters. The copy time of small keys depends on their
+    /// number and that of large keys on their size, so key count and bytes each make up half of the
+    /// percentage.
     fn counted(taken: v1::TakenIn) -> Self {
         let half = |done: u64, all: u64| (done.min(all).saturating_mul(500)).checked_div(all).unwrap_or(0);
         let permille = half(taken.keys, taken.keys_expected) + half(taken.bytes, taken.bytes_expected);
@@ -89,7 +89,7 @@ impl MigrationProgress {
         }
     }
 
-    /// The phase for people; JSON keeps its released values.
+    /// Returns the phase as displayed in text. JSON keeps the values of `phase`, for compatibility.
     fn phase_text(&self) -> &'static str {
         match self.phase {
             "changes hands" => "is switching owner",
@@ -99,7 +99,7 @@ impl MigrationProgress {
         }
     }
 
-    /// In one line.
+    /// Formats the phase and the counters as one line.
     pub(super) fn line(&self) -> String {
         let (Self { keys, keys_expected, trouble, .. }, phase) = (self, self.phase_text());
         match (trouble.is_empty(), self.bytes) {
@@ -109,7 +109,7 @@ impl MigrationProgress {
         }
     }
 
-    /// What moves where, and in short how far it is.
+    /// Formats the slot count, source, target, phase and percentage as one line.
     pub(super) fn sentence(&self) -> String {
         let to = self.to.map_or_else(|| "no shard".to_owned(), |to| format!("shard {to}"));
         let slots = output::counted(self.slots.into(), "slot");
@@ -136,14 +136,14 @@ impl MigrationProgress {
     }
 }
 
-/// What people call a migration.
+/// Returns a migration's display name: `SOURCE_SHARD.ATTEMPT`.
 pub(super) fn name(view: &View, id: MigrationId) -> String {
     let number = view.topology.shards.get(&id.source).map_or(0, |shard| shard.number);
     format!("{number}.{}", id.attempt)
 }
 
-/// Why a migration that has begun after this index was undone; an error if somebody has given it up: then nobody should begin
-/// it again.
+/// Returns why the planner rolled back migration `id`, searching the history after `after_index`. Fails if
+/// the migration was cancelled by request, because it must not be retried then.
 pub(super) async fn why_undone(
     client: &mut Client,
     id: MigrationId,

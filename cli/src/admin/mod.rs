@@ -1,7 +1,8 @@
-//! The admin subcommands: each prints its result and ends with an exit code for scripts.
+//! The admin subcommands. Each prints its result and exits with a code for scripts.
 //!
-//! There is one directory for each group of `capstan --help`. The files beside them are shared: [`client`] calls the meta
-//! group, [`peer`] a data node's peer port, [`view`] holds the cluster state, and [`names`] resolves what users type.
+//! There is one directory for each group of `capstan --help`. The files beside them are shared: [`client`]
+//! calls the meta group, [`peer`] calls a data node's peer port, [`view`] holds the cluster state, and
+//! [`names`] resolves the names that users type.
 
 pub(crate) mod admission;
 pub(crate) mod change;
@@ -33,7 +34,7 @@ use crate::args::AdminCommand;
 use crate::output::Ended;
 use capstan_proto::env::Env;
 
-/// Runs a subcommand to its end.
+/// Runs a subcommand to completion.
 pub(crate) fn run(command: AdminCommand) -> Ended {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -44,7 +45,7 @@ pub(crate) fn run(command: AdminCommand) -> Ended {
         tokio::select! {
             biased;
             ended = dispatch(command) => ended.unwrap_or_else(|ended| ended),
-            // Without a handler the signal ends the process, which is as good.
+            // If the handler cannot be installed, the signal terminates the process, which is acceptable.
             Ok(()) = tokio::signal::ctrl_c() => interrupted,
         }
     });

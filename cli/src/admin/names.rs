@@ -1,7 +1,7 @@
-//! What people call nodes, shards and slots, and which one they mean. Pure, but for the lookup of a host name
-//! that no node announces.
+//! Resolves the names that operators use for nodes, shards and slots, and replaces ids in messages with such
+//! names. Pure, except for the lookup of a host name that no node announces.
 //!
-//! A name that fits two things is an error that lists both, never a guess.
+//! An ambiguous name is never guessed: it is an error that lists the matches.
 
 pub(crate) use super::view::short;
 
@@ -11,27 +11,27 @@ use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, SlotRun};
 
-/// The fewest digits that may stand for an id.
+/// Minimum length of an id prefix that can stand for the id.
 const PREFIX_MIN: usize = 4;
-/// The digits of a node's or a shard's id.
+/// The number of hex digits in a node id or shard id.
 const ID_DIGITS: usize = 40;
-/// The digits of a group's id, and of the token of an incarnation.
+/// The number of hex digits in a group id or an incarnation's token.
 const TOKEN_DIGITS: usize = 32;
-/// Longer numbers are starts of ids.
+/// A number with more digits is treated as an id prefix instead of a shard number.
 const SHARD_DIGITS_MAX: usize = 5;
 
-/// The node that a text means: its id, the start of it, `host:port`, or `:port` where that is unique. Of several at one
-/// address it is the living one: whoever took the place of a lost node listens where that one did.
+/// Resolves `text` to a node: an id, an id prefix, `host:port`, or `:port` if that is unique. If several
+/// nodes match, the one that is not dead wins, because a replacement often reuses a lost node's address.
 pub(crate) fn node(view: &View, text: &str) -> Result<NodeId, String> {
     node_that(view, text, |node| !node.dead)
 }
 
-/// The same; of several it is the one that can join a shard.
+/// Like [`node`], but if several nodes match, prefers the one that can join a shard.
 pub(crate) fn free_node(view: &View, text: &str) -> Result<NodeId, String> {
     node_that(view, text, |node| !node.dead && node.shard.is_none())
 }
 
-/// The same; of several it is the one that nobody hears of.
+/// Like [`node`], but if several nodes match, prefers the one that is unreachable.
 pub(crate) fn unreachable_node(view: &View, text: &str) -> Result<NodeId, String> {
     node_that(view, text, |node| !node.dead && view.silent_for(node.id).is_some())
 }
@@ -50,7 +50,8 @@ fn node_that(view: &View, text: &str, rather: impl Fn(&NodeRow) -> bool) -> Resu
     only(&found, "node", text, |id| told_apart(view, id))
 }
 
-/// The nodes that a text means: one, as for [`node`], or with a host and no port every one that lives there.
+/// Resolves `text` to all running nodes on a host if it is a host without a port, and otherwise to one node,
+/// like [`node`].
 pub(crate) fn nodes(view: &View, text: &str) -> Result<Vec<NodeId>, String> {
     let local = ["127.0.0.1", "::1"];
     let there = |node: &&NodeRow| {
@@ -68,7 +69,7 @@ pub(crate) fn nodes(view: &View, text: &str) -> Result<Vec<NodeId>, String> {
     })
 }
 
-/// Whether a node is reached at `host:port`.
+/// Returns whether `text`, a `host:port`, is an address of `node`.
 pub(crate) fn is_at(node: &NodeRow, text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let addresses = &node.addresses;
@@ -80,7 +81,7 @@ pub(crate) fn is_at(node: &NodeRow, text: &str) -> bool {
             && (here || is_ip || host == addresses.hostname)
 }
 
-/// What tells a node from others at its address.
+/// Describes a node by id, role and state, to distinguish it from others at the same address.
 fn told_apart(view: &View, id: NodeId) -> String {
     let Some(row) = view.topology.nodes.get(&id) else { return short(id) };
     let part = match view.shard_number(row) {
@@ -95,7 +96,7 @@ fn told_apart(view: &View, id: NodeId) -> String {
     format!("{} ({}, {part}{heard})", short(id), address(&row.addresses))
 }
 
-/// The shard that a text means: its number, its id, or the start of its id.
+/// Resolves `text` to a shard: a number, an id or an id prefix.
 pub(crate) fn shard(view: &View, text: &str) -> Result<ShardId, String> {
     let number = text.parse::<u32>().ok().filter(|_| text.len() <= SHARD_DIGITS_MAX);
     let fits = |id: &ShardId, own: u32| match number {
@@ -118,8 +119,8 @@ fn only<T: Copy>(found: &[T], what: &str, text: &str, show: impl Fn(T) -> String
     }
 }
 
-/// A text of the meta group with its ids as people know them: shards by number, nodes by address, lives by their count. Of an
-/// id that is nobody's any more the start is left.
+/// Replaces the ids in a message from the meta group with readable names: shard numbers, node addresses and
+/// incarnation counters. An unknown id is shortened to a prefix.
 pub(crate) fn in_words(view: &View, text: &str) -> String {
     let mut said = String::with_capacity(text.len());
     let mut rest = text;
@@ -133,7 +134,7 @@ pub(crate) fn in_words(view: &View, text: &str) -> String {
         match (is_id, word.len()) {
             (true, ID_DIGITS) => {
                 let name = name(view, word);
-                // "shard 3 (its id)" is shard 3.
+                // Collapse "shard 3 (ID)" to "shard 3".
                 match said.strip_suffix(&format!("{name} (")).zip(rest.strip_prefix(')')) {
                     Some((begin, after)) => (said, rest) = (format!("{begin}{name}"), after),
                     None => said.push_str(&name),
@@ -141,7 +142,7 @@ pub(crate) fn in_words(view: &View, text: &str) -> String {
             }
             (true, TOKEN_DIGITS) if said.ends_with('/') => drop(said.pop()),
             (true, TOKEN_DIGITS) => said.push_str(&short(word)),
-            // The history stores the older term.
+            // The history stores "life", the older term for an incarnation.
             (_, _)
                 if word == "life"
                     && before.trim().is_empty()
@@ -155,7 +156,7 @@ pub(crate) fn in_words(view: &View, text: &str) -> String {
     said + rest
 }
 
-/// What people call the shard or the node with this id.
+/// Returns the display name of the shard or node with this id.
 fn name(view: &View, id: &str) -> String {
     if let Some(shard) = view.topology.shards.values().find(|shard| shard.id.to_string() == id) {
         return shard.number.to_string();
@@ -164,7 +165,7 @@ fn name(view: &View, id: &str) -> String {
     node.map_or_else(|| short(id), |node| view.address(node))
 }
 
-/// `77` or `0-5460`.
+/// Parses a slot or a slot range, such as `77` or `0-5460`.
 pub(crate) fn slots(text: &str) -> Result<SlotRun, String> {
     let bad = || format!("'{text}' is not a slot or a FIRST-LAST range within 0-16383");
     let slot = |text: &str| text.parse().ok().and_then(Slot::new).ok_or_else(bad);
@@ -223,7 +224,7 @@ mod tests {
         }
     }
 
-    /// A second node at the address of the first.
+    /// Returns a view with a second node at the address of the first.
     fn with_a_twin(dead: bool) -> View {
         let mut view = view();
         let mut twin = view.topology.nodes[&NodeId([0xab; 20])].clone();
@@ -274,7 +275,7 @@ mod tests {
     fn ids_in_a_refusal_become_what_people_call_them() {
         let (shard, node, nobody) = ("ab".repeat(20), "ac".repeat(20), "ad".repeat(20));
         let mut view = view();
-        // An id is a node's and a shard's in this view only.
+        // Only in this test view do a node and a shard share an id.
         view.topology.shards.remove(&ShardId([0xac; 20]));
         let text = format!("shard {shard} is busy, node {node}: wait; {nobody} is a stranger");
         let said = "shard 1 is busy, node 127.0.0.1:17000: wait; adadadad is a stranger";

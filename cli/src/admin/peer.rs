@@ -26,7 +26,7 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// A connection to one data node.
 pub(super) struct Peer {
-    /// Where clients reach it.
+    /// The node's client address, which identifies it in messages.
     pub(super) name: String,
     pub(super) greeting: Greeting,
     link: Link,
@@ -40,7 +40,7 @@ fn failed(name: &str) -> impl Fn(io::Error) -> Ended {
 }
 
 impl Peer {
-    /// Whoever listens there.
+    /// Connects to the peer port in `addresses`, without checking which node listens there.
     pub(super) async fn at(ask: &Ask, addresses: &Addresses) -> Result<Self, Ended> {
         let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
         let (name, port) = (address(addresses), addresses.peer_port);
@@ -54,7 +54,7 @@ impl Peer {
         Ok(Self { name, greeting, link })
     }
 
-    /// This very node.
+    /// Connects to `node`, and fails if a different node or a node of another meta group answers.
     pub(super) async fn of(ask: &Ask, view: &View, node: NodeId) -> Result<Self, Ended> {
         let gone = || Ended::refused(format!("{} is now a different node", view.address(node)));
         let peer = Self::at(ask, &view.topology.nodes.get(&node).ok_or_else(gone)?.addresses).await?;
@@ -76,7 +76,7 @@ impl Peer {
     }
 }
 
-/// All are asked before any is waited for.
+/// Sends `request` to all `peers` before waiting for any reply, and returns the replies in order.
 pub(super) async fn round(peers: &mut [Peer], request: &Request) -> Result<Vec<Reply>, Ended> {
     for peer in &mut *peers {
         peer.ask(request, &[]).await?;
@@ -88,12 +88,12 @@ pub(super) async fn round(peers: &mut [Peer], request: &Request) -> Result<Vec<R
     Ok(replies)
 }
 
-/// The shards that have slots, in the order of their numbers.
+/// Returns the shards that own slots, ordered by number.
 pub(super) fn owners(view: &View) -> Vec<&ShardRow> {
     view.shards().into_iter().filter(|shard| !view.topology.runs_of(shard.id).is_empty()).collect()
 }
 
-/// Their primaries.
+/// Connects to the primary of every shard that owns slots, in the order of `owners`.
 pub(super) async fn primaries(ask: &Ask, view: &View) -> Result<Vec<Peer>, Ended> {
     let mut all = Vec::new();
     for shard in owners(view) {
@@ -102,13 +102,15 @@ pub(super) async fn primaries(ask: &Ask, view: &View) -> Result<Vec<Peer>, Ended
     Ok(all)
 }
 
-/// The cluster, once every slot is in one place and served by a node that knows it.
+/// Waits until no slot is migrating or open, and every shard with slots is served by a primary that has the
+/// current cluster state. Returns that state.
 pub(super) async fn at_rest(client: &mut Client, ask: &Ask) -> Result<View, Ended> {
     let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
     loop {
         let view = View::now(client).await?;
         let is_late = RealClock.boot() >= until;
-        // In a cluster that never rests somebody always lacks the last news, which need not be about him.
+        // If the state changes constantly, some primary is always behind, possibly on changes that do not
+        // concern it. So this condition is dropped at the timeout.
         let knows = |shard: &&ShardRow| {
             view.reports.get(&shard.primary).is_some_and(|report| report.version >= view.topology.version)
         };

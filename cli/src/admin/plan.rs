@@ -1,8 +1,8 @@
-//! Which node gets which part when a cluster is formed from addresses, and which request comes next. Pure.
+//! Plans a new cluster: assigns nodes and slots to shards, and picks the next request to send. Pure.
 //!
-//! The plan follows from the command line alone, and the next step from the plan and the present state. So whoever is
-//! interrupted asks the same again: what is there already is left as it is, and what contradicts the plan is refused before
-//! anything is done.
+//! The plan depends only on the command line, and the next step only on the plan and the current state. An
+//! interrupted subcommand can therefore be run again: existing parts are kept, and a state that contradicts
+//! the plan is refused before anything changes.
 
 use super::view::{self, View, address};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -12,31 +12,33 @@ use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::{NodeRow, ShardRow, SlotRun};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Replicas change places at most so often to get away from their primaries: each round makes it better, or is the last.
+/// Maximum rounds of swapping replicas to move them off their primary's machine. A round that improves
+/// nothing is the last.
 const ROUNDS_MAX: usize = 16;
 
-/// One shard to be.
+/// A shard to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Part {
-    /// Its founder, then its replicas.
+    /// The first primary, followed by the replicas.
     pub(super) nodes: Vec<NodeId>,
     pub(super) slots: SlotRun,
 }
 
-/// What is to be done next.
+/// The next step in forming the cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Step {
-    /// Send this.
+    /// Send the request `verb`.
     Propose {
         verb: Verb,
         said: String,
     },
-    /// Nothing is left to ask for, and this is not there yet.
+    /// All requests have been sent; wait for the condition described.
     Await(String),
     Formed,
 }
 
-/// The slots of one of so many equal parts: the parts that `redis-cli --cluster create` makes.
+/// Returns the slot range at `index` when all slots are split into `parts` equal ranges, as by
+/// `redis-cli --cluster create`.
 pub(crate) fn slots(place: usize, parts: usize) -> Option<SlotRun> {
     let bound = |place: usize| (usize::from(SLOTS) * place + parts / 2) / parts.max(1);
     let slot = |number: usize| u16::try_from(number).ok().and_then(Slot::new);
@@ -44,7 +46,8 @@ pub(crate) fn slots(place: usize, parts: usize) -> Option<SlotRun> {
     Some(SlotRun { first: slot(bound(place))?, last, owner: None })
 }
 
-/// Shares the nodes out: as many shards as have `replicas` each; nodes that are left over are further replicas.
+/// Divides `nodes` into as many shards as can have `replicas` replicas each. Leftover nodes become extra
+/// replicas.
 pub(crate) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<Part>, String> {
     let shards = nodes.len() / (replicas + 1);
     if shards == 0 {
@@ -63,23 +66,25 @@ pub(crate) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<Part>, Str
     parts.collect()
 }
 
-/// What is lost together.
+/// Returns the node's machine, which is its failure domain.
 pub(super) fn machine(node: &NodeRow) -> &str {
     node.machine()
 }
 
-/// The places of the nodes of each shard, its founder first: founders are spread over the machines, and replicas are on other
-/// machines than their founder and each other where that can be.
+/// Assigns nodes to `shards` shards. `machines` has each node's machine, and the result lists each shard's
+/// nodes as indexes into it, primary first. Where possible, primaries are spread over the machines and no two
+/// nodes of a shard share one.
 pub(super) fn spread(machines: &[&str], shards: usize) -> Vec<Vec<usize>> {
     let mut by_machine: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     machines.iter().enumerate().for_each(|(at, machine)| by_machine.entry(machine).or_default().push(at));
-    // The first of every machine in the order in which they were named, then the second ones.
+    // Order the nodes: the first of each machine in the order given, then the second of each, and so on.
     let mut order: Vec<(usize, usize)> = Vec::new();
     for members in by_machine.values() {
         order.extend(members.iter().copied().enumerate());
     }
     order.sort_unstable();
-    // Each round begins one shard further on: where all machines have as many nodes, nothing is left to improve.
+    // Deal them round-robin, starting each round one shard later. If all machines have equally many nodes, no
+    // swap is needed afterwards.
     let mut parts: Vec<Vec<usize>> = vec![Vec::new(); shards];
     order.iter().enumerate().for_each(|(turn, (_, at))| parts[(turn + turn / shards) % shards].push(*at));
     for _ in 0..ROUNDS_MAX {
@@ -90,7 +95,8 @@ pub(super) fn spread(machines: &[&str], shards: usize) -> Vec<Vec<usize>> {
     parts
 }
 
-/// Swaps replicas of two shards wherever fewer copies are on one machine afterwards. Whether any were.
+/// Swaps replicas between shards wherever that leaves fewer copies on the same machine. Returns whether any
+/// were swapped.
 fn change_places(parts: &mut [Vec<usize>], machines: &[&str]) -> bool {
     let mut changed = false;
     for one in 0..parts.len() {
@@ -109,19 +115,21 @@ fn change_places(parts: &mut [Vec<usize>], machines: &[&str]) -> bool {
     changed
 }
 
-/// The places of every two replicas of two shards.
+/// Returns every pair of replica indexes for two shards with `here` and `there` nodes.
 fn pairs(here: usize, there: usize) -> impl Iterator<Item = (usize, usize)> {
     (1..here).flat_map(move |one| (1..there).map(move |other| (one, other)))
 }
 
-/// How many pairs of a shard's nodes share a machine; beside the founder it counts more than all others.
+/// Scores the pairs of a shard's nodes that share a machine. A pair that includes the primary outweighs all
+/// pairs of replicas.
 fn crowded(part: &[usize], machines: &[&str]) -> usize {
     let same = |one: usize, other: usize| usize::from(machines[part[one]] == machines[part[other]]);
     let pairs = (0..part.len()).flat_map(|one| (one + 1..part.len()).map(move |other| (one, other)));
     pairs.map(|(one, other)| same(one, other) * if one == 0 { part.len() * part.len() } else { 1 }).sum()
 }
 
-/// The next step towards the plan; an error if the cluster is formed otherwise.
+/// Returns the next step of `plan`, or an error if the cluster has a conflicting layout. `fresh` generates
+/// the id of a new shard.
 pub(crate) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) -> Result<Step, String> {
     let shards = founded(plan, view)?;
     let said = |node: NodeId| view.address(node);
@@ -144,7 +152,7 @@ pub(crate) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) 
             return Ok(Step::Propose { verb, said });
         }
     }
-    // Replicas once every slot has its owner: a cluster serves as early as it can.
+    // Add replicas only after every slot has an owner, so that the cluster serves as early as possible.
     for (part, shard) in parts() {
         let free = |id: &&NodeId| view.topology.nodes.get(id).is_some_and(|node| node.shard.is_none());
         if let Some(node) = part.nodes.iter().find(free) {
@@ -158,12 +166,12 @@ pub(crate) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) 
     Ok(parts().find_map(|(_, shard)| awaited(view, shard)).map_or(Step::Formed, Step::Await))
 }
 
-/// Whether nothing in the cluster contradicts the plan.
+/// Returns whether nothing in the cluster contradicts `plan`.
 pub(super) fn fits(plan: &[Part], view: &View) -> bool {
     founded(plan, view).is_ok()
 }
 
-/// What a shard still lacks that comes by itself.
+/// Describes what the shard is still waiting for: its primary's lease, or a replica's sync.
 fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     if !view.holds_lease(shard.primary) {
         return Some(format!("shard {}: {} has no lease yet", shard.number, view.address(shard.primary)));
@@ -173,7 +181,8 @@ fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
     behind.map(|row| format!("shard {}: {} is syncing", shard.number, address(&row.addresses)))
 }
 
-/// The shard of each part, as far as it is founded.
+/// Returns the existing shard for each entry of `plan`, or `None` where it is not created yet. Fails if the
+/// cluster contradicts the plan.
 fn founded<'v>(plan: &[Part], view: &'v View) -> Result<Vec<Option<&'v ShardRow>>, String> {
     let mut taken = BTreeSet::new();
     let mut shards = Vec::with_capacity(plan.len());
@@ -222,7 +231,7 @@ fn outside(run: &SlotRun, part: SlotRun) -> bool {
     run.first < part.first || run.last > part.last
 }
 
-/// The slots of a run that nobody owns.
+/// Returns the unassigned slot ranges within `of`.
 fn free_runs(view: &View, of: SlotRun) -> Vec<SlotRun> {
     let mut free: Vec<SlotRun> = Vec::new();
     for slot in Slot::all().skip(of.first.index()).take_while(|slot| *slot <= of.last) {
@@ -245,7 +254,8 @@ pub(super) mod tests {
     use capstan_proto::ids::{AttemptId, ConfigEpoch, ShardEpoch};
     use capstan_proto::topology::{Row, ShardPhase};
 
-    /// Registered nodes on these machines, a port each.
+    /// Returns a view with one registered node for each entry of `machines`, each on its own port, and the
+    /// nodes' ids.
     pub(crate) fn registered(machines: &[&str]) -> (View, Vec<NodeId>) {
         let mut view = View::default();
         let row = |(at, ip): (usize, &&str)| free(NodeId([at as u8 + 1; 20]), ip, 7000 + at as u16);
@@ -260,7 +270,7 @@ pub(super) mod tests {
         plan(&rows, replicas).expect("enough nodes")
     }
 
-    /// What the meta group does with a request.
+    /// Applies a request to `view` as the meta group would.
     pub(crate) fn obey(view: &mut View, verb: &Verb) {
         match verb {
             Verb::Join(join) => {
@@ -319,7 +329,7 @@ pub(super) mod tests {
     fn a_formation_that_is_interrupted_anywhere_is_finished_by_the_same_plan() {
         let (mut view, ids) = registered(&["a", "a", "b", "b", "c", "c"]);
         let (mut sent, plan) = (0, planned(&view, &ids, 1));
-        // Planned anew before every step, as by a fresh process.
+        // Plan again before every step, as a new process would.
         while let Ok(Step::Propose { verb, .. }) =
             next(&planned(&view, &ids, 1), &view, || ShardId([100 + sent; 20]))
         {

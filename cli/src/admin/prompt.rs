@@ -8,7 +8,7 @@ use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
 use std::io::{IsTerminal, Write};
 
-/// Asks the person at the terminal. Without one nothing is done unless `--yes` says so.
+/// Asks for confirmation on the terminal, unless `--yes` was given. Fails if there is no terminal.
 pub(super) async fn confirm(steps: Steps, question: &str) -> Result<(), Ended> {
     if steps.yes {
         return Ok(());
@@ -39,7 +39,8 @@ pub(super) async fn confirm(steps: Steps, question: &str) -> Result<(), Ended> {
     }
 }
 
-/// The same for a plan that rests on a view: the answer may come hours later.
+/// Like [`confirm`], but also fails if the cluster has changed since `view`, on which the plan is based. The
+/// answer may come hours later.
 pub(super) async fn confirm_on(
     client: &mut Client,
     view: &View,
@@ -56,7 +57,8 @@ pub(super) async fn confirm_on(
     )))
 }
 
-/// Whether all is as it was that a plan may rest on. Slots may have arrived, copies be complete, and further nodes be there.
+/// Returns whether everything that a plan may depend on is unchanged. Migrations and full syncs may have
+/// completed, and new nodes may have registered.
 fn is_as_planned(then: &Topology, now: &Topology) -> bool {
     let shape = |of: &Topology| {
         let goal = |slot| of.migration_of(slot).map_or(of.owner(slot), |migration| migration.target);

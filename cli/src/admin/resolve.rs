@@ -6,13 +6,13 @@ use super::view::View;
 use capstan_proto::topology::NodeRow;
 use std::net::{IpAddr, ToSocketAddrs};
 
-/// The nodes at `NAME:PORT`.
+/// Returns the nodes at `text`, which has the form `NAME:PORT`.
 pub(super) fn nodes_at<'a>(view: &'a View, text: &str) -> Vec<&'a NodeRow> {
     let Some((name, port)) = text.rsplit_once(':') else { return Vec::new() };
     with_address_of(name, view.topology.nodes.values().filter(|node| port.parse() == Ok(node.addresses.port)))
 }
 
-/// The nodes on the host of this name.
+/// Returns the nodes on the host `name`.
 pub(super) fn nodes_on<'a>(view: &'a View, name: &str) -> Vec<&'a NodeRow> {
     with_address_of(name, view.topology.nodes.values())
 }

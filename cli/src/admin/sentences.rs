@@ -1,6 +1,7 @@
-//! Events of the history as sentences for people. Pure.
+//! Formats history events as readable sentences. Pure.
 //!
-//! The meta group stores ids, raw numbers and log positions, and JSON keeps them. Only the text output is rewritten here.
+//! The meta group stores ids, raw numbers and log positions, and JSON output keeps them. Only the text output
+//! is rewritten here.
 
 use super::names;
 use super::view::View;

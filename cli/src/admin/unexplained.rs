@@ -1,4 +1,5 @@
-//! Keys that a primary holds in slots of other shards, with no migration and no open slot to explain them (rule `free-on-release`).
+//! Unexplained keys: those that a primary holds in slots of other shards, although the slots are neither
+//! migrating nor open (rule `free-on-release`).
 
 use super::client::{AskError, Client};
 use super::finding::Finding;
@@ -12,19 +13,19 @@ use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A primary that has not counted after so many looks is taken at its last word.
+/// After this many polls, a primary's last report is used even if it is outdated.
 const LOOKS_MAX: usize = 30;
 
-/// What the primary of one shard has reported.
+/// The unexplained keys reported by the primary of one shard.
 pub(crate) struct Unexplained<'v> {
     pub(crate) shard: &'v ShardRow,
-    /// The keys are in some of these slots.
+    /// Slot ranges that contain all the keys. Some of their slots may have none.
     pub(crate) within: Vec<SlotRange>,
     told: &'v v1::Unexplained,
 }
 
 impl<'v> Unexplained<'v> {
-    /// Of every shard that has such keys.
+    /// Returns an entry for every shard that has unexplained keys.
     pub(crate) fn all(view: &'v View) -> impl Iterator<Item = Self> {
         view.shards().into_iter().filter_map(|shard| {
             let told = view.reports.get(&shard.primary)?.unexplained.as_ref().filter(|told| told.keys > 0)?;
@@ -44,14 +45,15 @@ impl<'v> Unexplained<'v> {
     }
 }
 
-/// This view or a later one, once the primaries that serve have counted their keys under its version.
+/// Polls until every serving primary has counted its unexplained keys at the version of `view` or later, at
+/// most `POLLS_MAX` times. Returns the latest view.
 pub(crate) async fn counted_in(client: &mut Client, mut view: View) -> Result<View, AskError> {
     let wanted = view.topology.version;
     for _ in 0..LOOKS_MAX {
         let is_behind = |shard: &ShardRow| {
             let told = view.reports.get(&shard.primary).and_then(|report| report.unexplained.as_ref());
             let version = told.and_then(|told| Version::try_from(told.version?).ok());
-            // The nodes of earlier levels do not count.
+            // Nodes at earlier feature levels do not count their keys, so do not wait for them.
             let counts = view.topology.level >= Level::SIXTH;
             view.holds_lease(shard.primary) && version.map_or(counts, |version| version < wanted)
         };

@@ -1,4 +1,5 @@
-//! What the meta group answered, as domain types: the topology, and what each node last reported to the leader.
+//! The cluster as reported by the meta group, in domain types: the topology, and each node's latest heartbeat
+//! to the meta leader.
 
 use super::client::{AskError, Client};
 
@@ -12,52 +13,53 @@ use capstan_proto::topology::{Addresses, NodeRow, Row, ShardRow, SlotRun, Topolo
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What the leader knows of a node beside its row.
+/// What the meta leader knows about a node from its heartbeats, in addition to its row in the cluster state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Report {
     pub(crate) heartbeat_age_ms: u64,
-    /// The incarnation that has spoken: a later one may be registered already.
+    /// The incarnation that sent the heartbeat. A later one may already be registered.
     pub(crate) life: Option<Incarnation>,
-    /// 0: no lease.
+    /// The time left on its lease, or 0 if it has none.
     pub(crate) lease_left_ms: u64,
     pub(crate) refused_why: String,
     pub(crate) version: Version,
     pub(crate) health: v1::Health,
-    /// The last planned failover that held its clients.
+    /// Its latest client pause for a planned failover or a migration.
     pub(crate) held: Option<v1::Held>,
-    /// How far it is with slots that it copies to own them.
+    /// The progress of the migrations that it is the target of.
     pub(crate) taken_in: Vec<v1::TakenIn>,
-    /// Migrations whose slots it serves no more.
+    /// The migrations whose slots it has stopped serving.
     pub(crate) let_go: Vec<v1::LetGo>,
-    /// It holds everything of the primary that led this shard in this epoch.
+    /// The shard and epoch of the primary with which it is in sync.
     pub(crate) whole_of: Option<(ShardId, ShardEpoch)>,
-    /// Its WAL, if it keeps one.
+    /// The status of its WAL, if it keeps one.
     pub(crate) disk: Option<v1::DiskLog>,
     /// Its keys in slots of other shards, if it is a primary that has counted them.
     pub(crate) unexplained: Option<v1::Unexplained>,
-    /// What it has set aside instead of erasing it.
+    /// The data that it has set aside instead of erasing it.
     pub(crate) set_aside: Option<v1::SetAside>,
 }
 
-/// The cluster as the group sees it.
+/// The cluster as the meta group sees it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
     pub(crate) topology: Topology,
     pub(crate) reports: BTreeMap<NodeId, Report>,
-    /// The meta leader was elected a moment ago: who has not reported yet may be well.
+    /// Whether the meta leader was just elected, so that a node that has not reported yet may still be
+    /// healthy.
     pub(crate) leader_is_new: bool,
-    /// Who reads which feature level.
+    /// The feature levels that the nodes support.
     pub(crate) levels: Levels,
 }
 
-/// Nodes that are well have found a new meta leader within this.
+/// A meta leader counts as new for this long. Healthy nodes find it within this time.
 const LEADER_NEW_MS: u64 = 3000;
-/// A node that was not heard of for so long is not well: it beats at least twice a second.
+/// A node without a heartbeat for this long counts as unreachable. Nodes send at least two heartbeats per
+/// second.
 pub(crate) const SILENT_MS: u64 = 3000;
-/// A disk that lets something wait for so long hangs.
+/// A disk counts as stalled once an operation has taken this long.
 pub(crate) const DISK_HANGS_MS: u64 = 1000;
 
-/// A node's part in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     Primary,
@@ -76,12 +78,13 @@ impl Role {
 }
 
 impl View {
-    /// Asks for it: not older than the question.
+    /// Fetches the view with a linearizable read.
     pub(crate) async fn now(client: &mut Client) -> Result<Self, AskError> {
         Ok(Self::read(client.state(true).await?)?)
     }
 
-    /// The same while the group has a quorum; else what the server that answers has.
+    /// Fetches the view with a linearizable read if `quorum` is true. Otherwise, or if that fails, returns
+    /// the possibly stale state of the server that answers.
     pub(crate) async fn newest(client: &mut Client, quorum: bool) -> Result<Self, AskError> {
         match client.state(quorum).await {
             Err(_) if quorum => Ok(Self::read(client.state(false).await?)?),
@@ -89,7 +92,7 @@ impl View {
         }
     }
 
-    /// Reads an answer. Rows that only a later version knows are skipped.
+    /// Converts a reply to a view. Rows known only to a later version are skipped.
     pub(crate) fn read(reply: v1::StateReply) -> Result<Self, BadMessage> {
         let mut view = Self { levels: Levels::heard(&reply), ..Self::default() };
         for row in reply.rows {
@@ -126,14 +129,14 @@ impl View {
         Ok(view)
     }
 
-    /// Why a node gave up reading its data, if that was its last word.
+    /// Returns why the node failed to load its data, if its latest heartbeat reports that.
     pub(crate) fn unreadable(&self, node: NodeId) -> Option<&str> {
         let disk = self.reports.get(&node)?.disk.as_ref()?;
         (disk.loading && !disk.trouble.is_empty()).then_some(&disk.trouble)
     }
 
-    /// The pause before the next look of somebody who waits. A look costs the meta leader some 600 bytes a node: a megabyte
-    /// a second is enough.
+    /// Returns the delay before the next poll, at least `at_least`. A poll costs the meta leader about 600
+    /// bytes per node, so this limits polling to about 1 MB/s.
     pub(crate) fn pause(&self, at_least: Duration) -> Duration {
         at_least.max(Duration::from_micros(600 * self.topology.nodes.len() as u64))
     }
@@ -146,13 +149,13 @@ impl View {
         }
     }
 
-    /// Whether this primary holds a lease, as far as the leader knows.
+    /// Returns whether `node` holds a lease, as far as the meta leader knows.
     pub(crate) fn holds_lease(&self, node: NodeId) -> bool {
         self.reports.get(&node).is_some_and(|report| report.lease_left_ms > 0)
     }
 
-    /// Whether a node holds a complete copy of its shard: it once had one, and a replica has caught up with the present
-    /// primary, unless it was not heard of.
+    /// Returns whether the node is in sync: the cluster state records a complete copy, and a replica has also
+    /// caught up with the current primary. For a replica without a heartbeat, the record alone decides.
     pub(crate) fn is_whole(&self, node: &NodeRow) -> bool {
         let shard = node.shard.and_then(|id| self.topology.shards.get(&id));
         let follows = |shard: &ShardRow| {
@@ -162,7 +165,8 @@ impl View {
         node.whole && shard.is_none_or(|shard| shard.primary == node.id || follows(shard))
     }
 
-    /// For how long a node has been silent, if that is too long.
+    /// Returns a phrase for how long the node has been unreachable, such as "for 5.0 s", or `None` if it is
+    /// not unreachable.
     pub(crate) fn silent_for(&self, node: NodeId) -> Option<String> {
         match self.reports.get(&node) {
             Some(report) if report.heartbeat_age_ms < SILENT_MS => None,
@@ -172,35 +176,35 @@ impl View {
         }
     }
 
-    /// An operator has said that its machine is gone for good.
+    /// Returns whether an operator has declared the node lost.
     pub(crate) fn is_lost(&self, node: &NodeRow) -> bool {
         capstan_meta::planner::disks::is_given_up(&self.topology, node)
     }
 
-    /// The shards in the order of their numbers.
+    /// Returns the shards, ordered by number.
     pub(crate) fn shards(&self) -> Vec<&ShardRow> {
         let mut shards: Vec<&ShardRow> = self.topology.shards.values().collect();
         shards.sort_by_key(|shard| shard.number);
         shards
     }
 
-    /// How many slots nobody owns.
+    /// Returns the number of slots without an owner.
     pub(crate) fn unassigned_slots(&self) -> usize {
         Slot::all().filter(|slot| self.topology.owner(*slot).is_none()).count()
     }
 
-    /// Where a node is reached by clients; the start of its id if it is no more.
+    /// Returns the node's client address, or its short id if it is no longer in the cluster.
     pub(crate) fn address(&self, node: NodeId) -> String {
         self.topology.nodes.get(&node).map_or_else(|| short(node), |row| address(&row.addresses))
     }
 
-    /// What people call a node's shard.
+    /// Returns the number of the node's shard, or `None` if the node is unassigned.
     pub(crate) fn shard_number(&self, node: &NodeRow) -> Option<u32> {
         node.shard.and_then(|id| self.topology.shards.get(&id)).map(|shard| shard.number)
     }
 }
 
-/// `host:port`, the announced name if the node prefers it.
+/// Formats the client address as `host:port`. The host is the IP address, or the host name if there is none.
 pub(crate) fn address(addresses: &Addresses) -> String {
     let host = if addresses.ip.is_empty() { &addresses.hostname } else { &addresses.ip };
     if host.contains(':') {
@@ -210,7 +214,7 @@ pub(crate) fn address(addresses: &Addresses) -> String {
     }
 }
 
-/// Runs as people write them: `0-5460 9000`.
+/// Formats slot ranges, as in `0-5460 9000`.
 pub(crate) fn runs(runs: &[SlotRun]) -> String {
     let one = |run: &SlotRun| match run.first == run.last {
         true => run.first.to_string(),
@@ -219,12 +223,13 @@ pub(crate) fn runs(runs: &[SlotRun]) -> String {
     runs.iter().map(one).collect::<Vec<_>>().join(" ")
 }
 
-/// How many slots these runs hold.
+/// Returns the number of slots in `runs`.
 pub(crate) fn count(runs: &[SlotRun]) -> usize {
     runs.iter().map(|run| run.last.index() - run.first.index() + 1).sum()
 }
 
-/// What the leader has heard, and for how long it has listened.
+/// The heartbeats that the meta leader has received, and how long it has been the leader. They show which
+/// feature levels the nodes support.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Levels {
     pub(super) reports: Vec<v1::NodeReport>,
@@ -236,7 +241,8 @@ impl Levels {
         Self { reports: reply.reports.clone(), listening: Duration::from_millis(reply.leader_since_ms) }
     }
 
-    /// Whether a cluster at this level is part way through an upgrade. A new one goes from the first level straight to the newest.
+    /// Returns whether a cluster at `level` is partway through an upgrade. A new cluster goes from the first
+    /// level straight to the newest.
     pub(crate) fn is_upgrading(&self, level: Level) -> bool {
         let mut heard = self.reports.iter().filter_map(|report| report.last.as_ref());
         level != Level::FIRST && level != Level::NEWEST
@@ -244,10 +250,10 @@ impl Levels {
     }
 }
 
-/// So much of an id is shown to people: it is enough to name a node.
+/// The number of digits in a shortened id, which is enough to identify a node.
 const SHOWN_DIGITS: usize = 8;
 
-/// An id as people see and type it.
+/// Shortens an id for display.
 pub(crate) fn short(id: impl ToString) -> String {
     id.to_string().chars().take(SHOWN_DIGITS).collect()
 }

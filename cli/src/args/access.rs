@@ -5,8 +5,9 @@ use capstan_proto::access::{Identity, Kind, Role};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
-/// The common names of the certificates that all servers, and all clients, share.
+/// The common name of the certificate that all servers share.
 pub(crate) const SERVER_NAME: &str = "Capstan server";
+/// The common name of the certificate that all clients share.
 pub(crate) const CLIENT_NAME: &str = "Capstan client";
 
 #[derive(Args)]
@@ -77,7 +78,7 @@ fn admin_name(name: &str) -> Result<Identity, &'static str> {
     certificate_name(name)
 }
 
-/// The value of `capstan certs --admin`.
+/// Parses the value of `capstan certs --admin`.
 pub(super) fn new_admin(name: &str) -> Result<String, &'static str> {
     admin_name(name).map(|_| name.to_owned())
 }

@@ -3,7 +3,7 @@
 use capstan_node::config::units::Unit;
 use std::ops::RangeInclusive;
 
-/// Returns a parser for a duration within `range`. A bare number, `range` and the result all count `unit`.
+/// Returns a parser for a duration within `range`. A bare number, `range` and the result are all in `unit`.
 pub(super) fn duration(
     unit: Unit,
     range: RangeInclusive<u64>,

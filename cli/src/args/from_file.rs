@@ -1,6 +1,7 @@
-//! `--config FILE` of `meta` and `machine`. The keys of the file are the subcommand's own flags, so each flag is a key.
+//! `--config FILE` for `meta` and `machine`. The file's keys are the names of the subcommand's flags.
 //!
-//! The file's values are appended to the arguments, for the flags that neither the command line nor the environment gives.
+//! The file's values are appended to the arguments, except for flags that the command line or the environment
+//! already sets.
 
 use crate::config_file;
 use capstan_node::config::file::{Entry, FileError, Format};
@@ -16,7 +17,7 @@ use std::path::PathBuf;
 const FLAG: &str = "config";
 const SUBCOMMANDS: [&str; 2] = ["meta", "machine"];
 
-/// Adds `--config` to those subcommands.
+/// Adds `--config` to each of `SUBCOMMANDS`.
 pub(super) fn with_flag(root: Command) -> Command {
     let flag = Arg::new(FLAG).long(FLAG).value_name("FILE").value_parser(clap::value_parser!(PathBuf));
     let flag =
@@ -24,15 +25,16 @@ pub(super) fn with_flag(root: Command) -> Command {
     SUBCOMMANDS.iter().fold(root, |root, name| root.mut_subcommand(name, |command| command.arg(flag.clone())))
 }
 
-/// The arguments that the file adds, if there is one. A wrong command line adds none: the real parse reports it.
+/// Returns the arguments that the `--config` file adds, if there is one. An invalid command line adds none,
+/// and is reported by the final parse.
 pub(super) fn arguments(root: &Command, args: &[OsString]) -> Result<Vec<OsString>, String> {
     if !args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"--config")) {
         return Ok(Vec::new());
     }
-    // What is required may be in the file.
+    // Required arguments may come from the file, so make them optional for this parse.
     let optional = |command: Command| command.mut_args(|arg| arg.required(false));
     let mut root = SUBCOMMANDS.iter().fold(root.clone(), |root, name| root.mut_subcommand(name, optional));
-    // Hands global flags down.
+    // Propagate global flags to the subcommands.
     root.build();
     let Ok(matches) = root.clone().try_get_matches_from(args) else { return Ok(Vec::new()) };
     let found =
@@ -66,7 +68,7 @@ fn flags(command: &Command, given: &ArgMatches, entries: &[Entry]) -> Result<Vec
     Ok(added.into_iter().filter_map(|(_, word)| word.map(OsString::from)).collect())
 }
 
-/// The setting of data nodes that a flag stands for.
+/// Returns the node setting that the flag `arg` stands for, if any.
 fn setting(arg: &Arg) -> Option<&'static rows::Row> {
     rows::find(arg.get_long()?).filter(|_| arg.get_help_heading() == Some(super::node_settings::HEADING))
 }
@@ -91,7 +93,8 @@ fn find<'c>(command: &'c Command, entry: &Entry) -> Result<&'c Arg, FileError> {
     })
 }
 
-/// The argument for an entry, checked here so that an error names its line. A switch that is off has none.
+/// Converts an entry to a command-line argument, or to `None` for a switch that is off. The value is
+/// validated here so that an error can name its line.
 fn word(command: &Command, arg: &Arg, entry: &Entry) -> Result<Option<String>, FileError> {
     if !arg.get_action().takes_values() {
         let value = Kind::YesNo.read(&entry.value).map_err(|_| entry.error("it must be true or false"))?;

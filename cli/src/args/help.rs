@@ -1,4 +1,4 @@
-//! What clap does not generate by itself: grouped subcommands, examples, and hints for typos.
+//! Help output that clap does not generate: grouped subcommands, examples, and hints for typos.
 
 use super::maintenance::MaintenanceCommand;
 use super::monitoring::MonitoringCommand;
@@ -9,7 +9,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Command, Subcommand};
 use std::sync::LazyLock;
 
-/// One command line each. A subcommand shows those that begin with its name.
+/// Example command lines, one per line. A subcommand's help shows those that begin with its name.
 pub(super) const EXAMPLES: &str = include_str!("examples.txt");
 
 /// Adds the grouped list of subcommands, and their examples.
@@ -73,7 +73,8 @@ pub(super) fn with_hint(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// What `--version` prints after the program's name. Scripts read the first line, so it has the version alone.
+/// Returns the text that `--version` prints after the program's name. Scripts parse the first line, so it has
+/// only the version.
 pub(super) fn long_version() -> &'static str {
     static TEXT: LazyLock<String> =
         LazyLock::new(|| format!("{}\nfeature level {}", env!("CARGO_PKG_VERSION"), Level::NEWEST));

@@ -1,4 +1,4 @@
-//! One entry of the list of machines: an IP address or a host name. Pure.
+//! A machine in the host list of `capstan machine`: an IP address or a host name. Pure.
 
 use capstan_proto::topology::Addresses;
 use std::fmt;
@@ -8,7 +8,8 @@ use std::str::FromStr;
 /// The longest name that DNS allows.
 const NAME_MAX: usize = 253;
 
-/// A machine as the list names it. Addresses sort by value and before names, which gives the machines their numbers.
+/// A machine's address or name. IP addresses sort by value and before names, and this order determines the
+/// machines' numbers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Host {
     Ip(IpAddr),
@@ -17,7 +18,7 @@ pub(crate) enum Host {
 }
 
 impl Host {
-    /// `HOST:PORT`.
+    /// Formats `HOST:PORT`.
     pub(crate) fn at(&self, port: u16) -> String {
         match self {
             Self::Ip(ip) => SocketAddr::new(*ip, port).to_string(),
@@ -36,7 +37,7 @@ impl Host {
         matches!(self, Self::Ip(ip) if ip.is_unspecified())
     }
 
-    /// Whether a node with these addresses announces this host.
+    /// Returns whether a node with these `addresses` announces this host.
     pub(crate) fn is_in(&self, addresses: &Addresses) -> bool {
         match self {
             Self::Ip(ip) => addresses.ip.parse() == Ok(*ip),

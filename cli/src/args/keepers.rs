@@ -4,7 +4,7 @@ use super::host::Host;
 use clap::Args;
 use std::path::PathBuf;
 
-/// The settings of its data nodes that `capstan machine` decides itself.
+/// The node settings that `capstan machine` chooses itself, and so does not offer as settings.
 pub(super) const LAID_OUT: &[&str] = &[
     "port",
     "bind",

@@ -24,7 +24,7 @@ pub(crate) enum MaintenanceCommand {
     Lost(LostArgs),
     /// Look up the result of a request that ended with exit code 3
     Outcome(OutcomeArgs),
-    /// Parsed below `capstan meta`.
+    /// Parsed as a subcommand of `capstan meta`.
     #[command(skip)]
     Meta(MetaCommand),
 }

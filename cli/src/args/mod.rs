@@ -47,7 +47,8 @@ pub(crate) struct Cli {
     /// Log level: error, warn, info, debug, or a list such as `info,capstan_node=debug`
     #[arg(long, global = true, env = "CAPSTAN_LOG", value_name = "FILTER")]
     pub(crate) log: Option<String>,
-    /// For the children of `dev` and `machine`: a session of their own, exit with this process, and workers' numbers on stdout
+    /// For children of `dev` and `machine`: start a new session, exit when this process does, and print
+    /// worker PIDs on stdout
     #[arg(long, global = true, hide = true, value_name = "PID")]
     pub(crate) die_with: Option<u32>,
 }
@@ -105,7 +106,7 @@ pub(crate) enum AdminCommand {
 }
 
 impl Command {
-    /// Whether it runs servers, and so has a server log.
+    /// Returns whether the subcommand runs servers, and so has a server log.
     pub(crate) fn is_server(&self) -> bool {
         match self {
             Self::Dev(_) | Self::Machine(_) | Self::Node(_) => true,
@@ -119,15 +120,16 @@ impl Command {
     }
 }
 
-/// The settings of a node as they stand on the command line: names and values.
+/// A node's settings from the command line, as `(name, value)` pairs.
 pub(crate) type Settings = Vec<(String, String)>;
 
-/// The arguments of this process as its worker gets them.
+/// Returns the arguments with which this process starts its worker.
 pub(crate) fn for_worker() -> Vec<OsString> {
     without_die_with(std::env::args_os().skip(1))
 }
 
-/// A worker's parent is its supervisor, and it exits when the control pipe closes.
+/// Removes `--die-with` and appends `--supervised`. A worker's parent is its supervisor, and the worker exits
+/// when the control pipe closes.
 fn without_die_with(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut args = args.into_iter();
     let mut kept = Vec::new();
@@ -142,7 +144,7 @@ fn without_die_with(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     kept
 }
 
-/// Parses the command line. A usage error exits here with 2, `--help` with 0.
+/// Parses the command line. Exits with 2 on a usage error, and with 0 after `--help`.
 pub(crate) fn read() -> (Cli, Settings) {
     let (command, mut args) = (command(), redis_style::normalized(std::env::args_os()));
     match from_file::arguments(&command, &args) {
@@ -162,7 +164,7 @@ pub(crate) fn read() -> (Cli, Settings) {
     (cli, settings)
 }
 
-/// The whole command line, with the settings of a node as flags.
+/// Builds the full clap command, including a flag for each node setting.
 pub(crate) fn command() -> clap::Command {
     let command = Cli::command()
         .mut_subcommand("node", |command| node_settings::with_foreign(with_settings(command, &[])))
@@ -212,7 +214,7 @@ mod tests {
         let others = "dev machine node meta certs completion man status nodes shards slots history outcome check why topology diff \
                       inspect verify backup aside list export compare help";
         let mut all = command();
-        // Hands global flags down.
+        // Propagate global flags to the subcommands.
         all.build();
         let below = |name| all.find_subcommand(name).expect("a subcommand").get_subcommands();
         let commands = all.get_subcommands().chain(below("meta")).chain(below("aside"));
@@ -233,7 +235,7 @@ mod tests {
             let examples = Vec::from_iter(help.lines().filter(|line| line.starts_with("  capstan ")));
             assert!(!examples.is_empty(), "{next} has no example");
             for example in examples {
-                // Every second part is between quotes.
+                // Every second part is a quoted argument.
                 let words = example.split('"').enumerate().flat_map(|(at, part)| match at % 2 {
                     0 => part.split_whitespace().collect(),
                     _ => vec![part],

@@ -1,4 +1,4 @@
-//! The settings of a data node as flags of `node` and `machine`, from the table of settings.
+//! Generates a flag of `node` and `machine` for each data node setting in the table of settings.
 
 use super::Settings;
 use capstan_node::config::{ROWS, Row, foreign, lists, rows};
@@ -6,10 +6,11 @@ use capstan_proto::settings::closest;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches};
 
-/// Settings whose flags are declared with the subcommands, since other subcommands have them too: names and clap's ids.
+/// Settings whose flags are declared elsewhere because other subcommands have them too, as
+/// `(setting name, clap id)`.
 const SHARED_FLAGS: [(&str, &str); 2] = [("secret-file", "secret_file"), ("log-format", "log_format")];
 
-/// Of the flags that are settings, in `--help`.
+/// The `--help` heading of the flags that are settings.
 pub(super) const HEADING: &str = "Settings";
 
 fn flags(but: &[&str]) -> impl Iterator<Item = &'static Row> {
@@ -17,10 +18,10 @@ fn flags(but: &[&str]) -> impl Iterator<Item = &'static Row> {
         .filter(move |row| !but.contains(&row.name) && SHARED_FLAGS.iter().all(|(name, _)| *name != row.name))
 }
 
-/// Adds a flag for each setting but those named.
+/// Adds a flag for each setting that is not in `except`.
 pub(super) fn with_settings(command: clap::Command, but: &[&str]) -> clap::Command {
     flags(but).fold(command, |command, row| {
-        // clap wants texts that live as long as the process.
+        // clap needs `'static` strings.
         let value_name: &'static str = row.value_name().leak();
         // Dragonfly spells its flags with underscores.
         let underscored: &'static str = row.name.replace('-', "_").leak();
@@ -30,7 +31,7 @@ pub(super) fn with_settings(command: clap::Command, but: &[&str]) -> clap::Comma
     })
 }
 
-/// It may be repeated, like a line of a redis.conf.
+/// Builds a flag that may be repeated, like a line of a redis.conf.
 fn flag(name: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::Append).allow_hyphen_values(true)
 }
@@ -39,30 +40,31 @@ fn values<'m>(matches: &'m ArgMatches, name: &str) -> impl Iterator<Item = &'m s
     matches.get_many::<String>(name).into_iter().flatten().map(String::as_str)
 }
 
-/// Redis' directives that are no settings here. `--supervised` is the supervisor's flag.
+/// Returns the Redis directives that are not Capstan settings. `supervised` is omitted, because the
+/// supervisor uses that flag.
 fn foreign_names() -> impl Iterator<Item = &'static str> {
     foreign::all().map(|directive| directive.name).filter(|name| *name != "supervised")
 }
 
-/// Adds a hidden flag for each of them, so that they are treated as in a file.
+/// Adds a hidden flag for each of `foreign_names`, so that they are handled as in a configuration file.
 pub(super) fn with_foreign(command: clap::Command) -> clap::Command {
     command.args(foreign_names().map(|name| flag(name).hide(true)))
 }
 
-/// What those flags give.
+/// Returns the values given for the flags that `with_foreign` adds.
 pub(super) fn foreign_of(matches: &ArgMatches) -> Settings {
     let given =
         |name: &'static str| values(matches, name).map(move |value| (name.to_owned(), value.to_owned()));
     foreign_names().flat_map(given).collect()
 }
 
-/// The settings given by those flags.
+/// Returns the values given for the flags that `with_settings` adds.
 pub(super) fn settings_of(matches: &ArgMatches, but: &[&str]) -> Settings {
     let mut settings = Settings::new();
     for row in flags(but) {
         let mut given: Vec<String> = values(matches, row.name).map(str::to_owned).collect();
         if lists::is_list(row.name) && !given.is_empty() {
-            // `machine` passes a secret on in one variable.
+            // Join the values, because `machine` passes a secret setting on in a single environment variable.
             given = vec![given.join("\n")];
         }
         settings.extend(given.into_iter().map(|value| (row.name.to_owned(), value)));
@@ -70,7 +72,7 @@ pub(super) fn settings_of(matches: &ArgMatches, but: &[&str]) -> Settings {
     settings
 }
 
-/// The settings given by the shared flags.
+/// Returns the values given on the command line for `SHARED_FLAGS`.
 pub(super) fn shared_of(matches: &ArgMatches) -> Settings {
     let given =
         SHARED_FLAGS.iter().filter(|(_, id)| matches.value_source(id) == Some(ValueSource::CommandLine));
@@ -78,9 +80,10 @@ pub(super) fn shared_of(matches: &ArgMatches) -> Settings {
     given.filter_map(|(name, id)| Some(((*name).to_owned(), value(id)?))).collect()
 }
 
-/// Warns of environment variables that look like mistyped settings. Other `CAPSTAN_*` variables are not a node's concern.
+/// Warns about environment variables that look like mistyped settings. Other unknown `CAPSTAN_*` variables
+/// are ignored.
 pub(crate) fn warn_of_mistyped_variables() {
-    /// Shorter names resemble too many others.
+    /// Shorter names are not checked, because they resemble too many settings.
     const NAME_MIN: usize = 7;
     for (variable, _) in std::env::vars_os() {
         let Some(name) = variable.to_str().and_then(|variable| variable.strip_prefix("CAPSTAN_")) else {

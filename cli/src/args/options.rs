@@ -49,7 +49,7 @@ pub(crate) struct Steps {
     pub(crate) yes: bool,
 }
 
-/// The same options for a subcommand that never prompts.
+/// `--dry-run` and `--yes` for a subcommand that never prompts.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Step {
     /// Show what would be done, and change nothing
@@ -68,7 +68,7 @@ pub(crate) struct Wait {
     pub(crate) seconds: u64,
 }
 
-/// The operator's consent that a node joins although it has keys.
+/// The operator's consent for a node to join although it has keys.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct WithKeys {
     /// Allow a node that has keys to join. A replica sets them aside on its disk (see `capstan aside`). A primary keeps them:

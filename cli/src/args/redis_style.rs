@@ -1,10 +1,10 @@
-//! The arguments of `capstan node` as users of `redis-server` type them, rewritten for the parser. Pure.
+//! Rewrites arguments of `capstan node` from the style of `redis-server` to what clap accepts. Pure.
 
 use capstan_node::config::lists;
 use std::ffi::OsString;
 
-/// Joins the words of a directive into one value (`--save 60 1`), and drops Redis' `--supervised MODE`, whose name the
-/// supervisor's own flag has.
+/// Joins the words of a directive into one value (`--save 60 1`), and drops Redis' `--supervised MODE`, which
+/// collides with the supervisor's own flag.
 pub(super) fn normalized(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut args = args.into_iter().peekable();
     let mut kept: Vec<OsString> = args.by_ref().take(2).collect();

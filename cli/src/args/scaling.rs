@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use std::path::PathBuf;
 
-/// Weights are counted in thousandths.
+/// The stored value of weight 1. Weights are stored in thousandths.
 pub(crate) const WEIGHT_ONE: u32 = 1000;
 
 #[derive(Subcommand)]
@@ -176,7 +176,7 @@ pub(crate) struct Password {
     pub(crate) requirepass: Option<String>,
 }
 
-/// What is shared out.
+/// The quantity that `rebalance` balances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Measure {
@@ -238,7 +238,7 @@ pub(crate) struct ApplyArgs {
     pub(crate) reshape: Reshape,
 }
 
-/// What `apply --export` prints.
+/// The output format of `apply --export`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     /// Shards and settings
@@ -248,7 +248,7 @@ pub(crate) enum Format {
     Dragonfly,
 }
 
-/// In thousandths.
+/// Parses a weight, and returns it in thousandths.
 pub(crate) fn weight(text: &str) -> Result<u32, String> {
     let number = text.parse::<f64>().ok().filter(|it| *it == 0.0 || (0.001..=1e6).contains(it));
     let number = number.ok_or_else(|| format!("'{text}' is not a weight: use 0, or 0.001 to 1000000"))?;

@@ -21,12 +21,13 @@ pub(crate) struct NodeArgs {
     /// Record when each lane was served in which epoch, for consistency checkers; slows the node down
     #[arg(long, value_name = "FILE")]
     pub(crate) trace_serving: Option<PathBuf>,
-    /// For the supervisor's child: standard input is its control pipe
+    /// Set for a worker started by the supervisor: standard input is its control pipe
     #[arg(long, hide = true)]
     pub(crate) supervised: bool,
 }
 
-/// Kubernetes sets `CAPSTAN_METRICS_PORT=tcp://...` in every pod beside a service named capstan-metrics.
+/// Parses a metrics port, treating `tcp://...` as 0. Kubernetes sets `CAPSTAN_METRICS_PORT` to such a URL in
+/// every pod if a service is named capstan-metrics.
 pub(super) fn metrics_port(text: &str) -> Result<u16, std::num::ParseIntError> {
     if text.starts_with("tcp://") { Ok(0) } else { text.parse() }
 }

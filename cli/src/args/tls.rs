@@ -1,4 +1,5 @@
-//! Arguments for TLS: those of meta servers and admin subcommands, and of `certs`. A node's are settings.
+//! The TLS flags of meta servers and admin subcommands, and the arguments of `certs`. A data node's TLS flags
+//! are settings.
 
 use super::host::Host;
 use capstan_io::tls::ClusterMode;
@@ -6,7 +7,7 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use std::path::PathBuf;
 
-/// The names are those of a data node's settings.
+/// TLS flags, named like the corresponding settings of a data node.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TlsArgs {
     /// Mutual TLS on meta and peer ports; optional also speaks plain text [default: yes, if a certificate is given]

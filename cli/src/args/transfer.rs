@@ -18,7 +18,7 @@ pub(crate) enum TransferCommand {
     Compare(CompareArgs),
 }
 
-/// Two servers or clusters, and the keys in question.
+/// The source and target of an import or comparison, and the keys to include.
 #[derive(Args)]
 pub(crate) struct Sides {
     /// The server, or any node of the cluster: HOST:PORT, or a URL that starts with redis:// or rediss://
@@ -37,7 +37,7 @@ pub(crate) struct Sides {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
-    /// How long a server may be silent or unavailable
+    /// How long a server may be unresponsive or unavailable
     #[arg(long, value_name = "SECONDS", default_value = "1m", value_parser = duration(Unit::Seconds, 1..=86_400))]
     pub(crate) timeout: u64,
     /// ACL user at the source
@@ -77,7 +77,7 @@ pub(crate) struct ImportArgs {
     /// Catch up, pause the source's writers, copy their last writes, and say when to switch
     #[arg(long)]
     pub(crate) cutover: bool,
-    /// Let writers go on, and try again, if a cutover takes longer than this
+    /// Resume writers and try again if a cutover takes longer than this
     #[arg(long, value_name = "MS", default_value = "200ms", requires = "cutover", value_parser = duration(Unit::Milliseconds, 1..=600_000))]
     pub(crate) max_pause: u64,
     /// How long the source's writers stay paused after a cutover; CLIENT UNPAUSE ends that
@@ -86,7 +86,8 @@ pub(crate) struct ImportArgs {
     /// What to do with a key that the target already has
     #[arg(long, value_enum, value_name = "RULE", default_value = "stop")]
     pub(crate) on_conflict: Conflict,
-    /// Go on although other clients write to the target; what they write to imported keys may be overwritten
+    /// Continue even if other clients write to the target; what they write to imported keys may be
+    /// overwritten
     #[arg(long)]
     pub(crate) allow_target_writes: bool,
     /// How to read the source

@@ -9,14 +9,14 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// The largest file. Redis' own, with all its comments, has about 110 KiB.
+/// Maximum size of one file. Redis' default file, with all its comments, is about 110 KiB.
 const SIZE_MAX: u64 = 4 << 20;
-/// How deep includes may nest.
+/// Maximum nesting depth of includes.
 const DEPTH_MAX: usize = 16;
-/// How many files may be included in all.
+/// Maximum total number of included files.
 const FILES_MAX: usize = 1000;
 
-/// The bytes of one file.
+/// Reads one file, and fails if it exceeds `FILE_BYTES_MAX`.
 pub(crate) fn bytes(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(SIZE_MAX + 1).read_to_end(&mut bytes)?;
@@ -29,7 +29,7 @@ pub(crate) fn bytes(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// What a file with these bytes says. Each `include` is replaced by the entries of its files.
+/// Parses `bytes`, read from `path`. Each `include` is replaced by the entries of the files that it names.
 pub(crate) fn contents(path: &Path, bytes: &[u8]) -> Result<Contents, FileError> {
     let mut contents = file::parse(path, bytes)?;
     if contents.format == Format::Redis {
@@ -40,7 +40,7 @@ pub(crate) fn contents(path: &Path, bytes: &[u8]) -> Result<Contents, FileError>
     Ok(contents)
 }
 
-/// Adds the files that `--include` names, as if their `include` lines ended the redis.conf.
+/// Adds the files named by `--include`, as if they were `include` lines at the end of the redis.conf.
 pub(crate) fn with_included(contents: Contents, patterns: &[String]) -> Result<Contents, FileError> {
     let dir = contents.entries.iter().rfind(|entry| entry.name == Key::Dir.row().name);
     let base = dir.map(|entry| PathBuf::from(&entry.value)).unwrap_or_default();
@@ -60,7 +60,8 @@ struct Includes {
     entries: Vec<Entry>,
     /// The files that are being read, outermost first.
     open: Vec<PathBuf>,
-    /// Where relative paths start. Redis changes into each `dir` as it reads the line.
+    /// The base of relative paths. It follows each `dir` line, because Redis changes directory as it reads
+    /// that line.
     base: PathBuf,
     count: usize,
 }
@@ -101,12 +102,13 @@ impl Includes {
     }
 }
 
-/// The same for every path to a file.
+/// Returns the canonical path, which identifies a file however it is named. Falls back to `path` itself.
 fn identity(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-/// The paths that a pattern stands for, sorted. A pattern may match nothing; a plain path is returned as it is.
+/// Returns the sorted paths that match `pattern`, relative to `base`. A glob may match nothing, while a plain
+/// path is returned even if it does not exist.
 fn matching(base: &Path, pattern: &Path) -> Result<Vec<PathBuf>, String> {
     let (mut paths, mut is_pattern) = (vec![base.to_owned()], false);
     for part in pattern {
@@ -124,7 +126,7 @@ fn matching(base: &Path, pattern: &Path) -> Result<Vec<PathBuf>, String> {
         }
         paths = found;
     }
-    // What cannot be looked at is kept, so that reading it reports why.
+    // Keep paths whose metadata cannot be read, so that opening them reports the error.
     paths
         .retain(|path| !is_pattern || path.metadata().map_or_else(|why| !is_absent(&why), |it| !it.is_dir()));
     paths.sort();
@@ -135,7 +137,8 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-/// As in a shell, only a leading dot matches a hidden file.
+/// Returns the entries of `dir` that match `pattern`. As in a shell, a hidden file matches only a pattern
+/// that starts with a dot.
 fn children(dir: &Path, pattern: &[u8]) -> io::Result<Vec<PathBuf>> {
     let listing = match Path::new(".").join(dir).read_dir() {
         Err(why) if is_absent(&why) => return Ok(Vec::new()),
@@ -152,8 +155,8 @@ fn children(dir: &Path, pattern: &[u8]) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Refuses to start beside an append-only file of Redis that has a name of its own. The node would not find it, and would
-/// serve older data or none. `given` are the names and values of the file and the flags.
+/// Fails if a Redis append-only file exists under a custom name. The node would not load it, and would serve
+/// older data or none. `given` has the names and values from the configuration file and the flags.
 pub(crate) fn check_aof_names<'a>(
     config: &Config,
     given: impl Iterator<Item = (&'a str, &'a str)>,

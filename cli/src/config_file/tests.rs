@@ -1,4 +1,5 @@
-//! Configuration files as people save them give the settings of clean ones, or an error with file and line.
+//! Tests that real-world configuration files yield the same settings as clean ones, or an error with file and
+//! line.
 
 use crate::config_file;
 use capstan_node::config::{Config, Key, ROWS, load};
@@ -24,7 +25,7 @@ fn all(config: &Config) -> Vec<(&'static str, String)> {
     ROWS.iter().map(|row| (row.name, config.shown(row.key))).collect()
 }
 
-/// The file after CONFIG SET and CONFIG REWRITE.
+/// Returns the file's contents after CONFIG SET of `pairs` and CONFIG REWRITE.
 fn rewritten(name: &str, old: &[u8], pairs: &[(&str, &str)]) -> Vec<u8> {
     let config = read(name, old).expect("valid");
     let pairs = Vec::from_iter(pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));

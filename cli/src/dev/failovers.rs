@@ -8,7 +8,7 @@ use capstan_proto::rpc::v1;
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// The pause between two requests for new events.
+/// The delay between two requests for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Prints each crash and each promotion that is recorded at `since_ms` (Unix time) or later.
@@ -16,7 +16,8 @@ pub(super) async fn report(mut client: Client, since_ms: u64) -> Infallible {
     let mut request = v1::HistoryRequest::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // While no meta server answers there is no failover either. The next request gets what this one missed.
+        // Ignore errors: no failover happens while no meta server answers, and the next request gets any
+        // missed events.
         let Ok(history) = client.history(request.clone()).await else { continue };
         let last_index = history.events.iter().filter_map(|event| event.version).map(|at| at.index).max();
         let is_news = |event: &&v1::HistoryEvent| event.time_ms >= since_ms && is_reported(event);

@@ -1,7 +1,7 @@
-//! Forms the cluster: which request is to be sent next, seen from what the meta group says the cluster is. Pure.
+//! Picks the next request that forms the dev cluster, based on the current cluster state. Pure.
 //!
-//! Level-triggered: it looks at the state and never remembers what it has sent, so it can be stopped and started
-//! anywhere. The requests have ids of the layout, so sending one twice does it once.
+//! It is level-triggered: it never remembers what was sent, so it can be stopped and restarted at any point.
+//! Request ids come from the layout, so a request that is sent twice is applied once.
 
 use super::layout::{Forming, Layout};
 use crate::admin::admission;
@@ -12,24 +12,24 @@ use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::NodeRow;
 
-/// What is to be done.
+/// The next step in forming the cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Step {
-    /// This data node has not registered yet.
+    /// The data node on this port has not registered yet.
     AwaitNode(u16),
-    /// It is not known yet whether a data node is empty, for this reason.
+    /// It is not known yet whether a data node is empty, for the given reason.
     AwaitReport(String),
-    /// Send this.
+    /// Send the request `verb` with the id `request`.
     Propose { request: RequestId, verb: Verb, said: String },
     /// The primary on this port has no lease yet.
     AwaitLease(u16),
-    /// The replica on this port holds no complete copy yet.
+    /// The replica on this port is not in sync yet.
     AwaitCopy(u16),
-    /// Every slot is served, and every replica could serve.
+    /// Every slot is served, and every replica could take over.
     Formed,
 }
 
-/// The next step towards the cluster of this layout.
+/// Returns the next step towards `layout`. Fails if a node that is to join already has keys.
 pub(crate) fn next(layout: &Layout, view: &View) -> Result<Step, String> {
     let step = next_request(layout, view)?;
     let Step::Propose { verb: Verb::Join(join), .. } = &step else { return Ok(step) };
@@ -41,18 +41,18 @@ pub(crate) fn next(layout: &Layout, view: &View) -> Result<Step, String> {
     }
 }
 
-/// The same, whatever the nodes hold.
+/// Returns the next step without checking whether a joining node is empty.
 fn next_request(layout: &Layout, view: &View) -> Result<Step, String> {
     let forming = layout.forming().map_err(|bad| bad.to_string())?;
     let mut waiting = None;
     for (place, ids) in forming.iter().enumerate() {
         let Some(shard) = view.topology.shards.get(&ids.shard) else {
-            // In order, so that shard 1 is the one on the first port.
+            // Create shards in order, so that shard 1 is on the first port.
             let port = layout.ports_of(place).next().ok_or("no port for a shard")?;
             return Ok(found(view, port, ids));
         };
         let run = layout.slots(place).ok_or("no slots for a shard")?;
-        // Slots that a later command moved elsewhere are not asked for again.
+        // Do not assign slots again that were later moved to another shard.
         let untouched = Slot::all()
             .filter(|s| (run.first..=run.last).contains(s))
             .all(|s| view.topology.owner(s).is_none());
@@ -68,7 +68,7 @@ fn next_request(layout: &Layout, view: &View) -> Result<Step, String> {
             waiting.get_or_insert(Step::AwaitLease(port_of(view, shard.primary)));
         }
     }
-    // Replicas once every slot has its owner: a cluster serves as early as it can.
+    // Add replicas only after every slot has an owner, so that the cluster serves as early as possible.
     for (place, ids) in forming.iter().enumerate() {
         for (port, request) in layout.ports_of(place).skip(1).zip(&ids.replicas) {
             match replica(view, port, ids.shard, *request) {
@@ -81,7 +81,7 @@ fn next_request(layout: &Layout, view: &View) -> Result<Step, String> {
     Ok(waiting.or_else(|| incomplete(view)).unwrap_or(Step::Formed))
 }
 
-/// Makes the node on this port the founder of a shard.
+/// Returns the step that makes the node on `port` the primary of a new shard.
 fn found(view: &View, port: u16, ids: &Forming) -> Step {
     let Some(node) = unassigned_at(view, port) else { return Step::AwaitNode(port) };
     let (node, new_shard) = (node.0.to_vec(), ids.shard.0.to_vec());
@@ -90,11 +90,12 @@ fn found(view: &View, port: u16, ids: &Forming) -> Step {
     Step::Propose { request: ids.join, verb: Verb::Join(join), said }
 }
 
-/// What the node on this port still needs in order to belong to the shard, if anything.
+/// Returns the step that makes the node on `port` a replica of `shard`, or `None` if it is already in a
+/// shard.
 fn replica(view: &View, port: u16, shard: ShardId, request: RequestId) -> Option<Step> {
     let here = |node: &&NodeRow| node.addresses.port == port && node.shard.is_some();
     if view.topology.nodes.values().any(|node| here(&node)) {
-        // Of this shard, or of the one that it was moved to.
+        // It is in this shard, or was later moved to another.
         return None;
     }
     let Some(node) = unassigned_at(view, port) else { return Some(Step::AwaitNode(port)) };
@@ -105,10 +106,11 @@ fn replica(view: &View, port: u16, shard: ShardId, request: RequestId) -> Option
     Some(Step::Propose { request, verb: Verb::Join(join), said })
 }
 
-/// The first replica without a complete copy, or that was not heard of: what is known of it may be from before a restart.
+/// Returns a wait for the first replica that is not in sync, is dead, or has sent no heartbeat. Without a
+/// heartbeat, its recorded state may predate a restart.
 fn incomplete(view: &View) -> Option<Step> {
     let replicas = view.shards().into_iter().flat_map(|shard| shard.replicas.iter());
-    // One that cannot read its data is not waited for.
+    // Do not wait for a replica that cannot read its data.
     let mut rows =
         replicas.filter(|id| view.unreadable(**id).is_none()).filter_map(|id| view.topology.nodes.get(id));
     rows.find(|row| !row.whole || row.dead || !view.reports.contains_key(&row.id))
@@ -152,7 +154,7 @@ mod tests {
         view.topology.set(Row::Node(node));
     }
 
-    /// What the meta group does with a request.
+    /// Applies a request to `view` as the meta group would.
     fn obey(view: &mut View, verb: &Verb) {
         match verb {
             Verb::Join(v1::JoinVerb { node, shard: Some(shard), .. }) => {

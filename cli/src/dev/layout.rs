@@ -1,8 +1,8 @@
-//! What a dev cluster consists of: ports, folders, ids of its shards and of the requests that form it. Pure, but for
-//! reading and writing the one file `dev.json`.
+//! The layout of a dev cluster: its ports, and the ids of its shards and of the requests that form it. Pure,
+//! except for reading and writing `dev.json`.
 //!
-//! The ids are drawn once and written before anything starts, so that an interrupted formation goes on where it
-//! stopped: the same requests are sent again and done once.
+//! The ids are generated once and saved before any server starts. An interrupted formation therefore resumes
+//! by sending the same requests, each of which is applied once.
 
 use crate::admin::plan;
 use crate::keeper::{META_OFFSET, PEER_OFFSET};
@@ -13,16 +13,17 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
 
-/// The form of `dev.json`.
+/// The format version of `dev.json`.
 const FORMAT: u32 = 2;
-/// The form that knew no replicas: read, and written only as long as there are none.
+/// The older format, which is accepted only for a cluster without replicas.
 const FORMAT_WITHOUT_REPLICAS: u32 = 1;
 const PORT: u16 = 7000;
 const SHARDS: u16 = 3;
 const REPLICAS: u16 = 1;
 const META: u16 = 3;
 
-/// What the command line asks for; nothing means "as it is, or the default".
+/// The layout requested on the command line. `None` means the existing cluster's value, or the default for a
+/// new cluster.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Wish {
     pub(crate) port: Option<u16>,
@@ -31,24 +32,25 @@ pub(crate) struct Wish {
     pub(crate) meta: Option<u16>,
 }
 
-/// One shard to be.
+/// A shard as stored in `dev.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shard {
-    /// Its id, 40 hex digits.
+    /// The shard id, as 40 hex digits.
     pub(crate) id: String,
-    /// The request that makes a node its primary.
+    /// The id of the request that makes a node its primary.
     pub(crate) join: String,
-    /// The request that gives it its slots.
+    /// The id of the request that assigns its slots.
     pub(crate) slots: String,
-    /// The requests that make nodes its replicas.
+    /// The ids of the requests that make nodes its replicas.
     #[serde(default)]
     pub(crate) replicas: Vec<String>,
 }
 
-/// A dev cluster.
+/// The layout of a dev cluster.
 ///
-/// The nodes on the first ports found the shards, in order; then come the first replicas of each, in the same order, then the
-/// second ones. Who leads changes with every failover; who belongs to which shard does not.
+/// The first ports belong to the initial primaries, in shard order. The first replica of each shard follows
+/// in the same order, then the second, and so on. Failovers change the primaries, but not which shard a node
+/// belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Layout {
     format: u32,
@@ -58,7 +60,7 @@ pub(crate) struct Layout {
     pub(crate) shards: Vec<Shard>,
 }
 
-/// The ids of a shard and of the requests that form it.
+/// The parsed ids of a shard and of the requests that form it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Forming {
     pub(crate) shard: ShardId,
@@ -68,7 +70,7 @@ pub(crate) struct Forming {
 }
 
 impl Layout {
-    /// A new one.
+    /// Creates a layout with new random ids. Fails if `requested` is not a valid cluster.
     pub(crate) fn found(env: &Env, wish: Wish) -> Result<Self, String> {
         let id = |bytes: usize| -> String {
             let mut id = vec![0; bytes];
@@ -113,7 +115,7 @@ impl Layout {
         top.map(|_| ()).ok_or_else(|| format!("with --port {} the peer ports would pass 65535", self.port))
     }
 
-    /// Whether this one is what is asked for; if not, why not.
+    /// Checks that the layout agrees with every value given in `requested`.
     pub(crate) fn matches(&self, wish: Wish) -> Result<(), String> {
         let differs = |name: &str, have: usize, want: Option<u16>| match want {
             Some(want) if usize::from(want) != have => Err(format!(
@@ -127,7 +129,7 @@ impl Layout {
         differs("meta", usize::from(self.meta), wish.meta)
     }
 
-    /// The layout in a folder, if one was ever started there.
+    /// Loads the layout from `dir`, or returns `None` if no cluster was ever started there.
     pub(crate) fn load(dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join("dev.json");
         let text = match std::fs::read(&path) {
@@ -143,43 +145,43 @@ impl Layout {
         Ok(Some(layout))
     }
 
-    /// Writes it, in one step.
+    /// Writes `dev.json` atomically.
     pub(crate) fn save(&self, env: &Env, dir: &Path) -> io::Result<()> {
         let text = serde_json::to_vec_pretty(self)?;
         env.disk.replace(&dir.join("dev.json"), &text)
     }
 
-    /// How many data nodes there are.
+    /// Returns the number of data nodes.
     fn nodes(&self) -> usize {
         self.shards.len() * (1 + usize::from(self.replicas))
     }
 
-    /// The ports of the data nodes.
+    /// Returns the ports of the data nodes.
     pub(crate) fn node_ports(&self) -> impl Iterator<Item = u16> + use<> {
         (self.port..).take(self.nodes())
     }
 
-    /// The ports of the nodes of a shard, its founder first.
+    /// Returns the ports of the shard at `index`, its initial primary first.
     pub(crate) fn ports_of(&self, place: usize) -> impl Iterator<Item = u16> + use<> {
         self.node_ports().skip(place).step_by(self.shards.len().max(1))
     }
 
-    /// Numbers and ports of the meta servers.
+    /// Returns the id and port of each meta server.
     pub(crate) fn meta_servers(&self) -> impl Iterator<Item = (u64, u16)> {
         (1..=u64::from(self.meta)).zip(self.port + META_OFFSET..)
     }
 
-    /// Where the meta servers listen.
+    /// Returns the addresses of the meta servers.
     pub(crate) fn meta_addresses(&self) -> Vec<String> {
         self.meta_servers().map(|(_, port)| format!("127.0.0.1:{port}")).collect()
     }
 
-    /// The slots of the shard with this place in the list.
+    /// Returns the initial slots of the shard at `index`.
     pub(crate) fn slots(&self, place: usize) -> Option<SlotRun> {
         plan::slots(place, self.shards.len())
     }
 
-    /// The ids of the shards and of the requests that form them.
+    /// Parses the ids of each shard and of the requests that form it.
     pub(crate) fn forming(&self) -> Result<Vec<Forming>, BadId> {
         let read = |shard: &Shard| {
             Ok(Forming {

@@ -1,4 +1,4 @@
-//! The metrics ports of a dev cluster, which has them unless it is told otherwise.
+//! The metrics ports of a dev cluster. Metrics are on by default.
 
 use super::layout::Layout;
 use super::{HOST, ports};
@@ -8,7 +8,8 @@ use crate::output::{self, Ended};
 /// The default distance from a server's port to its metrics port.
 const OFFSET: u16 = 20_000;
 
-/// The ports that `--metrics-port` asks for, or the default ones. Default ports that are taken do not stop the cluster.
+/// Returns the metrics ports starting at `asked`, or the default ones. If a default port is unavailable,
+/// metrics are disabled instead of failing the start.
 pub(super) fn choose(layout: &Layout, asked: Option<u16>) -> Result<MetricsPorts, Ended> {
     let base = layout.port;
     let servers: Vec<u16> = layout.node_ports().chain(layout.meta_servers().map(|(_, port)| port)).collect();
@@ -37,7 +38,7 @@ pub(super) fn choose(layout: &Layout, asked: Option<u16>) -> Result<MetricsPorts
     }
 }
 
-/// Prints where the metrics are.
+/// Prints the metrics URL and ports.
 pub(super) fn say(layout: &Layout, metrics: &MetricsPorts) {
     output::verbatim(match metrics.first {
         0 => "  metrics: off; choose free ports with --metrics-port".to_owned(),

@@ -1,8 +1,9 @@
-//! `capstan dev`: a whole cluster on this machine, each server a real process with a folder of its own.
+//! `capstan dev`: runs a whole cluster on this machine, each server as a real process with its own directory.
 //!
-//! A second start on the same folder is the same cluster: what it consists of stands in `dev.json`, the rest in the
-//! folders of the servers. Ctrl-C and SIGTERM stop the data nodes first, then the meta servers; a second one kills.
-//! [`layout`] says what there is, [`form`] which request comes next, [`keeper`] keeps the processes.
+//! Starting again in the same directory resumes the same cluster: its layout is in `dev.json`, and the rest
+//! is in the servers' directories. Ctrl-C and SIGTERM stop the data nodes and then the meta servers; a second
+//! signal kills them. [`layout`] describes the cluster, [`form`] picks the next request, and [`keeper`] keeps
+//! the processes running.
 
 mod failovers;
 mod form;
@@ -24,18 +25,17 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-/// Where every server listens.
+/// The address on which every server listens.
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// How long one question to the meta group may take while the cluster forms.
+/// The timeout for one request to the meta group.
 const ASK_LIMIT: Duration = Duration::from_secs(3);
-/// The pause between two looks at the cluster.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A cluster that has not formed by then says what it waits for, and goes on.
+/// If the cluster has not formed after this long, what it is waiting for is printed once.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
-/// How often the same request may be refused before the start fails.
+/// The start fails after this many refusals without a successful request in between.
 const REFUSALS_MAX: u32 = 20;
 
-/// Runs the cluster until it is told to stop.
+/// Runs the cluster until a signal stops it.
 pub(crate) fn run(args: DevArgs) -> Ended {
     let start = || {
         let cluster = Cluster::prepare(&args)?;
@@ -52,18 +52,18 @@ struct Cluster {
     layout: Layout,
     metrics: MetricsPorts,
     trace_serving: bool,
-    /// Of every server; empty without `--tls`.
+    /// The TLS flags of every server; empty without `--tls`.
     tls: TlsArgs,
 }
 
 impl Cluster {
-    /// Takes the folder, and makes or reads the layout.
+    /// Locks the directory, and loads or creates the layout.
     fn prepare(args: &DevArgs) -> Result<Self, Ended> {
         let env = Env::real();
         let wish = Wish { port: args.port, shards: args.shards, replicas: args.replicas, meta: args.meta };
         let failed = |why: io::Error| Ended::refused(format!("{}: {why}", args.dir.display()));
         if !args.dir.exists() {
-            // Refused before a folder is made.
+            // Validate the flags before creating the directory.
             Layout::found(&env, wish).map_err(Ended::usage)?;
         }
         let mut keeper = Keeper::take(env.clone(), &args.dir, Extent::Cluster)?;
@@ -80,7 +80,7 @@ impl Cluster {
         }
         let cluster = Self { keeper, layout, metrics, tls, trace_serving: args.trace_serving };
         if known.is_none() {
-            // A folder is not tied to ports that it never had.
+            // Check the ports before saving the layout, so that the directory is not tied to unusable ports.
             keeper::free_ports(HOST, &cluster.servers())?;
             cluster.layout.save(&env, &cluster.keeper.dir).map_err(failed)?;
         }
@@ -121,7 +121,7 @@ impl Cluster {
         Ok(Client::new(self.keeper.env.clone(), secret, self.layout.meta_addresses(), ASK_LIMIT))
     }
 
-    /// Brings the cluster to where its layout wants it, and says so.
+    /// Forms the cluster according to its layout, and reports when it is ready.
     async fn form(&self) -> Result<(), String> {
         let begin = self.keeper.env.clock.boot();
         let mut client = self.client().map_err(|ended| ended.why().to_owned())?;
@@ -157,7 +157,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sends what is to be sent until the cluster is formed, and returns the last look at it.
+    /// Sends requests until the cluster is formed, and returns the final view.
     async fn until_formed(&self, client: &mut Client, begin: Boot) -> Result<View, String> {
         let mut said_slow = false;
         let mut refusals = 0;
@@ -220,7 +220,8 @@ impl Cluster {
     }
 }
 
-/// Says which shards came back empty, because no copy of them had lived on. That may have happened before the first look at the cluster.
+/// Prints the shards that restarted empty since `since_ms` because no copy survived. It reads the history,
+/// because that may have happened before the first poll.
 async fn say_losses(client: &mut Client, since_ms: u64) {
     let request = v1::HistoryRequest { linearizable: true, ..v1::HistoryRequest::default() };
     match client.history(request).await {
@@ -236,7 +237,7 @@ async fn say_losses(client: &mut Client, since_ms: u64) {
     }
 }
 
-/// `7000-7002`, or `7000`.
+/// Formats consecutive ports, as in `7000-7002` or `7000`.
 fn ports(ports: impl Iterator<Item = u16>) -> String {
     let ports: Vec<u16> = ports.collect();
     match (ports.first(), ports.last()) {

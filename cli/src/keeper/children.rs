@@ -1,9 +1,11 @@
-//! The servers of a keeper: started, watched, started again with a growing pause, stopped in order.
+//! Runs the keeper's child servers: starts them, restarts them with backoff, and stops them in order.
 //!
-//! Each child has its own session (a Ctrl-C at the terminal reaches the keeper alone, which stops the others in order) and
-//! is killed by the kernel when the keeper ends in whatever way; the child arranges both itself before anything else, see
-//! `servers::die_with`. A data node is a supervisor, which says on its standard output which process serves at the moment; its
-//! workers end with it. A meta server says there whenever a program begins in it.
+//! Each child has its own session, so Ctrl-C at the terminal reaches only the keeper, which then stops the
+//! children in order. The kernel kills a child when the keeper exits for any reason. The child sets up both
+//! at startup, in `servers::die_with`.
+//!
+//! A data node's child process is its supervisor, which prints the PID of each worker to stdout. Workers exit
+//! with their supervisor. A meta server prints a line when it starts and each time it re-executes.
 
 use super::process::{self, Process};
 use crate::output::{self, Code};
@@ -21,21 +23,23 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::sync::{Notify, watch};
 
-/// The first pause before a child is started again; it doubles up to the last.
+/// Initial delay before a child is restarted. It doubles up to `BACKOFF_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The last for a data node that refuses its data: each try is a line of the history.
+/// Maximum restart delay for a data node that refuses to load its data. Each try adds an entry to the
+/// history.
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// A child that lived this long is well: its next pause is the first again.
+/// A child that has run this long counts as healthy, which resets its backoff.
 const WELL_AFTER: Duration = Duration::from_secs(10);
-/// A child that does not end within this after it was told to is killed.
+/// A child that has not exited this long after the stop signal is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
-/// The same for a data node that hands over: it may wait a minute for its replica's copy, then hold its clients.
+/// Stop timeout for a data node that hands over. It may wait a minute for its replica to sync, and then pause
+/// its clients.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(80);
-/// A child that ends this often in a row before it was ever well makes the start fail.
+/// Startup fails if a child exits this many times in a row without ever having been healthy.
 const FAILURES_MAX: u32 = 5;
 
-/// What a child does for the cluster; data nodes are stopped before meta servers.
+/// The kind of server that a child runs. Data nodes are stopped before meta servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Node,
@@ -51,18 +55,18 @@ impl Kind {
     }
 }
 
-/// How far the cluster is to go on.
+/// The keeper's lifecycle phase, which determines the servers that should be running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
-    /// A child that does not come up is an error; later it is a fault that passes.
+    /// A child that fails to start is an error. In later phases it is treated as a transient fault.
     Forming,
     Running,
-    /// Data nodes end once others have taken over.
+    /// Data nodes exit after handing over to their replicas.
     HandOver,
-    /// They end at once: the whole cluster stops, and none is to look for a successor.
+    /// Data nodes exit without handing over, because the whole cluster is stopping.
     StopNodes,
     StopAll,
-    /// No more patience.
+    /// Children that are still running are killed.
     KillAll,
 }
 
@@ -79,27 +83,29 @@ impl Phase {
 #[derive(Debug, Clone)]
 pub(crate) struct Server {
     pub(crate) kind: Kind,
-    /// For people and for the name of its log.
+    /// The name used in messages and for the log file.
     pub(crate) name: String,
     pub(crate) port: u16,
     /// Its metrics port, if that is on the same address.
     pub(crate) metrics_port: Option<u16>,
     pub(crate) args: Vec<String>,
-    /// Added to its environment, which other users cannot read as they can its arguments.
+    /// Extra environment variables. Unlike arguments, they are not visible to other users.
     pub(crate) variables: Vec<(String, String)>,
     pub(crate) log: PathBuf,
-    /// It is a data node that has run before: if it refuses to start, the others go on.
+    /// Whether this is a data node that has run before. If it refuses to start, the other servers keep
+    /// running.
     pub(crate) has_data: bool,
 }
 
-/// Which processes run: `DIR/pids` has those that serve, `DIR/supervisors` those that start the data nodes' ones.
+/// State shared by the tasks that run the children. `DIR/pids` lists workers and meta servers, and
+/// `DIR/supervisors` lists the data nodes' supervisors.
 pub(super) struct Family {
     env: Env,
     serving: Pids,
     supervisors: Pids,
-    /// A meta server goes on as the program that now lies at this one's path: so that one can be run.
+    /// Notified when a meta server has re-executed, which shows that the installed binary can run.
     pub(super) renewed: Notify,
-    /// A data node has reported that it loads its data.
+    /// Notified when a data node reports that it is loading its data.
     pub(super) loading: Notify,
     /// One report for each data node that did not stop cleanly.
     pub(super) failed_stops: RefCell<Vec<String>>,
@@ -118,7 +124,8 @@ impl Family {
         })
     }
 
-    /// The process of a server, if this very process started it while it was another program. Asked before a list is written.
+    /// Returns the server's process if this process started it before re-executing. Must be called before the
+    /// PID files are rewritten.
     pub(super) fn inherit(&self, server: &Server) -> Option<Process> {
         let list = self.of(server.kind);
         let process = Process::inherit(list.written(server.port)?)?;
@@ -127,7 +134,7 @@ impl Family {
         Some(process)
     }
 
-    /// The list in which a child itself stands.
+    /// Returns the PID file that lists direct children of this kind.
     fn of(&self, kind: Kind) -> &Pids {
         match kind {
             Kind::Node => &self.supervisors,
@@ -136,7 +143,7 @@ impl Family {
     }
 }
 
-/// `PORT PID` of each process of a kind, replaced in one step at each change.
+/// A file with one `PORT PID` line per process, replaced atomically on each change.
 struct Pids {
     env: Env,
     path: PathBuf,
@@ -148,7 +155,7 @@ impl Pids {
         Self { env: env.clone(), path, running: RefCell::default() }
     }
 
-    /// What the file says of a port.
+    /// Reads the PID recorded for `port` from the file.
     fn written(&self, port: u16) -> Option<Pid> {
         let text = std::fs::read_to_string(&self.path).ok()?;
         text.lines().find_map(|line| line.strip_prefix(&format!("{port} "))).and_then(process::number)
@@ -167,7 +174,8 @@ impl Pids {
     }
 }
 
-/// Runs a server until the phase ends it. An error: it never came up.
+/// Runs and restarts a server until the phase stops it. Fails if the server never comes up while the cluster
+/// is forming.
 pub(super) async fn keep(
     server: Server,
     mut inherited: Option<Process>,
@@ -212,7 +220,7 @@ pub(super) async fn keep(
     Ok(())
 }
 
-/// One process of a server. How it ended by itself, or nothing: it was stopped.
+/// Runs one process of a server. Returns its exit status, or `None` if the keeper stopped it.
 async fn live(
     server: &Server,
     inherited: Option<Process>,
@@ -223,17 +231,18 @@ async fn live(
     let mut process = inherited.map_or_else(|| spawn(server), Ok)?;
     family.of(server.kind).set(server.port, Some(process.pid));
     let listening = listen(process.said.take(), server.port, programs, family);
-    // Only the child has the other end of its pipe.
+    // Only the child holds the write end of the pipe, so reading ends when the child exits.
     let (ended, ()) = tokio::join!(until_end(server, &process, family, phase), listening);
     family.serving.set(server.port, None);
     family.supervisors.set(server.port, None);
     ended
 }
 
-/// The longest line that a child says.
+/// Maximum length of a line on a child's stdout.
 const LINE_MAX: u64 = 64;
 
-/// Hears what a child says, in which so many programs have begun, until it ends.
+/// Handles the reports on a child's stdout until it closes. `programs` counts the starts of a binary already
+/// seen in that process.
 async fn listen(said: Option<pipe::Receiver>, port: u16, mut programs: u64, family: &Family) {
     let Some(mut said) = said.map(BufReader::new) else { return };
     let mut line = String::new();
@@ -291,7 +300,7 @@ async fn until_end(
     if !gone {
         tracing::warn!(server = server.name, "the server did not stop in time: killing it");
         if let Some(worker) = process.child() {
-            // One that does not move would not notice the end of its supervisor either.
+            // A stuck worker would not notice that its supervisor has exited.
             let _ = kill_process(worker, Signal::KILL);
         }
         process.signal(Signal::KILL);
@@ -300,7 +309,7 @@ async fn until_end(
     Ok(None)
 }
 
-/// Returns when a server of this kind is to end.
+/// Waits until the phase requires servers of this kind to stop.
 async fn stopped(phase: &mut watch::Receiver<Phase>, kind: Kind) {
     while !phase.borrow_and_update().ends(kind) {
         if phase.changed().await.is_err() {
@@ -309,7 +318,7 @@ async fn stopped(phase: &mut watch::Receiver<Phase>, kind: Kind) {
     }
 }
 
-/// The last lines of a log.
+/// Returns the last lines of a log file, indented.
 fn tail(path: &Path) -> String {
     const LINES: usize = 8;
     let text = std::fs::read(path).unwrap_or_default();

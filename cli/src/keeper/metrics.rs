@@ -1,6 +1,7 @@
-//! The metrics ports of a keeper's servers. They are laid out like the servers' own ports, from another first port.
+//! The metrics ports of a keeper's servers. They have the same layout as the servers' own ports, from a
+//! different base.
 //!
-//! Servers are told by variables, which a release without metrics ignores.
+//! The ports are passed in environment variables, which a release without metrics ignores.
 
 use super::Server;
 use capstan_node::config::Key;
@@ -9,19 +10,20 @@ use capstan_node::config::Key;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MetricsPorts {
     pub(crate) base: u16,
-    /// The metrics port of the server on `base`; 0 if there are none.
+    /// The metrics port of the server on port `base`, or 0 if metrics are disabled.
     pub(crate) first: u16,
     /// `metrics-bind`, or empty.
     pub(crate) bind: String,
 }
 
 impl MetricsPorts {
-    /// The metrics port of the server on this port; 0 if it has none.
+    /// Returns the metrics port of the server on `port`, or 0 if it has none.
     pub(crate) fn of(&self, port: u16) -> u16 {
         if self.first == 0 { 0 } else { self.first.checked_add(port - self.base).unwrap_or(0) }
     }
 
-    /// Refuses ports that do not exist, or that the servers need for themselves.
+    /// Checks that the metrics ports are in range and do not collide with the servers' `ports` or their peer
+    /// ports.
     pub(crate) fn check(&self, ports: &[u16]) -> Result<(), String> {
         let is_taken = |wanted: u16| {
             ports.iter().any(|port| *port == wanted || port.checked_add(super::PEER_OFFSET) == Some(wanted))
@@ -37,7 +39,7 @@ impl MetricsPorts {
         }
     }
 
-    /// Tells a server its metrics port.
+    /// Adds the metrics port and bind address to the server's environment.
     pub(crate) fn assign(&self, mut server: Server) -> Server {
         let port = self.of(server.port);
         server.metrics_port = (port != 0 && self.bind.is_empty()).then_some(port);

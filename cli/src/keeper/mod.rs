@@ -1,7 +1,8 @@
-//! Several servers under one process, in one folder: what `capstan dev` and `capstan machine` have in common.
+//! Runs several servers as children of one process, under one directory. Shared by `capstan dev` and
+//! `capstan machine`.
 //!
-//! It takes the folder, keeps the servers running ([`children`]) while its caller forms the cluster and ever after, and stops
-//! them in order: data nodes first, then meta servers. A second signal kills.
+//! The keeper locks the directory and keeps the servers running ([`children`]), both while its caller forms
+//! the cluster and afterwards. It stops data nodes first and meta servers last. A second signal kills them.
 
 mod children;
 mod metrics;
@@ -25,17 +26,17 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, LocalSet};
 
-/// Meta servers listen this far above the first data node.
+/// The distance from the first data node's port to the first meta server's port.
 pub(crate) const META_OFFSET: u16 = 50;
-/// Peers connect this far above a data node's port.
+/// The distance from a data node's client port to its peer port.
 pub(crate) const PEER_OFFSET: u16 = 10_000;
 
-/// How much of a cluster the servers are.
+/// The part of a cluster that the keeper's servers make up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// All of it: when they stop there is nobody to hand over to.
+    /// The whole cluster. When the servers stop, there is no node to fail over to.
     Cluster,
-    /// One machine: the cluster goes on without them, and is upgraded around them.
+    /// One machine. The cluster keeps running when these servers stop or are upgraded.
     Machine,
 }
 
@@ -48,7 +49,7 @@ impl Extent {
     }
 }
 
-/// Who has the folder.
+/// Holds the lock on the directory and runs the servers in it.
 pub(crate) struct Keeper {
     pub(crate) env: Env,
     pub(crate) dir: PathBuf,
@@ -57,7 +58,7 @@ pub(crate) struct Keeper {
 }
 
 impl Server {
-    /// The same data node with its port for TLS instead of plain text.
+    /// Changes a data node to serve TLS instead of plain text on its port.
     pub(crate) fn tls_only(mut self) -> Self {
         self.args.iter_mut().filter(|arg| *arg == "--port").for_each(|arg| *arg = "--tls-port".to_owned());
         self.args.push("--port=0".to_owned());
@@ -66,7 +67,7 @@ impl Server {
 }
 
 impl Keeper {
-    /// Makes the folder if it is not there, and takes it.
+    /// Creates the directory if needed, and locks it.
     pub(crate) fn take(env: Env, dir: &Path, extent: Extent) -> Result<Self, Ended> {
         let (shown, verb) = (dir.display(), extent.verb());
         let failed = |why: io::Error| match why.kind() {
@@ -81,7 +82,7 @@ impl Keeper {
         Ok(Self { env, dir, extent, _lock })
     }
 
-    /// A server with a folder and a log of this name, and with these flags besides.
+    /// Describes a server whose directory and log file are named after `name`, with additional `flags`.
     pub(crate) fn server(&self, kind: Kind, name: String, port: u16, flags: Vec<String>) -> Server {
         let dir = self.dir.join(&name).display().to_string();
         let fixed = [kind.verb(), "--port", &port.to_string(), "--dir", &dir].map(str::to_owned);
@@ -91,8 +92,8 @@ impl Keeper {
         Server { kind, name, port, metrics_port: None, args, variables: Vec::new(), log, has_data }
     }
 
-    /// Runs the servers, which listen on `host`, until it is told to stop; or until `form` fails. `report` runs from the end of
-    /// `form` until the servers begin to stop.
+    /// Runs `servers`, which listen on `host`, until a signal arrives, `form` fails or a server fails
+    /// permanently. `report` runs from the end of `form` until the servers begin to stop.
     pub(crate) fn run(
         &self,
         host: IpAddr,
@@ -100,7 +101,8 @@ impl Keeper {
         form: impl Future<Output = Result<(), String>>,
         report: impl Future<Output = Infallible>,
     ) -> Ended {
-        // One thread: the kernel ties "dies with its parent" to the thread that started the child.
+        // Use one thread, because the kernel sends the parent-death signal when the thread that started the
+        // child exits.
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(why) => return Ended::refused(format!("the runtime cannot be started: {why}")),
@@ -151,7 +153,7 @@ impl Keeper {
                 Some(result) = metas.join_next() => if let Some(why) = gave_up(result) { break failed(why) },
                 never = &mut report, if !forming => match never {},
                 () = family.loading.notified(), if forming => notify::loading(),
-                // The children go on, and the program that follows inherits them (decision 0020).
+                // Re-execute for an upgrade. The children keep running, and the new program inherits them.
                 () = family.renewed.notified(), if self.extent == Extent::Machine => return Ok(Ended::Anew),
             }
         };
@@ -172,7 +174,8 @@ impl Keeper {
         while metas.join_next().await.is_some() {}
         output::line("stopped");
         let failed_stops = family.failed_stops.take();
-        // A node that is still starting may end by the signal itself.
+        // Ignore failed stops while forming: a node that is still starting may be killed by the stop signal
+        // itself.
         match ended == Ended::Well && !forming && !failed_stops.is_empty() {
             true => Err(Ended::refused(failed_stops.concat())),
             false => Ok(ended),
@@ -180,7 +183,8 @@ impl Keeper {
     }
 }
 
-/// Says which port is taken before anything starts; a server that finds out later can only end.
+/// Checks that all ports are free before any server starts, and lists those in use. A server that finds out
+/// later can only exit.
 pub(crate) fn free_ports(host: IpAddr, servers: &[Server]) -> Result<(), Ended> {
     let ports = servers.iter().flat_map(|Server { kind, name, port, metrics_port, .. }| {
         let peers = (*kind == Kind::Node).then(|| (port + PEER_OFFSET, format!("the peers of {name}")));
@@ -202,7 +206,7 @@ fn raise(phase: &watch::Sender<Phase>, to: Phase) {
     phase.send_modify(|phase| *phase = to.max(*phase));
 }
 
-/// Why a server was given up, if it was.
+/// Returns the error if a server's task has failed permanently.
 fn gave_up(result: Result<Result<(), String>, tokio::task::JoinError>) -> Option<String> {
     result.unwrap_or_else(|why| Err(why.to_string())).err()
 }

@@ -1,6 +1,7 @@
-//! One child process: started by this program, or by the one that this process ran before it.
+//! A child process, started by this process either before or after it re-executed.
 //!
-//! So a child is known by its number alone. That is safe: until its end has been asked for, the number is nobody else's.
+//! A child is therefore identified only by its PID. This is safe because a PID is not reused until the child
+//! has been reaped.
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
@@ -10,13 +11,14 @@ use std::process::{Command, ExitStatus, Stdio};
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The children that somebody will wait for. Any other child of process 1 is an orphan that the kernel has handed to it.
+/// The children that a task will wait for. Any other child of PID 1 is an orphan that the kernel has
+/// reparented.
 static OURS: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 
-/// A child whose end has not been asked for.
+/// A child process that has not been reaped yet.
 pub(super) struct Process {
     pub(super) pid: Pid,
-    /// Its standard output, if that can be read.
+    /// The child's stdout, if it could be opened.
     pub(super) said: Option<pipe::Receiver>,
 }
 
@@ -29,8 +31,8 @@ impl Process {
         Ok(Self { pid: Pid::from_child(&child), said })
     }
 
-    /// The process with this number, if it is a child of this one. Our end of its pipe was closed with the program that started
-    /// it; the kernel gives another.
+    /// Takes over the process `pid` if it is a child of this process. Our end of its stdout pipe was closed
+    /// on exec, so the pipe is reopened through `/proc`.
     pub(super) fn inherit(pid: Pid) -> Option<Self> {
         let said = || pipe::OpenOptions::new().open_receiver(format!("/proc/{pid}/fd/1")).ok();
         (parent_of(pid) == Some(getpid())).then(|| {
@@ -39,17 +41,17 @@ impl Process {
         })
     }
 
-    /// A child of this child: the worker of a supervisor.
+    /// Returns a child of this process, which for a supervisor is its worker.
     pub(super) fn child(&self) -> Option<Pid> {
         children_of(self.pid).next()
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        // It may have ended at this moment; then there is nothing to tell it.
+        // The process may have just exited, in which case the error does not matter.
         let _ = kill_process(self.pid, signal);
     }
 
-    /// Waits for its end. Can be given up and called again.
+    /// Waits for the process to exit, and reaps it. Cancel safe.
     pub(super) async fn ended(&self) -> io::Result<ExitStatus> {
         let mut some_child = signal(SignalKind::child())?;
         loop {
@@ -63,12 +65,13 @@ impl Process {
     }
 }
 
-/// In a container nobody else takes the worker of a killed supervisor off the process table.
+/// Reaps orphans when running as PID 1. In a container, no other process would reap the worker of a killed
+/// supervisor.
 fn reap_orphans() {
     if getpid().is_init() {
         let ours = OURS.lock();
         for orphan in children_of(getpid()).filter(|pid| !ours.contains(pid)) {
-            // One that still runs is met again when it ends.
+            // An orphan that is still running is reaped by a later call.
             let _ = waitpid(Some(orphan), WaitOptions::NOHANG);
         }
     }
@@ -80,7 +83,7 @@ fn children_of(parent: Pid) -> impl Iterator<Item = Pid> {
     all.filter(move |pid| parent_of(*pid) == Some(parent))
 }
 
-/// The number of a process, as it is written.
+/// Parses a positive PID.
 pub(super) fn number(text: &str) -> Option<Pid> {
     text.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
 }

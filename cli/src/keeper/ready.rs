@@ -1,4 +1,4 @@
-//! Asks a data node, as a client would, whether it serves the whole cluster and all commands.
+//! Readiness checks: polls data nodes as a client until the cluster is up and all commands are available.
 
 use crate::output;
 use capstan_io::tls::Connector;
@@ -19,14 +19,14 @@ const ANSWER_MAX: usize = 16 << 10;
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Returns when the node says `cluster_state:ok`, or answers with an error of its own: then it was given a password,
-/// and serves whoever knows it.
+/// Waits until the node reports `cluster_state:ok`. Also returns if the node requires a login or a different
+/// certificate, because its state cannot be checked then.
 pub(crate) async fn cluster_ok(at: SocketAddr, tls: Option<&Connector>) {
     until_told((at, tls), CLUSTER_INFO, b"cluster_state:ok").await;
 }
 
-/// Waits until these nodes of a new cluster are at the newest feature level, for at most [`LEVEL_LIMIT`].
-/// Not for a cluster that is being upgraded: its other processes may be upgraded much later.
+/// Waits until `nodes` are at the newest feature level, for at most [`LEVEL_TIMEOUT`]. Use it only for a new
+/// cluster: during an upgrade, the other processes may be upgraded much later.
 pub(crate) async fn newest_level(nodes: &[SocketAddr], tls: Option<&Connector>) {
     let wanted = format!("capstan_feature_level:{}\r\n", Level::NEWEST);
     let all = async {
@@ -39,12 +39,12 @@ pub(crate) async fn newest_level(nodes: &[SocketAddr], tls: Option<&Connector>) 
     }
 }
 
-/// Asks until the answer contains `wanted`, or the node demands a login or another certificate.
+/// Polls until the reply contains `wanted`, or the node requires a login or a different certificate.
 async fn until_told((at, tls): (SocketAddr, Option<&Connector>), question: &[u8], wanted: &[u8]) {
     loop {
         match tokio::time::timeout(ANSWER_LIMIT, ask(at, tls, question)).await {
             Ok(Ok(answer)) if contains(&answer, wanted) || needs_login(&answer) => return,
-            // Clients may have another CA than servers.
+            // Client certificates may be issued by a different CA than server certificates.
             Ok(Err(error)) if tls.is_some() && error.kind() == io::ErrorKind::PermissionDenied => return,
             Ok(_) | Err(_) => {}
         }
@@ -52,12 +52,12 @@ async fn until_told((at, tls): (SocketAddr, Option<&Connector>), question: &[u8]
     }
 }
 
-/// The default user has a password, is off, or may not ask.
+/// Returns whether the default user has a password, is disabled, or may not run the command.
 fn needs_login(answer: &[u8]) -> bool {
     answer.starts_with(b"-NOAUTH") || answer.starts_with(b"-NOPERM")
 }
 
-/// The line that people and scripts wait for.
+/// Prints the "ready" line that users and scripts wait for.
 pub(crate) fn say(took: Duration) {
     let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
     output::line(format!("ready after {}", output::duration(took)));
@@ -81,7 +81,8 @@ async fn ask(at: SocketAddr, tls: Option<&Connector>, question: &[u8]) -> io::Re
     Ok(answer)
 }
 
-/// An error line, or a text whose last line is there.
+/// Returns whether enough of the reply has arrived: an error line, a complete text, or the `cluster_state`
+/// line.
 fn whole(answer: &[u8]) -> bool {
     let error = answer.starts_with(b"-") && answer.ends_with(b"\r\n");
     error

@@ -1,22 +1,21 @@
-//! Where the lines of a server's log wait for the thread that writes them.
+//! The queue between a server's logging threads and the thread that writes the log.
 //!
-//! Whoever has something to say waits for no reader, and no line is worth the process: a disk that is full, a reader that
-//! hangs or has gone cost lines and nothing else. They are counted, and the count is said once lines can be written again.
-//! What is said, and how it looks, is not decided here.
+//! Logging never waits for the reader and never fails the process. If the disk is full, or the reader stalls
+//! or goes away, lines are dropped. The number of dropped lines is logged once writing works again.
 
 use parking_lot::{Condvar, Mutex};
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// So many bytes of lines wait at most.
+/// Maximum bytes of queued lines. Further lines are dropped.
 const WAITING_MAX: usize = 1 << 20;
-/// Whoever ends the process waits no longer than this for what was said before.
+/// How long an exiting process waits for queued lines to be written.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// How often an idle writer wakes.
 const TICK: Duration = Duration::from_secs(5);
 
-/// The lines of a log.
+/// A bounded queue of log lines.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     state: Mutex<State>,
@@ -28,24 +27,25 @@ pub(crate) struct Lines {
 struct State {
     waiting: Vec<Vec<u8>>,
     bytes: usize,
-    /// The thread writes what it took.
+    /// Whether the writer thread is writing lines that it has taken from the queue.
     writing: bool,
-    /// So many lines nobody will ever read.
+    /// Total number of lines that were dropped or could not be written.
     lost: u64,
-    /// How many of them the log itself tells of.
+    /// The value of `lost` that was last logged.
     told: u64,
 }
 
 impl Lines {
-    /// Writes what is said, in its order, for ever. One call a line: several processes may share what is written to.
-    /// `tick` is called at least every [`TICK`], and may log.
+    /// Writes queued lines to `out` in order, forever. Each line is a separate write, because several
+    /// processes may share the output. `tick` is called at least every [`TICK`], and may log.
     pub(crate) fn write_to(&self, mut out: impl Write, tick: impl Fn()) {
         let mut flows = true;
         loop {
             tick();
             let (lines, lost) = self.next(flows);
             if let Some(lost) = lost {
-                // It stands behind the lines that were taken, which are older than those that did not fit.
+                // The warning is queued after the lines just taken, which are older than the lines that were
+                // dropped.
                 tracing::warn!(lost, "the log could not be written for a while: lines are missing here");
             }
             for line in lines {
@@ -55,7 +55,8 @@ impl Lines {
         }
     }
 
-    /// What waits, once something does; and how many lines were lost in all, if that is news and can be written.
+    /// Waits up to one tick for lines, and takes them. Also returns the total of lost lines if it has grown
+    /// and the last write succeeded.
     fn next(&self, flows: bool) -> (Vec<Vec<u8>>, Option<u64>) {
         let mut state = self.state.lock();
         state.writing = false;
@@ -72,10 +73,10 @@ impl Lines {
         (std::mem::take(&mut state.waiting), news.then_some(state.lost))
     }
 
-    /// A line that is to be written.
+    /// Queues a line, or drops it if the queue is full.
     pub(crate) fn say(&self, line: &[u8]) {
         let mut state = self.state.lock();
-        // Why the process ends is said in any case.
+        // A panic message is always queued.
         if state.bytes + line.len() > WAITING_MAX && !std::thread::panicking() {
             state.lost += 1;
         } else {
@@ -85,7 +86,7 @@ impl Lines {
         }
     }
 
-    /// Returns when everything that was said is written, or soon.
+    /// Waits until all queued lines are written, for at most `FLUSH_TIMEOUT`.
     pub(crate) fn settle(&self) {
         let mut state = self.state.lock();
         let waits = |state: &mut State| state.writing || !state.waiting.is_empty();
@@ -93,7 +94,7 @@ impl Lines {
     }
 }
 
-/// A line each time; it never fails.
+/// Each `write` queues one line and never fails.
 impl Write for &Lines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.say(line);

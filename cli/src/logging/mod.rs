@@ -1,7 +1,8 @@
-//! The log of a process: one line an event on stderr, quiet unless something is worth knowing; and what a panic does.
+//! Logging and the panic hook. Each event is one line on stderr.
 //!
-//! The lines of a server are written by a thread of their own ([`lines`]). A subcommand that asks and ends writes its few itself.
-//! Identical lines are rate-limited ([`repeats`]). A data node's level and format follow its settings.
+//! Servers write their log from a dedicated thread ([`lines`]), while admin subcommands write directly. A
+//! server's identical lines are rate-limited ([`repeats`]). A data node's level and format follow its
+//! settings.
 
 mod lines;
 mod repeats;
@@ -23,16 +24,17 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
-/// openraft names every unreachable peer at ERROR on every try; the servers say the same once, in their own words.
+/// openraft is off because it logs an ERROR for every try to reach an unreachable peer. The servers log that
+/// once themselves.
 const SERVER_FILTER: &str = "info,openraft=off,sled=warn,h2=warn,hyper=warn,tonic=warn,tower=warn";
 const ADMIN_FILTER: &str = "warn,openraft=off";
 
-/// What a server says, once it has a log.
+/// The log queue. Set only in servers.
 static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
 
 type Output = Box<dyn Layer<Registry> + Send + Sync>;
 
-/// What can change the log of a running server.
+/// Handles for reconfiguring the log of a running server.
 struct Controls {
     /// `--log`, if it is valid.
     directives: String,
@@ -42,7 +44,8 @@ struct Controls {
 
 static CONTROLS: OnceLock<Controls> = OnceLock::new();
 
-/// Starts logging and makes every panic that is not contained end the process.
+/// Starts logging. In a server, also installs a hook that aborts the process on any panic that is not
+/// contained.
 pub(crate) fn start(cli: &Cli) {
     let serves = cli.command.is_server();
     let default = if serves { SERVER_FILTER } else { ADMIN_FILTER };
@@ -59,7 +62,8 @@ pub(crate) fn start(cli: &Cli) {
     }
     let (output, output_handle) = reload::Layer::new(output(cli.log_format));
     let (filter, filter_handle) = reload::Layer::new(EnvFilter::new(format!("{default},{directives}")));
-    // A second start in one process (tests) keeps the first logger. Reloading fails only if the logger is gone.
+    // A second call in one process (in tests) keeps the first logger. Reloading fails only if the logger has
+    // been dropped.
     let _ = Registry::default().with(output).with(repeats).with(filter).try_init();
     let set_filter = Box::new(move |filter: EnvFilter| drop(filter_handle.reload(filter)));
     let _ = CONTROLS.set(Controls { directives, set_filter, output: output_handle });
@@ -100,7 +104,7 @@ pub(crate) fn configure(config: &Config) {
     }
 }
 
-/// Follows `CONFIG SET loglevel` from now on. Within a runtime.
+/// Spawns a task that applies `CONFIG SET loglevel`. Must be called within a runtime.
 pub(crate) fn follow_loglevel(core: Arc<NodeCore>) {
     let (mut changes, mut level) = (core.engine.config.watch(), core.engine.config.shown(Key::Loglevel));
     tokio::spawn(async move {
@@ -127,8 +131,8 @@ fn set_level(loglevel: &str) {
     set_filter(EnvFilter::new(format!("{SERVER_FILTER},{directives},{level}")));
 }
 
-/// Starts the thread that writes a server's lines. It has stderr for itself: whoever else writes there may take the lock that
-/// the standard library has for it, and must not wait for a reader that hangs.
+/// Spawns the thread that writes a server's log. It uses a duplicate of stderr, so that a stalled reader does
+/// not block other threads on the standard library's stderr lock.
 fn write_aside(repeats: Repeats) -> io::Result<Arc<Lines>> {
     let out = File::from(io::stderr().as_fd().try_clone_to_owned()?);
     let lines = Arc::new(Lines::default());
@@ -139,25 +143,26 @@ fn write_aside(repeats: Repeats) -> io::Result<Arc<Lines>> {
     Ok(lines)
 }
 
-/// Says why a process does not do what it was asked: behind its log, if it has one.
+/// Prints an error message to stderr. In a server, it is queued after the pending log lines.
 pub(crate) fn error(text: &str) {
     let text = format!("capstan: {text}\n");
     let text = if io::stderr().is_terminal() { output::within(&text, output::WIDTH) } else { text };
     match LINES.get() {
         Some(lines) => lines.say(text.as_bytes()),
-        // Nobody is left to be told of a failure.
+        // There is nowhere left to report a write failure.
         None => drop(io::stderr().write_all(text.as_bytes())),
     }
 }
 
-/// Before the process ends: what was said is written, if that can be done soon.
+/// Waits briefly for queued log lines to be written. Call it before the process exits.
 pub(crate) fn end() {
     if let Some(lines) = LINES.get() {
         lines.settle();
     }
 }
 
-/// A server that panicked is in a state that nobody foresaw: it says where, and ends (I12).
+/// Logs the panic and aborts, because the server's state can no longer be trusted. A contained panic is only
+/// logged (I12).
 fn on_panic(panic: &std::panic::PanicHookInfo<'_>) {
     let text = panic.payload_as_str().unwrap_or("no text");
     let place = panic.location().map(ToString::to_string).unwrap_or_default();

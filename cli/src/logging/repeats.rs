@@ -1,4 +1,5 @@
-//! Rate-limits identical log lines: the first few in a window are written, the others are counted and summed up in one line.
+//! Rate-limits identical log lines. The first few in a window are written, and the rest are counted and
+//! summarized in one line.
 
 use capstan_proto::env::{Boot, Clock};
 use parking_lot::Mutex;
@@ -11,20 +12,20 @@ use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
-/// So many identical lines are written in one [`WINDOW`].
+/// Number of identical lines that are written per [`WINDOW`].
 const BURST: u64 = 5;
 const WINDOW: Duration = Duration::from_secs(30);
-/// So many different lines are counted at a time; further ones are all written.
+/// Maximum number of distinct lines tracked at once. Further lines are not rate-limited.
 const LINES_MAX: usize = 1024;
 
-/// The filter of repeated lines.
+/// A tracing layer that suppresses repeated lines.
 #[derive(Clone)]
 pub(super) struct Repeats {
     clock: Arc<dyn Clock>,
     counts: Arc<Mutex<Counts>>,
 }
 
-/// The lines of the open windows, by their hash.
+/// The count of each line in its current window, keyed by the line's hash.
 #[derive(Default)]
 struct Counts(HashMap<u64, Count>);
 
@@ -36,7 +37,7 @@ struct Count {
 }
 
 impl Counts {
-    /// Whether a line is written.
+    /// Counts a line, and returns whether it should be written.
     fn admit(&mut self, hash: u64, level: Level, message: String, now: Boot) -> bool {
         if self.0.len() >= LINES_MAX && !self.0.contains_key(&hash) {
             return true;
@@ -74,14 +75,14 @@ impl Repeats {
 impl<S: Subscriber> Layer<S> for Repeats {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let level = *event.metadata().level();
-        // Debug output was asked for, and is wanted in full.
+        // Debug output is enabled deliberately, so it is never suppressed.
         if level > Level::INFO {
             return true;
         }
         let (mut hasher, mut message) = (DefaultHasher::new(), String::new());
         event.metadata().callsite().hash(&mut hasher);
         event.record(&mut |field: &Field, value: &dyn Debug| {
-            // tracing hands over every value in this form.
+            // This visitor receives every value as `Debug`.
             let text = format!("{value:?}");
             text.hash(&mut hasher);
             if field.name() == "message" {

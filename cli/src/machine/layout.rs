@@ -1,7 +1,8 @@
-//! What runs where on a list of machines, and what one of them still waits for. Pure.
+//! Decides which servers run on which machine, and the next step in forming the cluster. Pure.
 //!
-//! Everything follows from the list, in whichever order it was written, so the machines agree without a word to each other.
-//! The shards are those that `capstan create` makes of the same nodes: each machine leads one, and has the copy of another.
+//! Everything is derived from the sorted list of machines, so the machines agree without communicating. The
+//! shards are the same as `capstan create` would make from these nodes: each machine has the primary of one
+//! shard and a replica of another.
 
 use crate::admin::formation::{Formation, Refusal};
 use crate::admin::plan::Step;
@@ -13,7 +14,7 @@ use capstan_proto::ids::ShardId;
 use capstan_proto::topology::NodeRow;
 use std::time::Duration;
 
-/// Data nodes on each machine, and so copies of each shard.
+/// Number of data nodes per machine, which is also the number of copies of each shard.
 const COPIES: usize = 2;
 
 /// The machines of a cluster, seen from one of them.
@@ -25,7 +26,7 @@ pub(super) struct Layout {
     pub(super) port: u16,
 }
 
-/// The list in the order that all machines agree on, if it can be a cluster.
+/// Sorts the machines into the order that all of them use. Fails if the list cannot form a cluster.
 pub(super) fn sorted(named: &[Host]) -> Result<Vec<Host>, String> {
     let mut machines = named.to_vec();
     machines.sort_unstable();
@@ -45,7 +46,8 @@ pub(super) fn sorted(named: &[Host]) -> Result<Vec<Host>, String> {
 }
 
 impl Layout {
-    /// The number of this machine, from 1. Its meta server founds the group under it.
+    /// Returns this machine's number, starting at 1. It is also its meta server's id when the group is
+    /// created.
     pub(super) fn number(&self) -> usize {
         self.machines.partition_point(|host| *host <= self.own)
     }
@@ -54,17 +56,18 @@ impl Layout {
         self.port + META_OFFSET
     }
 
-    /// Where the meta servers are reached, in the order of the machines.
+    /// Returns the addresses of the meta servers, in the order of the machines.
     pub(super) fn meta_addresses(&self) -> Vec<String> {
         self.machines.iter().map(|host| host.at(self.meta_port())).collect()
     }
 
-    /// The ports of each machine's data nodes.
+    /// Returns the ports of the data nodes, which are the same on every machine.
     pub(super) fn node_ports(&self) -> impl Iterator<Item = u16> + use<> {
         (self.port..).take(COPIES)
     }
 
-    /// This machine's next step towards a formed cluster. The first machine asks for everything, so that no two requests meet.
+    /// Returns this machine's next step in forming the cluster. Only the first machine proposes changes, so
+    /// that requests cannot conflict.
     pub(super) fn next(&self, view: &View, fresh: impl FnOnce() -> ShardId) -> Step {
         let all = self.machines.iter().flat_map(|host| self.node_ports().map(move |port| (host, port)));
         let found = all.map(|(host, port)| {
@@ -86,13 +89,14 @@ impl Layout {
                 Step::Await(format!("machine {} forms the cluster", self.machines[0]))
             }
             Ok(step) => step,
-            // Somebody has formed it otherwise, and it stays as he wants it.
+            // An operator has formed the cluster differently. Leave it as it is.
             Err(_) => Step::Formed,
         }
     }
 
-    /// The ports of this machine's nodes that are in a shard, once all are well; else what is missing. What was heard of them more than
-    /// `since` ago may have been said before this start.
+    /// Returns the ports of this machine's nodes that are in a shard, once all are registered and those in a
+    /// shard are in sync. Otherwise returns the reason for waiting. Heartbeats older than `since` are
+    /// ignored, because they may predate this start.
     pub(super) fn members(&self, view: &View, since: Duration) -> Result<Vec<u16>, String> {
         let speaks = |row: &&NodeRow| {
             view.reports.get(&row.id).is_some_and(|report| {
@@ -113,7 +117,7 @@ impl Layout {
     }
 }
 
-/// The nodes at an address: several, if a folder was lost.
+/// Returns the nodes registered at an address. There can be several if a data directory was lost.
 fn rows_at<'a>(view: &'a View, host: &Host, port: u16) -> impl Iterator<Item = &'a NodeRow> {
     view.topology.nodes.values().filter(move |row| row.addresses.port == port && host.is_in(&row.addresses))
 }

@@ -1,8 +1,10 @@
-//! `capstan machine`: one machine's part of a cluster, a meta server and two data nodes. The same command on three machines is
-//! a cluster that any one of them may leave (decision 0020).
+//! `capstan machine`: runs one machine's part of a cluster, a meta server and two data nodes. Running it on
+//! three machines gives a cluster that survives the loss of any one
+//! (`docs/internals/decisions/0020-one-command-a-machine.md`).
 //!
-//! [`own`] finds this machine in the list, [`layout`] says what runs where and what comes next, [`crate::keeper`] keeps the processes. A cluster is formed once: what
-//! its operators make of it later is never undone by a start.
+//! [`own`] finds this machine in the list, [`layout`] decides what runs where and the next step, and
+//! [`crate::keeper`] runs the processes. The cluster is formed only once, so a restart never undoes an
+//! operator's later changes.
 
 mod layout;
 mod own;
@@ -22,22 +24,21 @@ use layout::Layout;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-/// The file that says that this machine has seen its cluster formed.
+/// Name of the marker file that records that this machine has seen the cluster formed.
 const FORMED: &str = "formed";
-/// In the folder: where the group reaches its meta server.
+/// Name of the file that records the announced address of this machine's meta server.
 const ADDRESS: &str = "address";
-/// How long one question to the meta group may take.
+/// Timeout for one request to the meta group, or one readiness check of a data node.
 const ASK_LIMIT: Duration = Duration::from_secs(3);
-/// The pause between two looks at the cluster.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The same while an operator is waited for, who may never come.
+/// Poll interval while waiting for an operator, which may take indefinitely.
 const LOOK_IDLE_EVERY: Duration = Duration::from_secs(1);
-/// What is waited for is said so often.
+/// Interval between "still waiting" messages.
 const SAY_EVERY: Duration = Duration::from_secs(10);
-/// What only an operator can end, and so is said at once.
-const NO_SHARD: &str = "this machine's nodes are in no shard; `capstan add-node HOST:PORT` takes each in";
+/// A reason for waiting that only an operator can resolve, so it is printed immediately and only once.
+const NO_SHARD: &str = "this machine's nodes are in no shard; `capstan add-node HOST:PORT` adds each one";
 
-/// Runs this machine's servers until it is told to stop.
+/// Runs this machine's servers until a stop signal arrives.
 pub(crate) fn run(args: MachineArgs, settings: Settings) -> Ended {
     match Machine::prepare(args, settings) {
         Ok(machine) => {
@@ -47,7 +48,8 @@ pub(crate) fn run(args: MachineArgs, settings: Settings) -> Ended {
     }
 }
 
-/// Tells the data nodes where to listen, and to announce the entry of the list, by which the other machines find them.
+/// Adds the data nodes' bind address to `settings`, and makes the nodes announce this machine's entry in the
+/// list.
 fn add_addresses(settings: &mut Settings, own: &Host, listen: IpAddr) -> Result<(), Ended> {
     let bind = if listen == Ipv6Addr::UNSPECIFIED { "* -::*".to_owned() } else { listen.to_string() };
     settings.push((Key::Bind.row().name.to_owned(), bind));
@@ -72,20 +74,20 @@ struct Machine {
     /// The address that its servers listen on.
     listen: IpAddr,
     args: MachineArgs,
-    /// Of both data nodes.
+    /// The settings of both data nodes.
     settings: Settings,
     metrics: MetricsPorts,
-    /// Of the first data node. The second has the next one.
+    /// The admin port of the first data node. The second node uses the next port.
     admin_port: Option<u16>,
     secret: Secret,
-    /// Of the meta server, taken from the data nodes' settings.
+    /// The meta server's TLS flags, derived from the data nodes' settings.
     tls: TlsArgs,
-    /// That of the first data node. If it is `--port`, the nodes have no plain port.
+    /// The TLS port of the first data node. If it equals `--port`, the nodes have no plaintext port.
     tls_port: Option<u16>,
 }
 
 impl Machine {
-    /// Refuses what a server would refuse, before a folder is made; then takes the folder.
+    /// Validates the arguments and settings before anything is created, and then locks the directory.
     fn prepare(args: MachineArgs, mut settings: Settings) -> Result<Self, Ended> {
         let machines = layout::sorted(&args.machines).map_err(Ended::usage)?;
         let (own, listen) = own::wait(&machines, args.bind.as_ref())?;
@@ -134,8 +136,9 @@ impl Machine {
         Ok(machine)
     }
 
-    /// A machine may come back at another address. But if the host still has the old one and would no longer listen there, a
-    /// wrong `--bind` or `--port` is more likely than a move.
+    /// Records the meta server's address. A machine may come back at a new address. But if the host still has
+    /// the old address and would no longer listen on it, this fails: a wrong `--bind` or `--port` is more
+    /// likely than a move.
     fn record_address(&self) -> Result<(), String> {
         let Keeper { env, dir, .. } = &self.keeper;
         let (file, port) = (dir.join(ADDRESS), self.layout.meta_port());
@@ -163,7 +166,8 @@ impl Machine {
         let Self { keeper, layout, .. } = self;
         let peers: Vec<String> =
             (1..).zip(layout.meta_addresses()).map(|(id, at)| format!("{id}@{at}")).collect();
-        // Once it is a member, `--peers` founds nothing: it tells the meta server where the others are now.
+        // For an existing member, `--peers` does not create a group. It only gives the current addresses of
+        // the other servers.
         let mut flags = match self.args.join && !keeper.dir.join(FORMED).exists() {
             true => vec!["--join".to_owned()],
             false => vec![format!("--id={}", layout.number()), format!("--peers={}", peers.join(","))],
@@ -203,8 +207,8 @@ impl Machine {
         self.args.secret_file.as_ref().map(|path| format!("--secret-file={}", path.display()))
     }
 
-    /// Forms the cluster unless that was done, and says when this machine does its part. It waits for as long as that takes:
-    /// the others may be started tomorrow.
+    /// Forms the cluster if necessary, and prints a message when this machine is ready. There is no timeout,
+    /// because the other machines may be started much later.
     async fn come_up(&self) -> Result<(), String> {
         let (Keeper { env, dir, .. }, layout) = (&self.keeper, &self.layout);
         let (begin, meta) = (env.clock.boot(), layout.meta_addresses());
@@ -239,7 +243,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Looks at the cluster, and does the next thing. An error says what is still missing.
+    /// Polls the cluster and takes the next step. Returns `Ok` when this machine is ready, or else the reason
+    /// for waiting.
     async fn step(&self, client: &mut Client, begin: Boot) -> Result<(), String> {
         let Keeper { env, dir, .. } = &self.keeper;
         let since = env.clock.boot().since(begin);

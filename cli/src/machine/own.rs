@@ -1,7 +1,7 @@
-//! Which entry of the list this machine is, and which address its servers listen on.
+//! Determines which entry of the machine list is this machine, and which address its servers listen on.
 //!
-//! A machine that is listed by name listens on all addresses: its name may resolve late, to its previous address, or, on the
-//! machine itself, to loopback.
+//! A machine that is listed by name listens on all addresses, because its name may resolve late, to its
+//! previous address, or (on the machine itself) to loopback.
 
 use crate::args::Host;
 use crate::output::{self, Ended};
@@ -9,15 +9,15 @@ use capstan_proto::env::{Clock, RealClock};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, ToSocketAddrs};
 use std::time::Duration;
 
-/// How long this machine waits for a name of the list to resolve to it.
+/// How long to wait for a name in the list to resolve to this machine.
 const WAIT_LIMIT: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// What the decision needs to know about this host and its resolver.
+/// The facts about this host and its resolver that are needed to find its entry.
 struct Surroundings<'a> {
     /// In lower case.
     hostname: String,
-    /// The address that stands for all.
+    /// The wildcard address to listen on: `::` or `0.0.0.0`.
     wildcard: IpAddr,
     resolve: &'a dyn Fn(&str) -> Vec<IpAddr>,
     is_local: &'a dyn Fn(IpAddr) -> bool,
@@ -31,7 +31,8 @@ enum Unknown {
     Several,
 }
 
-/// This machine's entry, and the address to listen on. Waits while a name of the list may still come to resolve to it.
+/// Returns this machine's entry and the address to listen on. If no entry matches and the list has names,
+/// retries for up to `RESOLVE_TIMEOUT`.
 pub(super) fn wait(machines: &[Host], bind: Option<&Host>) -> Result<(Host, IpAddr), Ended> {
     let here = Surroundings {
         hostname: rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase(),
@@ -58,12 +59,12 @@ pub(super) fn wait(machines: &[Host], bind: Option<&Host>) -> Result<(Host, IpAd
     Err(Ended::usage(format!("{}. Or name its entry with --bind", Unknown::NotListed)))
 }
 
-/// Whether this host has an address.
+/// Returns whether `ip` is an address of this host.
 pub(super) fn is_local(ip: IpAddr) -> bool {
     TcpListener::bind((ip, 0)).is_ok()
 }
 
-/// `::` where one socket takes both families, else `0.0.0.0`.
+/// Returns `::` if dual-stack sockets are available, otherwise `0.0.0.0`.
 fn wildcard() -> IpAddr {
     let socket = TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0));
     match socket.is_ok_and(|socket| rustix::net::sockopt::ipv6_v6only(&socket) == Ok(false)) {
@@ -101,12 +102,13 @@ impl Surroundings<'_> {
             Some(bound) => {
                 by_address(&|ip| bound.contains(&ip)).or_else(|why| by_hostname().map_err(|_| why))
             }
-            // The host name first: after a restart another machine's name may still resolve to this one's new address.
+            // Try the host name first: after a restart, another machine's name may still resolve to this
+            // machine's new address.
             None => by_hostname().or_else(|_| by_address(self.is_local)),
         }
     }
 
-    /// `db-0` is the host name of `db-0.db`, and the other way round.
+    /// Returns whether `host` matches this machine's host name. `db-0` matches `db-0.db`, and vice versa.
     fn is_hostname(&self, host: &Host) -> bool {
         let Host::Name(name) = host else { return false };
         let (name, own) = (format!("{name}."), format!("{}.", self.hostname));
@@ -120,7 +122,8 @@ impl Surroundings<'_> {
         }
     }
 
-    /// This machine's loopback address if all machines have one: they share a host then, and so cannot all take the wildcard.
+    /// Returns this machine's loopback address if all machines resolve to loopback. They then share a host,
+    /// and cannot all bind the wildcard address.
     fn shared_loopback(&self, machines: &[Host], own: &Host) -> Option<IpAddr> {
         let loopback = |host: &Host| self.addresses(host).first().copied().filter(IpAddr::is_loopback);
         loopback(own).filter(|_| machines.iter().all(|host| loopback(host).is_some()))

@@ -1,7 +1,8 @@
-//! Has the meta group commit the deaths that this supervisor has seen (rule `death-needs-proof`), in the background, for as long as it takes.
+//! Reports worker exits to the meta group (rule `death-needs-proof`), in the background and with retries.
 //!
-//! Every meta server is asked at once, on a connection of its own: a promotion waits for this, and one of them leads. A death is
-//! idempotent by its token, so an answer that was lost costs a second question and nothing else.
+//! A report goes to all meta servers in parallel, each on its own connection, because a promotion waits for
+//! it and any of them may be the leader. The token makes a report idempotent, so a lost reply only costs a
+//! retry.
 
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Boot, Env};
@@ -13,66 +14,68 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// One question is waited for so long: above the leader's own limit for a proposal.
+/// Timeout for one request. It is longer than the leader's own timeout for a proposal.
 const ANSWER_LIMIT: Duration = Duration::from_secs(6);
-/// The pause between two rounds over the servers; it doubles up to the last.
+/// Initial delay between rounds of requests. It doubles up to `BACKOFF_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The registration of a life that ended while it asked is on its way for so long at most.
+/// How long the registration of an incarnation that exited while registering may still be in flight.
 const LATE_REGISTRATION: Duration = Duration::from_secs(10);
-/// The next worker is started no later than this behind the end of the last, whether the meta group has heard of it or not.
+/// Maximum time that the next worker's start waits for the meta group to confirm the previous worker's exit.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// Deaths that wait to be told. Each life supersedes those before it, so more say nothing new.
+/// Maximum number of pending reports. Each incarnation supersedes the earlier ones, so more would add no
+/// information.
 const OPEN_MAX: usize = 64;
 
-/// A worker that was seen to end.
+/// An observed exit of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Death {
     pub(crate) node: NodeId,
     pub(crate) token: SpawnToken,
-    /// Whether its life was known to be registered; if not, its registration may still be on its way.
+    /// Whether the incarnation is known to have registered. If not, its registration may still be in flight.
     pub(crate) registered: bool,
     /// How the process ended, for the history.
     pub(crate) exit: Option<v1::Exit>,
 }
 
 enum Order {
-    /// Whoever waits for it learns by the end of the channel that it is settled.
+    /// Report this exit. The sender is dropped when the report is finished, which wakes the waiting caller.
     Tell(Death, oneshot::Sender<()>),
-    /// A later life is registered: all before it are over by that.
+    /// A later incarnation has registered, which ends all earlier ones.
     Superseded,
-    /// Another group has adopted the node.
+    /// Another meta group, with these servers, has adopted the node.
     TurnTo(Vec<String>),
 }
 
-/// The deaths that are being told.
+/// Handle to the background task that reports exits.
 pub(crate) struct Deaths {
     orders: mpsc::Sender<Order>,
     task: JoinHandle<()>,
 }
 
 impl Deaths {
-    /// Begins, without anything to tell. Within a runtime.
+    /// Spawns the reporting task. Must be called within a runtime.
     pub(crate) fn start(env: Env, secret: Secret, servers: Vec<String>) -> Self {
         let (orders, received) = mpsc::channel(OPEN_MAX);
         let teller = Teller { env, secret, servers, open: VecDeque::new() };
         Self { orders, task: tokio::spawn(teller.run(received)) }
     }
 
-    /// Tells a death as soon as it can be told, and returns when the group knows of it, or has had the time to. To start a
-    /// process stops this one until the new one runs: on a busy machine, or with a disk that hangs, a failover would wait.
+    /// Queues a report, and waits up to `HEAD_START` for the meta group to confirm it. Spawning the next
+    /// worker blocks this process until the child runs, which on a busy machine or a hung disk would delay
+    /// the failover.
     pub(crate) async fn tell(&self, death: Death) {
         let (settled, known) = oneshot::channel();
         self.order(Order::Tell(death, settled));
         let _ = tokio::time::timeout(HEAD_START, known).await;
     }
 
-    /// A later life is registered.
+    /// Discards the pending reports, because a later incarnation has registered.
     pub(crate) fn superseded(&self) {
         self.order(Order::Superseded);
     }
 
-    /// These servers are told from now on.
+    /// Sends reports to `servers` from now on.
     pub(crate) fn turn_to(&self, servers: Vec<String>) {
         self.order(Order::TurnTo(servers));
     }
@@ -83,7 +86,8 @@ impl Deaths {
         }
     }
 
-    /// Waits until all is told, within a bound: the next start in the same folder proves the end as well.
+    /// Waits up to `within` for the pending reports. Giving up is safe, because the next start in the same
+    /// directory also proves the exit.
     pub(crate) async fn settled(self, within: Duration) {
         drop(self.orders);
         if tokio::time::timeout(within, self.task).await.is_err() {
@@ -97,17 +101,17 @@ impl Deaths {
 struct Open {
     death: Death,
     seen: Boot,
-    /// Closed with this.
+    /// Dropped with this report, which wakes the waiting caller.
     _settled: oneshot::Sender<()>,
 }
 
-/// What the group made of a death.
+/// The result of reporting an exit to the meta group.
 enum Word {
     Settled(String),
-    /// No life of that token is registered so far.
+    /// No incarnation with that token has registered yet.
     Unknown(String),
     Silent(String),
-    /// No connection to any server came about.
+    /// No server could be connected to.
     Unreachable(String),
 }
 
@@ -143,7 +147,8 @@ impl Teller {
                     self.open.pop_front();
                     continue;
                 }
-                // The supervisor is exiting, and no election will bring an answer soon.
+                // The supervisor is exiting and no server is reachable, so waiting for an election would not
+                // help.
                 Word::Unreachable(why) if orders.is_closed() => {
                     if death.registered {
                         tracing::warn!(
@@ -180,7 +185,7 @@ impl Teller {
         }
     }
 
-    /// Asks every server at once; the first that can answer for the group counts.
+    /// Sends the report to all servers in parallel, and returns the first answer on behalf of the group.
     async fn ask(&self, death: &Death) -> Word {
         let mut asked = JoinSet::new();
         for server in &self.servers {
@@ -192,7 +197,7 @@ impl Teller {
             reached |= !matches!(answer, Ok(Answer::Unreachable(_)));
             match answer {
                 Ok(Answer::Word(word)) => return word,
-                // The list may be older than the group.
+                // The leader may be missing from our list, which can be out of date.
                 Ok(Answer::Leader(leader)) if !self.servers.contains(&leader) && elsewhere.is_none() => {
                     asked.spawn(one(self.env.clone(), self.secret.clone(), leader.clone(), *death));
                     elsewhere = Some(leader);
@@ -259,7 +264,7 @@ mod tests {
         }
         drop(received.recv().await.expect("it is to be told"));
         assert!(tokio::time::timeout(HEAD_START / 4, telling).await.is_ok(), "it is settled");
-        // Nobody answers.
+        // No server answers.
         let in_vain = tokio::time::timeout(50 * HEAD_START, deaths.tell(death)).await;
         assert!(in_vain.is_ok() && received.recv().await.is_some());
     }

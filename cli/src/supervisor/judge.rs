@@ -1,7 +1,8 @@
-//! What follows from the end of a worker: is it a death to be told, does another one start, and when. Pure.
+//! Decides, after a worker's exit, whether to report it and whether and when to start another worker. Pure.
 //!
-//! The intuition: a worker that ends by itself is started again, whatever its exit code, unless it has said that it was told to
-//! end, or has refused to begin. A refusal (a folder in use, a node that lives elsewhere) would only be repeated.
+//! A worker that exits on its own is restarted regardless of its exit code, unless it reported that it was
+//! asked to stop, or it refused to start. A refusal (the directory is in use, or the node is running
+//! elsewhere) would only repeat.
 
 use super::deaths::Death;
 use crate::output::Ended;
@@ -10,18 +11,18 @@ use capstan_proto::ids::{NodeId, SpawnToken};
 use capstan_proto::rpc::v1::Exit;
 use std::time::Duration;
 
-/// A worker that lived shorter has died young.
+/// A worker that has run at least this long resets the restart backoff.
 const YOUNG: Duration = Duration::from_secs(10);
-/// The pause after the second young death; it doubles up to the last one. After the first there is none.
+/// Restart delay after the second early exit. It doubles up to `BACKOFF_MAX`. The first restart is immediate.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum How {
-    /// It exited.
+    /// The process exited with this code.
     Code(u8),
-    /// It was killed, or has aborted.
+    /// The process was killed by this signal, or aborted.
     Signal(i32),
 }
 
@@ -34,25 +35,25 @@ impl std::fmt::Display for How {
     }
 }
 
-/// What the supervisor was told by a signal.
+/// The kind of stop that a signal requests from the supervisor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Told {
-    /// SIGINT: stop, without anybody taking over. A whole cluster is stopped so.
+    /// SIGINT: stop without a failover. This is how a whole cluster is stopped.
     Stop,
     /// SIGTERM: hand over first.
     HandOver,
 }
 
-/// What a worker has said in its life.
+/// Everything that a worker has reported to its supervisor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Heard {
-    /// The node whose life it is; from then on it may be registered.
+    /// The worker's node id. Once it is reported, the incarnation may have registered.
     pub(super) node: Option<NodeId>,
     pub(super) registered: bool,
     pub(super) ending: bool,
-    /// It ended for the program that now lies at this one's path.
+    /// The worker exited so that the supervisor re-executes the installed binary.
     pub(super) anew: bool,
-    /// It was no shard's primary when it stopped.
+    /// The node was not a primary when it stopped.
     pub(super) not_primary: bool,
 }
 
@@ -69,7 +70,7 @@ impl Heard {
     }
 }
 
-/// A life that is over.
+/// What is known about a worker that has exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct End {
     pub(super) how: How,
@@ -78,14 +79,14 @@ pub(super) struct End {
     pub(super) lived: Duration,
 }
 
-/// Whether workers follow each other.
+/// Whether a worker is restarted after it exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Respawn {
     Yes,
     Never,
 }
 
-/// What comes next.
+/// What the supervisor does after a worker's exit.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
     Start { after: Duration },
@@ -93,12 +94,14 @@ pub(super) enum Next {
 }
 
 impl End {
-    /// It ended in order before it was anybody: another try would end the same way.
+    /// Returns whether the worker exited with an error code before registering. A restart would fail in the
+    /// same way.
     fn refused(&self) -> bool {
         matches!(self.how, How::Code(1..)) && !self.heard.registered
     }
 
-    /// The death that the meta group should hear of. Not that of a primary after SIGINT: the group would fail over.
+    /// Returns the exit to report to the meta group, if any. A primary's exit after SIGINT is not reported,
+    /// because the group would fail over.
     pub(super) fn death(&self, token: SpawnToken) -> Option<Death> {
         let is_replica = self.heard.registered && self.heard.not_primary;
         if self.refused() || self.told == Some(Told::Stop) && !is_replica {
@@ -111,18 +114,19 @@ impl End {
         self.heard.node.map(|node| Death { node, token, registered: self.heard.registered, exit })
     }
 
-    /// The supervisor's own end, if it ends with this life. Why was said by the worker itself.
+    /// Returns the supervisor's own result if it exits with this worker. A worker that exits with an error
+    /// code has already printed the reason.
     fn last_word(&self) -> Ended {
         match self.how {
             How::Code(0) => Ended::Well,
             How::Code(code) => Ended::Said { code },
-            // Told to stop, and did not survive it.
+            // The worker was killed by a signal, for example while stopping.
             How::Signal(signal) => Ended::refused(format!("the worker was killed by signal {signal}")),
         }
     }
 }
 
-/// How long to wait before the next start.
+/// The backoff between worker restarts.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     pause: Duration,
@@ -139,7 +143,7 @@ impl Pace {
         Next::Start { after: self.after(end.lived) }
     }
 
-    /// The pause after a life of this length.
+    /// Returns the delay before restarting a worker that ran for `uptime`, and advances the backoff.
     pub(super) fn after(&mut self, lived: Duration) -> Duration {
         if lived >= YOUNG {
             self.pause = Duration::ZERO;
@@ -200,7 +204,8 @@ mod tests {
             let refused = End { how: How::Code(code), heard: asked, ..KILLED };
             assert_eq!((next(refused), refused.death(TOKEN)), (Next::Finish(Ended::Said { code }), None));
         }
-        // What ends a registered life, a later life elsewhere for instance, is for the next life to find out.
+        // A registered worker is restarted. The next one discovers any lasting cause, such as a newer
+        // incarnation elsewhere.
         assert_eq!(next(End { how: How::Code(1), ..KILLED }), AT_ONCE);
     }
 

@@ -1,9 +1,12 @@
-//! The supervisor of a data node: the process that starts the one that serves, and knows for certain when it has ended.
+//! The supervisor of a data node: starts the worker, and knows for certain when it has exited.
 //!
-//! Small, and single-threaded but for its log, so that it outlives what the worker does not. It draws a token for each life,
-//! starts the worker as its child, and learns its end from the kernel; then [`deaths`] has the meta group commit that end, and
-//! the next worker starts. [`judge`] decides what follows from an end. SIGTERM and SIGINT are passed on ([`signals`]); after
-//! SIGINT the exit of a primary is not reported, so that a cluster that is stopped as a whole does not fail over on its way down.
+//! The supervisor is small and, apart from its log, single-threaded, so that it survives failures that kill
+//! the worker. It generates a token for each incarnation, starts the worker as its child, and learns of its
+//! exit from the kernel. [`deaths`] then reports the exit to the meta group, and the next worker starts.
+//! [`judge`] decides what to do after an exit.
+//!
+//! SIGTERM and SIGINT are forwarded to the worker ([`signals`]). After SIGINT, a primary's exit is not
+//! reported, so that stopping a whole cluster does not cause failovers.
 
 mod deaths;
 mod judge;
@@ -30,14 +33,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 use worker::{Event, Worker};
 
-/// How long the supervisor's own end waits for the meta group to hear of the worker's.
+/// How long an exiting supervisor waits for the meta group to confirm the worker's exit.
 const LAST_DEATH_WITHIN: Duration = Duration::from_secs(3);
-/// The same after SIGINT.
+/// Replaces `FINAL_REPORT_TIMEOUT` after SIGINT.
 const LAST_DEATH_IN_A_HURRY: Duration = Duration::from_secs(1);
-/// How long a file is waited for that the worker has just had in its hands.
+/// Timeout for reading the `adoption` file, which the worker has just accessed.
 const READ_WITHIN: Duration = Duration::from_secs(3);
 
-/// Whether somebody reads the numbers of the workers on standard output, as `dev` does.
+/// Whether to print reports, such as worker PIDs, to stdout for a parent like `capstan dev`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Announce {
     Workers,
@@ -50,7 +53,7 @@ pub(crate) struct Supervisor {
     pub(crate) secret: Secret,
     /// `HOST:PORT,...` of the meta servers.
     pub(crate) meta: String,
-    /// The data folder.
+    /// The data directory.
     pub(crate) dir: PathBuf,
     /// The worker's arguments.
     pub(crate) args: Vec<OsString>,
@@ -63,9 +66,9 @@ fn listed(servers: &str) -> Vec<String> {
 }
 
 impl Supervisor {
-    /// Runs workers, one after the other, until the last one.
+    /// Runs and restarts the worker until the node stops.
     pub(crate) fn run(self) -> Ended {
-        // All on the main thread: workers are started from it.
+        // Use only the main thread, because workers must be started from it.
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(why) => return Ended::refused(format!("the runtime cannot be started: {why}")),
@@ -126,7 +129,7 @@ impl Supervisor {
         ended
     }
 
-    /// Watches one worker until its end.
+    /// Waits for a worker to exit, forwarding signals and handling its reports.
     async fn watch(
         &self,
         worker: &mut Worker,
@@ -150,7 +153,7 @@ impl Supervisor {
                         Told::Stop => Signal::INT,
                         Told::HandOver => Signal::TERM,
                     });
-                    // A stop that follows a hand-over cuts it short; the other way round it comes too late.
+                    // SIGINT overrides an earlier SIGTERM, but SIGTERM after SIGINT comes too late.
                     told = if told.is_none() || signal == Told::Stop { Some(signal) } else { told };
                 }
                 event = worker.event() => match event? {
@@ -193,7 +196,8 @@ impl Supervisor {
         }
     }
 
-    /// The meta servers that the folder names. A disk that hangs must not keep the worker's end from being seen.
+    /// Reads the meta servers from the data directory's `adoption` file. It has a timeout, so that a hung
+    /// disk cannot hide the worker's exit.
     async fn adopters(&self) -> Option<String> {
         let (env, dir, meta) = (self.env.clone(), self.dir.clone(), self.meta.clone());
         let reading = tokio::task::spawn_blocking(move || adoption::servers(&env, &dir, &meta));

@@ -1,7 +1,7 @@
-//! The signals that a supervisor passes on to its worker.
+//! The signals that a supervisor forwards to its worker.
 //!
-//! Whoever starts a process with SIGHUP ignored, as `nohup` does, wants it to outlive its terminal. A handler would take the
-//! place of that wish, so there is none then.
+//! A process started with SIGHUP ignored, as by `nohup`, is meant to outlive its terminal. A handler would
+//! override that, so none is installed in that case.
 
 use super::judge::Told;
 use crate::stops;
@@ -13,7 +13,7 @@ use tokio::signal::unix::{self, SignalKind};
 pub(crate) struct Signals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    /// None if it is ignored.
+    /// `None` if SIGHUP is ignored.
     hang_up: Option<unix::Signal>,
 }
 
@@ -40,13 +40,14 @@ impl Signals {
             biased;
             _ = interrupt.recv() => Told::Stop,
             _ = terminate.recv() => Told::HandOver,
-            // The terminal is gone: as a service manager would stop it.
+            // The terminal is gone: stop gracefully, as for SIGTERM.
             _ = hung_up => Told::HandOver,
         }
     }
 }
 
-/// Whether a process ignores a signal, by its status in /proc: there is one bit for each, from 1 on.
+/// Returns whether `signal` is set in the `SigIgn` mask of `status`, the text of `/proc/PID/status`. Bit 0 is
+/// signal 1.
 fn ignored(status: &str, signal: Signal) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();

@@ -1,7 +1,7 @@
-//! One worker: a child process with a control pipe as its standard input.
+//! A worker: a child process with a control pipe as its standard input.
 //!
-//! Nothing about it is found by its number: the kernel tells the end of exactly this child, once, and until it has been asked
-//! for, the number is nobody else's.
+//! The worker is never looked up by PID. The kernel reports the exit of exactly this child, and does not
+//! reuse the PID until the child has been reaped.
 
 use super::judge::How;
 use crate::notify;
@@ -21,17 +21,17 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 
-/// What a worker said last is read within this after its end.
+/// Timeout for reading a worker's remaining reports after it has exited.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// What happened to a worker.
+/// A report from a worker, or its exit.
 #[derive(Debug)]
 pub(super) enum Event {
     Said(Word),
     Ended(How),
 }
 
-/// A worker that runs, or has ended and was not asked yet.
+/// A worker process that is running, or has exited and not been reaped yet.
 pub(super) struct Worker {
     child: Child,
     pipe: UnixStream,
@@ -40,18 +40,18 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Starts the program that this process runs, with these arguments, and tells it its token and when its supervisor began.
-    /// Called from the main thread, which lives as long as the process.
+    /// Starts this program as a worker with `args`, and sends it its token and the supervisor's start time.
+    /// Must be called from the main thread, which lasts as long as the process.
     pub(super) fn start(args: &[OsString], token: SpawnToken, began: Boot) -> io::Result<Self> {
         let (mut ours, theirs) = StdUnixStream::pair()?;
         writeln!(ours, "{token} {}", began.0)?;
         ours.set_nonblocking(true)?;
         let mut command = Command::new(program());
         command.as_std_mut().arg0("capstan").env_remove(notify::SOCKET);
-        // What `dev` reads of us is not the worker's to write to.
+        // The worker must not write to our stdout, which `capstan dev` reads.
         command.args(args).stdin(Stdio::from(OwnedFd::from(theirs))).stdout(Stdio::from(io::stderr()));
         let child = command.spawn()?;
-        // The other end is the worker's alone from here on.
+        // Close our copy of the worker's end of the pipe.
         drop(command);
         Ok(Self { child, pipe: UnixStream::from_std(ours)?, open: true, line: Vec::new() })
     }
@@ -60,7 +60,7 @@ impl Worker {
         self.child.id()
     }
 
-    /// Passes a signal on. A worker that has just ended hears nothing.
+    /// Forwards a signal. Does nothing if the worker has exited.
     pub(super) fn signal(&self, signal: Signal) {
         if let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
             && let Err(why) = kill_process(pid, signal)
@@ -69,7 +69,8 @@ impl Worker {
         }
     }
 
-    /// The next thing that happens. Words come before the end, whichever is noticed first. Can be given up and called again.
+    /// Waits for the next event. All reports are returned before the exit, even if the exit is noticed first.
+    /// Cancel safe.
     pub(super) async fn event(&mut self) -> io::Result<Event> {
         loop {
             if let Some(word) = self.word() {
@@ -84,11 +85,11 @@ impl Worker {
                     while self.open {
                         match tokio::time::timeout(LAST_WORDS, self.pipe.read(&mut part)).await {
                             Ok(read) => self.took(read, &part),
-                            // Somebody else holds the other end, which nobody should.
+                            // Another process holds the worker's end of the pipe, which should not happen.
                             Err(_) => self.open = false,
                         }
                     }
-                    // Asked again, the child answers the same.
+                    // The next call to `wait` returns the same status.
                     return Ok(self.word().map_or(Event::Ended(how), Event::Said));
                 }
             }
@@ -102,7 +103,7 @@ impl Worker {
         }
     }
 
-    /// Takes the next whole line that is a word.
+    /// Removes and returns the next complete report in the buffer, skipping unknown lines.
     fn word(&mut self) -> Option<Word> {
         while let Some(end) = self.line.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = self.line.drain(..=end).collect();
@@ -119,7 +120,7 @@ impl Worker {
     }
 }
 
-/// The file of this program; if it was replaced meanwhile, what this process runs.
+/// Returns the path of this program, or `/proc/self/exe` if the file has been replaced.
 fn program() -> PathBuf {
     let here = std::env::current_exe().ok().filter(|path| path.exists());
     here.unwrap_or_else(|| PathBuf::from("/proc/self/exe"))

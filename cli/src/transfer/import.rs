@@ -76,7 +76,7 @@ impl Screen {
             fields: T,
         }
         if self.json {
-            // The import goes on without a reader.
+            // The import continues even if stdout is closed.
             let _ = output::json_line(&Line { event, message: text, fields });
         } else {
             self.status.suspend(|| output::line(text));
@@ -84,14 +84,14 @@ impl Screen {
     }
 }
 
-/// The counters, and what follows from two looks at them.
+/// The progress counters, with the rate and estimates derived from two samples.
 #[derive(Serialize)]
 struct Status {
     #[serde(flatten)]
     progress: Progress,
-    /// Keys of the source at the start.
+    /// Number of keys in the source when the import started.
     total: u64,
-    /// Keys and commands a second.
+    /// Keys and commands per second.
     rate: u64,
     eta_ms: Option<u64>,
     lag_ms: Option<u64>,

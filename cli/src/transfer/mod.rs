@@ -13,12 +13,12 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A longer password file is a wrong file.
+/// Maximum size of a password file. A larger file is assumed to be the wrong file.
 const PASSWORD_MAX: u64 = 64 << 10;
-/// The links and the connections to the nodes work beside the main task.
+/// Runtime threads for the replication links and node connections, which run alongside the main task.
 const WORKERS: usize = 2;
 
-/// Runs a subcommand to its end.
+/// Runs a subcommand to completion.
 pub(crate) fn run(command: TransferCommand) -> Ended {
     let runtime =
         match tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build() {
@@ -33,7 +33,8 @@ pub(crate) fn run(command: TransferCommand) -> Ended {
     ended.unwrap_or_else(|ended| ended)
 }
 
-/// Completes at SIGINT or SIGTERM. From this call on, neither ends the process by itself.
+/// Returns a future that completes on SIGINT or SIGTERM. After this call, neither signal terminates the
+/// process.
 fn interruption() -> Result<impl Future<Output = ()>, Ended> {
     let listen = |kind| signal(kind).map_err(|why| Ended::refused(format!("cannot handle signals: {why}")));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
@@ -45,7 +46,7 @@ fn interruption() -> Result<impl Future<Output = ()>, Ended> {
     })
 }
 
-/// The source, the target and the keys.
+/// Builds the source, the target and the key selection from the flags.
 fn read(sides: &Sides) -> Result<(Endpoint, Endpoint, Selection), Ended> {
     let source = endpoint(sides, "source", &sides.source, &sides.source_user, &sides.source_password_file)?;
     let target = endpoint(sides, "target", &sides.target, &sides.target_user, &sides.target_password_file)?;
@@ -90,7 +91,7 @@ fn endpoint(
     })
 }
 
-/// The content of a file, without a byte order mark and a final line break.
+/// Reads a password file, stripping a byte order mark and a final line break.
 fn password_in(path: &Path) -> Result<Vec<u8>, Ended> {
     let bad = |why: String| Ended::usage(format!("cannot read the password file {}: {why}", path.display()));
     let mut bytes = Vec::new();

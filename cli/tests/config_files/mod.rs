@@ -1,4 +1,5 @@
-//! Real servers that start from a redis.conf, from Ferrite's TOML, and from the files of `meta` and `machine`.
+//! Tests that start real servers from a redis.conf, from Ferrite's TOML, and from the configuration files of
+//! `meta` and `machine`.
 
 use capstan_testkit::ports::{free_port, free_ports, local};
 use capstan_testkit::process::{Process, capstan, redis_server};
@@ -27,7 +28,7 @@ impl Dir {
         self.0.path().join(name)
     }
 
-    /// Runs `capstan` here, with the words of a line.
+    /// Runs `capstan` in this directory, with the words of `line` as arguments.
     fn run(&self, line: &str, variables: &[(&str, &str)]) -> Process {
         let mut command = capstan(&Vec::from_iter(line.split(' ')));
         command.current_dir(&self.0).env_remove("CAPSTAN_META").envs(variables.iter().copied());
@@ -40,7 +41,7 @@ impl Dir {
         process
     }
 
-    /// The message with which a server refuses to start.
+    /// Returns the message with which a server refuses to start.
     fn refusal(&self, line: &str) -> String {
         let mut process = self.run(line, &[]);
         assert_eq!(process.wait().code(), Some(2), "{}", process.output());
@@ -48,7 +49,7 @@ impl Dir {
     }
 }
 
-/// Three nodes start from their files, each in its own directory, and redis-cli makes them a cluster.
+/// Starts three nodes from their files, each in its own directory, and forms a cluster with redis-cli.
 fn three_nodes_form_a_cluster(name: &str, file: impl Fn(u16) -> String, node_timeout: &str) {
     let Some(redis_cli) = skip::program("redis-cli") else { return };
     let (meta_port, ports) = (port(), [port(), port(), port()]);

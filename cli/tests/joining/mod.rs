@@ -1,4 +1,5 @@
-//! Nodes that have keys when they join: one of them becomes a cluster, any other needs an operator's word.
+//! Tests of nodes that already have keys when they join. One such node can become a cluster; any other needs
+//! an operator's consent.
 
 use crate::servers::Servers;
 use crate::{addresses, list, node, text};
@@ -20,7 +21,7 @@ fn is_refused(servers: &Servers, line: &str, why: &str) {
     assert!(code == 1 && err.contains(why), "{line}: {code} {out}{err}");
 }
 
-/// Sends commands on one connection; none may fail.
+/// Sends commands on one connection, and asserts that none fails.
 fn send(address: &str, commands: &[&str]) {
     let mut wire = Wire::connect(address.parse().expect("an address")).expect("it listens");
     for command in commands {
@@ -29,7 +30,7 @@ fn send(address: &str, commands: &[&str]) {
     }
 }
 
-/// A server runs alone, gets keys and these commands, and stops.
+/// Runs a standalone server, fills it with keys, sends the commands in `then`, and stops it.
 fn fill_alone(servers: &mut Servers, address: &str, flags: &[&str], then: &[&str]) {
     servers.standalone(address, flags);
     let pairs = String::from_iter((0..KEYS).map(|number| format!(" key{number} {number}")));
@@ -59,7 +60,7 @@ fn count(servers: &Servers, address: &str) -> usize {
 fn a_standalone_server_becomes_a_cluster_with_every_key_though_create_is_killed() {
     let mut servers = Servers::start(1, &[]);
     let nodes = [0, 1, 2, 3].map(|number| servers.address(number));
-    // Empty, the node that is named last would be a replica.
+    // Without keys, the node that is listed last would become a replica.
     let source = &nodes[3];
     fill_alone(&mut servers, source, &["--appendonly", "yes"], &["PEXPIREAT key0 9000000000000"]);
     start(&mut servers, &nodes.each_ref());
@@ -68,7 +69,7 @@ fn a_standalone_server_becomes_a_cluster_with_every_key_though_create_is_killed(
     assert_eq!(plan["shards"][0]["primary"], **source);
     assert!(text(&plan["notes"][0]).contains("has 300 keys"), "{plan}");
 
-    // The migration is to be still under way when the verb is killed.
+    // The migration must still be running when the subcommand is killed.
     run(&servers, "settings set migration-rate 100kb");
     let creating = servers.going_on(&words(&create));
     creating.line_with("move to shard 2");
@@ -86,7 +87,7 @@ fn a_standalone_server_becomes_a_cluster_with_every_key_though_create_is_killed(
         counts.iter().sum::<usize>() == 2 * KEYS && !counts.contains(&0) && all.verb(&["check"]).0 == 0
     });
     run(&servers, "verify");
-    // The replica has the keys that were there before the shard was.
+    // The replica also has the keys that were written before the shard was created.
     run(&servers, "failover 1");
     has_every_key(&servers);
 }
@@ -111,7 +112,7 @@ fn a_dump_becomes_a_cluster_and_keys_of_another_database_stop_that_until_they_ar
     run(&servers, &create);
     has_every_key(&servers);
 
-    // A member of a shard does not go back, even if it has forgotten the cluster state.
+    // A shard member cannot become standalone again, even if it has lost its copy of the cluster state.
     servers.stop_node(&nodes[1]);
     let dir = servers.dir(&nodes[1]);
     std::fs::remove_file(dir.join("cluster-state")).expect("it was saved");

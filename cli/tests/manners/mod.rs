@@ -1,4 +1,4 @@
-//! What all subcommands have in common: dry runs that change nothing, and how they treat a person at a terminal.
+//! Tests of behaviour common to all subcommands: dry runs change nothing, and interaction at a terminal.
 
 use crate::past::formed;
 use crate::servers::Servers;

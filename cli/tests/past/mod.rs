@@ -1,10 +1,11 @@
-//! What a cluster does for a primary without a replica, what it tells of its past, and rolling restarts that meet with trouble.
+//! Tests of replica migration, of past topologies, and of rolling restarts that run into trouble.
 
 use super::servers::Servers;
 use super::{addresses, list, node, shows_no_long_id, text};
 use serde_json::{Value, json};
 
-/// So many nodes as shards with one replica each, the rest as further replicas, at a level that knows all of this.
+/// Starts a cluster at feature level 4 or above, with one replica per shard. A leftover node becomes an extra
+/// replica.
 pub(crate) fn formed(metas: u16, nodes: usize) -> Servers {
     let servers = Servers::start(metas, &vec!["127.0.0.1"; nodes]);
     servers.wait("all have registered", |all| addresses(all).len() == nodes);
@@ -24,7 +25,7 @@ fn members<'a>(topology: &'a Value, shard: u64, role: &str) -> Vec<&'a str> {
 fn an_orphaned_primary_gets_a_replica_and_the_cluster_shows_how_it_was_before() {
     let mut servers = formed(3, 5);
     servers.json(&["settings", "set", "cluster-node-timeout", "3000"]);
-    // One in each shard.
+    // One key in each shard.
     assert_eq!([servers.set("bar", "1"), servers.set("foo", "2")], ["+OK"; 2]);
     let before = servers.json(&["topology"]);
     let version = text(&before["version"]);
@@ -46,7 +47,7 @@ fn an_orphaned_primary_gets_a_replica_and_the_cluster_shows_how_it_was_before() 
     });
     assert_eq!([servers.get("bar"), servers.get("foo")], ["1", "2"]);
 
-    // Whoever answers now has been restarted, and has not led before.
+    // The meta server that answers next has been restarted, and has not been the leader before.
     let next = servers.json(&["meta", "members"])["leader"].as_u64().expect("a number") as u16 % 3 + 1;
     servers.stop_meta(servers.meta_port(next));
     servers.meta(next, servers.meta_port(next), &["--join"]);
@@ -74,7 +75,7 @@ fn an_orphaned_primary_gets_a_replica_and_the_cluster_shows_how_it_was_before() 
 fn a_rolling_restart_waits_for_another_one_and_does_what_it_has_shown_though_a_worker_has_crashed() {
     let servers = formed(1, 2);
     assert_eq!(servers.set("hello", "world"), "+OK");
-    // A moment after every process has begun.
+    // Commit a change, so that the topology's time is later than the start of every process.
     servers.json(&["settings", "set", "hold-limit", "5000"]);
     let topology = servers.json(&["topology"]);
     let restart = |more| ["rolling-restart", "--since", text(&topology["time"]), more];

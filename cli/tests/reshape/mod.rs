@@ -1,5 +1,5 @@
-//! One cluster is formed from a file, grows, is broken and repaired, and shrinks. Every verb is first asked what it would do,
-//! and must then do just that; no key may be lost on the way.
+//! Forms one cluster from a file, and then grows, breaks, repairs and shrinks it. Each subcommand must do
+//! exactly what its dry run showed, and no key may be lost.
 
 use crate::servers::Servers;
 use crate::{addresses, list, node, shows_no_long_id, text};
@@ -63,7 +63,7 @@ fn outlives_the_loss_of_every_copy(servers: &mut Servers, nodes: [&str; 2]) {
     assert_eq!((servers.set("anew", "1"), addresses(servers).len()), ("+OK".to_owned(), 2));
 }
 
-/// The number of each slot's shard.
+/// Returns the number of the shard that owns each slot.
 fn owners(servers: &Servers) -> Vec<Option<u64>> {
     let mut owners = vec![None; usize::from(SLOTS)];
     for run in list(&servers.json(&["slots"])) {
@@ -86,7 +86,8 @@ fn kinds(course: &Value) -> Vec<&str> {
     list(&course["steps"]).iter().map(|step| text(&step["kind"])).collect()
 }
 
-/// A verb that weighs slots asks their primaries, who hear of the end of a move a moment after the meta group.
+/// Waits until a subcommand can get slot weights from the primaries, which learn that a move has ended
+/// slightly later than the meta group.
 fn until_it_can_weigh(servers: &Servers, verb: &[&str]) {
     if !verb.contains(&"--by") {
         return;
@@ -100,7 +101,8 @@ fn until_it_can_weigh(servers: &Servers, verb: &[&str]) {
     }
 }
 
-/// Neither the dry run nor the question changes anything; then the slots go as it said; then nothing is left to do.
+/// Checks that a dry run and an unconfirmed run change nothing, that the real run moves slots as planned, and
+/// that a second run has nothing to do.
 fn as_it_said(servers: &Servers, verb: &[&str]) -> Value {
     let (dry, yes) = ([verb, &["--dry-run"]].concat(), [verb, &["--yes"]].concat());
     until_it_can_weigh(servers, verb);
@@ -129,7 +131,8 @@ fn applied(servers: &Servers, text: &str) {
     as_it_said(servers, &["apply", "-f", &file.path().to_string_lossy()]);
 }
 
-/// Three slots of the first shard: one half moved, one with keys astray, one given up with a key in it.
+/// Breaks and repairs three slots of the first shard: one half moved, one with keys on the wrong shard, and
+/// one unassigned with a key in it.
 fn is_repaired(servers: &Servers, [a, b]: [&str; 2]) {
     let nodes = servers.json(&["nodes"]);
     let [id_a, id_b] = [a, b].map(|at| text(&node(&nodes, at)["id"]));
@@ -169,7 +172,7 @@ fn is_repaired(servers: &Servers, [a, b]: [&str; 2]) {
 
 fn grows(servers: &Servers, fresh: &str) {
     servers.json(&["add-node", fresh, "--new-shard"]);
-    // Without room there the first move does not end, and can be interrupted.
+    // The target has no free memory, so the first move never finishes and can be interrupted.
     assert_eq!(servers.tell(fresh, "CONFIG SET maxmemory 1"), "+OK");
     let going = servers.going_on(&["rebalance", "--yes"]);
     going.line_with("... migration");

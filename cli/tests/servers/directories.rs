@@ -1,4 +1,4 @@
-//! Servers on directories that have data before they start.
+//! Helpers for starting servers on directories that already contain data.
 
 use super::Servers;
 use capstan_testkit::fleet::node_name;
@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 
 impl Servers {
-    /// Nothing runs yet, and this archive is unpacked where the servers' directories are.
+    /// Unpacks `archive` into the parent of the servers' directories, without starting any server.
     pub(crate) fn unpacked(archive: &str) -> Self {
         let servers = Self::empty();
         let tar = utility("tar").args(["-xzf", archive, "-C"]).arg(servers.fleet.root()).status();
@@ -16,17 +16,17 @@ impl Servers {
         servers
     }
 
-    /// A file or directory beside the servers' directories.
+    /// Returns the path of a file or directory next to the servers' directories.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.fleet.path(name)
     }
 
-    /// The address of the data node with this number, from 0 on.
+    /// Returns the address of data node `number`, counted from 0.
     pub(crate) fn address(&self, number: u16) -> String {
         format!("127.0.0.1:{}", self.first + 9 + number)
     }
 
-    /// The `--dir` of the data node at this address.
+    /// Returns the `--dir` of the data node at `address`.
     pub(crate) fn dir(&self, address: &str) -> PathBuf {
         self.path(&node_name(port_of(address)))
     }
@@ -39,13 +39,13 @@ impl Servers {
         });
     }
 
-    /// Starts a server without `--meta`, and waits until it has said why it does not run.
+    /// Starts a server without `--meta`, and waits until it refuses to run with the message `why`.
     pub(crate) fn standalone_is_refused(&mut self, address: &str, why: &str) {
         self.start_node(address, &[]);
         self.wait(why, |all| all.fleet.log(&node_name(port_of(address))).contains(why));
     }
 
-    /// Starts a data node of this meta group on whatever its directory holds.
+    /// Starts a data node of this meta group on its existing directory.
     pub(crate) fn node_at(&mut self, address: &str, flags: &[&str]) {
         let meta = self.fleet.meta_admin().meta;
         self.start_node(address, &[&["--meta", &meta], flags].concat());

@@ -1,5 +1,5 @@
-//! Meta servers and data nodes as somebody starts them by hand, one process each, on several loopback addresses that stand
-//! for machines. Nothing is formed, and nothing is left behind.
+//! A harness for manually started meta servers and data nodes. Each is a process, and different loopback
+//! addresses stand for machines. It forms no cluster, and cleans up after itself.
 
 mod directories;
 
@@ -18,15 +18,15 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-/// On a busy machine with two cores many processes start slowly.
+/// Timeout for waits. It is long because many processes start slowly on a busy two-core machine.
 const LIMIT: Duration = Duration::from_secs(90);
-/// Consecutive ports of a test: meta servers, a spare one, data nodes.
+/// Number of consecutive ports per test, for the meta servers, a spare port and the data nodes.
 const PORTS: u16 = 20;
 
 pub(crate) struct Servers {
     pub(crate) fleet: Fleet,
     first: u16,
-    /// The port of each data node that runs.
+    /// The port of each running data node.
     nodes: Vec<u16>,
 }
 
@@ -36,7 +36,7 @@ impl Servers {
         Self { fleet: Fleet::default(), first, nodes: Vec::new() }
     }
 
-    /// A founded meta group, and data nodes on these hosts that have been started.
+    /// Starts a meta group of `metas` servers, and a data node on each of `hosts`.
     pub(crate) fn start(metas: u16, hosts: &[&str]) -> Self {
         let mut servers = Self::empty();
         servers.found(metas);
@@ -44,7 +44,7 @@ impl Servers {
         servers
     }
 
-    /// Starts a meta group of so many.
+    /// Starts a new meta group of `metas` servers.
     pub(crate) fn found(&mut self, metas: u16) {
         let ports = Vec::from_iter((1..=metas).map(|id| self.meta_port(id)));
         self.fleet.start_meta_group(&ports);
@@ -62,7 +62,7 @@ impl Servers {
         }
     }
 
-    /// Starts a meta server on the directory with this number.
+    /// Starts a meta server on the data directory of server `id`.
     pub(crate) fn meta(&mut self, id: u16, port: u16, more: &[&str]) {
         self.fleet.start_meta(id.into(), port, &[&["--id", &id.to_string()], more].concat());
     }
@@ -100,25 +100,25 @@ impl Servers {
         drop(server);
     }
 
-    /// The files of its WAL whose names begin so.
+    /// Returns the files in the node's `data` directory whose names start with `prefix`.
     pub(crate) fn files(&self, address: &str, prefix: &str) -> Vec<PathBuf> {
         let all = std::fs::read_dir(self.dir(address).join("data")).expect("a directory").flatten();
         all.filter(|it| it.file_name().to_string_lossy().starts_with(prefix)).map(|it| it.path()).collect()
     }
 
-    /// What the node at this address answers.
+    /// Sends a command to the node at `address`, and returns the reply.
     pub(crate) fn tell(&self, address: &str, command: &str) -> String {
         tell(address.parse().expect("HOST:PORT"), command).expect("it answers")
     }
 
-    /// Kills the worker of the data node at this address: its supervisor starts the next.
+    /// Kills the worker of the data node at `address`. Its supervisor starts a new one.
     pub(crate) fn kill_worker(&self, address: &str) {
         let info = self.tell(address, "INFO server");
         let worker = info_field(&info, "process_id").and_then(|pid| pid.parse().ok());
         signal(worker.expect("INFO has process_id"), Signal::KILL);
     }
 
-    /// Ends the data node at this address as the loss of its host does: nobody reports it, and its directory is gone.
+    /// Simulates the loss of a data node's host: the exit is not reported, and the directory is gone.
     pub(crate) fn lose_host(&mut self, address: &str) {
         let mut supervisor = self.fleet.take_node(port_of(address));
         capstan_testkit::process::pause(supervisor.pid());
@@ -130,40 +130,40 @@ impl Servers {
         });
     }
 
-    /// The port of the meta server with this number, as it was first started.
+    /// Returns the port on which meta server `id` was first started.
     pub(crate) fn meta_port(&self, id: u16) -> u16 {
         self.first + id - 1
     }
 
-    /// A port that nothing uses.
+    /// Returns an unused port.
     pub(crate) fn spare_port(&self) -> u16 {
         self.first + 8
     }
 
-    /// Exit code, output and errors of a subcommand.
+    /// Runs a subcommand, and returns its exit code, stdout and stderr.
     pub(crate) fn verb(&self, args: &[&str]) -> (i32, String, String) {
         self.fleet.meta_admin().run(args)
     }
 
-    /// What a subcommand prints with `--json`. It must succeed.
+    /// Runs a subcommand with `--json`, asserts that it succeeds, and returns its output.
     #[track_caller]
     pub(crate) fn json(&self, args: &[&str]) -> Value {
         self.fleet.meta_admin().json(args)
     }
 
-    /// A subcommand that goes on until it is stopped.
+    /// Starts a subcommand in the background.
     pub(crate) fn going_on(&self, args: &[&str]) -> GoingOn {
         GoingOn::start(&mut self.fleet.meta_admin().command(args)).expect("the binary runs")
     }
 
-    /// A subcommand on a terminal, by a line of the shell; none where `script` is not installed.
+    /// Starts a shell command line on a terminal. Returns `None` if `script` is not installed.
     pub(crate) fn on_a_terminal(&self, line: &str) -> Option<GoingOn> {
         let (Admin { binary, meta, .. }, mut script) = (self.fleet.meta_admin(), Command::new("script"));
         script.args(["-qefc", &format!("exec '{}' {line}", binary.display()), "/dev/null"]);
         GoingOn::start(script.env("SHELL", "/bin/sh").env("CAPSTAN_META", meta).stdin(Stdio::piped()))
     }
 
-    /// Whether every process still runs that was started and not stopped.
+    /// Returns whether all processes that the test has not stopped are still running.
     pub(crate) fn all_run(&mut self) -> bool {
         !self.fleet.running.values_mut().any(Process::has_ended)
     }
@@ -173,7 +173,7 @@ impl Servers {
         Routed::of(&local(self.nodes[0]).to_string()).ask(&format!("SET {key} {value}"))
     }
 
-    /// The value of a key in the cluster.
+    /// Returns the value of a key in the cluster.
     pub(crate) fn get(&self, key: &str) -> String {
         Routed::of(&local(self.nodes[0]).to_string()).ask(&format!("GET {key}"))
     }
@@ -185,7 +185,7 @@ impl Servers {
     }
 }
 
-/// A subcommand that was not stopped yet.
+/// A subcommand that is running in the background.
 pub(crate) struct GoingOn {
     process: Process,
     lines: Receiver<String>,
@@ -200,25 +200,25 @@ impl GoingOn {
         Some(Self { process, lines })
     }
 
-    /// Types at its terminal.
+    /// Types `keys` at the subcommand's terminal.
     pub(crate) fn press(&self, keys: &str) {
         self.process.child.stdin.as_ref().expect("a terminal").write_all(keys.as_bytes()).expect("it reads");
     }
 
-    /// The next line with this in it.
+    /// Returns the next output line that contains `text`.
     pub(crate) fn line_with(&self, text: &str) -> String {
         let mut lines = std::iter::from_fn(|| self.lines.recv_timeout(LIMIT).ok());
         lines.find(|line| line.contains(text)).unwrap_or_else(|| panic!("no line with '{text}'"))
     }
 
-    /// Its exit code, when it has ended by itself.
+    /// Waits for the subcommand to exit, and returns its exit code.
     pub(crate) fn end(mut self) -> Option<i32> {
-        // Waiting would close its input.
+        // Keep stdin open, since `wait` would close it.
         let _input = self.process.child.stdin.take();
         self.process.wait().code()
     }
 
-    /// Its exit code after Ctrl-C.
+    /// Interrupts the subcommand as Ctrl-C does, and returns its exit code.
     pub(crate) fn interrupt(mut self) -> Option<i32> {
         self.process.stop(Signal::INT).code()
     }

@@ -1,11 +1,12 @@
-//! A fresh meta group adopts the nodes of a lost one (rule `one-meta-group`): the walk of docs/operations/disaster-recovery.md.
+//! Tests in which a new meta group adopts the nodes of a lost one (rule `one-meta-group`), following
+//! docs/operations/disaster-recovery.md.
 
 use super::load::{self, Client, Load};
 use super::{FILLED, backed_up, client, fill, is_refused, restores, run, started, until_all_write};
 use crate::servers::Servers;
 use crate::{addresses, list, text};
 
-/// The primary and the epoch of each shard.
+/// Returns the primary and the epoch of each shard.
 fn leads(servers: &Servers) -> Vec<(String, u64)> {
     let topology = run(servers, "topology");
     let lead = |shard: &serde_json::Value| {
@@ -46,7 +47,7 @@ fn all_meta_servers_are_lost_under_load_and_no_acknowledged_write_is_missing_aft
     let first = servers.going_on(&Vec::from_iter(adopt.split(' ')));
     first.line_with("a lease of the lost group may last");
     drop(first);
-    // Between its adoption and the restore.
+    // Kill a worker after its node was adopted, but before the cluster state is restored.
     servers.kill_worker(&before[2].0);
     until_well(&servers, &adopt);
     until_all_write(&servers, &load);
@@ -71,7 +72,7 @@ fn an_adopted_node_stays_with_its_new_group_when_the_old_one_is_back_and_one_tha
     let (nodes, dir) = (addresses(&old), folder.path().display());
     run(&old, &format!("create --yes --replicas 1 {}", nodes.join(" ")));
     run(&old, &format!("backup create {dir} --topology-only"));
-    // The backup knows nothing of either.
+    // Neither the new setting nor the failover is in the backup.
     run(&old, "settings set restart-wait 1000");
     if leads(&old)[0].0 != nodes[1] {
         until_well(&old, "failover 1");
@@ -87,7 +88,7 @@ fn an_adopted_node_stays_with_its_new_group_when_the_old_one_is_back_and_one_tha
     old.found(1);
     fresh.wait("the replica takes over", |_| old.tell(&nodes[0], "SET later 2") == "+OK");
 
-    // Both with the old group's --meta.
+    // Both nodes start with the old group's `--meta`.
     old.kill_worker(&nodes[0]);
     old.node("127.0.0.1");
     until_well(&fresh, &format!("adopt {} --yes", nodes[1]));

@@ -1,11 +1,12 @@
-//! What each release has stored opens whole: the directories of a cluster, and a backup. `write-fixture` made the archives.
+//! Tests that the data directories and backups of earlier releases load completely. The archives were made by
+//! `write-fixture`.
 
 use super::{Client, formed, run};
 use crate::servers::Servers;
 use crate::{list, node, text};
 use serde_json::json;
 
-/// A release that stored keys.
+/// An earlier release whose archive contains keys.
 struct Release {
     archive: &'static str,
     level: u32,
@@ -17,7 +18,8 @@ const RELEASE_54BD699: Release =
 const RELEASE_0_2_0: Release =
     Release { archive: "tests/stored/release-eb6574ec.tar.gz", level: 6, keys_per_prefix: 17 };
 
-/// What the script leaves under each of its six prefixes: command, key, arguments, answer.
+/// Checks for the keys that `write-fixture` writes under each of its six prefixes: command, key, arguments,
+/// expected reply.
 const STORED: [(&str, &str, &str, &str); 24] = [
     ("GET", "string", "", "text"),
     ("PTTL", "string", "", ":-1"),
@@ -45,7 +47,7 @@ const STORED: [(&str, &str, &str, &str); 24] = [
     ("ZRANK", "zset200", " e77", ":76"),
 ];
 
-/// The same for the types of feature level 6.
+/// Like `STORED`, for the data types of feature level 6.
 const STORED_AT_LEVEL_6: [(&str, &str, &str, &str); 8] = [
     ("XLEN", "stream", "", ":200"),
     (
@@ -78,7 +80,7 @@ fn has_everything(release: &Release, servers: &Servers, address: &str) {
     }
 }
 
-/// Starts the servers of an archive on other ports than they had, and returns the addresses of the data nodes.
+/// Starts the servers of an archive on new ports, and returns them with the addresses of the data nodes.
 fn opened(archive: &str) -> (Servers, [String; 3]) {
     let mut servers = Servers::unpacked(archive);
     servers.meta(1, servers.meta_port(1), &[]);
@@ -103,7 +105,7 @@ fn directories_open_whole(release: &Release) {
     let (servers, nodes) = opened(release.archive);
     let primary = || text(&run(&servers, "shards")[0]["primary_address"]).to_owned();
     has_everything(release, &servers, &primary());
-    // No key of the slots that have moved is back at their old shard.
+    // No key of a moved slot has reappeared in its old shard.
     let sizes = [2, 2, 4].map(|prefixes| format!(":{}", prefixes * release.keys_per_prefix));
     assert_eq!(nodes.each_ref().map(|at| servers.tell(at, "DBSIZE")), sizes);
     assert_eq!(run(&servers, "settings get hold-limit")["value"], "5000");

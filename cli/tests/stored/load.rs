@@ -1,24 +1,25 @@
-//! Writes that depend on each other across shards, and what a cut through them must look like.
+//! A load of writes that depend on each other across shards, and a check that a backup is a consistent cut of
+//! them.
 
 pub(super) use capstan_testkit::talk::Routed as Client;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread::JoinHandle;
 
-/// Each in another of three shards.
+/// Hash tags, one in each of three shards.
 const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
-/// One for each way from a shard to another.
+/// Every ordered pair of different shards. Each pair has one writer.
 const PAIRS: [(usize, usize); 6] = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
 
 fn number(client: &mut Client, command: &str) -> u64 {
     client.ask(command).trim_start_matches(':').parse().unwrap_or(0)
 }
 
-/// The last number that each writer has had acknowledged twice.
+/// For each writer, the last number for which both writes were acknowledged.
 pub(super) type Counts = [u64; PAIRS.len()];
 
-/// Writers that add each number to a set in one shard and then to one in another; and one who reads in one shard, and writes what he
-/// saw in another.
+/// Writers that add each number to a set in one shard and then to a set in another. One more client reads in
+/// one shard and writes the result to another.
 pub(super) struct Load {
     shared: Arc<(AtomicBool, [AtomicU64; PAIRS.len()])>,
     threads: Vec<JoinHandle<()>>,
@@ -61,7 +62,7 @@ impl Drop for Load {
     }
 }
 
-/// A cluster holds a cut from between these two counts.
+/// Asserts that the cluster's data is a consistent cut taken between the counts `before` and `after`.
 pub(super) fn is_a_cut(client: &mut Client, [before, after]: [Counts; 2]) {
     for writer in 0..PAIRS.len() {
         let [cause, effect] = keys(writer).map(|key| {

@@ -1,4 +1,5 @@
-//! Backups under load, and the disasters of docs/operations/disaster-recovery.md. No two nodes have a folder in common, nor one with the verb.
+//! Tests of backups under load, and of the scenarios in docs/operations/disaster-recovery.md. Nodes share no
+//! directory with each other or with the CLI.
 
 mod adopted;
 mod earlier;
@@ -14,7 +15,7 @@ use serde_json::Value;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// What [`fill`] leaves.
+/// Commands that check the data written by [`fill`], with their expected replies.
 const FILLED: [(&str, &str); 8] = [
     ("GETRANGE text 999999 -1", "\0end"),
     ("PEXPIRETIME text", ":9000000000000"),
@@ -26,7 +27,7 @@ const FILLED: [(&str, &str); 8] = [
     ("ZSCORE zset element-77", "77"),
 ];
 
-/// Values that travel in parts.
+/// Writes values that are large enough to be transferred in parts.
 fn fill(client: &mut Client) {
     client.ask("SETRANGE text 1000000 end");
     client.ask("PEXPIREAT text 9000000000000");
@@ -39,7 +40,7 @@ fn fill(client: &mut Client) {
     }
 }
 
-/// A fresh meta group, and nodes that have no shard.
+/// Starts a new meta group, and data nodes that are in no shard.
 fn started(nodes: usize) -> Servers {
     let servers = Servers::start(1, &vec!["127.0.0.1"; nodes]);
     servers.wait("all have registered", |all| addresses(all).len() == nodes);
@@ -66,7 +67,7 @@ fn client(servers: &Servers) -> Client {
     Client::of(&addresses(servers)[0])
 }
 
-/// Of each shard in a backup, the primary first.
+/// Returns the node addresses of each shard in a backup, with the primary first.
 fn members<const SHARDS: usize>(of: &Value) -> [Vec<String>; SHARDS] {
     std::array::from_fn(|at| {
         serde_json::from_value(of["backup"]["shards"][at]["nodes"].clone()).expect("addresses")
@@ -104,7 +105,7 @@ fn a_backup_under_load_is_a_cut_in_three_shards_and_in_five_and_outlives_the_met
     let changing = ["failover 1 --patience 60", "move-slots 2 3 6000-8000 --patience 60"]
         .map(|line| old.going_on(&Vec::from_iter(line.split(' '))));
     let second = backed_up(&old, &load, &format!("{dir}/2"));
-    // On a slow machine either may be given up at the hold limit.
+    // On a slow machine, either may be aborted at `hold-limit`.
     assert!(matches!(changing.map(|verb| verb.end()), [Some(0 | 1), Some(0 | 1)]));
     drop(load);
 
@@ -180,7 +181,8 @@ fn a_restore_ends_when_a_new_replica_has_it_on_disk_and_verify_finds_one_that_di
     servers.set("foo", "sound");
     run(&servers, "verify");
 
-    // The replica's last frame gets another value, and a checksum that fits: its next life believes it.
+    // Change a value in the replica's last frame and fix the checksum, so that its next incarnation accepts
+    // the frame.
     let mut found = None;
     servers.wait("the replica has logged it", |all| {
         found = all

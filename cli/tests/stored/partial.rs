@@ -1,10 +1,11 @@
-//! A restore that does not finish is reported until another one completes, or an operator accepts what it has left.
+//! Tests that an unfinished restore is reported until another one completes, or an operator accepts the
+//! partial result.
 
 use super::{client, formed, run};
 use crate::servers::Servers;
 use capstan_proto::slot::Slot;
 
-/// A restore puts 4 MiB a step, so these take several.
+/// Number of 1 MiB keys. A restore writes 4 MiB per step, so it takes several steps.
 const KEYS: usize = 24;
 
 fn is_reported(servers: &Servers) -> bool {
@@ -13,7 +14,7 @@ fn is_reported(servers: &Servers) -> bool {
     code == 1
 }
 
-/// Kills a restore when its first key is in place, and tries again if it was too quick for that.
+/// Kills a restore once its first key is written. Retries if the restore finished first.
 fn leave_a_mixture(servers: &Servers, backup: &str, keys: &[String]) {
     let mut client = client(servers);
     let first = keys.iter().max_by_key(|key| Slot::of_key(key.as_bytes())).expect("keys");
@@ -39,7 +40,8 @@ fn a_killed_restore_is_reported_until_one_completes_or_the_mixture_is_accepted()
     leave_a_mixture(&servers, &backup, &keys);
     assert!(is_reported(&servers));
     assert_eq!(servers.verb(&["status", "--check"]).0, 1);
-    // The mark is no setting: nothing that handles settings shows, carries or clears it.
+    // The marker of an unfinished restore is not a setting, so commands for settings do not show, copy or
+    // clear it.
     let shape = run(&servers, &format!("backup create {dir}/shape --topology-only"));
     assert_eq!(shape["backup"]["settings"], serde_json::json!({}));
     for verb in [&["settings"][..], &["apply", "--export"]] {

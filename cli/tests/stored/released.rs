@@ -1,4 +1,5 @@
-//! Keys are freed only on a committed release of their slot, and then never come back (rule `free-on-release`): the walks of docs/operations/slots-and-keys.md.
+//! Tests that keys are freed only on a committed release of their slot, and then never come back (rule
+//! `free-on-release`). They follow docs/operations/slots-and-keys.md.
 
 use super::{client, is_refused, run, started};
 use crate::servers::Servers;
@@ -8,17 +9,18 @@ use capstan_testkit::wire::encode;
 use std::path::PathBuf;
 
 const HOST: &str = "127.0.0.1";
-/// The slots that hold the keys of a test. They belong to the first shard at first.
+/// Number of slots that hold the test's keys. The first shard owns them initially.
 const SLOTS: u16 = 4;
 
-/// Shards of one node each: the first has the slots 0-8191, the second all others. The harness can start only the last node again.
+/// Shards of one node each. The first owns slots 0-8191, and the second all others. The harness can restart
+/// only the last node.
 struct Shards {
     servers: Servers,
     nodes: Vec<String>,
 }
 
 impl Shards {
-    /// `order` says which node leads the first shard, the second, and so on.
+    /// Starts a cluster. `order` gives the node that is the primary of each shard, in shard order.
     fn of(order: &[usize]) -> Self {
         let mut servers = started(0);
         servers.fleet.env.push(("CAPSTAN_DISK_AILS", "ails"));
@@ -42,7 +44,7 @@ impl Shards {
         self.servers.tell(&self.nodes[shard - 1], command)
     }
 
-    /// Stops the node of a shard, which is the one that was started last.
+    /// Stops the node of `shard`, which must be the node that was started last.
     fn stop(&mut self, shard: usize) {
         self.servers.stop_node(&self.nodes[shard - 1]);
     }
@@ -80,13 +82,13 @@ impl Shards {
         text(&node.expect("it is registered")["id"]).to_owned()
     }
 
-    /// How many of the test's keys a shard holds, whoever owns their slots.
+    /// Returns how many of the test's keys a shard stores, regardless of who owns their slots.
     fn held(&self, shard: usize) -> usize {
         let count = |slot| self.tell(shard, &format!("CLUSTER COUNTKEYSINSLOT {slot}"))[1..].parse::<usize>();
         (0..SLOTS).map(|slot| count(slot).expect("a number")).sum()
     }
 
-    /// Says a command of each key, and counts the answers that are `:1`.
+    /// Runs `command` for each key, and counts the `:1` replies.
     fn each(&self, command: &str) -> usize {
         let mut client = client(&self.servers);
         keys().iter().filter(|key| client.ask(&command.replace("KEY", key)) == ":1").count()
@@ -100,16 +102,17 @@ impl Shards {
         });
     }
 
-    /// Begins a move to the second shard that does not end, and waits until some of the test's keys are there.
+    /// Starts a move to the second shard that will not finish, and waits until some of the test's keys have
+    /// arrived.
     fn copy_slowly(&self) {
-        // Slot 15 comes later, and takes minutes.
+        // Slot 15 is copied later, and this value makes that take minutes.
         client(&self.servers).ask(&format!("SETRANGE {} 20000000 x", key_in(15)));
         run(&self.servers, "settings set migration-rate 100kb");
         run(&self.servers, "move-slots 1 2 0-15 --no-wait");
         self.servers.wait("the keys are copied", |_| self.held(2) == keys().len());
     }
 
-    /// The kinds of what `check` finds wrong.
+    /// Returns the kinds of problem that `capstan check` finds.
     fn wrong(&self) -> Vec<String> {
         let report: serde_json::Value =
             serde_json::from_str(&self.servers.verb(&["check", "--json"]).1).expect("JSON");
@@ -128,14 +131,14 @@ fn a_copy_that_was_cancelled_while_its_target_was_down_does_not_come_back_with_t
     shards.copy_slowly();
     shards.stop(2);
     run(&shards.servers, "migrations --cancel 1.1");
-    // Without its copy of the cluster state it has only the release to go by.
+    // Without its copy of the cluster state, the node can rely only on the release.
     std::fs::remove_file(shards.dir(2).join("cluster-state")).expect("it has saved one");
     shards.start(2);
     assert_eq!((shards.held(2), shards.each("DEL KEY")), (0, keys().len()));
     shards.hand_to(2, 0..SLOTS);
     assert_eq!(shards.each("EXISTS KEY"), 0);
 
-    // Keys of the new ownership outlast a start from the log, and one from a checkpoint.
+    // Keys written under the new ownership survive recovery from both the WAL and a checkpoint.
     shards.each("INCR KEY");
     shards.crash(2);
     let checkpoints = || shards.servers.files(&shards.nodes[1], "checkpoint");
@@ -194,7 +197,7 @@ fn slots_that_were_moved_off_a_full_disk_are_not_back_after_a_restart() {
     std::fs::write(&ails, "full").expect("a file");
     run(&shards.servers, "move-slots 1 2 0-15");
     assert_eq!(shards.each("DEL KEY"), keys().len());
-    // The worker dies before its disk has room for the deletion.
+    // Kill the worker before its disk has space to log the deletion.
     let epoch = || run(&shards.servers, "topology")["shards"][0]["epoch"].as_u64();
     let before = epoch();
     shards.servers.kill_worker(&shards.nodes[0]);
@@ -210,7 +213,7 @@ fn slots_that_were_moved_off_a_full_disk_are_not_back_after_a_restart() {
 #[test]
 fn imported_keys_outlast_moves_and_closed_slots_and_repair_brings_them_home() {
     let mut shards = Shards::of(&[0, 1, 2]);
-    // The third shard has released these very slots before.
+    // The third shard has released these same slots before.
     run(&shards.servers, "move-slots 1 3 0-15");
     run(&shards.servers, "move-slots 3 1 0-15");
     let set = |key: &String| format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n$1\r\n1\r\n", key.len());
@@ -221,7 +224,8 @@ fn imported_keys_outlast_moves_and_closed_slots_and_repair_brings_them_home() {
     shards.servers.wait("their slots are open", |_| shards.wrong() == ["open-slots"]);
     is_refused(&shards.servers, "move-slots 1 2 0-15", "is open");
 
-    // What an interrupted `redis-cli --cluster fix` leaves: a slot has changed its owner, and others are closed.
+    // The state after an interrupted `redis-cli --cluster fix`: one slot has a new owner, and others are
+    // closed.
     shards.hand_to(2, 0..1);
     (1..SLOTS).for_each(|slot| assert_eq!(shards.tell(3, &format!("CLUSTER SETSLOT {slot} STABLE")), "+OK"));
     shards.servers.wait("check reports them", |_| shards.wrong() == ["open-slots", "unexplained-keys"]);

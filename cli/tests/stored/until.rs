@@ -1,4 +1,4 @@
-//! A restore to a time, across all that can happen to a cluster between two backups.
+//! Tests of point-in-time restore across failovers, restarts and slot moves.
 
 use super::{client, formed, is_refused, members, run};
 use crate::addresses;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// Slots 3300, 7365 and 15495.
 const KEYS: [&str; 3] = ["b", "c", "a"];
 
-/// An effect that is missing shows, and so does one that comes twice.
+/// Appends to each list, so that both missing and duplicated effects change a length.
 fn write(servers: &Servers) {
     let mut client = client(servers);
     KEYS.iter().for_each(|key| drop(client.ask(&format!("RPUSH {key} x"))));
@@ -19,7 +19,7 @@ fn lengths(servers: &Servers) -> [String; 3] {
     KEYS.map(|key| client.ask(&format!("LLEN {key}")))
 }
 
-/// What the verb offers in the place of a time that it cannot have.
+/// Returns the time that `backup restore` suggests when `--until` is in the future.
 fn latest(servers: &Servers, dir: &str) -> Option<String> {
     let (code, _, err) =
         servers.verb(&["backup", "restore", dir, "--replace", "--yes", "--until", "2999-01-01T00:00:00Z"]);
@@ -27,7 +27,8 @@ fn latest(servers: &Servers, dir: &str) -> Option<String> {
     err.split_once("--until").map(|(_, time)| time.trim().to_owned())
 }
 
-/// A time that lies behind all that was written, by a stamp of every shard.
+/// Returns a restorable time that is later than all writes so far. Waits until every shard has logged a later
+/// timestamp.
 fn now(servers: &Servers, dir: &str) -> String {
     let clock = tempfile::tempdir().expect("a folder");
     let taken = run(servers, &format!("backup create {} --topology-only", clock.path().display()));
@@ -43,7 +44,7 @@ fn now(servers: &Servers, dir: &str) -> String {
     time
 }
 
-/// Loads or replaces a library, which has a function of this name.
+/// Loads or replaces a library that has a function named `function`.
 fn load_library(servers: &Servers, function: &str) {
     let line = format!(
         r##"FUNCTION LOAD REPLACE "#!lua name=lib\nredis.register_function('{function}', function() end)""##
@@ -56,7 +57,7 @@ fn kept(servers: &Servers, node: &str) -> Vec<PathBuf> {
     servers.files(node, "kept-")
 }
 
-/// The log so far is needed for no recovery.
+/// Forces checkpoints until the current WAL segments are no longer needed for recovery.
 fn checkpoints(servers: &Servers, nodes: &[String]) {
     let needed = Vec::from_iter(nodes.iter().flat_map(|node| servers.files(node, "log-")));
     servers.wait("checkpoints are written", |all| {
@@ -84,7 +85,7 @@ fn a_time_is_restored_across_failovers_restarts_and_slots_that_move_and_then_ano
     checkpoints(&servers, &nodes);
     run(&servers, "verify");
     servers.kill_worker(&first[0]);
-    // The primary has a hole, which its replica fills.
+    // Make a gap in the primary's retained log, which its replica's log fills.
     kept(&servers, &second[0]).iter().for_each(|path| std::fs::write(path, "spoilt").expect("a file"));
     write(&servers);
     servers.wait("it is back", |all| all.verb(&["verify"]).0 == 0);

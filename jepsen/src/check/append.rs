@@ -9,7 +9,7 @@ use super::{Anomaly, Writers};
 use crate::history::{Action, Op, Step};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// What happened to one list. Transactions are named by their place among the key's operations.
+/// The appends and reads of one list. Transactions are identified by their index among the key's operations.
 #[derive(Default)]
 struct List<'h> {
     appends: Vec<(i64, usize)>,

@@ -1,10 +1,11 @@
-//! Counters: a value never falls, never exceeds the increments that were sent, and no two increments return the same one.
+//! Checks counters: a value never decreases, never exceeds the number of increments sent, and is never
+//! returned by two increments.
 
 use super::Anomaly;
 use crate::history::{Action, Op};
 use std::collections::HashMap;
 
-/// The counter before and after a completed operation.
+/// The counter's value before and after a completed operation.
 #[derive(Clone, Copy)]
 struct Seen<'h> {
     op: &'h Op,

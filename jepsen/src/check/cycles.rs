@@ -1,11 +1,12 @@
-//! The graph of dependencies between transactions, and a short cycle of each of its strongly connected components.
-//! Cycles have Adya's names.
+//! Builds the dependency graph of transactions, and finds a short cycle in each strongly connected component.
+//! Cycles are named as in Adya's thesis.
 
 use super::{Anomaly, Cause};
 use crate::history::Op;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// Edges of one component from which a cycle of one kind is sought. Any one of them yields a cycle of the last kind.
+/// Maximum number of starting edges tried per component and kind of cycle. Any edge yields a cycle of the
+/// last kind, so no component is missed.
 const STARTS_MAX: usize = 64;
 
 /// Why one transaction precedes another.
@@ -19,7 +20,7 @@ pub(super) enum Dependency {
 
 use Dependency::{ReadWrite, RealTime, WriteRead, WriteWrite};
 
-/// The first edge of a cycle and what the others may be, the gravest anomaly first.
+/// The kinds of cycle, most severe first: the type of the first edge, and the types allowed for the others.
 const KINDS: [(Dependency, &[Dependency]); 8] = [
     (WriteWrite, &[WriteWrite]),
     (WriteRead, &[WriteWrite, WriteRead]),
@@ -31,11 +32,11 @@ const KINDS: [(Dependency, &[Dependency]); 8] = [
     (ReadWrite, &[WriteWrite, WriteRead, ReadWrite, RealTime]),
 ];
 
-/// Transactions, each with the edge that leaves it.
+/// The transactions of a cycle, each with its outgoing edge.
 type Cycle = Vec<(usize, Dependency)>;
 
-/// The first nodes are the transactions. The others are their starts, chained in the order of time, so that the
-/// real-time order needs a linear number of edges.
+/// The dependency graph. The first nodes are the transactions. The others are their start times, chained in
+/// order, so that the real-time order needs only a linear number of edges.
 pub(super) struct Graph<'o, 'h> {
     ops: &'o [&'h Op],
     edges: Vec<Vec<(usize, Dependency)>>,

@@ -1,6 +1,7 @@
-//! The checkers: a history in, anomalies out. All are pure, and all report only what no linearizable store could have done.
+//! The checkers, which find anomalies in a history. They are pure, and report only behaviour that is
+//! impossible for a linearizable store.
 //!
-//! Whether the target promised better is a separate question, which `verdict.rs` answers.
+//! `verdict.rs` separately decides whether the target's promise allows an anomaly.
 
 mod append;
 mod counter;
@@ -18,17 +19,17 @@ use crate::history::{History, Model, Op, Window};
 use capstan_proto::slot::Slot;
 use std::collections::HashMap;
 
-/// Steps of one linearizability search. Each remembers about 40 bytes.
+/// Default step limit of one linearizability search. Each step uses about 40 bytes of memory.
 pub(crate) const STEPS_DEFAULT: u64 = 2_000_000;
 
-/// What can explain an anomaly.
+/// The possible explanation of an anomaly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// The store forgot its last writes.
+    /// The store lost its most recent writes.
     Loss,
     /// A node answered from an old state while a newer one existed.
     Staleness,
-    /// Neither of these.
+    /// Neither loss nor staleness explains the anomaly.
     Corruption,
 }
 
@@ -40,7 +41,8 @@ pub(crate) struct Anomaly<'h> {
     pub(crate) text: String,
     /// The counterexample; empty for anomalies of the topology.
     pub(crate) ops: Vec<&'h Op>,
-    /// For a cycle, why each operation precedes the next one, and the last one the first.
+    /// For a cycle, the reason why each operation precedes the next. The last edge leads back to the first
+    /// operation.
     pub(crate) edges: Vec<&'static str>,
     /// The operation whose effect was lost, or the read that was stale.
     pub(crate) culprit: Option<&'h Op>,
@@ -67,7 +69,7 @@ impl<'h> Anomaly<'h> {
     }
 }
 
-/// What the checkers found.
+/// The results of the checkers.
 #[derive(Debug, Default)]
 pub(crate) struct Findings<'h> {
     pub(crate) anomalies: Vec<Anomaly<'h>>,

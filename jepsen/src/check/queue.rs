@@ -1,4 +1,4 @@
-//! Queues: every element that was pushed is delivered once and in order, or is left at the end.
+//! Checks queues: every pushed element is delivered once and in order, or is still queued at the end.
 
 use super::set::Snapshot;
 use super::{Anomaly, Writers, window_of};
@@ -10,7 +10,7 @@ use std::collections::HashMap;
 pub(super) struct Traffic<'h> {
     pub(super) pushes: Vec<(i64, &'h Op)>,
     pub(super) pops: Vec<(Option<i64>, &'h Op)>,
-    /// The final read, and the elements that it found waiting.
+    /// The final read, and the elements that were still queued.
     pub(super) rest: Option<(&'h Op, &'h [i64])>,
 }
 

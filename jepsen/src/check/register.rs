@@ -1,11 +1,12 @@
-//! Registers with compare-and-set: finds each violation of linearizability, shrinks it, and goes on after it.
+//! Checks compare-and-set registers: finds each violation of linearizability, shrinks it, and continues after
+//! it.
 
 use super::search::{Answer, Call, OPEN, Problem, search};
 use super::{Anomaly, window_of};
 use crate::history::{Action, Op, Window, or_nil};
 use std::collections::HashMap;
 
-/// Violations on one key after which the rest of its history is not judged.
+/// After this many violations on one key, the rest of its history is not checked.
 const VIOLATIONS_MAX: usize = 200;
 
 pub(super) fn check<'h>(

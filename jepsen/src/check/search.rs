@@ -1,18 +1,23 @@
-//! Whether the calls on one register have a linearization: Wing and Gong's search, with Lowe's cache of visited states.
+//! Decides whether the calls on one register are linearizable, using Wing and Gong's search with Lowe's cache
+//! of visited states.
 //!
-//! Three rules keep it nearly linear when written values are distinct, and none loses a linearization:
-//! a read of the present value is taken at once; an open call is taken only if a waiting call expects its value;
-//! and a value is not overwritten while a completed call still expects it and nobody can write it again.
+//! Three pruning rules keep the search nearly linear when written values are distinct. None of them discards
+//! a valid linearization:
+//!
+//! * A read of the current value is linearized immediately.
+//! * A call with an unknown outcome is linearized only if a waiting call expects its value.
+//! * A value is not overwritten while a completed call still expects it and no remaining call can write it
+//!   again.
 
 use std::collections::HashSet;
 
-/// The end of a call whose outcome is unknown.
+/// The end time of a call whose outcome is unknown.
 pub(super) const OPEN: u64 = u64::MAX;
 
 /// A call on a register. Values are small numbers, and 0 is nil.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Call {
-    /// Its place among the key's operations.
+    /// The call's index among the key's operations.
     pub(super) op: usize,
     pub(super) start: u64,
     pub(super) end: u64,
@@ -27,17 +32,17 @@ pub(super) enum Answer {
     GaveUp,
 }
 
-/// What all searches on a key share.
+/// Parameters shared by all searches on one key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Problem {
-    /// All values are below this.
+    /// Exclusive upper bound on the values.
     pub(super) values: usize,
-    /// The register's first value; `None` if it may be any.
+    /// The register's initial value, or `None` if it may be any value.
     pub(super) initial: Option<usize>,
     pub(super) steps_max: u64,
 }
 
-/// A call that was taken, and what to try in its place.
+/// A backtracking frame: a call that was linearized, and the alternatives to it.
 struct Frame {
     call: usize,
     value_before: Option<usize>,
@@ -47,16 +52,17 @@ struct Frame {
 
 struct Search {
     calls: Vec<Call>,
-    /// A ring of the events that are left, in the order of time: `2 * call` is a start, the next number its end,
-    /// and the last number the head.
+    /// A circular linked list of the remaining events in time order. Index `2 * call` is a call's start,
+    /// `2 * call + 1` is its end, and the last index is the head.
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// By value, the completed calls left that expect it, and all calls left that set it.
+    /// For each value, the number of remaining completed calls that expect it. `writers` counts all remaining
+    /// calls that set it.
     readers: Vec<u32>,
     writers: Vec<u32>,
     completed_left: usize,
     value: Option<usize>,
-    /// The XOR of 128 random bits for each call that was taken.
+    /// A hash of the set of linearized calls: the XOR of 128 random bits for each call.
     taken: u128,
     choices: Vec<usize>,
 }

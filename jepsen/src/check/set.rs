@@ -1,4 +1,5 @@
-//! Sets: each element is added once and removed at most once, and every read is judged against each element's life.
+//! Checks sets. Each element is added once and removed at most once, and every read is checked against each
+//! element's lifetime.
 
 use super::{Anomaly, Writers};
 use crate::history::{Action, Op};

@@ -1,4 +1,5 @@
-//! Streams with one consumer group: the group reads like a queue, and a delivered entry is pending until it is acknowledged.
+//! Checks streams with one consumer group: the group reads like a queue, and a delivered entry is pending
+//! until it is acknowledged.
 
 use super::queue::Traffic;
 use super::set::{Snapshot, missing};

@@ -1,4 +1,4 @@
-//! The checkers against simulated stores, against exhaustive search, and against a small example of each anomaly.
+//! Tests the checkers against simulated stores, exhaustive search, and a small example of each anomaly.
 
 use super::{STEPS_DEFAULT, check};
 use crate::history::{Action, History, Model, Op, Outcome, Promise, Shard, Step, Tenure, Topology, Window};

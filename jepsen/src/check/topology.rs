@@ -1,4 +1,5 @@
-//! The cluster's own record: one owner per slot (I2), epochs that only grow (I3), and one serving node at a time (I4).
+//! Checks the cluster's own records: one owner per slot (I2), epochs that only grow (I3), and one serving
+//! node at a time (I4).
 
 use super::Anomaly;
 use crate::history::{History, Shard, Topology, seconds};

@@ -1,4 +1,4 @@
-//! The report's drawings, as SVG: throughput, latency and errors over time, and the operations of a counterexample.
+//! The report's SVG charts: throughput, latency and errors over time, and the operations of a counterexample.
 
 use super::escape;
 use crate::check::Anomaly;

@@ -1,5 +1,5 @@
-//! The fault: the process of a shard's primary is killed with SIGKILL, by its pid, and the next one not before its shard
-//! has a replica again that follows.
+//! The fault of the `kills` subcommand: sends SIGKILL to one primary after another. Each kill waits until the
+//! shard has an online replica again.
 
 use super::load::Shared;
 use crate::facts;
@@ -9,37 +9,36 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How often a condition is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A shard that was acknowledged something within this is served.
+/// A shard counts as serving if it has acknowledged a command within this time.
 const FRESH: Duration = Duration::from_millis(200);
 
 /// Whether a primary is killed only while it has a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Replicas {
-    /// One must follow it.
+    /// The primary must have an online replica.
     Needed,
-    /// The data is lost with it.
+    /// No replica is required, so the data is lost with the primary.
     None,
 }
 
-/// What is killed, and when.
+/// Which primaries to kill, and when.
 pub(crate) struct Plan {
     pub(crate) nodes: Vec<String>,
     pub(crate) options: Options,
-    /// `PORT PID` a line, rewritten whenever a process is started.
+    /// A file with one `PORT PID` line per process, rewritten whenever a process starts.
     pub(crate) pids: PathBuf,
     /// The shards whose primaries are killed in turn.
     pub(crate) shards: Vec<usize>,
     pub(crate) kills: usize,
-    /// The least time from one kill to the next.
+    /// Minimum time between two kills.
     pub(crate) every: Duration,
-    /// A shard that has not recovered within this ends the run.
+    /// The run fails if a shard has not recovered within this time.
     pub(crate) ready_within: Duration,
     pub(crate) replicas: Replicas,
 }
 
-/// One kill.
+/// The record of one kill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Kill {
     pub(crate) at: Boot,

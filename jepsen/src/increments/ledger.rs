@@ -1,10 +1,9 @@
-//! What is known of each key: increments that were acknowledged, and those whose outcome nobody learnt. And the verdict,
-//! once the value is read at the end.
+//! Counts the acknowledged and unknown increments of each key, and compares them with the key's final value.
 
 use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// One key.
+/// The counts of one key.
 #[derive(Debug)]
 struct Row {
     name: String,
@@ -12,26 +11,25 @@ struct Row {
     unknown: AtomicU64,
 }
 
-/// All keys. Clients write to it side by side.
+/// The counts of all keys. Clients update them concurrently.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     rows: Vec<Row>,
 }
 
-/// What became of one key's increments.
+/// The result of checking one key's final value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Verdict {
-    /// The key.
     pub(crate) key: String,
     /// Increments that were acknowledged.
     pub(crate) acknowledged: u64,
     /// Increments that may or may not have happened.
     pub(crate) unknown: u64,
-    /// What was read at the end.
+    /// The value read at the end of the run.
     pub(crate) value: u64,
-    /// Acknowledged ones that are certainly missing.
+    /// Acknowledged increments that are certainly missing.
     pub(crate) lost: u64,
-    /// Increments that nobody can have made.
+    /// Increments beyond all that were acknowledged or unknown.
     pub(crate) surplus: u64,
 }
 

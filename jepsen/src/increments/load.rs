@@ -1,7 +1,7 @@
-//! The load: clients that increment random keys of every shard, and note what they were told.
+//! The increment workload: clients that increment random keys in every shard, and record the replies.
 //!
-//! Each client has one slot map per shard that it writes to, follows redirects, and never sends an increment again whose
-//! outcome it does not know. One that certainly did not happen is dropped: another one follows soon.
+//! Each client keeps one slot map per shard that it writes to, and follows redirects. An increment with an
+//! unknown outcome is never resent. One that certainly had no effect is dropped, since another follows soon.
 
 use super::ledger::Ledger;
 use super::shards::Shard;
@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// What is sent, and how patient the clients are.
+/// Options for the size and rate of the load, and for the clients' timeouts.
 #[derive(Debug, Clone, Serialize, clap::Args)]
 pub(crate) struct Flags {
     /// Seed nodes of the cluster: HOST:PORT,...
@@ -59,23 +59,23 @@ impl Flags {
     }
 }
 
-/// How many commands had which outcome.
+/// The number of commands with each outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Counts {
     pub(crate) acknowledged: u64,
-    /// Sent, and no reply came.
+    /// Commands that were sent but got no reply.
     pub(crate) unknown: u64,
-    /// CLUSTERDOWN, TRYAGAIN and their like.
+    /// Commands refused with CLUSTERDOWN, TRYAGAIN or a similar error.
     pub(crate) refused: u64,
-    /// MOVED.
+    /// Commands answered with MOVED.
     pub(crate) redirected: u64,
-    /// No connection came about.
+    /// Commands that were not sent because connecting failed.
     pub(crate) not_sent: u64,
-    /// Errors that no client expects.
+    /// Unexpected errors.
     pub(crate) other_errors: u64,
 }
 
-/// What all clients share.
+/// State shared by all clients.
 pub(crate) struct Shared {
     pub(crate) shards: Vec<Shard>,
     pub(crate) ledger: Ledger,
@@ -86,7 +86,7 @@ pub(crate) struct Shared {
     begun: Boot,
 }
 
-/// A load that is under way.
+/// A running load.
 pub(crate) struct Load {
     pub(crate) shared: Arc<Shared>,
     workers: Vec<JoinHandle<()>>,
@@ -152,9 +152,9 @@ impl Load {
     }
 }
 
-/// When how many commands are due on one connection.
+/// The rate limiter of one connection.
 struct Pace {
-    /// Nanoseconds from one command to the next; 0: none.
+    /// Nanoseconds between commands, or 0 for no limit.
     every: u64,
     most: usize,
     next: Boot,
@@ -191,7 +191,7 @@ fn spread(every: u64) -> Duration {
     Duration::from_nanos(if every == 0 { 0 } else { RealRandom.u64() % every })
 }
 
-/// One client's part in one shard.
+/// The task that sends one client's commands to one shard.
 struct Worker {
     shared: Arc<Shared>,
     shard: usize,
@@ -200,13 +200,13 @@ struct Worker {
     rng: SmallRng,
 }
 
-/// What is to be done before the next commands.
+/// What a worker does before it sends its next commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     GoOn,
-    /// Look who serves the shard.
+    /// Look up the shard's current primary.
     Look,
-    /// Wait a moment, then look.
+    /// Wait briefly, and then look up the shard's current primary.
     WaitAndLook,
 }
 

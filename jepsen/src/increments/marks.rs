@@ -1,10 +1,11 @@
-//! Instants of faults that somebody else made: a line each, nanoseconds of CLOCK_BOOTTIME and a label.
+//! The marks file, which records externally injected faults. Each line has a time in nanoseconds of
+//! `CLOCK_BOOTTIME`, and a label.
 
 use capstan_proto::env::{Boot, Clock, RealClock};
 use std::io::{self, Write};
 use std::path::Path;
 
-/// One of them.
+/// The time and label of one fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) at: Boot,

@@ -24,21 +24,22 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::time::Duration;
 
-/// The load runs so long before the first fault.
+/// How long the load runs before the first fault.
 const WARM_UP: Duration = Duration::from_secs(3);
-/// Every key must be readable within this at the end.
+/// Timeout for reading all keys at the end.
 const READ_WITHIN: Duration = Duration::from_secs(60);
-/// Before a kill so much is kept of the acknowledgements by the millisecond, and after it so much.
+/// Per-millisecond acknowledgement counts are saved from this long before each kill until `RAW_AFTER` after
+/// it.
 const RAW_BEFORE: Duration = Duration::from_millis(500);
 const RAW_AFTER: Duration = Duration::from_secs(10);
-/// The plot over time counts in spans of so many milliseconds.
+/// Bucket width of the plot of the rate over time.
 const SPAN_MS: usize = 200;
 
 fn now() -> Boot {
     RealClock.boot()
 }
 
-/// A run that is under way: its load, and what it writes to.
+/// A run in progress, and its output.
 struct Run<'a> {
     flags: &'a Flags,
     out: &'a Path,
@@ -46,7 +47,7 @@ struct Run<'a> {
     lines: Vec<String>,
 }
 
-/// What a program reads of a run.
+/// The machine-readable results of a run.
 #[derive(Serialize)]
 struct Summary<'a> {
     flags: &'a Flags,
@@ -54,7 +55,7 @@ struct Summary<'a> {
     seconds: f64,
     counts: load::Counts,
     totals: Totals,
-    /// Of each shard, over the whole run, in milliseconds.
+    /// Each shard's longest time without an acknowledgement during the run, in milliseconds.
     longest_silences: Vec<f64>,
     median_silence_ms: Option<f64>,
     worst_silences_ms: Vec<f64>,

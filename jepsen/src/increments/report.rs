@@ -1,4 +1,4 @@
-//! What a run comes to: figures from raw instants and counts. Pure; the shell writes the files.
+//! Computes a run's results from raw timestamps and counts. Pure: the caller writes the files.
 
 use super::kill::Kill;
 use super::ledger::Verdict;
@@ -7,24 +7,25 @@ use capstan_proto::env::Boot;
 use serde::Serialize;
 use std::time::Duration;
 
-/// One kill and what its shard's clients noticed of it.
+/// One kill, and the outage that its shard's clients observed.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Outage {
     pub(crate) number: usize,
     pub(crate) shard: usize,
-    /// Who was killed.
+    /// The node that was killed.
     pub(crate) node: String,
     pub(crate) pid: u32,
-    /// On CLOCK_BOOTTIME.
+    /// The time of the kill, on `CLOCK_BOOTTIME`.
     pub(crate) killed_at_ns: u64,
-    /// From SIGKILL to the first acknowledgement by another node, and which.
+    /// The time from SIGKILL to the first acknowledgement by another node, which is `next_node`.
     pub(crate) next_served_after_ms: Option<f64>,
     pub(crate) next_node: Option<String>,
-    /// The longest time without an acknowledged operation on the shard's keys, its clock starting at SIGKILL.
+    /// The longest time without an acknowledged operation on the shard's keys, counted from SIGKILL at the
+    /// earliest.
     pub(crate) longest_silence_ms: f64,
 }
 
-/// The keys, added up.
+/// Totals over all keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub(crate) struct Totals {
     pub(crate) keys: usize,
@@ -32,7 +33,7 @@ pub(crate) struct Totals {
     pub(crate) unknown: u64,
     pub(crate) lost: u64,
     pub(crate) keys_with_loss: usize,
-    /// The most that one key lost.
+    /// The largest number of increments lost on one key.
     pub(crate) most_lost: u64,
     pub(crate) surplus: u64,
 }

@@ -1,19 +1,18 @@
-//! The shards of a cluster as they are when a workload begins: their slots, and the keys that are counted in them. Pure.
+//! The shards of a cluster at the start of a workload: their slots, and the keys counted in them. Pure.
 //!
-//! A shard is what a client can see of one: the slots that one primary serves. No workload here moves slots, so a shard
-//! keeps its slots whoever becomes its primary.
+//! Here a shard is the set of slots that one primary serves, which is all that a client can see. These
+//! workloads do not move slots, so a shard keeps its slots across failovers.
 
 use capstan_jepsen::slots::Range;
 use capstan_proto::slot::Slot;
 
-/// One shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Shard {
-    /// Its slots, first and last of each run.
+    /// The first and last slot of each of the shard's ranges.
     pub(crate) runs: Vec<(u16, u16)>,
-    /// Who served them at the beginning.
+    /// The address of the primary at the start of the workload.
     pub(crate) primary: String,
-    /// Its keys, by their number among all.
+    /// The shard's keys, as indexes into the list of all keys.
     pub(crate) keys: Vec<usize>,
 }
 

@@ -1,9 +1,10 @@
-//! When one shard's operations were acknowledged, and by whom: how many in each millisecond, and every silence. Pure.
+//! Records one shard's acknowledgements: the count per millisecond, the answering node, and the gaps
+//! ("silences") between them. Pure.
 
 use capstan_proto::env::Boot;
 use std::time::Duration;
 
-/// Silences shorter than this are not kept one by one.
+/// Shorter silences are not recorded individually.
 const NOTED: Duration = Duration::from_millis(3);
 
 /// The acknowledgements of one shard, in order.
@@ -11,11 +12,11 @@ const NOTED: Duration = Duration::from_millis(3);
 pub(crate) struct Timeline {
     begun: Boot,
     last: Boot,
-    /// Beginning and end of each silence that was noted.
+    /// The start and end of each recorded silence.
     silences: Vec<(Boot, Boot)>,
     /// Acknowledgements in each millisecond since the beginning.
     per_ms: Vec<u32>,
-    /// Who answered from which instant on.
+    /// Each change of the answering node, with its time.
     answered_by: Vec<(Boot, String)>,
 }
 

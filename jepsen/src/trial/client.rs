@@ -1,4 +1,5 @@
-//! The two clients. Neither sends a request twice, and both tell a request that had no effect from one that may have had one.
+//! The cluster client and the naive client. Neither resends a request, and both distinguish a request that
+//! had no effect from one that may have had one.
 
 use super::secure::{NodeConnection, TLS};
 use capstan_jepsen::cluster::is_refusal;
@@ -14,13 +15,13 @@ use tokio::time::timeout;
 
 type ClusterConnection = redis::cluster_async::ClusterConnection<NodeConnection>;
 
-/// Requests in a row without a reply after which the naive client gives up its connection.
+/// The naive client closes its connection after this many consecutive requests without a reply.
 const UNANSWERED_MAX: usize = 12;
 
-/// The cluster client gives up a connection for CLUSTERDOWN only when it is so old.
+/// On CLUSTERDOWN, the cluster client reconnects only if its connection is at least this old.
 const RECONNECT_AFTER: Duration = Duration::from_millis(400);
 
-/// What is sent for one operation.
+/// The commands that are sent for one operation.
 #[derive(Debug, Clone)]
 pub(super) enum Request {
     One(Vec<String>),
@@ -28,7 +29,7 @@ pub(super) enum Request {
     Transaction(Vec<Vec<String>>),
 }
 
-/// Why there is no result.
+/// The reason why an operation has no result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
     NoEffect(String),
@@ -67,12 +68,12 @@ enum Kind {
     Naive { node: String, link: Option<Box<Link>> },
 }
 
-/// A connection that outlives a timeout, as that of a multiplexing client does. A node that wakes up from a pause
-/// therefore finds new requests on an old connection.
+/// A connection that stays open after a timeout, as in a multiplexing client. A node that resumes after being
+/// stopped therefore finds new requests on an old connection.
 struct Link {
     stream: Stream,
     decoder: Decoder,
-    /// Replies that are still to come.
+    /// Number of outstanding replies.
     owed: usize,
     unanswered: usize,
 }

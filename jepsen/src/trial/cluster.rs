@@ -1,4 +1,4 @@
-//! A running cluster as its operator sees it: who serves what, whether it is healthy, and the planned changes.
+//! An operator's view of a running cluster: slot owners, health, and planned changes.
 
 use super::site::BUS_OFFSET;
 use crate::facts;
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 pub(super) const PATIENCE: Duration = Duration::from_secs(90);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// The `capstan` program, and the options that lead it to the meta group of a run.
+/// The `capstan` binary, and the options that connect it to the run's meta group.
 #[derive(Clone)]
 pub(super) struct Admin {
     pub(super) program: PathBuf,
@@ -59,7 +59,7 @@ impl Admin {
 pub(super) struct Node {
     pub(super) id: String,
     pub(super) address: String,
-    /// The id of its primary.
+    /// The id of this node's primary, if it is a replica.
     pub(super) follows: Option<String>,
     pub(super) is_suspected: bool,
     pub(super) slots: Vec<(u16, u16)>,
@@ -101,7 +101,7 @@ pub(super) struct Cluster {
     /// The client addresses of the data nodes.
     pub(super) nodes: Vec<String>,
     pub(super) options: Options,
-    /// Only for a Capstan that the run has started.
+    /// Set only for a Capstan cluster that this run started.
     pub(super) admin: Option<Admin>,
     pub(super) shards: usize,
     /// The hash tags of the workloads, with their slots.

@@ -1,5 +1,5 @@
-//! What the servers themselves recorded: topologies, tenures and failovers, and from those the windows in which the
-//! target's promise allows a loss.
+//! Collects the servers' own records of topologies, tenures and failovers. Derives from them the windows in
+//! which the target's promise allows a loss.
 
 use super::Stopwatch;
 use super::cluster::Admin;
@@ -15,14 +15,14 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 
 const MILLISECOND: u64 = SECOND / 1000;
-/// How old the last writes can be that a replica lacks when a fault strikes.
+/// Maximum age of the writes that a replica may be missing when a fault begins.
 const REPLICATION_LAG: u64 = SECOND;
-/// The same for a disk with `appendfsync everysec`: a second, and the time of one fsync.
+/// Maximum age of unsynced writes with `appendfsync everysec`: one second, plus the time of one fsync.
 const FSYNC_LAG: u64 = 2 * SECOND;
-/// A failover is still attributed to a fault so long after its end.
+/// A failover is attributed to a fault for this long after the fault ends.
 const AFTERMATH: u64 = 5 * SECOND;
 
-/// Versions of the cluster state that are fetched side by side.
+/// Number of cluster state versions that are fetched concurrently.
 const VERSIONS_AT_ONCE: usize = 3;
 
 /// An entry of `capstan history`.
@@ -32,11 +32,11 @@ struct Event {
     time_ms: u64,
     what: String,
     why: String,
-    /// Only in a promotion, and not in releases before feature level 6.
+    /// Set only for a promotion, and only since feature level 6.
     loss: Option<Loss>,
 }
 
-/// What the cluster says that a promotion may have lost.
+/// The cluster's report of what a promotion may have lost.
 #[derive(serde::Deserialize)]
 struct Loss {
     verdict: String,

@@ -1,4 +1,4 @@
-//! The faults and planned changes: their names, what each needs, and the order that a seed gives them. Pure.
+//! The faults and planned changes: their names, their requirements, and their seeded schedule. Pure.
 
 use crate::history::name_of;
 use clap::ValueEnum;
@@ -38,7 +38,7 @@ pub(crate) enum Kind {
     Failback,
     /// A slot is to move while its primary is cut off from the other shards
     CutMove,
-    /// What a primary sends is delayed
+    /// A primary's outgoing traffic is delayed
     Delay,
     /// One in eight packets that a primary sends is dropped
     Loss,
@@ -60,12 +60,12 @@ pub(crate) enum Kind {
     RollingRestart,
 }
 
-/// What a target and its hosts can do.
+/// The features of a target and its hosts, which determine the available faults.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Means {
     pub(crate) is_capstan: bool,
     pub(crate) has_namespaces: bool,
-    /// The program is a debug build of Capstan, whose disk can be told to fail.
+    /// Whether the binary is a debug build of Capstan, which supports disk fault injection.
     pub(crate) has_disk_faults: bool,
     pub(crate) has_faketime: bool,
     pub(crate) shards: u8,
@@ -119,7 +119,7 @@ impl Kind {
     }
 }
 
-/// One word of `--faults`.
+/// One item of `--faults`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Choice {
     All,
@@ -166,13 +166,13 @@ pub(crate) fn select(choices: &[Choice], means: Means) -> Result<(Vec<Kind>, Vec
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Round {
     pub(crate) kind: Kind,
-    /// A planned change that is made while the fault lasts.
+    /// A planned change to make during the fault.
     pub(crate) beside: Option<Kind>,
-    /// Decides the victim and all else.
+    /// The seed for choosing the victim and the fault's other parameters.
     pub(crate) seed: u64,
 }
 
-/// How many of a run's first rounds are set by its place in a series.
+/// Number of early rounds whose kinds rotate with the seed, so that consecutive seeds cover all kinds.
 const IN_TURN: usize = 4;
 
 /// All kinds in a random order, again and again.

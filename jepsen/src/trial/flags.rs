@@ -67,7 +67,7 @@ pub(crate) struct Flags {
     /// The server name to send and to verify [default: the host of each node's address]
     #[arg(long, value_name = "NAME", requires = "tls")]
     pub(crate) sni: Option<String>,
-    /// The start of every key's name; a random part follows it
+    /// Prefix of every key name; a random part follows it
     #[arg(long, default_value = "capstan-jepsen", value_parser = prefix)]
     pub(crate) prefix: String,
     /// Where the servers run
@@ -109,19 +109,20 @@ pub(crate) struct Flags {
     /// Number of clients
     #[arg(long, default_value_t = 24, value_parser = value_parser!(u32).range(1..=500))]
     pub(crate) clients: u32,
-    /// Most operations per second, of all clients together
+    /// Maximum total operations per second
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(u64).range(1..=20_000))]
     pub(crate) rate: u64,
-    /// Time after which an operation without a reply is unknown
+    /// Reply timeout, after which an operation's outcome is unknown
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 1000, value_parser = value_parser!(u64).range(10..=60_000))]
     pub(crate) reply_timeout: u64,
-    /// Time in which faults begin; the last one is healed and all keys are read after it
+    /// How long to keep starting faults; then the last one is healed and all keys are read
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..=86_400))]
     pub(crate) seconds: u64,
-    /// What the target is held to [default: linearizable with write-safety=strict, async for Capstan, else best-effort]
+    /// The promise to check against [default: linearizable with write-safety=strict, async for Capstan, else
+    /// best-effort]
     #[arg(long, value_enum)]
     pub(crate) promise: Option<Promise>,
-    /// Decides the order of faults, their victims and the clients' choices [default: random]
+    /// Seed for the order of faults, their victims and the clients' choices [default: random]
     #[arg(long)]
     pub(crate) seed: Option<u64>,
     /// A new or empty directory for the history, the report and the servers' files [default: jepsen-SEED]

@@ -20,11 +20,11 @@ use tokio::time::sleep;
 
 /// Keys are replaced after about this many operations, which bounds the size of reads and searches.
 const OPERATIONS_PER_KEY: u64 = 500;
-/// After a redirect, a naive client asks for no slot that its node does not serve for so many of its intervals, so that at any
-/// rate few operations fail this way.
+/// After MOVED, a naive client avoids slots that its node does not serve for this many operation intervals.
+/// Few operations then fail this way, at any rate.
 const MOVED_PAUSE_INTERVALS: u64 = 8;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long the final read of one key is tried.
+/// How long the final read of one key is retried, in nanoseconds.
 const FINAL_READ_WITHIN: u64 = 20 * SECOND;
 
 /// The keys that were used, each with its workload.
@@ -36,7 +36,7 @@ struct Shared {
     tags: Vec<(String, u16)>,
     workloads: Vec<Workload>,
     key_life: u64,
-    /// The mean time between two operations of a client.
+    /// The mean time between two operations of a client, in nanoseconds.
     interval: u64,
     next_value: AtomicI64,
     is_over: AtomicBool,
@@ -48,7 +48,7 @@ pub(super) struct Load {
     clients: JoinSet<(Vec<Op>, Keys)>,
 }
 
-/// What the clients have done.
+/// The operations that the clients performed, and the keys that they used.
 pub(super) struct Recorded {
     pub(super) ops: Vec<Op>,
     keys: Keys,

@@ -1,4 +1,5 @@
-//! One run: a cluster, clients that record what they see, and faults. It yields a history, and judges nothing.
+//! One run: a cluster, clients that record their operations, and faults. It produces a history, which is
+//! checked elsewhere.
 
 mod client;
 mod cluster;
@@ -48,7 +49,7 @@ impl Stopwatch {
     }
 }
 
-/// Becomes true when the user wants the run to end.
+/// Becomes true when the user interrupts the run.
 #[derive(Debug, Clone)]
 pub(crate) struct Interrupt(pub(crate) watch::Receiver<bool>);
 

@@ -1,4 +1,4 @@
-//! Makes the faults and planned changes of a schedule happen, one round at a time, each on a healthy cluster.
+//! Injects the faults and planned changes of a schedule, one round at a time, each on a healthy cluster.
 
 use super::Stopwatch;
 use super::cluster::{Cluster, Node, Owner, eventually};
@@ -28,11 +28,12 @@ pub(super) struct Nemesis<'r> {
     pub(super) site: &'r mut Site,
     pub(super) cluster: &'r Cluster,
     pub(super) stopwatch: Stopwatch,
-    /// What was done. The last entry may still be in progress, and then has no end.
+    /// The faults and changes so far. The last entry may still be in progress, in which case its end is
+    /// `UNFINISHED`.
     pub(super) log: &'r mut Vec<Fault>,
 }
 
-/// The end of a fault that is in progress.
+/// The end time of a fault that is still in progress.
 pub(super) const UNFINISHED: u64 = u64::MAX;
 
 pub(super) fn both_ways(these: &[usize], those: &[usize]) -> Vec<(usize, usize)> {

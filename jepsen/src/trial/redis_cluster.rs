@@ -1,5 +1,5 @@
-//! A cluster of Debian's redis-server beside which ours is measured: primaries and one replica of each, every process by
-//! its own directory, started again when it ends, and listed in `DIR/pids` as `capstan dev` lists its own.
+//! Runs a cluster of Debian's redis-server for comparison, with one replica per primary. Each process has its
+//! own directory, is restarted when it exits, and is listed in `DIR/pids` as with `capstan dev`.
 
 use super::cluster::{Cluster, eventually};
 use super::site::{Host, Site};
@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Forming a cluster takes some seconds of gossip.
+/// Timeout for forming the cluster, which takes several seconds of gossip.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// How often the servers are checked for having exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What is started, and where.
+/// The options of `redis-cluster`.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Flags {
     /// First port; the others follow, and each cluster bus port is 10000 higher

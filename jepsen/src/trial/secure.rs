@@ -1,4 +1,5 @@
-//! Gives the cluster client of the `redis` crate the TLS that the naive client has. The crate's own cannot send another server name.
+//! TLS for the `redis` crate's cluster client, using the same connector as the naive client. The crate's own
+//! TLS cannot override the server name.
 
 use capstan_io::tls::Connector;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
@@ -8,7 +9,8 @@ use std::io;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The connector and the time limit of a connection. The crate passes no context to [`Connect`], and a process records one run.
+/// The TLS connector and connection timeout. They are global because the crate passes no context to
+/// [`Connect`], and a process records only one run.
 pub(super) static TLS: OnceLock<(Connector, Duration)> = OnceLock::new();
 
 /// A connection to one node, encrypted if [`TLS`] is set.

@@ -1,4 +1,5 @@
-//! Faults of several steps, each aimed at a rule that no single fault puts to the test. The caller lets the last step last, and heals it.
+//! Multi-step faults, each aimed at a rule that no single fault tests. The caller keeps the last step in
+//! effect for a while, and then heals it.
 
 use super::cluster::{Owner, eventually};
 use super::nemesis::{Nemesis, both_ways};
@@ -10,7 +11,8 @@ use std::io;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Beyond a node timeout, the time in which a cluster replaces a primary or stops waiting for a replica.
+/// The time, on top of the node timeout, that a cluster needs to replace a primary or stop waiting for a
+/// replica.
 const REACTION: Duration = Duration::from_millis(1500);
 
 impl Nemesis<'_> {

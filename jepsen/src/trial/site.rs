@@ -1,7 +1,8 @@
-//! The hosts of a cluster that is started for a run, one server on each, and what can be done to them and their network.
+//! The hosts of a run's cluster, with one server each, and the faults that can be injected into them and
+//! their network.
 //!
-//! Every command that changes a network or a mount runs inside the run's own namespaces. Signals go only to its own
-//! processes, and dropping the site kills them all.
+//! Every command that changes a network or a mount runs inside the run's own namespaces. Signals go only to
+//! the run's own processes, and dropping the `Site` kills them all.
 
 use capstan_jepsen::hosts::{self, Bed};
 use capstan_proto::env::{Random, RealRandom};
@@ -18,16 +19,16 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node's peer port is so much above its client port.
+/// The offset from a node's client port to its peer port.
 pub(super) const BUS_OFFSET: u16 = 10_000;
 
 pub(super) struct Host {
     pub(super) name: String,
     pub(super) ip: Ipv4Addr,
-    /// The port on which the server listens, and the one that others use.
+    /// The port that the server listens on. Others connect to `port`.
     pub(super) listens: u16,
     pub(super) port: u16,
-    /// Holds its log, its serving trace and the directory `data`.
+    /// The directory with the host's log, its serving trace and its `data` directory.
     pub(super) dir: PathBuf,
     pub(super) arguments: Vec<String>,
     pub(super) env: Vec<(String, String)>,

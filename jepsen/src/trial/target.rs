@@ -17,7 +17,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 const META_SERVERS: usize = 3;
-/// The variable that gives a debug build of Capstan a disk with faults, and the file in its data directory that names the fault.
+/// The environment variable that enables disk fault injection in a debug build of Capstan. `DISK_FAULT_FILE`
+/// in the data directory names the fault.
 const DISK_FAULTS: &str = "CAPSTAN_DISK_AILS";
 pub(super) const DISK_FAULT_FILE: &str = "ails";
 /// The file in a host's directory that holds the offset of its wall clock.

@@ -1,4 +1,4 @@
-//! The workloads: the commands for each action, and the result in each reply. Pure.
+//! The workloads: builds the commands for each action, and parses the result from each reply. Pure.
 
 use super::client::Request;
 use crate::history::{Action, Model, Step};
@@ -9,7 +9,8 @@ use std::collections::HashMap;
 const GROUP: &str = "group";
 const LISTS: u32 = 3;
 const COMPARE_AND_SET: &str = "local held = redis.call('GET', KEYS[1]) if (held or '') == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2]) end return held";
-/// The id of a lost entry can be given to another one, which must not be acknowledged in its place.
+/// A script that acknowledges an entry only if its value matches, because the id of a lost entry can be
+/// reused for another.
 const ACKNOWLEDGE: &str = "local entry = redis.call('XRANGE', KEYS[1], ARGV[2], ARGV[2])[1] \
     return entry and entry[2][2] == ARGV[3] and redis.call('XACK', KEYS[1], ARGV[1], ARGV[2]) or 0";
 const TRANSACTION: &str = "local out = {} for i, key in ipairs(KEYS) do \
@@ -21,7 +22,7 @@ pub(crate) enum Workload {
     Register,
     /// RPUSH and LRANGE on three lists of one slot, between MULTI and EXEC
     AppendMulti,
-    /// The same in a script
+    /// Like append-multi, but in a script
     AppendScript,
     /// SADD, SREM and SMEMBERS
     Set,
@@ -118,7 +119,7 @@ pub(super) fn request(workload: Workload, key: &str, action: &Action, entry: &st
     })
 }
 
-/// What a reply says besides the action's result.
+/// Information in a reply besides the action's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
     Done,

@@ -1,8 +1,10 @@
-//! How often a drained primary is asked to hand over. Pure.
+//! Limits how often a drained primary is asked to hand over. Pure.
 //!
-//! Each try holds its clients, and one whose candidate cannot catch up holds them to the limit for nothing. So a try begins
-//! only when the candidate has what the primary had a moment ago, and the pause after a try that came to nothing doubles.
-//! Positions come with heartbeats, each at its own time: compared as they are, a busy shard's would never be near.
+//! Each attempt pauses the shard's clients, and if the candidate cannot catch up, it pauses them for the
+//! whole `hold-limit` in vain. An attempt therefore begins only when the candidate has reached a recent
+//! position of the primary, and the backoff doubles after each failed attempt. Comparing the latest positions
+//! would not work: they arrive in separate heartbeats, so in a busy shard the candidate would always seem
+//! behind.
 
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId};
@@ -10,14 +12,15 @@ use capstan_proto::topology::{ShardRow, Topology};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A candidate is near if it has what the primary had between once and twice this long ago.
+/// How often a node's position is sampled. A candidate is close enough if it has reached the primary's
+/// position of one to two intervals ago.
 const MOMENT: Duration = Duration::from_secs(1);
-/// The pause after the first try that came to nothing.
+/// The backoff after the first failed attempt.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
-/// And the longest: with three events a try the history holds weeks of them.
+/// The longest backoff. At three events per attempt, the history then still covers weeks.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
-/// Where a node stood, now and before.
+/// The last two sampled positions of a node, and the time of the latest sample.
 #[derive(Debug, Clone, Copy, Default)]
 struct Marks {
     before: Position,
@@ -25,7 +28,7 @@ struct Marks {
     at: Boot,
 }
 
-/// Tries that came to nothing, in one epoch of a shard.
+/// The failed attempts in one epoch of a shard.
 #[derive(Debug, Clone, Copy)]
 struct Tries {
     epoch: ShardEpoch,
@@ -33,7 +36,7 @@ struct Tries {
     not_before: Boot,
 }
 
-/// What is remembered of them all.
+/// The sampled positions of all nodes, and the failed attempts of all shards.
 #[derive(Debug, Default)]
 pub(super) struct Drains {
     marks: BTreeMap<NodeId, Marks>,
@@ -41,7 +44,7 @@ pub(super) struct Drains {
 }
 
 impl Drains {
-    /// A node says where its log stands.
+    /// Records the log position that a node has reported.
     pub(super) fn heard(&mut self, node: NodeId, position: Position, now: Boot) {
         let marks = self.marks.entry(node).or_default();
         if now.since(marks.at) >= MOMENT {
@@ -49,7 +52,7 @@ impl Drains {
         }
     }
 
-    /// A planned failover of this shard has ended without a promotion.
+    /// Records that a planned failover of `shard` ended without a promotion.
     pub(super) fn failed(&mut self, shard: &ShardRow, now: Boot) {
         let known = self.tries.get(&shard.id).filter(|tries| tries.epoch == shard.epoch);
         let failed = known.map_or(0, |tries| tries.failed);
@@ -58,14 +61,14 @@ impl Drains {
         self.tries.insert(shard.id, tries);
     }
 
-    /// Whether a shard's clients may be held for this candidate.
+    /// Returns whether a planned failover may begin now, to a candidate at position `candidate`.
     pub(super) fn may_begin(&self, shard: &ShardRow, candidate: Position, now: Boot) -> bool {
         let waits = self.tries.get(&shard.id).filter(|tries| tries.epoch == shard.epoch);
         let before = self.marks.get(&shard.primary).map(|marks| marks.before).unwrap_or_default();
         candidate >= before && waits.is_none_or(|tries| tries.not_before <= now)
     }
 
-    /// Forgets nodes and shards that are gone.
+    /// Removes the entries of nodes and shards that no longer exist.
     pub(super) fn tidy(&mut self, topology: &Topology) {
         self.marks.retain(|node, _| topology.nodes.contains_key(node));
         self.tries.retain(|shard, _| topology.shards.contains_key(shard));
@@ -84,7 +87,7 @@ mod tests {
     #[test]
     fn a_candidate_is_near_when_it_has_what_the_primary_had_a_moment_ago() {
         let (mut drains, mut scene) = (Drains::default(), Scene::new(&[]));
-        // 1000 batches a second, told twice a second.
+        // 1000 batches per second, reported twice per second.
         (0..20).for_each(|n| drains.heard(PRIMARY, at(4, 500 * n), ms(10_000 + 500 * n)));
         let mut near = |batch| drains.may_begin(scene.shard(), at(4, batch), ms(19_500));
         assert!(near(9_500) && near(9_000), "it was heard half a second before");

@@ -1,8 +1,10 @@
-//! Fencing of incarnations whose exit is not confirmed, before they are replaced or declared dead (rule `death-needs-proof`).
+//! Fencing of incarnations whose exit is not confirmed, before they are replaced or declared dead (rule
+//! `death-needs-proof`).
 //!
-//! It decides whether a life can still hold a lease. If not, it is stopped in every role, and stays so until the proposal
-//! that rests on it is settled (rule `stop-granting-first`): whoever asked may be gone by then, and an outcome that is not known is asked for
-//! until it is, or until another leader id makes the proposal void (rule `decision-names-leader`).
+//! If an incarnation can no longer hold a lease, it gets no more grants in any role until the proposal that
+//! relies on this is settled (rule `stop-granting-first`). The requester may have disconnected by then. A
+//! proposal with an unknown outcome is repeated until the outcome is known, or until a new leader id makes it
+//! void (rule `decision-names-leader`).
 
 use super::Controller;
 use super::leader_state::LeaderState;
@@ -13,26 +15,27 @@ use capstan_proto::ids::{Incarnation, LeaderId, NodeId};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// What cannot be judged yet, or is not settled, is looked at again after this.
+/// The delay before retrying a check that cannot be decided yet, or a proposal with an unknown outcome.
 const JUDGE_LATER: Duration = Duration::from_millis(200);
-/// Who waits for a lease asks again at least this often.
+/// The longest retry delay given to a caller that waits for a lease to expire.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// What the lease table says of a life that is to be replaced or declared dead (rules `stop-granting-first`, `death-needs-proof`).
+/// The result of trying to fence an incarnation that is to be replaced or declared dead (rules
+/// `stop-granting-first` and `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum EndOfLife {
-    /// It holds no lease, and none is granted to it any more until [`Controller::propose_end`] has settled.
+    /// The incarnation holds no lease, and gets none until [`Controller::propose_end`] has settled.
     Over {
-        /// The leader id that the table belongs to (rule `decision-names-leader`).
+        /// The leader id that owns the lease table (rule `decision-names-leader`).
         leader: LeaderId,
-        /// What it rests on, for the history.
+        /// Why the lease is known to have expired, for the history.
         evidence: String,
     },
-    /// It may still hold one.
+    /// The incarnation may still hold a lease.
     Wait {
-        /// Ask again after this long.
+        /// How long to wait before retrying.
         at_least: Duration,
-        /// Why, for whoever waits.
+        /// The reason, for the caller.
         why: String,
     },
 }
@@ -42,13 +45,14 @@ fn wait(left: Duration, why: String) -> EndOfLife {
 }
 
 impl Controller {
-    /// Stops granting to a life, if its lease is over. Each `Over` must be followed by [`Controller::propose_end`].
+    /// Stops granting to an incarnation if its lease has expired. Every `Fenced` result must be followed by
+    /// [`Controller::propose_end`].
     pub(crate) fn end_of_life(&self, node: NodeId, incarnation: Incarnation) -> EndOfLife {
         let judged = self.raft.leads().and_then(|mine| self.judge_end(mine, (node, incarnation)));
         judged.unwrap_or_else(|| wait(JUDGE_LATER, "the meta group has no leader".to_owned()))
     }
 
-    /// How long ago a life was heard of by this leader.
+    /// Returns the time since this leader received the incarnation's last heartbeat.
     pub(crate) fn heard(&self, node: NodeId, incarnation: Incarnation) -> Option<Duration> {
         self.with_book(self.raft.leads()?, |book, now| heard(book, (node, incarnation), now))?
     }
@@ -81,7 +85,8 @@ impl Controller {
         })
     }
 
-    /// Proposes a command that rests on [`EndOfLife::Over`], and lets the life go on if it came to nothing.
+    /// Proposes a command that relies on [`FenceResult::Fenced`]. If the command has no effect, the
+    /// incarnation may get grants again.
     pub(crate) async fn propose_end(
         &self,
         (node, life): (NodeId, Incarnation),
@@ -90,12 +95,12 @@ impl Controller {
     ) -> Result<Outcome, ProposeError> {
         let (tell, told) = oneshot::channel();
         let (me, raft) = (self.me.clone(), self.raft.clone());
-        // A task of its own: the caller ends when its client hangs up.
+        // Use a separate task, because the caller is cancelled when its client disconnects.
         tokio::spawn(async move {
             let answer = raft.propose(command.clone()).await;
             drop(raft);
             let mut open = matches!(answer, Err(ProposeError::Unknown(_)));
-            // The caller may have gone.
+            // The caller may have been cancelled.
             let _ = tell.send(answer);
             while open {
                 tokio::time::sleep(JUDGE_LATER).await;
@@ -103,11 +108,12 @@ impl Controller {
                 if controller.raft.leader_now().0.is_some_and(|now| now != leader) {
                     return;
                 }
-                // Anything but an outcome says nothing about the first try.
+                // An error reveals nothing about the first proposal, so retry until there is an outcome.
                 open = controller.raft.propose(command.clone()).await.is_err();
             }
             if let Some(controller) = me.upgrade() {
-                // The outcome is applied, so a state as it is now shows it (rule `stop-granting-first`).
+                // The outcome has been applied, so the current state includes it (rule
+                // `stop-granting-first`).
                 let version = controller.raft.state().version();
                 controller.with_book(leader, |book, _| book.table.life_stays(node, life, version));
             }
@@ -121,7 +127,7 @@ fn heard(book: &LeaderState, (node, life): (NodeId, Incarnation), now: Boot) -> 
     Some(now.since(said.received))
 }
 
-/// Whether a promotion of this very life is under way.
+/// Returns whether a promotion of this incarnation is pending.
 fn is_promoted(book: &LeaderState, node: NodeId, life: Incarnation) -> bool {
     let to = |body: &Body| matches!(body, Body::Promote(Promote { candidate, incarnation, .. }) if (*candidate, *incarnation) == (node, life));
     book.pending.values().any(|pending| to(&pending.command.body))

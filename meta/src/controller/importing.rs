@@ -1,7 +1,9 @@
-//! A copied move replaces what its target holds in the slots, so it is refused while that may include unexplained keys (rule `free-on-release`).
+//! Checks the target of a copying migration. The copy replaces the target's keys in the slots, so it is
+//! rejected while those may include unexplained keys (rule `free-on-release`).
 //!
-//! Only the target's heartbeats tell of such keys. A count from before the last change of the target's slots says nothing, and
-//! neither does a target that is down or loading: the move then waits a moment for a new count, and is refused without one.
+//! Only the target's heartbeats report such keys. A count from before the last change to the target's slots
+//! is of no use, and a target that is down or loading sends none. The migration then waits briefly for a new
+//! count, and is rejected if none arrives.
 
 use super::Controller;
 use super::leader_state::LeaderState;
@@ -14,25 +16,25 @@ use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
-/// A target has so long to count its keys, and is asked so often.
+/// How long to wait for the target to count its keys.
 const COUNT_LIMIT: Duration = Duration::from_secs(3);
 const ASK_EVERY: Duration = Duration::from_millis(10);
 
-/// What a target's last heartbeat allows.
+/// The result of checking the target's last heartbeat.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Empty,
     Refused(Rejection),
-    /// This node has to say more.
+    /// A newer report from this node is needed. The rejection applies if none arrives in time.
     Unknown(NodeId, Rejection),
 }
 
 impl Controller {
-    /// Why a command must not be proposed, if it would begin such a move.
+    /// Rejects `body` if it begins a migration that could overwrite unexplained keys.
     pub(crate) async fn judge_import(&self, body: &Body) -> Result<(), Rejection> {
         let Body::BeginMigration { request, .. } = body else { return Ok(()) };
         let until = self.env.clock.boot().after(COUNT_LIMIT);
-        // A server that does not lead proposes nothing.
+        // A non-leader skips the check, because it cannot propose anyway.
         while let Some(mine) = self.raft.leads() {
             match self.with_book(mine, |book, _| verdict(&self.raft.state(), book, request)) {
                 Some(Verdict::Empty) => break,
@@ -49,7 +51,7 @@ impl Controller {
 
 fn verdict(state: &State, book: &LeaderState, request: &Request) -> Verdict {
     let topology = state.topology();
-    // The nodes of earlier levels report no count. `apply` refuses a target that does not exist.
+    // Below level 6, nodes report no count. `apply` rejects a target that does not exist.
     let target = request.target.filter(|_| request.way == Way::Copied && topology.level >= Level::SIXTH);
     let Some(target) = target.and_then(|id| topology.shards.get(&id)) else { return Verdict::Empty };
     // The keys of an open slot are not counted, and the slot may be closed before this move is committed.

@@ -1,7 +1,9 @@
-//! The leader admits a declared layout, and proposes the steps that `planner/layout.rs` finds until the cluster has it.
+//! Validates a declared layout, and proposes the steps that `planner/layout.rs` finds until the cluster
+//! matches it.
 //!
-//! A step passes the same checks as an operator's command. One that fails has changed nothing, and is tried again after a pause
-//! that doubles. What keeps a plan waiting for long is written into it, where clients and the history show it.
+//! A step passes the same checks as an operator's command. A failed step has changed nothing, and is retried
+//! with exponential backoff. If a plan is blocked for long, the reason is recorded in the plan, where clients
+//! and the history show it.
 
 use super::Controller;
 use super::leader_state::LeaderState;
@@ -18,23 +20,23 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Nodes that were just started have this long to register and to report that they are empty.
+/// How long to wait for newly started nodes to register and report that they are empty.
 const ADMIT_WITHIN: Duration = Duration::from_secs(2);
-/// The pause after the first try of a step, and the longest.
+/// The backoff after the first try of a step.
 const PAUSE_FIRST: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A plan is reported as stalled when its trouble has lasted this long.
+/// A plan is reported as stalled once it has been blocked for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// The role in the heartbeat of a node without a shard.
+/// The value of `role` in the heartbeat of a node without a shard.
 const UNASSIGNED: u32 = 0;
 
-/// What this leader has tried for one plan.
+/// The steps of one plan that this leader has tried.
 #[derive(Default)]
 struct Tries {
     plan: u64,
-    /// By [`Step::what`]: how often, and when next.
+    /// For each [`Step::what`], the number of tries and the earliest time of the next one.
     steps: BTreeMap<String, (u32, Boot)>,
-    /// The steps whose last try was refused, and why.
+    /// The steps whose last try was rejected, with the reason.
     refused: BTreeMap<String, String>,
     troubled_since: Option<Boot>,
 }
@@ -55,7 +57,8 @@ impl Tries {
     }
 
     fn progress(&mut self, next: &Next, now: Boot) -> Progress {
-        // A refusal counts until its step is due again, and so ends with a step that is no longer needed.
+        // A rejection is forgotten shortly after its step is due again, so it does not linger if the step is
+        // no longer needed.
         let steps = &self.steps;
         self.refused.retain(|what, _| {
             steps.get(what).is_some_and(|(_, not_before)| now < not_before.after(STALLED_AFTER))
@@ -72,13 +75,14 @@ impl Tries {
 }
 
 impl Controller {
-    /// Why a layout must not be proposed. Only heartbeats tell whether a node has keys that it would stop serving.
+    /// Checks whether a layout may be proposed. Only heartbeats show whether a node has keys that it would
+    /// stop serving.
     pub(crate) async fn judge_layout(&self, wanted: &Layout) -> Result<(), Rejection> {
         let until = self.env.clock.boot().after(ADMIT_WITHIN);
-        // A server that does not lead proposes nothing.
+        // A non-leader skips the check, because it cannot propose anyway.
         while let Some(mine) = self.raft.leads() {
             let (state, mut unsure) = (self.raft.state(), BTreeSet::new());
-            // The same layout may have come through another node meanwhile.
+            // The same layout may have been declared through another node meanwhile.
             if state.has_layout(wanted) {
                 break;
             }
@@ -98,7 +102,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Works on the cluster's plan for as long as this server leads under `mine`.
+    /// Executes the active layout plan for as long as this server is the leader under `mine`.
     pub(super) async fn follow_layout(&self, mine: LeaderId) {
         let (mut tries, mut changes) = (Tries::default(), self.raft.watch());
         loop {
@@ -125,7 +129,7 @@ impl Controller {
     }
 
     fn look(&self, book: &LeaderState, plan: &LayoutPlan, tries: &Tries, now: Boot) -> Option<Next> {
-        // Whom a rolling restart has taken away is expected back.
+        // Wait during a rolling restart: the nodes that it has stopped will return.
         if !book.ready || book.restarts.is_under_way(now) {
             return None;
         }
@@ -150,7 +154,7 @@ impl Controller {
                 tracing::warn!(why, "cluster configuration {} is waiting", plan.number);
             }
             let report = Body::Layout(LayoutChange::Report { number: plan.number, progress });
-            // If it is not committed, the next look finds the same difference.
+            // If this is not committed, the next pass reports it again.
             let _ = self.raft.propose(self.command(mine, report)).await;
         }
         for Step { what, body } in next.steps {
@@ -176,14 +180,16 @@ impl Controller {
     }
 }
 
-/// A migration whose target reports that it does not get on. Nodes recognise it by the beginning of the text.
+/// Describes a migration whose target reports that it is stalled, if there is one. Nodes recognise the text
+/// by its prefix.
 fn stalled_migration(topology: &Topology, book: &LeaderState, plan: &LayoutPlan) -> Option<String> {
     topology.migrations.values().find_map(|migration| {
         let report = book.reports.get(&topology.shards.get(&migration.target?)?.primary)?;
         let id = Some(v1::MigrationId::from(&migration.id));
         let taken = report.last.taken_in.iter().find(|taken| taken.id == id && !taken.trouble.is_empty())?;
         let subject = format!("migration {} is stalled", topology.migration_name(migration.id));
-        // The target's figures change with every try, and each new text would be a commit.
+        // Keep the existing text: the target's numbers change with every retry, and each new text would cost
+        // a commit.
         if let Progress::Stalled(why) = &plan.progress
             && why.starts_with(&subject)
         {
@@ -193,7 +199,8 @@ fn stalled_migration(topology: &Topology, book: &LeaderState, plan: &LayoutPlan)
     })
 }
 
-/// Refuses the first of these nodes that is not known to be empty, and collects all such in `unsure`.
+/// Returns a rejection for the first of `nodes` that is not known to be empty, and adds all such nodes to
+/// `unsure`.
 fn all_empty(
     state: &State,
     book: &LeaderState,
@@ -216,7 +223,8 @@ fn all_empty(
     first.map_or(Ok(()), |why| Err(layout::refusal(&why)))
 }
 
-/// How many keys a node holds that has no shard, or leads one without slots. An error says why that is not known.
+/// Returns the key count of a node that has no shard, or is the primary of a shard without slots. The error
+/// explains why the count is unknown.
 fn own_keys(state: &State, book: &LeaderState, row: &NodeRow) -> Result<u64, &'static str> {
     let last = book.reports.get(&row.id).map(|report| &report.last);
     let last = last.filter(|last| last.incarnation == Some((&row.incarnation).into()));

@@ -1,7 +1,8 @@
-//! The state of one leader term: leases, reports, open questions, and proposals that are not settled.
+//! The state that belongs to one leader id: leases, the nodes' reports, pending position requests, and
+//! unsettled proposals.
 //!
-//! It decides when granting to a stopped holder may go on: only once nothing of this leader that rests on the stop is
-//! under way any more (rule `stop-granting-first`). Everything in it is bounded by the nodes and shards of the state.
+//! It decides when granting to a stopped holder may resume: only when no decision of this leader relies on
+//! the stop any more (rule `stop-granting-first`). Its size is bounded by the number of nodes and shards.
 
 use super::drains::Drains;
 use super::pauses::{Pauses, Situation};
@@ -19,10 +20,10 @@ use capstan_proto::topology::{ShardPhase, Topology};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// Refused words of a node that are remembered.
+/// The maximum number of rejected reports remembered per node.
 const REFUSED_MAX: usize = 8;
 
-/// Migrations that came to nothing and are remembered.
+/// The maximum number of aborted migrations remembered.
 const UNDONE_MAX: usize = 256;
 
 /// A promotion that was proposed, or is about to be.
@@ -30,18 +31,19 @@ const UNDONE_MAX: usize = 256;
 pub(super) struct Pending {
     pub(super) command: Command,
     pub(super) old: Holder,
-    /// What it was decided on.
+    /// The shard's situation when the promotion was decided.
     pub(super) situation: Option<Situation>,
 }
 
-/// What a node's last heartbeat to this leader said, for people; what is decided on is in [`Said`].
+/// A node's last heartbeat to this leader, and why it was refused a grant, for status output. The planner
+/// uses [`Said`] instead.
 #[derive(Debug, Clone)]
 pub(super) struct Report {
     pub(super) last: v1::HeartbeatRequest,
     pub(super) refused: String,
 }
 
-/// When a promotion of this leader was proposed, committed and first granted, for the history.
+/// When a promotion by this leader was proposed, was committed, and got its first grant, for the history.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PromotionTimes {
     pub(super) epoch: ShardEpoch,
@@ -50,43 +52,45 @@ pub(super) struct PromotionTimes {
     pub(super) granted: Option<Boot>,
 }
 
-/// The state and the leases as they are at one instant: what a look at everything rests on.
+/// The cluster state and the leases at one instant: the input of one planner pass.
 pub(super) struct Moment<'a> {
     pub(super) state: &'a State,
     pub(super) now: Boot,
     /// The longest lease that an earlier leader can have granted (rule `delay-shorter-lease`).
     pub(super) ttl_max: Duration,
-    /// When time alone changes it next.
+    /// The next instant at which `expired` or `young` changes through time alone.
     pub(super) next: Option<Boot>,
-    /// Shards that the planner leaves alone.
+    /// Shards that the planner must skip.
     busy: BTreeSet<ShardId>,
-    /// Shards whose primary's lease is over.
+    /// Shards whose primary's lease has expired.
     over: BTreeSet<ShardId>,
-    /// Shards in an epoch that is younger than a lease.
+    /// Shards whose epoch began less than one lease ago.
     young: BTreeSet<ShardId>,
 }
 
-/// What one leader id knows and owes.
+/// The controller's state under one leader id.
 pub(super) struct LeaderState {
     pub(super) table: LeaseTable,
-    /// The state was read once under this leader id: it holds everything that earlier leaders committed.
+    /// Whether a linearizable read has succeeded under this leader id, so that the cluster state includes
+    /// everything that earlier leaders committed.
     pub(super) ready: bool,
     pub(super) reports: BTreeMap<NodeId, Report>,
     pub(super) said: BTreeMap<NodeId, Said>,
-    /// Heartbeats so far.
+    /// The number of heartbeats received.
     pub(super) beats: u64,
     pub(super) asked: BTreeMap<ShardId, Asked>,
     pub(super) attempts: BTreeMap<ShardId, (AttemptId, Boot)>,
-    /// Migrations that are under way.
+    /// The migrations in progress.
     pub(super) migrations: BTreeMap<MigrationId, migrations::MigrationTimes>,
-    /// Why the last ones came to nothing, oldest first: for those who wait for them.
+    /// The most recently aborted migrations with their reasons, oldest first, for callers that wait for the
+    /// outcome.
     pub(super) undone: VecDeque<(MigrationId, Rejection)>,
-    /// Since when this leader knows each shard in its present epoch.
+    /// Each shard's current epoch, and when this leader first saw it.
     pub(super) known: BTreeMap<ShardId, (ShardEpoch, Boot)>,
     /// Holders that a forced failover has stopped (rule `stop-granting-first`).
     pub(super) forced: BTreeMap<ShardId, Holder>,
     pub(super) pending: BTreeMap<ShardId, Pending>,
-    /// When what is pending was proposed first.
+    /// When each pending promotion was first proposed.
     pub(super) proposed: BTreeMap<ShardId, Boot>,
     pub(super) courses: BTreeMap<ShardId, PromotionTimes>,
     pub(super) detector: Detector,
@@ -95,7 +99,8 @@ pub(super) struct LeaderState {
     pub(super) restarts: Restarts,
     pub(super) pauses: Pauses,
     pub(super) users: super::users::UserLeases,
-    /// What nodes said and the state refused, or knows already: not proposed again.
+    /// Commands derived from nodes' reports that the state has rejected or already contains. They are not
+    /// proposed again.
     pub(super) refused: BTreeMap<NodeId, Vec<Body>>,
 }
 
@@ -126,7 +131,8 @@ impl LeaderState {
         }
     }
 
-    /// rule `stop-granting-first`, second half: something that `holder` was stopped for is settled. Granting goes on once nothing else is.
+    /// Resumes granting to `holder` after one reason for stopping it is settled, unless another remains (rule
+    /// `stop-granting-first`).
     pub(super) fn resume(&mut self, holder: Holder, after: Version) {
         let pending = self.pending.get(&holder.shard).is_some_and(|pending| pending.old == holder);
         let asked = self.asked.get(&holder.shard).is_some_and(|asked| asked.old == holder);
@@ -142,12 +148,12 @@ impl LeaderState {
         let (over, next_end) = self.over(state.topology(), ttl_max, now);
         let (young, next_grown) = self.young(state.topology(), now);
         let next = [next_end, next_grown].into_iter().flatten().min();
-        // A shard with a proposal that is not settled, or that was rejected a moment ago.
+        // Skip shards that have an unsettled proposal or a recently rejected one.
         let busy = self.pending.keys().chain(self.pauses.shards()).copied().collect();
         Moment { state, now, ttl_max, next, busy, over, young }
     }
 
-    /// What the planner looks at.
+    /// Returns the planner's input.
     pub(super) fn view<'a>(&'a self, moment: &'a Moment<'a>) -> View<'a> {
         let Moment { state, now, busy, over, young, .. } = moment;
         View {
@@ -164,7 +170,8 @@ impl LeaderState {
         }
     }
 
-    /// Shards whose primary's lease is over, and the next instant at which another one's is.
+    /// Returns the shards whose primary's lease has expired, and the next instant at which another lease
+    /// expires.
     fn over(&self, topology: &Topology, ttl_max: Duration, now: Boot) -> (BTreeSet<ShardId>, Option<Boot>) {
         let grace = self.table.grace_left(ttl_max, now);
         if !grace.is_zero() {
@@ -176,7 +183,8 @@ impl LeaderState {
         (over, held.values().filter(|until| **until > now).min().copied())
     }
 
-    /// Shards in an epoch that is younger than a lease, and the next instant at which another one is none.
+    /// Returns the shards whose epoch began less than one lease ago, and the next instant at which one of
+    /// them leaves that set.
     fn young(&self, topology: &Topology, now: Boot) -> (BTreeSet<ShardId>, Option<Boot>) {
         let ttl = Duration::from_millis(topology.lease_ttl_ms());
         let young = self.known.iter().map(|(shard, (_, since))| (*shard, since.after(ttl)));
@@ -184,8 +192,8 @@ impl LeaderState {
         (young.iter().map(|(shard, _)| *shard).collect(), young.iter().map(|(_, until)| *until).min())
     }
 
-    /// Whether a failover that the planner would begin has to wait. A primary that is about to stop has no second chance:
-    /// it is asked in any case.
+    /// Returns whether `body` begins a planned failover that must be delayed. A primary that is about to stop
+    /// gets no second chance, so its handover is never delayed.
     pub(super) fn begins_later(&self, topology: &Topology, body: &Body, now: Boot) -> bool {
         let Body::BeginPlanned { shard, candidate, .. } = body else { return false };
         let Some(shard) = topology.shards.get(shard) else { return false };
@@ -196,7 +204,8 @@ impl LeaderState {
         !self.drains.may_begin(shard, position, now)
     }
 
-    /// The state refused what a node said, or has it: it is not proposed again.
+    /// Records that the state has rejected or already contains a node's report, so that it is not proposed
+    /// again.
     pub(super) fn refuse(&mut self, node: NodeId, body: Body) {
         let refused = self.refused.entry(node).or_default();
         if refused.len() >= REFUSED_MAX {
@@ -205,7 +214,8 @@ impl LeaderState {
         refused.push(body);
     }
 
-    /// Drops what the state has overtaken, so that nothing here grows beyond the nodes and shards there are.
+    /// Brings the leader state in line with the cluster state, and drops obsolete entries so that its size
+    /// stays bounded.
     pub(super) fn tidy(&mut self, state: &State, now: Boot) {
         let topology = state.topology();
         self.reports.retain(|node, _| topology.nodes.contains_key(node));
@@ -221,7 +231,7 @@ impl LeaderState {
         };
         self.asked.retain(|_, asked| holds(&asked.old));
         self.known.retain(|id, _| topology.shards.contains_key(id));
-        // A new leader cannot know how old an epoch is, so it takes each for young.
+        // A new leader cannot know how old an epoch is, so it treats every epoch as new.
         let is_rash = self.known.is_empty() && self.table.rules.is_broken(Break::NoGracePeriod);
         for shard in topology.shards.values() {
             let known =
@@ -244,8 +254,9 @@ impl LeaderState {
         }
     }
 
-    /// A replica that has left its shard and joined it again drops its copy in between. So its word that it has a complete copy
-    /// makes it whole only if it has seen the shard as it is now (rule `validate-promotion`).
+    /// Ignores outdated reports of a complete copy. A replica that leaves its shard and rejoins it discards
+    /// its copy in between, so its report counts only if it has seen the shard's latest change (rule
+    /// `validate-promotion`).
     fn doubt_old_copies(&mut self, state: &State) {
         for (node, said) in &mut self.said {
             let is_unrecorded = || state.topology().nodes.get(node).is_some_and(|row| !row.whole);
@@ -256,7 +267,7 @@ impl LeaderState {
         }
     }
 
-    /// Migrations that are under way, and those whose slots were let go.
+    /// Tracks the migrations in progress, and when each source stopped serving the slots.
     fn follow_migrations(&mut self, topology: &Topology, now: Boot) {
         self.migrations.retain(|id, _| topology.migrations.contains_key(id));
         for id in topology.migrations.keys() {
@@ -269,7 +280,7 @@ impl LeaderState {
         }
     }
 
-    /// A migration comes to nothing: whoever waits for it is told why.
+    /// Records why a migration was aborted, for callers that wait for it.
     pub(super) fn is_undone(&mut self, id: MigrationId, why: Rejection) {
         if self.undone.len() >= UNDONE_MAX {
             self.undone.pop_front();
@@ -277,7 +288,8 @@ impl LeaderState {
         self.undone.push_back((id, why));
     }
 
-    /// Attempts that are under way, and holders whose forced failover is over.
+    /// Tracks the failover attempts in progress, and resumes granting to holders whose forced failover has
+    /// ended.
     fn follow_attempts(
         &mut self,
         topology: &Topology,

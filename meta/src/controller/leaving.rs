@@ -1,7 +1,8 @@
-//! A replica is to leave its shard (FORGET, RESET, REPLICATE) while the primary's host is down (rule `wait-for-holders`).
+//! Checks commands that remove a replica from its shard (FORGET, RESET, REPLICATE) while the primary's host
+//! is down (rule `wait-for-holders`).
 //!
-//! `apply` refuses that where the primary's end is on record. A host that died leaves no record, so the leader, which sees
-//! that the primary is silent, asks the same question before it proposes.
+//! `apply` makes this check if the primary's exit is recorded. The loss of a host leaves no such record, so
+//! the leader, which sees that the primary is unreachable, makes the same check before it proposes.
 
 use super::Controller;
 use crate::planner::{View, candidates, failover};
@@ -10,7 +11,7 @@ use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rules::Rule;
 
 impl Controller {
-    /// Why a command must not be proposed, if it would take a copy from a shard that nobody serves.
+    /// Rejects `body` if it would remove a needed copy from a shard that is not being served.
     pub(crate) fn judge_leaving(&self, body: &Body) -> Result<(), Rejection> {
         if leaver(body).is_none() {
             return Ok(());
@@ -21,12 +22,13 @@ impl Controller {
                 judge(&book.view(&book.moment(&state, self.ttl_max(&state), now)), body)
             })
         });
-        // A server that does not lead proposes nothing.
+        // A non-leader skips the check, because it cannot propose anyway.
         judged.unwrap_or(Ok(()))
     }
 }
 
-/// Who is to leave, and for which other shard.
+/// Returns the node that `body` removes from its shard, and the shard that the node would join instead, if
+/// any.
 fn leaver(body: &Body) -> Option<(&NodeId, Option<ShardId>)> {
     if let Body::Asked { node, ask: Ask::Reset } | Body::Asked { ask: Ask::Forget { node }, .. } = body {
         return Some((node, None));
@@ -41,7 +43,8 @@ fn judge(view: &View<'_>, body: &Body) -> Result<(), Rejection> {
     let Some((row, shard)) = row.and_then(|row| Some((row, view.topology.shards.get(&row.shard?)?))) else {
         return Ok(());
     };
-    // A replica that is in sync hears its primary itself; of any other only the primary's own heartbeats tell.
+    // An in-sync replica has its own link to the primary. For any other replica, only the primary's
+    // heartbeats show whether it is up.
     let is_in_sync = row.whole && !row.dead && view.present(row.id).is_some();
     let is_unserved =
         failover::fence(view, shard).is_some() || !is_in_sync && !failover::is_heard(view, shard);

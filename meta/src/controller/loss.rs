@@ -1,5 +1,5 @@
-//! What the leader remembers of when each shard's log stood where, so that a promotion can say what it may cost
-//! (`planner/loss.rs`). It decides nothing but what is forgotten.
+//! Records each shard's log position over time, so that a promotion can report which writes it may lose. The
+//! estimate itself is made in `planner/loss`.
 
 use super::Controller;
 use super::leader_state::{LeaderState, Moment};
@@ -12,7 +12,8 @@ use capstan_proto::rpc::v1;
 use capstan_proto::topology::Topology;
 use std::collections::BTreeMap;
 
-/// Marks that are kept of a shard. The older half is thinned out, so they lie further apart the older they are.
+/// The maximum number of marks per shard. When it is reached, every other mark of the older half is dropped,
+/// so older marks are further apart.
 const MARKS_MAX: usize = 64;
 
 /// The marks of each shard's primaries, oldest first.
@@ -20,7 +21,7 @@ const MARKS_MAX: usize = 64;
 pub(super) struct Marks(BTreeMap<ShardId, Vec<Mark>>);
 
 impl Marks {
-    /// A heartbeat has come.
+    /// Records the position in a primary's heartbeat.
     pub(super) fn heard(&mut self, said: &Said, beat: &v1::HeartbeatRequest) {
         if let Some(((shard, _), mark)) = said.claim.zip(mark(said, beat)) {
             add(self.0.entry(shard).or_default(), mark);
@@ -51,7 +52,7 @@ fn mark(said: &Said, beat: &v1::HeartbeatRequest) -> Option<Mark> {
     })
 }
 
-/// When the promotion was proposed that began this epoch, if the history still has it.
+/// Returns when the promotion that began `epoch` was proposed, if it is still in the history.
 fn began(state: &State, shard: ShardId, epoch: ShardEpoch) -> Option<UnixMs> {
     let epoch = format!(" in epoch {epoch}");
     let mut events = state.history().iter().rev().filter(|event| event.subject.shard == Some(shard));
@@ -63,7 +64,7 @@ fn began(state: &State, shard: ShardId, epoch: ShardEpoch) -> Option<UnixMs> {
 }
 
 impl Controller {
-    /// A promotion whose evidence begins with what it may cost.
+    /// If `body` is a promotion, prepends an estimate of the lost writes to its evidence.
     pub(super) fn with_loss(&self, book: &LeaderState, moment: &Moment<'_>, mut body: Body) -> Body {
         let (view, now) = (book.view(moment), self.env.clock.wall());
         if let Body::Promote(promote) = &mut body

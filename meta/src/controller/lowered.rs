@@ -1,9 +1,9 @@
-//! Since when this server has known that the TTL was lowered (rule `delay-shorter-lease`). Pure.
+//! Tracks when this server first saw that the lease TTL was lowered (rule `delay-shorter-lease`). Pure.
 //!
-//! The cluster state says until when the old TTL stays in force by the wall clock of whoever lowered it. One wrong clock,
-//! once, can put that end years away, and every new leader would wait the old TTL until then. But leases of the old length
-//! were granted before the change was committed, so this server can count their end by its own clock, from the moment in
-//! which it saw the change: that moment came later.
+//! The cluster state records until when the old TTL applies, by the wall clock of the server that lowered it.
+//! A single wrong clock can put that time years ahead, and until then every new leader would wait for the old
+//! TTL. However, all leases of the old length were granted before the change was committed. This server can
+//! therefore time their expiry on its own clock, from when it saw the change.
 
 use crate::state::LoweredTtl;
 use capstan_proto::env::Boot;
@@ -11,22 +11,22 @@ use capstan_proto::ids::Version;
 use capstan_proto::timing::counted_by_leader;
 use std::time::Duration;
 
-/// A TTL that was lowered, and the version at which the TTL was last set.
+/// A lowered TTL, and the version at which the TTL was last set.
 type Lowering = (LoweredTtl, Version);
 
-/// What was last seen of it, and since when.
+/// The most recently observed lowering, and when it was first seen.
 #[derive(Debug, Default)]
 pub(super) struct Lowered(Option<(Lowering, Boot)>);
 
 impl Lowered {
-    /// Looks at what the state says now.
+    /// Records the lowering that the cluster state currently has.
     pub(super) fn look(&mut self, lowered: Option<Lowering>, now: Boot) {
         if self.0.map(|(seen, _)| seen) != lowered {
             self.0 = lowered.map(|lowered| (lowered, now));
         }
     }
 
-    /// Whether every lease of the old length has ended, whatever the wall clocks say.
+    /// Returns whether every lease of the old length has expired, regardless of wall clocks.
     pub(super) fn is_over(&self, lowered: Option<Lowering>, now: Boot) -> bool {
         self.0.is_some_and(|(seen, since)| {
             let old = Duration::from_millis(seen.0.ttl_ms);
@@ -52,7 +52,7 @@ mod tests {
         (0..=10).for_each(|second| seen.look(lowered(7), at(second * 1000)));
         assert!(!seen.is_over(lowered(7), at(10_000)));
         assert!(seen.is_over(lowered(7), at(10_200)));
-        // Raised and lowered again: the wrong clock's end is the same, the leases are new ones.
+        // The TTL was raised and lowered again: the wrong timestamp is unchanged, but there are new leases.
         assert!(!seen.is_over(lowered(9), at(10_200)));
         seen.look(lowered(9), at(11_000));
         assert!(!seen.is_over(lowered(9), at(21_000)) && seen.is_over(lowered(9), at(21_200)));

@@ -1,7 +1,7 @@
-//! Manual failovers: how the leader begins one from what it knows of the replicas.
+//! Manual failovers: how the leader turns a request into commands, using what the replicas have reported.
 //!
-//! It decides who takes over where nobody was named, and refuses what could come to nothing: it is better to say at once
-//! why a failover is not begun than to hold clients for one that must end without a promotion.
+//! The leader picks a candidate if none was named, and rejects a failover that cannot succeed. An immediate
+//! error is better than pausing clients for an attempt that must end without a promotion.
 
 use super::Controller;
 use super::leader_state::LeaderState;
@@ -12,43 +12,41 @@ use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
-/// A wish waits so long for a replica's first checkpoint, and looks so often.
+/// How long a request waits for a replica to write its first checkpoint.
 const RIPENS_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A failover that somebody asks for.
+/// A request for a manual failover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FailoverWish {
-    /// Of which shard.
     pub(crate) shard: ShardId,
-    /// To which member; the leader chooses if none is named.
+    /// The member to promote. With `None`, the leader chooses.
     pub(crate) candidate: Option<NodeId>,
-    /// How.
     pub(crate) kind: FailoverKind,
-    /// Who asks.
+    /// The author of the request.
     pub(crate) who: String,
 }
 
-/// How a failover is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailoverKind {
-    /// The candidate catches up first: nothing acknowledged is lost (I10).
+    /// The candidate catches up first, so no acknowledged write is lost (I10).
     Planned,
-    /// What the candidate lacks is given up.
+    /// Writes that the candidate lacks are lost.
     Forced,
 }
 
-/// What is to be proposed for it.
+/// The commands to propose for a manual failover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Begun {
-    /// Ends the attempt in whose place this one comes.
+    /// Ends the attempt in progress that this failover replaces, if there is one.
     pub(crate) first: Option<Body>,
-    /// Begins the failover, or does it.
+    /// Begins the failover, or promotes the candidate directly.
     pub(crate) body: Body,
 }
 
 impl Controller {
-    /// A replica is shown as whole a moment before its copy is on its disk. Who asks for it just then waits, and no client does.
+    /// Waits briefly for a candidate that is shown as in sync but has not yet written its copy to disk. This
+    /// delays the request instead of pausing clients.
     pub(crate) async fn until_ripe(&self, wish: &FailoverWish) {
         let is_early = |book: &mut LeaderState, now| {
             let state = self.raft.state();
@@ -77,7 +75,7 @@ impl Controller {
     }
 }
 
-/// The commands that begin it, or why there can be none.
+/// Returns the commands that begin the failover, or why it is not possible.
 fn begin(view: &View<'_>, wish: &FailoverWish) -> Result<Begun, Rejection> {
     let unknown = Rejection::UnknownShard { shard: wish.shard };
     let shard = view.topology.shards.get(&wish.shard).ok_or(unknown)?;
@@ -151,7 +149,8 @@ fn forced(view: &View<'_>, shard: &ShardRow, wish: &FailoverWish) -> Result<Body
     if incarnation == shard.incarnation {
         return Err(Rejection::AlreadyPrimary { node: candidate, incarnation, shard: shard.id });
     }
-    // Its own later life is the proof that the promoted one has ended: nothing is left to wait for.
+    // The primary's later incarnation proves that the promoted one has exited, so there is nothing to wait
+    // for.
     Ok(Body::Promote(Promote {
         shard: shard.id,
         candidate,

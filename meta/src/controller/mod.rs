@@ -1,17 +1,22 @@
-//! The part of a meta server that leads: it owns the lease table, runs the rounds that answer heartbeats, and proposes
-//! what the planner decides.
+//! The controller: the part of a meta server that runs while the server is the leader. It owns the lease
+//! table, answers heartbeats, and proposes the planner's decisions.
 //!
-//! It decides when a table begins and ends: one belongs to one leader id, is kept while that leader only lacks its
-//! quorum for a moment (a proposal of it may still commit, rule `stop-granting-first`), and is dropped when the id changes (rule `new-leader-waits`). Every proposal
-//! names the id (rule `decision-names-leader`). It refuses to hold its lock across an await.
+//! A lease table belongs to one leader id. It is kept if that leader briefly loses its quorum, because its
+//! proposals may still commit (rule `stop-granting-first`). It is dropped when the leader id changes (rule
+//! `new-leader-waits`). Every proposal names the leader id (rule `decision-names-leader`). The controller
+//! never holds its lock across an await.
 //!
-//! [`streams`] are the heartbeats' connections, [`rounds`] the quorum-confirmed answers, [`reconcile`] the proposals,
-//! `asking` what people ask for, `ends` lives that are to be replaced or declared dead, `book` what is known and owed,
-//! `drains` how often a drained primary is asked to hand over, `lowered` when a TTL that was lowered counts no more,
-//! `layout` the steps towards a declared layout, `loss` what a promotion may cost,
-//! `orphans` primaries without a replica, `pauses` shards that are left alone for a moment,
-//! `restarts` which rolling restart has the floor, `spread` the wait until every member has a version,
-//! `users` the wait until no node trusts outdated ACL users.
+//! * [`streams`] receives heartbeats, and [`rounds`] answers them once a quorum has confirmed the leader.
+//! * [`reconcile`] runs the planner and proposes its decisions.
+//! * `leader_state` holds everything that belongs to one leader id.
+//! * `fencing` stops incarnations that are to be replaced or declared dead.
+//! * `manual_failover`, `importing`, `leaving` and `restarts` check requests against what the nodes have
+//!   reported.
+//! * `layout` works towards a declared layout, and `orphans` finds replicas for primaries without one.
+//! * `drains` and `pauses` delay retries.
+//! * `lowered` tracks a lowered TTL, `loss` estimates the writes that a promotion may lose, and `offsets`
+//!   distributes replication offsets.
+//! * `spread` and `users` wait until a change has reached the nodes.
 
 mod drains;
 mod fencing;
@@ -52,18 +57,19 @@ use streams::{HeartbeatReplies, Heartbeats, Streams};
 use tokio::sync::Notify;
 use tonic::Status;
 
-/// What this server's wall clock may be ahead of the one that stamped a lowered TTL (rule `delay-shorter-lease`). An hour costs nothing but a
-/// longer grace after an election within an hour of such a change.
+/// How far this server's wall clock may be ahead of the clock that timestamped a lowered TTL (rule
+/// `delay-shorter-lease`). The only cost of this generous bound is a longer grace period after an election
+/// within an hour of such a change.
 const WALL_CLOCK_ERROR_MS: u64 = 3_600_000;
 
-/// The leading part of a meta server; idle on the others.
+/// The leader's side of a meta server. It is idle on followers.
 pub struct Controller {
     env: Env,
     raft: MetaRaft,
     book: Mutex<Option<LeaderState>>,
     streams: Mutex<Streams>,
     heartbeat_came: Notify,
-    /// A heartbeat came that something waits for.
+    /// Wakes the reconcile loop when a heartbeat brings news for the planner.
     stirred: Notify,
     lowered: Mutex<Lowered>,
     me: Weak<Controller>,
@@ -76,7 +82,7 @@ impl std::fmt::Debug for Controller {
 }
 
 impl Controller {
-    /// For this server. Nothing happens before [`Controller::run`].
+    /// Creates the controller. It does nothing until [`Controller::run`] is called.
     #[must_use]
     pub fn new(env: &Env, raft: MetaRaft) -> Arc<Self> {
         Arc::new_cyclic(|me| Self {
@@ -91,7 +97,7 @@ impl Controller {
         })
     }
 
-    /// Leads whenever this server is the leader; ends never by itself.
+    /// Runs the leader's tasks whenever this server is the leader. Returns only when Raft has shut down.
     pub async fn run(self: Arc<Self>) {
         let mut leader = self.raft.leader();
         loop {
@@ -107,7 +113,8 @@ impl Controller {
                     () = lost(&self.raft, &mut leader, mine) => {}
                 }
                 tracing::info!(term = mine.term, "this server is no longer the meta leader");
-                // Nodes find the next leader; the book stays, in case that is this very one.
+                // Redirect the nodes to the next leader. Keep the leader state, in case the same leader id
+                // regains its quorum.
                 self.close_streams();
             } else if leader.changed().await.is_err() {
                 return;
@@ -115,27 +122,30 @@ impl Controller {
         }
     }
 
-    /// rule `new-leader-waits`: a new leader id begins with an empty table. The same one goes on with what it knows.
+    /// Prepares the leader state. A new leader id starts with an empty lease table (rule `new-leader-waits`),
+    /// and the same id keeps its state.
     fn begin(&self, mine: LeaderId) {
-        let mut book = self.book.lock();
-        match book.as_mut().filter(|book| book.table.leader() == mine) {
-            Some(book) => book.table.abandon_round(),
+        let mut guard = self.book.lock();
+        match guard.as_mut().filter(|state| state.table.leader() == mine) {
+            Some(state) => state.table.abandon_round(),
             None => {
                 tracing::debug!(term = mine.term, "the controller has started");
                 let table = LeaseTable::new(mine, self.env.clock.boot(), self.env.rules);
-                *book = Some(LeaderState::new(table));
+                *guard = Some(LeaderState::new(table));
             }
         }
     }
 
-    /// Works on the book of this leader id, if it is still the book.
+    /// Calls `work` with the leader state and the current time. Returns `None` if the state does not belong
+    /// to leader id `mine`.
     fn with_book<T>(&self, mine: LeaderId, work: impl FnOnce(&mut LeaderState, Boot) -> T) -> Option<T> {
-        let mut book = self.book.lock();
-        let book = book.as_mut().filter(|book| book.table.leader() == mine)?;
-        Some(work(book, self.env.clock.boot()))
+        let mut guard = self.book.lock();
+        let state = guard.as_mut().filter(|state| state.table.leader() == mine)?;
+        Some(work(state, self.env.clock.boot()))
     }
 
-    /// rule `delay-shorter-lease`: the longest TTL of any lease that an earlier leader can have granted.
+    /// Returns the longest TTL of any lease that an earlier leader may have granted (rule
+    /// `delay-shorter-lease`).
     fn ttl_max(&self, state: &State) -> Duration {
         if self.lowered.lock().is_over(state.lowered_ttl(), self.env.clock.boot()) {
             return Duration::from_millis(state.topology().lease_ttl_ms());
@@ -144,13 +154,14 @@ impl Controller {
         Duration::from_millis(state.lease_ttl_max_ms(wall))
     }
 
-    /// Looks whether the TTL was lowered. To be called all the time, on every server: one of them leads next.
+    /// Records whether the TTL was lowered. Every server must call this regularly, because any of them may
+    /// become the next leader.
     pub(crate) fn look_at_ttl(&self, state: &State) {
         self.lowered.lock().look(state.lowered_ttl(), self.env.clock.boot());
     }
 }
 
-/// Returns when this server does not lead under that id any more.
+/// Waits until this server is no longer the leader under `mine`.
 async fn lost(raft: &MetaRaft, leader: &mut tokio::sync::watch::Receiver<Option<LeaderId>>, mine: LeaderId) {
     while raft.leads() == Some(mine) {
         if leader.changed().await.is_err() {
@@ -160,7 +171,7 @@ async fn lost(raft: &MetaRaft, leader: &mut tokio::sync::watch::Receiver<Option<
 }
 
 impl Controller {
-    /// One life's heartbeat stream, as long as this server leads.
+    /// Serves one incarnation's heartbeat stream for as long as this server is the leader.
     pub(crate) fn heartbeat(&self, heartbeats: Heartbeats) -> Result<HeartbeatReplies, Status> {
         let not_leader = || redirect::not_leader(self.raft.leader_address().as_deref());
         let mine = self.raft.leads().ok_or_else(not_leader)?;
@@ -168,17 +179,19 @@ impl Controller {
         self.open_stream(mine, heartbeats)
     }
 
-    /// What is known of each node beside the cluster state.
+    /// Returns each node's last heartbeat and lease status. The result is empty if this server is not the
+    /// leader.
     pub(crate) fn reports(&self) -> Vec<v1::NodeReport> {
         self.raft.leads().and_then(|mine| self.reports_under(mine)).unwrap_or_default()
     }
 
-    /// The same, as far as it was heard under this leader id; nothing if that has no book (any more).
+    /// Like `reports`, for leader id `mine`. Returns `None` if the leader state does not belong to that id.
     pub(crate) fn reports_under(&self, mine: LeaderId) -> Option<Vec<v1::NodeReport>> {
         self.with_book(mine, |book, now| all_reports(book, &self.raft.state(), now))
     }
 
-    /// Works on what this leader knows of rolling restarts.
+    /// Calls `work` with the state of rolling restarts. Fails with a redirect if this server is not the
+    /// leader.
     pub(crate) fn restarts<T>(&self, work: impl FnOnce(&mut Restarts, Boot) -> T) -> Result<T, Status> {
         let worked = self
             .raft
@@ -187,7 +200,7 @@ impl Controller {
         worked.ok_or_else(|| redirect::not_leader(self.raft.leader_address().as_deref()))
     }
 
-    /// Why a migration came to nothing, if this leader has decided so.
+    /// Returns why a migration was aborted, if this leader aborted it.
     pub(crate) fn why_undone(&self, migration: MigrationId) -> Option<Rejection> {
         let mine = self.raft.leads()?;
         let why = |book: &mut LeaderState, _| {
@@ -197,8 +210,9 @@ impl Controller {
         self.with_book(mine, why).flatten()
     }
 
-    /// What begins a failover that somebody asks for, and the leader id under which it was decided (rule `decision-names-leader`); or why there can
-    /// be none. Nothing if this server does not lead.
+    /// Plans a requested failover. Returns the commands that begin it and the leader id that made the
+    /// decision (rule `decision-names-leader`), or a rejection. Returns `None` if this server is not the
+    /// leader.
     pub(crate) fn failover(&self, wish: &FailoverWish) -> Option<Result<(LeaderId, Begun), Rejection>> {
         let mine = self.raft.leads()?;
         self.with_book(mine, |book, now| self.judge_wish(book, wish, now)).map(|begun| Ok((mine, begun?)))

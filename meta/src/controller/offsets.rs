@@ -1,6 +1,7 @@
 //! The replication offsets that heartbeat replies carry to data nodes, for `CLUSTER SHARDS`.
 //!
-//! A reply has room for a few nodes only, so in a large cluster the replies go through all nodes in turn.
+//! A reply carries only a limited number of offsets, so in a large cluster successive replies cycle through
+//! the nodes.
 
 use crate::planner::Said;
 use bytes::Bytes;
@@ -8,15 +9,14 @@ use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use std::collections::BTreeMap;
 
-/// Offsets in one reply.
 const PER_REPLY: usize = 32;
 
-/// The offsets of all nodes, from their last heartbeats.
+/// Returns the offsets of all nodes, from their last heartbeats.
 pub(super) fn of(said: &BTreeMap<NodeId, Said>) -> Vec<(NodeId, u64)> {
     said.iter().map(|(node, said)| (*node, said.position.unwrap_or_default().batch.0)).collect()
 }
 
-/// The part of them that answers the heartbeat with this sequence number.
+/// Returns the subset of `all` to send in reply to the heartbeat with number `sequence`.
 pub(super) fn share(all: &[(NodeId, u64)], sequence: u64) -> Vec<v1::Offset> {
     let turn = sequence.checked_rem(all.len().div_ceil(PER_REPLY) as u64).unwrap_or_default();
     let part = all.chunks(PER_REPLY).nth(turn as usize).unwrap_or_default();

@@ -1,6 +1,8 @@
-//! The leader looks for primaries without a replica, and proposes what `planner/orphans.rs` decides.
+//! Replica migration: the leader checks for primaries without a replica, and proposes the moves that
+//! `planner/orphans` chooses.
 //!
-//! Nothing rests on the outcome: what was rejected, or is not known, is decided anew at the next look.
+//! Nothing depends on the outcome. A move that was rejected, or whose outcome is unknown, is reconsidered in
+//! the next pass.
 
 use super::Controller;
 use crate::planner::orphans::{LOOK_EVERY, Orphans, Sight};
@@ -8,7 +10,7 @@ use crate::state::Body;
 use capstan_proto::ids::LeaderId;
 
 impl Controller {
-    /// Goes on for as long as this server leads under `mine`.
+    /// Moves spare replicas to primaries without one, for as long as this server is the leader under `mine`.
     pub(super) async fn look_after_orphans(&self, mine: LeaderId) {
         let mut orphans = Orphans::default();
         loop {
@@ -16,7 +18,8 @@ impl Controller {
             let due = self.with_book(mine, |book, now| {
                 let due =
                     orphans.look(Sight { topology: self.raft.state().topology(), said: &book.said, now });
-                // Whom a rolling restart has taken away is expected back, and a declared layout places replicas itself.
+                // Do nothing during a rolling restart, whose nodes will return, or while a declared layout is
+                // placing replicas itself.
                 due.filter(|_| !book.restarts.is_under_way(now) && self.active_plan().is_none())
             });
             let Some(what) = due.flatten() else { continue };

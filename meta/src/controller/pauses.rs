@@ -1,14 +1,16 @@
-//! Shards that the planner leaves alone for a moment, so that a decision that failed is not repeated in a tight loop. Pure.
+//! Shards that the planner skips for a short time, so that a failed decision is not repeated in a tight loop.
+//! Pure.
 //!
-//! A pause belongs to the situation in which the decision failed, and ends when the shard's situation is another one. A
-//! proposal that only lost a race against an operator's failover therefore delays nothing: clients are paused for that one.
+//! A pause applies only to the situation in which the decision failed, and ends when that situation changes.
+//! A proposal that merely lost a race against an operator's failover therefore does not delay that failover,
+//! for which clients are already paused.
 
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{AttemptId, ShardEpoch, ShardId};
 use capstan_proto::topology::Topology;
 use std::collections::BTreeMap;
 
-/// What decides which kind of failover a shard needs next.
+/// The facts that determine which kind of failover a shard needs next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Situation {
     epoch: ShardEpoch,
@@ -18,7 +20,7 @@ pub(super) struct Situation {
 }
 
 impl Situation {
-    /// `None` if there is no such shard.
+    /// Returns the shard's situation, or `None` if there is no such shard.
     pub(super) fn of(topology: &Topology, shard: ShardId) -> Option<Self> {
         let shard = topology.shards.get(&shard)?;
         let primary = topology.nodes.get(&shard.primary);
@@ -36,19 +38,19 @@ impl Situation {
 pub(super) struct Pauses(BTreeMap<ShardId, (Situation, Boot)>);
 
 impl Pauses {
-    /// Pauses planning for a shard until then, for as long as it is in this situation.
+    /// Pauses planning for `shard` until `until`, or until its situation changes.
     pub(super) fn begin(&mut self, shard: ShardId, situation: Option<Situation>, until: Boot) {
         self.0.extend(situation.map(|situation| (shard, (situation, until))));
     }
 
-    /// Drops the pauses that are over.
+    /// Removes the pauses that have ended.
     pub(super) fn tidy(&mut self, topology: &Topology, now: Boot) {
         self.0.retain(|shard, (situation, until)| {
             *until > now && Situation::of(topology, *shard) == Some(*situation)
         });
     }
 
-    /// The shards that are paused.
+    /// Returns the paused shards.
     pub(super) fn shards(&self) -> impl Iterator<Item = &ShardId> {
         self.0.keys()
     }
@@ -61,7 +63,7 @@ mod tests {
     use capstan_proto::topology::ShardPhase;
     use std::time::Duration;
 
-    /// Whether a pause of a second still holds after this change.
+    /// Returns whether a one-second pause is still in force after `change`.
     fn holds_after(change: impl FnOnce(&mut Scene)) -> bool {
         let (mut scene, mut pauses) = (Scene::new(&[REPLICA]), Pauses::default());
         pauses.begin(SHARD, Situation::of(&scene.topology, SHARD), scene.now.after(Duration::from_secs(1)));

@@ -1,9 +1,12 @@
-//! The leader's reconcile loop: the planner's decisions are fenced, checked again, proposed and settled (rule `stop-granting-first`).
+//! The leader's reconcile loop, which fences, rechecks, proposes and settles the planner's decisions (rule
+//! `stop-granting-first`).
 //!
-//! It decides what an outcome means: committed or rejected settles a proposal; unknown keeps its holder stopped, and the
-//! same command is proposed again under the same request id until its outcome is known or the leader id changes. It
-//! wakes for every change of the state, for heartbeats that somebody waits for, and for the instants at which time alone
-//! changes what is due: a proof of death is acted on within milliseconds.
+//! A proposal is settled when it is committed or rejected. While a promotion's outcome is unknown, its holder
+//! stays stopped, and the command is proposed again under the same request id until the outcome is known or
+//! the leader id changes.
+//!
+//! The loop wakes on every change of the cluster state, on heartbeats with news for the planner, and at
+//! deadlines, so it acts on a proof of death within milliseconds.
 
 use super::Controller;
 use super::leader_state::{LeaderState, Moment, Pending, PromotionTimes};
@@ -17,23 +20,25 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 
-/// The planner looks at everything at least this often.
+/// The longest interval between planner passes.
 const TICK: Duration = Duration::from_millis(100);
-/// Instants that lie closer together than this are one: a clock that was read a little early does not make a busy loop.
+/// The shortest sleep, so that waking slightly before a deadline does not cause a busy loop.
 const TICK_MIN: Duration = Duration::from_millis(1);
-/// A look costs about a microsecond a node, under the lock that heartbeats need. However many nodes have news, looks begin so
-/// far apart for each node of the cluster: 4 ms with a thousand, nothing that a timer could count with fewer than 250.
+/// The minimum interval between planner passes, per node in the cluster. A pass costs about a microsecond per
+/// node, under the lock that heartbeats need. The interval is 4 ms for a thousand nodes, and too short for a
+/// timer below 250.
 const APART_PER_NODE: Duration = Duration::from_micros(4);
-/// A shard whose promotion was rejected is left alone for so long.
+/// How long the planner skips a shard after a promotion or planned failover was rejected or aborted.
 const REJECTED_PAUSE: Duration = Duration::from_secs(1);
-/// A shard whose candidates did not answer is left alone for so long: a holder that is back gets its lease.
+/// How long the planner skips a shard whose candidates did not answer, so that a primary that has returned
+/// can get its lease.
 const UNANSWERED_PAUSE: Duration = Duration::from_millis(200);
-/// The end of a migration that was rejected is decided again after so long.
+/// The delay before retrying after the end of a migration was rejected.
 const MIGRATION_PAUSE: Duration = Duration::from_millis(100);
-/// Commands in one entry of the log.
+/// The maximum number of commands in one Raft log entry.
 const BATCH: usize = 256;
 
-/// Something to propose that is decided anew if it comes to nothing.
+/// A command that is proposed once. If it fails, the planner decides again.
 struct Wish {
     about: About,
     body: Body,
@@ -54,16 +59,16 @@ struct Due {
 }
 
 impl Controller {
-    /// Does what is due for as long as this server leads under `mine`.
+    /// Runs the reconcile loop for as long as this server is the leader under `mine`.
     pub(super) async fn act(&self, mine: LeaderId) {
-        // What earlier leaders committed must be seen before anything is decided.
+        // Everything that earlier leaders committed must be applied before any decision.
         while self.raft.read_index().await.is_err() {
             tokio::time::sleep(TICK).await;
         }
         self.with_book(mine, |book, _| book.ready = true);
         let mut changes = self.raft.watch();
         loop {
-            // One look sees all changes so far.
+            // Skip the queued notifications: one pass covers all changes so far.
             changes = changes.resubscribe();
             let nodes = self.raft.state().topology().nodes.len() as u32;
             let not_before = self.env.clock.boot().after(APART_PER_NODE * nodes);
@@ -120,7 +125,7 @@ impl Controller {
     ) {
         let Moment { state, now, ttl_max, .. } = *moment;
         let situation = |shard| Situation::of(state.topology(), shard);
-        // rule `stop-granting-first`: stopped first, then looked at again, both under one lock.
+        // Rule `stop-granting-first`: checking the lease and stopping the grants happen under the same lock.
         let stop = |book: &mut LeaderState, old, fence| match fence {
             Fence::ProvenDead | Fence::HandedOver => {
                 book.table.stop_ended(old);
@@ -144,7 +149,7 @@ impl Controller {
                 book.table.stop_ended(old);
                 book.forced.insert(old.shard, old);
             }
-            // Its next life is about to register: whoever is best after that is chosen.
+            // The candidate's next incarnation is about to register. Choose again after that.
             Decision::Promote(promotion)
                 if book.table.is_leaving(promotion.candidate, promotion.incarnation) => {}
             Decision::Promote(promotion) => {
@@ -168,7 +173,7 @@ impl Controller {
                 if book.refused.get(&node).is_some_and(|refused| refused.iter().any(|b| same(b, &body))) {
                     return;
                 }
-                // An earlier leader had it written down.
+                // An earlier leader has already recorded this note.
                 if let Body::Note { shard, what, .. } = &body
                     && state.is_noted(*shard, node, *what)
                 {
@@ -187,7 +192,8 @@ impl Controller {
         Command { request: RequestId(request), author: "planner".to_owned(), at, leader: Some(mine), body }
     }
 
-    /// Several commands at once go into one entry of the log; each has its own outcome. Nothing if that is not known.
+    /// Proposes `commands` in a single Raft log entry. Returns the outcome of each, or `None` if the outcomes
+    /// are unknown.
     async fn propose(&self, mine: LeaderId, commands: Vec<Command>) -> Option<Vec<Outcome>> {
         let count = commands.len();
         let command = match <[Command; 1]>::try_from(commands) {
@@ -196,7 +202,8 @@ impl Controller {
         };
         match self.raft.propose(command).await {
             Ok(Outcome::Done { done: Done::Batch(outcomes), .. }) => Some(outcomes),
-            // One, or refused as a whole: each of them is.
+            // A single command, or a batch that was rejected as a whole: the outcome applies to every
+            // command.
             Ok(outcome) => Some(vec![outcome; count]),
             Err(error) => {
                 tracing::warn!(%error, count, "proposed commands are not committed yet: retrying");
@@ -207,14 +214,15 @@ impl Controller {
 
     async fn promote(&self, mine: LeaderId, chunk: &[(ShardId, Command)]) {
         let commands = chunk.iter().map(|(_, command)| command.clone()).collect();
-        // Not written, or unknown: the holders stay stopped, and the same commands are proposed again.
+        // If the entry was not written or its outcome is unknown, the holders stay stopped and the commands
+        // are proposed again.
         let Some(outcomes) = self.propose(mine, commands).await else { return };
         for ((shard, _), outcome) in chunk.iter().zip(outcomes) {
             self.settle(mine, *shard, &outcome);
         }
     }
 
-    /// An id, or a text with ids, as logs name nodes and shards.
+    /// Replaces node and shard ids in `text` with the names used in logs.
     pub(super) fn named(&self, text: impl ToString) -> String {
         self.raft.state().topology().with_names(&text.to_string())
     }
@@ -224,7 +232,7 @@ impl Controller {
             let Some(pending) = book.pending.remove(&shard) else { return };
             let proposed = book.proposed.remove(&shard).unwrap_or(now);
             book.asked.remove(&shard);
-            // Read after the outcome was applied: no older state is used for grants from now on.
+            // This version includes the outcome, so no older state is used for grants from now on.
             book.resume(pending.old, self.raft.state().version());
             match outcome {
                 Outcome::Done { version, done } => {
@@ -246,7 +254,7 @@ impl Controller {
 
     async fn wish(&self, mine: LeaderId, wishes: &[Wish]) {
         let commands = wishes.iter().map(|wish| self.command(mine, wish.body.clone())).collect();
-        // Decided again at the next look, if it is still due.
+        // If the outcome is unknown, the next pass decides again.
         let Some(outcomes) = self.propose(mine, commands).await else { return };
         self.with_book(mine, |book, now| {
             for (Wish { about, body }, outcome) in wishes.iter().zip(outcomes) {
@@ -254,7 +262,8 @@ impl Controller {
                     (About::Attempt(shard, _), Outcome::Done { done, .. }) => {
                         let step = if matches!(done, Done::AttemptEnded) { "ended without a promotion" } else { "began" };
                         tracing::info!("a planned failover of shard {} {step}", self.named(shard));
-                        // What comes next is decided on a state that shows it; a node that asks again waits a little.
+                        // Pause the shard, so that the next decision sees the ended attempt and a repeated
+                        // request has to wait briefly.
                         if matches!(done, Done::AttemptEnded) {
                             let situation = Situation::of(self.raft.state().topology(), *shard);
                             book.pauses.begin(*shard, situation, now.after(REJECTED_PAUSE));
@@ -290,7 +299,7 @@ impl Controller {
     }
 }
 
-/// Whether a node says the same as before: the explanation of a note may differ.
+/// Returns whether two commands report the same fact. The evidence of notes is ignored.
 fn same(known: &Body, body: &Body) -> bool {
     match (known, body) {
         (Body::Note { shard, node, what, .. }, Body::Note { shard: s, node: n, what: w, .. }) => {
@@ -300,12 +309,13 @@ fn same(known: &Body, body: &Body) -> bool {
     }
 }
 
-/// The end of a migration with what its target has told this leader of it.
+/// Adds the statistics that the target has reported to the end of a migration.
 fn counted(book: &LeaderState, id: MigrationId, end: End) -> End {
     planner::migrations::counted(end, id, book.reports.values().flat_map(|report| &report.last.taken_in))
 }
 
-/// A note of the first command with the whole course of the failover, as far as this leader saw it.
+/// If `body` notes a new primary's first command, replaces its evidence with the timeline of the failover as
+/// this leader saw it.
 fn explained(book: &LeaderState, body: Body) -> Body {
     let Body::Note { shard, node, what, evidence } = body else { return body };
     let evidence = match (book.courses.get(&shard), what, book.said.get(&node)) {

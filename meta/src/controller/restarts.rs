@@ -1,30 +1,33 @@
-//! Which rolling restart has the floor. Pure.
+//! The lock that allows only one rolling restart at a time. Pure.
 //!
-//! A restart looks whether all is well and then tells a process to go; two that did so at once could take both copies of a shard.
-//! So each asks for the floor before it looks, and is obeyed only if nobody else has had the floor since. It is in the leader's
-//! memory alone, since it is needed most during an upgrade, when nothing new may be written: a new leader obeys nobody who has not
-//! asked *him*, and looked again.
+//! A rolling restart checks that the cluster is healthy, and then restarts one process. Two concurrent runs
+//! could stop both copies of a shard. Each run therefore acquires the lock before its health check, and may
+//! restart a process only if no other run has acquired the lock since.
+//!
+//! The lock is kept only in the leader's memory, because it is needed most during an upgrade, when no new
+//! format may be written. After a change of leader, a run must acquire the lock and check again.
 
 use capstan_proto::env::Boot;
 use std::time::Duration;
 
-/// A restart asks five times a second. One that has not for so long is over, and whom it told last is seen to be away.
+/// The lock expires if it is not renewed for this long; a run renews it five times a second. By then, the
+/// last process that the run restarted is seen as down.
 const LAPSES: Duration = Duration::from_secs(5);
 
 /// One run of `capstan rolling-restart`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// Drawn at random.
+    /// A random id.
     pub(crate) number: u64,
     pub(crate) author: String,
 }
 
-/// Who has had the floor last, and when it was heard of.
+/// The run that last held the restart lock, and when it last renewed it.
 #[derive(Debug, Default)]
 pub(crate) struct Restarts(Option<(Run, Boot)>);
 
 impl Restarts {
-    /// Gives a run the floor, or says who has it.
+    /// Acquires or renews the lock for `run`. The error is the other run that holds it.
     pub(crate) fn ask(&mut self, run: &Run, now: Boot) -> Result<(), Run> {
         if let Some((other, _)) = self.0.as_ref().filter(|(has, _)| has != run && self.is_under_way(now)) {
             return Err(other.clone());
@@ -33,7 +36,8 @@ impl Restarts {
         Ok(())
     }
 
-    /// Whether a run may tell a process to go; if so it keeps the floor.
+    /// Returns whether `run` was the last to hold the lock, and so may restart a process. If so, renews the
+    /// lock.
     pub(crate) fn obeys(&mut self, run: &Run, now: Boot) -> bool {
         self.0.as_ref().is_some_and(|(has, _)| has == run) && self.ask(run, now).is_ok()
     }

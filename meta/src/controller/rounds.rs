@@ -1,8 +1,8 @@
-//! Quorum-confirmed rounds: the heartbeats that wait are answered together, from the state read after the quorum
-//! confirmed this leader.
+//! Quorum-confirmed rounds: all waiting heartbeats are answered together, from the state as read after a
+//! quorum has confirmed this leader.
 //!
-//! It decides the pace only: one round runs, the next one gathers, at least [`GRANT_ROUND_MIN_MS`] lie between their
-//! starts. What each heartbeat is answered is the table's word.
+//! This module only sets the pace: one round runs while heartbeats queue for the next, and rounds start at
+//! least [`GRANT_ROUND_MIN_MS`] apart. The lease table decides each answer.
 
 use super::leader_state::LeaderState;
 use super::{Controller, offsets};
@@ -16,14 +16,14 @@ use std::time::Duration;
 use tonic::Status;
 
 impl Controller {
-    /// Answers heartbeats for as long as this server leads under `mine`.
+    /// Answers heartbeats for as long as this server is the leader under `mine`.
     pub(super) async fn answer_rounds(&self, mine: LeaderId) {
         loop {
             self.heartbeat_came.notified().await;
             let pause = tokio::time::sleep(Duration::from_millis(GRANT_ROUND_MIN_MS));
             let Some(started) = self.with_book(mine, |book, _| book.table.start_round()) else { return };
             let Some(round) = started else { continue };
-            // Begun after each heartbeat of the round has arrived (docs/internals/leases.md).
+            // This read must start after every heartbeat of the round has arrived (docs/internals/leases.md).
             let confirmed = self.raft.read_index().await.is_ok();
             self.finish_round(mine, round, confirmed);
             pause.await;
@@ -32,7 +32,8 @@ impl Controller {
 
     fn finish_round(&self, mine: LeaderId, round: RoundId, confirmed: bool) {
         let answered = self.with_book(mine, |book, now| {
-            // Read after the confirmation, and under the lock: a stop or an outcome that is known is in it (rule `stop-granting-first`).
+            // Read the state after the confirmation and under the lock, so that it reflects every known stop
+            // and outcome (rule `stop-granting-first`).
             let state = self.raft.state();
             let topology = state.topology();
             let read = Read { version: state.version(), ttl: Duration::from_millis(topology.lease_ttl_ms()) };
@@ -44,7 +45,8 @@ impl Controller {
             };
             for answer in &mut answers {
                 if let Verdict::Granted(grant) = &mut answer.verdict {
-                    // rule `grant-waits-for-version`: the holder must know what concerns its shard, not what happened elsewhere since.
+                    // Rule `grant-waits-for-version`: the holder needs the last change to its own shard, but
+                    // not later changes to other shards.
                     grant.version = state.touched(grant.holder.shard);
                 }
                 note_first_grant(book, &answer.verdict, now);
@@ -58,7 +60,8 @@ impl Controller {
         let mut streams = self.streams.lock();
         for answer in answers {
             match answer.verdict {
-                // An answer would be a sign of life. Who hears this asks the next server, which may know a better leader.
+                // The node would take a reply as a sign of a working leader. After this error it tries the
+                // next server, which may know a newer leader.
                 Verdict::Refused(why @ Refusal::NoQuorum) => {
                     streams.close(answer.stream, Some(Status::unavailable(why.to_string())));
                 }
@@ -76,7 +79,7 @@ impl Controller {
     }
 }
 
-/// For the history: when the holder of an epoch got its first grant.
+/// Records when the primary of a new epoch got its first grant, for the history.
 fn note_first_grant(book: &mut LeaderState, verdict: &Verdict, now: Boot) {
     let Verdict::Granted(grant) = verdict else { return };
     let course =

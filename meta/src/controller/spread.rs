@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::Status;
 
-/// A member that is silent and not yet marked as failed delays the answer by no more than this.
+/// The longest delay that an unreachable member can cause before it is marked as failed.
 const LIMIT: Duration = Duration::from_secs(5);
-/// The pause between two questions doubles from the first to the second.
+/// The initial pause between polls. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The live members whose last heartbeat reports an older version.
+/// Returns the live members whose last heartbeat reports a version older than `version`.
 fn behind(book: &LeaderState, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
     let reached = |node: &NodeRow| {
         let reported = book.reports.get(&node.id).and_then(|report| report.last.version);
@@ -25,7 +25,8 @@ fn behind(book: &LeaderState, topology: &Topology, version: Version) -> BTreeSet
 }
 
 impl Controller {
-    /// Fails if this server stops leading: the sender then asks the next leader, under the same request id.
+    /// Waits until every live member has `version`, for at most [`WAIT_TIMEOUT`]. Fails if this server loses
+    /// leadership; the sender then retries with the next leader, under the same request id.
     pub(crate) async fn until_spread(&self, version: Version) -> Result<(), Status> {
         let (began, mut pause) = (self.env.clock.boot(), PAUSE_MIN);
         loop {

@@ -1,7 +1,9 @@
-//! The heartbeat streams of the nodes: one a life, bounded in number and in what waits on each.
+//! The nodes' heartbeat streams, one per incarnation. Both the number of streams and the replies queued on
+//! each are bounded.
 //!
-//! It decides when a stream ends: a message that cannot be read, a life that opens another, silence, or this server not
-//! leading any more (then the next leader is named). It refuses to judge a heartbeat.
+//! A stream is closed if a message is invalid, its incarnation opens another stream, it stays idle, or this
+//! server loses leadership, in which case the node is redirected. The lease table, not this module, decides
+//! how a heartbeat is answered.
 
 use super::Controller;
 use super::leader_state::{LeaderState, Report};
@@ -28,25 +30,25 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
-/// Streams at once: each node has one, and a few strangers may try.
+/// The maximum number of streams: one per node, plus some for unregistered senders.
 const STREAMS_MAX: usize = NODES_MAX + 256;
-/// Answers that may wait for one node's connection.
+/// The maximum number of replies queued for one node.
 const REPLIES_MAX: usize = 8;
-/// A stream on which nothing comes for so long is closed; a living node sends twice a second.
+/// A stream is closed after this long without a heartbeat. A running node sends at least two per second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// The longest text that a heartbeat may carry.
+/// The maximum length of a text in a heartbeat, in bytes. Some of its lists have the same limit.
 const TEXT_MAX: usize = 512;
 
 type Reply = Result<v1::HeartbeatReply, Status>;
-/// The answers of a heartbeat stream.
+/// The replies on a heartbeat stream.
 pub type HeartbeatReplies = Pin<Box<dyn Stream<Item = Reply> + Send>>;
-/// The heartbeats of one life of a node.
+/// The heartbeats of one incarnation of a node.
 pub type Heartbeats = Pin<Box<dyn Stream<Item = Result<v1::HeartbeatRequest, Status>> + Send>>;
 
 struct Open {
     life: Option<(NodeId, Incarnation)>,
     replies: mpsc::Sender<Reply>,
-    /// Dropped with this row: the reader ends.
+    /// Dropping this stops the stream's reader task.
     _reader: oneshot::Sender<()>,
 }
 
@@ -55,7 +57,7 @@ struct Open {
 pub(super) struct Streams {
     numbered: u64,
     open: BTreeMap<StreamId, Open>,
-    /// On which of them each life speaks.
+    /// The stream of each incarnation.
     lives: BTreeMap<(NodeId, Incarnation), StreamId>,
 }
 
@@ -70,7 +72,8 @@ impl Streams {
         Some(stream)
     }
 
-    /// A life speaks on this stream: its earlier ones are closed, and no other life may speak on it.
+    /// Binds `stream` to an incarnation, and closes that incarnation's previous stream. Returns `false` if
+    /// the stream is closed or bound to another incarnation.
     fn speaks(&mut self, stream: StreamId, life: (NodeId, Incarnation)) -> bool {
         let Some(open) = self.open.get_mut(&stream) else { return false };
         match open.life {
@@ -85,7 +88,7 @@ impl Streams {
         }
     }
 
-    /// Sends an answer. A connection that takes none is closed: its node connects anew.
+    /// Sends a reply. If the stream's queue is full, the stream is closed and its node reconnects.
     pub(super) fn reply(&mut self, stream: StreamId, reply: v1::HeartbeatReply) {
         let taken = self.open.get(&stream).is_some_and(|open| open.replies.try_send(Ok(reply)).is_ok());
         if !taken {
@@ -93,7 +96,8 @@ impl Streams {
         }
     }
 
-    /// Sends a question to the streams of these nodes. One that is full has answers waiting, so it beats anyway.
+    /// Sends a heartbeat request to the streams of `nodes`. A full stream is skipped: it has replies queued,
+    /// so its node is sending heartbeats anyway.
     fn ask(&mut self, nodes: &BTreeSet<NodeId>, ask: &v1::HeartbeatReply) {
         for open in self.open.values() {
             if open.life.is_some_and(|(node, _)| nodes.contains(&node)) {
@@ -102,36 +106,36 @@ impl Streams {
         }
     }
 
-    /// Has a life end for a next one, if it is connected.
+    /// Sends a restart request to the incarnation with this token. Returns whether the request was queued.
     fn renew(&self, life: SpawnToken, renew: &v1::HeartbeatReply) -> bool {
         let mut theirs =
             self.open.values().filter(|open| open.life.is_some_and(|(_, own)| own.token == life));
         theirs.any(|open| open.replies.try_send(Ok(renew.clone())).is_ok())
     }
 
-    /// Ends a stream, and says why unless it was said.
+    /// Closes a stream, first sending the error `why` if there is one.
     pub(super) fn close(&mut self, stream: StreamId, why: Option<Status>) {
         let Some(open) = self.open.remove(&stream) else { return };
         if let Some(life) = open.life {
             self.lives.remove(&life);
         }
         if let Some(why) = why {
-            // A connection that takes nothing more is closed all the same.
+            // If the queue is full, the stream is closed without the error.
             let _ = open.replies.try_send(Err(why));
         }
     }
 }
 
-/// A heartbeat, read.
+/// A validated heartbeat.
 struct Beat {
     heartbeat: Heartbeat,
-    /// Its number and its arrival are the taker's to fill in.
+    /// The planner's part of the heartbeat. The receiver fills in `number` and `received`.
     said: Said,
     last: v1::HeartbeatRequest,
 }
 
 impl Controller {
-    /// Takes one node's stream.
+    /// Accepts a node's heartbeat stream, and spawns a task that reads it.
     pub(super) fn open_stream(
         &self,
         mine: LeaderId,
@@ -148,7 +152,7 @@ impl Controller {
             let why = tokio::select! {
                 biased;
                 why = reading => why,
-                // Closed from here, and told why already.
+                // This server closed the stream, and has already sent any reason.
                 _ = closed => None,
             };
             if let Some(controller) = me.upgrade() {
@@ -159,7 +163,7 @@ impl Controller {
         Ok(Box::pin(ReceiverStream::new(answers)))
     }
 
-    /// Asks lives for a heartbeat at once. Who has no stream open sends one soon anyway.
+    /// Asks `nodes` for an immediate heartbeat. A node without an open stream will send one soon anyway.
     pub(super) fn ask(&self, mine: LeaderId, nodes: &BTreeSet<NodeId>) {
         if nodes.is_empty() {
             return;
@@ -171,15 +175,15 @@ impl Controller {
         }
     }
 
-    /// Has a life of a data node hand over and end, and its supervisor go on as the program now at its path. Whether it could
-    /// be told.
+    /// Asks the incarnation with this token to hand over and exit, and its supervisor to re-execute its
+    /// binary. Returns whether the request could be sent.
     pub(crate) fn renew(&self, life: SpawnToken) -> bool {
         let (ttl_ms, renew) = (self.raft.state().topology().lease_ttl_ms(), life.0.to_vec().into());
         let renew = v1::HeartbeatReply { ask: true, ttl_ms, renew, ..v1::HeartbeatReply::default() };
         self.streams.lock().renew(life, &renew)
     }
 
-    /// This server does not lead any more: every node is told who does.
+    /// Closes all streams with a redirect to the new leader, after this server has lost leadership.
     pub(super) fn close_streams(&self) {
         let leader = self.raft.leader_address();
         let mut streams = self.streams.lock();
@@ -202,7 +206,8 @@ impl Controller {
             return Err(not_leader());
         }
         if let Some(why) = self.raft.level().refuses(Level::announced(beat.last.level)) {
-            // It can neither hold a lease nor take one over: it is answered, and not heard.
+            // The node is too old to hold a lease or be promoted. Reply with the reason, and keep the
+            // heartbeat only for status output.
             let (sequence, refused_why) = (beat.last.sequence, why.clone());
             let report = Report { last: beat.last, refused: why };
             self.with_book(mine, |book, _| book.reports.insert(life.0, report));
@@ -260,7 +265,7 @@ async fn read(
     }
 }
 
-/// Checks a heartbeat once; whatever is too long or missing refuses it (I12).
+/// Validates and parses a heartbeat. A missing or oversized field is an error (I12).
 fn beat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<Beat, BadMessage> {
     let health = last.health.take().unwrap_or_default();
     if health.busy_command.len() > TEXT_MAX {
@@ -301,7 +306,7 @@ fn beat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<Beat, BadMes
     Ok(Beat { heartbeat, said, last })
 }
 
-/// What the planner decides on.
+/// Extracts the parts of a heartbeat that the planner uses.
 fn said(
     last: &v1::HeartbeatRequest,
     incarnation: Incarnation,
@@ -375,13 +380,14 @@ fn taken_in(said: &v1::TakenIn) -> Result<TakenIn, BadMessage> {
     })
 }
 
-/// Whether the planner is woken for a heartbeat: one with news, or from a shard whose candidates were asked.
+/// Returns whether a heartbeat should wake the planner: it has news, or comes from a shard whose candidates
+/// were asked for their positions.
 fn is_awaited(book: &LeaderState, (node, shard): (NodeId, Option<ShardId>), said: &Said) -> bool {
     shard.is_some_and(|shard| book.asked.contains_key(&shard))
         || book.said.get(&node).is_none_or(|old| differs(old, said))
 }
 
-/// Whether a heartbeat says something that the acting part should hear of at once.
+/// Returns whether `new` differs from `old` in a way that the planner should see immediately.
 fn differs(old: &Said, new: &Said) -> bool {
     old.incarnation != new.incarnation
         || old.handed_over != new.handed_over

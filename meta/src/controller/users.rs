@@ -1,8 +1,10 @@
-//! Waits until no node can execute a command by outdated ACL users (docs/internals/decisions/0053-users-are-leased.md).
+//! Waits until no node can execute a command under outdated ACL users
+//! (docs/internals/decisions/0053-users-are-leased.md).
 //!
-//! The answer to a heartbeat carries the version that the leader read after the heartbeat arrived. A node trusts the users of
-//! that version for one TTL from the moment it sent the heartbeat. So a node that does not report a change has stopped
-//! trusting older users one TTL after its last heartbeat before that change.
+//! The reply to a heartbeat carries the version that the leader read after the heartbeat arrived. A node
+//! trusts the users of that version for one TTL from when it sent the heartbeat. A node that does not confirm
+//! a change has therefore stopped trusting the older users one TTL after its last heartbeat before the
+//! change.
 
 use super::Controller;
 use super::leader_state::LeaderState;
@@ -15,13 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::Status;
 
-/// The first change of the default user waits this long for every node.
+/// How long the first change of the default user waits for all nodes.
 const ALL_WITHIN: Duration = Duration::from_secs(5);
-/// The pause between two looks doubles from the first to the second.
+/// The initial pause between polls. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The last heartbeat of each incarnation, registered or not: when it arrived, and the version of its users.
+/// For each incarnation, registered or not, the arrival time of its last heartbeat and the version of the
+/// users that it reported.
 #[derive(Debug, Default)]
 pub(super) struct UserLeases {
     heard: BTreeMap<(NodeId, Incarnation), (Boot, Version)>,
@@ -29,7 +32,7 @@ pub(super) struct UserLeases {
 }
 
 impl UserLeases {
-    /// Notes a heartbeat. `ttl_max` is the longest TTL that may be out.
+    /// Records a heartbeat. `ttl_max` is the longest TTL of any lease that may still be running.
     pub(super) fn heard(
         &mut self,
         life: (NodeId, Incarnation),
@@ -45,13 +48,14 @@ impl UserLeases {
         }
     }
 
-    /// The registered nodes that have not reported a version.
+    /// Returns the registered nodes that have not reported `version` or a later one.
     fn behind(&self, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
         let has = |life| self.heard.get(&life).is_some_and(|(_, reported)| *reported >= version);
         topology.nodes.values().filter(|node| !has((node.id, node.incarnation))).map(|node| node.id).collect()
     }
 
-    /// The nodes that may still trust users from before a version, which this leader had applied at `applied`.
+    /// Returns the nodes that may still trust users older than `version`, which this leader applied at time
+    /// `applied`.
     fn trusting(
         &self,
         topology: &Topology,
@@ -72,8 +76,8 @@ impl UserLeases {
 }
 
 impl Controller {
-    /// Returns when every node has the users of this version, or refuses commands. Fails if this server stops leading: the
-    /// sender then asks the next leader, under the same request id.
+    /// Waits until every node either has the users of `version` or refuses commands. Fails if this server
+    /// loses leadership; the sender then retries with the next leader, under the same request id.
     pub(crate) async fn until_users_apply(&self, version: Version) -> Result<(), Status> {
         let mut applied = None;
         let awaited = |book: &LeaderState, now: Boot| {
@@ -85,7 +89,7 @@ impl Controller {
             let change = (version, *applied.get_or_insert(now));
             let mut nodes = book.users.trusting(topology, change, ttl_max, now);
             if !book.table.grace_left(ttl_max, now).is_zero() {
-                // An earlier leader may have answered them.
+                // During the grace period, any node may still trust a reply from an earlier leader.
                 let behind = book.users.behind(topology, version).into_iter();
                 nodes.extend(behind.filter(|node| topology.nodes.get(node).is_some_and(|row| !row.dead)));
             }
@@ -94,8 +98,9 @@ impl Controller {
         self.until_none(Duration::MAX, awaited).await.map(drop)
     }
 
-    /// Waits until every registered node has stored this version of the users. A node that has never heard of users does not
-    /// refuse commands when it is cut off, so its default user cannot be restricted by waiting.
+    /// Waits until every registered node has stored this version of the users. A node that does not know that
+    /// the cluster uses ACL users keeps serving when it is cut off, so waiting for a TTL would not restrict
+    /// its default user.
     pub(crate) async fn until_all_know_of_users(
         &self,
         version: Version,
@@ -110,7 +115,8 @@ impl Controller {
         Ok(Err(Rejection::InWords { code: "NODESILENT".to_owned(), redis: Some(text.clone()), text }))
     }
 
-    /// Asks the awaited nodes for heartbeats until there are none. Names one that is still awaited at the limit.
+    /// Requests heartbeats from the `awaited` nodes until that set is empty. If `limit` expires first,
+    /// returns one of the remaining nodes.
     async fn until_none(
         &self,
         limit: Duration,

@@ -1,8 +1,10 @@
-//! Whole lives in the lease table: one that is about to be replaced, or declared dead, is stopped in every role.
+//! Lease table operations on whole incarnations. An incarnation that is about to be replaced or declared dead
+//! is stopped in every role.
 //!
-//! The intuition: a registration "by a lease's end" rests on a life that holds no lease *now*. Were that life promoted
-//! before the registration commits, and given a lease, the next life would be taken as proof that nobody serves. So it
-//! gets none from the look at its lease until the outcome is known (rules `stop-granting-first`, `death-needs-proof`).
+//! A registration that relies on lease expiry assumes that the old incarnation holds no lease *now*. If that
+//! incarnation were promoted and granted a lease before the registration commits, the new one would wrongly
+//! be taken as proof that the old one has stopped serving. The old incarnation therefore gets no lease from
+//! the check until the outcome is known (rules `stop-granting-first` and `death-needs-proof`).
 
 use super::{Holder, LeaseTable};
 use capstan_proto::env::Boot;
@@ -10,7 +12,7 @@ use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, V
 use std::time::Duration;
 
 impl LeaseTable {
-    /// How long a life of a node may still be serving anything.
+    /// Returns the time until the last lease that this incarnation may hold expires.
     #[must_use]
     pub fn left_of_life(
         &self,
@@ -22,8 +24,9 @@ impl LeaseTable {
         self.left(|holder| holder.node == node && holder.incarnation == incarnation, ttl_max, now)
     }
 
-    /// rule `stop-granting-first` for a life in every role, those included that it does not have yet: if it holds no lease, it gets none until
-    /// [`LeaseTable::life_stays`] was called as often as this was; otherwise says how long it has left.
+    /// Stops granting to an incarnation in every role, including roles that it takes later (rule
+    /// `stop-granting-first`). If it may still hold a lease, returns the remaining time instead. Each
+    /// successful call must be matched by a call to [`LeaseTable::resume_incarnation`].
     pub fn stop_life(
         &mut self,
         node: NodeId,
@@ -39,8 +42,8 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// What a life was stopped for is settled, and applied at this version. If the life is still the present one, and
-    /// nothing else is under way against it, it may get grants again.
+    /// Ends one stop of an incarnation, whose proposal was settled and applied by version `after`. If the
+    /// incarnation is still current and no other stop remains, it may get grants again.
     pub fn life_stays(&mut self, node: NodeId, incarnation: Incarnation, after: Version) {
         self.floor = self.floor.max(after);
         if let Some(count) = self.leaving.get_mut(&(node, incarnation)) {
@@ -51,13 +54,14 @@ impl LeaseTable {
         }
     }
 
-    /// Whether a life is about to be replaced or declared dead: nobody is to rely on it.
+    /// Returns whether an incarnation is about to be replaced or declared dead, so that no decision may rely
+    /// on it.
     #[must_use]
     pub fn is_leaving(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.leaving.contains_key(&(node, incarnation))
     }
 
-    /// A life whose end is proved (rule `death-needs-proof`) holds no lease.
+    /// Removes the leases of an incarnation whose exit has been proved (rule `death-needs-proof`).
     pub fn life_ended(&mut self, node: NodeId, incarnation: Incarnation) {
         let holders = self.leases_of(node).map(|(holder, _)| *holder);
         for ended in holders.filter(|holder| holder.incarnation == incarnation).collect::<Vec<_>>() {
@@ -65,7 +69,8 @@ impl LeaseTable {
         }
     }
 
-    /// The leases of all lives of a node: holders are ordered by their nodes first.
+    /// Returns the leases of all incarnations of `node`. This is a range scan, because holders sort by node
+    /// first.
     pub(super) fn leases_of(&self, node: NodeId) -> impl Iterator<Item = (&Holder, &Boot)> {
         let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
         let lowest = Holder { node, incarnation, shard: ShardId([0; 20]), epoch: ShardEpoch(0) };

@@ -1,11 +1,20 @@
-//! Who may be serving, as the meta leader counts it (docs/internals/leases.md): a table of leases that belongs to one leader id.
+//! The lease table: the meta leader's record of which primaries may be serving (docs/internals/leases.md). A
+//! table belongs to one leader id.
 //!
-//! It decides which heartbeat is answered with a grant, and when a lease counts as over. The intuition: a node counts
-//! from before the leader heard of it, the leader from after and a little longer, so the node has always stopped when
-//! the leader says "over". Rules kept here: rule `leader-counts-longer` (counted from receipt, plus 1 %), rule `new-leader-waits` (a grace period after the
-//! election), rule `stop-granting-first` (stop granting, look again, propose), rule `grant-waits-for-version` (a grant carries the version it was computed from), rule `delay-shorter-lease` (the
-//! grace is as long as any lease that may be out). It refuses to read clocks, to know how heartbeats travel, and to
-//! propose anything: `controller.rs` does, `planner` says what.
+//! The table decides which heartbeats get a grant, and when a lease has expired. A node counts its lease from
+//! before the leader received the heartbeat. The leader counts from the receipt, and slightly longer, so the
+//! node has always stopped by the time the leader considers the lease expired.
+//!
+//! The table enforces these rules:
+//!
+//! * Rule `leader-counts-longer`: a lease is counted from receipt, plus 1%.
+//! * Rule `new-leader-waits`: a grace period follows each election.
+//! * Rule `stop-granting-first`: granting stops, and the lease is checked again, before a proposal.
+//! * Rule `grant-waits-for-version`: a grant carries the version from which it was computed.
+//! * Rule `delay-shorter-lease`: the grace period is as long as any lease that may still be running.
+//!
+//! The table reads no clock, knows nothing of the transport, and proposes nothing. The controller does the
+//! I/O, and the planner decides what to propose.
 
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId, ShardEpoch, ShardId, Version};
@@ -20,27 +29,24 @@ mod lives;
 #[cfg(test)]
 mod tests;
 
-/// How many unanswered heartbeats of one stream are kept; an older one is dropped for a newer one.
+/// The maximum number of unanswered heartbeats kept per stream. Beyond it, the oldest is dropped.
 pub const WAITING_PER_STREAM: usize = 4;
 
-/// One heartbeat stream of one node, numbered by the server that accepted it.
+/// The id of a node's heartbeat stream, assigned by the server that accepted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
-/// One quorum-confirmed read of the meta leader; the table hands them out in order.
+/// The id of a round, which is one quorum-confirmed read by the meta leader. The table assigns these in
+/// order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RoundId(u64);
 
-/// What a lease is about: one life of a node as the primary of a shard in one epoch.
+/// The holder of a lease: one incarnation of a node, as the primary of a shard in one epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Holder {
-    /// The node.
     pub node: NodeId,
-    /// Its life.
     pub incarnation: Incarnation,
-    /// The shard that it serves.
     pub shard: ShardId,
-    /// Since which promotion.
     pub epoch: ShardEpoch,
 }
 
@@ -54,33 +60,30 @@ impl fmt::Display for Holder {
 /// The part of a heartbeat that leases depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
-    /// The stream it came on.
     pub stream: StreamId,
-    /// Its number within the stream.
+    /// The heartbeat's number within its stream.
     pub sequence: u64,
-    /// Who sends it.
     pub node: NodeId,
-    /// In which life.
     pub incarnation: Incarnation,
-    /// The shard and epoch that it believes to be the primary of.
+    /// The shard and epoch of which the node claims to be the primary.
     pub claim: Option<(ShardId, ShardEpoch)>,
     /// The version that is in force in every lane of the node (rule `check-under-lane-lock`).
     pub confirmed: Version,
 }
 
-/// What the applied cluster state says about a node that asks.
+/// What the applied cluster state records about the sender of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeStatus {
-    /// Its present life.
+    /// The node's current incarnation.
     pub incarnation: Incarnation,
-    /// The end of this life is proved (rule `death-needs-proof`).
+    /// Whether the exit of that incarnation has been proved (rule `death-needs-proof`).
     pub dead: bool,
-    /// The shard that it is the primary of, with the promoted life and the epoch.
+    /// If the node is a primary: its shard, the incarnation that was promoted, and the epoch.
     pub leads: Option<(ShardId, Incarnation, ShardEpoch)>,
 }
 
 impl NodeStatus {
-    /// Reads a node's standing off the cluster state; nothing if the node is unknown there.
+    /// Returns a node's status in `topology`, or `None` if the node is unknown.
     #[must_use]
     pub fn of(topology: &Topology, node: NodeId) -> Option<Self> {
         let row = topology.nodes.get(&node)?;
@@ -92,11 +95,9 @@ impl NodeStatus {
 /// The right to serve, for `duration` from the instant at which the heartbeat was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Grant {
-    /// Who, of what.
     pub holder: Holder,
-    /// How long.
     pub duration: Duration,
-    /// The version of the cluster state that it was computed from (rule `grant-waits-for-version`).
+    /// The version of the cluster state from which the grant was computed (rule `grant-waits-for-version`).
     pub version: Version,
 }
 
@@ -106,28 +107,30 @@ pub enum Refusal {
     /// No such node in the cluster state.
     #[error("this node id is not registered")]
     Unregistered,
-    /// A newer life of the node has registered.
+    /// A newer incarnation of the node, with this counter, has registered.
     #[error("a newer incarnation ({0}) of this node has registered")]
     OldIncarnation(u64),
-    /// The end of this life is proved (rule `death-needs-proof`): a contradiction, so it must not serve.
+    /// This incarnation is recorded as exited (rule `death-needs-proof`). Its heartbeat contradicts that, so
+    /// it must not serve.
     #[error("this incarnation of the node is recorded as exited")]
     Dead,
     /// The cluster state has another primary for that shard.
     #[error("this node is not the primary of that shard")]
     NotPrimary,
-    /// The life that was promoted is another one; this one waits to be promoted itself.
+    /// Another incarnation of the node was promoted, and this one has not been yet.
     #[error("this incarnation of the node has not been promoted yet")]
     NotPromoted,
-    /// The node's copy of the cluster state is behind, or ahead of this leader's.
+    /// The claimed epoch differs from the shard's: the node's cluster state is behind or ahead of this
+    /// leader's.
     #[error("the shard is in epoch {0}")]
     OtherEpoch(ShardEpoch),
     /// A promotion of the shard is under way (rule `stop-granting-first`).
     #[error("a promotion of this shard is under way")]
     Stopped,
-    /// The round took so long that the lease would be over.
+    /// The round took so long that the lease would already have expired.
     #[error("the quorum was too slow to confirm the leader")]
     Late,
-    /// The round's state is older than one that this table has already acted on.
+    /// The round read an older state than one that this table has already acted on.
     #[error("the leader read a stale state")]
     OldState,
     /// No quorum confirmed the leader.
@@ -135,31 +138,27 @@ pub enum Refusal {
     NoQuorum,
 }
 
-/// What a heartbeat is answered with.
+/// The decision on a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verdict {
     /// The node may serve.
     Granted(Grant),
-    /// It claims no shard, so there is nothing to grant.
+    /// The node claims no shard, so there is nothing to grant.
     NothingClaimed,
-    /// It may not.
+    /// The node may not serve.
     Refused(Refusal),
 }
 
-/// The answer to one heartbeat: paired with it by stream and sequence.
+/// The answer to a heartbeat, matched to it by stream and sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
-    /// The heartbeat's stream.
     pub stream: StreamId,
-    /// The heartbeat's number.
     pub sequence: u64,
-    /// Whose heartbeat it was.
     pub node: NodeId,
-    /// What is said.
     pub verdict: Verdict,
 }
 
-/// What a confirmed round has read: the version of the applied state and the lease TTL in it.
+/// The result of a confirmed round's read: the version of the applied state, and its lease TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Read {
     /// The version that was applied when the state was read.
@@ -183,9 +182,12 @@ struct Round {
 /// The leases that one leader has granted in one term.
 ///
 /// # Invariants
-/// - A grant that left is counted in `leases` from before it left: both happen in [`LeaseTable::round_confirmed`].
-/// - No grant leaves for a holder in `stopped`, also not from a round that began before it was stopped (rule `stop-granting-first`).
-/// - No grant is computed from a state below `floor`: what was stopped stays stopped until a state shows it gone.
+/// * A grant is recorded in `leases` before it is sent: [`LeaseTable::round_confirmed`] both records and
+///   returns it.
+/// * No grant is issued to a holder in `stopped`, not even by a round that began before the stop (rule
+///   `stop-granting-first`).
+/// * No grant is computed from a state older than `floor`, so a stopped holder stays stopped until a state
+///   shows the outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct LeaseTable {
     leader: LeaderId,
@@ -196,14 +198,15 @@ pub struct LeaseTable {
     rounds: u64,
     leases: BTreeMap<Holder, Boot>,
     stopped: BTreeSet<Holder>,
-    /// Lives that are about to be replaced or declared dead, and by how many proposals.
+    /// Incarnations that are about to be replaced or declared dead, each with its number of unsettled
+    /// proposals.
     leaving: BTreeMap<(NodeId, Incarnation), u32>,
     confirmed: BTreeMap<NodeId, (Incarnation, Version)>,
     floor: Version,
 }
 
 impl LeaseTable {
-    /// An empty table for a leader that was elected no later than `elected` on its own clock.
+    /// Creates an empty table for a leader that was elected no later than `elected` on its own clock.
     #[must_use]
     pub fn new(leader: LeaderId, elected: Boot, rules: Rules) -> Self {
         Self {
@@ -221,13 +224,15 @@ impl LeaseTable {
         }
     }
 
-    /// Whose table this is: decisions from it carry this id (rule `decision-names-leader`).
+    /// Returns the leader id that owns this table. Decisions based on the table carry this id (rule
+    /// `decision-names-leader`).
     #[must_use]
     pub const fn leader(&self) -> LeaderId {
         self.leader
     }
 
-    /// Notes a heartbeat, received at `now`. A repeated one keeps its first arrival: counting is per grant anyway.
+    /// Queues a heartbeat that was received at `now`. A duplicate keeps the first arrival time, which is safe
+    /// because the node sent it before then.
     pub fn arrived(&mut self, heartbeat: Heartbeat, now: Boot) {
         let stream = heartbeat.stream;
         let key = (stream, heartbeat.sequence);
@@ -239,13 +244,14 @@ impl LeaseTable {
         }
     }
 
-    /// Forgets what a closed stream was waiting for.
+    /// Drops the queued heartbeats of a closed stream.
     pub fn stream_closed(&mut self, stream: StreamId) {
         self.waiting.retain(|key, _| key.0 != stream);
     }
 
-    /// Begins a round for all that wait, unless nobody does or one is running: one runs, the others wait. The caller
-    /// must begin the quorum-confirmed read *after* this call, so that it began after each heartbeat arrived.
+    /// Starts a round for all queued heartbeats. Returns `None` if there are none, or if a round is already
+    /// running. The caller must start the quorum-confirmed read *after* this call, so that the read starts
+    /// after every heartbeat has arrived.
     pub fn start_round(&mut self) -> Option<RoundId> {
         if self.running.is_some() || self.waiting.is_empty() {
             return None;
@@ -257,7 +263,8 @@ impl LeaseTable {
         Some(id)
     }
 
-    /// The quorum confirmed the round, and the applied state was read afterwards: answers for all of it.
+    /// Answers all heartbeats of a round that a quorum has confirmed. `read` and `status_of` must reflect the
+    /// applied state as read after the confirmation.
     pub fn round_confirmed(
         &mut self,
         round: RoundId,
@@ -270,7 +277,8 @@ impl LeaseTable {
             return refuse_all(&heartbeats, Refusal::OldState);
         }
         if read.version > self.floor {
-            // A look at every node: not in each of two hundred rounds a second, since only a change takes one away.
+            // This visits every node, so do it only when the state has changed, not in each of up to 200
+            // rounds per second.
             self.confirmed.retain(|node, _| standing(*node).is_some());
         }
         self.floor = read.version;
@@ -284,12 +292,12 @@ impl LeaseTable {
         answers
     }
 
-    /// No quorum confirmed the round: nobody in it gets a grant.
+    /// Refuses all heartbeats of a round that no quorum confirmed.
     pub fn round_failed(&mut self, round: RoundId) -> Vec<Answer> {
         refuse_all(&self.take_round(round), Refusal::NoQuorum)
     }
 
-    /// Nobody will confirm or fail the running round: its heartbeats stay unanswered, the next round may begin.
+    /// Discards the running round without answering its heartbeats, so that the next round can start.
     pub fn abandon_round(&mut self) {
         self.running = None;
     }
@@ -341,7 +349,8 @@ impl LeaseTable {
         if epoch != holder.epoch {
             return Err(Refusal::OtherEpoch(epoch));
         }
-        // rule `stop-granting-first`, for a whole life as well: one that is about to be replaced gets nothing in a role that it takes meanwhile.
+        // Rule `stop-granting-first` also applies to a whole incarnation: one that is about to be replaced
+        // gets no grant, even in a role that it takes meanwhile.
         if self.stopped.contains(&holder) || self.is_leaving(holder.node, holder.incarnation) {
             return Err(Refusal::Stopped);
         }
@@ -358,7 +367,7 @@ impl LeaseTable {
         }
     }
 
-    /// Leases that are over and stops that the state has overtaken need no row any more.
+    /// Removes expired leases, and stops that the state has made obsolete.
     fn tidy(&mut self, standing: &impl Fn(NodeId) -> Option<NodeStatus>, now: Boot) {
         self.leases.retain(|_, until| *until > now);
         let leads = |holder: &Holder| {
@@ -370,13 +379,15 @@ impl LeaseTable {
         self.leaving.retain(|(node, life), _| standing(*node).is_some_and(|s| s.incarnation == *life));
     }
 
-    /// rule `leader-counts-longer`: the leader's count, longer than the node's by what the clocks' rates may differ.
+    /// Returns how long the leader counts a lease: longer than the node, to allow for different clock rates
+    /// (rule `leader-counts-longer`).
     fn counted(&self, ttl: Duration) -> Duration {
         if self.rules.on(Rule::LeaderCountsLonger) { counted_by_leader(ttl) } else { ttl }
     }
 
-    /// rule `new-leader-waits`: how long this leader must still wait before it may count a lease as over that it has not granted itself.
-    /// `ttl_max` is the longest TTL that may be out (rule `delay-shorter-lease`), as the applied state says now.
+    /// Returns the rest of the grace period, during which leases granted by earlier leaders may still be
+    /// running (rule `new-leader-waits`). `ttl_max` is the longest TTL of such a lease according to the
+    /// applied state (rule `delay-shorter-lease`).
     #[must_use]
     pub fn grace_left(&self, ttl_max: Duration, now: Boot) -> Duration {
         if !self.rules.on(Rule::NewLeaderWaits) {
@@ -385,8 +396,8 @@ impl LeaseTable {
         self.elected.after(self.counted(ttl_max)).since(now)
     }
 
-    /// How long a shard's primary, whoever it is, may still be serving: zero means its lease is over, if granting to
-    /// it was stopped before (rule `stop-granting-first`).
+    /// Returns how long any primary of `shard` may still be serving. Zero means that its lease has expired,
+    /// provided that granting was stopped first (rule `stop-granting-first`).
     #[must_use]
     pub fn left_of_shard(&self, shard: ShardId, ttl_max: Duration, now: Boot) -> Duration {
         self.left(|holder| holder.shard == shard, ttl_max, now)
@@ -398,7 +409,8 @@ impl LeaseTable {
         left.max(self.grace_left(ttl_max, now))
     }
 
-    /// Until when each shard's primary may be serving by this leader's own grants; the grace period aside.
+    /// Returns, for each shard, when the last lease granted by this leader expires. The grace period is not
+    /// included.
     #[must_use]
     pub fn held(&self) -> BTreeMap<ShardId, Boot> {
         let mut held = BTreeMap::new();
@@ -409,17 +421,20 @@ impl LeaseTable {
         held
     }
 
-    /// What is left of the lease that this leader itself has granted for an epoch or a later one, for reports.
+    /// Returns the remaining time of the leases that this leader granted to `node` for epoch `since` or
+    /// later, for status reports.
     #[must_use]
     pub fn granted_left(&self, node: NodeId, since: ShardEpoch, now: Boot) -> Duration {
         let leases = self.leases_of(node).filter(|(holder, _)| holder.epoch >= since);
         leases.map(|(_, until)| until.since(now)).max().unwrap_or_default()
     }
 
-    /// rule `stop-granting-first`, first half: if the holder's lease is over, stops granting to it and looks again; otherwise says how long it
-    /// has left and goes on granting, so that a mistaken request harms nobody who is alive.
+    /// Stops granting to `holder` if its shard's leases have expired (rule `stop-granting-first`). Otherwise
+    /// returns the remaining time and keeps granting, so that a mistaken request cannot harm a running
+    /// primary.
     ///
-    /// After `Ok` the caller proposes, and calls [`LeaseTable::resume`] only once it knows the proposal's outcome.
+    /// After `Ok`, the caller makes its proposal, and calls [`LeaseTable::resume`] only once it knows the
+    /// outcome.
     pub fn stop(&mut self, holder: Holder, ttl_max: Duration, now: Boot) -> Result<(), Duration> {
         let left = self.left(|other| other.shard == holder.shard, ttl_max, now);
         if !left.is_zero() {
@@ -431,31 +446,34 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// Stops granting to a holder whose end is proved, or who confirmed that it gave up: no lease is waited for.
+    /// Stops granting to `holder` without waiting for its lease to expire: for example, if its exit is
+    /// proved, or it has confirmed that it stopped serving.
     pub fn stop_ended(&mut self, holder: Holder) {
         self.stopped.insert(holder);
     }
 
-    /// rule `stop-granting-first`, second half: the proposal that `holder` was stopped for was rejected, or it was committed and the holder
-    /// is still what it was (a slot was taken, not the shard). `after` is a version at which that outcome is applied:
-    /// no older state is used for grants from now on.
+    /// Resumes granting to `holder` once the proposal for which it was stopped has been rejected, or has been
+    /// committed without replacing the holder (rule `stop-granting-first`). `after` is a version that
+    /// includes the outcome; no older state is used for grants from now on.
     pub fn resume(&mut self, holder: Holder, after: Version) {
         self.stopped.remove(&holder);
         self.floor = self.floor.max(after);
     }
 
-    /// An outcome is applied at this version, but the holder stays stopped for something else.
+    /// Records that an outcome is applied at version `after`, while the holder stays stopped for another
+    /// reason.
     pub fn settled_at(&mut self, after: Version) {
         self.floor = self.floor.max(after);
     }
 
-    /// Whether granting to this holder is stopped.
+    /// Returns whether granting to `holder` is stopped.
     #[must_use]
     pub fn is_stopped(&self, holder: &Holder) -> bool {
         self.stopped.contains(holder)
     }
 
-    /// The version that a life has confirmed: every lane affected by it was locked once since (rule `check-under-lane-lock`).
+    /// Returns the version that an incarnation has confirmed, meaning that every affected lane has been
+    /// locked since (rule `check-under-lane-lock`).
     #[must_use]
     pub fn confirmed(&self, node: NodeId, incarnation: Incarnation) -> Version {
         let known = self.confirmed.get(&node).filter(|(life, _)| *life == incarnation);

@@ -1,4 +1,5 @@
-//! The lease table in virtual time: leader changes, slow, reordered and repeated heartbeats, clock rates, TTL changes.
+//! Tests of the lease table in virtual time: leader changes, slow, reordered and repeated heartbeats, clock
+//! rates and TTL changes.
 
 use super::*;
 use capstan_proto::ids::{MetaId, SpawnToken};
@@ -29,7 +30,7 @@ fn leader(term: u64) -> LeaderId {
     LeaderId { term, node: MetaId(1) }
 }
 
-/// A table of a leader elected at time zero: its grace is over at 5.05 s.
+/// Returns the table of a leader elected at time zero. Its grace period ends at 5.05 s.
 fn table() -> LeaseTable {
     LeaseTable::new(leader(1), Boot(0), Rules::ALL)
 }
@@ -59,7 +60,7 @@ fn read(index: u64, ttl: Duration) -> Read {
     Read { version: version(index), ttl }
 }
 
-/// One heartbeat that arrives and is answered at `at`.
+/// Sends one heartbeat that arrives and is answered at `at`.
 fn ask(table: &mut LeaseTable, sequence: u64, at: Boot) -> Verdict {
     table.arrived(beat(sequence, 1, 1), at);
     answer(table, TTL, at)
@@ -83,7 +84,7 @@ fn the_leader_counts_from_receipt_and_one_percent_longer_than_the_node() {
     let mut table = table();
     table.arrived(beat(1, 1, 1), ms(10_000));
     let round = table.start_round().expect("one waits");
-    // The quorum takes a second: what counts is when the heartbeat arrived.
+    // The quorum takes a second, but the lease is counted from the heartbeat's arrival.
     table.round_confirmed(round, read(1, TTL), primary(1, 1), ms(11_000));
     assert_eq!(table.left_of_shard(SHARD, TTL, ms(15_049)), Duration::from_millis(1));
     assert_eq!(table.left_of_shard(SHARD, TTL, ms(15_050)), Duration::ZERO);
@@ -94,7 +95,7 @@ fn a_new_leader_waits_out_the_longest_lease_that_an_earlier_one_can_have_granted
     let table = LeaseTable::new(leader(2), ms(1000), Rules::ALL);
     assert_eq!(table.left_of_shard(SHARD, TTL, ms(1000)), Duration::from_millis(5050));
     assert_eq!(table.left_of_shard(SHARD, TTL, ms(6050)), Duration::ZERO);
-    // rule `delay-shorter-lease`: the TTL was lowered, the old one may still be out.
+    // Rule `delay-shorter-lease`: the TTL was lowered, but leases of the old length may still be running.
     let longest = Duration::from_secs(20);
     assert_eq!(table.left_of_shard(SHARD, longest, ms(6050)), Duration::from_millis(15_150));
 }
@@ -288,8 +289,9 @@ fn leases_and_stops_that_are_history_are_forgotten() {
     assert_eq!(table.leases.len(), 1);
 }
 
-/// A replica's folder is started elsewhere while the replica lives and its primary dies: the next life is about to register by
-/// the end of a lease that the replica never had, and the replica is promoted first.
+/// A second process starts elsewhere on a replica's directory while the replica is running and its primary
+/// fails. The new incarnation is about to register because the replica holds no lease, but the replica is
+/// promoted first.
 #[test]
 fn a_life_that_is_about_to_be_replaced_gets_no_lease_in_a_role_that_it_takes_meanwhile() {
     let mut table = table();
@@ -300,7 +302,7 @@ fn a_life_that_is_about_to_be_replaced_gets_no_lease_in_a_role_that_it_takes_mea
     );
     assert_eq!(table.stop_life(NODE, life(1), TTL, ms(6000)), Ok(()));
     assert_eq!(ask(&mut table, 1, ms(6010)), Verdict::Refused(Refusal::Stopped), "it is promoted now");
-    // The registration was rejected: the life goes on.
+    // The registration was rejected, so the incarnation gets grants again.
     table.life_stays(NODE, life(1), version(1));
     assert!(matches!(ask(&mut table, 2, ms(6020)), Verdict::Granted(_)));
     assert_eq!(table.stop_life(NODE, life(1), TTL, ms(6030)), Err(Duration::from_millis(5040)));

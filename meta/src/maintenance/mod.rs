@@ -1,12 +1,19 @@
-//! The leader's periodic maintenance: the feature level, room for new nodes, and settings from nodes' configurations.
+//! The leader's periodic maintenance: raising the feature level, evicting unused nodes, and adopting settings
+//! from nodes' configurations.
 //!
-//! The level is raised once everybody reads the next one: every member of the meta group, dead or alive, since a log entry
-//! that a member cannot read stops it for good (a lost one is replaced by an operator anyway); and every data node in its
-//! present life, but for those that nobody has heard of for [`GONE`] and that hold no copy of a shard. Such a node is refused
-//! when it comes back too old. A copy would be lost with its refusal: whoever may hold one is waited for, until an operator
-//! says that it is lost.
-//! Nodes without a shard that have ended, or are gone for that long, make room when the table of nodes is nearly full.
-//! Who holds the level back is [`Census::behind`], which `capstan status` shows.
+//! The level is raised once every process supports the next one:
+//!
+//! * Every meta server counts, even if it is down, because a log entry that it cannot read would stop it
+//!   permanently. An operator replaces a lost server anyway.
+//! * The current incarnation of every data node counts, unless the node has been unreachable for
+//!   [`ABANDONED_AFTER`] and has no copy of a shard. Such a node is rejected if it returns with too old a
+//!   release. Rejecting a node with a copy would lose that copy, so such a node is waited for until an
+//!   operator declares it lost.
+//!
+//! [`Census::behind`] lists the processes that hold the level back, and `capstan status` shows them.
+//!
+//! When the node table is nearly full, nodes without a shard are evicted if they have exited or have been
+//! unreachable for [`ABANDONED_AFTER`].
 
 mod settings;
 
@@ -25,27 +32,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A data node that was silent for so long is not waited for, unless it may hold data.
+/// A data node that has been unreachable for this long is no longer waited for, unless it may hold data.
 pub const GONE: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Looks that lie further apart have a pause between them: of the process, or of its machine.
+/// A longer gap between two passes means that the process or its machine was paused.
 const GAP: Duration = Duration::from_secs(5);
-/// Rows that are kept free for newcomers.
+/// The number of rows in the node table that are kept free for new nodes.
 const ROOM: usize = 64;
 
-/// Everybody who takes part, as the leader knows them.
+/// The data nodes of the cluster, as the leader knows them.
 #[derive(Debug, Clone, Copy)]
 pub struct Census<'a> {
-    /// The data nodes.
     pub topology: &'a Topology,
-    /// What they last said to the leader.
+    /// The nodes' last heartbeats to the leader.
     pub reports: &'a [v1::NodeReport],
-    /// How long the leader has been listening without a gap: nobody counts as silent for longer.
+    /// How long the leader has been receiving heartbeats without interruption. No node counts as unreachable
+    /// for longer than this.
     pub listening: Duration,
 }
 
 impl Census<'_> {
-    /// Who does not read a level, in words: the meta servers first.
+    /// Describes each process that does not support `level`, meta servers first.
     #[must_use]
     pub fn behind(&self, level: Level, members: &[v1::Member]) -> Vec<String> {
         let servers = members.iter().filter_map(|member| {
@@ -65,7 +72,7 @@ impl Census<'_> {
         self.standings(level).into_iter().filter_map(behind).collect()
     }
 
-    /// Whom a raise to this level leaves behind, in words.
+    /// Describes the abandoned nodes that raising the level to `level` does not wait for.
     fn left_behind(&self, level: Level) -> String {
         let standings = self.standings(level).into_iter();
         let gone = standings.filter(|(_, stands)| matches!(stands, Stands::Gone));
@@ -81,7 +88,7 @@ impl Census<'_> {
         let heard = self.heard();
         let stands = |row: &NodeRow| {
             let (reads, silence) = match heard.get(&row.id) {
-                // What an earlier life has read says nothing of this one.
+                // The level of an earlier incarnation does not apply to the current one.
                 Some((life, reads, ago)) => {
                     (Some(*reads).filter(|_| *life == row.incarnation && !row.dead), *ago)
                 }
@@ -102,7 +109,8 @@ impl Census<'_> {
         self.topology.nodes.values().map(|row| (row, stands(row))).collect()
     }
 
-    /// The nodes that can be forgotten, the longest silent first, as many as there is room wanted for.
+    /// Returns as many nodes to evict as are needed to free the spare rows: exited nodes first, and then the
+    /// longest unreachable.
     fn evictable(&self) -> Vec<(NodeId, Incarnation, String)> {
         let over = (self.topology.nodes.len() + ROOM).saturating_sub(NODES_MAX);
         let heard = self.heard();
@@ -128,17 +136,17 @@ impl Census<'_> {
     }
 }
 
-/// How a node stands to a level.
+/// Whether a node supports a feature level.
 enum Stands {
-    /// It reads it.
     Reads,
-    /// It was silent for [`GONE`], and nothing would be lost with it.
+    /// The node has been unreachable for [`ABANDONED_AFTER`] and has no copy of a shard.
     Gone,
-    /// It is waited for, and why.
+    /// The node holds the level back, for the given reason.
     Behind(String),
 }
 
-/// For how long this server has been hearing the nodes without a gap: as the leader under one id, and awake.
+/// Measures how long this server has been receiving heartbeats without interruption: as the leader under one
+/// id, and without being paused.
 #[derive(Debug, Clone, Copy)]
 struct Ear {
     office: Option<LeaderId>,
@@ -147,8 +155,8 @@ struct Ear {
 }
 
 impl Ear {
-    /// Called at every look, *behind* reading what the nodes have said: so a pause before that is a gap, and whoever was not
-    /// heard in it may have spoken.
+    /// Returns the uninterrupted time so far. Call this in every pass *after* reading the nodes' reports, so
+    /// that a pause before that read counts as a gap in which heartbeats may have been missed.
     fn listening(&mut self, office: Option<LeaderId>, now: Boot) -> Duration {
         if self.office != office || now.since(self.looked) > GAP {
             self.since = now;
@@ -158,7 +166,8 @@ impl Ear {
     }
 }
 
-/// Sees to it for as long as this server runs; does nothing while it does not lead.
+/// Runs the maintenance loop for as long as the server runs. It proposes nothing unless the server is the
+/// leader.
 pub(crate) async fn run(raft: MetaRaft, leases: Arc<Controller>) {
     let mut said = Vec::new();
     let clock = raft.env().clock.clone();
@@ -187,17 +196,19 @@ pub(crate) async fn run(raft: MetaRaft, leases: Arc<Controller>) {
                 tracing::info!(
                     "raised the feature level from {before} to {level}: releases that do not support it can no longer join"
                 );
-                // Settings from nodes' configurations have waited for it.
+                // Run the next pass immediately: settings from nodes' configurations may have been waiting
+                // for this level.
                 pause = Duration::ZERO;
             }
         }
     }
 }
 
-/// The highest level that everybody reads, if it is above the present one.
+/// Returns a command that raises the feature level to the highest one that all processes support, if that is
+/// above the current level.
 async fn raise(raft: &MetaRaft, census: Census<'_>, said: &mut Vec<String>) -> Option<Body> {
     let present = census.topology.level;
-    // The servers are asked only once no node stands in the way.
+    // Query the meta servers only when no data node holds the level back.
     let waits = census.nodes_behind(Level(present.0 + 1));
     let members = if waits.is_empty() { members::show(raft).await.members } else { Vec::new() };
     let next = (present.0 + 1..=Level::NEWEST.0).rev().map(Level);
@@ -228,7 +239,8 @@ fn batch(raft: &MetaRaft, mine: LeaderId, bodies: Vec<Body>) -> Option<Body> {
     (!commands.is_empty()).then_some(Body::Batch(commands))
 }
 
-/// It rests on reports, so it names the leader that had them (rule `decision-names-leader`), whoever leads by now.
+/// Builds a command. It is based on heartbeats, so it names the leader that received them, even if another
+/// one leads by now (rule `decision-names-leader`).
 fn command(raft: &MetaRaft, mine: LeaderId, body: Body) -> Command {
     let env = raft.env();
     let mut request = [0; 16];
@@ -298,7 +310,8 @@ mod tests {
         let behind = |reports: &[v1::NodeReport], listening, members: &[v1::Member]| {
             Census { topology: &topology, reports, listening }.behind(second, members)
         };
-        // 1 is new, 2 is old, 3 was new in an earlier life, 4 has ended and may start again as anything.
+        // Node 1 is new, 2 is old, 3 was new in an earlier incarnation, and 4 has exited and may restart with
+        // any release.
         let reports = [report(1, life(2), 2, now), report(2, life(2), 0, now), report(3, life(1), 2, now)];
         let waits = behind(&reports, now, &[]);
         assert_eq!(
@@ -309,7 +322,7 @@ mod tests {
                 "node ::1:4 (no heartbeat yet)"
             ]
         );
-        // Silent for long, whether heard of once or never.
+        // Nodes that have been unreachable for long, whether or not they ever sent a heartbeat.
         let reports = [report(1, life(2), 2, now), report(2, life(2), 0, GONE), report(3, life(2), 2, now)];
         assert_eq!(behind(&reports, GONE, &[]), [""; 0]);
         let server = |id, level, reachable| v1::Member { id, level, reachable, ..v1::Member::default() };
@@ -317,7 +330,8 @@ mod tests {
         assert_eq!(waits, ["meta server 2 at  (supports level 1)", "meta server 3 at  (unreachable)"]);
     }
 
-    /// Refused for its level it could give its copy to nobody, and what replaces it starts empty.
+    /// If the node were rejected for its level, it could not pass on its copy, and its replacement would
+    /// start empty.
     #[test]
     fn the_level_waits_for_a_silent_node_that_may_hold_the_only_copy_until_it_is_declared_lost() {
         let mut topology = Topology::default();
@@ -341,7 +355,8 @@ mod tests {
         assert!(left.contains("::1:1, ::1:2"), "the history names them: {left}");
     }
 
-    /// The leader as it looks once a second, from when it took office until it has heard everybody for longer than [`GONE`].
+    /// Returns the timer of a leader that has run one pass per second for longer than [`ABANDONED_AFTER`],
+    /// and the current time.
     fn long_in_office(mine: LeaderId) -> (Ear, Boot) {
         let mut ear = Ear { office: None, since: Boot(0), looked: Boot(0) };
         let (mut now, mut listening) = (Boot(0), Duration::ZERO);
@@ -360,7 +375,7 @@ mod tests {
         let listening = ear.listening(Some(mine), paused.after(pause));
         let mut topology = Topology::default();
         (0..NODES_MAX).for_each(|number| topology.set(row(number, None, false)));
-        // All have spoken a moment before the pause, but for those that this leader has never heard.
+        // All nodes sent a heartbeat just before the pause, except those that never sent one to this leader.
         let reports: Vec<_> = (9..NODES_MAX).map(|number| report(number, life(2), 1, pause)).collect();
         let census = Census { topology: &topology, reports: &reports, listening };
         assert_eq!(census.behind(Level::SECOND, &[]).len(), NODES_MAX, "the level would leave them behind");

@@ -17,7 +17,7 @@ use std::time::Duration;
 const LEVEL_WITHIN: Duration = Duration::from_secs(4);
 const LEVEL_POLL: Duration = Duration::from_millis(50);
 
-/// One command for each reported setting that has never been set.
+/// Returns one command for each reported setting that has never been set.
 pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
     let topology = state.topology();
     let mut wanted = BTreeMap::new();
@@ -37,7 +37,7 @@ pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
         }
     }
     let command = |(name, (node, value)): (&str, (NodeId, &String))| {
-        // Below feature level 6 a reset left no row: only the history knows of it.
+        // Below feature level 6, a reset left no row, so only the history records it.
         let change = format!("set {name} to ");
         let was_reset = state.history().iter().any(|event| event.what.starts_with(&change));
         Body::InitSetting {
@@ -57,7 +57,7 @@ pub(crate) async fn await_level_of(raft: &MetaRaft, name: &str) -> Result<(), Re
     await_level(raft, needs).await
 }
 
-/// The same for any level.
+/// Waits until the cluster has reached feature level `needs`, for at most [`LEVEL_TIMEOUT`].
 pub(crate) async fn await_level(raft: &MetaRaft, needs: Level) -> Result<(), Rejection> {
     let reached = async {
         // A server that is not the leader redirects the request.

@@ -1,9 +1,10 @@
-//! The servers of the group itself: shown, added, removed, replaced, while it works on.
+//! Membership of the meta group: listing, adding, removing and replacing servers while the group keeps
+//! running.
 //!
-//! Every change is level-triggered: it looks at the membership and does what is missing, so that one that was cut off
-//! half way is finished by asking again. A number is given once only, and a seat belongs to one folder: a server that
-//! lost its folder comes back under a new number. A change that would leave the group without a living
-//! quorum is refused.
+//! Every change is level-triggered: it reads the membership and performs the missing steps, so an interrupted
+//! change is completed by repeating it. A server id is never reused and belongs to one directory, so a server
+//! that has lost its directory rejoins under a new id. A change that would leave the group without a
+//! reachable quorum is rejected.
 
 pub(crate) mod relocation;
 
@@ -18,26 +19,27 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tonic::Status;
 
-/// A newcomer may take so long to copy the state.
+/// How long a new server may take to copy the state.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 const CATCH_UP_LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A newcomer that lags no more than this votes.
+/// A new server becomes a voter once it lags by at most this many log entries.
 const LEVEL: u64 = 100;
-/// One step of a change: its commit by both the old and the new members.
+/// The timeout for one step of a change, including its commit by both the old and the new members.
 const STEP_LIMIT: Duration = Duration::from_secs(5);
 
-/// A change of the members, as it was asked for.
+/// A requested change of the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// Takes in the server at an address; without a number it gets the next free one.
+    /// Adds the server at `address`. Without an `id`, it gets the next free one.
     Add { id: Option<u64>, address: String },
-    /// Takes out a member, dead or alive.
+    /// Removes a member, whether or not it is running.
     Remove { id: u64 },
-    /// Both in one step of the voters, so that their count stays.
+    /// Adds one server and removes another in a single change of the voters, so that their number stays the
+    /// same.
     Replace { old: u64, id: Option<u64>, address: String },
-    /// The same server, with the same folder, is reached at another address.
+    /// Records a new address for a server that has kept its directory.
     Move { id: u64, address: String },
-    /// Has this server lead the group; without a number any other one than now.
+    /// Transfers leadership to server `id`, or to any other server if that is `None`.
     Lead { id: Option<u64> },
 }
 
@@ -58,7 +60,7 @@ fn refuse(why: impl Into<String>) -> Status {
     Status::failed_precondition(why)
 }
 
-/// Brings the membership to where a change wants it.
+/// Performs the steps of `change` that are still missing.
 pub(crate) async fn change(raft: &MetaRaft, change: &Change) -> Result<(), Status> {
     match change {
         Change::Add { id, address } => {
@@ -77,7 +79,7 @@ pub(crate) async fn change(raft: &MetaRaft, change: &Change) -> Result<(), Statu
     Ok(())
 }
 
-/// Makes these the voters, and finishes a change that was left half way.
+/// Makes `wanted` the set of voters, completing any interrupted change.
 async fn elect_by(raft: &MetaRaft, wanted: BTreeSet<u64>) -> Result<(), Status> {
     let now = raft.voters();
     if now.wanted == wanted && !now.joint {
@@ -89,12 +91,12 @@ async fn elect_by(raft: &MetaRaft, wanted: BTreeSet<u64>) -> Result<(), Status> 
     step(raft, ChangeMembers::ReplaceAllVoters(wanted), false).await
 }
 
-/// Finishes a change of the voters whose leader was lost between its two steps.
+/// Completes a change of the voters whose leader was lost between its two steps.
 pub(crate) async fn finish(raft: &MetaRaft) -> Result<(), Status> {
     elect_by(raft, raft.voters().wanted).await
 }
 
-/// Makes the server at an address a learner that is nearly level, and says its number.
+/// Adds the server at `address` as a learner, waits until it has nearly caught up, and returns its id.
 async fn take_in(raft: &MetaRaft, wanted: Option<u64>, address: &str) -> Result<u64, Status> {
     let status = who_is_at(raft, address).await?;
     let store: [u8; 16] = status.store[..]
@@ -127,7 +129,8 @@ async fn who_is_at(raft: &MetaRaft, address: &str) -> Result<v1::ServerStatus, S
     })
 }
 
-/// Gives a newcomer a number and has it learn, if it reads what the group writes.
+/// Assigns an id to a new server and adds it as a learner, provided that it supports the group's feature
+/// level.
 async fn give_seat(
     raft: &MetaRaft,
     wanted: Option<u64>,
@@ -145,17 +148,18 @@ async fn give_seat(
     raft.links().invite(&address, seat).await.map_err(|status| {
         refuse(format!("the server at {address} did not join the group: {}", redirect::reason(&status)))
     })?;
-    // One learner more changes no quorum.
+    // Adding a learner does not change the quorum.
     step(raft, ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
     if let Err(refused) = may_join() {
-        // An earlier try to raise the level had no answer, and came to something after all.
+        // An earlier proposal to raise the level had an unknown outcome, and has now been committed.
         step(raft, ChangeMembers::RemoveNodes(BTreeSet::from([id])), false).await?;
         return Err(refused);
     }
     Ok(id)
 }
 
-/// A number that no server ever had. One that the newcomer was offered before, and nobody else took, is used again.
+/// Returns an id that no member has ever had. `offered`, the id from an earlier invitation to this server, is
+/// reused if no other server has taken it.
 fn free_number(raft: &MetaRaft, wanted: Option<u64>, offered: u64) -> Result<u64, Status> {
     let ever = raft.machine().ever();
     if let Some(wanted) = wanted {
@@ -217,7 +221,7 @@ async fn replace(raft: &MetaRaft, old: u64, id: Option<u64>, address: &str) -> R
     wanted.remove(&old);
     wanted.insert(fresh);
     elect_by(raft, wanted).await?;
-    // The old one was only a learner.
+    // If the old server was only a learner, it is still a member.
     if raft.members().iter().any(|row| row.id.0 == old) {
         step(raft, ChangeMembers::RemoveNodes(BTreeSet::from([old])), false).await?;
     }
@@ -229,7 +233,8 @@ pub(crate) fn member(raft: &MetaRaft, id: u64) -> Result<MemberRow, Status> {
     row.ok_or_else(|| refuse(format!("there is no meta server {id}: see `capstan meta members`")))
 }
 
-/// Refuses to do without a server for a moment if the others could not decide meanwhile. A group of one or two never can.
+/// Checks that the other voters can form a quorum while server `id` is down. A group of one or two never can,
+/// so there it only requires all other voters to be reachable.
 pub(crate) async fn check_without(raft: &MetaRaft, id: u64) -> Result<(), Status> {
     let (voters, others): (Vec<_>, Vec<_>) =
         (raft.members().into_iter().filter(|row| row.voter)).partition(|row| row.id.0 == id);
@@ -245,7 +250,7 @@ pub(crate) async fn check_without(raft: &MetaRaft, id: u64) -> Result<(), Status
     )))
 }
 
-/// Whether only this machine can go to an address.
+/// Returns whether `address` is reachable only from this machine.
 fn is_local(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -253,7 +258,8 @@ fn is_local(address: &str) -> bool {
     host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }
 
-/// Only the folder that has the seat: any other one there would be a server that has forgotten its votes.
+/// Records a member's new address. The server there must have the member's directory: with any other, it
+/// would have forgotten its votes.
 async fn relocate(raft: &MetaRaft, id: u64, address: &str) -> Result<(), Status> {
     let member = member(raft, id)?;
     if member.node.address == address {
@@ -296,7 +302,7 @@ async fn hand_over(raft: &MetaRaft, to: Option<u64>) -> Result<(), Status> {
     }
 }
 
-/// Refuses a set of voters of which no majority answers now.
+/// Rejects a set of voters unless a majority of them is reachable now.
 async fn check_quorum(raft: &MetaRaft, voters: &BTreeSet<u64>) -> Result<(), Status> {
     let rows = raft.members().into_iter().filter(|row| voters.contains(&row.id.0));
     let alive =
@@ -310,7 +316,7 @@ async fn check_quorum(raft: &MetaRaft, voters: &BTreeSet<u64>) -> Result<(), Sta
     )))
 }
 
-/// One committed change of the membership.
+/// Commits one change of the membership.
 async fn step(raft: &MetaRaft, change: ChangeMembers<u64, MetaNode>, retain: bool) -> Result<(), Status> {
     let changing = raft.raft().change_membership(change, retain);
     let unknown =
@@ -333,7 +339,8 @@ async fn step(raft: &MetaRaft, change: ChangeMembers<u64, MetaNode>, retain: boo
     }
 }
 
-/// The status of each of these members; none for one that does not answer, or whose folder is another.
+/// Queries the status of each member in `rows`. The status is `None` if the member does not answer, or has a
+/// different directory.
 async fn ask_all(raft: &MetaRaft, rows: Vec<MemberRow>) -> Vec<(MemberRow, Option<v1::ServerStatus>)> {
     let asked: Vec<_> = rows
         .into_iter()
@@ -347,20 +354,20 @@ async fn ask_all(raft: &MetaRaft, rows: Vec<MemberRow>) -> Vec<(MemberRow, Optio
         .collect();
     let mut answered = Vec::with_capacity(asked.len());
     for task in asked {
-        // A task that panicked has ended the process already.
+        // Ignoring join errors is safe: a panic in the task would already have aborted the process.
         answered.extend(task.await);
     }
     answered
 }
 
-/// The members as this server knows them, with what each says of itself now.
+/// Returns the members as this server knows them, with the current status that each reports.
 pub(crate) async fn show(raft: &MetaRaft) -> v1::MembersReply {
     let answers = ask_all(raft, raft.members()).await;
     let metrics = raft.metrics();
     let last = answers.iter().filter_map(|(_, status)| status.as_ref()).map(|status| status.last_log).max();
     let last = last.unwrap_or(0);
-    // Only the leader itself knows whether a quorum hears it. A server that does not follow, because its own disk hangs,
-    // believes who says so.
+    // Only the leader knows whether it has a quorum. Prefer its own report, because this server's view may be
+    // stale, for example if its disk hangs.
     let by_quorum = |(row, status): &&(MemberRow, Option<v1::ServerStatus>)| {
         status.as_ref().is_some_and(|status| status.quorum && status.leader == row.id.0)
     };

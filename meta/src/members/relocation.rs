@@ -1,9 +1,13 @@
-//! Brings a group together again after its servers have restarted at other addresses, even if no majority is left at the old ones.
+//! Reconnects a meta group whose servers have restarted at other addresses, even if no majority is left at
+//! the old ones.
 //!
-//! `--peers` says where to look. A member that does not answer at its recorded address, but at one of the list, gets Raft's
-//! messages there, so the group can elect a leader. Each server then asks that leader to record its own new address. Every
-//! message names the directory that it is for, and any other server refuses it. A copy of a directory would accept it, so the
-//! search ends if two servers answer for one directory, and only servers of the list are asked to record an address.
+//! `--peers` gives the addresses to try. If a member does not answer at its recorded address but does at one
+//! from the list, Raft messages are sent there, so that the group can elect a leader. Each server then asks
+//! that leader to record its own new address.
+//!
+//! Every message names the directory that it is meant for, and any other server rejects it. A copy of that
+//! directory would accept it, so the search stops if two servers answer for one directory, and only servers
+//! from the list are asked to record an address.
 
 use super::ask_all;
 use crate::bootstrap::Peer;
@@ -76,7 +80,8 @@ pub(crate) async fn run(raft: MetaRaft, config: Config) {
     }
 }
 
-/// Whether `--peers` gives a member, or this server, another address than the recorded one.
+/// Returns whether `--peers` lists any member, including this server, at an address other than the recorded
+/// one.
 fn disagrees(raft: &MetaRaft, config: &Config) -> bool {
     raft.members().iter().any(|row| {
         let listed_as = if row.id == raft.me() { config.id } else { row.id.0 };
@@ -84,7 +89,8 @@ fn disagrees(raft: &MetaRaft, config: &Config) -> bool {
     })
 }
 
-/// The announced addresses of two servers with one directory: one of `present`, and `listed`.
+/// If `listed` has the same directory as another server in `present`, returns the announced addresses of
+/// both.
 fn duplicate<'a>(
     present: &'a [v1::ServerStatus],
     listed: &'a v1::ServerStatus,
@@ -93,8 +99,8 @@ fn duplicate<'a>(
     Some((&other.address, &listed.address))
 }
 
-/// Finds missing members among the servers that answer at the addresses of `--peers`. The numbers of the list do not count:
-/// `capstan machine` derives them from the order of the addresses.
+/// Finds missing members among the servers that answer at the addresses of `--peers`. The ids in that list
+/// are ignored, because `capstan machine` derives them from the order of the addresses.
 fn note_found(listed: &[(&str, v1::ServerStatus)], missing: &[MemberRow], found: &mut BTreeMap<u64, String>) {
     for (address, status) in listed {
         let Some(row) = missing.iter().find(|row| row.node.store.0[..] == status.store[..]) else { continue };
@@ -105,8 +111,8 @@ fn note_found(listed: &[(&str, v1::ServerStatus)], missing: &[MemberRow], found:
     }
 }
 
-/// Asks the leader to record this server's address. It tries every server of `--peers`: a server that has moved hears from no
-/// leader, and a redirect may name an old address.
+/// Asks the leader to record this server's address. It tries every server of `--peers`, because a server that
+/// has moved receives nothing from the leader, and a redirect may name an old address.
 async fn record(raft: &MetaRaft, config: &Config, address: &str) -> Result<(), String> {
     let mut why = "no leader answers".to_owned();
     for peer in &config.peers {

@@ -1,6 +1,7 @@
 //! A meta server's metrics of the cluster, from the cluster state and the nodes' heartbeats. Pure.
 //!
-//! Failovers are counted by shard epochs and dated by the history, so every server reports the same, also after a restart.
+//! Failover counts come from shard epochs and their times from the history, so all servers agree, even after
+//! a restart.
 
 use crate::state::{Event, State};
 use capstan_io::metrics::Page;
@@ -10,14 +11,14 @@ use capstan_proto::topology::{NodeRow, ShardRow, SlotRun, Topology};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A node whose last heartbeat is older is down, as in `capstan check`.
+/// A node counts as down if its last heartbeat is older than this, as in `capstan check`.
 const SILENT_MS: u64 = 3000;
 
-/// What every server knows.
+/// Adds the metrics about past failovers and migrations, which every server reports.
 pub(super) fn history(page: &mut Page, state: &State) {
     page.counters(
         "capstan_failovers_total",
-        "Promotions in a shard since it was founded, including those of a restarted primary",
+        "Promotions in a shard since it was created, including those of a restarted primary",
         ["shard"],
         state.topology().shards.values().map(|shard| (label(shard), shard.epoch.0.saturating_sub(1))),
     );
@@ -65,7 +66,7 @@ fn slots(runs: &[SlotRun]) -> u32 {
     runs.iter().map(|run| u32::from(run.last.number() - run.first.number()) + 1).sum()
 }
 
-/// What only the leader knows, and what is reported once for the group.
+/// Adds the metrics that only the leader reports, because they need heartbeats or must appear once per group.
 pub(super) fn collect(page: &mut Page, topology: &Topology, reports: &[v1::NodeReport]) {
     let by_node = reports.iter().filter_map(|report| Some((NodeId::from_slice(&report.node).ok()?, report)));
     let cluster = Cluster { topology, reports: by_node.collect() };
@@ -80,7 +81,7 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// The last heartbeat of a node that is up.
+    /// Returns the node's last heartbeat, or `None` if the node is down.
     fn heartbeat(&self, node: &NodeRow) -> Option<&v1::HeartbeatRequest> {
         let report = self.reports.get(&node.id).filter(|it| !node.dead && it.heartbeat_age_ms < SILENT_MS);
         report?.last.as_ref()
@@ -124,19 +125,19 @@ impl Cluster<'_> {
         );
         page.gauges(
             "capstan_meta_shard_replicas",
-            "Replicas that a shard has; leader only",
+            "Number of replicas in a shard; leader only",
             ["shard"],
             shards().map(|shard| (label(shard), shard.replicas.len())),
         );
         page.gauges(
             "capstan_meta_shard_replicas_in_sync",
-            "Replicas that are up and have a complete copy from the present primary; in strict mode, members of the in-sync set; leader only",
+            "Replicas that are up and have a complete copy from the current primary; in strict mode, members of the in-sync set; leader only",
             ["shard"],
             shards().map(|shard| (label(shard), self.replicas_in_sync(shard))),
         );
         page.gauges(
             "capstan_meta_shard_replicas_required",
-            "In-sync replicas that a shard needs to take writes: min-in-sync in strict mode, else 0; leader only",
+            "In-sync replicas that a shard needs to accept writes: min-in-sync in strict mode, otherwise 0; leader only",
             ["shard"],
             shards().map(|shard| (label(shard), self.topology.min_in_sync(shard))),
         );
@@ -159,22 +160,22 @@ impl Cluster<'_> {
         let aside: u64 = beats().filter_map(|beat| beat.set_aside.as_ref()).map(|aside| aside.bytes).sum();
         page.gauge("capstan_meta_set_aside_bytes", "Data that the nodes have set aside; leader only", aside);
         let keys: u64 = beats().filter_map(|beat| beat.unexplained.as_ref()).map(|found| found.keys).sum();
-        page.gauge("capstan_meta_unexplained_keys", "Keys in slots of another shard; leader only", keys);
+        page.gauge("capstan_meta_unexplained_keys", "Keys that nodes hold in slots owned by another shard; leader only", keys);
     }
 
     fn migrations(&self, page: &mut Page) {
         let migrations = &self.topology.migrations;
-        page.gauge("capstan_migrations", "Slot migrations that run or wait; leader only", migrations.len());
+        page.gauge("capstan_migrations", "Running or queued slot migrations; leader only", migrations.len());
         let moving: u32 = migrations.values().flat_map(|it| &it.slots).map(|range| range.count()).sum();
-        page.gauge("capstan_migration_slots", "Slots in those migrations; leader only", moving);
+        page.gauge("capstan_migration_slots", "Slots in running or queued migrations; leader only", moving);
         let beats = self.topology.nodes.values().filter_map(|node| self.heartbeat(node));
         let copies: Vec<&v1::TakenIn> = beats.flat_map(|beat| &beat.taken_in).collect();
         let sum = |of: fn(&v1::TakenIn) -> u64| copies.iter().map(|copy| of(copy)).sum::<u64>();
-        let help = "Keys that those migrations have copied; leader only";
+        let help = "Keys copied so far by the running migrations; leader only";
         page.gauge("capstan_migration_copied_keys", help, sum(|copy| copy.keys));
-        let help = "Estimate of all keys that the running migrations copy; leader only";
+        let help = "Estimated total number of keys that the running migrations will copy; leader only";
         page.gauge("capstan_migration_expected_keys", help, sum(|copy| copy.keys_expected));
-        let help = "Marks of slots that are open for a key-by-key migration; leader only";
+        let help = "MIGRATING and IMPORTING marks on slots open for key-by-key migration; leader only";
         page.gauge("capstan_meta_open_slots", help, self.topology.open.len());
     }
 }

@@ -1,4 +1,5 @@
-//! What a meta server reports on its metrics port: Raft from every server, the cluster from the leader.
+//! A meta server's metrics and readiness. Every server reports on Raft, and the leader also reports on the
+//! cluster.
 
 mod cluster;
 
@@ -8,7 +9,7 @@ use capstan_io::metrics::{Page, Reason, Source};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-/// A disk that lets a write wait this long makes the server unready.
+/// The server is not ready while a disk write has been pending for this long.
 const DISK_STALL: Duration = Duration::from_secs(1);
 
 /// The source of a meta server's metrics. It exists before the server, so that the port answers while the store loads.
@@ -16,7 +17,7 @@ const DISK_STALL: Duration = Duration::from_secs(1);
 pub struct Monitor(Arc<OnceLock<Weak<Host>>>);
 
 impl Monitor {
-    /// The server has loaded its store.
+    /// Connects the monitor to the server, once that has loaded its store.
     pub(crate) fn attach(&self, host: &Arc<Host>) {
         let _ = self.0.set(Arc::downgrade(host));
     }
@@ -27,7 +28,7 @@ impl Source for Monitor {
         let host = self.0.get().and_then(Weak::upgrade);
         let seated = host.as_ref().and_then(|host| host.seated().ok());
         let id = seated.map(|seated| seated.raft.me().0.to_string()).unwrap_or_default();
-        let help = "Always 1. The id is empty until the server is a member of a group";
+        let help = "Always 1. The id label is empty until the server is a member of a group";
         page.gauges("capstan_meta_info", help, ["id", "version"], [([id, SOFTWARE.to_owned()], true)]);
         let leader = seated.and_then(|seated| seated.raft.leader_now().0);
         let leads = seated.and_then(|seated| seated.raft.leads());
@@ -36,10 +37,10 @@ impl Source for Monitor {
             "1 if this server knows a leader with a quorum",
             leader.is_some(),
         );
-        page.gauge("capstan_raft_is_leader", "1 if this server is that leader", leads.is_some());
+        page.gauge("capstan_raft_is_leader", "1 if this server is the leader and has a quorum", leads.is_some());
         let (Some(host), Some(Seated { raft, controller })) = (&host, seated) else { return };
         raft_log(page, raft);
-        page.gauge("capstan_raft_log_bytes", "Size of the Raft log that is kept", host.log.bytes());
+        page.gauge("capstan_raft_log_bytes", "Size of the retained Raft log", host.log.bytes());
         let state = raft.state();
         cluster::history(page, &state);
         if let Some(reports) = leads.and_then(|mine| controller.reports_under(mine)) {
@@ -84,11 +85,11 @@ fn raft_log(page: &mut Page, raft: &MetaRaft) {
     let last = metrics.last_log_index.unwrap_or(0);
     page.gauge("capstan_raft_last_index", "Index of the last entry in this server's log", last);
     let applied = metrics.last_applied.map_or(0, |id| id.index);
-    page.gauge("capstan_raft_applied_index", "Index of the last entry that is applied", applied);
+    page.gauge("capstan_raft_applied_index", "Index of the last applied entry", applied);
     let snapshot = metrics.snapshot.map_or(0, |id| id.index);
     page.gauge("capstan_raft_snapshot_index", "Index of the last entry in the snapshot", snapshot);
     let stall = Duration::from_millis(raft.disk_hangs_ms());
-    page.gauge("capstan_raft_disk_stall_seconds", "How long the disk has let a write wait", stall);
+    page.gauge("capstan_raft_disk_stall_seconds", "How long a pending write has been waiting for the disk", stall);
 }
 
 fn followers(page: &mut Page, raft: &MetaRaft) {
@@ -96,7 +97,7 @@ fn followers(page: &mut Page, raft: &MetaRaft) {
     let others = raft.members().into_iter().filter(|member| member.id != raft.me());
     page.gauges(
         "capstan_raft_follower_lag_entries",
-        "Entries that another member has not confirmed; leader only",
+        "Raft log entries that a follower has not acknowledged; leader only",
         ["member"],
         others.map(|member| ([member.id.0.to_string()], last.saturating_sub(member.matched.unwrap_or(0)))),
     );

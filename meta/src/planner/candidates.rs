@@ -1,17 +1,22 @@
-//! Who could take over a shard, and who is best.
+//! Selects and ranks the nodes that could be promoted in a shard.
 //!
-//! A candidate is a whole replica in its present life that is not proved dead (rule `validate-promotion`) and not below the floor. The state's
-//! `whole` says only that a life has once held a complete copy: it stands while its node is cut off, falls behind or is
-//! copied anew. So whoever is to take over in good order must [follow](follows) the present primary by its own last word;
-//! an old copy is what is left where nobody else is. A drained node is chosen only for what no other copy has: to lose data
-//! would be worse than to disobey for a while. A member that has read a copy from its disk is a candidate too (`disks.rs`).
+//! A candidate is an in-sync replica, in its current incarnation, that is not proven dead (rule
+//! `validate-promotion`) and not below the shard's floor. A member that has recovered a copy from its disk is
+//! a candidate too (`disks.rs`).
+//!
+//! The cluster state only records that an incarnation once had a complete copy. That flag stays set while the
+//! node is partitioned, falls behind or repeats a full sync. So an orderly promotion also requires that the
+//! candidate [follows](follows) the current primary according to its last heartbeat, and an outdated copy is
+//! a last resort. A drained node is chosen only if it has data that no other copy has, because losing data is
+//! worse than ignoring the drain for a while.
 
 use super::{Said, View, disks};
 use capstan_proto::ids::{NodeId, Position};
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
-/// A replica that has not been heard of for longer is not chosen for a planned failover: two heartbeats and a half.
+/// A replica whose last heartbeat is older than this is not chosen for a planned failover. Equals 2.5
+/// heartbeat intervals.
 pub(super) const RECENT: Duration = Duration::from_millis(1250);
 
 const ENDED: &str = "its process has exited";
@@ -19,16 +24,15 @@ const SILENT: &str = "it is unreachable";
 const BASING: &str = "it is still writing its copy to disk";
 const BEHIND: &str = "it has not caught up with its primary yet";
 
-/// Where a candidate says that it stands.
+/// The log position that a candidate has reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CandidatePosition {
-    /// Who.
     pub node: NodeId,
-    /// The newest batch in its log; the lowest of all if it said none.
+    /// The newest batch in the candidate's log, or the lowest possible position if it reported none.
     pub position: Position,
 }
 
-/// The candidates of a failover.
+/// Returns the candidates for a failover of `shard`.
 #[must_use]
 pub fn of<'a>(view: &View<'a>, shard: &ShardRow) -> Vec<&'a NodeRow> {
     let has_copy = |row: &&NodeRow| match disks::recovered(view, shard, row) {
@@ -38,20 +42,21 @@ pub fn of<'a>(view: &View<'a>, shard: &ShardRow) -> Vec<&'a NodeRow> {
     disks::members(view, shard).into_iter().filter(has_copy).collect()
 }
 
-/// Whether a node said last that it holds everything of the primary that leads the shard now.
+/// Returns whether the last heartbeat of `node` reports a complete copy from the shard's current primary.
 #[must_use]
 pub fn follows(view: &View<'_>, shard: &ShardRow, node: NodeId) -> bool {
     view.present(node).is_some_and(|said| said.whole_of == Some((shard.id, shard.epoch)))
 }
 
-/// The best replica for a planned failover: heard of lately, and the one with the highest position.
+/// Returns the best replica for a planned failover: the eligible one with the highest position.
 #[must_use]
 pub fn best(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     let free = replicas(view, shard).filter(|row| why_not(view, shard, row).is_none());
     highest(free.filter_map(|row| standing(view, row.id))).map(|standing| standing.node)
 }
 
-/// The best of those whose disks have outrun the primary's, and were not outrun themselves lately.
+/// Returns the best eligible replica whose disk is ahead of the primary's stalled disk, and has not recently
+/// stalled itself.
 pub(super) fn quicker(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     let said = view.present(shard.primary).filter(|said| said.claim == Some((shard.id, shard.epoch)))?;
     let is_steady =
@@ -65,13 +70,14 @@ pub(super) fn quicker(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     highest(free.filter_map(|row| standing(view, row.id))).map(|standing| standing.node)
 }
 
-/// Whether this replica, or any, lacks nothing but its first checkpoint.
+/// Returns whether the `named` replica (any replica, if `None`) would be eligible once it has written its
+/// first checkpoint.
 pub(crate) fn is_nearly_fit(view: &View<'_>, shard: &ShardRow, named: Option<NodeId>) -> bool {
     replicas(view, shard)
         .any(|row| named.is_none_or(|id| id == row.id) && why_not(view, shard, row) == Some(BASING))
 }
 
-/// Why a replica cannot be chosen for a planned failover; nothing if it can.
+/// Returns why a replica cannot be chosen for a planned failover, or `None` if it can.
 #[must_use]
 pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'static str> {
     if row.dead {
@@ -92,11 +98,12 @@ pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'sta
     if view.present(row.id).is_some_and(Said::is_sick) {
         return Some("its disk has failed");
     }
-    // The floor is no reason: who follows catches up within the attempt.
+    // The floor need not be checked: a replica that follows the primary catches up during the attempt.
     view.present(row.id)?.disk?.basing.then_some(BASING)
 }
 
-/// Why a member cannot be chosen even by force; nothing if it can. Whoever is not there would only take the shard down.
+/// Returns why a member cannot be chosen even for a forced failover, or `None` if it can. Promoting an
+/// unavailable node would only take the shard down.
 #[must_use]
 pub fn why_never(view: &View<'_>, row: &NodeRow) -> Option<&'static str> {
     match row.dead {
@@ -106,8 +113,8 @@ pub fn why_never(view: &View<'_>, row: &NodeRow) -> Option<&'static str> {
     }
 }
 
-/// Who takes over by force where nobody is named: the best one, else whoever is there and has most, of equals a restarted
-/// primary last.
+/// Returns the node to promote in a forced failover that names none. This is the best in-sync replica, or
+/// else the available member with the highest position. On a tie, a replica wins over a restarted primary.
 #[must_use]
 pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     let there = |row: &&NodeRow| why_never(view, row).is_none();
@@ -116,7 +123,8 @@ pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
         view.topology.nodes.get(&shard.primary).filter(|row| row.incarnation != shard.incarnation);
     let restarted = restarted.filter(there).and_then(|row| standing(view, row.id));
     let most = restarted.into_iter().chain(replica).max_by_key(|standing| standing.position);
-    // Nobody catches up within a forced attempt, and a checkpoint that is under way is no reason to take less.
+    // Replicas do not catch up during a forced attempt, and a running checkpoint is no reason to choose a
+    // replica with less data.
     let fit = replicas(view, shard).filter(|row| matches!(why_not(view, shard, row), None | Some(BASING)));
     let best = highest(fit.filter_map(|row| standing(view, row.id)))
         .filter(|best| Some(best.position) >= shard.floor);
@@ -127,19 +135,21 @@ fn is_silent(view: &View<'_>, node: NodeId) -> bool {
     view.present(node).is_none_or(|said| view.now.since(said.received) > RECENT)
 }
 
-/// Where a replica said that it stands, in its present life.
+/// Returns the position that the current incarnation of `node` last reported.
 #[must_use]
 pub fn standing(view: &View<'_>, node: NodeId) -> Option<CandidatePosition> {
     view.present(node).map(|said| CandidatePosition { node, position: said.position.unwrap_or_default() })
 }
 
-/// The one with the highest position; of equals the one with the lowest id, so that every look says the same.
+/// Returns the candidate with the highest position. The lowest node id wins a tie, so that the choice is
+/// stable.
 #[must_use]
 pub fn highest(standings: impl Iterator<Item = CandidatePosition>) -> Option<CandidatePosition> {
     standings.max_by_key(|standing| (standing.position, std::cmp::Reverse(standing.node)))
 }
 
-/// The one that has most. Of equals one that is not drained, that can write, that has lived on, that has led.
+/// Returns the candidate with the highest position. Ties go, in this order, to a node that is not drained,
+/// has a working disk, is recorded as in sync, or is the old primary.
 #[must_use]
 pub fn highest_free(
     view: &View<'_>,
@@ -154,7 +164,7 @@ pub fn highest_free(
     })
 }
 
-/// Every replica's name and what keeps it from taking over, for those who asked for one.
+/// Lists the replicas that cannot be promoted, each with the reason, for the reply to a failover request.
 #[must_use]
 pub fn all_refused(view: &View<'_>, shard: &ShardRow) -> String {
     if shard.replicas.is_empty() {

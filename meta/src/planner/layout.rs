@@ -1,8 +1,9 @@
-//! The next steps towards a declared layout. Pure and level-triggered, so a new leader continues where the last one stopped.
+//! Computes the next steps towards a declared layout. Pure and level-triggered, so a new leader continues
+//! where the previous one stopped.
 //!
-//! Every step is a command that an operator could give, and none can lose a key: slots are copied, primaries hand over in a
-//! planned failover, a replica leaves only a shard that is served, and a shard ends only after its slots have left. A shard takes
-//! part in one step at a time.
+//! Every step is a command that an operator could issue, and no step can lose a key. Slots are copied,
+//! primaries change by planned failover, a replica leaves only a shard that is being served, and a shard is
+//! removed only after its slots have moved. A shard takes part in one step at a time.
 
 use super::{View, candidates, failover};
 use crate::state::{Ask, Body, JoinRole, Request, replicas};
@@ -16,23 +17,23 @@ use std::collections::BTreeSet;
 /// A command to propose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
-    /// What it does, in words that are the same for each try.
+    /// A description of the step, which is the same for every retry.
     pub(crate) what: String,
     pub(crate) body: Body,
 }
 
-/// What a plan needs now.
+/// The current status of a layout plan.
 #[derive(Debug, Default)]
 pub(crate) struct Next {
-    /// Independent of each other.
+    /// The steps to propose now. They are independent of each other.
     pub(crate) steps: Vec<Step>,
     /// The cluster differs from the layout.
     pub(crate) is_unfinished: bool,
-    /// Something that it waits for, and that may need an operator.
+    /// A problem that blocks progress and may need an operator.
     pub(crate) trouble: Option<String>,
 }
 
-/// What the leader knows beside its view.
+/// The leader's knowledge that is not part of the `View`.
 pub(crate) struct Facts<'a> {
     /// Whether a node is known to hold no key.
     pub(crate) is_empty: &'a dyn Fn(&NodeRow) -> bool,
@@ -40,14 +41,15 @@ pub(crate) struct Facts<'a> {
     pub(crate) may_try: &'a dyn Fn(&Step) -> bool,
 }
 
-/// Why a step is not due.
+/// The reason that a step cannot be taken yet.
 enum Wait {
-    /// Another step, or a copy, comes first.
+    /// Another step or a sync must finish first.
     Turn,
     Trouble(String),
 }
 
-/// A step and the shards that it concerns; nothing if there is no difference.
+/// A step and the shards that it involves, or `Ok(None)` if the cluster already matches the layout in this
+/// respect.
 type Due = Result<Option<(Step, Vec<ShardId>)>, Wait>;
 
 struct Look<'a> {
@@ -100,7 +102,7 @@ impl Look<'_> {
         Wait::Trouble(format!("node {} {what}", self.view.topology.node_name(node)))
     }
 
-    /// A shard is served, and neither fails over nor moves slots.
+    /// Succeeds if `shard` is being served and has no failover or slot migration in progress.
     fn until_at_rest(&self, shard: &ShardRow) -> Result<(), Wait> {
         if failover::fence(self.view, shard).is_some() || !failover::is_heard(self.view, shard) {
             return Err(Wait::Trouble(format!("shard {} is not being served", shard.number)));
@@ -113,7 +115,7 @@ impl Look<'_> {
         (node.dead || (self.facts.is_empty)(node)).then_some(()).ok_or_else(|| self.trouble(node.id, why))
     }
 
-    /// A node may give up what it holds.
+    /// Succeeds if `node` may discard its data.
     fn until_spare(&self, node: &NodeRow) -> Result<(), Wait> {
         let topology = self.view.topology;
         let Some(shard) = node.shard.and_then(|id| topology.shards.get(&id)) else {
@@ -134,7 +136,7 @@ impl Look<'_> {
             return Err(Wait::Turn);
         }
         self.until_at_rest(shard)?;
-        // The only complete replica waits for one that is syncing.
+        // The only in-sync replica stays until another one has finished syncing.
         let others = replicas::of(topology, shard).filter(|row| row.id != node.id && !row.is_failed());
         match others.map(|row| row.whole).max() {
             Some(false) if node.whole && !node.is_failed() => Err(Wait::Turn),
@@ -166,8 +168,9 @@ impl Look<'_> {
         Ok(Some((Step { what, body: Body::Replicate { node, shard: shard.id } }, shards)))
     }
 
-    /// The declared primary takes over, unless it is down, drained, or another failover has come since. A primary that is
-    /// to leave the shard then hands over to any node that stays.
+    /// Plans a failover to the declared primary, unless that node is down or drained, or another failover has
+    /// happened since the layout was declared. In those cases, a primary that must leave the shard hands over
+    /// to any node that stays.
     fn lead(&self, wanted: &LayoutShard, planned: PlannedShard, shard: &ShardRow) -> Due {
         let topology = self.view.topology;
         if shard.phase.planned().is_some() {
@@ -175,7 +178,7 @@ impl Look<'_> {
         }
         let is_able = topology.nodes.get(&wanted.primary).is_some_and(|row| !row.is_failed())
             && !topology.drained.contains(&wanted.primary);
-        // Two shards would wait for each other if each were led by the other's declared primary.
+        // Two shards would deadlock if the current primary of each were the declared primary of the other.
         let is_blocked =
             topology.led_by(wanted.primary).is_some_and(|other| self.staying.contains(&other.id))
                 && wanted.nodes().all(|node| node != shard.primary);
@@ -222,7 +225,7 @@ impl Look<'_> {
         };
         self.until_at_rest(source)?;
         self.until_at_rest(target)?;
-        // The source frees the keys at the end: by then they are to have all their copies.
+        // The source frees the keys when the migration ends, so the target's replicas must be in sync first.
         if replicas::of(self.view.topology, target).any(|row| !row.whole && !row.is_failed()) {
             return Err(Wait::Turn);
         }
@@ -234,7 +237,8 @@ impl Look<'_> {
         )))
     }
 
-    /// The nodes that the plan removes, and those that have since become replicas of a shard that ends.
+    /// Returns the nodes that the plan removes, plus those that have since become replicas of a shard that is
+    /// being removed.
     fn leaving(&self) -> BTreeSet<NodeId> {
         let listed: BTreeSet<NodeId> =
             self.plan.layout.shards().iter().flat_map(LayoutShard::nodes).collect();
@@ -254,7 +258,7 @@ impl Look<'_> {
             return Ok(None);
         };
         self.until_spare(row)?;
-        // As CLUSTER FORGET, which is sent to a node that runs.
+        // Proposed as a CLUSTER FORGET, which must name a running node as its receiver.
         let asked = nodes.values().find(|row| !row.dead).ok_or(Wait::Turn)?;
         let body = Body::Asked { node: asked.id, ask: Ask::Forget { node } };
         Ok(Some((Step { what: format!("removing {node} from its shard"), body }, vec![shard])))

@@ -1,10 +1,19 @@
-//! What the meta leader should propose next, given the applied state, its lease table and the nodes' reports.
+//! The planner: decides what the meta leader should propose next, from the applied state, the lease table and
+//! the nodes' heartbeats.
 //!
-//! Pure: it returns decisions, `controller` stops, looks again and proposes (rule `stop-granting-first`). Level-triggered: each call looks at
-//! everything, so that nothing depends on an event having been seen. One file a kind of decision: [`failover`] puts a
-//! replica in the place of a primary that has ended, [`restart`] a new life in the place of one of which no copy is
-//! left, [`planned`] begins and ends attempts, [`migrations`] ends migrations, [`reports`] is what nodes say of themselves, [`candidates`] who could take
-//! over, [`disks`] who is waited for, [`in_sync`] what strict mode adds. It refuses to decide anything twice: what is proposed and not settled is the caller's `busy`.
+//! The planner is pure. It returns decisions, and `controller` stops granting leases, checks again and
+//! proposes them (rule `stop-granting-first`). It is also level-triggered: each call examines the whole
+//! state, so nothing depends on having seen an event. The caller lists shards with an unsettled proposal in
+//! `busy`, so that no decision is made twice.
+//!
+//! * [`failover`] promotes a replica when the primary has failed.
+//! * [`restart`] promotes a restarted primary when no complete copy is left.
+//! * [`planned`] begins and ends planned failovers.
+//! * [`migrations`] ends migrations.
+//! * [`reports`] records what nodes report about themselves.
+//! * [`candidates`] selects the nodes that could be promoted.
+//! * [`disks`] selects the members that a promotion must wait for.
+//! * [`in_sync`] adds the rules of strict mode.
 
 pub mod candidates;
 pub mod disks;
@@ -33,98 +42,104 @@ use migrations::TakenIn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What a node said in its last heartbeat to this leader.
+/// The contents of a node's last heartbeat to this leader.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Said {
-    /// In which life.
+    /// The incarnation that sent the heartbeat.
     pub incarnation: Incarnation,
-    /// When it came.
+    /// When the leader received the heartbeat.
     pub received: Boot,
-    /// The how manieth heartbeat of all it was: what was asked before one is answered by it.
+    /// The heartbeat's sequence number among all heartbeats that this leader has received. It shows whether
+    /// the heartbeat arrived after the candidates were asked for their positions.
     pub number: u64,
-    /// How it can be reached.
     pub addresses: Addresses,
-    /// The shard and epoch that it leads by its own copy of the state.
+    /// The shard and epoch of which the node is the primary, according to its own copy of the cluster state.
     pub claim: Option<(ShardId, ShardEpoch)>,
-    /// The newest batch in its log.
+    /// The position of the newest batch in the node's log.
     pub position: Option<Position>,
-    /// It holds its clients under this attempt and executes nothing more; its log ends here (rule `commit-ends-attempt`).
+    /// Set once the node has paused its clients for this attempt and executes no more commands. The position
+    /// is the end of its log (rule `commit-ends-attempt`).
     pub handed_over: Option<(AttemptId, Position)>,
-    /// It holds a complete copy, taken from the primary of this epoch (rule `validate-promotion`).
+    /// Set if the node has a complete copy, taken from the primary of this shard and epoch (rule
+    /// `validate-promotion`).
     pub whole_of: Option<(ShardId, ShardEpoch)>,
-    /// It is about to stop and asks for a planned failover.
+    /// The node is about to stop and requests a planned failover.
     pub wants_handover: bool,
-    /// For how long the longest command has run that it is in.
+    /// How long the node's longest-running current command has been running.
     pub busy: Duration,
-    /// For how long its link to its primary has been down.
+    /// How long the node's link to its primary has been down.
     pub link_down: Duration,
-    /// It executed the first command of this epoch so long before the heartbeat.
+    /// An epoch, and how long before the heartbeat the node executed its first command in that epoch.
     pub first_served: Option<(ShardEpoch, Duration)>,
-    /// Its clients were held under this attempt for so many microseconds.
+    /// The shard and attempt for which the node paused its clients, and the length of the pause in
+    /// microseconds.
     pub held: Option<(ShardId, AttemptId, u64)>,
-    /// It serves the slots of these migrations no more, and so many keys are in them (rule `owner-stops-first`).
+    /// The migrations whose slots the node has stopped serving, each with the number of keys left in those
+    /// slots (rule `owner-stops-first`).
     pub let_go: Vec<(MigrationId, u64)>,
-    /// Those of them whose link to the target has ended since.
+    /// The migrations in `stopped_serving` whose link to the target has since broken.
     pub broken: Vec<MigrationId>,
-    /// What it copies for others to own: these migrations.
+    /// The migrations that the node is importing as the target.
     pub taken_in: Vec<TakenIn>,
-    /// Its log on disk, if it keeps one.
+    /// The state of the node's WAL, or `None` if it keeps no WAL.
     pub disk: Option<disks::Disk>,
-    /// Its writers wait for its disk, and these replicas have synced what they wait for.
+    /// While the node's writers wait for its disk, the replicas that have already fsynced those writes.
     pub outrun_by: Vec<NodeId>,
-    /// Its replicas that it has gone on without (rule `wait-for-holders`).
+    /// The replicas that are disconnected from this primary and have missed writes (rule `wait-for-holders`).
     pub disconnected: Vec<NodeId>,
-    /// The in-sync set that it proposes as the primary of this epoch (rule `wait-before-proposing`).
+    /// The in-sync set that the node proposes as the primary of this epoch (rule `wait-before-proposing`).
     pub in_sync: Option<(ShardEpoch, capstan_proto::in_sync::InSyncSet)>,
-    /// How far it had come when it last led: the one word that outlives a heartbeat, and a life.
+    /// The node's progress when it was last a primary. This is the only field that is carried over to later
+    /// heartbeats and incarnations.
     pub reached: Option<disks::Reached>,
 }
 
 impl Said {
-    /// Whether its disk takes no writes.
+    /// Returns whether the node reports that its disk has failed.
     fn is_sick(&self) -> bool {
         self.disk.is_some_and(|disk| disk.sick)
     }
 }
 
-/// Candidates were asked where they stand, after granting to the old holder had stopped (rule `stop-granting-first`).
+/// A request for the candidates' log positions, sent after granting leases to the old primary had stopped
+/// (rule `stop-granting-first`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Asked {
-    /// Whom granting was stopped for.
+    /// The primary whose lease is no longer renewed.
     pub old: Holder,
-    /// When.
+    /// When the candidates were asked.
     pub at: Boot,
-    /// Heartbeats up to this number came before.
+    /// The number of the last heartbeat received before the request. Only later heartbeats count as answers.
     pub after: u64,
 }
 
-/// What is decided on.
+/// The planner's input: everything that a decision is based on.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
     /// The applied state, read after this leader was confirmed.
     pub topology: &'a Topology,
     /// The last heartbeat of each node.
     pub said: &'a BTreeMap<NodeId, Said>,
-    /// Shards with a proposal whose outcome is not known, or that are left alone for a moment.
+    /// Shards to skip, because the outcome of a proposal is not yet known or because they are backing off.
     pub busy: &'a BTreeSet<ShardId>,
-    /// Shards whose primary's lease this leader counts as over.
+    /// Shards whose primary's lease has expired, by this leader's count.
     pub over: &'a BTreeSet<ShardId>,
-    /// Shards whose primary was promoted so lately that it may not have asked for its lease yet.
+    /// Shards whose primary was promoted so recently that it may not have requested its first lease yet.
     pub young: &'a BTreeSet<ShardId>,
-    /// Shards whose candidates were asked.
+    /// Shards whose candidates have been asked for their positions.
     pub asked: &'a BTreeMap<ShardId, Asked>,
-    /// Since when this leader knows of the attempt under way.
+    /// Each shard's running attempt, and when this leader first saw it.
     pub attempts: &'a BTreeMap<ShardId, (AttemptId, Boot)>,
-    /// Since when this leader knows of each migration.
+    /// When this leader first saw each stage of each migration.
     pub migrations: &'a BTreeMap<MigrationId, migrations::MigrationTimes>,
     /// The leader's clock.
     pub now: Boot,
-    /// All of them, but in tests that show what breaks without one.
+    /// The safety rules in force. Only tests disable a rule, to show what breaks without it.
     pub rules: Rules,
 }
 
 impl View<'_> {
-    /// The last heartbeat of a node, if its present life sent it.
+    /// Returns the last heartbeat of `node`, if its current incarnation sent it.
     #[must_use]
     pub fn present(&self, node: NodeId) -> Option<&Said> {
         let row = self.topology.nodes.get(&node)?;
@@ -132,7 +147,7 @@ impl View<'_> {
     }
 }
 
-/// The life that a shard's row makes its primary.
+/// Returns the shard's lease holder: the incarnation that the row names as primary.
 #[must_use]
 pub const fn holder(shard: &ShardRow) -> Holder {
     Holder { node: shard.primary, incarnation: shard.incarnation, shard: shard.id, epoch: shard.epoch }
@@ -141,70 +156,69 @@ pub const fn holder(shard: &ShardRow) -> Holder {
 /// A promotion to be proposed, once granting to `old` has stopped (rule `stop-granting-first`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Promotion {
-    /// The life that served, whose end the fence speaks of.
+    /// The old primary, to which `fence` refers.
     pub old: Holder,
-    /// Who takes over.
+    /// The node to promote.
     pub candidate: NodeId,
-    /// In which life.
+    /// The candidate's incarnation.
     pub incarnation: Incarnation,
-    /// How far its log has come.
+    /// The candidate's log position.
     pub position: Position,
-    /// How it is known that `old` serves no more.
+    /// The proof that `old` no longer serves.
     pub fence: Fence,
-    /// The planned failover that this ends.
+    /// The planned failover that this promotion completes, if any.
     pub attempt: Option<AttemptId>,
-    /// What lifts the checks of wholeness.
+    /// The justification, if any, for promoting a candidate that is not recorded as in sync.
     pub consent: Consent,
-    /// For the history.
+    /// The reason, as recorded in the history.
     pub why: String,
-    /// For the history.
+    /// The evidence, as recorded in the history.
     pub evidence: String,
 }
 
-/// Something to do.
+/// An action for the controller to take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Granting to a holder is to stop, and the candidates are to say where they stand (rule `stop-granting-first`).
+    /// Stop granting leases to the primary, and ask the candidates for their positions (rule
+    /// `stop-granting-first`).
     Ask {
-        /// The holder.
+        /// The primary that holds the lease.
         old: Holder,
-        /// How it is known, or expected, that it serves no more.
+        /// The known or expected proof that the primary no longer serves.
         fence: Fence,
-        /// Whom to ask.
         candidates: Vec<NodeId>,
     },
-    /// Nobody answered, or the holder is back: granting may go on, nothing was proposed.
+    /// Resume granting leases without proposing anything, because no candidate answered or the primary is
+    /// back.
     GiveUp(Holder),
-    /// Granting to a holder is to stop although it is alive: a forced failover waits for its lease's end.
+    /// Stop granting leases to a primary that is still running, because a forced failover waits for its lease
+    /// to expire.
     Stop(Holder),
-    /// A shard gets a primary.
+    /// Propose a promotion.
     Promote(Box<Promotion>),
-    /// A planned failover begins or ends.
+    /// Begin or end a planned failover.
     Attempt {
-        /// The shard.
         shard: ShardId,
         /// `BeginPlanned` or `EndAttempt`.
         body: Body,
     },
-    /// A node says something new of itself.
+    /// Record a change in a node's status.
     News {
-        /// The node.
         node: NodeId,
         /// `Update` or `Note`.
         body: Body,
     },
-    /// A migration ends.
+    /// End a migration.
     Migration {
-        /// Which.
         id: MigrationId,
-        /// How.
+        /// Whether the migration is completed or aborted.
         end: End,
-        /// Why it came to nothing, for whoever waits for it.
+        /// The error for the caller that waits for the migration, if it is aborted.
         why: Option<Rejection>,
     },
 }
 
-/// Everything that should be done now.
+/// Returns all decisions that are due now.
 #[must_use]
 pub fn plan(view: &View<'_>) -> Vec<Decision> {
     let mut decisions = Vec::new();
@@ -219,7 +233,8 @@ pub fn plan(view: &View<'_>) -> Vec<Decision> {
     decisions
 }
 
-/// The earliest instant after now at which time alone may change what [`plan`] says; leases aside, the table knows.
+/// Returns the next instant at which the passage of time alone may change the result of [`plan`]. Lease
+/// expiry is not included, because the lease table tracks it.
 #[must_use]
 pub fn next_deadline(view: &View<'_>) -> Option<Boot> {
     let asked = view.asked.values().flat_map(|asked| failover::deadlines(view, asked));
@@ -229,7 +244,7 @@ pub fn next_deadline(view: &View<'_>) -> Option<Boot> {
     asked.chain(attempts).chain(moving).filter(|at| *at > view.now).min()
 }
 
-/// How long ago a node's last heartbeat came, for the history.
+/// Describes the age of the old primary's last heartbeat, for the history.
 fn last_heartbeat(view: &View<'_>, old: Holder) -> String {
     match view.said.get(&old.node).filter(|said| said.incarnation == old.incarnation) {
         Some(said) => format!("last heartbeat {} ms before", view.now.since(said.received).as_millis()),

@@ -1,7 +1,8 @@
-//! The failure detector: which members to mark as unreachable, and whose mark to clear.
+//! The failure detector: decides which members to mark as unreachable, and which marks to clear.
 //!
-//! Silence counts only while this leader was listening. A new leader, or one that was stalled, gives every node a whole node
-//! timeout, and keeps the marks that it finds until it hears those nodes.
+//! Missing heartbeats count only while this leader was able to receive them. A new leader, or one that was
+//! stalled, gives every node a full node timeout, and keeps existing marks until those nodes send a
+//! heartbeat.
 
 use super::{Decision, View};
 use crate::state::{Body, NodeUpdate};
@@ -12,7 +13,7 @@ use capstan_proto::topology::NodeRow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Since when this leader has listened for each node.
+/// Tracks since when this leader has been listening for each node's heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Detector {
     since: BTreeMap<NodeId, (Incarnation, Boot)>,
@@ -20,7 +21,8 @@ pub(crate) struct Detector {
 }
 
 impl Detector {
-    /// The marks that should change now. To be called several times in half a node timeout: a longer gap is a stall.
+    /// Returns the marks that should change now. Call this several times per half node timeout, because a
+    /// longer gap counts as a stall of the leader.
     pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Decision> {
         let (topology, now) = (view.topology, view.now);
         let timeout = Duration::from_millis(topology.lease_ttl_ms());
@@ -60,7 +62,8 @@ mod tests {
         (scene, detector)
     }
 
-    /// Lets time pass with looks at the usual pace, in which only the primary is heard. What the last look decides.
+    /// Advances time by `ms`, polling at the usual interval while only the primary sends heartbeats. Returns
+    /// the decisions of the last poll.
     fn listen(scene: &mut Scene, detector: &mut Detector, ms: u64) -> Vec<Decision> {
         let mut decisions = detector.plan(&scene.view());
         for _ in 0..ms / 100 {

@@ -1,7 +1,9 @@
-//! Nodes' reports that the state does not have yet: addresses, WALs, completed syncs, and notes for the history.
+//! Proposes the parts of nodes' heartbeats that the cluster state does not have yet: addresses, WALs,
+//! completed syncs, and notes for the history.
 //!
-//! Level-triggered: a heartbeat repeats it until the state shows it, or until the caller knows that it was refused. A
-//! complete copy counts only of the shard, the life and the epoch that are the present ones (rule `validate-promotion`).
+//! Level-triggered: heartbeats repeat a report until the state shows it, or until the caller knows that it
+//! was rejected. A completed sync counts only for the node's current shard, incarnation and epoch (rule
+//! `validate-promotion`).
 
 use super::{Decision, Said, View};
 use crate::state::{Body, NodeUpdate, Noted, replicas};
@@ -9,7 +11,7 @@ use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::topology::NodeRow;
 
-/// What should be proposed of what nodes say.
+/// Returns the updates to propose from the nodes' last heartbeats.
 pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
     let mut news = Vec::new();
     for (node, said) in view.said {
@@ -39,13 +41,15 @@ fn moved(row: &NodeRow, said: &Said) -> Option<Body> {
     (row.addresses != said.addresses).then(|| update(row, NodeUpdate::Addresses(said.addresses.clone())))
 }
 
-/// Before [`whole`], so that no copy on a disk is complete in the state before its holder is on record (rule `wait-for-holders`).
+/// Records whether a member keeps a WAL. This is proposed before [`sync_update`], so that the state lists a
+/// node as a holder before it records its copy as complete (rule `wait-for-holders`).
 fn log(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Body> {
     let (shard, kept) = (row.shard.filter(|_| view.topology.level >= Level::SIXTH)?, said.disk.is_some());
     (row.holding.log.after(kept) != row.holding.log).then(|| update(row, NodeUpdate::KeptLog { shard, kept }))
 }
 
-/// What a primary says of its replicas that have lived on; a restarted one waits for the primary's disk in any case.
+/// Records which in-sync replicas have missed writes, as reported by their primary. Restarted replicas are
+/// skipped, because their promotion waits for the primary's disk anyway.
 fn missed_writes(view: &View<'_>, row: &NodeRow, said: &Said) -> Vec<Body> {
     let led = view.topology.led_by(row.id).filter(|shard| said.claim == Some((shard.id, shard.epoch)));
     let Some(shard) = led.filter(|_| view.topology.level >= Level::SIXTH) else { return Vec::new() };

@@ -1,16 +1,19 @@
-//! A primary's process ended, its next life has registered, and no copy is left: that life is promoted, empty.
+//! The last resort: promotes a restarted primary, even if it is empty, when no complete copy of its shard is
+//! left.
 //!
-//! The intuition: a registration is committed only when the old life's end was proved or its lease was over (rule `death-needs-proof`), so
-//! a later life in the node's row *is* the proof; no lease is waited for here. A restarted primary never simply goes
-//! on. It is the last resort: as long as a member has a copy, or may have one on its disk, [`super::failover`] promotes that,
-//! or waits. A copy that lacks slots which came later (rule `target-has-all-data`) is still better than none.
+//! A registration is committed only after the old incarnation is proven dead or its lease has expired (rule
+//! `death-needs-proof`). So a later incarnation in the node's row is itself the fence, and this module waits
+//! for no lease. A restarted primary never simply resumes serving. As long as a member has a copy, or may
+//! have one on disk, [`super::failover`] promotes that member or waits for it. A copy that lacks slots which
+//! migrated to the shard later (rule `target-has-all-data`) is still preferred to no data.
 
 use super::candidates::{self, CandidatePosition};
 use super::{Decision, Promotion, View, disks, holder, last_heartbeat};
 use crate::state::{Consent, Fence, in_sync};
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 
-/// The promotion of what is left of a shard whose primary is in a new life, or lost, if that is due.
+/// Returns the promotion of the best remaining member, if the primary has restarted or is lost and no
+/// complete copy is left.
 #[must_use]
 pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let node = view.topology.nodes.get(&shard.primary)?;
@@ -61,7 +64,8 @@ mod tests {
     use super::*;
     use capstan_proto::ids::ShardEpoch;
 
-    /// A primary alone, in this life after it was promoted in its first.
+    /// A scene with a primary that has no replicas. It was promoted in incarnation 1 and is now in
+    /// incarnation `counter`.
     fn alone(counter: u64) -> Scene {
         let mut scene = Scene::new(&[]);
         scene.node(PRIMARY).incarnation = life(counter);

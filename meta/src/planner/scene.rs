@@ -1,4 +1,4 @@
-//! One shard and its nodes for the planner's tests, in words.
+//! The fixture for the planner's tests: one shard and its nodes.
 
 use super::migrations::MigrationTimes;
 use super::{Asked, Decision, Promotion, Said, View, plan};
@@ -26,7 +26,8 @@ pub(crate) fn at(epoch: u64, batch: u64) -> Position {
     Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) }
 }
 
-/// A shard in epoch 4 with its primary and whole replicas, all in their first lives and silent so far.
+/// A shard in epoch 4 with a primary and in-sync replicas. All are in their first incarnation and have sent
+/// no heartbeat yet.
 pub(crate) struct Scene {
     pub(crate) topology: Topology,
     pub(crate) said: BTreeMap<NodeId, Said>,
@@ -94,8 +95,8 @@ impl Scene {
         self.topology.shards.get_mut(&SHARD).expect("in the scene")
     }
 
-    /// A heartbeat of a node comes in now, in its present life: a whole replica follows its primary. What else it says is
-    /// the caller's to fill in.
+    /// Delivers a heartbeat from the current incarnation of `id`, in which an in-sync replica follows its
+    /// primary. The caller can fill in the other fields.
     pub(crate) fn hear(&mut self, id: NodeId) -> &mut Said {
         self.beats += 1;
         let row = &self.topology.nodes[&id];
@@ -152,7 +153,8 @@ impl Scene {
         plan(&self.view())
     }
 
-    /// The one decision, which is to ask; done as the controller does it.
+    /// Asserts that the only decision is `Ask`, records it as the controller would, and returns the
+    /// candidates.
     pub(crate) fn ask(&mut self) -> Vec<NodeId> {
         let decisions = self.plan();
         let [Decision::Ask { old, candidates, .. }] = &decisions[..] else { panic!("{decisions:?}") };
@@ -160,7 +162,7 @@ impl Scene {
         candidates.clone()
     }
 
-    /// The one decision, which is a promotion.
+    /// Asserts that the only decision is a promotion, and returns it.
     pub(crate) fn promotion(&self) -> Promotion {
         let mut decisions = self.plan();
         match (decisions.pop(), decisions.len()) {
@@ -169,7 +171,7 @@ impl Scene {
         }
     }
 
-    /// The one decision, which begins or ends an attempt.
+    /// Asserts that the only decision begins or ends an attempt, and returns its command.
     pub(crate) fn attempt(&self) -> Body {
         let mut decisions = self.plan();
         match (decisions.pop(), decisions.len()) {

@@ -1,8 +1,9 @@
-//! `cluster-replica-validity-factor`: a replica that was disconnected from its primary for too long is not promoted
-//! automatically.
+//! Implements `cluster-replica-validity-factor`: a replica that was disconnected from its primary for too
+//! long is not promoted automatically.
 //!
-//! The time counts until the primary was last heard, because no write was missed after that: a slow failover does not make a
-//! replica stale. A leader that has never heard the primary cannot tell, and leaves the decision to [`super::disks`].
+//! The time is counted only up to the primary's last heartbeat, because no write was missed after that. So a
+//! slow failover does not make a replica stale. A leader that has had no heartbeat from the primary cannot
+//! compute the time, and leaves the decision to [`super::disks`].
 
 use super::candidates::CandidatePosition;
 use super::{View, disks};
@@ -10,25 +11,25 @@ use capstan_proto::settings::VALIDITY_FACTOR;
 use capstan_proto::topology::{ShardRow, Topology};
 use std::time::Duration;
 
-/// Redis adds its `repl-ping-replica-period`, whose default this is.
+/// The default of `repl-ping-replica-period`, which Redis adds to the limit.
 const PING_PERIOD: Duration = Duration::from_secs(10);
 
-/// For how long a replica may have been disconnected; `None` if the factor is 0.
+/// Returns how long a replica may have been disconnected, or `None` (no limit) if the factor is 0.
 #[must_use]
 pub fn limit(topology: &Topology) -> Option<Duration> {
     let factor = Some(topology.setting_number(VALIDITY_FACTOR)).filter(|factor| *factor != 0)?;
     Some(Duration::from_millis(topology.lease_ttl_ms().saturating_mul(factor)) + PING_PERIOD)
 }
 
-/// Whether the best candidate must wait for the primary or an operator. Once the primary is back without more data, or is
-/// given up, a stale copy is the best that is left.
+/// Returns whether `best` is too stale, and must wait for the primary or an operator. Once the primary has
+/// restarted without more data, or is declared lost, a stale copy is accepted as the best that is left.
 pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> bool {
     let primary = view.topology.nodes.get(&shard.primary);
     limit(view.topology).is_some_and(|limit| missed_writes_for(view, shard, best) > limit)
         && primary.is_some_and(|row| !disks::is_given_up(view.topology, row))
 }
 
-/// What the promotion of a replica that was disconnected for longer than a lease may cost, for the history.
+/// Describes for the history what may be lost, if `best` was disconnected for longer than a lease duration.
 pub(super) fn loss(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<String> {
     let missed = missed_writes_for(view, shard, best);
     (missed > Duration::from_millis(view.topology.lease_ttl_ms())).then(|| {
@@ -40,7 +41,8 @@ pub(super) fn loss(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -
     })
 }
 
-/// For how long a candidate had been disconnected when its primary was last heard; zero unless it is known to lack writes.
+/// Returns how long `best` had been disconnected at the primary's last heartbeat, or zero if it is not known
+/// to lack writes.
 fn missed_writes_for(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Duration {
     let last = view.said.get(&shard.primary);
     let last =
@@ -57,7 +59,7 @@ mod tests {
     use super::*;
     use capstan_proto::level::Level;
 
-    /// The primary was last heard at batch 100 and died. Its replica answers an hour later.
+    /// A scene in which the primary died after reporting batch 100, and its replica answers an hour later.
     fn failed(factor: u64, disconnected_ms: u64, batch: u64) -> Scene {
         const HOUR_MS: u64 = 3_600_000;
         let mut scene = Scene::new(&[REPLICA]);

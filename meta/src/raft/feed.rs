@@ -1,7 +1,7 @@
-//! The changes of the cluster state, kept for a while, so that a watcher who was cut off goes on where it stopped.
+//! Keeps recent changes of the cluster state, so that a watcher that reconnects can resume where it stopped.
 //!
-//! Bounded by changes and by rows; a watcher who asks for more than is left gets everything. A watcher who is too slow
-//! loses the live channel and starts again.
+//! The window is bounded by the number of changes and of rows. A watcher that needs older changes gets the
+//! full state. A watcher that is too slow loses its live subscription and must start again.
 
 use bytes::Bytes;
 use capstan_proto::ids::Version;
@@ -10,21 +10,21 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::broadcast;
 
-/// Changes that a cut-off watcher can catch up on.
+/// The maximum number of changes kept for watchers that reconnect.
 const WINDOW_CHANGES: usize = 4096;
-/// Rows in all of them together.
+/// The maximum total number of rows in the kept changes.
 const WINDOW_ROWS: usize = 64 * 1024;
-/// A library or a user counts as one row for each so many bytes.
+/// A library or a user counts as one extra row for every `ROW_BYTES` bytes of its size.
 const ROW_BYTES: usize = 256;
-/// Changes that a live watcher may lag behind.
+/// The maximum number of changes by which a live watcher may lag.
 const LIVE_CHANGES: usize = 1024;
 
-/// What one log entry has changed.
+/// The changes made by one Raft log entry.
 #[derive(Debug, Clone, Eq)]
 pub struct Change {
-    /// The version that it made.
+    /// The version of the cluster state after the entry.
     pub version: Version,
-    /// The changed rows, in the order in which they have to be taken over.
+    /// The changed rows, in the order in which they must be applied.
     pub rows: Arc<[Row]>,
     encoded: Arc<OnceLock<Vec<Bytes>>>,
 }
@@ -34,14 +34,14 @@ impl Change {
         Self { version, rows: rows.into(), encoded: Arc::default() }
     }
 
-    /// What it counts against [`WINDOW_ROWS`].
+    /// Returns how many rows this change counts against [`WINDOW_ROWS`].
     fn weight(&self) -> usize {
         let code = |row: &Row| if let Row::Library(library) = row { library.bytes() } else { 0 };
         let rules = |row: &Row| if let Row::User(user) = row { user.bytes() } else { 0 };
         self.rows.len() + self.rows.iter().map(|row| code(row) + rules(row)).sum::<usize>() / ROW_BYTES
     }
 
-    /// The rows as they travel: the first watcher encodes them for all.
+    /// Returns the rows in wire format. They are encoded once and shared by all watchers.
     pub(crate) fn encoded(&self) -> &[Bytes] {
         self.encoded.get_or_init(|| self.rows.iter().map(Into::into).collect())
     }
@@ -53,23 +53,23 @@ impl PartialEq for Change {
     }
 }
 
-/// Where a watcher begins.
+/// The initial data for a watcher.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Start {
-    /// With everything: what it had before is void.
+    /// The full state, which replaces whatever the watcher had.
     Whole(Change),
-    /// With what it has missed, in order; may be nothing.
+    /// The changes that the watcher missed, in order. May be empty.
     Since(Vec<Change>),
-    /// The watcher knows a later version than this server: ask again, or ask another.
+    /// This server has only reached this version, which is older than the watcher's. The watcher should retry
+    /// or ask another server.
     Behind(Version),
 }
 
-/// Everything from a version on.
+/// A subscription to the cluster state from a given version on.
 #[derive(Debug)]
 pub struct Follow {
-    /// What to begin with.
     pub start: Start,
-    /// Every change after that. Lagged or closed: follow again.
+    /// Every change after `start`. If the channel lags or closes, the watcher must subscribe again.
     pub live: broadcast::Receiver<Change>,
 }
 
@@ -79,7 +79,7 @@ pub(super) struct Feed {
     window: VecDeque<Change>,
     rows: usize,
     live: broadcast::Sender<Change>,
-    /// Everything as of the last change, once a newcomer has asked for it.
+    /// The full state as of the last change, cached once a watcher has needed it.
     whole: OnceLock<Change>,
 }
 
@@ -104,7 +104,7 @@ impl Feed {
                 self.since = oldest.version;
             }
         }
-        // Nobody may be watching.
+        // Sending fails only if there are no watchers.
         let _ = self.live.send(change);
     }
 

@@ -1,13 +1,13 @@
-//! Since when the disk has not answered. Pure.
+//! Detects a stalled disk. Pure.
 //!
-//! A disk that hangs gives no error, so it is known only by what it does not do: something waits for it, and nothing that
-//! waited before has been answered since the last look.
+//! A stalled disk returns no error. It is recognized by its lack of progress: writes are pending, and none
+//! has completed since the previous poll.
 
 use super::journal::Work;
 use capstan_proto::env::Boot;
 use std::time::Duration;
 
-/// What the last look saw.
+/// The disk's progress as of the previous poll.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Hang {
     ended: u64,
@@ -15,7 +15,7 @@ pub(super) struct Hang {
 }
 
 impl Hang {
-    /// Looks again, and says for how long something has waited in vain.
+    /// Records the journal's progress, and returns how long writes have been pending without any completing.
     pub(super) fn look(&mut self, work: Work, now: Boot) -> Duration {
         if work.open == 0 {
             self.since = None;

@@ -1,8 +1,8 @@
-//! Who writes to the store: one thread for a store that blocks, the caller itself for one that does not.
+//! Writes to the store: on a dedicated thread if the store blocks, and otherwise in the caller's task.
 //!
-//! The order of writes is the order of calls, and one flush serves every write that waited for it. A store that has
-//! failed once has failed for good: nothing is written after a write that is missing. It counts what it was given and what
-//! the medium has taken, so that a disk that hangs can be told from one that has nothing to do.
+//! Writes are executed in the order of the calls, and one flush covers all writes that are waiting for it.
+//! After one failure every later write fails too, so nothing is written after a missing write. The journal
+//! counts started and completed writes, so that a stalled disk can be distinguished from an idle one.
 
 use capstan_proto::env::{Op, Pace, Store};
 use std::io;
@@ -11,15 +11,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Writes that wait for the thread. openraft waits for each of its writes, so this is never reached in practice.
+/// The maximum number of writes queued for the thread. openraft awaits each of its writes, so this is never
+/// reached in practice.
 const QUEUE: usize = 64;
 
-/// When a write counts as done.
+/// The point at which a write counts as complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Until {
-    /// It can be read.
+    /// The write is visible to reads.
     Visible,
-    /// It is on the medium.
+    /// The write has been flushed to disk.
     Durable,
 }
 
@@ -31,7 +32,7 @@ pub(super) struct Job {
     durable: Option<Done>,
 }
 
-/// Writes that were begun, and those that the store has answered.
+/// Counters of started and completed writes.
 #[derive(Debug, Default)]
 struct Count {
     begun: AtomicU64,
@@ -48,16 +49,16 @@ impl Count {
     }
 }
 
-/// What is on its way to the medium.
+/// A snapshot of the journal's write counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Work {
-    /// Writes that wait for an answer.
+    /// The number of writes that have not completed yet.
     pub(super) open: u64,
-    /// All that were ever answered.
+    /// The total number of completed writes.
     pub(super) ended: u64,
 }
 
-/// The thread that writes, as its callers see it.
+/// The handle to the writer thread.
 #[derive(Clone)]
 pub(super) struct Writer {
     jobs: mpsc::Sender<Job>,
@@ -71,7 +72,7 @@ impl Writer {
     }
 }
 
-/// The one way to the store after it is opened.
+/// The only way to write to the store after it is opened.
 #[derive(Clone)]
 pub(super) enum Journal {
     Thread(Writer),
@@ -83,7 +84,8 @@ fn stopped() -> io::Error {
 }
 
 impl Journal {
-    /// Takes over a store. The thread, if there is one, ends with the last clone of this.
+    /// Takes ownership of `store`, and starts a writer thread if the store blocks. The thread exits when the
+    /// last clone of the journal is dropped.
     pub(super) fn start(store: Arc<dyn Store>) -> io::Result<Self> {
         match store.pace() {
             Pace::Inline(flush_takes) => Ok(Self::Inline(store, flush_takes)),
@@ -98,15 +100,16 @@ impl Journal {
         }
     }
 
-    /// What is on its way now. A store that does not block has nothing on its way.
+    /// Returns the current write counters. They are always zero for a store that does not block.
     pub(super) fn work(&self) -> Work {
         let Self::Thread(Writer { count, .. }) = self else { return Work::default() };
-        // Read first: what ends in between is counted as open, never the other way round.
+        // Read this counter first, so that a write that completes in between is counted as pending, never the
+        // reverse.
         let ended = count.ended.load(Ordering::Relaxed);
         Work { open: count.begun.load(Ordering::Relaxed).saturating_sub(ended), ended }
     }
 
-    /// Writes all or none, and returns when it is done as asked.
+    /// Writes `ops` atomically, and returns once they are visible or durable, as `until` specifies.
     pub(super) async fn write(&self, ops: Vec<Op>, until: Until) -> io::Result<()> {
         match self {
             Self::Inline(store, flush_takes) => {
@@ -131,7 +134,7 @@ impl Journal {
         }
     }
 
-    /// Writes all or none, returns when it can be read, and calls back when it is durable.
+    /// Writes `ops` atomically, returns once they are visible, and calls `durable` once they are flushed.
     pub(super) async fn append(
         &self,
         ops: Vec<Op>,
@@ -181,7 +184,7 @@ fn work(store: &dyn Store, mut queue: mpsc::Receiver<Job>, count: &Count) {
             }
             waiting.extend(job.durable);
             if let Some(visible) = job.visible {
-                // The caller may have been cancelled; its write stands.
+                // The caller may have been cancelled. The write still takes effect.
                 let _ = visible.send(result);
             }
             next = queue.try_recv().ok();

@@ -1,8 +1,9 @@
-//! Who leads, as far as this server may say so.
+//! Tracks the leader of the meta group, as far as this server can know it.
 //!
-//! openraft's leader stays `Leader` for ever when it is cut off from its quorum. Here a leader whose
-//! last acknowledgement by a quorum is older than an election window counts as none: the others may have elected
-//! another by then. Nothing may act on a bare `Leader` state; everything asks this file.
+//! An openraft leader stays in state `Leader` forever when it is partitioned from its quorum. Here a leader
+//! no longer counts as one when its last quorum acknowledgement is older than an election window, because the
+//! others may have elected a new leader by then. Code must use this module, and never act on openraft's
+//! `Leader` state alone.
 
 use super::types::{MetaNode, Raft};
 use capstan_proto::env::{Boot, Clock};
@@ -14,31 +15,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A leader without a quorum's acknowledgement for so long is none.
+/// A leader no longer counts as one if no quorum has acknowledged it for this long.
 pub const QUORUM_WINDOW: Duration = Duration::from_millis(ELECTION_MAX_MS);
-/// openraft says nothing while nothing happens: look so often.
+/// How often to re-evaluate leadership. openraft publishes no metrics while nothing changes.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What was last seen of openraft.
+/// The leadership information from openraft's latest metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Seen {
     /// The leader of the newest committed vote.
     leader: Option<LeaderId>,
-    /// It is this server, and a quorum acknowledged it at this instant.
+    /// When a quorum last acknowledged this server, if it is the leader.
     acked: Option<Boot>,
 }
 
-/// Whether openraft has spoken since the last look.
+/// Whether openraft has published new metrics since the previous poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Says {
     Something,
     Nothing,
 }
 
-/// A leader, and since when this server has known it as such.
+/// A leader, and the instant at which this server learned of it.
 type Shown = Option<(LeaderId, Boot)>;
 
-/// Keeps watch over who leads. Clones share what they see.
+/// Tracks the leader of the meta group. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Lead {
     me: MetaId,
@@ -53,24 +54,24 @@ impl Lead {
         Self { me, clock, seen: Arc::default(), shown: watch::channel(None).0, since: Arc::default() }
     }
 
-    /// The leader of the group; none if it is not known, or if it is this server and no quorum has acknowledged it
-    /// within [`QUORUM_WINDOW`].
+    /// Subscribes to the current leader. The value is `None` if no leader is known, or if this server leads
+    /// without a quorum's acknowledgement within [`QUORUM_WINDOW`].
     pub(crate) fn watch(&self) -> watch::Receiver<Option<LeaderId>> {
         self.shown.subscribe()
     }
 
-    /// The same, judged at this instant.
+    /// Returns the leader by the same rule as `watch`, evaluated at this instant.
     pub(crate) fn now(&self) -> Option<LeaderId> {
         let seen = *self.seen.lock();
         judge(self.me, seen, self.clock.boot())
     }
 
-    /// The leader id under which this server leads at this instant.
+    /// Returns this server's leader id if it is the leader right now.
     pub(crate) fn mine(&self) -> Option<LeaderId> {
         self.now().filter(|leader| leader.node == self.me)
     }
 
-    /// How long this server has known the present leader.
+    /// Returns how long this server has known the current leader.
     pub(crate) fn age(&self) -> Duration {
         let since = *self.since.lock();
         since.map_or(Duration::ZERO, |(_, since)| self.clock.boot().since(since))
@@ -94,7 +95,7 @@ impl Lead {
         }
     }
 
-    /// Looks at openraft until it stops.
+    /// Follows openraft's metrics until openraft stops.
     pub(crate) async fn run(self, raft: Raft) {
         let mut metrics = raft.metrics();
         drop(raft);
@@ -127,8 +128,9 @@ impl Lead {
     }
 }
 
-/// openraft's words hold the *age* of the last acknowledgement. Read again later they would make it younger, for as long as
-/// openraft hangs with the disk that it waits for.
+/// Updates the observation, but only from new metrics. The metrics contain the *age* of the last quorum
+/// acknowledgement, so rereading old metrics would keep the acknowledgement looking recent for as long as
+/// openraft is blocked on a stalled disk.
 fn hear(me: MetaId, seen: Seen, word: Option<&RaftMetrics<u64, MetaNode>>, now: Boot) -> Seen {
     word.map_or(seen, |word| see(me, word, now))
 }
@@ -141,7 +143,8 @@ fn see(me: MetaId, metrics: &RaftMetrics<u64, MetaNode>, now: Boot) -> Seen {
         metrics.current_leader.map(|node| LeaderId { term: metrics.current_term, node: MetaId(node) });
     let leads = metrics.state == ServerState::Leader && leader.is_some_and(|leader| leader.node == me);
     let age = metrics.millis_since_quorum_ack.filter(|_| leads);
-    // A leader of an older life than this process knows of, or a vote of its own that nobody has confirmed yet.
+    // Ignore this server as leader unless it is in state `Leader`. The metrics may name it because of an
+    // earlier process, or because of its own unconfirmed vote.
     let leader = leader.filter(|leader| leads || leader.node != me);
     Seen { leader, acked: age.map(|age| Boot(now.0.saturating_sub(age.saturating_mul(1_000_000)))) }
 }

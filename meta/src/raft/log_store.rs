@@ -1,10 +1,12 @@
-//! The Raft log, the vote and the snapshot in a [`Store`], and openraft's view of them.
+//! Stores the Raft log, the vote and the snapshot in a [`Store`], and implements openraft's log storage
+//! traits.
 //!
-//! Everything read after the start comes from memory: snapshots keep the log short, so a copy of it is affordable,
-//! and no async worker ever waits for a disk to read. Every record has a version byte. A record that cannot be read,
-//! or a hole in the log, refuses the start; nothing is guessed at.
+//! After startup all reads are served from memory, so no async worker waits for a disk read. Snapshots keep
+//! the log short enough for that. Every record has a version byte. An unreadable record or a gap in the log
+//! makes startup fail.
 //!
-//! Keys: `L` + index (u64 BE) an entry; `vote`, `purged`, `committed`, `identity`, `snapshot`.
+//! Keys: `L` + index (big-endian u64) for each entry, and `vote`, `purged`, `committed`, `identity` and
+//! `snapshot`.
 
 use super::journal::{Journal, Until};
 use super::types::{Entry, LogId, StorageError, StoreToken, TypeConfig, Vote};
@@ -31,15 +33,15 @@ const ENTRIES: &[u8] = b"L";
 const ENTRIES_END: &[u8] = b"M";
 /// How many entries are read from the store at a time when it is opened.
 const LOAD_AT_ONCE: usize = 1024;
-/// A message to a follower carries entries up to this size, and always at least one.
+/// The maximum bytes of entries in one message to a follower. A message always carries at least one entry.
 const SEND_BYTES_MAX: usize = 256 << 10;
 
-/// Who a folder is.
+/// The identity of a meta server's data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
-    /// Drawn when the folder became a meta server's.
+    /// A random token, generated when the data directory was initialized.
     pub(crate) store: StoreToken,
-    /// Its number in the group, once it was founded or invited.
+    /// The server's id in the meta group, or `None` until it has founded the group or been invited.
     pub(crate) seat: Option<u64>,
 }
 
@@ -71,14 +73,14 @@ impl Mirror {
     }
 }
 
-/// The Raft log of this server. Clones are the same log.
+/// This server's Raft log. Clones refer to the same log.
 #[derive(Clone)]
 pub struct LogStore {
     journal: Journal,
     mirror: Arc<Mutex<Mirror>>,
 }
 
-/// What else was found in the store when it was opened.
+/// The records other than the log that were read when the store was opened.
 pub(crate) struct Found {
     pub(crate) identity: Option<Identity>,
     pub(crate) snapshot: Option<Vec<u8>>,
@@ -107,7 +109,7 @@ fn entry_key(index: u64) -> Vec<u8> {
 }
 
 impl LogStore {
-    /// Reads the whole store, checks it, and starts its writer. Blocks if the store does.
+    /// Reads and validates the entire store, and starts its writer. Blocking, if the store blocks.
     pub(crate) fn open(store: Arc<dyn Store>) -> io::Result<(Self, Found)> {
         let mut mirror = Mirror {
             vote: read(&*store, VOTE)?,
@@ -132,13 +134,13 @@ impl LogStore {
         Ok((Self { journal, mirror: Arc::new(Mutex::new(mirror)) }, found))
     }
 
-    /// Neither log nor vote: this server has never taken part in anything.
+    /// Returns whether the store has no log and no vote, so this server has never taken part in a Raft group.
     pub(crate) fn is_pristine(&self) -> bool {
         let mirror = self.mirror.lock();
         mirror.entries.is_empty() && mirror.vote.is_none() && mirror.purged.is_none()
     }
 
-    /// How many bytes of log are kept.
+    /// Returns the total size of the retained log entries, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.mirror.lock().bytes
     }
@@ -147,18 +149,19 @@ impl LogStore {
         self.journal.clone()
     }
 
-    /// Says who this folder is; durable on return.
+    /// Writes the data directory's identity. It is durable on return.
     pub(crate) async fn save_identity(&self, identity: Identity) -> io::Result<()> {
         let op = put(IDENTITY, &identity).map_err(io::Error::other)?;
         self.journal.write(vec![op], Until::Durable).await
     }
 
-    /// A server that led when it stopped must not lead on under the same leader id.
+    /// Prevents a server that was the leader when it stopped from resuming under the same leader id.
     ///
-    /// openraft starts such a server as leader of its old term. Its lease table would be empty, and a decision of its
-    /// former life, still uncommitted at the end of the log, would carry the very leader id under which it now grants
-    /// leases: rule `decision-names-leader` could not tell the two lives apart, and a delayed promotion would commit beside a fresh lease (I4).
-    /// So it remembers its own vote as a candidate's: it is elected anew, under a new leader id, or somebody else is.
+    /// openraft would start such a server as the leader of its old term. Its lease table would be empty, and
+    /// an uncommitted decision of the previous process could still be at the end of the log, with the same
+    /// leader id under which the server now grants leases. Rule `decision-names-leader` could not distinguish
+    /// the two processes, so a delayed promotion could commit while a new lease is valid (I4). Marking the
+    /// server's own vote as uncommitted forces an election, and so a new leader id.
     pub(crate) fn stand_down(&self, me: u64) {
         if let Some(vote) = &mut self.mirror.lock().vote
             && vote.leader_id.node_id == me
@@ -173,7 +176,7 @@ impl LogStore {
     }
 }
 
-/// A log is one run of entries that begins right after what was purged.
+/// Checks that the log has no gaps and begins right after the last purged entry.
 fn check_whole(mirror: &Mirror) -> io::Result<()> {
     let mut next = mirror.purged.map(|purged| purged.index + 1);
     for index in mirror.entries.keys() {
@@ -213,7 +216,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 }
 
-/// Whether a `BTreeMap` would refuse the range.
+/// Returns whether `range` is empty or inverted. `BTreeMap::range` can panic on such a range.
 fn is_empty(range: &impl RangeBounds<u64>) -> bool {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
@@ -251,14 +254,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        // A hint for the next start: what it says is applied again at once. Lost, the leader says it again.
+        // Only a hint, which lets the next start apply these entries at once. If it is lost, the leader sends
+        // the commit index again.
         let Some(committed) = committed else { return Ok(()) };
         self.mirror.lock().committed = Some(committed);
         self.save(COMMITTED, &committed, Until::Visible).await.map_err(|error| write_failed(&error))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        // The hint is written beside the log, so it may name entries that a crash took away.
+        // The hint is written separately from the log, so it may name entries that were lost in a crash.
         let mirror = self.mirror.lock();
         let last = mirror.entries.last_key_value().map(|(_, (entry, _))| entry.log_id).or(mirror.purged);
         Ok(mirror.committed.min(last))
@@ -301,7 +305,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-/// An error about the snapshot.
+/// Wraps `error` as a storage error about the snapshot.
 pub(super) fn snapshot_failed(verb: ErrorVerb, error: &(impl std::error::Error + 'static)) -> StorageError {
     StorageIOError::new(ErrorSubject::Snapshot(None), verb, AnyError::new(error)).into()
 }

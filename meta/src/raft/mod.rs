@@ -1,12 +1,15 @@
-//! The Raft shell around the pure cluster state: openraft on the store seam, and the one handle that everything else
-//! in a meta server uses.
+//! Runs the pure cluster state on openraft, and provides `MetaRaft`, the handle that the rest of a meta
+//! server uses.
 //!
-//! It decides nothing about the cluster. What it promises: a proposal is done once, refused, or its outcome is called
-//! unknown, within a bounded time; nothing here acts on a leader that does not hear from its quorum; what was
-//! acknowledged is on the disks of a quorum.
+//! This module makes no decisions about the cluster. It guarantees that:
 //!
-//! Files: `types` and `runtime` what openraft is told; `journal`, `log_store` the disk; `state_machine`, `feed` the
-//! applied state and its watchers; `wire`, `network` the other servers; `lead` who leads; `propose` the way into the log.
+//! * within a bounded time, a proposal is applied once, rejected, or reported as having an unknown outcome;
+//! * a leader that has lost contact with its quorum is not treated as the leader;
+//! * every acknowledged entry is on the disks of a quorum.
+//!
+//! `types` configures openraft. `journal` and `log_store` write to disk. `state_machine` and `feed` hold the
+//! applied state and serve its watchers. `wire` and `network` connect to the other servers. `lead` tracks the
+//! leader, and `propose` submits commands to the log.
 
 mod feed;
 mod hang;
@@ -49,28 +52,31 @@ use std::time::Duration;
 use tokio::sync::watch;
 use wire::{End, Ends};
 
-/// What a meta server tells its log filter about openraft, which logs every unreachable peer at every heartbeat. What
-/// matters of it is logged by this crate.
+/// The log filter directive that silences openraft, which logs every unreachable peer at every heartbeat.
+/// This crate logs the important events itself.
 pub const LOG_DIRECTIVE: &str = "openraft=off";
 
-/// A linearizable read that is not confirmed within this has failed.
+/// How long a linearizable read waits for a quorum's confirmation.
 const READ_LIMIT: Duration = Duration::from_secs(1);
-/// A snapshot is made after so many entries, and some more on each next server: it keeps the disk busy, which must not
-/// happen to all of them at once …
+/// The base number of log entries between snapshots. Each server adds a multiple of `SNAPSHOT_STEP` that
+/// depends on its id, because a snapshot keeps the disk busy and must not happen on all servers at once.
 const SNAPSHOT_EVERY: u64 = 1000;
 const SNAPSHOT_STEP: u64 = 130;
 const SNAPSHOT_STEPS: u64 = 5;
-/// … or so many bytes of log, whichever comes first; so many entries are kept for followers that lag a little.
+/// A snapshot is also taken when the Raft log exceeds this many bytes.
 const LOG_BYTES_MAX: usize = 64 << 20;
+/// The number of log entries kept after a snapshot, for followers that lag slightly.
 const LOG_KEPT: u64 = 100;
-/// A follower that lags further gets a snapshot.
+/// A follower that lags by more entries than this gets a snapshot.
 const LAG_MAX: u64 = 2000;
 const SNAPSHOT_CHUNK: u64 = 256 << 10;
-/// Longer than the limit that `network::transfer` gives a chunk, which also detects a dead follower.
+/// openraft's timeout for one snapshot chunk. It is longer than the timeout in `network::transfer`, which
+/// also detects a dead follower.
 const SNAPSHOT_CHUNK_LIMIT_MS: u64 = 60_000;
-/// The log's size, and whether the disk answers, is looked at so often.
+/// How often to check the size of the Raft log and whether the disk is stalled.
 const LOG_LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A planned stop waits so long for a successor: two election windows and the time to catch up.
+/// How long a leader waits for a successor during a handover: two election windows, plus time for the
+/// successor to catch up.
 const HAND_OVER_LIMIT: Duration = Duration::from_millis(2 * ELECTION_MAX_MS + 1500);
 
 const _: () = assert!(
@@ -81,43 +87,41 @@ const _: () = assert!(
 /// Why a linearizable read was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This server does not lead, or does not hear from a quorum.
+    /// This server is not the leader, or has lost contact with its quorum.
     #[error("this meta server is not the leader{}", leader.as_deref().map(|at| format!("; the leader is {at}")).unwrap_or_default())]
     NotLeader {
-        /// Who leads, HOST:PORT, if that is known and somebody else.
+        /// The leader's HOST:PORT, if it is known and is another server.
         leader: Option<String>,
     },
-    /// No quorum confirmed it in time.
+    /// No quorum confirmed the leader in time.
     #[error("no quorum of the meta group confirms the leader")]
     NoQuorum,
-    /// This server is stopping.
     #[error("this meta server is stopping")]
     Stopping,
 }
 
-/// A member of the group as its membership records it.
+/// A member of the meta group, as recorded in the Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRow {
-    /// Its number.
     pub id: MetaId,
-    /// Address and folder.
+    /// The member's address and the token of its data directory.
     pub node: MetaNode,
-    /// It votes; otherwise it only learns.
+    /// `true` for a voter, `false` for a learner.
     pub voter: bool,
-    /// The last log index known to be on it; known to the leader only.
+    /// The last log index known to be replicated to the member. Only the leader knows it.
     pub matched: Option<u64>,
 }
 
-/// Who votes.
+/// The voters of the meta group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Voters {
-    /// The voters when the change under way is done; the voters, if none is.
+    /// The voters after the membership change in progress, or the current voters if there is no change.
     pub(crate) wanted: BTreeSet<u64>,
-    /// A change is under way: the majority of the old voters is needed too.
+    /// A membership change is in progress (joint consensus), so a majority of the old voters is needed too.
     pub(crate) joint: bool,
 }
 
-/// The one handle to the group. Cheap to clone.
+/// The handle to this server's Raft node. Cheap to clone.
 #[derive(Clone)]
 pub struct MetaRaft {
     shared: Arc<Shared>,
@@ -132,9 +136,9 @@ struct Shared {
     lead: Lead,
     links: Links,
     proposals: Proposals,
-    /// See [`MetaRaft::keep_level`].
+    /// See [`MetaRaft::lock_level`].
     level_kept: tokio::sync::Mutex<()>,
-    /// For how long the disk has let something wait, milliseconds.
+    /// How long the disk has been stalled, in milliseconds.
     hangs_ms: AtomicU64,
 }
 
@@ -155,7 +159,7 @@ fn config(me: u64) -> Config {
 }
 
 impl MetaRaft {
-    /// Takes part in the group from an opened store, as the member that this folder is.
+    /// Starts Raft on an opened store, as the member `me` that the data directory belongs to.
     pub(crate) async fn start(
         env: &Env,
         me: End,
@@ -190,22 +194,25 @@ impl MetaRaft {
         Ok(this)
     }
 
-    /// This server's number in the group.
+    /// Returns this server's id in the meta group.
     #[must_use]
     pub fn me(&self) -> MetaId {
         MetaId(self.shared.me.id)
     }
 
-    /// Proposes a command and waits for its outcome, at most [`PROPOSE_LIMIT`]. A rejection is an outcome.
+    /// Proposes a command and waits at most [`PROPOSE_LIMIT`] for its outcome. A rejected command is an `Ok`
+    /// outcome.
     pub async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
         self.submit(command).await.map(|proposed| proposed.outcome)
     }
 
-    /// [`MetaRaft::propose`], with the note whether the answer is an old one.
+    /// Like [`MetaRaft::propose`], but also reports whether the outcome is the remembered one of an earlier
+    /// try.
     pub async fn submit(&self, command: Command) -> Result<Proposed, ProposeError> {
         let not_leader = |_| ProposeError::NotLeader { leader: self.leader_address() };
         self.leads().ok_or(()).map_err(not_leader)?;
-        // In the form that everybody reads; what has none yet is refused here, and not remembered.
+        // Convert the command to the format of the current feature level. A command that has no such format
+        // is rejected here, and the rejection is not remembered.
         let command = match command.for_log(self.level()) {
             Ok(command) => command,
             Err(why) => return Ok(Proposed { outcome: Outcome::Rejected(why), repeated: false }),
@@ -216,8 +223,8 @@ impl MetaRaft {
         }
     }
 
-    /// Confirms with a quorum that this server leads. Everything that was committed before this call is in
-    /// [`MetaRaft::state`] when it returns; the version is the one reached then.
+    /// Confirms with a quorum that this server is the leader, and returns the applied version. On return,
+    /// [`MetaRaft::state`] includes everything that was committed before the call.
     pub async fn read_index(&self) -> Result<Version, ReadError> {
         let not_leader = || ReadError::NotLeader { leader: self.leader_address() };
         self.leads().ok_or_else(not_leader)?;
@@ -231,55 +238,57 @@ impl MetaRaft {
         }
     }
 
-    /// The state as far as it is applied here. Cheap; hold it briefly, since a held one is copied at the next change.
+    /// Returns the state applied on this server. This is cheap, but hold the result only briefly: the next
+    /// change must copy a state that is still held.
     #[must_use]
     pub fn state(&self) -> Arc<State> {
         self.shared.machine.state()
     }
 
-    /// The feature level in force, as far as it is applied here: what everybody who takes part can read.
+    /// Returns the feature level applied on this server, which every server in the cluster can read.
     #[must_use]
     pub fn level(&self) -> Level {
         self.shared.machine.level()
     }
 
-    /// As long as this is held, the level is not raised from here and nobody joins: what was seen of either still holds when
-    /// the other is decided.
+    /// Takes the lock that serializes raising the feature level with joins on this server, so that neither is
+    /// decided on a stale view of the other.
     pub(crate) async fn keep_level(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.shared.level_kept.lock().await
     }
 
-    /// The rows from a version on: what is missing since, then every change.
+    /// Returns the changes after version `from` (or the full state), and a subscription to all later changes.
     #[must_use]
     pub fn follow(&self, from: Option<Version>) -> Follow {
         self.shared.machine.follow(from)
     }
 
-    /// Every change of the rows from now on.
+    /// Subscribes to all changes of the cluster state from now on.
     #[must_use]
     pub fn watch(&self) -> tokio::sync::broadcast::Receiver<Change> {
         self.follow(Some(self.state().version())).live
     }
 
-    /// Who leads. A leader without a quorum's acknowledgement within [`QUORUM_WINDOW`] counts as none.
+    /// Subscribes to the current leader. The value is `None` if no leader is known, or if this server leads
+    /// without a quorum's acknowledgement within [`QUORUM_WINDOW`].
     #[must_use]
     pub fn leader(&self) -> watch::Receiver<Option<LeaderId>> {
         self.shared.lead.watch()
     }
 
-    /// The leader id under which this server leads at this instant, if it does.
+    /// Returns this server's leader id if it is the leader right now.
     #[must_use]
     pub fn leads(&self) -> Option<LeaderId> {
         self.shared.lead.mine()
     }
 
-    /// Who leads, judged at this instant, and for how long this server has known it.
+    /// Returns the leader right now, and how long this server has known that leader.
     #[must_use]
     pub fn leader_now(&self) -> (Option<LeaderId>, Duration) {
         (self.shared.lead.now(), self.shared.lead.age())
     }
 
-    /// Where the leader is reached, if it is known and is not this server.
+    /// Returns the leader's address, if the leader is known and is not this server.
     #[must_use]
     pub fn leader_address(&self) -> Option<String> {
         let leader = self.shared.lead.now().filter(|leader| leader.node != self.me())?;
@@ -290,7 +299,7 @@ impl MetaRaft {
             .map(|node| node.address.clone())
     }
 
-    /// The members, in the order of their numbers.
+    /// Returns the members, ordered by id.
     #[must_use]
     pub fn members(&self) -> Vec<MemberRow> {
         let metrics = self.metrics();
@@ -306,20 +315,20 @@ impl MetaRaft {
         membership.nodes().map(row).collect()
     }
 
-    /// The voters that the newest membership wants, and whether it still stands between the old and the new.
+    /// Returns the target voters of the newest membership, and whether that membership is still joint.
     pub(crate) fn voters(&self) -> Voters {
         let metrics = self.metrics();
         let configs = metrics.membership_config.membership().get_joint_config();
         Voters { wanted: configs.last().cloned().unwrap_or_default(), joint: configs.len() > 1 }
     }
 
-    /// Whether this number was a member's once and is none's now, as far as it is applied here: openraft shows the newest
-    /// membership in the log, which another leader may still replace.
+    /// Returns whether `id` was once a member and no longer is. This uses the applied membership, because
+    /// openraft reports the newest one in the log, which another leader may still overwrite.
     pub(crate) fn was_removed(&self, id: u64) -> bool {
         self.shared.machine.ever().contains(&id) && !self.shared.machine.is_member(id)
     }
 
-    /// For how long this server's disk has let something wait, milliseconds.
+    /// Returns how long this server's disk has been stalled, in milliseconds.
     pub(crate) fn disk_hangs_ms(&self) -> u64 {
         self.shared.hangs_ms.load(Ordering::Relaxed)
     }
@@ -344,12 +353,13 @@ impl MetaRaft {
         &self.shared.env
     }
 
-    /// Founds the group with these members. Only ever called on a folder without log and vote.
+    /// Initializes the meta group with `members`. Only called on a data directory that has no Raft log and no
+    /// vote.
     pub(crate) async fn initialize(&self, members: BTreeMap<u64, MetaNode>) -> Result<(), String> {
         self.shared.raft.initialize(members).await.map_err(|error| error.to_string())
     }
 
-    /// Returns when openraft has stopped, with the reason.
+    /// Waits until openraft has stopped, and returns the reason.
     pub(crate) async fn stopped(&self) -> String {
         let mut metrics = self.shared.raft.metrics();
         loop {
@@ -362,7 +372,7 @@ impl MetaRaft {
         }
     }
 
-    /// Stops. A leader hands over first, so that the group is not without one.
+    /// Stops Raft. A leader first hands over, so that the group is not left without a leader.
     pub(crate) async fn stop(&self) {
         if self.leads().is_some()
             && tokio::time::timeout(HAND_OVER_LIMIT, self.hand_over(None)).await.is_err()
@@ -374,20 +384,22 @@ impl MetaRaft {
         }
     }
 
-    /// Has another voter lead, this one if one is named, and goes on as its follower. Whether it came to that.
+    /// Transfers leadership to the voter `to`, or to the most advanced voter, and continues as a follower.
+    /// Returns whether another server is now the leader.
     pub(crate) async fn hand_over_to(&self, to: Option<u64>) -> bool {
         let _ = tokio::time::timeout(HAND_OVER_LIMIT, self.hand_over(to)).await;
         self.shared.raft.runtime_config().heartbeat(true);
         self.metrics().current_leader.is_some_and(|leader| leader != self.me().0)
     }
 
-    /// Has another member go on as the program that now lies at its path.
+    /// Asks `member` to restart by executing the binary that is now at its path.
     pub(crate) async fn renew(&self, member: &MemberRow) -> Result<(), tonic::Status> {
         let to = End { id: member.id.0, store: member.node.store };
         self.shared.links.renew(Ends { from: self.shared.me, to }, &member.node.address).await
     }
 
-    /// Makes another voter campaign, the most advanced one if none is named, and waits until it leads.
+    /// Makes the voter `to`, or the most advanced voter, start an election, and waits until another server is
+    /// the leader.
     async fn hand_over(&self, to: Option<u64>) {
         let others = || self.members().into_iter().filter(|row| row.voter && row.id != self.me());
         let count = others().count();
@@ -402,11 +414,12 @@ impl MetaRaft {
         if metrics.wait_for(level).await.is_err() {
             return;
         }
-        // A leader refuses votes for one lease after its own election.
+        // A leader refuses to grant votes for one Raft lease after its own election.
         let (_, lease) = election_window_ms(self.shared.me.id);
         tokio::time::sleep(Duration::from_millis(lease).saturating_sub(self.shared.lead.age())).await;
-        // Of 3 voters the successor and this server are a quorum, and a leader does not protect its own lease. In a
-        // larger group a third vote is needed, and followers give it only when their lease for this leader is over.
+        // With 3 voters, the successor and this server form a quorum, and a leader does not protect its own
+        // lease. A larger group needs a third vote, and followers grant it only after their lease for this
+        // leader has expired.
         if count + 1 > 3 {
             self.shared.raft.runtime_config().heartbeat(false);
             tokio::time::sleep(Duration::from_millis(ELECTION_MAX_MS)).await;
@@ -423,7 +436,8 @@ impl MetaRaft {
     }
 }
 
-/// openraft makes snapshots by count; large commands are bounded here by size. And it says nothing of a disk that hangs.
+/// Triggers a snapshot when the log exceeds `LOG_BYTES_MAX`, and detects a stalled disk. openraft only counts
+/// entries, and does not report stalls.
 async fn look_after_the_log(shared: std::sync::Weak<Shared>) {
     let mut hang = Hang::default();
     loop {

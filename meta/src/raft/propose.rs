@@ -1,8 +1,10 @@
-//! The way of a command into the log: a bounded queue, and one task that writes what arrives together as one entry.
+//! Submits commands to the Raft log through a bounded queue. One task writes commands that arrive together as
+//! a single entry.
 //!
-//! openraft 0.9 flushes once an entry, so commands that wait while others are written share the next
-//! entry as a [`Body::Batch`]. It decides what is known about a command that was not answered: not written at all, or
-//! unknown. An unknown one may still commit; its sender asks again with the same request id.
+//! openraft 0.9 flushes once per entry, so commands that queue up during a write share the next entry as a
+//! [`Body::Batch`]. For a command that gets no answer, this module determines whether it was never written or
+//! has an unknown outcome. A command with an unknown outcome may still commit, so its sender retries with the
+//! same request id.
 
 use super::lead::Lead;
 use super::types::{MetaNode, Raft, Reply, TypeConfig};
@@ -17,53 +19,56 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-/// A proposal that is not answered within this has an unknown outcome.
+/// How long a proposal waits for its outcome. After that, the outcome of a command that was already written
+/// is unknown.
 pub const PROPOSE_LIMIT: Duration = Duration::from_secs(5);
-/// Commands that wait to be written.
+/// The maximum number of commands waiting to be written.
 const QUEUE: usize = 4096;
-/// Entries that are written or replicated at a time; what arrives meanwhile is gathered.
+/// The maximum number of entries being written or replicated at once. Commands that arrive meanwhile are
+/// combined into one entry.
 const IN_FLIGHT: usize = 4;
-/// Commands in one entry.
+/// The maximum number of commands in one entry.
 const GATHER_MAX: usize = if BATCH_MAX < 256 { BATCH_MAX } else { 256 };
-/// A larger command is refused: no later entry is committed until this one has reached the disks of a quorum.
+/// The maximum size of a command. It is limited because no later entry can commit until this one is on the
+/// disks of a quorum.
 const COMMAND_BYTES_MAX: usize = 3 << 19;
-/// An entry takes in no further command beyond this.
+/// Commands are combined into one entry only up to this total size.
 const GATHER_BYTES_MAX: usize = 1 << 20;
 
 /// Why a proposal has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This server does not lead, or does not hear from a quorum: nothing was written here.
+    /// This server is not the leader, or has lost contact with its quorum. The command was not written.
     #[error("this meta server is not the leader{}", leader.as_deref().map(|at| format!("; the leader is {at}")).unwrap_or_default())]
     NotLeader {
-        /// Who leads, HOST:PORT, if that is known and somebody else.
+        /// The leader's HOST:PORT, if it is known and is another server.
         leader: Option<String>,
     },
-    /// Too much is waiting, or it waited too long for its turn: nothing was written.
+    /// The queue is full, or the command timed out in the queue. The command was not written.
     #[error("the meta leader is too busy: nothing was done, try again")]
     Busy,
-    /// It was written and not answered: it may have been done, or may still be. The same request id asks again.
+    /// The command was written but not confirmed, so it may have committed or may still commit. Retry with
+    /// the same request id.
     #[error("outcome unknown: {0}; retry with the same request id")]
     Unknown(String),
-    /// It could hold up everything behind it: nothing was written.
+    /// The command is so large that it could delay all later entries. It was not written.
     #[error("this change takes {bytes} bytes, a Raft log entry holds {most} at most: send it in parts")]
     TooLarge {
-        /// Its size.
+        /// The command's encoded size.
         bytes: usize,
-        /// The limit.
+        /// The limit, in bytes.
         most: usize,
     },
-    /// This server is stopping; nothing was written here.
+    /// This server is stopping. The command was not written.
     #[error("this meta server is stopping")]
     Stopping,
 }
 
-/// The answer to a proposal, with the note whether it is one that was given before.
+/// The result of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposed {
-    /// What became of it.
     pub outcome: Outcome,
-    /// It had been done before, under the same request id.
+    /// The command had already been applied under the same request id, and `outcome` is the remembered one.
     pub repeated: bool,
 }
 
@@ -75,9 +80,9 @@ const GIVEN_UP: u8 = 2;
 
 struct Item {
     command: Command,
-    /// Its size in the log.
+    /// The command's encoded size.
     bytes: usize,
-    /// Whose move it was: the writer's, or the sender's that gave up.
+    /// `QUEUED` until the writer sets `WRITTEN` or the sender sets `ABANDONED`, whichever happens first.
     stage: Arc<AtomicU8>,
     answer: oneshot::Sender<Answer>,
 }
@@ -93,14 +98,14 @@ pub(super) struct Proposals {
 }
 
 impl Proposals {
-    /// Starts the task that writes. It ends with the last clone of this.
+    /// Starts the writer task, which exits when the last clone of the returned handle is dropped.
     pub(super) fn start(env: &Env, raft: Raft, lead: Lead) -> Self {
         let (queue, items) = mpsc::channel(QUEUE);
         tokio::spawn(write(env.clone(), raft, lead, items));
         Self { queue }
     }
 
-    /// Proposes one command and waits, at most [`PROPOSE_LIMIT`], for its outcome.
+    /// Proposes one command and waits at most [`PROPOSE_TIMEOUT`] for its outcome.
     pub(super) async fn propose(&self, command: Command) -> Answer {
         let bytes = size(&command)?;
         let (answer, answered) = oneshot::channel();
@@ -128,7 +133,8 @@ async fn write(env: Env, raft: Raft, lead: Lead, mut items: mpsc::Receiver<Item>
     let places = Arc::new(Semaphore::new(IN_FLIGHT));
     let mut held_back: Option<Item> = None;
     loop {
-        // First a place, then the command: what arrives while there is none goes into one entry.
+        // Acquire the permit before taking a command, so that commands that arrive while no permit is free
+        // share one entry.
         let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
         let first = match held_back.take() {
             Some(item) => item,
@@ -144,7 +150,8 @@ async fn write(env: Env, raft: Raft, lead: Lead, mut items: mpsc::Receiver<Item>
     }
 }
 
-/// What goes into one entry with the first command; and the one behind it, if it waits and does not.
+/// Collects the queued commands that can share an entry with `first`. Also returns the next command, if one
+/// was dequeued but cannot join the entry.
 fn gather(first: Item, mut next: impl FnMut() -> Option<Item>) -> (Vec<Item>, Option<Item>) {
     let mut bytes = first.bytes;
     let mut together = vec![first];
@@ -159,9 +166,10 @@ fn gather(first: Item, mut next: impl FnMut() -> Option<Item>) -> (Vec<Item>, Op
     (together, None)
 }
 
-/// How many bytes a command takes in the log, if the log takes it.
+/// Returns the encoded size of `command`, or an error if it is too large for the log.
 fn size(command: &Command) -> Result<usize, ProposeError> {
-    // Plain data: it has a form, or `Command::for_log` has refused it.
+    // Encoding plain data does not fail, and `Command::for_log` has already rejected commands that have no
+    // log format.
     let bytes = codec::encode(0, command).map_or(usize::MAX, |bytes| bytes.len());
     match bytes <= COMMAND_BYTES_MAX {
         true => Ok(bytes),
@@ -169,7 +177,7 @@ fn size(command: &Command) -> Result<usize, ProposeError> {
     }
 }
 
-/// The founding and a batch stand alone in their entry.
+/// Returns whether the command may share an entry. `Found` and `Batch` each need an entry of their own.
 fn gathers(item: &Item) -> bool {
     !matches!(item.command.body, Body::Batch(_) | Body::Found { .. })
 }
@@ -200,7 +208,7 @@ async fn submit(env: &Env, raft: &Raft, lead: &Lead, mut items: Vec<Item>, place
                     Ok(Err(_)) => {
                         Err(ProposeError::Unknown("the leader stopped before it was confirmed".to_owned()))
                     }
-                    // Senders have given up by themselves.
+                    // The senders have already timed out on their own.
                     Err(_) => return,
                 };
                 match result {
@@ -212,8 +220,9 @@ async fn submit(env: &Env, raft: &Raft, lead: &Lead, mut items: Vec<Item>, place
     }
 }
 
-/// openraft says "forward" both for a command that it never took and for one that another leader's log replaced here.
-/// The second may still stand in a third server's log, and be committed from there: so neither is a refusal.
+/// Converts an openraft write error to an unknown outcome. openraft returns `ForwardToLeader` both for a
+/// command that it never accepted and for one that another leader's log overwrote here. The latter may still
+/// be in a third server's log and commit from there, so neither case is a definite failure.
 fn lost(error: &ClientWriteError<u64, MetaNode>) -> ProposeError {
     ProposeError::Unknown(match error {
         ClientWriteError::ForwardToLeader(_) => "this server lost its leadership in the meantime".to_owned(),
@@ -223,7 +232,7 @@ fn lost(error: &ClientWriteError<u64, MetaNode>) -> ProposeError {
 
 fn refuse(items: Vec<Item>, error: &ProposeError) {
     for item in items {
-        // Its sender may have gone.
+        // The sender may have stopped waiting.
         let _ = item.answer.send(Err(error.clone()));
     }
 }

@@ -1,7 +1,9 @@
-//! The cluster state behind openraft: applies committed entries, builds and installs snapshots, feeds watchers.
+//! openraft's state machine: applies committed entries, builds and installs snapshots, and publishes changes
+//! to watchers.
 //!
-//! Decides nothing: [`State::apply`] does. The state is kept in memory only; what is durable is the log and the last
-//! snapshot. Readers take an `Arc` of it; applying copies the state only while somebody still holds an older one.
+//! All decisions are made by [`State::apply`]. The state is kept only in memory; the log and the last
+//! snapshot make it durable. Readers take an `Arc` of the state, and applying an entry copies the state only
+//! if a reader still holds that `Arc`.
 
 use super::feed::{Change, Feed, Follow};
 use super::journal::{Journal, Until};
@@ -24,19 +26,19 @@ use std::sync::Arc;
 /// The version byte of a snapshot's image and of its record in the store.
 const FORMAT: u8 = 1;
 
-/// A snapshot as it travels and as it lies in the store.
+/// The contents of a snapshot, as sent to followers and kept in the store.
 #[derive(Serialize, Deserialize)]
 struct Image {
     applied: Option<LogId>,
     membership: StoredMembership,
     ever: BTreeSet<u64>,
-    /// [`State::encode`], with its own version byte.
+    /// The output of [`State::encode`], which has its own version byte.
     state: Vec<u8>,
     /// CRC-32C of `state`.
     checksum: u32,
 }
 
-/// What lies in the store: a snapshot and its description.
+/// The record in the store: an encoded `Image` and its metadata.
 #[derive(Serialize, Deserialize)]
 struct Record {
     meta: SnapshotMeta,
@@ -53,14 +55,14 @@ struct Inner {
     state: Arc<State>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// The numbers of all members that there ever were: none is given twice.
+    /// The ids of all past and present members. An id is never reused.
     ever: BTreeSet<u64>,
     feed: Feed,
     snapshot: Option<Kept>,
     switches: Switches,
 }
 
-/// The applied state of this server, shared between openraft and everyone who reads.
+/// The applied state of this server, shared between openraft and all readers.
 pub struct Machine {
     inner: Mutex<Inner>,
     /// Held while a snapshot is written, so that an older one never replaces a newer one.
@@ -68,7 +70,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// An empty one, or the one of a snapshot record of the store.
+    /// Restores the machine from the store's snapshot record, or creates an empty one if there is none.
     pub(crate) fn open(record: Option<&[u8]>) -> io::Result<Arc<Self>> {
         let mut inner = Inner {
             state: Arc::new(State::default()),
@@ -94,35 +96,36 @@ impl Machine {
         Ok(Arc::new(Self { inner: Mutex::new(inner), saving: tokio::sync::Mutex::default() }))
     }
 
-    /// Gives `apply` its part of a build that is broken on purpose. Rules that a simulation switches off do not reach it.
+    /// Passes `rules` to `apply` if they inject a bug that affects it. Rules that a simulation merely
+    /// disables are not passed on.
     pub(super) fn take_break(&self, rules: Rules) {
         if rules.is_broken(Break::StaleReplicaPromoted) || rules.is_broken(Break::OldEpochAcknowledgement) {
             self.inner.lock().switches.rules = rules;
         }
     }
 
-    /// The applied state. Cheap; hold it briefly.
+    /// Returns the applied state. This is cheap, but hold the result only briefly.
     pub fn state(&self) -> Arc<State> {
         Arc::clone(&self.inner.lock().state)
     }
 
-    /// The feature level in force.
+    /// Returns the current feature level.
     pub fn level(&self) -> Level {
         self.inner.lock().state.topology().level
     }
 
-    /// Watches the rows from a version on.
+    /// Subscribes to the changes after version `from`.
     pub fn follow(&self, from: Option<Version>) -> Follow {
         let inner = self.inner.lock();
         inner.feed.follow(from, inner.state.topology())
     }
 
-    /// The numbers of all members that there ever were, as far as it is applied here.
+    /// Returns the ids of all past and present members, according to the applied log.
     pub(crate) fn ever(&self) -> BTreeSet<u64> {
         self.inner.lock().ever.clone()
     }
 
-    /// Whether this number is a member's, as far as it is applied here.
+    /// Returns whether `id` is a member, according to the applied log.
     pub(crate) fn is_member(&self, id: u64) -> bool {
         self.inner.lock().membership.membership().get_node(&id).is_some()
     }
@@ -132,7 +135,7 @@ impl Machine {
         inner.snapshot.as_ref().is_none_or(|old| old.meta.last_log_id <= fresh.meta.last_log_id)
     }
 
-    /// The index of the last applied entry.
+    /// Returns the index of the last applied entry.
     pub(crate) fn applied(&self) -> u64 {
         self.inner.lock().applied.map_or(0, |applied| applied.index)
     }
@@ -168,7 +171,8 @@ impl Inner {
                 let applied =
                     Arc::make_mut(&mut self.state).apply_with(self.switches, index, leader, &command);
                 let version = self.state.version();
-                // A version without rows is published too: a grant waits until the node has reached it (rule `grant-waits-for-version`).
+                // A new version is published even without changed rows, because a grant waits until the node
+                // has reached that version (rule `grant-waits-for-version`).
                 if version != before || !applied.rows.is_empty() {
                     self.feed.publish(Change::new(version, applied.rows));
                 }
@@ -181,19 +185,19 @@ impl Inner {
 fn read_image(bytes: &[u8]) -> Result<(Image, State), String> {
     let image: Image = codec::decode(FORMAT, bytes).map_err(|why| why.to_string())?;
     if crc32c::crc32c(&image.state) != image.checksum {
-        return Err("its checksum is wrong".to_owned());
+        return Err("checksum mismatch".to_owned());
     }
     let state = State::decode(&image.state).map_err(|why| why.to_string())?;
     Ok((image, state))
 }
 
-/// What openraft drives. One a server.
+/// The state machine that openraft drives. There is one per server.
 pub struct StateMachine {
     machine: Arc<Machine>,
     journal: Journal,
 }
 
-/// Builds a snapshot of the state as it was when the builder was asked for.
+/// Builds a snapshot of the state as it was when the builder was created.
 pub struct SnapshotBuilder {
     machine: Arc<Machine>,
     journal: Journal,
@@ -209,7 +213,8 @@ impl StateMachine {
     }
 }
 
-/// Encoding and decoding a large state takes milliseconds: off the async workers, where there are other threads.
+/// Runs `work` on a blocking thread if the journal uses threads, and otherwise inline. Encoding or decoding a
+/// large state takes milliseconds.
 async fn aside<T: Send + 'static>(
     journal: &Journal,
     work: impl FnOnce() -> T + Send + 'static,
@@ -239,14 +244,15 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         };
         let image = aside(&self.journal, encode).await.map_err(failed)?;
         let image = image.map_err(|error| snapshot_failed(ErrorVerb::Write, &error))?;
-        // From the log alone, never from a clock, so that a seed replays it.
+        // The id is derived from the log and not from a clock, so that a simulation seed reproduces it.
         let snapshot_id = self.applied.map_or_else(|| "empty".to_owned(), |at| format!("{at}"));
         let meta =
             SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone(), snapshot_id };
         let kept = Kept { meta: meta.clone(), image: Arc::new(image) };
         let image = kept.image.to_vec();
         let _saving = self.machine.saving.lock().await;
-        // While this one was made a newer one may have been installed; the log before that one is gone.
+        // A newer snapshot may have been installed meanwhile. It must not be replaced, because the log before
+        // it is gone.
         if self.machine.snapshot_is_older_than(&kept) {
             save(&self.journal, &kept).await.map_err(failed)?;
             self.machine.inner.lock().snapshot = Some(kept);

@@ -1,4 +1,4 @@
-//! openraft's own storage suite on both stores, and what a restart finds.
+//! Runs openraft's storage test suite on both stores, and tests recovery after a restart.
 
 use super::journal::Until;
 use super::log_store::{Identity, LogStore};

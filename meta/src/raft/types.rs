@@ -1,6 +1,6 @@
-//! The types that openraft is told about, and the runtime that it runs on.
+//! openraft's type configuration and async runtime.
 //!
-//! Decides one thing: chance comes from `Env`, so that a seed replays an election.
+//! The runtime takes its randomness from `Env`, so that a simulation seed reproduces an election.
 
 use crate::state::{Command, Outcome};
 use capstan_proto::env::Random;
@@ -14,7 +14,7 @@ use std::io::Cursor;
 use std::time::Duration;
 
 openraft::declare_raft_types!(
-    /// openraft's type parameters, all in one.
+    /// openraft's type parameters.
     pub TypeConfig:
         D = Command,
         R = Reply,
@@ -39,13 +39,13 @@ pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, MetaNode>;
 /// openraft's applied membership with our types.
 pub(super) type StoredMembership = openraft::StoredMembership<u64, MetaNode>;
 
-/// Drawn when a folder becomes a meta server's. A server that lost its folder has another one, so nobody takes the
-/// empty newcomer for the member whose votes and log it has forgotten.
+/// A random token that identifies a meta server's data directory. A server that lost its directory gets a new
+/// token, so it is not mistaken for the member whose votes and log it no longer has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct StoreToken(pub [u8; 16]);
 
 impl StoreToken {
-    /// A fresh one.
+    /// Generates a random token.
     #[must_use]
     pub fn draw(random: &dyn Random) -> Self {
         let mut token = [0; 16];
@@ -69,9 +69,9 @@ impl fmt::Debug for StoreToken {
 /// A member of the group, as the Raft membership records it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MetaNode {
-    /// Where it is reached, HOST:PORT.
+    /// The member's address, as HOST:PORT.
     pub address: String,
-    /// Which folder it is.
+    /// The token of the member's data directory.
     pub store: StoreToken,
 }
 
@@ -81,23 +81,22 @@ impl fmt::Display for MetaNode {
     }
 }
 
-/// What applying an entry answers its proposer.
+/// The result of applying a log entry, which is returned to its proposer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// An entry of Raft's own.
+    /// The entry was internal to Raft: a blank entry or a membership change.
     Nothing,
-    /// A command.
+    /// The entry was a command.
     Applied {
-        /// What became of it.
         outcome: Outcome,
-        /// It had been done before, under the same request id.
+        /// The command had already been applied under the same request id.
         repeated: bool,
-        /// The same for each command of a batch.
+        /// The `repeated` flag of each command in a batch.
         members_repeated: Vec<bool>,
     },
 }
 
-/// tokio, with random numbers that come from `Env`.
+/// The tokio runtime, with random numbers seeded from `Env`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct MetaRuntime;
 
@@ -105,13 +104,13 @@ thread_local! {
     static CHANCE: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
 }
 
-/// Seeds the numbers that openraft draws on this thread from now on. It draws once, when it starts: its election
-/// timeout. The servers' windows are disjoint, so that the unseeded default does no harm.
+/// Seeds the random numbers that openraft draws on this thread. openraft draws only once, for its election
+/// timeout at startup. The servers' election windows are disjoint, so the default seed is harmless too.
 pub(super) fn seed_chance(seed: u64) {
     CHANCE.with_borrow_mut(|chance| *chance = Some(SmallRng::seed_from_u64(seed)));
 }
 
-/// The numbers that [`seed_chance`] has seeded on this thread.
+/// The thread-local random number generator that [`seed_rng`] seeds.
 #[derive(Debug)]
 pub struct Chance;
 

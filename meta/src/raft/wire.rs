@@ -1,8 +1,10 @@
-//! What meta servers say to each other: one RPC, an envelope with a version, a body by kind.
+//! The wire format between meta servers: a single RPC that carries a versioned envelope, whose body depends
+//! on its kind.
 //!
-//! Bodies of Raft's own messages are bincode behind a version byte and name both ends by id and folder, so that a
-//! message for a server that has lost its folder is never answered by the empty one in its place. What servers of
-//! different versions must understand before they are in one group (status, invitation) is protobuf.
+//! The bodies of Raft messages are a version byte followed by bincode. They name the sender and the receiver
+//! by id and store token, so an empty server never answers a message meant for the member whose data
+//! directory was lost. Status and invitation messages are protobuf, because servers of different releases
+//! must understand them before they are in one group.
 
 use super::types::StoreToken;
 use bytes::Bytes;
@@ -11,12 +13,12 @@ use capstan_proto::rpc::v1;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tonic::Status;
 
-/// The version of the envelope that this program writes. It reads this and the one before; there is none before.
+/// The envelope version that this release writes. It is the only version so far, and the only one accepted.
 pub(crate) const VERSION: u32 = 1;
 /// The version byte of Raft bodies.
 const BODY: u8 = 1;
 
-/// What an envelope carries. The numbers are for ever.
+/// The kind of message in an envelope. The numbers are part of the wire format and must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Kind {
@@ -26,18 +28,18 @@ pub(crate) enum Kind {
     Vote = 2,
     /// openraft's InstallSnapshot, one chunk.
     Snapshot = 3,
-    /// Please campaign: the leader is about to stop.
+    /// Asks the receiver to start an election, because the leader is handing over.
     Campaign = 4,
-    /// Who is there? A [`v1::ServerStatus`] comes back.
+    /// Requests the receiver's [`v1::ServerStatus`].
     Status = 5,
-    /// Take this seat: a [`v1::Invitation`].
+    /// Invites the receiver to join the group. The body is a [`v1::Invitation`].
     Invite = 6,
-    /// Go on as the program that now lies at your path.
+    /// Asks the receiver to restart by executing the binary that is now at its path.
     Renew = 7,
 }
 
 impl Kind {
-    /// The kind of an envelope, if this program knows its version and its number.
+    /// Returns the kind of `envelope`, or an error if its version or kind is unknown.
     pub(crate) fn of(envelope: &v1::Envelope) -> Result<Self, Status> {
         if envelope.version != VERSION {
             let text = format!("envelope version {}, this server speaks {VERSION}", envelope.version);
@@ -56,31 +58,31 @@ impl Kind {
     }
 }
 
-/// One end of a message.
+/// The sender or receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct End {
     pub(crate) id: u64,
     pub(crate) store: StoreToken,
 }
 
-/// Who says it to whom.
+/// The sender and receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ends {
     pub(crate) from: End,
     pub(crate) to: End,
 }
 
-/// An envelope around a body of Raft's own.
+/// Encodes `body` with bincode and wraps it in an envelope.
 pub(crate) fn pack<T: Serialize>(kind: Kind, body: &T) -> Result<v1::Envelope, codec::CodecError> {
     Ok(envelope(kind, codec::encode(BODY, body)?.into()))
 }
 
-/// An envelope around bytes.
+/// Wraps an already encoded body in an envelope.
 pub(crate) fn envelope(kind: Kind, body: Bytes) -> v1::Envelope {
     v1::Envelope { version: VERSION, kind: kind as u32, body }
 }
 
-/// The body of Raft's own that an envelope carries.
+/// Decodes the bincode body of `envelope`.
 pub(crate) fn unpack<T: DeserializeOwned>(envelope: &v1::Envelope) -> Result<T, Status> {
     codec::decode(BODY, &envelope.body)
         .map_err(|why| Status::invalid_argument(format!("Raft message: {why}")))

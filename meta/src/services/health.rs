@@ -1,4 +1,4 @@
-//! The standard gRPC health service. A server is serving while it is in a group that has a leader.
+//! The standard gRPC health service. A server reports `SERVING` while it is in a group that has a leader.
 
 use crate::host::Host;
 use capstan_proto::rpc::v1::{admin_server, watch_server};
@@ -10,9 +10,9 @@ use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_server};
 
-/// The name under which only the leader is serving, for load balancers.
+/// The service name for which only the leader reports `SERVING`. Intended for load balancers.
 const LEADER: &str = "leader";
-/// How often a watched status is looked at.
+/// How often a watched status is checked for changes.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 pub(crate) struct HealthService(pub(crate) Arc<Host>);

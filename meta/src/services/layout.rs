@@ -1,5 +1,5 @@
-//! A node passes on `DFLYCLUSTER CONFIG`. Every node of a cluster does so with the same layout, and only the first is written
-//! into the log.
+//! Handles a `DFLYCLUSTER CONFIG` forwarded by a node. Every node of the cluster forwards the same layout,
+//! and only the first request is written to the log.
 
 use super::admin::reply;
 use super::read_status;
@@ -10,13 +10,13 @@ use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use tonic::Status;
 
-/// Why a layout is not proposed.
+/// Checks whether `layout` may be proposed.
 pub(super) async fn admit(seated: &Seated, layout: &Layout) -> Result<(), Rejection> {
     crate::maintenance::await_level(&seated.raft, Level::SIXTH).await?;
     seated.controller.judge_layout(layout).await
 }
 
-/// The answer, if the cluster has this layout already.
+/// Returns a success reply if the cluster already has the requested layout.
 pub(super) async fn known(seated: &Seated, verb: &v1::Verb) -> Result<Option<v1::ProposeReply>, Status> {
     let Some(v1::verb::Verb::Layout(layout)) = &verb.verb else { return Ok(None) };
     seated.raft.read_index().await.map_err(read_status)?;

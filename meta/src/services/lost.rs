@@ -1,8 +1,9 @@
-//! "This node's machine is gone for good": an operator's word takes the place of the proof that nobody can give any more.
+//! Handles `capstan lost`: an operator declares a node's host permanently gone, in place of a proof of death
+//! that can no longer be obtained.
 //!
-//! It lifts no I4: a node that is heard of is not gone, and a silent one may hold a lease, whose end is waited for. Then its
-//! life counts as dead, so that the planner asks it no more, and the node is drained, so that it leads nothing if it comes
-//! back after all.
+//! This does not waive I4. A node that still sends heartbeats is refused, and an unreachable node's lease
+//! must expire first. The incarnation is then recorded as dead, so that the planner no longer waits for it.
+//! The node is also drained, so that it does not become a primary if it returns after all.
 
 use super::admin::{last_of, reply};
 use super::{read_status, refused};
@@ -14,10 +15,10 @@ use capstan_proto::rpc::v1;
 use std::time::Duration;
 use tonic::Status;
 
-/// Who was heard of within this is there: several heartbeats.
+/// A node counts as alive if its last heartbeat is newer than this. Spans several heartbeat intervals.
 const HEARD: Duration = Duration::from_millis(2500);
 
-/// Proposes it, or says what it waits for.
+/// Declares `node` lost, or returns a rejection that explains why that is not possible yet.
 pub(super) async fn declare(
     seated: &Seated,
     node: NodeId,
@@ -37,7 +38,7 @@ pub(super) async fn declare(
     let life = row.incarnation;
     let drain = Body::Drain { node, what: Draining::Begins };
     if row.dead {
-        // Its disk may still be waited for.
+        // The node is already dead, but a promotion may still be waiting for its disk.
         let leader =
             raft.leads().ok_or_else(|| Status::unavailable("this server is no longer the meta leader"))?;
         let lost = command(other, Some(leader), Body::Dead { node, token: life.token });
@@ -61,7 +62,7 @@ pub(super) async fn declare(
         EndOfLife::Wait { why, .. } => return Ok(no("MUSTWAIT", format!("node {node}: {why}"))),
         EndOfLife::Over { leader, .. } => leader,
     };
-    // One entry: whoever sees the node dead sees it drained.
+    // Use one log entry, so that the node is never seen as dead but not drained.
     let both = vec![
         command(other, None, drain),
         command(request, Some(leader), Body::Dead { node, token: life.token }),

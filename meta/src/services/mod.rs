@@ -1,5 +1,5 @@
-//! The RPC services of a meta server: thin shells that check what arrives, ask [`crate::raft::MetaRaft`] or the
-//! controller, and answer. They decide nothing.
+//! The gRPC services of a meta server. They validate requests, call [`crate::raft::MetaRaft`] or the
+//! controller, and reply. The decisions are made elsewhere.
 
 mod access;
 mod admin;
@@ -25,7 +25,7 @@ use crate::raft::{ProposeError, ReadError};
 use capstan_proto::rpc::redirect;
 use tonic::Status;
 
-/// What an asker is told when a proposal has no outcome.
+/// Converts a proposal error to a gRPC status.
 fn refused(error: &ProposeError) -> Status {
     match error {
         ProposeError::NotLeader { leader } => redirect::not_leader(leader.as_deref()),
@@ -36,7 +36,7 @@ fn refused(error: &ProposeError) -> Status {
     }
 }
 
-/// What an asker is told when a read is not confirmed.
+/// Converts a read error to a gRPC status.
 fn read_status(error: ReadError) -> Status {
     match error {
         ReadError::NotLeader { leader } => redirect::not_leader(leader.as_deref()),

@@ -1,8 +1,9 @@
-//! The Nodes service: lives of data nodes register here; their heartbeats go to the lease table.
+//! The Nodes service: registers incarnations of data nodes, and passes their heartbeats to the lease table.
 //!
-//! It decides one thing: what a registration must wait for (rule `death-needs-proof`). A first life, a life that knows its predecessor dead,
-//! and one that holds the predecessor's folder go straight to the state machine, which judges again; any other waits
-//! until the lease table says that the old life holds no lease any more.
+//! It decides whether a registration must wait (rule `death-needs-proof`). A registration goes straight to
+//! the state machine, which validates it again, if it is the node's first, if the predecessor is known to be
+//! dead, or if it holds the lock on the predecessor's data directory. Any other registration waits until the
+//! lease table shows that the old incarnation's lease has expired.
 
 use super::{read_status, refused};
 use crate::controller::EndOfLife;
@@ -20,12 +21,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
-/// After a refusal that time can lift, ask again after this long.
+/// How long a node should wait before retrying after a temporary rejection.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 pub(crate) struct NodesService(pub(crate) Arc<Host>);
 
-/// A registration as it was asked for, checked.
+/// A parsed and validated registration request.
 struct Asked {
     register: Register,
     reads: Level,
@@ -57,8 +58,9 @@ fn read(request: v1::RegisterRequest) -> Result<Asked, Status> {
     Ok(Asked { register, reads, group, adopted: request.adopted })
 }
 
-/// The present life of a node, if the new one must wait for the end of its lease. One that does not know the present life is
-/// refused in any case: nobody is stopped for it.
+/// Returns the node's current row if the registration must wait for that incarnation's lease to expire. A
+/// registration that does not follow the current incarnation is rejected anyway, so it must not stop that
+/// incarnation's lease.
 fn to_wait_for<'a>(
     register: &Register,
     present: Option<&'a NodeRow>,
@@ -84,7 +86,8 @@ impl NodesService {
         let raft = &seated.raft;
         raft.read_index().await.map_err(read_status)?;
         let state = raft.state();
-        // Who may yet be adopted is told to wait: one that has ended cannot be.
+        // A node that may still be adopted gets a retryable error, because a rejected node exits and could
+        // then not be adopted.
         if state.is_fresh() || adopted || state.topology().nodes.contains_key(&register.node) {
             let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted });
             group_fencing::answers(&state, obeys.as_ref(), self.0.env.rules).map_err(Status::unavailable)?;
@@ -130,7 +133,7 @@ impl NodesService {
 }
 
 impl NodesService {
-    /// rule `death-needs-proof`: the word of a supervisor that saw its child end.
+    /// Records a supervisor's report that its worker has exited (rule `death-needs-proof`).
     async fn dead_here(
         &self,
         seated: &Seated,
@@ -155,7 +158,7 @@ impl NodesService {
         let version = Some((&raft.state().version()).into());
         match outcome {
             Outcome::Done { .. } => Ok(v1::DeadReply { known: true, why: String::new(), version }),
-            // Unknown, or another life is registered: that token's life is not the present one, so nothing is to end.
+            // The node is unknown or has a different incarnation, so there is nothing to mark as dead.
             Outcome::Rejected(why) => Ok(v1::DeadReply { known: false, why: why.to_string(), version }),
         }
     }
@@ -228,7 +231,7 @@ mod tests {
         let present = NodeRow {
             id: node,
             incarnation: life(2),
-            // Somewhere else, so that only the end of its lease could show that it has ended.
+            // On another host, so that only the expiry of its lease can prove that it has stopped.
             place: ProcessPlace { machine: "far away".to_owned(), ..ProcessPlace::default() },
             addresses: addresses.clone(),
             shard: None,

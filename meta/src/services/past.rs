@@ -1,4 +1,4 @@
-//! The cluster as it was: which version a question means, and the answer to it. Pure.
+//! Answers queries for a past cluster state, selected by version, log index or time. Pure.
 
 use super::admin::event;
 use crate::state::{NotKept, State};

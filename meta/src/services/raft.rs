@@ -1,7 +1,8 @@
-//! The Raft service: what the other meta servers say to this one.
+//! The Raft service, which receives messages from the other meta servers.
 //!
-//! Every message names the folder that it is for; one for another folder is refused before openraft sees it. A vote
-//! for a server that was removed is refused, and that server learns that it was removed.
+//! Every Raft message names the data directory that it is meant for, and a message for another directory is
+//! refused before openraft sees it. A vote request from a removed server is refused with an error that
+//! informs it of its removal.
 
 use crate::host::Host;
 use crate::raft::wire::{self, Ends, Kind};
@@ -12,7 +13,7 @@ use prost::Message;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// A snapshot larger than this is refused: a cluster state of all limits is far smaller.
+/// The maximum size of a snapshot. A cluster state at all its limits is far smaller.
 const SNAPSHOT_MAX: u64 = 256 << 20;
 
 pub(crate) struct RaftService(pub(crate) Arc<Host>);
@@ -67,7 +68,8 @@ impl RaftService {
         let (ends, rpc): (Ends, VoteRequest<u64>) = wire::unpack(envelope)?;
         self.0.is_for_me(ends.to).await?;
         let raft = &self.0.seated()?.raft;
-        // Only one that is known to have been removed: a newer member may not be known here yet, and may be needed.
+        // Refuse only a server that is known to be removed or replaced. A new member may not be known here
+        // yet, and may be needed as the leader.
         let known = raft.members().into_iter().find(|row| row.id.0 == ends.from.id);
         let stranger = known.is_some_and(|row| row.node.store != ends.from.store);
         if stranger || raft.was_removed(ends.from.id) {
@@ -85,7 +87,7 @@ impl RaftService {
         packed(Kind::Snapshot, &self.0.seated()?.raft.raft().install_snapshot(rpc).await)
     }
 
-    /// Checks that the leader says this, and to this server.
+    /// Checks that the message comes from the leader and is addressed to this server.
     async fn by_leader(&self, envelope: &v1::Envelope) -> Result<&MetaRaft, Status> {
         let ends: Ends = wire::unpack(envelope)?;
         self.0.is_for_me(ends.to).await?;

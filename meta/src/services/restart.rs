@@ -1,4 +1,5 @@
-//! What a rolling restart asks of the leader: the floor, and that a process goes on as the program now at its path.
+//! The leader's part of a rolling restart: allows one run at a time, and makes a process restart with the
+//! binary that is now at its path.
 
 use crate::controller::Run;
 use crate::host::{Host, Seated};
@@ -8,8 +9,9 @@ use capstan_proto::rpc::v1::{self, renew_request::Process};
 use capstan_proto::topology::{NodeRow, Topology};
 use tonic::Status;
 
-/// Why an operator may not restart this life now: without a WAL, the last copy of a shard would end with it. The CLI fails a
-/// primary over before it asks, but any gRPC client can ask.
+/// Returns why an operator may not restart this incarnation now, or `None` if it is safe. Without a WAL, the
+/// restart could destroy the last copy of a shard. The CLI fails a primary over first, but other gRPC clients
+/// may not.
 fn why_needed(topology: &Topology, life: &[u8]) -> Option<String> {
     let node = topology.nodes.values().find(|node| node.incarnation.token.0[..] == *life)?;
     let shard = topology.shards.get(&node.shard?).filter(|shard| !topology.runs_of(shard.id).is_empty())?;
@@ -34,7 +36,7 @@ pub(super) async fn renew(
         return Ok(v1::RenewReply { not_now });
     }
     let run = Run { number: request.run, author: request.author };
-    // The verb of an earlier release has no number, and does not ask beforehand.
+    // The CLI of an earlier release sends no run number, and does not reserve the run beforehand.
     if (request.process.is_none() || run.number == 0)
         && let Err(other) = controller.restarts(|restarts, now| restarts.ask(&run, now))?
     {
@@ -51,7 +53,7 @@ pub(super) async fn renew(
                 SpawnToken::from_slice(&life).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
             tracing::info!(author = run.author, "restarting a data node");
             if !controller.renew(life) {
-                // Asked again it might be told long after anybody has looked.
+                // Fail now. A deferred request could reach the node long after the caller's checks.
                 return Ok(v1::RenewReply {
                     not_now: "the node is not connected to the meta leader".to_owned(),
                 });

@@ -1,7 +1,7 @@
-//! A change that a client of a node has asked for, and that takes two commits: it is answered when the second has come.
+//! Waits for a client-requested change that takes two commits, so that the reply is sent after the second.
 //!
-//! The first one begins a migration of slots that somebody serves; their owner lets them go, and the planner ends it. Whoever
-//! asked is told how. It decides nothing.
+//! The first commit begins a migration of slots that are being served. Their owner stops serving them, and
+//! the planner ends the migration. The caller then gets the migration's outcome.
 
 use crate::host::Seated;
 use crate::state::{Ask, Done, Outcome, Rejection};
@@ -10,15 +10,16 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tonic::Status;
 
-/// The planner undoes earlier what does not get on.
+/// How long to wait for the migration to end. The planner normally aborts a stalled migration sooner.
 const LIMIT: Duration = Duration::from_secs(8);
 
-/// The outcome of what was asked of a node: if it has begun a migration, that of the migration.
+/// Returns the final outcome of `ask`. If it began a migration, waits for that migration and returns its
+/// outcome.
 pub(super) async fn settled(seated: &Seated, ask: &Ask, outcome: Outcome) -> Result<Outcome, Status> {
     let Outcome::Done { done: Done::MigrationBegun { migration }, .. } = outcome else { return Ok(outcome) };
     let late = |_| Status::unknown(format!("migration {migration} is still under way: ask for its outcome"));
     tokio::time::timeout(LIMIT, over(seated, migration)).await.map_err(late)?;
-    // A leader that has just decided so knows why; to any other the owners of the slots say how it ended.
+    // A leader that aborted the migration itself knows why. Otherwise the slots' owners show how it ended.
     let state = seated.raft.state();
     Ok(match seated.controller.why_undone(migration) {
         Some(why) => Outcome::Rejected(why),

@@ -1,4 +1,5 @@
-//! What the Admin service does before it proposes a change of the ACL users, and how long it waits afterwards.
+//! The Admin service's steps before and after proposing a change to the ACL users: announcing it, and waiting
+//! for nodes to apply it.
 
 use super::admin::Judged;
 use super::refused;
@@ -29,12 +30,12 @@ pub(super) async fn prepare(
     }
 }
 
-/// Whom a committed change must reach before it is answered.
+/// The nodes that must apply a committed change before the reply is sent.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Spread {
     Nobody,
     LiveMembers,
-    /// Every node, unless it refuses commands.
+    /// Every node, except those that are refusing commands.
     AllNodes,
 }
 

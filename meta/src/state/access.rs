@@ -1,6 +1,7 @@
-//! Admin credentials in the cluster state: named tokens and certificate names, each with a role (decision 0056).
+//! Admin credentials in the cluster state: named tokens and certificate names, each with a role.
 //!
-//! They are no rows of the topology, so no watcher, data node, backup or answer about the past can contain a token's hash.
+//! Credentials are not rows of the topology, so a token's hash never reaches a watcher, a data node, a backup
+//! or a query for a past state.
 
 use super::State;
 use super::change::{Change, EventText};
@@ -14,26 +15,26 @@ use capstan_proto::rpc::v1;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most tokens and certificate names of a cluster.
+/// The maximum total number of tokens and certificate names in a cluster.
 pub(super) const CREDENTIALS_MAX: usize = 1000;
 
-/// All credentials of a cluster. Copies share their content.
+/// All credentials of a cluster. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Credentials(Arc<BTreeMap<Identity, Credential>>);
 
 impl Credentials {
-    /// Tokens first, each kind by name.
+    /// Iterates over the tokens and then the certificate names, each sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = &Credential> {
         self.0.values()
     }
 
-    /// The one of this name.
     #[must_use]
     pub fn get(&self, identity: &Identity) -> Option<&Credential> {
         self.0.get(identity)
     }
 
-    /// The token with this hash. The time of a comparison tells only of hashes, from which no token follows.
+    /// Returns the token with this hash. The comparison need not take constant time: its timing leaks only a
+    /// hash, which does not reveal the token.
     #[must_use]
     pub fn with_hash(&self, hash: TokenHash) -> Option<&Credential> {
         self.iter().find(|credential| credential.hash == Some(hash))
@@ -50,7 +51,7 @@ impl Credentials {
 }
 
 impl State {
-    /// Who may use the admin service without the cluster secret.
+    /// Returns the credentials that may use the Admin service without the cluster secret.
     #[must_use]
     pub const fn credentials(&self) -> &Credentials {
         &self.credentials

@@ -1,7 +1,8 @@
-//! The order of the steps: known request, leader id (rule `decision-names-leader`), judgement, then the change as a whole.
+//! Applies a command in four steps: look up its request id, check its leader id (rule
+//! `decision-names-leader`), validate it, and commit the whole change.
 //!
-//! Judging takes `&State` and returns a [`Change`], a value; [`State::commit`] is the only place that writes. So a
-//! command that is refused half-way has changed nothing, by construction.
+//! Validation takes `&State` and returns a [`Change`] value, which only [`State::commit`] writes. So a
+//! command that is rejected halfway cannot have changed anything.
 
 use super::change::{Change, EventText, within};
 use super::command::{Body, Command};
@@ -23,12 +24,12 @@ use capstan_proto::topology::Row;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
-/// The most commands in one batch.
+/// The maximum number of commands in one batch.
 pub const BATCH_MAX: usize = 1024;
-/// The longest author that is kept.
+/// The maximum length of an author's name, in bytes.
 const AUTHOR_MAX: usize = 256;
 
-/// Where in the log a command stands.
+/// The log entry that carries a command.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     index: u64,
@@ -37,7 +38,7 @@ struct Entry {
 }
 
 impl State {
-    /// [`State::apply`] with rules switched off or bugs planted: for tests and models.
+    /// Like [`State::apply`], but with rules disabled or bugs injected. For tests and models.
     pub fn apply_with(
         &mut self,
         switches: Switches,
@@ -150,12 +151,12 @@ impl State {
             Body::Access(change) => access::judge(self, change, command),
             Body::Libraries(change) => libraries::judge(self, change),
             Body::Users(change) => users::judge(self, change),
-            // A message holds neither.
+            // A decoded message never contains a batch or another message.
             Body::Batch(_) | Body::Message(_) => Err(Rejection::BadBatch { most: BATCH_MAX as u32 }),
         }
     }
 
-    /// The one place that writes.
+    /// Writes a validated change. This is the only place that modifies the topology.
     fn commit(&mut self, entry: Entry, command: &Command, change: Change) -> (Outcome, Vec<Row>) {
         let generation = change.generation.unwrap_or(self.topology.version.generation);
         let version = Version { generation, index: entry.index };
@@ -209,7 +210,8 @@ fn judge_envelope(entry: Entry, command: &Command, members: &[Command]) -> Resul
     }
 }
 
-/// rule `decision-names-leader`: a decision taken under one leader id does not count in an entry of another.
+/// Rejects a decision that was made under one leader id but appears in a log entry of another (rule
+/// `decision-names-leader`).
 fn judge_leader(entry: Entry, command: &Command) -> Result<(), Rejection> {
     match command.leader {
         Some(decided)
@@ -222,8 +224,8 @@ fn judge_leader(entry: Entry, command: &Command) -> Result<(), Rejection> {
 }
 
 fn digest_of(body: &Body) -> Digest {
-    // A body is plain data without maps or floats: encoding it cannot fail. If it did, equal bodies would still be
-    // equal, and others too, which errs on the side of answering again instead of doing again.
+    // Encoding cannot fail, because a body is plain data without maps or floats. If it did, different bodies
+    // would get the same digest, which errs on the side of repeating a reply rather than a change.
     let bytes = codec::encode(0, body).unwrap_or_default();
     let mut digest = [0; 16];
     digest.copy_from_slice(&Sha256::digest(&bytes)[..16]);
@@ -242,7 +244,7 @@ fn event(version: Version, time: UnixMs, who: &str, told: EventText) -> Event {
     }
 }
 
-/// The rows of a batch without those that a later one of the same key replaces. Runs of slots stay, in their order.
+/// Keeps only the last row for each key in a batch. Slot runs have no key, so all are kept, in order.
 fn last_of_each(rows: Vec<Row>) -> Vec<Row> {
     let mut seen = BTreeSet::new();
     let mut kept: Vec<Row> =

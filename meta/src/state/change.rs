@@ -1,6 +1,5 @@
-//! What a command would do, decided but not done: the value that every judge returns and `apply.rs` alone carries out.
-//!
-//! It decides nothing but how long a text may be.
+//! `Change`: the effect of a validated command, as a value. Every validator returns one, and only `apply.rs`
+//! commits it.
 
 use super::access::Credentials;
 use super::command::Noted;
@@ -12,29 +11,29 @@ use capstan_proto::ids::ShardId;
 use capstan_proto::topology::Row;
 use serde::{Deserialize, Serialize};
 
-/// What a command would do.
+/// The effect of a validated command that has not been committed yet.
 #[derive(Debug)]
 pub(super) struct Change {
-    /// What its sender will be told.
+    /// The result for the command's sender.
     pub(super) done: Done,
-    /// The rows that it changes, in order.
+    /// The changed rows, in order.
     pub(super) rows: Vec<Row>,
-    /// What the history will say; none if there is nothing to say.
+    /// The event to add to the history, if any.
     pub(super) told: Option<EventText>,
-    /// A TTL that stays in force beside the new one (rule `delay-shorter-lease`).
+    /// A previous lease duration that stays in force alongside the new one (rule `delay-shorter-lease`).
     pub(super) lowered: Option<LoweredTtl>,
-    /// How many shards are founded: the count goes on.
+    /// The number of shards that the command creates.
     pub(super) founds: u32,
-    /// News of a shard that are in the history from now on.
+    /// A note about a shard, to remember as recorded in the history.
     pub(super) noted: Option<(ShardId, Noted)>,
-    /// The generation that begins with it (rule `one-meta-group`).
+    /// The new generation, if the command begins one (rule `one-meta-group`).
     pub(super) generation: Option<u64>,
-    /// The admin credentials from now on.
+    /// The new set of admin credentials, if it changes.
     pub(super) credentials: Option<Credentials>,
 }
 
-/// The part of an event that the command's own kind knows. For people: two releases may word it differently, so no
-/// judgement reads it, but for the notes of `notes.rs` below the second level.
+/// The command-specific part of a history event. It is meant for people and two releases may word it
+/// differently, so validation never reads it, except in `notes.rs`.
 #[derive(Debug)]
 pub(super) struct EventText {
     pub(super) what: String,
@@ -43,25 +42,26 @@ pub(super) struct EventText {
     pub(super) subject: Subject,
 }
 
-/// A TTL that was lowered: leases of the old length may run until one old length later (rule `delay-shorter-lease`).
+/// A lease duration that was lowered. Leases of the old duration may run for one more old duration (rule
+/// `delay-shorter-lease`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoweredTtl {
-    /// The old TTL, milliseconds.
+    /// The old lease duration.
     pub ttl_ms: u64,
-    /// Until when it may be in force, by the proposers' wall clocks. A leader that counts on its own clock from when
-    /// it saw the change needs this only for changes from before its time.
+    /// The time until which old leases may run, by the proposers' wall clocks. A leader that saw the change
+    /// counts on its own clock, so it needs this only for changes from before its term.
     pub until: UnixMs,
 }
 
 impl EventText {
-    /// Something that explains itself.
+    /// Creates an event without a reason or evidence.
     pub(super) fn plain(what: String, subject: Subject) -> Self {
         Self { what, why: String::new(), evidence: String::new(), subject }
     }
 }
 
 impl Change {
-    /// What was asked for is so already.
+    /// Creates a change that modifies nothing, for a request that is already satisfied.
     pub(super) fn nothing(done: Done) -> Self {
         Self {
             done,
@@ -75,13 +75,13 @@ impl Change {
         }
     }
 
-    /// Changed rows and an event.
+    /// Creates a change with modified rows and a history event.
     pub(super) fn told(done: Done, rows: Vec<Row>, told: EventText) -> Self {
         Self { rows, told: Some(told), ..Self::nothing(done) }
     }
 }
 
-/// A text of at most this many bytes.
+/// Checks that `text` is at most `most` bytes long.
 pub(super) fn within(field: &str, text: &str, most: usize) -> Result<(), Rejection> {
     match text.len() <= most {
         true => Ok(()),

@@ -1,17 +1,17 @@
-//! What a refusal is called by scripts, and what Redis says in the same case: one row a reason.
+//! Maps each rejection to its error code, and to Redis' error text where Redis has the same case.
 //!
-//! The codes are for ever. It decides nothing.
+//! Scripts rely on the codes, so they must never change.
 
 use super::rejection::Rejection;
 
 impl Rejection {
-    /// A stable name of the reason, for scripts.
+    /// Returns the stable error code, for scripts.
     #[must_use]
     pub fn code(&self) -> &str {
         self.row().0
     }
 
-    /// What Redis says in this case, word for word, if it has a case like it (without `ERR `).
+    /// Returns Redis' exact error text (without `ERR `), if Redis has an equivalent error.
     #[must_use]
     pub fn redis_text(&self) -> Option<String> {
         self.row().1

@@ -1,10 +1,12 @@
-//! What can be asked of the cluster state: one enum, each variant with the epochs, incarnations or attempts that it
-//! was decided on.
+//! The commands that change the cluster state. Each variant carries the epochs, incarnations or attempts on
+//! which it was decided.
 //!
-//! Plain values, no behaviour. Time and random ids travel in here, because `apply` has neither clock nor chance (I1).
-//! A command that learnt something from leases or reports names the leader that decided it (rule `decision-names-leader`). What serde makes of
-//! these types is the form of the first release, and frozen: a new field or kind is `#[serde(skip)]` and travels in a
-//! message (`message.rs`), once the level allows it (`levels.rs`).
+//! Times and random ids are carried in commands, because `apply` has no clock or randomness (I1). A command
+//! that is based on leases or heartbeats names the leader that decided it (rule `decision-names-leader`).
+//!
+//! The serde encoding of these types is the format of the first release, and is frozen. A new field or
+//! variant must be `#[serde(skip)]` and be written as a protobuf message (`message.rs`), once the feature
+//! level allows it (`levels.rs`).
 
 use super::asked::Ask;
 use super::layout::LayoutChange;
@@ -27,383 +29,366 @@ use serde::{Deserialize, Serialize};
 /// One request to change the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// Sent again, it is answered again and not done again. A new try after a *final* answer takes a new id.
+    /// Makes the command idempotent: a repeated id gets the same answer and is not applied again. A new try
+    /// after a *final* answer needs a new id.
     pub request: RequestId,
-    /// Who asks, as the history shows it: a user, a node, `planner`.
+    /// The author shown in the history: a user, a node, or `planner`.
     pub author: String,
     /// The proposer's wall clock.
     pub at: UnixMs,
-    /// Set when the decision was taken from leases or reports: the leader id under which it was taken (rule `decision-names-leader`).
+    /// The id of the leader that made the decision, if it was based on leases or heartbeats (rule
+    /// `decision-names-leader`).
     pub leader: Option<LeaderId>,
-    /// What is asked.
     pub body: Body,
 }
 
-/// What can be asked.
+/// The operation that a command requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// The first command of a group: gives it its identity.
+    /// The first command of a meta group, which gives the group its identity.
     Found {
-        /// Drawn at random by the founder.
+        /// Generated randomly by the proposer.
         group: GroupId,
     },
-    /// A life of a node's process announces itself (rule `death-needs-proof`).
+    /// Registers a new incarnation of a node (rule `death-needs-proof`).
     Register(Register),
-    /// A supervisor saw the process with this spawn token end (rule `death-needs-proof`).
+    /// Records that the incarnation with this spawn token has exited, or was declared lost (rule
+    /// `death-needs-proof`).
     Dead {
-        /// The node.
         node: NodeId,
-        /// The life that ended; any other life of the node is left alone.
+        /// Identifies the incarnation. No other incarnation of the node is affected.
         token: SpawnToken,
     },
-    /// A node says something new about its present life.
+    /// Updates the record of a node's current incarnation.
     Update {
-        /// The node.
         node: NodeId,
-        /// The life that says it.
+        /// The incarnation that the update applies to.
         incarnation: Incarnation,
-        /// What it says.
         what: NodeUpdate,
     },
-    /// Takes a node without a shard into the cluster.
+    /// Adds a node that has no shard to the cluster.
     Join {
         /// A registered node.
         node: NodeId,
-        /// As what.
         role: JoinRole,
     },
-    /// Gives slots without an owner to a shard: all of them or none.
+    /// Assigns unowned slots to a shard, all or none.
     AddSlots {
-        /// The shard.
         shard: ShardId,
-        /// The slots, each named once.
+        /// The slots, each listed once.
         ranges: Vec<SlotRange>,
     },
-    /// Makes a node that is no primary a replica of a shard.
+    /// Makes a node a replica of a shard. A primary is accepted only if its old shard is no longer needed.
     Replicate {
-        /// The node.
         node: NodeId,
-        /// Its new shard.
+        /// The node's new shard.
         shard: ShardId,
     },
-    /// Makes a member of a shard its primary under a new shard epoch: the only thing that changes a primary (I3).
+    /// Makes a member of a shard its primary, under a new shard epoch. This is the only command that changes
+    /// a primary (I3).
     Promote(Promote),
-    /// Numbers a planned failover whose primary is about to hold its clients (rule `commit-ends-attempt`).
+    /// Begins a numbered attempt of a planned failover, for which the primary will pause its clients (rule
+    /// `commit-ends-attempt`).
     BeginPlanned {
-        /// The shard.
         shard: ShardId,
-        /// The replica that is to be primary.
+        /// The replica to promote.
         candidate: NodeId,
-        /// The shard epoch that the decision saw.
+        /// The shard epoch on which the decision was based.
         expected_epoch: ShardEpoch,
-        /// The last attempt that the decision saw: the new one is the next.
+        /// The shard's last attempt when the decision was made. The new attempt gets the next number.
         last_attempt: AttemptId,
-        /// Why, for the history.
+        /// The reason, for the history.
         why: String,
     },
-    /// Ends an attempt: a `Promote` that names it is rejected from now on (rule `commit-ends-attempt`).
+    /// Aborts an attempt. Any later `Promote` that names it is rejected (rule `commit-ends-attempt`).
     EndAttempt {
-        /// The shard.
         shard: ShardId,
-        /// The attempt.
         attempt: AttemptId,
-        /// Why, for the history.
+        /// The reason, for the history.
         why: String,
     },
-    /// Sets a setting of the cluster.
+    /// Changes a cluster-wide setting.
     SetSetting {
-        /// Its name, as in CONFIG.
+        /// The setting's name, as in CONFIG.
         name: String,
-        /// Its new value; empty means its default.
+        /// The new value. An empty string resets the setting to its default.
         value: String,
     },
-    /// Many in one log entry, each judged on its own, under its own request id. No batch in a batch.
+    /// Several commands in one log entry. Each is validated separately, under its own request id. Batches
+    /// cannot be nested.
     Batch(Vec<Command>),
-    /// [`Body::BeginPlanned`] by force: whatever the candidate lacks is given up, by an operator's consent. The end of
-    /// the primary's serving is waited for all the same (I4).
+    /// Like [`Body::BeginPlanned`], but an operator consents to losing the writes that the candidate lacks.
+    /// The promotion still waits until the primary has stopped serving (I4).
     BeginForced {
-        /// The shard.
         shard: ShardId,
-        /// The replica that is to be primary, whole or not.
+        /// The replica to promote, which need not be in sync.
         candidate: NodeId,
-        /// The shard epoch that the decision saw.
+        /// The shard epoch on which the decision was based.
         expected_epoch: ShardEpoch,
-        /// The last attempt that the decision saw: the new one is the next.
+        /// The shard's last attempt when the decision was made. The new attempt gets the next number.
         last_attempt: AttemptId,
         /// The operator who consents to the loss.
         who: String,
-        /// Why, for the history.
+        /// The reason, for the history.
         why: String,
     },
-    /// Drains a node, or ends that: it leads nothing, and is promoted only where no other copy is left.
+    /// Begins or ends the drain of a node. A drained node hands over its shard, and is promoted only if it
+    /// has data that no other copy has.
     Drain {
-        /// The node.
         node: NodeId,
-        /// Which of the two.
         what: Draining,
     },
-    /// A node told its leader of something that has happened: for the history only.
+    /// Records in the history an event that a node has reported. Changes no rows.
     Note {
-        /// The shard.
         shard: ShardId,
-        /// Who tells it.
+        /// The node that reported the event.
         node: NodeId,
-        /// What.
         what: Noted,
-        /// What the leader adds.
+        /// Details added by the leader.
         evidence: String,
     },
-    /// A command in the form that takes new fields. The kinds below have no other form in the log; so will any new one.
+    /// A command encoded as protobuf, which allows new fields. The variants below, and all future ones,
+    /// appear in the log only in this form.
     Message(Message),
-    /// Everybody who takes part reads this feature level: it may be used from now on.
+    /// Raises the feature level, after every server has reported that it can read the new level.
     #[serde(skip)]
     Raise {
-        /// The level.
         level: Level,
-        /// Who was asked, for the history.
+        /// The servers that were checked, for the history.
         evidence: String,
     },
-    /// Forgets a node without a shard that has ended, or was silent for long, to make room for others.
+    /// Removes a node that has no shard and has exited or long been unreachable, to make room for other
+    /// nodes.
     #[serde(skip)]
     Evict {
-        /// The node.
         node: NodeId,
-        /// The life that was silent: a later one stays.
+        /// The incarnation to evict. The command is rejected if the node has restarted since.
         incarnation: Incarnation,
-        /// What is known of it, for the history.
+        /// The evidence, for the history.
         why: String,
     },
-    /// [`Body::Dead`] from a supervisor, with how the process ended.
+    /// Like [`Body::Dead`], but from a supervisor that also reports the exit status.
     #[serde(skip)]
     Exited {
-        /// The node.
         node: NodeId,
-        /// The incarnation that ended.
+        /// Identifies the incarnation that exited.
         token: SpawnToken,
         /// Its exit code or signal, for the history.
         exit: Exit,
     },
-    /// A cluster-wide setting from a node's configuration becomes the cluster's value, unless it has been set before.
+    /// Adopts a cluster-wide setting from a node's configuration, unless the cluster has set it before.
     #[serde(skip)]
     InitSetting {
-        /// The node whose configuration has it.
+        /// The node whose configuration contains the setting.
         node: NodeId,
-        /// Its name, as in CONFIG.
+        /// The setting's name, as in CONFIG.
         name: String,
-        /// Its value; empty records an earlier reset to the default.
+        /// The value. An empty string records an earlier reset to the default.
         value: String,
     },
-    /// A replica goes to a primary that has none. Always names its leader (rule `decision-names-leader`).
+    /// Moves a replica to a primary that has no reachable one. Must name its leader (rule
+    /// `decision-names-leader`).
     #[serde(skip)]
     MoveReplica(ReplicaMove),
-    /// A client asked a node for a change, in the way that Redis knows.
+    /// A CLUSTER subcommand that a client sent to a node.
     #[serde(skip)]
     Asked {
-        /// The node.
+        /// The node that received the command.
         node: NodeId,
-        /// For what.
         ask: Ask,
     },
-    /// Slots are about to leave a shard: nothing has changed yet.
+    /// Begins a migration. The slots do not change owner yet.
     #[serde(skip)]
     BeginMigration {
-        /// Which, and where to.
         request: Request,
-        /// Why, for the history.
+        /// The reason, for the history.
         why: String,
     },
-    /// They have left, or they stay (rule `commit-ends-attempt`).
+    /// Completes or aborts a migration (rule `commit-ends-attempt`).
     #[serde(skip)]
     EndMigration {
-        /// Which.
         migration: MigrationId,
-        /// How it ended.
         end: End,
     },
-    /// A layout is declared, or the leader reports on the way there.
+    /// Declares a layout, or records the leader's progress towards it.
     #[serde(skip)]
     Layout(LayoutChange),
-    /// A fresh group goes on from the last state of a lost one (rule `one-meta-group`).
+    /// Initializes a new meta group from the last state of a lost one (rule `one-meta-group`).
     #[serde(skip)]
     Restore(Box<Restore>),
-    /// A token or a certificate name gets a role, or loses it.
+    /// Grants a role to a token or certificate name, or revokes it.
     #[serde(skip)]
     Access(capstan_proto::access::AccessChange),
-    /// Libraries of functions are loaded or deleted.
+    /// Loads or deletes function libraries.
     #[serde(skip)]
     Libraries(LibraryChange),
-    /// ACL users are set or deleted.
+    /// Sets or deletes ACL users.
     #[serde(skip)]
     Users(capstan_proto::users::UserChange),
 }
 
-/// Whether a node is drained from now on.
+/// Whether a drain begins or ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Draining {
-    /// It is.
     Begins,
-    /// It is not any more.
     Ends,
 }
 
-/// What happened on a node.
+/// An event on a node that is recorded in the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Noted {
-    /// The first command of an epoch was executed.
+    /// The node executed its first command in an epoch.
     FirstServed {
-        /// The epoch.
         epoch: ShardEpoch,
     },
-    /// A planned failover has held clients, and released them.
+    /// The node paused its clients for an attempt, and has resumed them.
     Held {
-        /// The attempt.
         attempt: AttemptId,
-        /// From the first command that was held to the release, microseconds.
+        /// The time from the first paused command until clients were resumed, in microseconds.
         hold_us: u64,
     },
 }
 
-/// A life of a node announces itself: compare-and-set on the last incarnation, idempotent by token (rule `death-needs-proof`).
+/// Registers a new incarnation of a node. It is a compare-and-set on the last incarnation, and idempotent by
+/// token (rule `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Register {
-    /// The node.
     pub node: NodeId,
-    /// Names this life.
+    /// Identifies the new incarnation.
     pub token: SpawnToken,
-    /// The last life of this node that *the new life itself* knows of, none if it is the first. The node says it in
-    /// its request; a service that filled it in from the present state would let a delayed request of an earlier life
-    /// end the present one.
+    /// The last incarnation that *the new incarnation itself* knows of, or `None` if it is the first. It must
+    /// come from the node's request. If the service filled it in from the current state, a delayed request of
+    /// an earlier incarnation could replace the current one.
     pub last: Option<Incarnation>,
-    /// Where the new life runs; its process holds the lock of that folder.
+    /// The host and data directory of the new incarnation, which holds that directory's lock.
     pub place: ProcessPlace,
-    /// How it can be reached.
     pub addresses: Addresses,
     /// `capstan_version` of the process.
     pub software: String,
-    /// The leader's statement that the lease of the life `last` is over and that none is granted to it any more.
-    /// Counts only in a command that names its leader (rule `decision-names-leader`).
+    /// The leader's statement that the lease of incarnation `last` has expired and will not be renewed. Valid
+    /// only in a command that names its leader (rule `decision-names-leader`).
     pub lease_over: Option<LeaseOver>,
 }
 
-/// A leader's statement that a life of a node holds no lease any more, and will get none (rule `stop-granting-first`).
+/// A leader's statement that an incarnation holds no lease and will not be granted one (rule
+/// `stop-granting-first`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseOver {
-    /// The life it speaks of.
     pub incarnation: Incarnation,
-    /// What it rests on, for the history.
+    /// The evidence, for the history.
     pub evidence: String,
 }
 
-/// What a life of a node can say of itself.
+/// A change to the record of a node's current incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeUpdate {
-    /// It is reached under these addresses now.
+    /// The node's addresses have changed.
     Addresses(Addresses),
-    /// It holds a complete copy of this shard, taken from the primary of this epoch (rule `validate-promotion`).
+    /// The node has a complete copy of its shard (rule `validate-promotion`).
     Whole {
-        /// The shard.
         shard: ShardId,
-        /// The epoch of the primary that it was copied from.
+        /// The epoch of the primary from which the copy was taken.
         epoch: ShardEpoch,
     },
-    /// It keeps its shard on disk, or does not (rule `wait-for-holders`).
+    /// Records whether the node keeps a WAL of its shard (rule `wait-for-holders`).
     #[serde(skip)]
     KeptLog {
-        /// The shard.
         shard: ShardId,
-        /// Which of the two.
         kept: bool,
     },
-    /// Its primary has gone on without it, or says so no more (rule `wait-for-holders`).
+    /// Records whether the node's primary reports it as disconnected and missing writes (rule
+    /// `wait-for-holders`).
     #[serde(skip)]
     MissedWrites {
-        /// The shard.
         shard: ShardId,
-        /// The epoch of the primary that says so.
+        /// The epoch of the reporting primary.
         epoch: ShardEpoch,
-        /// Which of the two.
         missed: bool,
     },
-    /// The meta leader hears it again, or has not heard it for a node timeout.
+    /// `false` if the meta leader has had no heartbeat from the node for a node timeout, `true` when
+    /// heartbeats resume.
     #[serde(skip)]
     Reachable(bool),
-    /// As a primary it proposes another in-sync set (rule `wait-before-proposing`).
+    /// The node, as a primary, proposes a new in-sync set (rule `wait-before-proposing`).
     #[serde(skip)]
     InSync {
-        /// The shard.
         shard: ShardId,
-        /// The epoch that it leads.
+        /// The epoch in which the node is the primary.
         epoch: ShardEpoch,
         /// The new members, and the revision that they replace.
         set: capstan_proto::in_sync::InSyncSet,
     },
 }
 
-/// As what a node joins.
+/// The role in which a node joins the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinRole {
-    /// It founds a shard and is its primary.
+    /// The node becomes the primary of a new shard.
     Primary {
-        /// The id of the new shard, drawn at random by the proposer.
+        /// The id of the new shard, generated randomly by the proposer.
         new_shard: ShardId,
     },
-    /// It becomes a replica.
+    /// The node becomes a replica of an existing shard.
     Replica {
-        /// Of this shard.
         shard: ShardId,
     },
 }
 
-/// Makes a member of a shard its primary (rule `validate-promotion`). Always names its leader (rule `decision-names-leader`): it rests on leases and reports.
+/// Makes a member of a shard its primary (rule `validate-promotion`). The command must name its leader,
+/// because it is based on leases and heartbeats (rule `decision-names-leader`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promote {
-    /// The shard.
     pub shard: ShardId,
-    /// The member that is to be primary: a replica, or the primary itself after a restart.
+    /// The member to promote: a replica, or the primary itself after a restart.
     pub candidate: NodeId,
-    /// The life of the candidate that was asked.
+    /// The candidate's incarnation when it was chosen.
     pub incarnation: Incarnation,
-    /// The shard epoch that the decision saw; the new one is the next.
+    /// The shard epoch on which the decision was based. The promotion begins the next epoch.
     pub expected_epoch: ShardEpoch,
-    /// How far the candidate's log has come, as it said when asked.
+    /// The candidate's log position when it was chosen.
     pub position: Position,
-    /// How it is known that the present primary does not serve any more (I4).
+    /// The proof that the current primary no longer serves (I4).
     pub fence: Fence,
-    /// The planned failover that this ends, if it is one (rule `commit-ends-attempt`).
+    /// The planned failover that this promotion completes, if any (rule `commit-ends-attempt`).
     pub attempt: Option<AttemptId>,
-    /// What lifts the checks of wholeness, floor and in-sync set, if anything.
+    /// The justification, if any, for waiving the checks on the candidate's copy, the floor or the in-sync
+    /// set.
     pub consent: Consent,
-    /// Why, for the history.
+    /// The reason, for the history.
     pub why: String,
-    /// Last heartbeat, witness, candidates and their positions, for the history.
+    /// The last heartbeat, the source of the fence, and the candidates' positions, for the history.
     pub evidence: String,
 }
 
-/// How it is known that the life of the primary that serves now will execute nothing more (I4).
+/// The proof that the primary's promoted incarnation will execute no more commands (I4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fence {
-    /// Its end is proved: `Dead` is committed for it, or a later life of the node is registered (rule `death-needs-proof`). Checked.
+    /// `Dead` is committed for the incarnation, or a later incarnation has registered (rule
+    /// `death-needs-proof`). `apply` verifies this.
     ProvenDead,
-    /// The leader counted its lease as over and grants it none any more (rule `stop-granting-first`).
+    /// The lease has expired by the leader's count, and the leader no longer renews it (rule
+    /// `stop-granting-first`).
     LeaseOver,
-    /// It holds its clients under the attempt that this command names, and has confirmed it (rule `commit-ends-attempt`). Checked.
+    /// The primary has confirmed that it paused its clients for the attempt that the command names (rule
+    /// `commit-ends-attempt`). `apply` verifies that the attempt is in progress.
     HandedOver,
 }
 
-/// What lifts the checks of rule `validate-promotion`. Nothing lifts the fence (I4).
+/// A justification for waiving checks of rule `validate-promotion`. Nothing waives the fence (I4).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consent {
-    /// Nothing: the candidate must be whole and at or above the floor.
+    /// No check is waived. The candidate must be in sync, and at or above the floor.
     None,
-    /// No living whole copy is left (promoted empty, "data lost"). Checked: refused while any
-    /// other member is whole and not proved dead.
+    /// No running member has a complete copy, so the candidate may be promoted even if it is empty. `apply`
+    /// rejects this while any other member is in sync and not proven dead.
     NoCopyLeft,
     /// An operator accepts the loss.
     Operator {
-        /// Who.
+        /// The operator's name.
         who: String,
     },
-    /// The candidate has read a complete copy from its disk, which the state cannot know; the floor holds. Written from the
-    /// fifth level on, and the last of these so that the others keep their bytes.
+    /// The candidate has recovered a complete copy from its disk, which the cluster state cannot know. The
+    /// floor still applies. Written from feature level 5 on. This variant is last so that the others keep
+    /// their encoding.
     Recovered,
 }

@@ -1,7 +1,9 @@
-//! Who is primary: promotions (rule `validate-promotion`), with or without the attempt of a planned failover (rule `commit-ends-attempt`).
+//! Validates promotions (rule `validate-promotion`), including those that complete a planned failover (rule
+//! `commit-ends-attempt`).
 //!
-//! Judges only. A promotion is the only thing that changes a primary, and each raises the shard epoch by one (I3). It
-//! decides from the command and the state; leases and positions are the leader's to weigh, under its leader id (rule `decision-names-leader`).
+//! Only a promotion changes a primary, and each raises the shard epoch by one (I3). Validation uses only the
+//! command and the state. Leases and positions are assessed by the leader, which names its leader id in the
+//! command (rule `decision-names-leader`).
 
 use super::change::{Change, EventText};
 use super::command::{Consent, Fence, Promote};
@@ -17,7 +19,7 @@ use capstan_proto::reach::Reach;
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 
-/// rule `validate-promotion`: the checks that no leader can skip.
+/// Validates a promotion with the checks that no leader can skip (rule `validate-promotion`).
 pub(super) fn promote(
     state: &State,
     promote: &Promote,
@@ -58,7 +60,8 @@ pub(super) fn promote(
         epoch,
         config_epoch,
         replicas,
-        // Whatever attempt was under way is over: its holder is no primary under this epoch any more (rule `commit-ends-attempt`).
+        // Any attempt in progress ends, because the node that paused its clients is not the primary of the
+        // new epoch (rule `commit-ends-attempt`).
         phase: ShardPhase::Steady,
         safety: in_sync::after_promotion(&state.topology, shard, promote, switches.rules),
         ..shard.clone()
@@ -77,8 +80,9 @@ pub(super) fn promote(
     Ok(Change::told(Done::Promoted { epoch, config_epoch }, rows, told(shard, candidate, promote, epoch)))
 }
 
-/// The old primary's row, if it changes: it did not hand over, or its successor may lack more than the tail of an asynchronous
-/// failover (rule `set-aside-only-copy`).
+/// Returns the old primary's updated row, if it changes. The row records that the node was replaced without a
+/// handover, or that its successor may lack more than the tail of an asynchronous failover (rule
+/// `set-aside-only-copy`).
 fn old_primary(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> Option<NodeRow> {
     let old = state.node(shard.primary).ok().filter(|old| old.id != candidate.id)?;
     let may_lack_more = promote.consent != Consent::None
@@ -90,7 +94,8 @@ fn old_primary(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &P
     (fresh != *old && state.topology.level >= Level::SIXTH).then_some(fresh)
 }
 
-/// The member that is to be primary, in the life that was asked.
+/// Returns the candidate's row, after checking that it is a running member in the incarnation that the
+/// command names.
 fn candidate<'a>(
     state: &'a State,
     shard: &ShardRow,
@@ -112,7 +117,7 @@ fn candidate<'a>(
     state.living(node)
 }
 
-/// rule `commit-ends-attempt`: a promotion that names an attempt counts only while that very attempt is under way.
+/// Checks that an attempt named by the promotion is still in progress (rule `commit-ends-attempt`).
 fn judge_attempt(shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
     let Some(named) = promote.attempt else { return Ok(()) };
     match shard.phase.planned() == Some((named, promote.candidate)) {
@@ -121,7 +126,7 @@ fn judge_attempt(shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
     }
 }
 
-/// I4: the present primary has stopped. What the state itself can check, it checks.
+/// Checks that the current primary has stopped (I4), as far as the cluster state can verify that.
 fn judge_fence(state: &State, shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
     let primary = state.node(shard.primary)?;
     let holds = match promote.fence {
@@ -135,7 +140,8 @@ fn judge_fence(state: &State, shard: &ShardRow, promote: &Promote) -> Result<(),
     }
 }
 
-/// rule `validate-promotion`: whole, and at or above the floor, unless consent lifts it.
+/// Checks that the candidate is in sync and at or above the floor, unless the consent waives that (rule
+/// `validate-promotion`).
 fn judge_copy(
     state: &State,
     shard: &ShardRow,

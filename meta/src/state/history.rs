@@ -1,6 +1,7 @@
-//! The history: what was changed, when, by whom, why, on what evidence. A ring that forgets its oldest events.
+//! The history: a bounded list of changes, each with its time, author, reason and evidence. The oldest events
+//! are dropped first.
 //!
-//! Events are shared, so that a copy of the whole state costs a pointer an event. It decides nothing but what is forgotten.
+//! Events are reference-counted, so copying the state costs one pointer per event.
 
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{NodeId, ShardId, Version};
@@ -8,36 +9,36 @@ use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The longest `why` that is kept.
+/// The maximum length in bytes of an event's `what` and `why`.
 pub(super) const WHY_MAX: usize = 512;
-/// The longest `evidence` that is kept.
+/// The maximum length in bytes of an event's `evidence`.
 pub(super) const EVIDENCE_MAX: usize = 2048;
 
-/// What all events together may take, whatever `history-length` says: a snapshot of more would keep the log's own thread
-/// busy for about as long as an election takes. Ten thousand usual events take half of it.
+/// The maximum total size of all events, regardless of `history-length`. Writing a larger snapshot would
+/// block the Raft log's writer thread for about as long as an election takes. Ten thousand typical events
+/// take half of it.
 pub(super) const BYTES_MAX: usize = 8 << 20;
 
 /// One accepted change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The generation and log index of its command; the commands of a batch share one.
+    /// The generation and log index of the event's command. The commands of a batch share one version.
     pub version: Version,
     /// The proposer's wall clock.
     pub time: UnixMs,
-    /// Who asked for it.
+    /// The author of the change.
     pub who: String,
-    /// What was done, in words.
+    /// A description of the change.
     pub what: String,
-    /// Why.
+    /// The reason for the change.
     pub why: String,
-    /// What the decision rests on.
+    /// The evidence on which the decision was based.
     pub evidence: String,
-    /// What it was done to.
     pub subject: Subject,
 }
 
 impl Event {
-    /// What it takes in a snapshot, roughly.
+    /// Returns the event's approximate size in a snapshot.
     fn bytes(&self) -> usize {
         const NUMBERS: usize = 32;
         let texts = self.who.len() + self.what.len() + self.why.len() + self.evidence.len();
@@ -45,23 +46,19 @@ impl Event {
     }
 }
 
-/// What an event is about.
+/// The shard and nodes that an event concerns.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Subject {
-    /// The shard, if one.
     pub shard: Option<ShardId>,
-    /// The nodes, if any.
     pub nodes: Vec<NodeId>,
 }
 
 impl Subject {
-    /// About a node.
     #[must_use]
     pub fn node(node: NodeId) -> Self {
         Self { shard: None, nodes: vec![node] }
     }
 
-    /// About a shard and some of its nodes.
     #[must_use]
     pub fn shard(shard: ShardId, nodes: &[NodeId]) -> Self {
         Self { shard: Some(shard), nodes: nodes.to_vec() }
@@ -81,9 +78,9 @@ impl std::fmt::Display for Subject {
     }
 }
 
-/// The newest events, oldest first.
+/// The most recent events, oldest first.
 ///
-/// *Invariants:* never more than the setting `history-length`; `bytes` is what they take together.
+/// *Invariants:* there are at most `history-length` events, and `bytes` is their total size.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Event>", into = "Vec<Event>")]
 pub struct History {
@@ -106,13 +103,12 @@ impl From<History> for Vec<Event> {
 }
 
 impl History {
-    /// Adds an event.
     pub(super) fn push(&mut self, event: Event) {
         self.bytes += event.bytes();
         self.events.push_back(Arc::new(event));
     }
 
-    /// Forgets the oldest events beyond this length, and beyond so many bytes.
+    /// Drops the oldest events until at most `length` events and `bytes` bytes remain.
     pub(super) fn keep(&mut self, length: usize, bytes: usize) {
         while self.events.len() > length || self.bytes > bytes {
             let Some(oldest) = self.events.pop_front() else { return };
@@ -120,31 +116,29 @@ impl History {
         }
     }
 
-    /// How many events are kept.
     #[must_use]
     pub fn len(&self) -> usize {
         self.events.len()
     }
 
-    /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
     }
 
-    /// All events, oldest first.
+    /// Iterates over all events, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Event> + ExactSizeIterator {
         self.events.iter().map(AsRef::as_ref)
     }
 
-    /// The events of log entries after this index, oldest first.
+    /// Iterates over the events of log entries after `index`, oldest first.
     pub fn after(&self, index: u64) -> impl Iterator<Item = &Event> {
         let from = self.events.partition_point(|event| event.version.index <= index);
         self.events.range(from..).map(AsRef::as_ref)
     }
 }
 
-/// The beginning of a text that is too long to be kept, marked as such.
+/// Truncates `text` to at most `most` bytes, ending it with an ellipsis if it was too long.
 #[must_use]
 pub(super) fn clip(text: &str, most: usize) -> String {
     const MARK: &str = "…";
@@ -196,7 +190,7 @@ mod tests {
         }
         assert!((3000..4100).contains(&history.len()), "{} of 2 KiB each", history.len());
         assert_eq!(history.iter().next_back().map(|event| event.version.index), Some(10_000));
-        // Read from a snapshot it goes on as where it was written.
+        // A history restored from a snapshot behaves like the original.
         let mut read = History::from(Vec::from(history.clone()));
         [&mut history, &mut read].into_iter().for_each(|history| history.keep(100_000, BYTES_MAX / 2));
         assert_eq!(read, history);

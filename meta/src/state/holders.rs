@@ -1,8 +1,9 @@
-//! Which members hold a copy of their shard (rule `wait-for-holders`). The planner, `repair`, and every way of leaving a shard ask here.
+//! Determines which members may hold a copy of their shard (rule `wait-for-holders`). Used by the planner, by
+//! `repair`, and whenever a node leaves a shard.
 //!
-//! A member is taken to hold a copy on disk unless the state says that it keeps no log, so a fact that is not committed yet
-//! costs a wait and never data. A restart changes nothing of it: a member stops being a holder when it leaves its shard, or
-//! when an operator declares it lost.
+//! A member is assumed to have a copy on disk unless the state records that it keeps no WAL. So a fact that
+//! is not committed yet can cause a wait, but never data loss. A restart does not change this: a member stops
+//! being a holder only when it leaves its shard or an operator declares it lost.
 
 use super::change::{Change, EventText};
 use super::history::Subject;
@@ -15,7 +16,8 @@ use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
 
-/// Whether an operator has said that a node's disk is gone. Below the fifth level a drained node that has ended looks the same.
+/// Returns whether an operator has declared the node lost. Below feature level 5, this cannot be
+/// distinguished from a drained node that has exited.
 #[must_use]
 pub fn is_given_up(topology: &Topology, row: &NodeRow) -> bool {
     row.dead
@@ -23,27 +25,28 @@ pub fn is_given_up(topology: &Topology, row: &NodeRow) -> bool {
         && (topology.level < Level::FIFTH || row.place.folder == FOLDER_LOST)
 }
 
-/// Whether a member may hold a copy of its shard, in memory or on disk, that nobody has given up.
+/// Returns whether a member that is not declared lost may have a copy of its shard, in memory or on disk.
 #[must_use]
 pub fn holds(topology: &Topology, row: &NodeRow) -> bool {
     let on_disk = match row.holding.log {
         DiskLog::Kept => true,
         DiskLog::Absent => false,
-        // The releases before the fifth level have no logs.
+        // Releases before feature level 5 have no WAL.
         DiskLog::Unknown => topology.level >= Level::FIFTH,
     };
     !is_given_up(topology, row) && (on_disk || row.whole && !row.dead)
 }
 
-/// The members of a shard that may hold a copy of it, its primary first.
+/// Returns the members that may hold a copy of `shard`, primary first.
 #[must_use]
 pub fn holders<'a>(topology: &'a Topology, shard: &ShardRow) -> Vec<&'a NodeRow> {
     let members = [&shard.primary].into_iter().chain(&shard.replicas);
     members.filter_map(|id| topology.nodes.get(id)).filter(|row| holds(topology, row)).collect()
 }
 
-/// Whether nothing is left of a shard, so that an empty node may lead it: its primary was declared lost, and every other holder
-/// is running and, by `is_empty`, has read its disk and found nothing of the shard.
+/// Returns whether no copy of `shard` is left, so that an empty node may become its primary. That is so if
+/// the primary was declared lost, and every other holder is running and, according to `is_empty`, found no
+/// data of the shard on its disk.
 #[must_use]
 pub fn has_no_copy(
     topology: &Topology,
@@ -57,8 +60,9 @@ pub fn has_no_copy(
         && holders(topology, shard).into_iter().all(has_none)
 }
 
-/// Refuses to let a replica leave a shard that nobody serves, unless another replica is up to date and about to take over.
-/// The state does not know who is silent: the leader says that by `is_in_touch`.
+/// Checks whether a replica may leave a shard that is not being served. A holder may leave only if another
+/// replica is up to date and can take over, or if the shard has no slots. The leader supplies reachability
+/// through `is_in_touch`.
 pub(crate) fn may_leave_unserved(
     topology: &Topology,
     shard: &ShardRow,
@@ -87,8 +91,9 @@ pub(crate) fn may_leave_unserved(
 }
 
 impl State {
-    /// Whether a node that has seen this version is believed when it says that its copy is complete. One that has left its shard and
-    /// returned, and has heard of neither, will still drop that copy when it hears that it had left.
+    /// Returns whether to trust the report of a complete copy from a node that has seen version `seen`. A
+    /// node that was removed from its shard and added again, and has seen neither change, will still drop its
+    /// copy when it learns of the removal.
     #[must_use]
     pub fn believes_copy(&self, node: NodeId, seen: Version) -> bool {
         let joined = self.topology.nodes.get(&node).filter(|row| !row.whole).and_then(|row| row.shard);
@@ -96,7 +101,8 @@ impl State {
     }
 }
 
-/// A member says whether it keeps a log on disk. One that has kept a log stays a holder: its files are still there.
+/// Records whether a member keeps a WAL. A member that once kept one remains a holder, because its files
+/// still exist.
 pub(super) fn log_is(row: &NodeRow, shard: ShardId, kept: bool) -> Result<Change, Rejection> {
     if row.shard != Some(shard) {
         return Err(Rejection::NotMember { node: row.id, shard });
@@ -105,7 +111,7 @@ pub(super) fn log_is(row: &NodeRow, shard: ShardId, kept: bool) -> Result<Change
     Ok(Change { rows: vec![Row::Node(NodeRow { holding, ..row.clone() })], ..Change::nothing(Done::Updated) })
 }
 
-/// The primary of this epoch says that it has gone on without a replica, or that the replica has caught up.
+/// Records the report of the primary of `epoch` that a replica is missing writes, or no longer is.
 pub(super) fn missed_writes(
     state: &State,
     row: &NodeRow,

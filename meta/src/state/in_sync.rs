@@ -1,7 +1,9 @@
-//! Strict mode in the cluster state: who changes an in-sync set, and who may be promoted (I7, rules `wait-before-proposing`, `acks-per-epoch`, `mode-change-empties-set`).
+//! Strict mode in the cluster state: validates changes to in-sync sets, and decides which nodes may be
+//! promoted (I7, rules `wait-before-proposing`, `acks-per-epoch`, `mode-change-empties-set`).
 //!
-//! Judges only. Only a shard's primary knows who holds what it has acknowledged, so only it adds members. It waits for every
-//! replica that a proposal of its own has named until the revision has moved on, so every other change of the set raises that too.
+//! Only a shard's primary knows which replicas have all acknowledged writes, so only the primary adds
+//! members. It waits for every replica named in its proposal until the set's revision changes. Therefore
+//! every other change to the set also raises the revision.
 
 use super::change::{Change, EventText};
 use super::command::{Consent, Fence, Promote};
@@ -15,14 +17,16 @@ use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
 
-/// The primary and the members of the in-sync set, in whatever incarnation they are now.
+/// Returns the current rows of the primary and the members of the in-sync set, even if they have restarted
+/// since.
 pub fn members<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
     let replicas = shard.safety.in_sync.members.iter().map(|member| &member.node);
     [&shard.primary].into_iter().chain(replicas).filter_map(|id| topology.nodes.get(id))
 }
 
-/// Whether a node may follow a failed primary without further consent: any node of an asynchronous shard, a member of a strict
-/// shard's in-sync set, or any node once an operator has declared all members lost.
+/// Returns whether `node` may replace a failed primary without an operator's consent. In an asynchronous
+/// shard any node may. In a strict shard only a member of the in-sync set may, unless all members were
+/// declared lost.
 #[must_use]
 pub fn may_succeed(topology: &Topology, shard: &ShardRow, node: NodeId, rules: Rules) -> bool {
     !topology.is_strict(shard)
@@ -31,7 +35,8 @@ pub fn may_succeed(topology: &Topology, shard: &ShardRow, node: NodeId, rules: R
         || members(topology, shard).all(|row| holders::is_given_up(topology, row))
 }
 
-/// I7. The candidate of a hand-over has acknowledged the primary's whole log, which is all that a member has.
+/// Checks a promotion against the in-sync set (I7). A handover is exempt, because its candidate has
+/// acknowledged the primary's entire log.
 pub(super) fn judge_promotion(
     topology: &Topology,
     shard: &ShardRow,
@@ -51,8 +56,9 @@ pub(super) fn judge_promotion(
     Err(Rejection::InWords { code: "NOTINSYNC".to_owned(), text, redis: None })
 }
 
-/// rule `acks-per-epoch`: the set after a promotion. An old primary stays in it only if it has handed over, for then it has all that its
-/// successor has. After a forced promotion nobody is known to hold what the new primary has.
+/// Returns the in-sync set after a promotion (rule `acks-per-epoch`). The old primary becomes a member only
+/// after a handover, because it then has everything that its successor has. A forced promotion empties the
+/// set, because no replica is known to have the new primary's data.
 pub(super) fn after_promotion(
     topology: &Topology,
     shard: &ShardRow,
@@ -70,7 +76,7 @@ pub(super) fn after_promotion(
     Safety { in_sync: shard.safety.in_sync.replaced_by(members), ..shard.safety }
 }
 
-/// The set without a replica that leaves the shard.
+/// Returns the in-sync set without `node`, which is leaving the shard.
 pub(super) fn without(topology: &Topology, shard: &ShardRow, node: NodeId) -> Safety {
     if !topology.is_strict(shard) {
         return shard.safety.clone();
@@ -79,7 +85,8 @@ pub(super) fn without(topology: &Topology, shard: &ShardRow, node: NodeId) -> Sa
     Safety { in_sync: shard.safety.in_sync.replaced_by(staying), ..shard.safety }
 }
 
-/// rule `wait-before-proposing`: the primary of an epoch replaces the revision of the set that it names.
+/// Validates a primary's proposal to replace the in-sync set. The proposal must name the current epoch and
+/// revision (rule `wait-before-proposing`).
 pub(super) fn propose(
     state: &State,
     primary: &NodeRow,
@@ -138,8 +145,9 @@ fn why_left(topology: &Topology, member: &Member) -> &'static str {
     }
 }
 
-/// rule `mode-change-empties-set`: a shard that changes its mode starts with an empty set, and proposals from before are void. So a shard that has just
-/// become strict promotes no replica until its primary has named one.
+/// Returns the row of a shard that changes its mode: the in-sync set is emptied, which invalidates earlier
+/// proposals (rule `mode-change-empties-set`). So a shard that has just become strict promotes no replica
+/// until its primary has added one.
 fn switched(shard: &ShardRow, rules: Rules) -> ShardRow {
     let in_sync = match rules.on(Rule::SwitchEmptiesTheSet) {
         true => shard.safety.in_sync.replaced_by([]),
@@ -148,14 +156,14 @@ fn switched(shard: &ShardRow, rules: Rules) -> ShardRow {
     ShardRow { safety: Safety { in_sync, ..shard.safety }, ..shard.clone() }
 }
 
-/// The shards that change their mode when the cluster's `write-safety` gets this value.
+/// Returns the new rows of the shards that change mode when the cluster's `write-safety` is set to `value`.
 pub(super) fn follow_cluster(topology: &Topology, value: &str, rules: Rules) -> Vec<Row> {
     let switches =
         |shard: &&ShardRow| shard.safety.own.is_none() && topology.write_safety(shard).name() != value;
     topology.shards.values().filter(switches).map(|shard| Row::Shard(switched(shard, rules))).collect()
 }
 
-/// Sets `write-safety` for one shard. An empty value returns it to the cluster's.
+/// Sets `write-safety` for one shard. An empty value reverts to the cluster-wide setting.
 pub(super) fn set_own(state: &State, id: ShardId, value: &str, rules: Rules) -> Result<Change, Rejection> {
     let (topology, shard) = (&state.topology, state.shard(id)?);
     let own = WriteSafety::named(&value.trim().to_ascii_lowercase());

@@ -1,6 +1,7 @@
-//! What must hold of every state, and between a state and the next: I2, I3, and that every reference leads somewhere.
+//! Checks the invariants of a single state and of consecutive states: I2, I3, and referential integrity.
 //!
-//! Checked by tests after each command, and on snapshots that are read back. It repairs nothing.
+//! Tests run the checks after each command, and snapshots are checked when they are loaded. Nothing is
+//! repaired.
 
 use super::{MIGRATIONS_MAX, NODES_MAX, REPLICAS_MAX, SHARDS_MAX, State};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -11,78 +12,81 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{ShardRow, Topology};
 use std::collections::BTreeSet;
 
-/// What does not hold.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
-    /// I2: an owner that is no shard.
+    /// A slot's owner is not an existing shard (I2).
     #[error("I2: slot {0} belongs to shard {1}, which does not exist")]
     OwnerUnknown(Slot, ShardId),
-    /// I2: a shard whose primary is no node of it.
+    /// A shard's primary is not a member of the shard (I2).
     #[error("I2: the primary {1} of shard {0} is no member of it")]
     PrimaryNoMember(ShardId, NodeId),
-    /// I2: a node in two shards, or twice in one.
+    /// A node is in two shards, or twice in one (I2).
     #[error("I2: node {0} is a member twice")]
     MemberTwice(NodeId),
-    /// A replica that does not know its shard, or a node whose shard does not know it.
+    /// A node's row and a shard's row disagree about the node's membership.
     #[error("node {0} and its shard disagree about its membership")]
     MembershipOneSided(NodeId),
-    /// Replicas stand in id order.
+    /// A shard's replicas are not sorted by id, or there are too many.
     #[error("the replicas of shard {0} are out of order, or too many")]
     ReplicasUnordered(ShardId),
-    /// I7: a member of an in-sync set that is no replica of the shard.
+    /// A member of an in-sync set is not a replica of the shard (I7).
     #[error("the in-sync set of shard {0} names a node that is not its replica")]
     InSyncUnfit(ShardId),
-    /// rule `commit-ends-attempt`: an attempt that has no number of its own, or a candidate that is no replica.
+    /// An attempt's number was never allocated, or its candidate is not a replica (rule
+    /// `commit-ends-attempt`).
     #[error("shard {0} is in an attempt that does not fit it")]
     AttemptUnfit(ShardId),
-    /// rule `shard-epoch-only`: two shards with one config epoch, or one beyond the highest handed out.
+    /// Two shards have the same config epoch, or one exceeds the highest allocated (rule `shard-epoch-only`).
     #[error("the config epoch of shard {0} is not its own")]
     ConfigEpochShared(ShardId),
-    /// A shard number beyond those founded, or twice.
+    /// A shard's number is duplicated or was never allocated.
     #[error("the number of shard {0} is not its own")]
     NumberShared(ShardId),
-    /// A shard under epoch 0, or a row under another key.
+    /// A shard has epoch 0, or its row is stored under another id.
     #[error("shard {0} was never founded properly")]
     ShardUnfounded(ShardId),
-    /// A row under another key than its own.
+    /// A node's row is stored under another id.
     #[error("node {0} stands under another id")]
     NodeMisplaced(NodeId),
-    /// A setting that could not have been set.
+    /// A setting is unknown or has an invalid value.
     #[error("setting {0} holds a value that it does not take")]
     SettingUnfit(String),
-    /// A drained node that is none.
+    /// A drained node does not exist.
     #[error("node {0} is drained and does not exist")]
     DrainedUnknown(NodeId),
-    /// Beyond a limit on the size of the state.
+    /// A limit on the size of the state is exceeded.
     #[error("more {0} than the state may hold")]
     TooMany(&'static str),
-    /// I3: a shard epoch that does not grow.
+    /// A shard's epoch decreased, or did not change together with its primary (I3).
     #[error("I3: shard {0} went back in its epoch, or changed its primary without a new one")]
     EpochNotGrown(ShardId),
-    /// I9: a slot leaves its owner by a migration only, for its target.
+    /// A slot changed owner without a matching migration (I9).
     #[error("I9: slot {0} left its owner without a migration to where it is")]
     SlotMoved(Slot),
-    /// A migration of slots that its source does not own, or that are on their way already.
+    /// A migration has an invalid target, or includes a slot that its source does not own or that is already
+    /// migrating.
     #[error("slot {0} is in a migration that does not fit it")]
     MigrationUnfit(Slot),
-    /// A mark at a shard that does not exist, or to one.
+    /// An open slot refers to a shard that does not exist.
     #[error("slot {0} is open at or to a shard that does not exist")]
     MarkUnfit(Slot),
-    /// A member of a shard that is to join with something, or a node that does not exist.
+    /// Slots or an epoch are staged for a node that already has a shard or does not exist.
     #[error("node {0} brings something along and has a shard, or does not exist")]
     StagedUnfit(NodeId),
-    /// Nothing removes these yet.
+    /// The group's identity, a shard or a node disappeared when it was not allowed to.
     #[error("{0} vanished")]
     Vanished(String),
-    /// rule `death-needs-proof`: a life that came back, or one that skipped a number.
+    /// A node's incarnation counter did not increase, or a dead incarnation became alive again (rule
+    /// `death-needs-proof`).
     #[error("node {0} went back in its incarnations")]
     LifeNotGrown(NodeId),
-    /// The version, the highest config epoch or the last attempt went back.
+    /// The version, a config epoch or a shard's last attempt decreased.
     #[error("{0} went back")]
     WentBack(&'static str),
 }
 
-/// Whether `after` may follow `before` by one log entry.
+/// Checks that `after` may follow `before` by one log entry.
 pub fn check(before: &State, after: &State) -> Result<(), Broken> {
     well_formed(after)?;
     let (old, new) = (&before.topology, &after.topology);
@@ -98,13 +102,14 @@ pub fn check(before: &State, after: &State) -> Result<(), Broken> {
     for (id, was) in old.shards.iter() {
         match new.shards.get(id) {
             Some(now) => check_shard(was, now)?,
-            // One without slots and replicas ends with its primary's leaving; no slot is lost by it, see below.
+            // A shard without slots and replicas is removed when its primary leaves. The check below ensures
+            // that no slot is lost.
             None if was.replicas.is_empty() && new.level >= Level::THIRD => {}
             None => return Err(Broken::Vanished(format!("shard {id}"))),
         }
     }
     for (id, was) in old.nodes.iter() {
-        // Nobody counts on a node without a shard: it may be forgotten.
+        // A node without a shard may be evicted.
         let Some(now) = new.nodes.get(id) else {
             if was.shard.is_none() {
                 continue;
@@ -131,7 +136,7 @@ pub fn check(before: &State, after: &State) -> Result<(), Broken> {
     }
 }
 
-/// Slots on their way, and what nodes bring along.
+/// Checks migrations, open slots and staged slots.
 fn moving(topology: &Topology) -> Result<(), Broken> {
     let known = |shard: &ShardId| topology.shards.contains_key(shard);
     let mut seen = BTreeSet::new();
@@ -157,7 +162,7 @@ fn moving(topology: &Topology) -> Result<(), Broken> {
     }
 }
 
-/// I3, rules `shard-epoch-only`, `commit-ends-attempt` for one shard.
+/// Checks one shard against I3 and the rules `shard-epoch-only` and `commit-ends-attempt`.
 fn check_shard(was: &ShardRow, now: &ShardRow) -> Result<(), Broken> {
     let same_primary = (was.primary, was.incarnation) == (now.primary, now.incarnation);
     if now.epoch < was.epoch || (now.epoch == was.epoch) != same_primary {
@@ -169,7 +174,7 @@ fn check_shard(was: &ShardRow, now: &ShardRow) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Whether a state is one that `apply` could have made.
+/// Checks that `state` is one that `apply` could have produced.
 pub fn well_formed(state: &State) -> Result<(), Broken> {
     let topology = &state.topology;
     for slot in Slot::all() {
@@ -206,7 +211,7 @@ pub fn well_formed(state: &State) -> Result<(), Broken> {
     }
 }
 
-/// I2: each shard exactly one primary, each node at most one place.
+/// Checks that each shard has exactly one primary, and that each node is in at most one shard (I2).
 fn members(topology: &Topology) -> Result<(), Broken> {
     let mut seen = BTreeSet::new();
     for (id, shard) in topology.shards.iter() {
@@ -245,7 +250,7 @@ fn members(topology: &Topology) -> Result<(), Broken> {
     Ok(())
 }
 
-/// rule `shard-epoch-only`: config epochs and shard numbers are handed out once.
+/// Checks that config epochs and shard numbers are unique and were allocated (rule `shard-epoch-only`).
 fn numbers(state: &State) -> Result<(), Broken> {
     let topology = &state.topology;
     let (mut epochs, mut numbers) = (BTreeSet::new(), BTreeSet::new());

@@ -1,8 +1,9 @@
-//! A declared layout (`DFLYCLUSTER CONFIG`) becomes the cluster's plan, in one commit.
+//! Validates a declared layout (`DFLYCLUSTER CONFIG`), which becomes the cluster's plan in one commit.
 //!
-//! Judges only. That commit does what needs no waiting: unassigned nodes join, slots without an owner are given out, and
-//! migrations that lead elsewhere are cancelled. It takes nothing from a shard. Moves, failovers and departures are ordinary
-//! commands that `planner/layout.rs` proposes later. The layout that the plan has already changes nothing.
+//! That commit makes the changes that need no waiting: unassigned nodes join, unowned slots are assigned, and
+//! migrations that conflict with the layout are cancelled. It takes nothing away from a shard. Slot moves,
+//! failovers and removals are ordinary commands that `planner/layout.rs` proposes later. Declaring the
+//! current plan's layout again changes nothing.
 
 use super::change::{Change, EventText};
 use super::command::JoinRole;
@@ -27,23 +28,22 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A change of the cluster's plan.
+/// A change to the cluster's layout plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LayoutChange {
-    /// The cluster is to have this layout.
+    /// Declares the desired layout.
     Declare(Layout),
-    /// The leader reports on a plan. It changes nothing once that plan has ended or was replaced.
+    /// Records the leader's progress on a plan. Ignored if that plan has ended or was replaced.
     Report {
-        /// Which plan.
+        /// The plan's number.
         number: u64,
-        /// How far it has come.
         progress: Progress,
     },
 }
 
 impl State {
-    /// Whether this layout was the last to be declared, so that declaring it changes nothing. A stopped plan is begun again,
-    /// and so is a finished one in a cluster that has been reset since.
+    /// Returns whether `layout` is the current plan's layout, so that declaring it changes nothing. Returns
+    /// `false` if the plan was stopped, or if it finished and the cluster has since been reset.
     #[must_use]
     pub fn has_layout(&self, layout: &Layout) -> bool {
         let plan = self.topology.layout.as_deref();
@@ -55,12 +55,12 @@ impl State {
     }
 }
 
-/// The progress of a plan that waits, as the state keeps it.
+/// Returns the progress value of a blocked plan, with `why` truncated for storage.
 pub(crate) fn stalled(why: &str) -> Progress {
     Progress::Stalled(clip(why, WHY_MAX))
 }
 
-/// The refusal of a layout. Clients get it in these words.
+/// Builds the rejection of a layout. Clients receive this exact text.
 pub(crate) fn refusal(why: &str) -> Rejection {
     let text = format!("Invalid cluster configuration: {why}");
     Rejection::InWords { code: "BADLAYOUT".to_owned(), redis: Some(text.clone()), text }
@@ -95,7 +95,8 @@ fn report(state: &State, number: u64, progress: &Progress) -> Change {
     Change::told(Done::Updated, vec![row], told)
 }
 
-/// A migration that an operator begins or cancels stops the plan, which would undo what the operator wants.
+/// Extends `change` to stop the active plan if an operator begins or cancels a migration. Otherwise the plan
+/// would undo the operator's change.
 pub(super) fn stopped_by(state: &State, is_operator: bool, mut change: Change) -> Change {
     if let Some(plan) = state.topology.layout.as_deref().filter(|plan| is_operator && plan.is_active()) {
         change.rows.extend(report(state, plan.number, &Progress::Stopped).rows);
@@ -106,7 +107,8 @@ pub(super) fn stopped_by(state: &State, is_operator: bool, mut change: Change) -
     change
 }
 
-/// The leader removes a node with the command behind CLUSTER FORGET. The history names the plan as the reason then.
+/// Names the active plan as the reason in the history when the leader removes a node with the CLUSTER FORGET
+/// command.
 pub(super) fn explained(state: &State, is_leader: bool, mut change: Change) -> Change {
     let plan = state.topology.layout.as_deref().filter(|plan| is_leader && plan.is_active());
     if let Some((plan, told)) = plan.zip(change.told.as_mut()) {
@@ -115,8 +117,9 @@ pub(super) fn explained(state: &State, is_leader: bool, mut change: Change) -> C
     change
 }
 
-/// Which shard of the cluster each shard of a layout is; none: a new one. They have a node in common. The shard that the
-/// declared primary leads comes first, then the one with most slots in common, then the one with most nodes in common.
+/// Matches each shard of `layout` to an existing shard, or to `None` if it is new. A match needs a common
+/// node. The shard whose primary is the declared one is preferred, then the one with the most common slots,
+/// then the one with the most common nodes.
 fn matched(topology: &Topology, layout: &Layout) -> Vec<Option<ShardId>> {
     let mut common_slots: BTreeMap<(usize, ShardId), u32> = BTreeMap::new();
     for piece in layout.pieces(topology) {
@@ -158,7 +161,8 @@ pub(crate) fn check_nodes(topology: &Topology, layout: &Layout) -> Result<(), Re
     Ok(())
 }
 
-/// The nodes whose own keys would not be served under a layout. Only the masters of a new cluster may bring keys.
+/// Returns the nodes that must be empty, because their keys would not be served under `layout`. Only the
+/// primaries of a new cluster may join with keys.
 pub(crate) fn must_be_empty<'t>(topology: &'t Topology, layout: &Layout) -> Vec<&'t NodeRow> {
     let (ids, mut nodes) = (matched(topology, layout), Vec::new());
     for (wanted, id) in layout.shards().iter().zip(&ids) {
@@ -173,7 +177,8 @@ pub(crate) fn must_be_empty<'t>(topology: &'t Topology, layout: &Layout) -> Vec<
     nodes
 }
 
-/// The state after the rows so far, which the next part of the commit is judged by.
+/// A working copy of the state with the rows produced so far, against which the next part of the commit is
+/// validated.
 struct Draft {
     state: State,
     rows: Vec<Row>,
@@ -190,7 +195,8 @@ impl Draft {
         change.rows.into_iter().for_each(|row| self.put(row));
     }
 
-    /// Unassigned nodes found their shard or join it. A shard whose declared primary is another's replica is founded later.
+    /// Adds the unassigned nodes of `wanted` to `shard`, creating it if necessary. If the declared primary is
+    /// still in another shard, the new shard is created later.
     fn join(&mut self, wanted: &LayoutShard, shard: ShardId) -> Result<(), Rejection> {
         for node in wanted.nodes() {
             let (topology, row) = (&self.state.topology, self.state.node(node)?);
@@ -255,7 +261,8 @@ fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> 
     );
     let mut plan =
         LayoutPlan { number, layout: layout.clone(), shards, leaving, moves, progress: Progress::Running };
-    // A step of the plan that this one replaces may still be on its way into the log: then the leader has to look.
+    // If an active plan is being replaced, one of its steps may still commit. So only the leader may mark the
+    // new plan as done.
     if is_reached(&draft.state.topology, &plan) && !before.layout.as_ref().is_some_and(|it| it.is_active()) {
         plan.progress = Progress::Done;
     }
@@ -266,10 +273,11 @@ fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> 
     Ok(Change { founds, ..Change::told(Done::Updated, draft.rows, told) })
 }
 
-/// The ids of new shards derive from the request's, which is random.
+/// Returns the id and epoch of each shard of `layout`. The ids of new shards are derived from the random
+/// request id.
 fn planned_shards(topology: &Topology, layout: &Layout, request: RequestId) -> Vec<PlannedShard> {
     let planned = |(id, at): (Option<ShardId>, u32)| match id.and_then(|id| topology.shards.get(&id)) {
-        // A failover that has begun is older than the layout.
+        // A failover that is already in progress counts as preceding the layout.
         Some(row) if row.phase.planned().is_some() => PlannedShard { id: row.id, epoch: row.epoch.next() },
         Some(row) => PlannedShard { id: row.id, epoch: row.epoch },
         None => {
@@ -281,7 +289,8 @@ fn planned_shards(topology: &Topology, layout: &Layout, request: RequestId) -> V
     matched(topology, layout).into_iter().zip(0..).map(planned).collect()
 }
 
-/// The members that a layout does not list, and the nodes that the unfinished plan before it was about to bring in.
+/// Returns the nodes that `layout` does not list, among the current members and the nodes of the unfinished
+/// previous plan.
 fn leaving(topology: &Topology, layout: &Layout) -> Vec<NodeId> {
     let members = topology.nodes.values().filter(|row| row.shard.is_some()).map(|row| row.id);
     let unfinished = topology.layout.iter().filter(|plan| plan.is_active());
@@ -293,8 +302,8 @@ fn leaving(topology: &Topology, layout: &Layout) -> Vec<NodeId> {
     nodes.into_iter().collect()
 }
 
-/// The slots that change their shard, if nothing stands in their way. A declared migration is listed even if its slots have
-/// arrived already, because its sender waits to see it finished.
+/// Returns the slots that change shard, or a rejection if any cannot move. A declared migration is listed
+/// even if its slots have already arrived, because its sender waits to see it finish.
 fn moves(
     topology: &Topology,
     layout: &Layout,
@@ -344,7 +353,7 @@ fn may_move(topology: &Topology, slots: SlotRange, shards: [ShardId; 2]) -> Resu
     }
 }
 
-/// Whether a plan has no step.
+/// Returns whether the cluster already matches `plan`.
 fn is_reached(topology: &Topology, plan: &LayoutPlan) -> bool {
     let is_as_declared = |(wanted, shard): (&LayoutShard, &PlannedShard)| {
         topology.shards.get(&shard.id).is_some_and(|row| {

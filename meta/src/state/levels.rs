@@ -1,8 +1,9 @@
-//! The feature level of the cluster, and what it allows to be written into the log and into snapshots.
+//! The cluster's feature level, and the formats that it allows in the Raft log and in snapshots.
 //!
-//! Two releases read one log during an upgrade. Until every process reads a level, each command is written in the form
-//! that the older release reads, and is judged as it judges; a command without such a form is refused at the door, with
-//! the reason. So no follower ever meets an entry that it cannot read, and all make the same state of it (I1).
+//! During an upgrade, two releases read the same log. Until every process supports a level, each command is
+//! written in the older release's format and validated by the older release's rules. A command that has no
+//! such format is rejected before it is written. So no follower gets an entry that it cannot read, and all
+//! servers compute the same state (I1).
 
 use super::State;
 use super::change::{Change, EventText};
@@ -17,7 +18,7 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::topology::Row;
 
-/// Everybody who takes part reads this level, as the leader has heard from each.
+/// Raises the feature level. The leader has already confirmed that every process supports `level`.
 pub(super) fn raise(state: &State, level: Level, evidence: &str) -> Result<Change, Rejection> {
     let before = state.topology.level;
     if level <= before {
@@ -32,8 +33,9 @@ pub(super) fn raise(state: &State, level: Level, evidence: &str) -> Result<Chang
     Ok(Change::told(Done::Updated, vec![Row::Level(level)], told))
 }
 
-/// What is remembered of an outcome, if anything. From the second level on a refusal is its code and its text, so that
-/// reasons can grow, and a decision under a leader that has lost its office is forgotten: its sender may try again.
+/// Returns the form in which `outcome` is remembered, or `None` if it is not remembered. From feature level 2
+/// on, a rejection is stored as its code and text, so that new reasons can be added. A `ForeignLeader`
+/// rejection is then not remembered, so that its sender can retry.
 pub(super) fn remembered(level: Level, outcome: &Outcome) -> Option<Outcome> {
     match outcome {
         Outcome::Done { .. } => Some(outcome.clone()),
@@ -43,12 +45,14 @@ pub(super) fn remembered(level: Level, outcome: &Outcome) -> Option<Outcome> {
     }
 }
 
-/// What the history may take. The first release counts events only, and all must forget the same ones (I1).
+/// Returns the history's size limit in bytes. The first release limits only the number of events, and all
+/// servers must drop the same events (I1).
 pub(super) fn history_bytes_max(level: Level) -> usize {
     if level < Level::SECOND { usize::MAX } else { BYTES_MAX }
 }
 
-/// A message that says nothing. None is written, and none is read from a log: this only keeps `apply` total.
+/// Builds the rejection of an undecodable message. Such a message is never written to or read from a log;
+/// this only keeps `apply` total.
 pub(super) fn unreadable(bad: BadMessage) -> Rejection {
     Rejection::BadField {
         field: "the command".to_owned(),
@@ -58,7 +62,7 @@ pub(super) fn unreadable(bad: BadMessage) -> Rejection {
 }
 
 impl Command {
-    /// The command as it is written into the log of a cluster at this level; refused if it has no form there.
+    /// Converts the command to its log format at `level`, or rejects it if it has none.
     pub(crate) fn for_log(self, level: Level) -> Result<Self, Rejection> {
         Ok(Self { body: self.body.for_log(level)?, ..self })
     }
@@ -83,12 +87,13 @@ impl Body {
             Self::SetSetting { name, value } if level < Level::SIXTH && needs_strict_mode(&name, &value) => {
                 Err(Rejection::LevelTooLow { needs: Level::SIXTH, level })
             }
-            // They have an older form, which the first release reads.
+            // These commands also have an older format, which the first release can read.
             Self::Register(_) | Self::Update { .. } if level < Level::SECOND => Ok(self),
             body => match Message::of(&body) {
-                // Its form is that of the first release.
+                // The command uses the first release's format.
                 None => Ok(body),
-                // A raise is written before the level is in force, and only because everybody reads it.
+                // `Raise` is necessarily written before its level is in force. It is proposed only when every
+                // process can read it.
                 Some(message) if message.needs() > level && !matches!(body, Self::Raise { .. }) => {
                     Err(Rejection::LevelTooLow { needs: message.needs(), level })
                 }

@@ -1,4 +1,5 @@
-//! Libraries of functions in the cluster state: a change is judged by `capstan_proto::library`, and becomes one row a library.
+//! Function libraries in the cluster state. `capstan_proto::library` validates a change, which becomes one
+//! row per changed library.
 
 use super::State;
 use super::change::{Change, EventText};
@@ -35,12 +36,13 @@ fn rejection(conflict: &Conflict) -> Rejection {
         Conflict::NotFound => "UNKNOWNLIBRARY",
         Conflict::TooLarge { .. } => "FULL",
     };
-    // Finished requests are remembered, and a name may be as long as a library.
+    // Truncate the text, because rejections are remembered and a name can be as long as a whole library.
     let text = super::history::clip(&conflict.to_string(), super::history::WHY_MAX);
     Rejection::InWords { code: code.to_owned(), redis: Some(text.clone()), text }
 }
 
-/// The row that undoes a change of this library. The past keeps only names: a few large libraries would displace all of it.
+/// Returns the row that undoes a change to the library `name`, without its code. A few large libraries would
+/// otherwise displace all stored past states.
 pub(super) fn outline(before: &Topology, name: &str) -> Row {
     let Some(library) = before.libraries.get(name) else { return Row::LibraryGone(name.to_owned()) };
     let named = |function: &Function| Function { description: None, ..function.clone() };

@@ -1,8 +1,8 @@
-//! Commands as protobuf messages: the form in the log that takes new fields, and new kinds of commands.
+//! Encodes commands as protobuf messages, the log format that allows new fields and new kinds of command.
 //!
-//! A message names the level that its reader needs. One that needs more than this program reads is an error where the
-//! log is read, from a leader or from the disk: a server that is too old stands still, it never judges what it has only
-//! half understood (I1).
+//! A message names the feature level that is needed to read it. A level above what this release supports is
+//! an error when the log is read, whether from a leader or from disk. So a server that is too old stops
+//! applying entries, and never applies a command that it only partly understands (I1).
 
 use super::command::{Body, LeaseOver, NodeUpdate, Register};
 use super::{asked, migrations};
@@ -13,7 +13,7 @@ use capstan_proto::rpc::v1::{self, deed::Deed};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-/// A command as it stands in the log.
+/// A protobuf-encoded command in the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "(Level, Vec<u8>)")]
 pub struct Message {
@@ -38,18 +38,18 @@ impl TryFrom<(Level, Vec<u8>)> for Message {
 }
 
 impl Message {
-    /// A body in this form, if it has it.
+    /// Encodes `body`, or returns `None` if it has only the first release's format.
     pub(super) fn of(body: &Body) -> Option<Self> {
         let (needs, deed) = deed(body)?;
         Some(Self { needs, deed: v1::Deed { deed: Some(deed) }.encode_to_vec() })
     }
 
-    /// What its reader must read.
+    /// Returns the feature level that is needed to read this message.
     pub(super) const fn needs(&self) -> Level {
         self.needs
     }
 
-    /// What it says.
+    /// Decodes the command.
     pub(super) fn read(&self) -> Result<Body, BadMessage> {
         let garbled = |why: prost::DecodeError| BadMessage::Field { field: "command", why: why.to_string() };
         let deed = v1::Deed::decode(&self.deed[..]).map_err(garbled)?.deed;
@@ -124,7 +124,8 @@ fn life(life: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
     life.ok_or(BadMessage::Missing("incarnation"))?.try_into()
 }
 
-/// The one list of who has this form, and of the level that its reader needs.
+/// Returns the protobuf form of `body` and the feature level needed to read it, or `None` if it has no such
+/// form.
 fn deed(body: &Body) -> Option<(Level, Deed)> {
     let id = |node: &NodeId| node.0.to_vec().into();
     Some(match body {
@@ -159,7 +160,7 @@ fn deed(body: &Body) -> Option<(Level, Deed)> {
         Body::EndMigration { migration, end } => {
             (Level::THIRD, Deed::EndMigration(migrations::write_end(*migration, end)))
         }
-        // They have a form of their own, of the first release.
+        // These commands use the first release's format.
         Body::Found { .. }
         | Body::Dead { .. }
         | Body::Join { .. }
@@ -206,7 +207,7 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
             };
             (Level::SIXTH, Deed::InSync(change))
         }
-        // It has a form of its own, of the first release.
+        // This update uses the first release's format.
         NodeUpdate::Whole { .. } => return None,
     })
 }

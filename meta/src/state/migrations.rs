@@ -1,9 +1,10 @@
-//! Migrations: slots that are about to leave a shard, as records that begin and end by commits (rules `owner-stops-first`, `commit-ends-attempt`, `target-has-all-data`).
+//! Validates the two commits that begin and end a slot migration (rules `owner-stops-first`,
+//! `commit-ends-attempt`, `target-has-all-data`).
 //!
-//! Judges only. From the first commit on the shard that owns the slots prepares to give them up; the second says that they
-//! are somebody else's, or that nothing has changed. What the second rests on (the owner has stopped serving them, the target
-//! holds everything) is reported to the leader, which names itself (rule `decision-names-leader`) and the epochs under which that was true: a
-//! promotion in between makes it void.
+//! After the first commit, the source prepares to give up the slots. The second commit either changes their
+//! owner or aborts the migration. A change of owner relies on reports to the leader that the source has
+//! stopped serving and that the target has all the data. So the command names the leader (rule
+//! `decision-names-leader`) and the epochs of those reports, and an intervening promotion invalidates it.
 
 use super::State;
 use super::change::{Change, EventText};
@@ -19,44 +20,45 @@ use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{Row, ShardRow, SlotRun, SlotVersions};
 
-/// Migrations of a cluster at a time.
+/// The maximum number of concurrent migrations in a cluster.
 pub const MIGRATIONS_MAX: usize = 1024;
 
-/// What is to move.
+/// A request to migrate slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     /// The shard that owns the slots.
     pub source: ShardId,
-    /// Who is to own them.
+    /// The new owner, or `None` to leave the slots unowned.
     pub target: Option<ShardId>,
-    /// All of them, in order and apart from each other.
+    /// The slots, as sorted and disjoint ranges.
     pub slots: Vec<SlotRange>,
-    /// What becomes of their keys.
+    /// What happens to the keys in the slots.
     pub way: Way,
 }
 
 /// How a migration ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
-    /// The slots are the target's.
+    /// The migration completed, and the slots belong to the target.
     Arrived {
-        /// The owner has stopped serving them under this epoch (rule `owner-stops-first`).
+        /// The epoch in which the source stopped serving the slots (rule `owner-stops-first`).
         source: ShardEpoch,
-        /// The target holds what is in them under this epoch; nothing without a target.
+        /// The epoch in which the target has the slots' data, or `None` if there is no target.
         target: Option<ShardEpoch>,
-        /// From here on its log holds all of it: nobody below may lead it (rule `target-has-all-data`).
+        /// The position from which the target's log has all the data. No member below it may be promoted
+        /// (rule `target-has-all-data`).
         floor: Option<Position>,
-        /// For the history.
+        /// The evidence, for the history.
         evidence: String,
     },
-    /// Nothing has changed.
+    /// The migration was aborted, and the slots keep their owner.
     Undone {
-        /// For the history.
+        /// The reason, for the history.
         why: String,
     },
 }
 
-/// Numbers a migration.
+/// Validates a new migration, and assigns it the source shard's next attempt number.
 pub(super) fn begin(state: &State, request: &Request, why: &str) -> Result<Change, Rejection> {
     let Request { source, target, slots, way } = request;
     let row = state.shard(*source)?;
@@ -94,7 +96,7 @@ pub(super) fn begin(state: &State, request: &Request, why: &str) -> Result<Chang
     Ok(Change::told(Done::MigrationBegun { migration: id }, rows, told))
 }
 
-/// The shards at which a slot is open.
+/// Returns the shards at which `slot` is open.
 fn open_at(state: &State, slot: Slot) -> impl Iterator<Item = ShardId> {
     let marks = state.topology.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
     marks.map(|((_, shard), _)| *shard)
@@ -105,7 +107,7 @@ fn subject(source: &ShardRow, target: Option<&ShardRow>) -> Subject {
     Subject { shard: Some(source.id), nodes: primaries.collect() }
 }
 
-/// What moves where, in words.
+/// Describes the slots and their destination, for the history.
 fn course(migration: &Migration, target: Option<&ShardRow>) -> String {
     let slots: Vec<String> = migration.slots.iter().map(ToString::to_string).collect();
     match target {
@@ -114,7 +116,7 @@ fn course(migration: &Migration, target: Option<&ShardRow>) -> String {
     }
 }
 
-/// Says how a migration ended.
+/// Validates the completion or abort of a migration.
 pub(super) fn end(
     state: &State,
     id: MigrationId,
@@ -161,7 +163,8 @@ pub(super) fn end(
     Ok(Change::told(Done::MigrationEnded, rows, told))
 }
 
-/// The rows that say who releases the slots, and who acquires them (rule `free-on-release`). Only a release lets a node free keys.
+/// Returns the rows that record which shard releases the slots and which acquires them. Only a release allows
+/// a node to free keys (rule `free-on-release`).
 fn versions(versions: &SlotVersions, migration: &Migration, end: &End) -> Vec<Row> {
     let (slots, number) = (&migration.slots, versions.next(&migration.slots));
     match (end, migration.way, migration.target) {
@@ -170,14 +173,14 @@ fn versions(versions: &SlotVersions, migration: &Migration, end: &End) -> Vec<Ro
             [released, versions.acquire(target, slots, number)].concat()
         }
         (End::Undone { .. }, Way::Copied, Some(target)) => SlotVersions::release(target, slots, number),
-        // Keys that were left behind, or sent one by one, exist nowhere else.
+        // No release: keys that were left behind, or moved one by one, exist nowhere else.
         (End::Arrived { .. }, Way::Left, _)
         | (End::Undone { .. }, Way::Emptied | Way::Left, _)
         | (_, _, None) => Vec::new(),
     }
 }
 
-/// How the history begins to tell that slots have arrived.
+/// Returns the prefix of the history event for a completed migration.
 pub(super) fn ended(source: &ShardRow, attempt: AttemptId) -> String {
     format!("ended migration {attempt} of shard {}: ", source.number)
 }
@@ -193,7 +196,7 @@ fn same_epoch(shard: &ShardRow, seen: Option<ShardEpoch>) -> Result<(), Rejectio
     }
 }
 
-/// The rows that give the slots to their next owner: all at once (I9).
+/// Returns the rows that assign the slots to their new owner, all in one commit (I9).
 fn arrived(
     state: &State,
     migration: &Migration,
@@ -203,7 +206,8 @@ fn arrived(
     let owner = migration.target;
     let given = migration.slots.iter().map(|run| SlotRun { first: run.first, last: run.last, owner });
     let mut rows: Vec<Row> = given.map(Row::Slots).collect();
-    // The mark of a third shard stays, because that shard still has its keys. Earlier releases close every mark.
+    // A slot stays open at a third shard, because that shard still has keys in it. Releases below feature
+    // level 6 close it everywhere.
     let closes =
         |shard| state.topology.level < Level::SIXTH || shard == migration.id.source || Some(shard) == owner;
     let marks =
@@ -216,7 +220,7 @@ fn arrived(
     rows
 }
 
-/// The marks that lead to a shard, for when it is no more.
+/// Returns the rows that close every slot that is open at, to or from the removed shard `gone`.
 pub(super) fn marks_to(state: &State, gone: ShardId) -> impl Iterator<Item = Row> {
     let leads = move |mark: &Mark| match mark {
         Mark::Migrating { to: shard } | Mark::Importing { from: shard } => *shard == gone,
@@ -242,7 +246,7 @@ impl TryFrom<v1::Migration> for Request {
     }
 }
 
-/// The end of a migration as it stands in the log.
+/// Encodes the end of a migration for the Raft log.
 pub(super) fn write_end(id: MigrationId, end: &End) -> v1::MigrationEnd {
     use v1::migration_end::End as Wire;
     let end = match end {

@@ -1,10 +1,14 @@
-//! The cluster state: a plain value, changed by one pure, total function.
+//! The cluster state: a plain value that is changed by one pure, total function.
 //!
-//! `apply(state, entry, command) -> (state, outcome, changed rows)`. No clock, no chance, no I/O (I1): time and random
-//! ids travel inside commands. Every command is judged before anything is touched, so a rejection changes nothing but
-//! the table of finished requests. A command is judged in one file of its own kind: [`members`], [`slots`],
-//! [`failover`], [`holders`], [`in_sync`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`access`], [`levels`], [`restore`]; [`apply`] orders the steps; [`invariants`] says what must hold
-//! after each. What two releases that read one log must agree on is in [`levels`].
+//! `apply(state, entry, command) -> (state, outcome, changed rows)` uses no clock, randomness or I/O (I1).
+//! Times and random ids are carried inside commands. Every command is validated before anything is modified,
+//! so a rejection changes only the table of finished requests.
+//!
+//! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
+//! [`in_sync`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`], [`settings`],
+//! [`libraries`], [`users`], [`access`], [`levels`] and [`restore`]. [`apply`] orders the steps, and
+//! [`invariants`] states what must hold after each command. [`levels`] also defines what two releases that
+//! read the same log must agree on.
 
 mod access;
 mod apply;
@@ -72,19 +76,20 @@ use past::Past;
 use requests::Requests;
 use touched::Touched;
 
-/// The most data nodes that one group knows.
+/// The maximum number of data nodes registered with one meta group.
 pub const NODES_MAX: usize = 2000;
-/// The folder of a life that was declared lost, from the fifth level on: nobody waits for what was in it.
+/// The directory id recorded for an incarnation that was declared lost (from feature level 5 on). No
+/// promotion waits for its data.
 pub(crate) const FOLDER_LOST: (u64, u64) = (0, u64::MAX);
-/// The most shards of a cluster.
+/// The maximum number of shards in a cluster.
 pub const SHARDS_MAX: usize = 1000;
-/// The most replicas of a shard.
+/// The maximum number of replicas in a shard.
 pub const REPLICAS_MAX: usize = 32;
 
-/// The one authoritative record of a cluster.
+/// The authoritative record of a cluster.
 ///
-/// *Invariants:* those of [`invariants::well_formed`]. Its size is bounded: nodes, shards, replicas, settings, texts,
-/// finished requests and events all have limits.
+/// *Invariants:* those of [`invariants::well_formed`]. The size is bounded: nodes, shards, replicas,
+/// settings, texts, finished requests and events all have limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct State {
     topology: Topology,
@@ -93,9 +98,9 @@ pub struct State {
     past: Past,
     credentials: Credentials,
     lowered: Option<LoweredTtl>,
-    /// The latest time that a command carried: the wall clocks of leaders differ, and this one never runs back.
+    /// The latest time carried by any command. It never decreases, although the leaders' wall clocks differ.
     latest: UnixMs,
-    /// How many shards were ever founded: the number of the newest.
+    /// The number of shards ever created, which is also the number of the newest shard.
     shards_founded: u32,
     notes: Notes,
     touched: Touched,
@@ -108,7 +113,8 @@ impl Default for State {
 }
 
 impl State {
-    /// An empty state that remembers this many finished requests. All servers of a group use the same number.
+    /// Creates an empty state that remembers the last `requests` finished requests. All servers of a group
+    /// must use the same number.
     #[must_use]
     pub fn remembering(requests: u32) -> Self {
         Self {
@@ -125,62 +131,65 @@ impl State {
         }
     }
 
-    /// Judges a command of the log entry with this index and leader id, and does it if it is accepted. Total: it
-    /// never panics, whatever the command says (I1, I12).
+    /// Validates `command`, from the log entry with this `index` and `leader`, and applies it if it is
+    /// accepted. Never panics, whatever the command contains (I1, I12).
     pub fn apply(&mut self, index: u64, leader: LeaderId, command: &Command) -> Applied {
         self.apply_with(Switches::default(), index, leader, command)
     }
 
-    /// What data nodes, clients and tools see.
+    /// Returns the part of the state that data nodes, clients and tools see.
     #[must_use]
     pub const fn topology(&self) -> &Topology {
         &self.topology
     }
 
-    /// The version of the last change of the topology.
+    /// Returns the version of the last change to the topology.
     #[must_use]
     pub const fn version(&self) -> Version {
         self.topology.version
     }
 
-    /// The version of the last change in what the primary of a shard may serve: a copy of the state that has reached it
-    /// knows all that a grant rests on (rule `grant-waits-for-version`).
+    /// Returns the version of the last change to what the primary of `shard` may serve. A node that has
+    /// reached this version knows everything that its grant depends on (rule `grant-waits-for-version`).
     #[must_use]
     pub fn touched(&self, shard: ShardId) -> Version {
         self.touched.at(shard)
     }
 
-    /// The group's identity, once it is founded.
+    /// Returns the group's identity, or `None` before the group is founded.
     #[must_use]
     pub const fn group(&self) -> Option<GroupId> {
         self.topology.group
     }
 
-    /// What was changed, when, by whom, why.
+    /// Returns the history of changes.
     #[must_use]
     pub const fn history(&self) -> &History {
         &self.history
     }
 
-    /// Whether this note of a node was written into the history already.
+    /// Returns whether this note from `node` is already in the history.
     #[must_use]
     pub fn is_noted(&self, shard: ShardId, node: NodeId, what: Noted) -> bool {
         notes::is_noted(self, shard, node, what)
     }
 
-    /// What became of a request, as long as it is remembered. A batch has no outcome of its own: ask for its members.
+    /// Returns the outcome of a request, if it is still remembered. A batch has no outcome of its own, so
+    /// look up its members.
     #[must_use]
     pub fn outcome_of(&self, request: &RequestId) -> Option<&Outcome> {
         self.requests.find(request).map(|finished| &finished.outcome)
     }
 
-    /// The TTL that was lowered last, and the version at which the TTL was last set (rule `delay-shorter-lease`).
+    /// Returns the most recently lowered lease duration, and the version at which the duration was last set
+    /// (rule `delay-shorter-lease`).
     #[must_use]
     pub fn lowered_ttl(&self) -> Option<(LoweredTtl, Version)> {
         Some((self.lowered?, self.touched.ttl()))
     }
 
-    /// The longest lease that any node may still hold, milliseconds (rule `delay-shorter-lease`). `now` is the asker's wall clock.
+    /// Returns the duration in milliseconds of the longest lease that any node may still hold (rule
+    /// `delay-shorter-lease`). `now` is the caller's wall clock.
     #[must_use]
     pub fn lease_ttl_max_ms(&self, now: UnixMs) -> u64 {
         let set = self.topology.lease_ttl_ms();

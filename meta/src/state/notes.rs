@@ -1,8 +1,9 @@
-//! What nodes tell of failovers afterwards: a line of the history each, once.
+//! Records nodes' reports about completed failovers and pauses in the history, once each.
 //!
-//! Judges only. A node repeats its last news for as long as it leads, and each new meta leader hears them anew. So the state
-//! remembers up to which epoch and attempt a shard's news were written down, whatever the history has forgotten since. The
-//! snapshots of the first release have no room for that: below the second level the words of the event tell.
+//! A primary repeats its last report in every heartbeat, and each new meta leader receives it again. So the
+//! state remembers the last recorded epoch and attempt of each shard, even after the history has dropped the
+//! events. The first release's snapshots cannot store that, so below feature level 2 duplicates are detected
+//! by the text of the events.
 
 use super::State;
 use super::change::{Change, EventText};
@@ -15,7 +16,8 @@ use capstan_proto::level::Level;
 use capstan_proto::topology::ShardRow;
 use std::collections::BTreeMap;
 
-/// The last epoch whose first command, and the last attempt whose hold, the history was told of, by shard.
+/// For each shard, the last epoch whose first command was recorded, and the last attempt whose pause was
+/// recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Notes(pub(super) BTreeMap<ShardId, (ShardEpoch, AttemptId)>);
 
@@ -37,7 +39,7 @@ impl Notes {
     }
 }
 
-/// A line of the history, once. Changes no row.
+/// Adds a note to the history unless it is already there. Changes no rows.
 pub(super) fn note(
     state: &State,
     shard: ShardId,
@@ -65,7 +67,7 @@ pub(super) fn note(
     Ok(Change { noted, ..Change::told(Done::Noted, Vec::new(), told) })
 }
 
-/// Whether it was written down before.
+/// Returns whether the note has already been recorded.
 pub(super) fn is_noted(state: &State, shard: ShardId, node: NodeId, what: Noted) -> bool {
     let Ok(row) = state.shard(shard) else { return false };
     if state.topology.level >= Level::SECOND {
@@ -75,7 +77,8 @@ pub(super) fn is_noted(state: &State, shard: ShardId, node: NodeId, what: Noted)
     state.history.iter().rev().any(|event| event.subject.shard == Some(shard) && event.what == text)
 }
 
-/// Migrations end in any order: this is the hold of one whose end the history has, and nothing of its hold behind that.
+/// Returns whether this is the unrecorded pause of a migration whose end is in the history. Migrations can
+/// end in any order, so a later attempt may have been recorded first.
 fn was_overtaken(state: &State, shard: &ShardRow, node: NodeId, what: Noted) -> bool {
     let Noted::Held { attempt, .. } = what else { return false };
     let (ended, held) = (super::migrations::ended(shard, attempt), text(shard, node, what));
@@ -84,8 +87,8 @@ fn was_overtaken(state: &State, shard: &ShardRow, node: NodeId, what: Noted) -> 
         && told.find(|what| **what == held || what.starts_with(&ended)).is_some_and(|what| *what != held)
 }
 
-/// These words stay as long as the first release may take part: below the second level they tell what was noted, and every
-/// release that reads a log must find the same (I1).
+/// Returns the text of a note. Do not change the wording: below feature level 2 it identifies duplicates, and
+/// every release that reads a log must get the same result (I1).
 fn text(shard: &ShardRow, node: NodeId, what: Noted) -> String {
     let number = shard.number;
     match what {

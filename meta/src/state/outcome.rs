@@ -1,7 +1,7 @@
-//! What `apply` answers: what was done, or why it was refused.
+//! The results of `apply`: what a command did, or why it was rejected.
 //!
-//! Plain values. What serde makes of them is how the first release remembers them in snapshots, and frozen: a new deed is
-//! `#[serde(skip)]`, and remembered in the messages of `stored.rs`.
+//! The serde encoding of these types is how the first release stores them in snapshots, and is frozen. A new
+//! variant must be `#[serde(skip)]` and be stored through the protobuf messages in `stored.rs`.
 
 use super::rejection::Rejection;
 use capstan_proto::ids::{AttemptId, ConfigEpoch, GroupId, Incarnation, ShardEpoch, ShardId, Version};
@@ -9,107 +9,100 @@ use capstan_proto::migration::MigrationId;
 use capstan_proto::topology::Row;
 use serde::{Deserialize, Serialize};
 
-/// What became of a command.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// What its sender is told.
+    /// The answer for the command's sender.
     pub outcome: Outcome,
-    /// The rows of the topology that changed, in the order in which they have to be taken over.
+    /// The changed rows of the topology, in the order in which they must be applied.
     pub rows: Vec<Row>,
-    /// The request id was known: the outcome is the one of the first time, and nothing was done now.
+    /// The request id was already known, so nothing was applied and `outcome` is the original one.
     pub repeated: bool,
 }
 
-/// What the sender of a command is told.
+/// The answer for the sender of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Accepted.
+    /// The command was accepted.
     Done {
-        /// The version of the state that this command made.
+        /// The version of the state after the command.
         version: Version,
-        /// What there is to tell.
         done: Done,
     },
-    /// Refused: nothing has changed.
+    /// The command was rejected, and changed nothing.
     Rejected(Rejection),
 }
 
-/// What an accepted command has to tell.
+/// The result of an accepted command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
     /// The group has its identity.
     Founded {
-        /// Which.
         group: GroupId,
     },
-    /// The life is registered.
+    /// The incarnation is registered.
     Registered {
-        /// Under this incarnation.
         incarnation: Incarnation,
     },
-    /// The life is known to have ended.
+    /// The incarnation is recorded as dead.
     Dead {
-        /// Which.
         incarnation: Incarnation,
     },
-    /// The node's row says so now.
+    /// The requested change is in the state. Used by all commands that have no more specific result.
     Updated,
-    /// The node is a member.
+    /// The node has joined a shard.
     Joined {
-        /// Of this shard.
         shard: ShardId,
-        /// Under this shard epoch.
+        /// The shard's current epoch.
         epoch: ShardEpoch,
     },
-    /// The slots have their owner.
+    /// The slots were assigned or staged.
     SlotsAdded {
-        /// How many.
+        /// The number of slots.
         slots: u32,
     },
-    /// The node is a replica of that shard.
+    /// The node is a replica of the requested shard.
     Replicating,
-    /// The shard has its primary.
+    /// The candidate is the shard's primary.
     Promoted {
-        /// Under this shard epoch.
+        /// The new shard epoch.
         epoch: ShardEpoch,
-        /// Clients see this one.
+        /// The new config epoch, which clients see.
         config_epoch: ConfigEpoch,
     },
-    /// The attempt has its number.
+    /// A planned or forced failover has begun.
     AttemptBegun {
-        /// This one.
         attempt: AttemptId,
     },
-    /// The attempt is over.
+    /// The attempt was aborted.
     AttemptEnded,
-    /// The setting has its value.
+    /// The setting was stored.
     SettingStored {
-        /// In its canonical form.
+        /// The stored value, in canonical form.
         value: String,
-        /// What was asked for, if the value had to be clamped.
+        /// The requested value, if it had to be clamped.
         clamped_from: Option<String>,
     },
-    /// Each command of the batch has its own outcome, in order.
+    /// The outcome of each command in the batch, in order.
     Batch(Vec<Outcome>),
-    /// The node is drained, or not any more.
+    /// The node's drain has begun or ended.
     Drained,
-    /// It stands in the history.
+    /// The note is in the history.
     Noted,
-    /// The migration has its number: its slots are still where they were.
+    /// A migration has begun. Its slots have not changed owner yet.
     #[serde(skip)]
     MigrationBegun {
-        /// This one.
         migration: MigrationId,
     },
-    /// The migration is over: the owners of the slots say how it ended.
+    /// The migration has ended. The slots' owners show whether it completed.
     #[serde(skip)]
     MigrationEnded,
-    /// What clients see of a shard's epoch.
+    /// The result of CLUSTER BUMPEPOCH.
     #[serde(skip)]
     EpochBumped {
-        /// It is this one now.
+        /// The shard's config epoch after the command.
         epoch: ConfigEpoch,
-        /// It was raised; else it was the highest already.
+        /// `true` if the epoch was raised, `false` if it was already the highest.
         higher: bool,
     },
 }

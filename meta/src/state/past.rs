@@ -1,8 +1,9 @@
-//! The way back: for each change of the topology the rows that undo it, so that it can be shown as it was at any version that
-//! the history still tells of.
+//! The undo log of the topology. For each change it stores the rows that reverse it, so that the topology can
+//! be shown at any version that the history still covers.
 //!
-//! It is part of the state, so every server has the same, whatever snapshot it started from (I1); snapshots have room for it from
-//! the fourth level on. No judgement reads it. The rows are kept as they are written: small, and cheap to put in a snapshot.
+//! The undo log is part of the state, so it is identical on every server, whichever snapshot that started
+//! from (I1). Snapshots include it from feature level 4 on. Validation never reads it. The rows are kept
+//! encoded, which makes them small and cheap to put in a snapshot.
 
 use super::State;
 use super::history::History;
@@ -17,38 +18,40 @@ use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// What all steps together may take. The row of a node takes 250 bytes, so ten thousand usual changes fit.
+/// The maximum total size of all steps. A node's row takes about 250 bytes, so ten thousand typical changes
+/// fit.
 const BYTES_MAX: usize = 4 << 20;
-/// What a step takes beside its rows, roughly.
+/// The approximate size of a step without its rows.
 const STEP_BYTES: usize = 32;
 
 /// Why a version cannot be shown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotKept {
-    /// It is older than this one.
+    /// The requested version is older than this one, the oldest that is kept.
     #[error(
         "the oldest version that is kept is {0}: the past reaches back as far as the history (`history-length`), and not before feature level 4"
     )]
     Before(Version),
-    /// It is newer than this one.
+    /// The requested version is newer than this one, the latest.
     #[error("the cluster has only reached version {0}: see `capstan history`")]
     After(Version),
-    /// The way to it cannot be read.
+    /// The undo log cannot be decoded.
     #[error("the stored past is corrupt: {0}")]
     Damaged(#[from] BadMessage),
 }
 
-/// One command, backwards.
+/// The rows that undo one command, leading from version `from` back to `to`.
 #[derive(Debug, PartialEq, Eq)]
 struct Step {
     from: Version,
-    /// The same as `from` within a batch.
+    /// Equal to `from` if an earlier command of the same batch also changed rows.
     to: Version,
-    /// A [`v1::Rows`].
+    /// An encoded [`v1::Rows`].
     rows: Bytes,
 }
 
-/// *Invariants:* oldest first, without a gap up to the present version; `bytes` is what they take together.
+/// *Invariants:* `steps` is ordered oldest first and has no gap up to the current version; `bytes` is their
+/// total size.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Past {
     steps: VecDeque<Arc<Step>>,
@@ -56,7 +59,8 @@ pub(super) struct Past {
 }
 
 impl Past {
-    /// A command has led from one version to the next; `replaced` is what [`replaced_by`] said of its rows, in their order.
+    /// Records the undo step of a command that led from `before` to `now`. `replaced` is the output of
+    /// [`replaced_by`] for the command's rows, in order.
     pub(super) fn note(&mut self, (before, now): (Version, Version), replaced: &[Row]) {
         if !replaced.is_empty() {
             let rows = v1::Rows { rows: replaced.iter().rev().map(Into::into).collect() };
@@ -69,7 +73,7 @@ impl Past {
         self.steps.push_back(Arc::new(step));
     }
 
-    /// Forgets what the history has forgotten, and what there is no room for.
+    /// Drops the steps that are older than the oldest event in `history`, or that exceed the size limit.
     pub(super) fn keep(&mut self, history: &History) {
         let told = history.iter().next().map(|oldest| oldest.version).unwrap_or_default();
         while let Some(oldest) = self.steps.front().filter(|step| step.from < told || self.bytes > BYTES_MAX)
@@ -98,7 +102,8 @@ impl Past {
 }
 
 impl State {
-    /// The topology as it was when the log had come to this version. Its own version is that of the last change until then.
+    /// Returns the topology as it was when the log had reached `version`. The result's own version is that of
+    /// the last change up to then.
     pub fn topology_at(&self, version: Version) -> Result<Topology, NotKept> {
         let oldest = self.past.steps.front().map_or(self.version(), |step| step.to);
         // Not every event changes the topology.
@@ -127,7 +132,8 @@ impl State {
     }
 }
 
-/// The rows that bring back what this one is about to change; none where no past is kept.
+/// Returns the rows that undo applying `row` to `before`. Empty below feature level 4, where no undo log is
+/// kept.
 pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
     if before.level < Level::FOURTH {
         return Vec::new();
@@ -162,7 +168,7 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::Level(_) => vec![Row::Level(before.level)],
         Row::Library(library) => vec![super::libraries::outline(before, &library.name)],
         Row::LibraryGone(name) => vec![super::libraries::outline(before, name)],
-        // The past keeps no password hashes: it shows the present users.
+        // The undo log stores no password hashes, so a past topology shows the current users.
         Row::User(_) => vec![Row::User(capstan_proto::users::UserRow::Stage(before.users.stage()))],
         Row::Migration(row) => vec![migration(row.id)],
         Row::MigrationGone(id) => vec![migration(*id)],
@@ -175,7 +181,7 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
     }
 }
 
-/// Who owns these slots, as the fewest runs.
+/// Returns the owners of the slots in `within`, as the fewest possible runs.
 fn owners(topology: &Topology, within: &SlotRun) -> Vec<SlotRun> {
     let mut runs: Vec<SlotRun> = Vec::new();
     for slot in (within.first.number()..=within.last.number()).filter_map(Slot::new) {

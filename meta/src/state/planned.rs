@@ -1,7 +1,7 @@
-//! Attempts of planned failovers (rule `commit-ends-attempt`), and drained nodes.
+//! Validates the attempts of planned failovers (rule `commit-ends-attempt`), and the draining of nodes.
 //!
-//! Judges only. An attempt is numbered, so that a promotion which was proposed under it and delayed is rejected once
-//! the attempt was ended; whoever holds clients for it waits for one of the two commits.
+//! Attempts are numbered, so that a delayed promotion is rejected once its attempt has been aborted. A
+//! primary that has paused its clients waits until either the promotion or the abort is committed.
 
 use super::State;
 use super::change::{Change, EventText};
@@ -13,7 +13,7 @@ use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 
-/// rule `commit-ends-attempt`: numbers a planned failover.
+/// Begins a planned failover with the shard's next attempt number (rule `commit-ends-attempt`).
 pub(super) fn begin(
     state: &State,
     shard: ShardId,
@@ -34,7 +34,8 @@ pub(super) fn begin(
     Ok(begun(row, (attempt, candidate), phase, (what, why)))
 }
 
-/// rule `commit-ends-attempt` by force: an operator consents to the loss of what the candidate lacks, and nothing more (I4).
+/// Begins a forced failover (rule `commit-ends-attempt`). The operator consents only to losing the writes
+/// that the candidate lacks; the fence is still required (I4).
 pub(super) fn begin_forced(
     state: &State,
     shard: ShardId,
@@ -54,7 +55,8 @@ pub(super) fn begin_forced(
     Ok(begun(row, (attempt, candidate), phase, (what, why)))
 }
 
-/// The shard as the decision saw it, without an attempt under way.
+/// Returns the shard's row, after checking that its epoch and last attempt are as expected, no attempt is in
+/// progress, and `candidate` is a replica.
 fn free_shard(
     state: &State,
     shard: ShardId,
@@ -89,7 +91,7 @@ fn begun(
     Change::told(Done::AttemptBegun { attempt }, vec![Row::Shard(fresh)], told)
 }
 
-/// rule `commit-ends-attempt`: from here on a promotion that names this attempt is rejected.
+/// Aborts an attempt, so that any later promotion that names it is rejected (rule `commit-ends-attempt`).
 pub(super) fn end(state: &State, shard: ShardId, attempt: AttemptId, why: &str) -> Result<Change, Rejection> {
     let row = state.shard(shard)?;
     match row.phase.planned() {
@@ -107,8 +109,9 @@ pub(super) fn end(state: &State, shard: ShardId, attempt: AttemptId, why: &str) 
     }
 }
 
-/// The attempt of a shard, and the shard without it, if the candidate begins a new life: whoever chose it chose what its last life held, and not
-/// an empty one.
+/// If the restarted node is the candidate of an attempt, returns that attempt and the shard's row with the
+/// attempt aborted. The candidate was chosen for the data of its previous incarnation, which the new one may
+/// lack.
 pub(super) fn end_of_candidate(state: &State, next_life: &NodeRow) -> Option<(AttemptId, ShardRow)> {
     let shard = state.topology.shards.get(&next_life.shard?)?;
     let (attempt, candidate) = shard.phase.planned()?;
@@ -116,7 +119,7 @@ pub(super) fn end_of_candidate(state: &State, next_life: &NodeRow) -> Option<(At
     ends.then(|| (attempt, ShardRow { phase: ShardPhase::Steady, ..shard.clone() }))
 }
 
-/// Over all lives of the node, until it is ended.
+/// Begins or ends the drain of `node`. A drain persists across restarts.
 pub(super) fn drain(state: &State, node: NodeId, what: Draining) -> Result<Change, Rejection> {
     let row = state.node(node)?;
     let on = match what {

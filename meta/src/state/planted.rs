@@ -1,13 +1,15 @@
-//! Bugs that a test can plant to show that its nets catch them. In a release build there is one value: no bug.
+//! Bugs that tests can inject into `apply`, to show that the checks catch them. A release build cannot inject
+//! any.
 
 use capstan_proto::rules::Rules;
 
-/// Rules that a test has switched off, and bugs that it has planted. A release build has one value: all rules, no bug.
+/// The rules that a test has disabled and the bugs that it has injected. In a release build all rules are on
+/// and there are no bugs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Switches {
-    /// Which of the numbered rules are in force.
+    /// The safety rules in force.
     pub rules: Rules,
-    /// Which bugs are planted.
+    /// The injected bugs.
     pub planted: Planted,
 }
 
@@ -17,15 +19,16 @@ pub struct Switches {
 pub enum Bug {
     /// `Promote` does not compare the shard epoch and counts on from the one in the command (breaks I3).
     StaleEpochAccepted = 1,
-    /// `AddSlots` does not ask whether a slot has an owner (breaks I2).
+    /// `AddSlots` does not check whether a slot has an owner (breaks I2).
     OwnedSlotTaken = 2,
-    /// A request id is not looked up: what is sent again is done again.
+    /// Request ids are not looked up, so a repeated command is applied again.
     RequestForgotten = 4,
-    /// Finished requests are not in snapshots: a replay from one differs from a replay of the log (breaks I1).
+    /// Finished requests are omitted from snapshots, so replaying from a snapshot differs from replaying the
+    /// log (breaks I1).
     RequestsNotInSnapshot = 8,
 }
 
-/// Which bugs are planted. [`Planted::NONE`] is the only value that a release build can make.
+/// A set of injected bugs. A release build can construct only [`Planted::NONE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Planted {
     #[cfg(debug_assertions)]
@@ -40,14 +43,14 @@ impl Planted {
     #[cfg(not(debug_assertions))]
     pub const NONE: Self = Self {};
 
-    /// One bug: for tests only.
+    /// Returns a set with one bug. For tests only.
     #[cfg(debug_assertions)]
     #[must_use]
     pub const fn bug(bug: Bug) -> Self {
         Self { bugs: bug as u8 }
     }
 
-    /// Whether a bug is planted.
+    /// Returns whether `bug` is injected.
     #[must_use]
     pub(super) const fn has(self, bug: Bug) -> bool {
         #[cfg(debug_assertions)]

@@ -1,7 +1,8 @@
-//! Replica migration: a shard that has replicas to spare gives one to a primary that has none.
+//! Replica migration: a shard with a spare replica gives it to a primary that has none.
 //!
-//! Judges only. The leader says whom it hears and whom not (rule `decision-names-leader`); all else is looked at again here, so that a decision which a
-//! death, a failover or an operator has overtaken takes no copy that is needed by now.
+//! This module only validates the move. The meta leader states which replicas are reachable (rule
+//! `decision-names-leader`). Everything else is checked again here, so that a decision made obsolete by a
+//! death, a failover or an operator cannot remove a copy that is now needed.
 
 use super::State;
 use super::change::{Change, EventText};
@@ -16,22 +17,22 @@ use capstan_proto::rpc::v1;
 use capstan_proto::settings::{MIGRATION_BARRIER, MIN_REPLICAS_TO_WRITE, REPLICA_MIGRATION};
 use capstan_proto::topology::{NodeRow, ShardPhase, ShardRow, Topology};
 
-/// A replica is to copy another shard. Lives are named by their tokens.
+/// A command that moves a replica to another shard. Incarnations are identified by their tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaMove {
-    /// The replica.
+    /// The replica to move.
     pub node: NodeId,
-    /// The shard that gives it.
+    /// The source shard.
     pub from: ShardId,
-    /// The epoch of that shard that the decision saw.
+    /// The epoch of the source shard when the move was decided.
     pub expected_epoch: ShardEpoch,
-    /// Its replicas that keep up with their primary, the one that leaves among them.
+    /// The source shard's replicas that keep up with their primary, including `node`.
     pub following: Vec<SpawnToken>,
-    /// The shard that gets it.
+    /// The target shard.
     pub to: ShardId,
-    /// Its replicas, of which none is heard.
+    /// The target shard's replicas, all of which are unreachable.
     pub absent: Vec<SpawnToken>,
-    /// For how long that has been so, for the history.
+    /// How long the target shard has had no reachable replica. Used only for the history.
     pub alone_ms: u64,
 }
 
@@ -81,17 +82,19 @@ pub(super) fn judge(
     Ok(Change { told: Some(told), ..joining::replicate(state, node, to.id)? })
 }
 
-/// The replicas of a shard.
+/// Returns the replicas of `shard`.
 pub(crate) fn of<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
     shard.replicas.iter().filter_map(|id| topology.nodes.get(id))
 }
 
-/// Those of them that could take over, as far as the state knows. A drained one is about to go away.
+/// Returns the replicas of `shard` that could be promoted, according to the cluster state. Drained replicas
+/// are excluded because they are about to go away.
 pub(crate) fn heirs<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
     of(topology, shard).filter(|row| row.whole && !row.dead && !topology.drained.contains(&row.id))
 }
 
-/// Whether a shard has its primary, and nothing is under way that counts on its replicas as they are (rules `commit-ends-attempt`, `target-has-all-data`).
+/// Returns whether `shard` has a running primary, and no planned failover or slot migration that depends on
+/// its current replicas (rules `commit-ends-attempt`, `target-has-all-data`).
 pub(crate) fn is_at_rest(topology: &Topology, shard: &ShardRow) -> bool {
     let leads = |row: &NodeRow| !row.dead && row.incarnation == shard.incarnation;
     let concerns = |slots: &Migration| slots.id.source == shard.id || slots.target == Some(shard.id);
@@ -100,8 +103,10 @@ pub(crate) fn is_at_rest(topology: &Topology, shard: &ShardRow) -> bool {
         && !topology.migrations.values().any(concerns)
 }
 
-/// Whether a shard can do without this one of its heirs: enough stay, and it survives its primary's machine if it did before.
-/// One whose primary is drained is about to need them.
+/// Returns whether `shard` can do without `node`, one of its promotable replicas `candidates`.
+///
+/// Enough replicas must remain, and `node` must not be the only one on a different machine than the primary.
+/// A shard whose primary is drained spares none, because it is about to need them.
 pub(crate) fn can_spare(topology: &Topology, shard: &ShardRow, heirs: &[&NodeRow], node: NodeId) -> bool {
     let home = topology.nodes.get(&shard.primary).map(NodeRow::machine);
     let elsewhere = heirs.iter().filter(|row| Some(row.machine()) != home).map(|row| row.id);
@@ -111,7 +116,9 @@ pub(crate) fn can_spare(topology: &Topology, shard: &ShardRow, heirs: &[&NodeRow
         && !topology.drained.contains(&shard.primary)
 }
 
-/// The barrier, and what writes need. Never less than one: who gave his last replica would be the next to ask for it.
+/// Returns how many replicas `shard` must keep: the migration barrier or the number that writes need,
+/// whichever is higher. Always at least one, since a shard that gave away its last replica would be the next
+/// to need one.
 fn kept_min(topology: &Topology, shard: &ShardRow) -> u64 {
     let for_writes = topology.setting_number(MIN_REPLICAS_TO_WRITE).max(topology.min_in_sync(shard));
     topology.setting_number(MIGRATION_BARRIER).max(for_writes).max(1)

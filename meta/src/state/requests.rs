@@ -1,7 +1,9 @@
-//! Finished requests by id: what makes a command that is sent again an answer and not a second deed.
+//! The outcomes of finished requests by request id, so that a retried command is answered again but not
+//! executed again.
 //!
-//! A ring: the oldest outcome is forgotten when a new one comes in. What is forgotten could be done again; the epochs
-//! and incarnations in the command then still stand in the way. It judges no command, it only remembers.
+//! The table is a ring: when it is full, a new outcome evicts the oldest. An evicted request could be
+//! executed again; only the epochs and incarnations in the command then prevent that. This module stores
+//! outcomes and validates nothing.
 
 use super::outcome::Outcome;
 use capstan_proto::ids::RequestId;
@@ -9,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// How many outcomes are remembered.
+/// The number of outcomes that are kept.
 pub const REQUESTS_KEPT: u32 = 10_000;
 
-/// The first half of the SHA-256 of a command's body: the same id with another body is another command.
+/// The first half of the SHA-256 of a command's body. Detects a request id that is reused for a different
+/// command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Digest(pub(super) [u8; 16]);
 
-/// One finished request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Finished {
     pub(super) request: RequestId,
@@ -24,10 +26,10 @@ pub(super) struct Finished {
     pub(super) outcome: Outcome,
 }
 
-/// The newest finished requests.
+/// The most recent finished requests.
 ///
-/// *Invariants:* `index` names every entry of `ring` by `first + position`, and nothing else; `ring` is no longer
-/// than `kept`, which is not 0.
+/// *Invariants:* `index` maps the id of each entry of `ring` to `first + position`, and has no other entries;
+/// `ring` is no longer than `capacity`, which is not 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Kept", into = "Kept")]
 pub(super) struct Requests {
@@ -37,7 +39,7 @@ pub(super) struct Requests {
     index: BTreeMap<RequestId, u64>,
 }
 
-/// As it stands in a snapshot.
+/// The form of `Requests` in a snapshot.
 #[derive(Serialize, Deserialize)]
 struct Kept {
     kept: u32,
@@ -69,7 +71,7 @@ impl Requests {
         self.ring.get(usize::try_from(at).ok()?).map(AsRef::as_ref)
     }
 
-    /// Remembers an outcome. An id that is known keeps its first one.
+    /// Records an outcome. An id that is already known keeps its first outcome.
     pub(super) fn remember(&mut self, finished: Finished) {
         if self.index.contains_key(&finished.request) {
             return;
@@ -84,12 +86,12 @@ impl Requests {
         }
     }
 
-    /// All of them, oldest first.
+    /// Iterates over the finished requests, oldest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Finished> {
         self.ring.iter().map(AsRef::as_ref)
     }
 
-    /// Refusals are remembered in words from now on, those of before too.
+    /// Converts all stored rejections to their text form.
     pub(super) fn reword(&mut self) {
         for finished in &mut self.ring {
             if let Outcome::Rejected(why) = &finished.outcome {
@@ -107,7 +109,7 @@ impl Requests {
         self.kept
     }
 
-    /// Forgets everything: a planted bug, never a feature.
+    /// Removes all entries. Used only to inject a bug in tests.
     pub(super) fn forget_all(&mut self) {
         *self = Self::new(self.kept);
     }

@@ -1,8 +1,10 @@
-//! A fresh group goes on from the last state of a lost one (rule `one-meta-group`, decision 0026).
+//! Restores the last state of a lost meta group into a fresh one (rule `one-meta-group`).
 //!
-//! Judges only. Nodes keep their lives and shards their primaries, in the next generation. The lost group may have committed
-//! more than anybody saw, so every number that it handed out leaps beyond its reach. What was under way is undone: whoever acts
-//! on the end of a failover or a migration has seen it, and then it would be in this state (rule `commit-ends-attempt`).
+//! This module only computes the change. Nodes keep their incarnations and shards their primaries, in the
+//! next generation. The lost group may have committed more than anyone observed, so epochs and attempt ids
+//! jump beyond any value that it could have reached. Failovers and migrations in progress are aborted: a node
+//! acts on the end of one only after seeing that end, which would then be part of the restored state (rule
+//! `commit-ends-attempt`).
 
 use super::change::{Change, EventText};
 use super::history::Subject;
@@ -16,20 +18,22 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{Row, ShardPhase, ShardRow, Topology};
 
-/// More promotions than a group makes unseen: one a second for eleven days. Round, so that people still find the old number.
+/// How far epochs and attempt ids jump in a restore. It exceeds any plausible number of unobserved promotions
+/// (one a second for eleven days), and is round so that the old value stays recognizable.
 pub(crate) const LEAP: u64 = 1_000_000;
 
-/// What is to be restored.
+/// A command that restores the state of a lost meta group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restore {
     /// The newest state of the lost group that was found.
     pub last: Topology,
-    /// Who was asked and who was not, for the history.
+    /// Which nodes were and were not asked for their state. Used only for the history.
     pub evidence: String,
 }
 
 impl State {
-    /// Whether a restore would replace nothing. Nodes without a shard may be there, and stay.
+    /// Returns whether a restore would overwrite nothing. Nodes without a shard may be registered, and are
+    /// kept.
     #[must_use]
     pub fn is_fresh(&self) -> bool {
         self.shards_founded == 0 && self.version().generation == 0
@@ -75,7 +79,7 @@ fn rows(last: &Topology, group: GroupId, leap: u64) -> Vec<Row> {
             config_epoch: ConfigEpoch(beyond(shard.config_epoch.0)),
             last_attempt: AttemptId(beyond(shard.last_attempt.0)),
             phase: ShardPhase::Steady,
-            // A member may have been removed unseen. The primary proposes them again.
+            // A member may have left the in-sync set unobserved. The primary proposes the members again.
             safety: Safety { in_sync: InSyncSet::default(), ..shard.safety },
             ..shard.clone()
         }));

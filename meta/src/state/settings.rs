@@ -1,4 +1,5 @@
-//! Settings of the cluster: judged by their rows in `capstan_proto::settings`; a lowered TTL stays in force (rule `delay-shorter-lease`).
+//! Changes to cluster-wide settings, validated against their definitions in `capstan_proto::settings`. When
+//! the lease duration is lowered, the old one stays in force for a while (rule `delay-shorter-lease`).
 
 use super::change::{Change, EventText, LoweredTtl, within};
 use super::history::Subject;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 const NAME_MAX: usize = 64;
 
-/// `now` is the latest time that any command carried, this one included.
+/// Validates a change of a setting. `now` is the latest timestamp of any command so far, including this one.
 pub(super) fn set_setting(
     state: &State,
     (name, value): (&str, &str),
@@ -26,7 +27,7 @@ pub(super) fn set_setting(
 ) -> Result<Change, Rejection> {
     within("the name of a setting", name, NAME_MAX)?;
     within("the value of a setting", value, VALUE_MAX)?;
-    // As long as an older release may read the log, it is judged as that would (I1).
+    // While an older release may still apply the log, validate exactly as that release does (I1).
     let has_strict_mode = state.topology.level >= Level::SIXTH;
     if let Some(shard) = WriteSafety::shard_of(name).filter(|_| has_strict_mode) {
         return in_sync::set_own(state, shard, value, rules);
@@ -56,7 +57,8 @@ pub(super) fn set_setting(
         evidence: String::new(),
         subject: Subject::default(),
     };
-    // An empty value removes the row. From level 6 on a reset keeps one, so that no node's configuration undoes it.
+    // An empty value removes the row. From level 6 on, a reset keeps the row, so that no node's configuration
+    // can override the reset.
     let keeps_default = state.topology.level >= Level::SIXTH && !is_mark(setting.name);
     let is_kept = accepted.value != setting.default || keeps_default;
     let kept = if is_kept { accepted.value.clone() } else { String::new() };
@@ -72,7 +74,8 @@ pub(super) fn set_setting(
     Ok(Change { lowered, ..Change::told(done, rows, told) })
 }
 
-/// A value from a node's configuration counts only while the setting has never been set: the first one wins.
+/// Applies a value from a node's configuration, but only if the setting has never been set: the first value
+/// wins.
 pub(super) fn init_setting(
     state: &State,
     node: NodeId,
@@ -94,7 +97,10 @@ pub(super) fn init_setting(
     Ok(change)
 }
 
-/// rule `delay-shorter-lease`: a TTL that is lowered while an earlier lowering is still in force keeps the longer of both, and the later end.
+/// Returns the old lease duration and how long it stays in force, or `None` if `new_ttl` is not lower (rule
+/// `delay-shorter-lease`).
+///
+/// If an earlier lowering is still in force, the result has the longer duration and the later end of the two.
 fn lowered_ttl(state: &State, fresh: &str, now: UnixMs) -> Option<LoweredTtl> {
     let ttl_ms = state.topology.lease_ttl_ms();
     if fresh.parse::<u64>().is_ok_and(|fresh| fresh >= ttl_ms) {

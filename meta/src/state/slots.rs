@@ -1,6 +1,6 @@
-//! Who owns a slot: giving out slots that nobody owns. Moving them is `migrations.rs`.
+//! Assigns unowned slots to a shard. Moving slots is in `migrations.rs`.
 //!
-//! Judges only: all the slots of a command, or none. A slot that has an owner is never taken from it here (I2, I9).
+//! A command assigns all of its slots or none. This module never takes a slot from its owner (I2, I9).
 
 use super::State;
 use super::change::{Change, EventText};
@@ -31,7 +31,7 @@ pub(super) fn add_slots(
     Ok(Change::told(Done::SlotsAdded { slots }, given.map(Row::Slots).collect(), told))
 }
 
-/// The slots that are named, if nobody owns one of them.
+/// Returns the slots in `ranges`, or a rejection if one of them has an owner.
 pub(super) fn unowned(
     state: &State,
     ranges: &[SlotRange],
@@ -43,8 +43,11 @@ pub(super) fn unowned(
     })
 }
 
-/// The slots that are named, each once, if every one of them passes. One that comes again ends the loop, so it runs at most once
-/// a slot, however many ranges there are. The first fault in their order is the one that is told.
+/// Returns the slots in `ranges` if each occurs only once and passes `check`. Otherwise returns the first
+/// failure.
+///
+/// A repeated slot ends the loop, so the work is bounded by the number of slots, however many ranges there
+/// are.
 pub(super) fn named(
     ranges: &[SlotRange],
     judge: impl Fn(Slot) -> Result<(), Rejection>,

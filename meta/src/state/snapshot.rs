@@ -1,9 +1,9 @@
-//! The cluster state as bytes: Raft snapshots and exports. A version byte, then the state in that version's form.
+//! Encodes the cluster state for Raft snapshots and exports: a format byte, then the state in that format.
 //!
-//! Format 1 is bincode and what the first release reads; it is written until the level allows the next. Format 2 is a
-//! protobuf message (`stored.rs`), which takes new fields. Rows instead of tables, so that 16384 owners cost a few runs.
-//! Equal states have equal bytes (I1). Bytes that are no well-formed state are refused: a server must not start from a
-//! damaged one.
+//! Format 1 is bincode, which the first release reads; it is written until the feature level allows format 2.
+//! Format 2 is a protobuf message (`stored.rs`), which can gain fields. Both store rows instead of tables, so
+//! the owners of 16384 slots take only a few ranges. Equal states encode to equal bytes (I1). Decoding
+//! rejects a state that is not well formed, because a server must not start from a damaged one.
 
 use super::change::LoweredTtl;
 use super::history::History;
@@ -22,29 +22,30 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::topology::{Row, Topology};
 use serde::{Deserialize, Serialize};
 
-/// The form of the first release.
+/// The snapshot format of the first release.
 const FIRST: u8 = 1;
-/// The newest version of the format. A change that a reader must know gets a new one; the decoders of all stay.
+/// The newest snapshot format. A change that readers cannot ignore needs a new number; all older decoders are
+/// kept.
 pub const SNAPSHOT_FORMAT: u8 = 2;
 
-/// Why bytes are no state.
+/// An error from decoding a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadSnapshot {
-    /// Not the format.
+    /// The format byte is missing or unknown, or the bincode is invalid.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// Not such a message.
+    /// The protobuf message is invalid.
     #[error(transparent)]
     Message(#[from] BadMessage),
-    /// Written by a cluster whose level this program does not read.
+    /// The snapshot has a feature level that this version does not support.
     #[error("the state of a cluster at feature level {0}, but this version supports level {newest}: upgrade it", newest = Level::NEWEST)]
     Newer(Level),
-    /// The format, but not a state that `apply` could have made.
+    /// The snapshot decodes to a state that `apply` could not have produced.
     #[error("a snapshot that breaks an invariant: {0}")]
     Broken(#[from] Broken),
 }
 
-/// Format 1 as it stands in the bytes: the fields and their order are the format.
+/// A snapshot in format 1. The fields and their order define the format.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     version: Version,
@@ -57,12 +58,12 @@ struct Stored {
 }
 
 impl State {
-    /// All of it as bytes, in the form that everybody in this cluster reads.
+    /// Encodes the state in a format that every server of this cluster can read.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         self.encode_with(Switches::default())
     }
 
-    /// [`State::encode`] with bugs planted: for tests.
+    /// Like [`State::encode`], but with injected bugs, for tests.
     pub(super) fn encode_with(&self, switches: Switches) -> Result<Vec<u8>, CodecError> {
         let mut requests = self.requests.clone();
         if switches.planted.has(Bug::RequestsNotInSnapshot) {
@@ -83,7 +84,7 @@ impl State {
         codec::encode(FIRST, &stored)
     }
 
-    /// The state that [`State::encode`] wrote, in this release or an earlier one.
+    /// Decodes a state that [`State::encode`] wrote, in this release or an earlier one.
     pub fn decode(bytes: &[u8]) -> Result<Self, BadSnapshot> {
         let state = match bytes {
             [FIRST, ..] => Self::of_first(codec::decode(FIRST, bytes)?),

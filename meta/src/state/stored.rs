@@ -1,7 +1,7 @@
-//! The cluster state as a protobuf message: format 2 of snapshots.
+//! Snapshot format 2: the cluster state as a protobuf message.
 //!
-//! A field that this program does not know is skipped, so whatever must not be skipped comes with a new feature level,
-//! and a state of a level above ours is refused. It judges nothing else.
+//! Unknown fields are skipped, so a field that must not be skipped needs a new feature level. A state with a
+//! higher level than this version supports is rejected. The state's invariants are not checked here.
 
 use super::State;
 use super::access::Credentials;
@@ -27,7 +27,7 @@ fn out(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-/// The state behind a version byte, with these finished requests.
+/// Encodes the `format` byte followed by `state`, with `requests` as its finished requests.
 pub(super) fn write(format: u8, state: &State, requests: &Requests) -> Vec<u8> {
     let stored = v1::StoredState {
         level: state.topology.level.0,
@@ -51,7 +51,7 @@ pub(super) fn write(format: u8, state: &State, requests: &Requests) -> Vec<u8> {
     bytes
 }
 
-/// The state that [`write()`] wrote, without its version byte.
+/// Decodes the output of [`write()`], without its format byte.
 pub(super) fn read(message: &[u8]) -> Result<State, BadSnapshot> {
     let garbled = |why: prost::DecodeError| BadMessage::Field { field: "snapshot", why: why.to_string() };
     let stored = v1::StoredState::decode(message).map_err(garbled)?;
@@ -132,7 +132,7 @@ fn finished(finished: &Finished) -> v1::FinishedRequest {
 }
 
 impl From<&Outcome> for v1::FinishedRequest {
-    /// All of it; whose outcome it is, is not said.
+    /// Converts the outcome, leaving the request id and digest empty.
     fn from(outcome: &Outcome) -> Self {
         let (version, outcome) = match outcome {
             Outcome::Done { version, done } => (Some(version.into()), done_out(done)),
@@ -175,7 +175,7 @@ fn done_out(done: &Done) -> Option<Wire> {
         Done::EpochBumped { epoch, higher } => {
             Wire::EpochBumped(v1::BumpedEpoch { epoch: epoch.0, higher: *higher })
         }
-        // Its members are remembered, never itself.
+        // Only the commands in a batch are recorded, not the batch itself.
         Done::Batch(_) => return None,
     })
 }

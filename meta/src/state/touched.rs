@@ -1,20 +1,22 @@
-//! At which version each shard last changed in what its primary may serve: the version that a grant names (rule `grant-waits-for-version`).
+//! Tracks, for each shard, the version of the last change to what its primary may serve. A grant names that
+//! version (rule `grant-waits-for-version`).
 //!
-//! The intuition: a grant is computed from the newest state, and its holder may use it once the holder's own copy shows
-//! every commit that gave or took something of what it serves. That is
-//! * the shard's row: who leads it, in which life and epoch, who its replicas are, what it is in the middle of;
-//! * slots that are open at the shard, and slots that it has released;
-//! * slots that join the shard, and slots that leave it: a slot that moves concerns the old owner as much as the new one;
-//! * the row of its primary: the life that the grant is for.
+//! A grant is computed from the newest state. The primary may use it once its own copy of the state includes
+//! every commit that changed what it serves. Those are changes to:
 //!
-//! Nothing else binds a holder: a lease's length travels in the grant, every other setting is followed whenever it is
-//! learnt, and the rows of replicas and of other shards say nothing of what this one may execute. So a change elsewhere
-//! asks no primary to have seen it first.
+//! * the shard's row: its primary, incarnation, epoch, replicas and phase;
+//! * the slots that are open at the shard, and the slots that it has released;
+//! * the slots that the shard gains or loses (a move affects both the old and the new owner);
+//! * the node row of its primary, which has the incarnation that the grant is for.
 //!
-//! And at which version the lease's length was last set, so that two settings of the same are told apart (rule `delay-shorter-lease`).
+//! No other change delays a grant. The lease duration is part of the grant, other settings apply whenever the
+//! node receives them, and the rows of replicas and other shards do not affect what this primary may execute.
 //!
-//! Derived, and in no format: after a start from a snapshot the snapshot's version stands for every shard, which only
-//! asks for more than is needed.
+//! The module also tracks the version at which the lease duration was last set, to distinguish two changes to
+//! the same value (rule `delay-shorter-lease`).
+//!
+//! This data is derived and never stored. After a start from a snapshot, every shard gets the snapshot's
+//! version, which is merely stricter than necessary.
 
 use capstan_proto::ids::{ShardId, Version};
 use capstan_proto::settings::NODE_TIMEOUT;
@@ -22,8 +24,8 @@ use capstan_proto::slot::Slot;
 use capstan_proto::topology::{Row, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// *Invariant:* neither a shard, in what its primary may serve, nor the TTL has changed after the version that is known
-/// for it.
+/// *Invariant:* neither what a shard's primary may serve nor the lease duration has changed after the version
+/// recorded for it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Touched {
     since: Version,
@@ -31,7 +33,8 @@ pub(super) struct Touched {
     shards: BTreeMap<ShardId, Version>,
 }
 
-/// It follows from the log and from where the reading of it began, so equal states may differ in it.
+/// Always equal: the contents depend on where the replay of the log began, so they may differ between equal
+/// states.
 impl PartialEq for Touched {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -41,12 +44,12 @@ impl PartialEq for Touched {
 impl Eq for Touched {}
 
 impl Touched {
-    /// For a state that was read whole at this version.
+    /// Creates the table for a state that was loaded at `version`.
     pub(super) fn since(version: Version) -> Self {
         Self { since: version, ttl: version, shards: BTreeMap::new() }
     }
 
-    /// A row was taken over that concerns these shards.
+    /// Records that `row`, which affects `shards`, was applied at `version`.
     pub(super) fn note(&mut self, row: &Row, shards: &[ShardId], version: Version) {
         self.shards.extend(shards.iter().map(|shard| (*shard, version)));
         if matches!(row, Row::Setting { name, .. } if name == NODE_TIMEOUT) {
@@ -63,7 +66,8 @@ impl Touched {
     }
 }
 
-/// The shards whose primaries a row concerns, by the topology before it is taken over.
+/// Returns the shards whose primaries are affected by `row`. `before` is the topology before the row is
+/// applied.
 pub(super) fn concerned(before: &Topology, row: &Row) -> Vec<ShardId> {
     match row {
         Row::Shard(shard) => vec![shard.id],
@@ -73,7 +77,7 @@ pub(super) fn concerned(before: &Topology, row: &Row) -> Vec<ShardId> {
                 slots.filter_map(|slot| before.owner(slot)).chain(run.owner).collect();
             owners.into_iter().collect()
         }
-        // Who leads a shard with an open slot must know of it: a key that is missing there may be elsewhere.
+        // The primary must know that a slot is open, because a key that it lacks may be on another shard.
         Row::Open { shard, .. } => vec![*shard],
         Row::SlotVersion { shard, .. } => vec![*shard],
         Row::Node(node) => before.led_by(node.id).map(|shard| shard.id).into_iter().collect(),
@@ -87,7 +91,7 @@ pub(super) fn concerned(before: &Topology, row: &Row) -> Vec<ShardId> {
         | Row::Library(_)
         | Row::LibraryGone(_)
         | Row::User(_)
-        // Its slots are the owner's until they leave, which it has to confirm.
+        // The owner keeps the slots until they move, and must confirm that first.
         | Row::Migration(_)
         | Row::MigrationGone(_)
         | Row::Staged { .. } => Vec::new(),

@@ -1,4 +1,5 @@
-//! ACL users in the cluster state: `capstan_proto::users` judges a change. The history names users, never their rules.
+//! ACL users in the cluster state. `capstan_proto::users` validates each change. The history records user
+//! names, never their rules.
 
 use super::State;
 use super::change::{Change, EventText};

@@ -1,4 +1,5 @@
-//! An admin's client as scripts use it: tries every server, follows redirects, and says what it knows at the end.
+//! An admin client for tests: tries every server, follows redirects, and reports the outcome as far as it is
+//! known.
 
 use crate::servers::Server;
 use capstan_proto::auth::Secret;
@@ -11,9 +12,9 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// What one ask of one server is bounded by: longer than any answer of a server may take.
+/// The timeout of one call to one server. It is longer than any answer may take.
 const CALL_LIMIT: Duration = Duration::from_secs(8);
-/// The message of a call that the test gave up.
+/// The message of a call that timed out in the test.
 pub(crate) const NO_ANSWER: &str = "did not answer the test";
 
 pub(crate) struct Asker {
@@ -23,26 +24,26 @@ pub(crate) struct Asker {
     channels: BTreeMap<String, Channel>,
 }
 
-/// One call, made anew for every try.
+/// One RPC call. A new one is created for each attempt.
 pub(crate) type Call<T> = BoxFuture<'static, Result<tonic::Response<T>, Status>>;
 
-/// What became of a change.
+/// The outcome of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
     Done {
         repeated: bool,
     },
     Rejected(String),
-    /// No server that answered took it, or one did and never said what became of it.
+    /// No server that answered accepted the change, or one accepted it and never reported the outcome.
     Unknown(String),
 }
 
-/// What a history is asked to be.
+/// The consistency level of a history read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Confirmed {
-    /// Not older than the question.
+    /// At least as new as the request.
     ByQuorum,
-    /// Whatever the server that answers has.
+    /// The local state of the answering server.
     ByNobody,
 }
 
@@ -73,7 +74,7 @@ impl Asker {
         AdminClient::new(channel).max_decoding_message_size(64 << 20)
     }
 
-    /// Asks one server after the other, the one that leads if one names it, until one answers or time is up.
+    /// Calls the servers in turn, following redirects to the leader, until one answers or the time is up.
     pub(crate) async fn ask<T>(
         &mut self,
         within: Duration,
@@ -100,7 +101,8 @@ impl Asker {
         }
     }
 
-    /// Sends one change, under an author that names it in the history, until it is answered or time is up.
+    /// Sends one change until it is answered or the time is up. Its author field identifies it in the
+    /// history.
     pub(crate) async fn set(&mut self, request: RequestId, value: &str, within: Duration) -> Answer {
         let setting = v1::Setting { name: "restart-wait".to_owned(), value: value.to_owned() };
         let message = v1::ProposeRequest {
@@ -128,12 +130,12 @@ impl Asker {
         self.ask(Duration::from_secs(20), call).await.expect("a quorum")
     }
 
-    /// How often each author stands in the history, after a confirmed read.
+    /// Returns the number of history events by author, from a linearizable read.
     pub(crate) async fn done_by(&mut self) -> BTreeMap<String, usize> {
         self.told(Confirmed::ByQuorum, Duration::from_secs(20)).await.expect("a quorum")
     }
 
-    /// How often each author stands in the history, if any server tells it so in time.
+    /// Returns the number of history events by author, if a server answers in time at the given consistency.
     pub(crate) async fn told(
         &mut self,
         confirmed: Confirmed,
@@ -178,7 +180,7 @@ impl Asker {
         self.ask(Duration::from_secs(40), call).await
     }
 
-    /// The number of the server that leads and hears from a quorum.
+    /// Returns the id of the leader, once it is in contact with a quorum.
     pub(crate) async fn leader(&mut self) -> u64 {
         let deadline = self.env.clock.boot().after(Duration::from_secs(20));
         loop {

@@ -1,5 +1,5 @@
-//! A cut between one server and the others: it hears nothing of them and they nothing of it. Whoever asks it from outside
-//! the group still reaches it.
+//! A network partition between one meta server and the others. Clients outside the group can still reach that
+//! server.
 
 use crate::servers::Server;
 use capstan_proto::env::{BoxFuture, Listener, Net, RealNet, Stream};

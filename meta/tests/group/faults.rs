@@ -1,5 +1,5 @@
-//! Kills under a stream of commands: every acknowledged one is there once, rejected ones are not, unknown ones are
-//! resolved by their request id.
+//! Faults under a stream of commands: each acknowledged command is applied exactly once, rejected ones are
+//! not applied, and unknown outcomes are resolved by request id.
 
 use crate::asker::{Answer, Asker, Confirmed, NO_ANSWER};
 use crate::cut::{isolate, relay_between};
@@ -14,10 +14,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 const SOON: Duration = Duration::from_secs(20);
-/// A client of the stream gives up on one command after this and notes it as unknown.
+/// The time after which a client stops waiting for a command and records its outcome as unknown.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
-/// What the clients of the stream were told.
+/// The outcomes that the clients received.
 #[derive(Default)]
 struct Outcomes {
     done: Vec<RequestId>,
@@ -25,7 +25,7 @@ struct Outcomes {
     unknown: Vec<(RequestId, String)>,
 }
 
-/// Clients that send commands, every seventh of them one that is rejected, until told to end.
+/// Clients that send commands until they are stopped. Every seventh command is invalid.
 struct Stream {
     end: Arc<AtomicBool>,
     acknowledged: Arc<AtomicUsize>,
@@ -61,7 +61,7 @@ impl Stream {
         Self { clients: (0..clients).map(client).collect(), end, acknowledged }
     }
 
-    /// Waits until so many more commands are acknowledged.
+    /// Waits until `by` more commands have been acknowledged.
     async fn goes_on(&self, by: usize) {
         let wanted = self.acknowledged.load(Ordering::Relaxed) + by;
         let grows = async {
@@ -74,7 +74,8 @@ impl Stream {
             .expect("the stream of commands stands still");
     }
 
-    /// Ends the stream, resolves what is unknown by asking again under the same id, and checks the history.
+    /// Stops the clients, resolves unknown outcomes by retrying with the same request id, and checks the
+    /// history.
     async fn check(self, servers: &[Server]) -> (usize, usize, usize) {
         self.end.store(true, Ordering::Relaxed);
         let mut all = Outcomes::default();
@@ -153,8 +154,8 @@ async fn without_a_quorum_changes_are_refused_or_unknown_in_bounded_time_and_it_
     stream.check(&servers).await;
 }
 
-/// The server that is asked is cut off from the others, which acknowledge a change: what it has is old, and it cannot
-/// know that.
+/// The queried server is partitioned from the others while they commit a change, so its state is stale and it
+/// cannot know that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_history_that_a_quorum_must_confirm_is_not_told_by_a_server_that_missed_its_end() {
     let mut servers = group_to_be(3);
@@ -175,7 +176,7 @@ async fn a_history_that_a_quorum_must_confirm_is_not_told_by_a_server_that_misse
     assert_eq!(asker.set(after, "1001", SOON).await, Answer::Done { repeated: false });
     let old = all_it_has(&mut alone).await;
     assert!(old.contains_key(&before.to_string()) && !old.contains_key(&after.to_string()), "{old:?}");
-    // It may still name the leader, who knows better; it must not answer itself.
+    // The server may redirect to the leader, but must not answer from its own state.
     if let Ok(told) = alone.told(Confirmed::ByQuorum, Duration::from_secs(2)).await {
         assert!(told.contains_key(&after.to_string()), "an old history was told as a confirmed one");
     }
@@ -198,7 +199,7 @@ async fn all_servers_lose_power_at_once_and_everything_acknowledged_is_there() {
     stream.check(&servers).await;
 }
 
-/// A disk whose stores fail from some call on.
+/// A disk whose stores start to fail at a given call.
 struct FaultyDisk {
     disk: MemDisk,
     fault: Fault,
@@ -232,7 +233,7 @@ async fn a_server_whose_disk_fails_ends_with_a_clear_error_and_nothing_acknowled
         let mut servers = group(3);
         let mut asker = Asker::of(&servers);
         let leader = asker.leader().await;
-        // The same folder, on a disk that is about to die.
+        // The same directory, on a disk that is about to fail.
         let server = by_id(&mut servers, leader);
         server.stop().await.expect("a stop in good order");
         let disk = server.memory().expect("a disk in memory");

@@ -1,4 +1,4 @@
-//! A group of meta servers over real loopback: what it promises while its servers come and go.
+//! Tests of a meta group over loopback connections, while its servers start, stop and fail.
 
 mod asker;
 mod cut;
@@ -24,7 +24,7 @@ async fn three_servers_found_one_group_and_a_follower_names_the_leader() {
         state.rows.iter().any(|row| matches!(row.row, Some(capstan_proto::rpc::v1::row::Row::Cluster(_))))
     );
     let follower = servers.iter().find(|server| server.config.id != leader).expect("two followers");
-    // The quorum may have done without this one so far.
+    // The quorum may not have included this follower yet.
     Asker::of(std::slice::from_ref(follower)).leader().await;
     let request = capstan_proto::rpc::v1::StateRequest { linearizable: true };
     let status = asker.admin(follower.address()).state(request).await.expect_err("it does not lead");
@@ -45,7 +45,7 @@ async fn the_same_request_is_done_once_and_answered_again() {
     let first = asker.set(bad, "not a number", SOON).await;
     assert!(matches!(first, Answer::Rejected(_)), "{first:?}");
     assert_eq!(asker.set(bad, "not a number", SOON).await, first);
-    // Together, so that they share an entry of the log.
+    // Send them concurrently, so that they share a log entry.
     let many: Vec<_> = (0..40).map(|_| asker.fresh_id()).collect();
     for round in [false, true] {
         let tasks = many.iter().map(|id| {
@@ -77,7 +77,7 @@ async fn a_whole_group_on_sled_restarts_complete_after_a_stop() {
         let mut asker = Asker::of(&servers);
         for n in 0..400 {
             let id = asker.fresh_id();
-            // A flush that stalls has it asked again; that it was done once the history says.
+            // A stalled flush causes a retry. The history shows that the command was applied only once.
             let answer = asker.set(id, &(1000 + n).to_string(), SOON).await;
             assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
             ids.push(id);
@@ -91,7 +91,7 @@ async fn a_whole_group_on_sled_restarts_complete_after_a_stop() {
     servers.iter_mut().for_each(Server::start);
     let mut asker = Asker::of(&servers);
     assert_eq!(asker.set(ids[0], "1000", SOON).await, Answer::Done { repeated: true });
-    // 1200 commands are more than one snapshot holds back: the logs were compacted.
+    // 1200 commands are enough for a snapshot, so the logs have been compacted.
     let done = asker.done_by().await;
     assert!(ids.iter().all(|id| done.get(&id.to_string()) == Some(&1)));
 }
@@ -107,7 +107,8 @@ async fn a_group_of_one_founds_itself_and_comes_back() {
     assert_eq!(asker.set(id, "1000", SOON).await, Answer::Done { repeated: true });
 }
 
-/// The third server is down, so the successor cannot be elected once the leader has gone: it needs that leader's vote.
+/// The third server is down, so a successor needs the old leader's vote and cannot be elected after that
+/// leader has exited.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_stops_hands_over_first() {
     let mut servers = group(3);
@@ -136,7 +137,7 @@ async fn leaders_that_stop_are_replaced() {
         let id = asker.fresh_id();
         assert_eq!(asker.set(id, "1000", SOON).await, Answer::Done { repeated: false });
         let took = asker.env.clock.boot().since(begun);
-        // For `capstan-bench failovers`.
+        // `capstan-bench failovers` parses this line.
         println!("worst meta-leader-stopped {}", took.as_millis());
         assert_ne!(asker.leader().await, leader);
         let stopped = servers.iter_mut().find(|server| server.config.id == leader).expect("it was there");

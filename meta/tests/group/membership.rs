@@ -1,4 +1,4 @@
-//! Servers added, removed and replaced while the group works on.
+//! Adding, removing and replacing meta servers while the group keeps working.
 
 use crate::asker::{Answer, Asker};
 use crate::servers::{Server, free_address, group};
@@ -47,7 +47,7 @@ async fn a_group_grows_from_one_to_three_and_survives_its_founder() {
         server.listens().await;
         let reply = asker.change(add(id, &server)).await.expect("it is taken in");
         assert!(reply.members.iter().any(|member| member.id == id && member.voter));
-        // Asked again it is done already.
+        // Repeating the change is a no-op.
         asker.change(add(id, &server)).await.expect("nothing is left to do");
         asker.knows(server.address());
         servers.push(server);
@@ -68,7 +68,7 @@ async fn a_removed_server_ends_and_says_so_and_its_number_is_not_given_again() {
     let mut servers = group(3);
     let mut asker = Asker::of(&servers);
     let leader = asker.leader().await;
-    // The leader too can be removed: it hands the change to its own successor.
+    // The leader can be removed too: it passes the change to its successor.
     for gone in [if leader == 1 { 2 } else { 1 }, leader] {
         asker.change(Change::Remove(gone)).await.expect("it is removed");
         let server = servers.iter().find(|server| server.config.id == gone).expect("it was there");
@@ -113,7 +113,7 @@ async fn a_server_that_lost_its_folder_takes_no_part_until_it_replaces_itself_un
     let left = voters(&mut asker).await;
     assert!(left.contains(&4) && !left.contains(&lost) && left.len() == 3, "{left:?}");
     asker.change(replace(lost, 4, server)).await.expect("asked again it is done already");
-    // The newcomer counts: with another one gone there is still a quorum.
+    // The new server votes: the group keeps its quorum when another server stops.
     let other = (1..=3).find(|id| *id != lost && *id != leader).expect("one is left");
     servers.iter_mut().find(|server| server.config.id == other).expect("it was there").kill();
     done(&mut asker).await;

@@ -1,4 +1,4 @@
-//! What a meta server refuses to start with, and how it says so.
+//! Configurations that a meta server refuses to start with, and its error messages.
 
 use crate::asker::Asker;
 use crate::servers::{Server, founders, free_address, group};

@@ -1,5 +1,5 @@
-//! Meta servers in this process, each on a runtime of its own, so that one can be killed like a process: nothing of it
-//! runs on, and its disk forgets what was not flushed.
+//! In-process meta servers. Each has its own runtime, so it can be killed like a process: all its tasks stop,
+//! and its disk loses what was not flushed.
 
 use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{MetaConfig, MetaError, run};
@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
-/// How a server's life ended, once it has.
+/// The result of a server's run, set when it exits.
 type Ended = Arc<Mutex<Option<Result<(), MetaError>>>>;
 
-/// A server's folder and flags, and its present life.
+/// A server's directory and configuration, and its runtime while it is running.
 pub(crate) struct Server {
     pub(crate) config: MetaConfig,
     pub(crate) env: Env,
@@ -23,13 +23,13 @@ pub(crate) struct Server {
     pub(crate) ended: Ended,
 }
 
-/// An address that nobody uses now, below the ports that connections take for themselves.
+/// Returns an unused address below the ephemeral port range.
 pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", capstan_testkit::ports::free_port().expect("a free port"))
 }
 
 impl Server {
-    /// On a disk in memory.
+    /// Creates a server with an in-memory disk.
     pub(crate) fn in_memory(id: u64, address: &str, peers: &[Peer]) -> Self {
         let disk = MemDisk::new(Duration::from_micros(200));
         let env = Env { disk: Arc::new(disk.clone()), ..Env::real() };
@@ -38,7 +38,7 @@ impl Server {
         server
     }
 
-    /// On whatever the environment and the folder are.
+    /// Creates a server with the given environment and directory.
     pub(crate) fn on(env: Env, id: u64, address: &str, peers: &[Peer], dir: PathBuf) -> Self {
         let config = MetaConfig {
             id,
@@ -76,7 +76,7 @@ impl Server {
         self.life = Some((runtime, stop));
     }
 
-    /// Waits until it answers on its port.
+    /// Waits until the server accepts connections.
     pub(crate) async fn listens(&self) {
         let deadline = self.env.clock.boot().after(Duration::from_secs(20));
         while tokio::net::TcpStream::connect(self.address()).await.is_err() {
@@ -85,10 +85,10 @@ impl Server {
         }
     }
 
-    /// As if by SIGKILL and a power loss: returns when nothing of it runs any more.
+    /// Simulates SIGKILL and a power loss. Returns when all of the server's tasks have stopped.
     pub(crate) fn kill(&mut self) {
         let Some((runtime, stop)) = self.life.take() else { return };
-        // A dropped sender means nothing to the server: it must not stop in good order.
+        // Leak the sender: the server must not shut down gracefully.
         std::mem::forget(stop);
         end_of(runtime);
         if let Some(disk) = &self.disk {
@@ -96,7 +96,7 @@ impl Server {
         }
     }
 
-    /// As if by SIGTERM: returns when it has ended, with how.
+    /// Simulates SIGTERM, and returns the server's result once it has exited.
     pub(crate) async fn stop(&mut self) -> Result<(), MetaError> {
         let (runtime, stop) = self.life.take().expect("it runs");
         let _ = stop.send(());
@@ -105,7 +105,7 @@ impl Server {
         how
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits until the server exits by itself.
     pub(crate) async fn end(&self) -> Result<(), MetaError> {
         let deadline = self.env.clock.boot().after(Duration::from_secs(20));
         loop {
@@ -117,19 +117,19 @@ impl Server {
         }
     }
 
-    /// Its disk, if that is one in memory.
+    /// Returns the server's disk if it is in memory.
     pub(crate) fn memory(&self) -> Option<MemDisk> {
         self.disk.clone()
     }
 
-    /// The folder is lost.
+    /// Simulates the loss of the data directory.
     pub(crate) fn lose_folder(&mut self) {
         assert!(self.life.is_none(), "kill it first");
         self.disk.as_ref().expect("a disk in memory").lose_folder(&self.config.dir);
     }
 }
 
-/// Returns when no task of a life is left that could hold its port or its folder.
+/// Shuts `runtime` down, and returns when no task is left that could hold the port or the directory.
 fn end_of(runtime: Runtime) {
     let gone = std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(20)));
     gone.join().expect("the runtime ends");
@@ -141,18 +141,18 @@ impl Drop for Server {
     }
 }
 
-/// The founders of a group of this size, on fresh addresses.
+/// Returns `count` founding members with unused addresses.
 pub(crate) fn founders(count: u64) -> Vec<Peer> {
     (1..=count).map(|id| Peer { id, address: free_address() }).collect()
 }
 
-/// A group in memory, not started yet.
+/// Creates a group with in-memory disks, without starting it.
 pub(crate) fn group_to_be(count: u64) -> Vec<Server> {
     let peers = founders(count);
     peers.iter().map(|peer| Server::in_memory(peer.id, &peer.address, &peers)).collect()
 }
 
-/// A group in memory, started.
+/// Creates and starts a group with in-memory disks.
 pub(crate) fn group(count: u64) -> Vec<Server> {
     let mut servers = group_to_be(count);
     servers.iter_mut().for_each(Server::start);

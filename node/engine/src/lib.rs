@@ -19,7 +19,7 @@ pub mod view;
 use capstan_node_resp::{self as resp, key};
 use capstan_node_store::{self as store, rdb};
 
-/// The Redis that is right where versions differ, as INFO and HELLO announce it (docs/compatibility.md).
+/// The Redis version that INFO and HELLO announce, and whose behaviour applies where versions differ
+/// (docs/compatibility.md).
 pub const REDIS_VERSION: &str = "7.2.4";
-/// Our own version.
 pub const CAPSTAN_VERSION: &str = env!("CARGO_PKG_VERSION");

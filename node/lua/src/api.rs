@@ -10,7 +10,7 @@ use capstan_node_resp::numbers::double;
 use mlua::{Lua, Result, Table, Value};
 use std::rc::Rc;
 
-/// The version of Redis whose scripts run here, as INFO gives it.
+/// The Redis version that scripts see, which is the one that INFO reports.
 const VERSION: (u32, u32, u32) = (7, 2, 4);
 const LOG_LEVELS: [(&str, LogLevel); 4] = [
     ("LOG_DEBUG", LogLevel::Debug),
@@ -20,10 +20,10 @@ const LOG_LEVELS: [(&str, LogLevel); 4] = [
 ];
 const REPLICATION: [(&str, u32); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
-/// A longer message of `redis.log` is cut, as in Redis.
+/// Longer `redis.log` messages are truncated to this many bytes, as in Redis.
 const LOG_MESSAGE_MAX: usize = 1023;
 
-/// The table as a running script or function sees it.
+/// Builds the `redis` table for running scripts and functions.
 pub(crate) fn for_running(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
     let module = shared(lua, run)?;
     module.define("call", |call| command(call, OnError::Raise))?;
@@ -34,7 +34,8 @@ pub(crate) fn for_running(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
     module.define("setresp", setresp)?;
     module.define("set_repl", set_repl)?;
     module.define("acl_check_cmd", acl_check_cmd)?;
-    // Effects are always replicated, and there is no debugger: these answer as Redis 7 does outside a debugging session.
+    // Effects are always replicated, and there is no debugger, so these behave as in Redis 7 outside a
+    // debugging session.
     module.define("replicate_commands", |_| Ok(Value::Boolean(true)))?;
     module.define("breakpoint", |_| Ok(Value::Boolean(false)))?;
     module.define("debug", |_| Ok(()))?;
@@ -44,7 +45,7 @@ pub(crate) fn for_running(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
     Ok(module.table)
 }
 
-/// The table as the body of a library sees it.
+/// Builds the `redis` table for the body of a library.
 pub(crate) fn for_loading(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
     let module = shared(lua, run)?;
     module.define("register_function", library::register_function)?;
@@ -93,7 +94,7 @@ fn command(call: &Call<'_>, on_error: OnError) -> Result<Value> {
     result
 }
 
-/// Copies the call's arguments into the run's command.
+/// Copies the call's arguments into `Run::command`.
 fn gather(call: &Call<'_>) -> std::result::Result<(), &'static str> {
     if call.count() == 0 {
         return Err("Please specify at least one argument for this redis lib call");
@@ -175,7 +176,8 @@ fn setresp(call: &Call<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Checks its argument only: a replica that lacked some of a script's effects would differ from its primary.
+/// Validates the argument and otherwise ignores it, because a replica that missed some of a script's effects
+/// would diverge from its primary.
 fn set_repl(call: &Call<'_>) -> Result<()> {
     if call.count() != 1 {
         return Err(refusal("redis.set_repl() requires one argument."));

@@ -1,13 +1,13 @@
-//! The compiled scripts or libraries of one interpreter. The least recently used leave when there are too many.
+//! An LRU cache for the compiled scripts or libraries of one interpreter.
 
 use crate::Sha;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// How many entries a cache holds.
+/// Maximum number of entries in a cache.
 pub(crate) const ENTRIES_MAX: usize = 1024;
-/// How many bytes of source its entries may have together.
+/// Maximum total size of the entries' sources, in bytes.
 const SOURCES_MAX: usize = 2 * crate::SOURCE_MAX;
 
 struct Entry<T> {
@@ -16,7 +16,8 @@ struct Entry<T> {
     used: Cell<u64>,
 }
 
-/// A digest is its own hash. Chosen collisions cost at most a walk over [`ENTRIES_MAX`] entries.
+/// A hasher that uses the first bytes of a SHA1 digest as the hash. Crafted collisions cost at most a scan of
+/// [`ENTRIES_MAX`] entries.
 #[derive(Default)]
 struct Prefix(u64);
 
@@ -47,7 +48,7 @@ impl<T> Cache<T> {
         Some(&entry.value)
     }
 
-    /// Adds what was compiled from `size` bytes and is not in the cache.
+    /// Inserts `value`, compiled from `size` bytes of source. `sha` must not be in the cache yet.
     pub(crate) fn insert(&mut self, sha: Sha, size: usize, value: T) {
         while !self.entries.is_empty()
             && (self.entries.len() >= ENTRIES_MAX || self.size + size > SOURCES_MAX)

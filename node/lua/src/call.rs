@@ -10,7 +10,8 @@ pub(crate) const STACK_VALUES_MAX: usize = 8000;
 /// Maximum number of arguments of a native function. It leaves mlua room below the stack limit that `build.rs` sets.
 const ARGUMENTS_MAX: usize = 9000;
 
-/// What a native function is given. Arguments are counted from 1, as in Lua's messages.
+/// The context and arguments of a call to a native function. Arguments are counted from 1, as in Lua's
+/// messages.
 pub(crate) struct Call<'a> {
     pub(crate) lua: &'a Lua,
     pub(crate) run: &'a Run,
@@ -59,17 +60,17 @@ impl Call<'_> {
         self.values.len()
     }
 
-    /// An argument; `None` if there are not so many.
+    /// Returns argument `n`, or `None` if there are fewer arguments.
     pub(crate) fn get(&self, n: usize) -> Option<&Value> {
         self.values.get(n - 1)
     }
 
-    /// Whether an argument is there and is not nil.
+    /// Returns whether argument `n` is present and not nil.
     pub(crate) fn has(&self, n: usize) -> bool {
         self.get(n).is_some_and(|value| !value.is_nil())
     }
 
-    /// An argument as a number, if it is one or a string that reads as one.
+    /// Returns argument `n` as a number, or `None` unless it is a number or a numeric string.
     pub(crate) fn to_number(&self, n: usize) -> Result<Option<f64>> {
         match self.get(n) {
             Some(text @ Value::String(_)) => self.lua.coerce_number(text.clone()),
@@ -89,7 +90,7 @@ impl Call<'_> {
         if self.has(n) { self.integer(n) } else { Ok(default) }
     }
 
-    /// An argument as a string, if it is one or a number.
+    /// Returns argument `n` as a string, or `None` unless it is a string or a number.
     pub(crate) fn to_text(&self, n: usize) -> Result<Option<LuaString>> {
         match self.get(n) {
             Some(Value::String(text)) => Ok(Some(text.clone())),
@@ -102,14 +103,15 @@ impl Call<'_> {
         self.to_text(n)?.ok_or_else(|| self.expected(n, "string"))
     }
 
-    /// An error that begins with the caller's line.
+    /// Creates an error whose message begins with the caller's source position.
     #[cold]
     pub(crate) fn error(&self, text: impl AsRef<str>) -> mlua::Error {
         let prefix = errors::position_at(self.lua, 1).map(|position| position.prefix).unwrap_or_default();
         Raised::Text(prefix + text.as_ref()).into()
     }
 
-    /// An error about one argument. It names the function as the caller did.
+    /// Creates an error about argument `n`. The message uses the name by which the script called the
+    /// function.
     #[cold]
     pub(crate) fn bad_argument(&self, n: usize, text: &str) -> mlua::Error {
         let (name, is_method) = self
@@ -136,7 +138,8 @@ impl Call<'_> {
     }
 }
 
-/// The value of a Lua number. mlua presents whole numbers as integers, though Lua 5.1 has only doubles.
+/// Returns the value of a Lua number. mlua presents whole numbers as integers, though Lua 5.1 has only
+/// doubles.
 pub(crate) fn number(value: &Value) -> Option<f64> {
     match *value {
         Value::Integer(value) => Some(value as f64),
@@ -145,18 +148,18 @@ pub(crate) fn number(value: &Value) -> Option<f64> {
     }
 }
 
-/// Cuts off the fraction. What does not fit becomes the least integer, as in Redis on x86-64.
+/// Drops the fraction. A value out of range becomes `i64::MIN`, as in Redis on x86-64.
 pub(crate) fn truncate(value: f64) -> i64 {
     if value.abs() < i64::MAX as f64 { value as i64 } else { i64::MIN }
 }
 
-/// Creates a table for `length` elements, none of them nil. Its capacity is what appending them would give, as Redis does,
-/// because `#` depends on the capacity once a script has set an element to nil.
+/// Creates a table for `length` non-nil elements. It gets the capacity that appending them one by one gives
+/// in Redis, because `#` depends on the capacity once a script has set an element to nil.
 pub(crate) fn create_list(lua: &Lua, length: usize) -> Result<Table> {
     lua.create_table_with_capacity(if length == 0 { 0 } else { length.next_power_of_two() }, 0)
 }
 
-/// The name that Lua's `type` gives.
+/// Returns the name that Lua's `type` function would return.
 pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",

@@ -1,17 +1,17 @@
-//! Errors on their way from Rust into Lua, and out of Lua to the client.
+//! Converts errors as they pass from Rust into Lua, and from Lua to the client.
 //!
-//! mlua hands a Rust error to Lua as a userdata. Scripts expect strings and `{err = ...}` tables, so each place that catches
-//! an error first passes it through [`caught`].
+//! mlua passes a Rust error to Lua as a userdata. Scripts expect strings and `{err = ...}` tables, so every
+//! place that catches an error first converts it with [`caught`].
 
 use crate::run::Run;
 use mlua::{Lua, Value};
 
 /// The name of the chunk that holds the sandbox's own Lua code.
 pub(crate) const SANDBOX: &str = "=sandbox";
-/// How many calls are searched for a line of the script.
+/// Limits the stack levels that are searched for a line of the script.
 const LEVELS_MAX: usize = 12;
 
-/// Why a script or a library is refused: the whole text of the error reply, with its code.
+/// Why a script or a library is rejected: the full text of the error reply, including its code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(pub String);
@@ -48,12 +48,13 @@ impl From<Raised> for mlua::Error {
     }
 }
 
-/// An error of the `redis` table.
+/// Creates the error that a function of the `redis` table raises: a table whose `err` is `ERR` followed by
+/// `text`.
 pub(crate) fn refusal(text: &str) -> mlua::Error {
     Raised::Reply(format!("ERR {text}").into_bytes()).into()
 }
 
-/// The error of a full interpreter, in Lua's words.
+/// Creates Lua's out-of-memory error.
 pub(crate) fn out_of_memory() -> mlua::Error {
     Raised::Text("not enough memory".into()).into()
 }
@@ -63,12 +64,13 @@ pub(crate) fn out_of_memory() -> mlua::Error {
 pub(crate) struct Position {
     /// The chunk's name, such as `@user_script`.
     pub(crate) source: String,
-    /// `user_script:3: `, as messages begin.
+    /// The prefix for error messages, such as `user_script:3: `.
     pub(crate) prefix: String,
     pub(crate) line: usize,
 }
 
-/// The line that the call at `level` is running, unless it is a native function or the sandbox's own.
+/// Returns the line that stack level `level` is running, or `None` for a native function or the sandbox's own
+/// code.
 pub(crate) fn position_at(lua: &Lua, level: usize) -> Option<Position> {
     lua.inspect_stack(level, |frame| {
         let (line, names) = (frame.current_line()?, frame.source());
@@ -78,12 +80,12 @@ pub(crate) fn position_at(lua: &Lua, level: usize) -> Option<Position> {
     })?
 }
 
-/// The innermost line of the script that is running.
+/// Returns the innermost running line of the script.
 pub(crate) fn position(lua: &Lua) -> Option<Position> {
     (1..LEVELS_MAX).find_map(|level| position_at(lua, level))
 }
 
-/// The text of an error of mlua, without its traceback.
+/// Returns the text of an mlua error without its traceback.
 pub(crate) fn message(error: &mlua::Error) -> String {
     match error {
         mlua::Error::CallbackError { cause, .. } => message(cause),
@@ -96,7 +98,7 @@ pub(crate) fn message(error: &mlua::Error) -> String {
     }
 }
 
-/// An error value as the script must see it.
+/// Converts a caught error to the value that the script should see.
 pub(crate) fn caught(lua: &Lua, run: &Run, error: Value) -> mlua::Result<Value> {
     match error {
         Value::Error(error) => match error.downcast_ref::<Raised>() {
@@ -106,7 +108,7 @@ pub(crate) fn caught(lua: &Lua, run: &Run, error: Value) -> mlua::Result<Value> 
             None => lua.create_string(message(&error)).map(Value::String),
         },
         Value::String(text) => {
-            // An error inside one of the sandbox's wrappers is the fault of the line that called it.
+            // An error inside one of the sandbox's wrappers is attributed to the script line that called it.
             let bytes = text.as_bytes();
             let Some(rest) = bytes.strip_prefix(b"sandbox:") else { return Ok(Value::String(text)) };
             let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -118,7 +120,7 @@ pub(crate) fn caught(lua: &Lua, run: &Run, error: Value) -> mlua::Result<Value> 
     }
 }
 
-/// The error reply, without its `-`, for a value that a script raised and did not catch.
+/// Returns the text of the error reply, without its `-`, for a value that a script raised and did not catch.
 pub(crate) fn reply_text(lua: &Lua, run: &Run, error: Value) -> mlua::Result<Vec<u8>> {
     let coded = |text: &[u8]| [b"ERR ", text].concat();
     Ok(match caught(lua, run, error)? {
@@ -135,7 +137,7 @@ pub(crate) fn reply_text(lua: &Lua, run: &Run, error: Value) -> mlua::Result<Vec
     })
 }
 
-/// Gives an error text a code if it has only one word, and trims line breaks, as Redis does.
+/// Prefixes a one-word error text with `ERR`, and trims line breaks, as Redis does.
 pub(crate) fn with_code(text: &[u8]) -> Vec<u8> {
     let text = until_nul(text);
     match memchr::memchr(b' ', text) {
@@ -144,7 +146,7 @@ pub(crate) fn with_code(text: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The part that C code would see of a string.
+/// Returns `text` up to its first NUL byte, as C code would see it.
 pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }

@@ -1,4 +1,4 @@
-//! A command's reply as a Lua value.
+//! Converts a command's reply to a Lua value.
 
 use crate::call::create_list;
 use crate::errors::{self, refusal};
@@ -47,7 +47,8 @@ impl<'a> Reader<'a> {
             b'=' => self.verbatim(length(line)?),
             b'*' | b'>' => {
                 let count = length(line)?;
-                // In RESP3 an element can be nil. `#` then equals that of Redis only if the table grows as it does there.
+                // In RESP3 an element can be nil, and `#` then matches Redis only if the table grows as it
+                // does there.
                 let reserved = if self.resp == Resp::Two { count.min(self.rest.len()) } else { 0 };
                 let table = create_list(lua, reserved)?;
                 for index in 1..=count {

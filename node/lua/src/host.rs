@@ -1,10 +1,10 @@
-//! What a script needs from the server that runs it.
+//! The interface between a script and the server that runs it.
 
 use capstan_node_resp::Reply;
 use capstan_node_resp::args::Args;
 use capstan_node_resp::key::Span;
 
-/// The server, as one run of a script sees it.
+/// The server's services for one run of a script.
 pub trait Host {
     /// Runs a command for `redis.call` or `redis.pcall`, and writes exactly one reply, which may be an error.
     ///
@@ -14,7 +14,8 @@ pub trait Host {
     /// Called about every 1,000 Lua instructions, and as often inside library functions. It may block.
     fn tick(&mut self) -> Tick;
 
-    /// Whether the user may run a command, for `redis.acl_check_cmd`. `None` if there is no such command.
+    /// Returns whether the user may run `command`, for `redis.acl_check_cmd`. Returns `None` if there is no
+    /// such command.
     fn acl_check(&mut self, command: &Command) -> Option<bool>;
 
     /// Writes a message of `redis.log`.
@@ -30,12 +31,11 @@ pub trait Host {
     }
 }
 
-/// Whether a script may go on.
+/// The host's decision on whether a script may continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tick {
-    /// It may.
     Continue,
-    /// It ends now and runs no further command.
+    /// The script must stop now and run no further command.
     Kill,
 }
 
@@ -52,18 +52,18 @@ pub enum LogLevel {
     Warning,
 }
 
-/// How a run ended. Each way writes one reply.
+/// How a run ended. Exactly one reply is written in each case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// The reply is the script's result.
     Returned,
     /// The reply is an error, which the script raised or returned.
     Failed,
-    /// The host stopped the script, and the reply says so.
+    /// The host stopped the script, and the reply is an error that reports this.
     Killed,
 }
 
-/// A command that a script asks for. It has at least one argument, its name.
+/// A command issued by a script. It has at least one argument, its name.
 #[derive(Debug, Default)]
 pub struct Command {
     bytes: Vec<u8>,
@@ -71,7 +71,7 @@ pub struct Command {
 }
 
 impl Command {
-    /// The arguments. Which of them are keys is not known yet.
+    /// Returns the arguments, without key positions.
     #[inline]
     #[must_use]
     pub fn args(&self) -> Args<'_> {
@@ -83,7 +83,7 @@ impl Command {
         self.spans.clear();
     }
 
-    /// The size of all arguments together.
+    /// Returns the total size of the arguments in bytes.
     pub(crate) fn size(&self) -> usize {
         self.bytes.len()
     }

@@ -14,12 +14,12 @@ use std::cell::Cell;
 use std::fmt::Display;
 use std::rc::Rc;
 
-/// The command's name, the script and the number of keys come before the keys.
+/// The index of the first key, after the command's name, the script and the number of keys.
 const FIRST_KEY: usize = 3;
-/// Garbage is collected at once after a run that leaves this much more memory than twice what was alive last time.
+/// A full collection follows a run if memory use exceeds twice `live_bytes` by more than this many bytes.
 const GARBAGE_MAX: usize = 8 << 20;
 
-/// A whole EVAL or FCALL command, and how many keys it has.
+/// The arguments of an EVAL or FCALL command, and its number of keys.
 pub(crate) type Input<'a> = (Args<'a>, usize);
 
 pub(crate) struct Interpreter {
@@ -34,7 +34,7 @@ pub(crate) struct Interpreter {
     lua: Lua,
 }
 
-/// What is run, and how its errors name it.
+/// The function to run, the sandbox entry point that runs it, and its name in error messages.
 struct Target<'a> {
     entry: &'a Function,
     function: &'a RegistryKey,
@@ -132,7 +132,7 @@ impl Interpreter {
         Err(Error::err(format!("Error registering functions: {failure}")))
     }
 
-    /// Calls an entry of the sandbox, which says whether the script returned, and gives its result or its error.
+    /// Calls a sandbox entry point. Returns `true` and the script's result, or `false` and its error.
     fn enter(&self, entry: &Function, arguments: impl mlua::IntoLuaMulti) -> mlua::Result<(bool, Value)> {
         entry.call(arguments).inspect_err(|_| self.broken.set(true))
     }
@@ -168,7 +168,7 @@ impl Interpreter {
         outcome
     }
 
-    /// The keys and the other arguments.
+    /// Builds the tables of keys and of other arguments.
     fn tables(&self, (args, keys): Input<'_>) -> mlua::Result<(Table, Table)> {
         let others = args.len().saturating_sub(FIRST_KEY);
         let keys = keys.min(others);
@@ -185,7 +185,8 @@ impl Interpreter {
         })
     }
 
-    /// Frees what a large run left behind. Gives the memory in use, or `None` if the interpreter must be dropped.
+    /// Collects garbage if a run left much of it. Returns the bytes in use, or `None` if the interpreter must
+    /// be dropped.
     pub(crate) fn settle(&mut self) -> Option<usize> {
         let (used, half) = (self.lua.used_memory(), self.run.memory_max / 2);
         if self.broken.get() {
@@ -204,8 +205,8 @@ impl Interpreter {
 
 const KILLED: &[u8] = b"ERR Script killed by user with SCRIPT KILL...";
 
-/// The callbacks in the order of the library's functions. A body cannot read a clock or a random number, so it registers the
-/// same functions each time.
+/// Returns the callbacks in the order of the library's functions. A library's body cannot read a clock or a
+/// random number, so it should register the same functions each time.
 fn callbacks_of(library: &Library, registered: Registered) -> Result<Vec<RegistryKey>, Error> {
     if registered.infos != library.functions() {
         let name = library.name();

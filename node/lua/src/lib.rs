@@ -1,7 +1,9 @@
-//! The Lua 5.1 interpreter of scripts and functions: its sandbox, its libraries, and the conversions to and from RESP.
+//! The Lua 5.1 interpreter for scripts and functions: its sandbox, its libraries, and the conversions to and
+//! from RESP.
 //!
-//! The crate knows nothing of the node. A script reaches the data through a [`Host`], and its result goes straight into a
-//! [`Reply`](capstan_node_resp::Reply). Each thread has an interpreter of its own, made on first use.
+//! This crate does not depend on the node. A script accesses data through a [`Host`], and its result is
+//! written directly to a [`Reply`](capstan_node_resp::Reply). Each thread has its own interpreter, created on
+//! first use.
 #![forbid(unsafe_code)]
 
 mod api;
@@ -27,14 +29,15 @@ pub use library::{FunctionInfo, Library};
 pub use script::{Flags, Script, Sha};
 pub use threads::{compile, eval, fcall, flush, used_memory};
 
-/// The longest source of a script, a library or a `loadstring`, in bytes.
+/// Maximum length of the source of a script, a library or a `loadstring` call, in bytes.
 pub const SOURCE_MAX: usize = 16 << 20;
-/// The most memory that one interpreter may hold, in bytes. A reply or a string that a library builds has the same limit.
+/// Maximum memory of one interpreter, in bytes. The same limit applies to a reply, and to a string that a
+/// native library builds.
 pub const MEMORY_MAX: usize = 1 << 30;
-/// How long the body of a library may run when it is first loaded.
+/// The time limit for running a library's body when it is first loaded.
 pub const LOAD_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(500);
 
 // Lua's lexer counts the `=` of a long bracket in an `int` (CVE-2025-46819).
 const _: () = assert!(SOURCE_MAX < i32::MAX as usize / 2);
-// The arguments of a command are addressed by 32 bits.
+// A command's arguments are addressed by 32-bit offsets.
 const _: () = assert!(MEMORY_MAX <= u32::MAX as usize);

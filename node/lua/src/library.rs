@@ -1,4 +1,4 @@
-//! A library of functions: its header, and what its body registers.
+//! Function libraries: parses a library's header, and collects the functions that its body registers.
 
 use crate::call::Call;
 use crate::errors::refusal;
@@ -10,7 +10,7 @@ use capstan_node_resp::Reply;
 use mlua::{Function, RegistryKey, Table, Value};
 use std::collections::HashSet;
 
-/// How many functions one library may register.
+/// Maximum number of functions in one library.
 const FUNCTIONS_MAX: usize = 10_000;
 const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
@@ -29,16 +29,16 @@ pub struct Library {
 pub struct FunctionInfo {
     /// Letters, digits and underscores. No two names of a library differ only in case.
     pub name: String,
-    /// What the library says about it.
+    /// The description given to `redis.register_function`.
     pub description: Option<Vec<u8>>,
-    /// Its flags.
     pub flags: Flags,
 }
 
 impl Library {
-    /// Checks the header and runs the body in an interpreter of its own, which blocks the thread.
+    /// Checks the header and runs the body in a fresh interpreter. Blocking.
     ///
-    /// `expired` is polled meanwhile. For new code it returns true after [`LOAD_TIME_MAX`](crate::LOAD_TIME_MAX).
+    /// Polls `expired` meanwhile. For new code, `expired` should return `true` after
+    /// [`LOAD_TIME_MAX`](crate::LOAD_TIME_MAX).
     pub fn load(code: &[u8], expired: &mut dyn FnMut() -> bool) -> Result<Self, Error> {
         check_length(code)?;
         if !code.starts_with(b"#!") {
@@ -53,25 +53,25 @@ impl Library {
         Ok(Self { name, code: code.into(), body_at, sha: Sha::of(code), functions })
     }
 
-    /// The name in the header.
+    /// Returns the name from the header.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The code as the client sent it.
+    /// Returns the code as the client sent it.
     #[must_use]
     pub fn code(&self) -> &[u8] {
         &self.code
     }
 
-    /// The digest of the code.
+    /// Returns the SHA1 digest of the code.
     #[must_use]
     pub const fn sha(&self) -> Sha {
         self.sha
     }
 
-    /// The functions in the order of their registration; at least one.
+    /// Returns the functions in registration order. There is at least one.
     #[must_use]
     pub fn functions(&self) -> &[FunctionInfo] {
         &self.functions
@@ -109,7 +109,7 @@ fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-/// The host of a library's body, which has no way to ask for a command.
+/// The host for a library's body, which cannot run commands.
 struct Loader<'a>(&'a mut dyn FnMut() -> bool);
 
 impl Host for Loader<'_> {
@@ -145,7 +145,7 @@ struct Registration {
     flags: Flags,
 }
 
-/// `redis.register_function(name, callback)`, or the same with a table of named arguments.
+/// Implements `redis.register_function(name, callback)`, and its form with a table of named arguments.
 pub(crate) fn register_function(call: &Call<'_>) -> mlua::Result<()> {
     if call.run.registered.borrow().is_none() {
         return Err(refusal("redis.register_function can only be called on FUNCTION LOAD command"));
@@ -174,7 +174,7 @@ pub(crate) fn register_function(call: &Call<'_>) -> mlua::Result<()> {
     let registered = registered.get_or_insert_default();
     registered.size += name.len() + given.description.as_ref().map_or(0, Vec::len);
     if registered.infos.len() == FUNCTIONS_MAX || registered.size > crate::SOURCE_MAX {
-        return Err(refusal("The library registers too many functions or too long descriptions. Split it"));
+        return Err(refusal("The library has too many functions, or its descriptions are too long. Split it"));
     }
     if !registered.lower_case_names.insert(name.to_ascii_lowercase()) {
         return Err(refusal("Function already exists in the library"));

@@ -1,7 +1,7 @@
-//! The state of the script that an interpreter is running, and its way to the host.
+//! The state of the running script, and its access to the host.
 //!
-//! Native functions live as long as the interpreter, and a host only for one run. So each run lends its host to a scoped
-//! thread-local, where the native functions find it.
+//! Native functions last as long as the interpreter, but a host only for one run. So each run lends its host
+//! to a scoped thread-local, where the native functions find it.
 
 use crate::errors::{self, Position};
 use crate::host::{Command, Host, LogLevel, Tick};
@@ -10,13 +10,15 @@ use capstan_node_resp::{Reply, Resp};
 use mlua::{Function, Lua, LuaString, Result, Value};
 use std::cell::{Cell, RefCell};
 
-/// Lua instructions, or comparable steps of a native function, between two ticks.
+/// The number of Lua instructions, or comparable steps of a native function, between two calls of
+/// `Host::tick`.
 pub(crate) const TICK_EVERY: u32 = 1000;
-/// How much of the thread's stack the recursion of native functions may take.
+/// Maximum bytes of the thread's stack that recursive native functions may use.
 const STACK_MAX: usize = 1 << 20;
-/// Values can take many times the bytes that they are read from, so a larger input has each allocation checked.
+/// For a larger input, `unmetered` still checks each allocation, because values can take many times the bytes
+/// that they are read from.
 const UNMETERED_MAX: usize = 256 << 10;
-/// A buffer that has grown beyond this is freed after the run.
+/// Buffers larger than this are freed instead of reused.
 const BUFFER_KEPT: usize = 64 << 10;
 
 scoped_tls_hkt::scoped_thread_local! {
@@ -24,7 +26,7 @@ scoped_tls_hkt::scoped_thread_local! {
     static mut HOST: for<'a> &'a mut (dyn Host + 'a)
 }
 
-/// Why a script must end, whatever it catches.
+/// Why a script must stop, even if it catches errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Halt {
     Killed,
@@ -39,7 +41,7 @@ pub(crate) enum Request {
     Log(LogLevel),
 }
 
-/// The keys of the tables that stand for reply types, interned once.
+/// The keys of the Lua tables that represent reply types, interned once.
 pub(crate) struct Fields {
     pub(crate) err: LuaString,
     pub(crate) ok: LuaString,
@@ -51,26 +53,26 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// `{field = value}`.
+    /// Creates the table `{field = value}`.
     pub(crate) fn wrap_value(&self, lua: &Lua, field: &LuaString, value: Value) -> Result<Value> {
         let table = lua.create_table_with_capacity(0, 1)?;
         table.raw_set(field, value)?;
         Ok(Value::Table(table))
     }
 
-    /// `{field = text}`.
+    /// Creates the table `{field = text}`.
     pub(crate) fn wrap(&self, lua: &Lua, field: &LuaString, text: &[u8]) -> Result<Value> {
         self.wrap_value(lua, field, Value::String(lua.create_string(text)?))
     }
 }
 
-/// What the native functions of one interpreter share.
+/// The state that the native functions of one interpreter share.
 pub(crate) struct Run {
     pub(crate) memory_max: usize,
     pub(crate) fields: Fields,
     /// Lua's `next`, for walking a table without recursion.
     pub(crate) next: Function,
-    /// Counts the runs, so that a library can tell whether its settings belong to this one.
+    /// The number of the current run, by which a library detects settings left from an earlier run.
     pub(crate) serial: Cell<u64>,
     /// The version that `redis.setresp` chose.
     pub(crate) resp: Cell<Resp>,
@@ -78,7 +80,7 @@ pub(crate) struct Run {
     pub(crate) reply: RefCell<Reply>,
     pub(crate) allowed: Cell<Option<bool>>,
     pub(crate) halt: Cell<Option<Halt>>,
-    /// Where the error arose that ends the run.
+    /// The source position of the error that ends the run.
     pub(crate) position: Cell<Option<Position>>,
     /// The error of a Lua callback, while it passes through a native function.
     pub(crate) thrown: Cell<Value>,
@@ -86,7 +88,7 @@ pub(crate) struct Run {
     pub(crate) seed: Cell<Option<u64>>,
     /// The functions that a library has registered so far; `None` unless one is being loaded.
     pub(crate) registered: RefCell<Option<Registered>>,
-    /// The bytes in the buffers of native functions that wait for a callback.
+    /// The total bytes in the buffers of native functions that are waiting for a callback to return.
     pub(crate) held: Cell<usize>,
     work: Cell<usize>,
     stack_base: Cell<usize>,
@@ -123,7 +125,7 @@ impl Run {
         })
     }
 
-    /// Does `work` as a new run whose requests go to `host`.
+    /// Resets the per-run state, and calls `work` with requests routed to `host`.
     pub(crate) fn with_host<R>(&self, host: &mut dyn Host, work: impl FnOnce() -> Result<R>) -> Result<R> {
         self.serial.set(self.serial.get() + 1);
         self.resp.set(Resp::Two);
@@ -169,10 +171,10 @@ impl Run {
         }
     }
 
-    /// Asks the host whether the script may go on. It fails only if the script must end.
+    /// Asks the host whether the script may continue. Fails only if the script must stop.
     ///
-    /// Lua runs the handler of an `xpcall` without hooks if the error came from a hook. The sandbox skips that handler only
-    /// for a halted script, so no other error may leave here.
+    /// If an error comes from a hook, Lua runs the `xpcall` handler with hooks disabled. The sandbox skips
+    /// that handler only for a halted script, so this function must not return any other error.
     pub(crate) fn tick(&self) -> Result<()> {
         self.ask(Request::Tick)?;
         self.check_halt()
@@ -197,7 +199,7 @@ impl Run {
         }
     }
 
-    /// Whether a native function may recurse once more.
+    /// Returns whether enough stack remains for a native function to recurse once more.
     #[inline]
     pub(crate) fn has_stack(&self) -> bool {
         self.stack_base.get().abs_diff(stack_address()) < STACK_MAX
@@ -209,9 +211,11 @@ impl Run {
         if size > self.memory_max { Err(errors::out_of_memory()) } else { Ok(()) }
     }
 
-    /// Does `build`, which runs no Lua code and makes values from `size` bytes, with one check of the memory limit.
+    /// Calls `build`, which creates values from `size` bytes and must run no Lua code, checking the memory
+    /// limit only once.
     ///
-    /// While a limit is set, mlua wraps each allocation in a protected call, which costs more than the allocation.
+    /// While a limit is set, mlua wraps each allocation in a protected call, which costs more than the
+    /// allocation.
     #[inline]
     pub(crate) fn unmetered<R>(
         &self,

@@ -1,4 +1,4 @@
-//! Builds the world that scripts see: the native half. `sandbox.lua` is the other half.
+//! The native half of the sandbox in which scripts run. `sandbox.lua` is the other half.
 
 use crate::call::{Call, Module};
 use crate::errors::{self, SANDBOX, message};
@@ -8,7 +8,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, Result, Table, Value, VmState};
 use std::rc::Rc;
 
-/// The ways into the sandbox. Each function gives `true` and a result, or `false` and an error.
+/// The sandbox's entry points. Each function returns `true` and a result, or `false` and an error.
 pub(crate) struct Entries {
     /// The globals of all scripts and libraries, read-only.
     pub(crate) environment: Table,
@@ -33,7 +33,7 @@ pub(crate) fn install(lua: &Lua, run: &Rc<Run>) -> Result<Entries> {
     let chunk = lua.load(include_str!("sandbox.lua")).set_name(SANDBOX);
     let (environment, script, function, library) = chunk.call(native.table)?;
 
-    // The global hook, because coroutines inherit only that one.
+    // This must be the global hook, because coroutines inherit no other.
     let hooked = Rc::clone(run);
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(TICK_EVERY), move |_, _| {
         hooked.tick().map(|()| VmState::Continue)
@@ -52,7 +52,7 @@ pub(crate) fn compile(lua: &Lua, source: &[u8], name: &str, environment: &Table)
     function
 }
 
-/// `compile(source, name, environment)`: a function, or nil and a message.
+/// Implements `compile(source, name, environment)`, which returns a function, or nil and a message.
 fn loadstring(call: &Call<'_>) -> Result<(Value, Value)> {
     let (source, name) = (call.text(1)?.as_bytes(), call.text(2)?.as_bytes());
     let Some(Value::Table(environment)) = call.get(3) else { return Err(call.expected(3, "table")) };
@@ -68,13 +68,14 @@ fn loadstring(call: &Call<'_>) -> Result<(Value, Value)> {
     }
 }
 
-/// `caught(error)`: the error as the script must see it, and whether the script must end.
+/// Implements `caught(error)`, which returns the error as the script should see it, and whether the script
+/// must stop.
 fn caught(call: &Call<'_>) -> Result<(Value, Value)> {
     let error = errors::caught(call.lua, call.run, call.get(1).cloned().unwrap_or_default())?;
     Ok((error, Value::Boolean(call.run.halt.get().is_some())))
 }
 
-/// The handler of errors that end a run. It notes the line while the stack still shows it.
+/// Handles an error that ends a run. Records the source position before the stack is unwound.
 fn locate(call: &Call<'_>) -> Result<Value> {
     call.run.position.set(errors::position(call.lua));
     errors::caught(call.lua, call.run, call.get(1).cloned().unwrap_or_default())

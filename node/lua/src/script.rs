@@ -11,13 +11,13 @@ use std::fmt;
 pub struct Sha(pub [u8; 20]);
 
 impl Sha {
-    /// The digest of some bytes.
+    /// Returns the digest of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha1::digest(bytes).into())
     }
 
-    /// Reads 40 hexadecimal digits in either case.
+    /// Parses 40 hexadecimal digits in either case.
     #[must_use]
     pub fn parse(hex: &[u8]) -> Option<Self> {
         const DIGITS: [u8; 256] = {
@@ -39,7 +39,7 @@ impl Sha {
         (seen < 16).then_some(Self(digest))
     }
 
-    /// The 40 digits in lower case.
+    /// Returns the 40 hexadecimal digits in lower case.
     #[must_use]
     pub fn hex(&self) -> [u8; 40] {
         std::array::from_fn(|at| {
@@ -56,18 +56,18 @@ impl fmt::Display for Sha {
 }
 
 bitflags::bitflags! {
-    /// What a script or a function declares about itself.
+    /// The flags that a script or a function declares.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
     pub struct Flags: u8 {
-        /// `no-writes`: it only reads.
+        /// `no-writes`: the script only reads.
         const NO_WRITES = 1;
-        /// `allow-oom`: it may run when memory is full.
+        /// `allow-oom`: the script may run when memory is full.
         const ALLOW_OOM = 1 << 1;
-        /// `allow-stale`: it may run on a replica that has lost its primary.
+        /// `allow-stale`: the script may run on a replica that has lost its primary.
         const ALLOW_STALE = 1 << 2;
-        /// `no-cluster`: it must not run in a cluster.
+        /// `no-cluster`: the script must not run in a cluster.
         const NO_CLUSTER = 1 << 3;
-        /// `allow-cross-slot-keys`: it may use keys of several slots.
+        /// `allow-cross-slot-keys`: the script may use keys of several slots.
         const ALLOW_CROSS_SLOT_KEYS = 1 << 4;
     }
 }
@@ -81,7 +81,7 @@ impl Flags {
         (Self::ALLOW_CROSS_SLOT_KEYS, "allow-cross-slot-keys"),
     ];
 
-    /// The names of the flags that are set, in the order of FUNCTION LIST.
+    /// Returns the names of the flags that are set, in the order of FUNCTION LIST.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Self::NAMES.into_iter().filter(move |(flag, _)| self.contains(*flag)).map(|(_, name)| name)
     }
@@ -91,7 +91,7 @@ impl Flags {
     }
 }
 
-/// The source of an EVAL script, with what can be known without compiling it.
+/// The source of an EVAL script, with its digest and its shebang flags.
 #[derive(Debug, Clone)]
 pub struct Script {
     source: Box<[u8]>,
@@ -112,27 +112,27 @@ impl Script {
         Ok(Self { source: source.into(), body_at, sha: Sha::of(source), flags })
     }
 
-    /// The digest of the whole source.
+    /// Returns the digest of the whole source.
     #[inline]
     #[must_use]
     pub const fn sha(&self) -> Sha {
         self.sha
     }
 
-    /// The source as the client sent it.
+    /// Returns the source as the client sent it.
     #[must_use]
     pub fn source(&self) -> &[u8] {
         &self.source
     }
 
-    /// The flags of the shebang line; `None` if there is no such line.
+    /// Returns the flags of the shebang line, or `None` if there is no such line.
     #[inline]
     #[must_use]
     pub const fn flags(&self) -> Option<Flags> {
         self.flags
     }
 
-    /// The Lua code. It keeps the line break of the shebang line, so that line numbers stay right.
+    /// Returns the Lua code. It includes the shebang's line break, so that line numbers stay correct.
     pub(crate) fn body(&self) -> &[u8] {
         &self.source[self.body_at..]
     }
@@ -148,7 +148,7 @@ pub(crate) fn check_length(source: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-/// The words of a shebang line, which may be quoted. `None` if a quote does not close.
+/// Splits a shebang line into words, which may be quoted. Returns `None` if the quotes are unbalanced.
 pub(crate) fn words(line: &[u8]) -> Option<Vec<String>> {
     let (mut spans, mut bytes) = (Vec::new(), Vec::new());
     inline::split(line, &mut spans, &mut bytes).ok()?;

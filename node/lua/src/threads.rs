@@ -7,7 +7,8 @@ use capstan_node_resp::args::Args;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// How far an interpreter's memory may move before the shared counter hears of it. Small runs never write the counter.
+/// An interpreter updates the shared `MEMORY` counter only when its usage has changed by this many bytes, so
+/// small runs never write it.
 const REPORT_STEP: usize = 32 << 10;
 
 static FLUSHES: AtomicU64 = AtomicU64::new(0);
@@ -36,7 +37,8 @@ impl Drop for Resident {
     }
 }
 
-/// The interpreter leaves its place while it works, so a nested use makes another and a panic drops it.
+/// Calls `work` with this thread's interpreter. The interpreter is taken out of the thread-local meanwhile,
+/// so a nested call creates another one, and a panic drops it.
 fn with_interpreter<R>(work: impl FnOnce(&mut Interpreter) -> R) -> Result<R, Error> {
     let flushes = FLUSHES.load(Ordering::Relaxed);
     let mut resident = match RESIDENT.take().filter(|resident| resident.flushes == flushes) {
@@ -93,7 +95,7 @@ pub fn flush() {
     RESIDENT.take();
 }
 
-/// The bytes that all interpreters of the process held after their last runs, to within 32 KiB each.
+/// Returns the total bytes that the process's interpreters used after their last runs, to within 32 KiB each.
 #[must_use]
 pub fn used_memory() -> usize {
     MEMORY.load(Ordering::Relaxed)

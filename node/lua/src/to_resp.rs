@@ -1,4 +1,4 @@
-//! A script's result as a reply. Tables are read raw, so no Lua code runs here.
+//! Converts a script's result to a reply. Tables are read with raw access, so no Lua code runs here.
 
 use crate::call::{number, truncate};
 use crate::errors::{trim_line_breaks, until_nul};
@@ -6,15 +6,15 @@ use crate::run::Run;
 use capstan_node_resp::{Reply, Resp};
 use mlua::{Result, Table, Value};
 
-/// A table that is nested deeper becomes an error inside the reply.
+/// A table nested deeper than this becomes an error inside the reply.
 const DEPTH_MAX: usize = 1000;
 
-/// Writes one value. After an error the caller cuts off what has been written.
+/// Writes one value. After an error, the caller must discard the partial output.
 pub(crate) fn convert(run: &Run, value: &Value, reply: &mut Reply) -> Result<()> {
     Writer { run, start: reply.len(), reply }.value(value, 0)
 }
 
-/// Writes an error reply whose text has its code.
+/// Writes an error reply. `text` must already include the error code.
 pub(crate) fn error(reply: &mut Reply, text: &[u8]) {
     line(reply, b'-', trim_line_breaks(until_nul(text)));
 }
@@ -50,7 +50,7 @@ impl Writer<'_> {
             Value::Table(table) => self.table(table, depth + 1)?,
             _ => self.reply.null(),
         }
-        // A few tables that refer to each other can stand for a reply of any size.
+        // A few tables that refer to each other can expand to a reply of any size.
         self.run.check_size(self.reply.len() - self.start)?;
         self.run.work(4)
     }
@@ -76,7 +76,7 @@ impl Writer<'_> {
         self.array(table, depth)
     }
 
-    /// Writes a table that stands for a single value, and says whether it was one.
+    /// Writes `table` if it represents a single value, such as `{ok = ...}`. Returns whether it did.
     #[inline(never)]
     fn scalar(&mut self, table: &Table) -> Result<bool> {
         let fields = &self.run.fields;
@@ -108,7 +108,8 @@ impl Writer<'_> {
         Ok(true)
     }
 
-    /// An array ends at its first nil. That is nearly always at the table's length, so the head is written first.
+    /// Writes an array, which ends at its first nil. That is nearly always at the table's length, so the
+    /// header is written first and corrected if necessary.
     fn array(&mut self, table: &Table, depth: usize) -> Result<()> {
         let (head, length) = (self.reply.len(), table.raw_len());
         self.reply.array(length);
@@ -128,7 +129,7 @@ impl Writer<'_> {
     }
 }
 
-/// How many keys a table has.
+/// Returns the number of keys in `table`.
 fn count_pairs(table: &Table) -> Result<usize> {
     let mut count = 0;
     table.for_each(|_: Value, _: Value| {

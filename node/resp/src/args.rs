@@ -1,4 +1,5 @@
-//! A command's arguments: slices of the read buffer, never copied, with Redis' exact errors for what does not parse.
+//! A command's arguments, as zero-copy slices of the read buffer. Parsing an argument fails with Redis' exact
+//! error.
 
 use crate::Error;
 use crate::key::{Key, KeyAt, Span};
@@ -14,33 +15,33 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// Arguments that lie in `bytes`, and which of them are keys.
+    /// Creates the arguments at `spans` in `bytes`. `keys` lists those that are keys.
     #[inline]
     #[must_use]
     pub const fn new(bytes: &'a [u8], spans: &'a [Span], keys: &'a [KeyAt]) -> Self {
         Self { bytes, spans, keys }
     }
 
-    /// The same, once its keys are known.
+    /// Returns the same arguments with their key positions set.
     #[inline]
     pub const fn with_keys(self, keys: &'a [KeyAt]) -> Self {
         Self { keys, ..self }
     }
 
-    /// How many there are, the name included.
+    /// Returns the number of arguments, including the command name.
     #[inline]
     #[must_use]
     pub const fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Never: a command has a name.
+    /// Returns `false` for any real command, since it has a name.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// An upper bound of the bytes in all arguments, in constant time.
+    /// Returns an upper bound on the total bytes of all arguments, in constant time.
     #[inline]
     #[must_use]
     pub const fn extent(&self) -> usize {
@@ -51,7 +52,7 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// An argument, if there are so many.
+    /// Returns argument `i`, or `None` if there is no such argument.
     #[inline]
     #[must_use]
     pub fn get(&self, i: usize) -> Option<&'a [u8]> {
@@ -59,33 +60,35 @@ impl<'a> Args<'a> {
         self.bytes.get(span.at as usize..span.at as usize + span.len as usize)
     }
 
-    /// An argument; empty if there are not so many (the row's arity has been checked before).
+    /// Returns argument `i`, or an empty slice if there is no such argument. The command's arity has already
+    /// been checked.
     #[inline]
     #[must_use]
     pub fn at(&self, i: usize) -> &'a [u8] {
         self.get(i).unwrap_or_default()
     }
 
-    /// All arguments from the `from`th on.
+    /// Returns the arguments from index `from` on.
     pub fn from(self, from: usize) -> impl ExactSizeIterator<Item = &'a [u8]> {
         (from..self.len().max(from)).map(move |i| self.at(i))
     }
 
-    /// The arguments from the `from`th on as a command line of its own, whose keys are not known yet.
+    /// Returns the arguments from index `from` on as a separate command, whose keys are not yet known.
     #[must_use]
     pub fn tail(&self, from: usize) -> Self {
         Self { bytes: self.bytes, spans: self.spans.get(from..).unwrap_or_default(), keys: &[] }
     }
 
-    /// How many keys the row found.
+    /// Returns the number of keys, as found by the command's row in the command table.
     #[must_use]
     pub const fn key_count(&self) -> usize {
         self.keys.len()
     }
 
-    /// The `n`th key, counted from 0, in the order of the arguments.
+    /// Returns key `n`, counted from 0 in argument order.
     ///
-    /// A command asks only for keys that its row declares; asking for another one is answered with the empty key.
+    /// A command must ask only for keys that its row declares. Any other `n` panics in debug builds, and
+    /// yields the empty key otherwise.
     #[inline]
     #[must_use]
     pub fn key(&self, n: usize) -> Key<'a> {
@@ -98,24 +101,23 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// All keys.
     pub fn keys(self) -> impl ExactSizeIterator<Item = Key<'a>> {
         (0..self.keys.len()).map(move |n| self.key(n))
     }
 
-    /// Whether an argument is this word, in any case.
+    /// Returns whether argument `i` equals `word`, ignoring ASCII case.
     #[inline]
     #[must_use]
     pub fn is(&self, i: usize, word: &str) -> bool {
         self.at(i).eq_ignore_ascii_case(word.as_bytes())
     }
 
-    /// An argument as a 64-bit integer, as strictly as Redis reads them.
+    /// Parses argument `i` as a 64-bit integer, as strictly as Redis does.
     pub fn int(&self, i: usize) -> Result<i64, Error> {
         parse_int(self.at(i)).ok_or(Error::NotInteger)
     }
 
-    /// An argument as an integer within bounds.
+    /// Parses argument `i` as an integer in `least..=most`.
     pub fn int_between(&self, i: usize, least: i64, most: i64) -> Result<i64, Error> {
         match self.int(i)? {
             value if (least..=most).contains(&value) => Ok(value),
@@ -123,23 +125,25 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// An argument as an integer that is at least `least`; whatever else it is, is answered with this text.
+    /// Parses argument `i` as an integer of at least `least`. Any other argument yields an error with the
+    /// text `otherwise`.
     pub fn int_from(&self, i: usize, least: i64, otherwise: &str) -> Result<i64, Error> {
         self.int(i).ok().filter(|value| *value >= least).ok_or_else(|| Error::err(otherwise))
     }
 
-    /// An argument as a count that may be 0 but not negative.
+    /// Parses argument `i` as a non-negative count.
     pub fn count(&self, i: usize) -> Result<usize, Error> {
         let value = self.int(i).ok().and_then(|value| usize::try_from(value).ok());
         value.ok_or(Error::OutOfRangePositive)
     }
 
-    /// An argument as a floating point number.
+    /// Parses argument `i` as a floating-point number.
     pub fn float(&self, i: usize) -> Result<f64, Error> {
         parse_float(self.at(i)).ok_or(Error::NotFloat)
     }
 
-    /// A copy that outlives the read buffer (MULTI's queue, commands that run elsewhere).
+    /// Returns a copy that outlives the read buffer, for MULTI's queue and for commands that run on another
+    /// thread.
     #[must_use]
     pub fn to_owned(self) -> OwnedArgs {
         let total: usize = self.spans.iter().map(|s| s.len as usize).sum();
@@ -163,19 +167,19 @@ pub struct OwnedArgs {
 }
 
 impl OwnedArgs {
-    /// To be read like any others.
+    /// Borrows the arguments as `Args`.
     #[must_use]
     pub fn args(&self) -> Args<'_> {
         Args::new(&self.bytes, &self.spans, &self.keys)
     }
 
-    /// The keys that were found when the command was read.
+    /// Returns the key positions that were found when the command was read.
     #[must_use]
     pub fn key_places(&self) -> &[KeyAt] {
         &self.keys
     }
 
-    /// What it occupies, roughly: for limits.
+    /// Returns the approximate memory use in bytes, for enforcing limits.
     #[must_use]
     pub fn size(&self) -> usize {
         self.bytes.len() + self.spans.len() * size_of::<Span>() + self.keys.len() * size_of::<KeyAt>()

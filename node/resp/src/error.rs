@@ -1,22 +1,22 @@
-//! The closed list of errors that a client can see, each with Redis' exact text (docs/compatibility.md).
+//! The errors that a client can receive, each with Redis' exact text (docs/compatibility.md).
 //!
-//! A command returns one of these; nobody compares texts. What Redis words differently from case to case carries the
-//! differing part as a field.
+//! Commands return these variants, so no code needs to compare error texts. Where Redis' text varies, the
+//! varying part is a field.
 
 use capstan_base::slot::Slot;
 
-/// An error reply, and nothing executed.
+/// An error reply to a command that was not executed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Error {
-    /// The options do not fit together.
+    /// The options are invalid or conflict.
     Syntax,
-    /// An argument should be an integer of 64 bits.
+    /// An argument is not a 64-bit integer.
     NotInteger,
-    /// An argument should be a floating point number.
+    /// An argument is not a floating-point number.
     NotFloat,
-    /// The result would not be a number.
+    /// The result would be NaN or infinite.
     NanOrInfinity,
-    /// The result would not fit 64 bits.
+    /// The result would not fit in 64 bits.
     Overflow,
     /// An argument that must be positive is not.
     OutOfRangePositive,
@@ -28,23 +28,23 @@ pub enum Error {
     WrongType,
     /// No such key (RENAME, OBJECT …).
     NoSuchKey,
-    /// An expiry that is zero, negative or too large; names the command.
+    /// An expiry is zero, negative or too large. The field is the command's name.
     InvalidExpire(&'static str),
-    /// A database index that is no number or out of range.
+    /// A database index is not a number or is out of range.
     DbIndexOutOfRange,
     /// The source and the destination of a COPY or RENAME are the same.
     SameObject,
-    /// A word that the command does not know among its options, as it came.
+    /// The command has no such option. The field is the option as the client sent it.
     UnsupportedOption(Box<[u8]>),
     /// A wrong number of arguments, with the command's full name (`client|kill`).
     WrongArity(Box<str>),
-    /// No such command; the name and the first arguments, cut as Redis cuts them.
+    /// No such command. The field has its name and first arguments, truncated as Redis does.
     UnknownCommand(Box<str>),
-    /// No such subcommand: what was asked for, and the container.
+    /// No such subcommand. The fields are the requested name and the container command.
     UnknownSubcommand(Box<str>, &'static str),
-    /// AUTH or HELLO first.
+    /// The client must first authenticate with AUTH or HELLO.
     NoAuth,
-    /// Wrong name or password.
+    /// Wrong user name or password.
     WrongPass,
     /// HELLO with a version that does not exist.
     NoProto,
@@ -56,11 +56,11 @@ pub enum Error {
     DiscardWithoutMulti,
     /// WATCH inside MULTI.
     WatchInMulti,
-    /// This command cannot be queued.
+    /// The command is not allowed in a transaction.
     NotInMulti,
     /// A command of the transaction was refused when it was queued.
     ExecAborted,
-    /// Fewer replicas are there than `min-replicas-to-write` asks for.
+    /// Fewer replicas are available than `min-replicas-to-write` requires.
     NoReplicas,
     /// The data is being read from disk.
     Loading,
@@ -68,42 +68,39 @@ pub enum Error {
     OutOfMemory,
     /// The keys of a command fall into more than one slot.
     CrossSlot,
-    /// Another node serves the slot; an empty host means: the one that the client used.
+    /// Another node serves the slot.
     Moved {
-        /// The slot.
         slot: Slot,
-        /// Where to go.
+        /// The node's host. Empty means the host that the client is connected to.
         host: Box<str>,
-        /// And at which port.
         port: u16,
     },
-    /// Another node has what is not here of a slot: ASKING, and this one command, go there.
+    /// The keys are on the node that is importing the slot. The client must send ASKING and this one command
+    /// there.
     Ask {
-        /// The slot.
         slot: Slot,
-        /// Where to go.
         host: Box<str>,
-        /// And at which port.
         port: u16,
     },
-    /// Only some of the keys are here: try the same again in a moment.
+    /// Only some of the keys are on this node. The client should retry shortly.
     TryAgain,
-    /// The slot has been held for too long. It reads as [`Self::TryAgain`], but says nothing of any key.
+    /// The slot has been paused for too long. The text is that of [`Self::TryAgain`], but this error implies
+    /// nothing about where the keys are.
     StillHeld,
-    /// The cluster as a whole does not serve.
+    /// The cluster is not serving.
     ClusterDown,
     /// The cluster serves reads only.
     ClusterDownReadsOnly,
-    /// Nobody owns the slot.
+    /// No shard owns the slot.
     SlotNotServed,
     /// A write on a replica.
     ReadOnly,
-    /// Any other error, spelled out with its code (`ERR …`).
+    /// Any other error: the full text, including its code (`ERR …`).
     Custom(Box<str>),
 }
 
 impl Error {
-    /// An error with the code `ERR`.
+    /// Creates an error with the code `ERR`.
     #[must_use]
     pub fn err(text: impl AsRef<str>) -> Self {
         Self::Custom(format!("ERR {}", text.as_ref()).into())
@@ -112,7 +109,7 @@ impl Error {
     /// Appends the text that follows the `-`.
     pub fn text(&self, out: &mut Vec<u8>) {
         if let Self::UnsupportedOption(option) = self {
-            // Redis shows the bytes themselves, up to the first zero.
+            // Redis echoes the raw bytes, up to the first NUL.
             out.extend_from_slice(b"ERR Unsupported option ");
             out.extend(option.iter().take_while(|byte| **byte != 0));
             return;
@@ -148,7 +145,7 @@ impl std::fmt::Display for Error {
 }
 
 impl Error {
-    /// The text of the errors that always read the same.
+    /// Returns the text of an error that has no variable part.
     const fn fixed_text(&self) -> &'static str {
         match self {
             Self::Syntax => "ERR syntax error",

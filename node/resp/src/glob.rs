@@ -1,23 +1,23 @@
 //! Glob patterns over bytes, as Redis matches them: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a literal.
 //!
-//! Decides whether one text matches one pattern, nothing else. Redis tries every way to share a text between two
-//! stars; here only the last star is ever tried again, which finds the same matches (each other token takes exactly
-//! one byte) in at most `pattern * text` steps, so that no pattern can hold a lane for long (I12).
+//! Redis backtracks over every star. This implementation backtracks only to the last star, which finds the
+//! same matches because every other token consumes exactly one byte. It takes at most `pattern * text` steps,
+//! so no pattern can hold a lane for long (I12).
 
-/// How letters compare.
+/// Whether matching is case-sensitive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Case {
-    /// Byte by byte.
+    /// Compares bytes exactly.
     Exact,
-    /// ASCII letters without regard to case.
+    /// Ignores the case of ASCII letters.
     Ignored,
 }
 
-/// Whether `text` matches `pattern`.
+/// Returns whether `text` matches `pattern`.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let (mut p, mut t) = (0, 0);
-    // After the last star: where its pattern goes on, and how far the text was given to it.
+    // The pattern position after the last star, and the text position up to which that star has matched.
     let mut star: Option<(usize, usize)> = None;
     while t < text.len() {
         if pattern.get(p) == Some(&b'*') {
@@ -41,7 +41,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     pattern[p..].iter().all(|&b| b == b'*')
 }
 
-/// The length of the first token of `pattern` if it takes this byte. The token is not a star.
+/// Returns the length of the first token of `pattern` if it matches `byte`. The token must not be a star.
 fn one(pattern: &[u8], byte: u8, case: Case) -> Option<usize> {
     let fold = |b: u8| if case == Case::Ignored { b.to_ascii_lowercase() } else { b };
     match pattern {
@@ -53,8 +53,9 @@ fn one(pattern: &[u8], byte: u8, case: Case) -> Option<usize> {
     }
 }
 
-/// The length of a set (what follows its `[`, its `]` included) if it has this byte. A set without an end reaches to
-/// the end of the pattern. Ranges compare signed bytes, as C does on the machines that Redis runs on.
+/// Returns the length of a character class (the bytes after its `[`, including its `]`) if it matches `byte`.
+/// An unterminated class extends to the end of the pattern. Ranges compare signed bytes, as Redis does where
+/// C's `char` is signed.
 fn class(set: &[u8], byte: u8, case: Case) -> Option<usize> {
     let fold = |b: u8| if case == Case::Ignored { b.to_ascii_lowercase() } else { b };
     let (negated, mut at) = if set.first() == Some(&b'^') { (true, 1) } else { (false, 0) };
@@ -122,7 +123,7 @@ mod tests {
         assert!(!is(&pattern, &"a".repeat(20_000)));
     }
 
-    /// The plain recursive meaning, exponential and obviously right.
+    /// The reference implementation: recursive, exponential and obviously correct.
     fn model(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([], _) => text.is_empty(),

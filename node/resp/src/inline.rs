@@ -1,12 +1,13 @@
-//! Inline commands: one line of words, as somebody types into telnet, with Redis' quoting.
+//! Inline commands: one line of words, as typed into telnet, with Redis' quoting rules.
 
 use crate::key::Span;
 
-/// A quote that does not close, or that closes in the middle of a word.
+/// The error for a quote that is not closed, or is closed in the middle of a word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unbalanced;
 
-/// Splits a line into words: their bytes are appended to `out`, and their spans count from where `out` began.
+/// Splits `line` into words. Appends their bytes to `out`, and their spans, relative to the initial end of
+/// `out`, to `spans`.
 pub fn split(line: &[u8], spans: &mut Vec<Span>, out: &mut Vec<u8>) -> Result<(), Unbalanced> {
     let base = out.len();
     let mut rest = line;
@@ -30,12 +31,12 @@ const fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }
 
-/// Reads one word; says what follows it.
+/// Appends one word to `out`, and returns the rest of the line.
 fn word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
     loop {
         match rest {
             [] => return Ok(rest),
-            // A zero byte ends a word, and with it the line: Redis works on C strings here.
+            // A NUL byte ends the word and the line, because Redis uses C strings here.
             [0, ..] => return Ok(&[]),
             [b'"', tail @ ..] => return quoted(double_quoted(tail, out)?),
             [b'\'', tail @ ..] => return quoted(single_quoted(tail, out)?),
@@ -48,7 +49,7 @@ fn word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalance
     }
 }
 
-/// After a closing quote comes a blank or the end.
+/// Checks that whitespace or the end of the line follows a closing quote.
 fn quoted(rest: &[u8]) -> Result<&[u8], Unbalanced> {
     match rest.first() {
         Some(byte) if !is_space(*byte) => Err(Unbalanced),

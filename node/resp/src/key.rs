@@ -1,40 +1,36 @@
-//! What every layer calls a key: its bytes, slot and hash, and where it lies in a command. Knows nothing of any of them.
+//! The key types that all layers share: a key's bytes, slot and hash, and its position in a command.
 
 use capstan_base::slot::Slot;
 
-/// Where one argument lies in its command's bytes.
+/// The position of one argument in its command's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Span {
-    /// Its first byte.
+    /// The offset of the first byte.
     pub at: u32,
-    /// How many bytes it has.
     pub len: u32,
 }
 
 /// One key of a command, found and hashed before any lane is locked.
 #[derive(Debug, Clone, Copy)]
 pub struct KeyAt {
-    /// Which argument it is.
+    /// The index of the argument.
     pub arg: u32,
-    /// Its slot.
     pub slot: Slot,
-    /// Its hash in the slot's table.
+    /// The key's hash in the slot's table.
     pub hash: u64,
 }
 
 /// A key with its slot and its hash.
 #[derive(Debug, Clone, Copy)]
 pub struct Key<'a> {
-    /// The key itself.
     pub bytes: &'a [u8],
-    /// Its slot.
     pub slot: Slot,
-    /// Its hash in the slot's table.
+    /// The key's hash in the slot's table.
     pub hash: u64,
 }
 
-/// Whether two keys are the same. The library's comparison reads up to 32 bytes at once, however short they are: behind the
-/// key of a small entry these are often another cache line, which nobody has asked for ahead.
+/// Returns whether two keys are equal. The standard comparison reads up to 32 bytes at once even for shorter
+/// keys, and in a small entry that often touches another cache line, which has not been prefetched.
 #[inline]
 #[must_use]
 pub fn same(a: &[u8], b: &[u8]) -> bool {
@@ -42,13 +38,13 @@ pub fn same(a: &[u8], b: &[u8]) -> bool {
         return false;
     }
     match (a.last_chunk::<8>(), b.last_chunk::<8>()) {
-        // The ends first: the beginnings of keys are often alike.
+        // Compare the ends first, because keys often share a prefix.
         (Some(end_of_a), Some(end_of_b)) => end_of_a == end_of_b && words(a).eq(words(b)),
         (None, _) | (_, None) => a.iter().eq(b),
     }
 }
 
-/// The bytes in eights, without the rest.
+/// Returns `bytes` as 8-byte words, ignoring the remainder.
 fn words(bytes: &[u8]) -> impl Iterator<Item = u64> {
     bytes.as_chunks().0.iter().map(|word| u64::from_ne_bytes(*word))
 }

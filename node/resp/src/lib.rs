@@ -1,4 +1,4 @@
-//! RESP2 and RESP3: requests in, replies out. Pure: bytes to values and back, no sockets.
+//! RESP2 and RESP3: parses requests and encodes replies. This crate does no I/O.
 #![forbid(unsafe_code)]
 
 pub mod args;

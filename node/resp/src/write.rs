@@ -1,5 +1,5 @@
-//! The reply writer: one buffer, both protocol versions. A command says what it answers; this file decides how that
-//! looks in RESP2 and in RESP3 (docs/compatibility.md). Refuses nothing: any value of any type can be written.
+//! The reply writer. A command writes typed values to a buffer, and this module encodes them as RESP2 or
+//! RESP3 (docs/compatibility.md). Writing never fails.
 
 use super::Error;
 use crate::numbers::double;
@@ -10,11 +10,11 @@ pub enum Resp {
     /// The default of every connection.
     #[default]
     Two,
-    /// Asked for by `HELLO 3`.
+    /// Selected by `HELLO 3`.
     Three,
 }
 
-/// Replies on their way to one connection.
+/// A buffer of encoded replies for one connection.
 #[derive(Debug, Default)]
 pub struct Reply {
     bytes: Vec<u8>,
@@ -22,14 +22,14 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// An empty writer that reuses a buffer.
+    /// Creates an empty writer that reuses the allocation of `bytes`.
     #[must_use]
     pub fn over(mut bytes: Vec<u8>, resp: Resp) -> Self {
         bytes.clear();
         Self { bytes, resp }
     }
 
-    /// The version that is written from here on.
+    /// Returns the current protocol version.
     #[inline]
     #[must_use]
     pub const fn resp(&self) -> Resp {
@@ -41,60 +41,60 @@ impl Reply {
         self.resp = resp;
     }
 
-    /// What has been written so far.
+    /// Returns the bytes written so far.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// How many bytes wait.
+    /// Returns the number of bytes written so far.
     #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether nothing waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// Forgets everything after the first `len` bytes (CLIENT REPLY OFF, a command that failed half-way).
+    /// Discards everything after the first `len` bytes, as for CLIENT REPLY OFF or a command that failed
+    /// halfway.
     pub fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
     }
 
-    /// The buffer, for sending and reuse.
+    /// Returns the buffer, for sending and reuse.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 
-    /// Bytes that are RESP already (cached answers).
+    /// Appends bytes that are already encoded as RESP, such as a cached reply.
     #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// `+OK`.
+    /// Writes `+OK`.
     #[inline]
     pub fn ok(&mut self) {
         self.bytes.extend_from_slice(b"+OK\r\n");
     }
 
-    /// A simple string. The text must not hold CR or LF: they are replaced by spaces.
+    /// Writes a simple string, replacing any CR or LF with a space.
     #[inline]
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
     }
 
-    /// An error reply.
+    /// Writes an error reply.
     pub fn error(&mut self, error: &Error) {
         self.bytes.push(b'-');
         let from = self.bytes.len();
         error.text(&mut self.bytes);
-        // Redis cuts line breaks at the end off, too.
+        // Trim trailing line breaks, as Redis does.
         while self.bytes.len() > from && matches!(self.bytes.last(), Some(b'\r' | b'\n')) {
             self.bytes.pop();
         }
@@ -106,7 +106,7 @@ impl Reply {
         self.bytes.extend_from_slice(b"\r\n");
     }
 
-    /// A bulk string.
+    /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, value: &[u8]) {
         self.head(b'$', value.len() as u64);
@@ -114,7 +114,7 @@ impl Reply {
         self.bytes.extend_from_slice(b"\r\n");
     }
 
-    /// A bulk string, or null if there is none.
+    /// Writes a bulk string, or null for `None`.
     pub fn bulk_or_null(&mut self, value: Option<&[u8]>) {
         match value {
             Some(value) => self.bulk(value),
@@ -122,7 +122,7 @@ impl Reply {
         }
     }
 
-    /// An integer.
+    /// Writes an integer.
     #[inline]
     pub fn int(&mut self, value: i64) {
         match u64::try_from(value) {
@@ -134,13 +134,13 @@ impl Reply {
         }
     }
 
-    /// A count, as an integer.
+    /// Writes a count as an integer.
     #[inline]
     pub fn count(&mut self, value: usize) {
         self.int(i64::try_from(value).unwrap_or(i64::MAX));
     }
 
-    /// The null of a single value.
+    /// Writes a null; in RESP2, the null bulk string.
     #[inline]
     pub fn null(&mut self) {
         self.bytes.extend_from_slice(match self.resp {
@@ -149,7 +149,7 @@ impl Reply {
         });
     }
 
-    /// The null of an array (an aborted EXEC, a BLPOP that timed out).
+    /// Writes a null; in RESP2, the null array. Used for an aborted EXEC or a BLPOP that timed out.
     pub fn null_array(&mut self) {
         self.bytes.extend_from_slice(match self.resp {
             Resp::Two => b"*-1\r\n".as_slice(),
@@ -157,13 +157,13 @@ impl Reply {
         });
     }
 
-    /// The head of an array of `len` values, which the caller writes next.
+    /// Writes the header of an array of `len` values, which the caller writes next.
     #[inline]
     pub fn array(&mut self, len: usize) {
         self.head(b'*', len as u64);
     }
 
-    /// The head of a map of `pairs` keys and values; in RESP2 a flat array.
+    /// Writes the header of a map with `pairs` entries; in RESP2, of a flat array.
     pub fn map(&mut self, pairs: usize) {
         match self.resp {
             Resp::Two => self.head(b'*', 2 * pairs as u64),
@@ -171,17 +171,17 @@ impl Reply {
         }
     }
 
-    /// The head of a set; in RESP2 an array.
+    /// Writes the header of a set; in RESP2, of an array.
     pub fn set(&mut self, len: usize) {
         self.head(if self.resp == Resp::Two { b'*' } else { b'~' }, len as u64);
     }
 
-    /// The head of an out-of-band message; in RESP2 an array.
+    /// Writes the header of a push message; in RESP2, of an array.
     pub fn push(&mut self, len: usize) {
         self.head(if self.resp == Resp::Two { b'*' } else { b'>' }, len as u64);
     }
 
-    /// A truth value; in RESP2 `:1` or `:0`.
+    /// Writes a boolean; in RESP2, `:1` or `:0`.
     pub fn boolean(&mut self, value: bool) {
         self.bytes.extend_from_slice(match (self.resp, value) {
             (Resp::Two, true) => b":1\r\n",
@@ -191,7 +191,7 @@ impl Reply {
         });
     }
 
-    /// A floating point number; in RESP2 a bulk string of the same digits.
+    /// Writes a double; in RESP2, a bulk string with the same digits.
     pub fn double(&mut self, value: f64) {
         let mut write = |text: &[u8]| match self.resp {
             Resp::Two => self.bulk(text),
@@ -203,7 +203,7 @@ impl Reply {
         }
     }
 
-    /// Text with a three-letter format (`txt`, `mkd`); in RESP2 a bulk string.
+    /// Writes a verbatim string with a three-letter format (`txt`, `mkd`); in RESP2, a bulk string.
     pub fn verbatim(&mut self, format: [u8; 3], text: &[u8]) {
         match self.resp {
             Resp::Two => self.bulk(text),

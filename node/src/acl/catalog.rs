@@ -13,7 +13,7 @@ pub struct Entry {
     pub subcommands: usize,
 }
 
-/// All rows, by the number under which the table knows them.
+/// All rows of the command table, indexed by command id.
 #[derive(Debug, Default)]
 pub struct Catalog {
     entries: Vec<Entry>,
@@ -35,22 +35,22 @@ impl Catalog {
         Self { entries, ..catalog }
     }
 
-    /// How many rows there are.
+    /// Returns the number of rows.
     pub(super) const fn size(&self) -> usize {
         self.entries.len()
     }
 
-    /// The row of a name in lower case.
+    /// Returns the id of the command with this lower-case name.
     pub(super) fn command(&self, name: &[u8]) -> Option<usize> {
         self.by_name.get(name).copied()
     }
 
-    /// The rows of a category in lower case, with its `@`.
+    /// Returns the command ids of a category. `name` is in lower case and includes the `@`.
     pub(crate) fn category(&self, name: &[u8]) -> Option<&[usize]> {
         self.by_category.get(name).map(Vec::as_slice)
     }
 
-    /// A row and its subcommands.
+    /// Returns the ids of a command and its subcommands.
     pub(super) fn family(&self, id: usize) -> std::ops::Range<usize> {
         id..id + 1 + self.entries[id].subcommands
     }

@@ -1,7 +1,8 @@
-//! Users on disk: the operator's `aclfile`, and the file `users`, in which a node of a cluster keeps the cluster's.
+//! Users on disk: the operator's `aclfile`, and the file `users`, in which a cluster node saves the cluster's
+//! users.
 //!
-//! A node reports a change to the meta leader only when it is in `users`, so a restart does not bring older users back.
-//! Every function here blocks.
+//! A node confirms a change to the meta leader only after it is in `users`, so a restart cannot bring older
+//! users back. The functions here block on disk I/O.
 
 use super::lease::Lease;
 use super::table::UserMap;
@@ -16,14 +17,15 @@ use std::path::{Path, PathBuf};
 const NAME: &str = "users";
 
 impl Acl {
-    /// The `aclfile`, if one is configured. As in Redis, a relative path starts at the data directory.
+    /// Returns the path of the `aclfile`, if one is configured. As in Redis, a relative path starts at the
+    /// data directory.
     #[must_use]
     pub fn file(&self) -> Option<PathBuf> {
         let name = self.engine.config.text(Key::Aclfile);
         (!name.is_empty()).then(|| Path::new(&*self.engine.config.text(Key::Dir)).join(&*name))
     }
 
-    /// The users in an ACL file.
+    /// Reads the users from an ACL file.
     pub fn read_file(&self, path: &Path) -> Result<UserMap, String> {
         let name = path.display().to_string();
         let text =
@@ -39,15 +41,15 @@ impl Acl {
         self.engine.env.disk.rewrite(path, &file::write(&self.table().users))
     }
 
-    /// Gives an operator's file mode 600 before it gets password hashes.
+    /// Sets an operator's file to mode 600, before password hashes are written to it.
     pub fn restrict(&self, path: &Path) {
         if let Err(error) = self.engine.env.disk.restrict(path) {
-            tracing::warn!(file = %path.display(), %error, "cannot give mode 600 to a file with password hashes");
+            tracing::warn!(file = %path.display(), %error, "cannot set mode 600 on a file with password hashes");
         }
     }
 
-    /// Puts the configured users in force, and over them the cluster's that this node knew before. Runs before the first
-    /// client is accepted. An error says why the node cannot start.
+    /// Installs the configured users, and then any cluster users saved by an earlier run, which take
+    /// precedence. Runs before the first client is accepted. An error explains why the node cannot start.
     pub fn start(&self) -> Result<(), String> {
         let (config, lines) = (&self.engine.config, self.engine.config.text(Key::User));
         let configured = match self.file() {
@@ -59,7 +61,7 @@ impl Acl {
         };
         if !configured.is_empty() {
             self.change(|table| table.with_users(table.completed(configured.clone(), &self.catalog)));
-            // Nobody was before.
+            // This is the only place that sets `configured`.
             let _ = self.configured.set(configured);
         }
         if !config.listens_on_loopback_only() && self.table().default.accepts(None) {
@@ -70,7 +72,8 @@ impl Acl {
         Ok(())
     }
 
-    /// A simulated node has no directory on this machine.
+    /// Returns the path of the `users` file. Returns `None` for a standalone node, a node without a data
+    /// directory, or a simulated node.
     fn kept_at(&self) -> Option<PathBuf> {
         let (engine, dir) = (&self.engine, self.engine.config.text(Key::Dir));
         let has_file = engine.mode == Mode::Cluster && !dir.is_empty() && !engine.env.disk.inline();
@@ -91,13 +94,15 @@ impl Acl {
         }
     }
 
-    /// Compares the kept users with the rest of the data directory, before the data is loaded. `cached` are those of the cached
-    /// cluster state, and `is_new` says that the node has never belonged to a cluster.
+    /// Checks the saved users against the rest of the data directory, before the data is loaded. `cached`
+    /// holds the users of the cached cluster state, and `is_new` means that the node has never belonged to a
+    /// cluster.
     pub(crate) fn check_kept(&self, cached: &Users, is_new: bool) -> io::Result<()> {
         let table = self.table();
         let has_kept = table.is_unknown || table.cluster.stage() != Stage::Unused;
         if is_new && has_kept {
-            // They may be another cluster's, and their version would hide every change of this one.
+            // The saved users may be another cluster's, and their version could make this node ignore all of
+            // this cluster's changes.
             tracing::warn!(
                 "this is a new node: dropping the ACL users that an earlier one left in its directory"
             );

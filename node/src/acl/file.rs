@@ -1,6 +1,7 @@
-//! Users as lines of text: the `aclfile`, and the `user` lines of the configuration. Pure.
+//! Parses and formats users as lines of text, for the `aclfile` and the `user` lines of the configuration.
 //!
-//! An error names the line, and quotes a rule only if that cannot be a password: it may end up in the log.
+//! Errors may end up in the log, so they give the line number, and quote a rule only if it cannot be a
+//! password.
 
 use super::selector::Spelling;
 use super::table::UserMap;
@@ -8,10 +9,10 @@ use super::user::{Reader, RuleError, User, UserError, check_name};
 use crate::resp::inline;
 use std::sync::Arc;
 
-/// An error lists this many lines at most.
+/// Maximum number of bad lines that one error lists.
 const ERRORS_MAX: usize = 16;
 
-/// Reads an ACL file. `name` is for errors.
+/// Parses the contents of an ACL file. `name` is used in error messages.
 pub fn read(name: &str, text: &[u8], reader: &Reader<'_>) -> Result<UserMap, String> {
     let (mut users, mut errors) = (UserMap::new(), Vec::new());
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
@@ -30,13 +31,13 @@ pub fn read(name: &str, text: &[u8], reader: &Reader<'_>) -> Result<UserMap, Str
     if errors.is_empty() { Ok(users) } else { Err(errors.join(" ")) }
 }
 
-/// The content of an ACL file.
+/// Returns the contents of an ACL file for `users`.
 #[must_use]
 pub fn write(users: &UserMap) -> Vec<u8> {
     users.values().flat_map(|user| user.line(Spelling::Stored).into_iter().chain([b'\n'])).collect()
 }
 
-/// Reads the setting `user`: a line for each user, with Redis' quoting.
+/// Parses the `user` setting: one line per user, with Redis' quoting.
 pub fn read_setting(text: &str, reader: &Reader<'_>) -> Result<UserMap, String> {
     let mut users = UserMap::new();
     for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
@@ -50,7 +51,7 @@ pub fn read_setting(text: &str, reader: &Reader<'_>) -> Result<UserMap, String> 
     Ok(users)
 }
 
-/// The value of the setting `user`.
+/// Formats `users` as the value of the `user` setting.
 #[must_use]
 pub fn write_setting(users: &UserMap) -> String {
     let word = |word: &[u8]| {
@@ -67,14 +68,15 @@ pub fn write_setting(users: &UserMap) -> String {
     Vec::from_iter(users.values().map(line)).join("\n")
 }
 
-/// Adds the user that a name and its rules describe.
+/// Parses a user name followed by its rules, and adds the user to `users`.
 fn add(users: &mut UserMap, words: &[&[u8]], reader: &Reader<'_>) -> Result<(), String> {
     let (name, rules) = words.split_first().ok_or("the user name is missing")?;
     let name = check_name(name).map_err(without_passwords)?;
     if users.contains_key(name) {
         return Err(format!("Duplicate user '{name}' found"));
     }
-    // Valkey 9.1 writes this for every user. It asks for nothing: no user here is limited to some databases.
+    // Valkey 9.1 writes `alldbs` for every user. It can be ignored, because Capstan never limits a user to
+    // some databases.
     let rules = rules.iter().copied().filter(|rule| !rule.eq_ignore_ascii_case(b"alldbs"));
     let user = User::new(name, reader).changed(reader, rules).map_err(without_passwords)?;
     users.insert(name.to_owned(), Arc::new(user));

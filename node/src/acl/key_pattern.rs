@@ -1,8 +1,8 @@
-//! A pattern for keys, prepared so that most keys are judged by comparing one word. Pure.
+//! A key pattern, preprocessed so that one 64-bit comparison decides most matches.
 
 use crate::resp::glob::{self, Case};
 
-/// The first bytes of a key or a pattern, filled up with zeros.
+/// The first eight bytes of a key or a pattern, padded with zeros.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Head(u64);
 
@@ -18,7 +18,7 @@ impl Head {
     }
 }
 
-/// What is left to compare once the heads agree.
+/// What remains to be compared once the heads match.
 #[derive(Debug, Clone, Copy)]
 enum Rest {
     Nothing,
@@ -30,7 +30,7 @@ enum Rest {
 #[derive(Debug, Clone)]
 pub(super) struct KeyPattern {
     text: Vec<u8>,
-    /// The literal bytes that it starts with, and the bits of a head that they cover.
+    /// The pattern's leading literal bytes. `mask` selects the bits that they occupy.
     head: Head,
     mask: u64,
     rest: Rest,
@@ -38,7 +38,7 @@ pub(super) struct KeyPattern {
 
 impl KeyPattern {
     pub(super) fn new(text: &[u8]) -> Self {
-        // A zero would equal the filling of a short key.
+        // A NUL ends the literal prefix too, because it would match the padding of a short key.
         let literal = text.iter().take_while(|byte| !b"*?[\\\0".contains(byte)).count();
         let covered = literal.min(Head::LEN);
         let rest = match &text[literal..] {
@@ -54,7 +54,7 @@ impl KeyPattern {
         &self.text
     }
 
-    /// `head` is that of `key`.
+    /// Returns whether `key` matches. `head` must be `Head::of(key)`.
     #[inline]
     pub(super) fn matches(&self, key: &[u8], head: Head) -> bool {
         head.0 & self.mask == self.head.0

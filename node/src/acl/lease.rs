@@ -1,27 +1,28 @@
-//! Until when this node may trust its copy of the cluster's users. Pure.
+//! Tracks how long this node may trust its copy of the cluster's users.
 //!
-//! The answer to a heartbeat names a version of the cluster state. Once the users of that version are in force here, they are
-//! trusted until one TTL after the heartbeat was sent. The meta leader waits that long for a node that misses a change.
+//! Each heartbeat response names a version of the cluster state. Once the users of that version are in force
+//! on this node, they are trusted until one lease duration after the heartbeat was sent. The meta leader
+//! waits that long for a node that misses a change.
 
 use capstan_proto::env::Boot;
 use capstan_proto::ids::Version;
 use std::collections::VecDeque;
 
-/// How many answers may wait for their version.
+/// Maximum number of confirmations that wait for their version to come into force.
 const EARLY_MAX: usize = 16;
 
 /// The lease on the users.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// The users of this version are in force.
+    /// The version of the cluster state whose users are in force.
     pub(super) in_force: Version,
-    /// They are trusted before this instant.
+    /// The users are trusted before this instant.
     pub(super) until: Boot,
     early: VecDeque<(Version, Boot)>,
 }
 
 impl Lease {
-    /// The meta leader has said that the users of this version may be trusted until then.
+    /// Records the meta leader's confirmation that the users of `version` may be trusted until `until`.
     pub(super) fn confirm(&mut self, version: Version, until: Boot) {
         if self.early.len() == EARLY_MAX {
             self.early.pop_front();
@@ -30,7 +31,8 @@ impl Lease {
         self.reach(self.in_force);
     }
 
-    /// The users of this version are in force now.
+    /// Records that the users of `version` are now in force, and applies the confirmations that waited for
+    /// it.
     pub(super) fn reach(&mut self, version: Version) {
         self.in_force = self.in_force.max(version);
         let ripe = self.early.iter().filter(|(needs, _)| *needs <= self.in_force);

@@ -1,16 +1,17 @@
-//! ACL LOG: the commands and logins that this node has refused. Pure.
+//! ACL LOG: the commands and logins that this node has refused.
 
 use capstan_proto::env::UnixMs;
 use std::collections::VecDeque;
 
-/// A refusal is counted in one of so many newest entries if it is the same …
+/// A refusal is merged into an identical entry if that is among this many newest entries.
 const GROUPED_AMONG: usize = 10;
-/// … and comes within this time of the last one.
+/// A refusal is merged only into an entry that was updated within this time.
 const GROUPED_WITHIN_MS: u64 = 60_000;
-/// An entry keeps this many bytes of a key, a channel or a user name.
+/// Keys, channels and user names in an entry are truncated to this many bytes.
 const TEXT_MAX: usize = 1024;
 
-/// What was refused. Where several selectors refuse a command, the highest reason is reported, as in Redis.
+/// What was refused. If several selectors refuse a command, the greatest reason in this order is reported, as
+/// in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     Command,
@@ -21,7 +22,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// As ACL LOG spells it.
+    /// Returns the name that ACL LOG shows.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -34,21 +35,20 @@ impl Reason {
     }
 }
 
-/// What makes two refusals the same.
+/// A refused command or login. Equal refusals are merged into one entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// What was refused.
     pub reason: Reason,
     /// `toplevel`, `multi` or `lua`.
     pub context: &'static str,
     /// The command, key or channel.
     pub object: Vec<u8>,
-    /// The user.
+    /// The user's name.
     pub user: Vec<u8>,
 }
 
 impl Refusal {
-    /// Cuts what is too long.
+    /// Creates a refusal, truncating `object` and `user` if necessary.
     #[must_use]
     pub fn new(reason: Reason, context: &'static str, object: &[u8], user: &[u8]) -> Self {
         let cut = |text: &[u8]| text[..text.len().min(TEXT_MAX)].to_vec();
@@ -56,33 +56,32 @@ impl Refusal {
     }
 }
 
-/// One entry.
+/// An entry of ACL LOG.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// Counted from 0.
+    /// The entry's sequence number, counted from 0.
     pub id: u64,
-    /// What happened.
     pub refusal: Refusal,
-    /// How often.
+    /// The number of refusals merged into this entry.
     pub count: usize,
-    /// The last client's line of CLIENT LIST.
+    /// The CLIENT LIST line of the most recently refused client.
     pub client: String,
-    /// The first time.
+    /// The time of the first refusal.
     pub created: UnixMs,
-    /// The last time.
+    /// The time of the latest refusal.
     pub updated: UnixMs,
 }
 
-/// The log.
+/// The ACL LOG of one node.
 #[derive(Debug, Default)]
 pub struct Log {
-    /// Newest first.
+    /// The entries, newest first.
     pub entries: VecDeque<Entry>,
     next: u64,
 }
 
 impl Log {
-    /// Adds a refusal, and keeps `most` entries.
+    /// Records a refusal, and trims the log to `max_entries`.
     pub fn add(&mut self, refusal: Refusal, client: String, now: UnixMs, most: usize) {
         let is_same =
             |old: &Entry| old.refusal == refusal && old.updated.0.abs_diff(now.0) <= GROUPED_WITHIN_MS;

@@ -36,21 +36,24 @@ use std::time::Duration;
 use table::{Table, UserMap};
 use user::{Reader, User};
 
-/// A node that has run for so many ticks of 100 ms without a confirmation is cut off from the meta group. Ticks are counted,
-/// not time, so that a node that wakes from a pause asks the meta leader first.
+/// After this many 100 ms ticks without a confirmation, the node counts as cut off from the meta group. Ticks
+/// are counted instead of time, so that a process that resumes after being suspended first gets to ask the
+/// meta leader.
 const CUT_OFF_TICKS: u32 = 25;
 
-/// How far a node may rely on its users.
+/// How far a node may rely on its copy of the users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Trust {
-    /// They are current.
+    /// The users are current.
     #[default]
     Confirmed,
-    /// As far as the node knows, the cluster has no users. The meta leader has not confirmed that lately.
+    /// The cluster has no users as far as the node knows, but the meta leader has not confirmed that
+    /// recently.
     Assumed,
-    /// They may be outdated, and the meta leader is about to say.
+    /// The users may be outdated, but a confirmation from the meta leader is expected soon.
     Lapsed,
-    /// They may be outdated, and the meta leader does not answer. Only commands that look at the node are allowed.
+    /// The users may be outdated, and the meta leader does not respond. Only commands that inspect the node
+    /// are allowed.
     CutOff,
     /// The cluster has users that the node has not received.
     Unknown,
@@ -59,11 +62,11 @@ pub enum Trust {
 /// The users of a node.
 #[allow(missing_debug_implementations)]
 pub struct Acl {
-    /// Grows with every change of the table.
+    /// Incremented by every change of the table.
     generation: AtomicU64,
-    /// Commands are refused from this instant on; [`u64::MAX`]: never.
+    /// The instant from which commands are refused, or [`u64::MAX`] for never.
     fence: AtomicU64,
-    /// The end of the lease, also while the cluster has no users.
+    /// The end of the lease. Unlike `fence`, it is maintained even while the cluster has no users.
     confirmed_until: AtomicU64,
     unconfirmed_ticks: AtomicU32,
     table: ArcSwap<Table>,
@@ -74,9 +77,9 @@ pub struct Acl {
     pub(crate) configured: OnceLock<UserMap>,
     /// The commands that rules can name.
     pub catalog: Catalog,
-    /// ACL LOG.
+    /// The entries of ACL LOG.
     pub log: Mutex<log::Log>,
-    /// Failed logins.
+    /// Delays the replies to repeated failed logins.
     pub throttle: Mutex<throttle::Throttle>,
     engine: Arc<Engine>,
     clients: Arc<Clients>,
@@ -84,7 +87,7 @@ pub struct Acl {
 }
 
 impl Acl {
-    /// Only the default user, until [`Self::start`].
+    /// Creates the state with only the default user. [`Self::start`] loads the others.
     #[must_use]
     pub fn new(engine: Arc<Engine>, clients: Arc<Clients>, pubsub: Arc<PubSub>, catalog: Catalog) -> Self {
         let table = Table::new(engine.mode, engine.config.text(Key::Requirepass), &catalog);
@@ -107,21 +110,22 @@ impl Acl {
         }
     }
 
-    /// Whether the users of this generation are still in force, and commands may run by them. The lease is read first: an
-    /// extension comes after the users that it is for.
+    /// Returns whether the users of `generation` are still in force and trusted. The lease is read first,
+    /// because a lease is extended only after the users that it covers are installed.
     #[inline]
     #[must_use]
     pub fn is_current(&self, generation: u64, now: Boot) -> bool {
         now.0 < self.fence.load(Acquire) && self.generation.load(Acquire) == generation
     }
 
-    /// Grows with every change. A [`Self::table`] after this call is of this generation or a later one.
+    /// Returns the table's change counter. A later call of [`Self::table`] returns this generation or a newer
+    /// one.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 
-    /// How far the [`Self::table`] that is read after this call can be relied on.
+    /// Returns how far the result of a later call of [`Self::table`] can be relied on.
     #[must_use]
     pub fn trust(&self, now: Boot) -> Trust {
         let is_confirmed = now.0 < self.confirmed_until.load(Acquire);
@@ -135,7 +139,7 @@ impl Acl {
         }
     }
 
-    /// The users in force.
+    /// Returns the users in force, after applying any change of `requirepass`.
     #[must_use]
     pub fn table(&self) -> Arc<Table> {
         let table = self.table.load_full();
@@ -146,14 +150,15 @@ impl Acl {
         self.table.load_full()
     }
 
-    /// What the rules of clients and files are read with.
+    /// Returns the context for parsing rules from clients and files.
     #[must_use]
     pub fn reader(&self) -> Reader<'_> {
         let all_channels = self.engine.config.shown(Key::AclPubsubDefault) == "allchannels";
         Reader { catalog: &self.catalog, all_channels, is_stored: false }
     }
 
-    /// Whether a client may log in as this user. Whatever the rules say, the default user needs a password beyond loopback.
+    /// Returns whether `client` may log in as `user` with `password`. Regardless of its rules, the default
+    /// user needs a password for a remote client.
     #[must_use]
     pub fn admits(&self, user: &User, password: Option<user::PasswordHash>, client: Option<&Client>) -> bool {
         let is_remote = |client: &Client| {
@@ -195,7 +200,7 @@ impl Acl {
             self.pubsub.names_of(client, kind).iter().all(|name| user.may_subscribe(kind, name))
         };
         match user {
-            // It may have deleted its own user, and gets the answer first.
+            // The client may have deleted its own user, so let it receive the reply first.
             None if !client.is_listening() => client.finish(),
             Some(_) if !client.is_subscriber() => {}
             Some(user)
@@ -204,17 +209,19 @@ impl Acl {
         }
     }
 
-    /// Disconnects subscribers and monitors: they would go on receiving without another command, and so without a check.
+    /// Disconnects subscribers and monitors, which would otherwise keep receiving data without sending a
+    /// command that could be checked.
     fn disconnect_listeners(&self) {
         self.clients.list().iter().filter(|client| client.is_listening()).for_each(|client| client.kill());
     }
 
-    /// Whether [`Self::follow`] would have to compile users.
+    /// Returns whether [`Self::follow`] would have to compile users.
     pub(crate) fn differs_from(&self, users: &Users) -> bool {
         self.table.load().cluster != *users
     }
 
-    /// Puts the users of a cluster state in force, unless newer ones are. One caller at a time.
+    /// Installs the users of a cluster state, unless newer ones are in force. Must not be called
+    /// concurrently.
     pub(crate) fn follow(&self, users: &Users, version: Version) {
         if version < self.lease.lock().in_force {
             return;
@@ -229,12 +236,12 @@ impl Acl {
         self.with_lease(|lease| lease.reach(version));
     }
 
-    /// The meta leader has said that the users of this version may be trusted until then.
+    /// Records the meta leader's confirmation that the users of `version` may be trusted until `until`.
     pub(crate) fn confirm(&self, version: Version, until: Boot) {
         self.with_lease(|lease| lease.confirm(version, until));
     }
 
-    /// Says whether the cluster has users, to a node that may have received none so far.
+    /// Records whether the cluster has users. Has no effect once the node has received them.
     pub(crate) fn expect_users(&self, has_users: bool) {
         let table = self.table.load_full();
         if table.cluster.stage() == Stage::Unused && table.is_unknown != has_users {
@@ -252,7 +259,8 @@ impl Acl {
         self.fence.store(if is_fenced { lease.until.0 } else { u64::MAX }, Release);
     }
 
-    /// To be called every 100 ms.
+    /// Counts the time without a confirmation, and disconnects subscribers and monitors once the node is cut
+    /// off. Must be called every 100 ms.
     pub(crate) fn tick(&self, now: Boot) {
         if self.unconfirmed_ticks.load(Relaxed) < CUT_OFF_TICKS {
             self.unconfirmed_ticks.fetch_add(1, Relaxed);
@@ -261,7 +269,8 @@ impl Acl {
         }
     }
 
-    /// Disconnects the clients that have not logged in within `auth-timeout`, and sums up failed logins. Once a second.
+    /// Disconnects the clients that have not logged in within `auth-timeout`, and logs a summary of failed
+    /// logins. Called once a second.
     pub(crate) fn sweep(&self, now: Boot) {
         let unlogged = {
             let mut throttle = self.throttle.lock();

@@ -1,11 +1,11 @@
-//! A selector: the commands, keys and channels that go together. A user has one or more. Pure.
+//! A selector: a set of commands, keys and channels that may be used together. A user has one or more.
 
 use super::catalog::Catalog;
 use super::key_pattern::{Head, KeyPattern};
 use super::user::{RuleError, check_room};
 use crate::resp::glob::{self, Case};
 
-/// What a command needs of a key, or what a pattern grants.
+/// The access that a command needs to a key, or that a pattern grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Access {
     /// The value is returned, or copied.
@@ -15,7 +15,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// Both.
+    /// Read and write access.
     pub const FULL: Self = Self { read: true, write: true };
 
     #[inline]
@@ -30,25 +30,25 @@ struct KeyRule {
     grants: Access,
 }
 
-/// For whom rules are written out.
+/// The purpose for which rules are formatted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spelling {
     /// ACL LIST and GETUSER: as Redis shows them.
     Shown,
-    /// A file or the cluster state: reading them back gives the same user.
+    /// For a file or the cluster state: parsing the rules yields the same user.
     Stored,
 }
 
 /// One set of permissions.
 #[derive(Debug, Clone)]
 pub struct Selector {
-    /// By the number of the row.
+    /// Whether each command is allowed, indexed by command id.
     allowed: Vec<bool>,
-    /// Rows that are allowed with a certain first argument only.
+    /// Commands that are allowed only with a specific first argument: the command id and that argument.
     first_args: Vec<(usize, Vec<u8>)>,
     /// Whether `command_rules` start from `+@all`.
     starts_from_all: bool,
-    /// Each with its sign, in lower case.
+    /// The rules for commands, in lower case and each with its sign.
     command_rules: Vec<Vec<u8>>,
     all_keys: bool,
     keys: Vec<KeyRule>,
@@ -56,13 +56,13 @@ pub struct Selector {
     channels: Vec<Vec<u8>>,
 }
 
-/// Whether a name or a pattern has a byte that would break a line of rules.
+/// Returns whether `text` contains whitespace or NUL, which would break a line of rules.
 pub(super) fn has_space(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, 0 | b' ' | b'\t'..=b'\r'))
 }
 
 impl Selector {
-    /// It allows no command and no key.
+    /// Creates a selector that allows no commands and no keys.
     pub(super) fn new(catalog: &Catalog, all_channels: bool) -> Self {
         Self {
             allowed: vec![false; catalog.size()],
@@ -145,7 +145,7 @@ impl Selector {
         Ok(())
     }
 
-    /// `rule` is in lower case, and starts with its sign.
+    /// Applies a rule for commands. `rule` is in lower case, and starts with its sign.
     fn change_commands(&mut self, catalog: &Catalog, rule: &[u8]) -> Result<(), RuleError> {
         let (allow, name) = (rule[0] == b'+', &rule[1..]);
         if let Some(ids) = catalog.category(name) {
@@ -160,7 +160,7 @@ impl Selector {
         self.note_rule(rule)
     }
 
-    /// `+select|0`
+    /// Allows a command with one specific first argument, as in `+select|0`.
     fn allow_first_arg(&mut self, catalog: &Catalog, name: &[u8]) -> Result<(), RuleError> {
         let bar = name.iter().rposition(|byte| *byte == b'|').ok_or(RuleError::UnknownName)?;
         let (command, arg) = (&name[..bar], &name[bar + 1..]);
@@ -186,7 +186,7 @@ impl Selector {
         self.first_args.retain(|(of, _)| *of != id);
     }
 
-    /// Adds a command rule to those that are shown, in place of the earlier ones that it overrides by name.
+    /// Appends `rule` to `command_rules`, and removes earlier rules for the same name or its subcommands.
     pub(super) fn note_rule(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let is_overridden = |old: &[u8]| matches!(old[1..].strip_prefix(&rule[1..]), Some([] | [b'|', ..]));
         self.command_rules.retain(|old| !is_overridden(old));
@@ -195,14 +195,14 @@ impl Selector {
         Ok(())
     }
 
-    /// Whether it allows a row whatever its first argument is.
+    /// Returns whether command `id` is allowed regardless of its first argument.
     #[inline]
     #[must_use]
     pub fn allows_row(&self, id: usize) -> bool {
         self.allowed.get(id) == Some(&true)
     }
 
-    /// Whether it allows a row with this first argument.
+    /// Returns whether command `id` is allowed with `first_arg`.
     #[must_use]
     pub fn allows_command(&self, id: usize, first_arg: Option<&[u8]>) -> bool {
         let is_listed =
@@ -210,20 +210,19 @@ impl Selector {
         self.allows_row(id) || first_arg.is_some_and(is_listed)
     }
 
-    /// Whether it allows every key.
     #[inline]
     #[must_use]
     pub const fn allows_all_keys(&self) -> bool {
         self.all_keys
     }
 
-    /// Whether it allows reading every key, as `~*` and `%R~*` do.
+    /// Returns whether every key may be read, as with `~*` and `%R~*`.
     #[must_use]
     pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|rule| rule.grants.read && rule.pattern.text() == b"*")
     }
 
-    /// Whether one pattern grants all that is needed of a key.
+    /// Returns whether a single pattern grants all the access that `needs` requires for `key`.
     #[inline]
     #[must_use]
     pub fn allows_key(&self, key: &[u8], needs: Access) -> bool {
@@ -232,31 +231,31 @@ impl Selector {
             || self.keys.iter().any(|rule| rule.pattern.matches(key, head) && rule.grants.covers(needs))
     }
 
-    /// Whether it allows a channel.
     #[must_use]
     pub fn allows_channel(&self, channel: &[u8]) -> bool {
         self.all_channels || self.channels.iter().any(|pattern| glob::matches(pattern, channel, Case::Exact))
     }
 
-    /// Whether it allows a subscription to a pattern, which must be one of its own letter by letter.
+    /// Returns whether a subscription to `pattern` is allowed. Unless all channels are, it must equal one of
+    /// the selector's patterns exactly.
     #[must_use]
     pub fn allows_pattern(&self, pattern: &[u8]) -> bool {
         self.all_channels || self.channels.iter().any(|own| own == pattern)
     }
 
-    /// Whether it allows everything.
+    /// Returns whether all commands, keys and channels are allowed.
     pub(super) fn is_unrestricted(&self) -> bool {
         self.all_keys && self.all_channels && !self.allowed.contains(&false)
     }
 
-    /// Its rules for commands.
+    /// Returns the rules for commands.
     #[must_use]
     pub fn command_rules(&self) -> Vec<Vec<u8>> {
         let first = if self.starts_from_all { b"+@all" } else { b"-@all" };
         [first.to_vec()].into_iter().chain(self.command_rules.iter().cloned()).collect()
     }
 
-    /// Its rules for keys.
+    /// Returns the rules for keys.
     #[must_use]
     pub fn key_rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
         let rule = |key: &KeyRule| {
@@ -272,14 +271,14 @@ impl Selector {
         if self.all_keys { vec![b"~*".to_vec()] } else { self.keys.iter().map(rule).collect() }
     }
 
-    /// Its rules for channels, without `resetchannels`.
+    /// Returns the rules for channels, without `resetchannels`.
     #[must_use]
     pub fn channel_rules(&self) -> Vec<Vec<u8>> {
         let rule = |pattern: &Vec<u8>| [&b"&"[..], &pattern[..]].concat();
         if self.all_channels { vec![b"&*".to_vec()] } else { self.channels.iter().map(rule).collect() }
     }
 
-    /// All its rules.
+    /// Returns all rules of the selector.
     pub(super) fn rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
         let reset = Vec::from_iter((!self.all_channels).then(|| b"resetchannels".to_vec()));
         [self.key_rules(spelling), reset, self.channel_rules(), self.command_rules()].concat()

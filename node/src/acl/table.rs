@@ -1,7 +1,8 @@
-//! The users in force on a node, as one value. Pure.
+//! An immutable snapshot of the users in force on a node.
 //!
-//! On a standalone node `requirepass` replaces the default user's passwords whenever it is set, as in Redis. In a cluster it
-//! is one more password of the default user, on this node only, and never enters the cluster state.
+//! On a standalone node, setting `requirepass` replaces the default user's passwords, as in Redis. In a
+//! cluster it is an additional password of the default user, on this node only, and never enters the cluster
+//! state.
 
 use super::catalog::Catalog;
 use super::user::{PasswordHash, Reader, User};
@@ -16,15 +17,15 @@ pub type UserMap = BTreeMap<String, Arc<User>>;
 /// The users in force.
 #[derive(Clone)]
 pub struct Table {
-    /// All of them, the default user included. In a cluster, without `requirepass`.
+    /// All users, including the default user. In a cluster, they do not include `requirepass`.
     pub users: UserMap,
-    /// What the cluster state has.
+    /// The users as stored in the cluster state.
     pub cluster: Users,
-    /// The cluster has users that this node has not received.
+    /// Whether the cluster has users that this node has not received.
     pub is_unknown: bool,
-    /// The default user as clients meet it.
+    /// The default user against which clients are checked, with `requirepass` applied.
     pub default: Arc<User>,
-    /// The setting that `default` was made with.
+    /// The value of `requirepass` from which `default` was built.
     pub(super) requirepass: Arc<String>,
     mode: Mode,
 }
@@ -40,7 +41,7 @@ const fn plain(catalog: &Catalog) -> Reader<'_> {
 }
 
 impl Table {
-    /// Only the default user.
+    /// Creates a table with only the default user.
     pub(super) fn new(mode: Mode, requirepass: Arc<String>, catalog: &Catalog) -> Self {
         let default = Arc::new(User::initial_default(&plain(catalog)));
         let table = Self {
@@ -54,7 +55,7 @@ impl Table {
         table.with_users(table.completed(UserMap::new(), catalog))
     }
 
-    /// The user of this name, as clients meet it.
+    /// Returns the user named `name`. The default user has `requirepass` applied.
     #[must_use]
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
         match std::str::from_utf8(name).ok()? {
@@ -63,7 +64,7 @@ impl Table {
         }
     }
 
-    /// These users, and the default user as it is at the start if they have none.
+    /// Adds the initial default user to `users` if they have no default user.
     #[must_use]
     pub fn completed(&self, mut users: UserMap, catalog: &Catalog) -> UserMap {
         users.entry(DEFAULT_USER.to_owned()).or_insert_with(|| {
@@ -76,7 +77,7 @@ impl Table {
         users
     }
 
-    /// The table with other users, among which is the default user.
+    /// Returns a copy of the table with `users`, which must include the default user.
     #[must_use]
     pub fn with_users(&self, users: UserMap) -> Self {
         let mut default = Arc::clone(users.get(DEFAULT_USER).unwrap_or(&self.default));
@@ -86,18 +87,19 @@ impl Table {
         Self { users, default, cluster: self.cluster.clone(), requirepass: self.requirepass.clone(), ..*self }
     }
 
-    /// The table of a node that has learned whether the cluster has users.
+    /// Returns a copy of the table with `is_unknown` replaced.
     pub(super) fn with_unknown(&self, is_unknown: bool) -> Self {
         Self { is_unknown, ..self.clone() }
     }
 
-    /// The table of a node that drops a cluster's users for its configured ones, until it learns what its own cluster has.
+    /// Returns a table that drops the cluster's users for the `configured` ones. It is marked unknown until
+    /// the node learns its own cluster's users.
     pub(super) fn without_cluster(&self, configured: UserMap, catalog: &Catalog) -> Self {
         let table = self.with_users(self.completed(configured, catalog));
         Self { cluster: Users::default(), is_unknown: true, ..table }
     }
 
-    /// The table after `requirepass` was set.
+    /// Returns a copy of the table with a new `requirepass`.
     pub(super) fn with_requirepass(&self, requirepass: Arc<String>) -> Self {
         let mut users = self.users.clone();
         if let Some(default) = users.get_mut(DEFAULT_USER).filter(|_| self.mode == Mode::Emulated) {
@@ -106,13 +108,13 @@ impl Table {
         Self { requirepass, ..self.clone() }.with_users(users)
     }
 
-    /// The table with the users of a cluster state. Only those that have changed are compiled.
+    /// Returns a table with the users of a cluster state. Only changed users are compiled again.
     pub(super) fn with_cluster(&self, cluster: &Users, catalog: &Catalog) -> Self {
         let compile = |(name, stored): (&String, &users::StoredUser)| {
             let known = self.users.get(name).filter(|_| self.cluster.get(name) == Some(stored)).cloned();
             let user = known.unwrap_or_else(|| {
                 Arc::new(User::from_stored(name, stored, catalog).unwrap_or_else(|why| {
-                    tracing::error!(user = name, %why, "cannot read the rules of an ACL user: it may do nothing on this node");
+                    tracing::error!(user = name, %why, "cannot read the rules of an ACL user: it has no permissions on this node");
                     User::new(name, &plain(catalog))
                 }))
             });
@@ -126,7 +128,7 @@ impl Table {
         Self { cluster: cluster.clone(), is_unknown, ..self.with_users(users) }
     }
 
-    /// The change that gives the cluster these users.
+    /// Returns the change that makes `wanted` the cluster's users.
     pub fn change_to(&self, wanted: &UserMap, catalog: &Catalog) -> Result<UserChange, Conflict> {
         let (cluster, is_first) = (&self.cluster, self.cluster.stage() != Stage::InUse);
         let initial = User::initial_default(&plain(catalog)).stored();
@@ -149,7 +151,7 @@ impl Table {
             // Without an edit the configured users would stay in force.
             edits.push(cluster.edit(DEFAULT_USER, Some(initial)));
         }
-        // It must fit into one Raft entry.
+        // The change must fit into one Raft entry.
         match edits.iter().map(|edit| users::size(&edit.name, edit.rules.as_ref())).sum::<usize>() {
             bytes if bytes > BYTES_MAX => Err(Conflict::TooLarge(bytes)),
             _ => Ok(UserChange { edits, is_first }),

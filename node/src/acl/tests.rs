@@ -1,4 +1,4 @@
-//! Rules as text: whatever is accepted can be stored and read back, and nothing makes the parser panic.
+//! Tests of rule parsing: accepted rules round-trip through storage, and no input causes a panic.
 
 use super::catalog::Catalog;
 use super::file;
@@ -30,7 +30,7 @@ fn assert_reads_back(user: &User) {
     }
 }
 
-/// A byte from 128 on stands for a piece of a rule, so that random input gets past the first check.
+/// Bytes of 128 and above are replaced with rule fragments, so that random input gets past the first check.
 #[test]
 fn any_rules_are_refused_or_read_back() {
     const PIECES: &str = "\n+ \n- \n~ \n%R~ \n%W~ \n& \n( ) \n> \n< \n# * |0 |get get config select @all @read @admin @slow \

@@ -1,35 +1,35 @@
-//! Failed logins: how long the answer to each waits, and when the server log mentions them. Pure.
+//! Throttles failed logins: decides how long each reply is delayed, and when the failures are logged.
 //!
-//! A correct password is never delayed, so failures cannot lock anybody out.
+//! A correct password is never delayed, so failures cannot lock a user out.
 
 use capstan_proto::env::Boot;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// So many failures from one address are answered at once.
+/// The number of failures from one address that are answered without delay.
 const FREE: u32 = 5;
-/// Each further one waits this much longer than the last, up to [`DELAY_MAX`].
+/// Each further failure is delayed this much longer than the previous one, up to [`DELAY_MAX`].
 const STEP: Duration = Duration::from_millis(20);
 const DELAY_MAX: Duration = Duration::from_millis(200);
-/// An address is forgotten after so long without a failure.
+/// An address is forgotten after this long without a failure.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
-/// So many addresses are remembered. All others get the longest delay.
+/// Maximum number of tracked addresses. Any further address gets the longest delay.
 const ADDRESSES_MAX: usize = 4096;
-/// The server log gets at most one line in this time.
+/// The minimum time between two log lines about failed logins.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
-/// The recent failures.
+/// The recent failed logins.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    /// How many, and the last one.
+    /// For each address, the number of failures and the time of the last one.
     by_address: BTreeMap<IpAddr, (u32, Boot)>,
     unlogged: u64,
     logged: Option<Boot>,
 }
 
 impl Throttle {
-    /// Notes a failure, and says how long its answer waits.
+    /// Records a failure, and returns how long to delay its reply.
     pub fn fail(&mut self, from: IpAddr, now: Boot) -> Duration {
         self.unlogged += 1;
         if self.by_address.len() >= ADDRESSES_MAX && !self.by_address.contains_key(&from) {
@@ -40,13 +40,13 @@ impl Throttle {
         STEP.saturating_mul(count.saturating_sub(FREE)).min(DELAY_MAX)
     }
 
-    /// Whether the next failure from this address would have to wait.
+    /// Returns whether the next failure from `from` would be delayed.
     #[must_use]
     pub fn is_slowed(&self, from: IpAddr) -> bool {
         self.by_address.get(&from).map_or(self.by_address.len() >= ADDRESSES_MAX, |(count, _)| *count >= FREE)
     }
 
-    /// The number of failures since the last line, if another line is due.
+    /// If a log line is due, returns and resets the number of failures since the previous line.
     pub fn take_unlogged(&mut self, now: Boot) -> Option<u64> {
         let is_due = self.unlogged > 0 && self.logged.is_none_or(|at| now.since(at) >= LOG_EVERY);
         is_due.then(|| {
@@ -55,7 +55,7 @@ impl Throttle {
         })
     }
 
-    /// Forgets the addresses that have been quiet.
+    /// Forgets the addresses without recent failures.
     pub(super) fn forget(&mut self, now: Boot) {
         self.by_address.retain(|_, (_, last)| now.since(*last) < FORGET_AFTER);
     }

@@ -1,4 +1,4 @@
-//! An ACL user, and the rules that change it, as Redis 7.2 reads and shows them. Pure.
+//! An ACL user and the rules that change it, parsed and displayed as in Redis 7.2.
 
 use super::catalog::Catalog;
 use super::selector::{Selector, Spelling, has_space};
@@ -7,7 +7,7 @@ use capstan_proto::users::{BYTES_MAX, DEFAULT_USER, NAME_MAX, RuleText, StoredUs
 use sha2::{Digest, Sha256};
 use std::hint::black_box;
 
-/// The most passwords or selectors of a user, and the most key, channel or command rules of a selector.
+/// Maximum number of passwords or selectors per user, and of key, channel or command rules per selector.
 const LIST_MAX: usize = 4096;
 
 /// The SHA-256 of a password.
@@ -28,14 +28,14 @@ impl PasswordHash {
         Ok(Self(std::array::from_fn(|at| digits[2 * at] << 4 | digits[2 * at + 1])))
     }
 
-    /// In hexadecimal.
+    /// Returns the hash in hexadecimal.
     #[must_use]
     pub fn hex(&self) -> String {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
 
-/// Takes the same time wherever two hashes differ.
+/// Compares in constant time.
 impl PartialEq for PasswordHash {
     fn eq(&self, other: &Self) -> bool {
         self.0.iter().zip(other.0).fold(0, |difference, (a, b)| difference | black_box(a ^ b)) == 0
@@ -48,7 +48,7 @@ impl std::fmt::Debug for PasswordHash {
     }
 }
 
-/// Why a rule is refused. All but the last have Redis' words.
+/// Why a rule is rejected. All messages but the last are Redis'.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     #[error("Syntax error")]
@@ -79,7 +79,8 @@ pub(super) const fn check_room(len: usize) -> Result<(), RuleError> {
     if len < LIST_MAX { Ok(()) } else { Err(RuleError::TooMany) }
 }
 
-/// Why a user is not changed. The text may quote a password, so it is only for the client that sent it.
+/// Why a change to a user is rejected. The text may quote a password, so it must go only to the client that
+/// sent the change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UserError {
     #[error("Error in ACL SETUSER modifier '{0}': {1}")]
@@ -102,14 +103,15 @@ pub fn check_name(name: &[u8]) -> Result<&str, UserError> {
     std::str::from_utf8(name).ok().filter(|name| name.len() <= NAME_MAX).ok_or(UserError::BadName)
 }
 
-/// What rules are read with.
+/// The context for parsing rules.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader<'a> {
-    /// The commands.
+    /// The commands that rules can name.
     pub catalog: &'a Catalog,
-    /// `acl-pubsub-default` is `allchannels`.
+    /// Whether `acl-pubsub-default` is `allchannels`.
     pub all_channels: bool,
-    /// The rules are the cluster's, and may name commands of a newer release. Those are kept, and have no effect here.
+    /// Whether the rules come from the cluster state, and so may name commands of a newer release. Such rules
+    /// are kept, but have no effect on this node.
     pub is_stored: bool,
 }
 
@@ -122,12 +124,11 @@ impl Reader<'_> {
     }
 }
 
-/// A user.
+/// An ACL user.
 #[derive(Debug, Clone)]
 pub struct User {
-    /// Its name.
     pub name: String,
-    /// As in the cluster state; 0 for a user that is not from there.
+    /// The user's serial number in the cluster state, or 0 for a user that is not from there.
     pub serial: u64,
     is_on: bool,
     nopass: bool,
@@ -135,12 +136,12 @@ pub struct User {
     passwords: Vec<PasswordHash>,
     /// The rules outside of parentheses.
     pub root: Selector,
-    /// Those in parentheses.
+    /// The additional selectors, written in parentheses.
     pub selectors: Vec<Selector>,
 }
 
 impl User {
-    /// A user that is off and may do nothing.
+    /// Creates a disabled user that may run no commands.
     #[must_use]
     pub fn new(name: &str, reader: &Reader<'_>) -> Self {
         Self {
@@ -155,7 +156,7 @@ impl User {
         }
     }
 
-    /// The default user before anybody has changed it.
+    /// Returns the default user in its initial state.
     #[must_use]
     pub fn initial_default(reader: &Reader<'_>) -> Self {
         let mut user = Self::new(DEFAULT_USER, reader);
@@ -166,7 +167,7 @@ impl User {
         user
     }
 
-    /// A user of the cluster state.
+    /// Compiles a user from the cluster state.
     pub fn from_stored(name: &str, stored: &StoredUser, catalog: &Catalog) -> Result<Self, RuleError> {
         let reader = Reader { catalog, all_channels: false, is_stored: true };
         let mut user = Self { serial: stored.serial, ..Self::new(name, &reader) };
@@ -174,7 +175,7 @@ impl User {
         Ok(user)
     }
 
-    /// The user after these words. A selector may be spread over several of them.
+    /// Applies the rules in `words` and returns the result. A selector may span several words.
     pub fn changed<'w>(
         mut self,
         reader: &Reader<'_>,
@@ -219,7 +220,7 @@ impl User {
         Ok(())
     }
 
-    /// Adds a password. From then on one is needed.
+    /// Adds a password, and clears `nopass`.
     pub(super) fn add_password(&mut self, hash: PasswordHash) {
         if !self.passwords.contains(&hash) {
             self.passwords.push(hash);
@@ -233,42 +234,43 @@ impl User {
         self.passwords = Vec::from_iter((!self.nopass).then(|| PasswordHash::of(password)));
     }
 
-    /// Whether it has the flag `nopass`.
+    /// Returns whether the user has the `nopass` flag.
     #[must_use]
     pub const fn is_nopass(&self) -> bool {
         self.nopass
     }
 
-    /// Whether the user is enabled.
+    /// Returns whether the user is enabled.
     #[must_use]
     pub const fn is_on(&self) -> bool {
         self.is_on
     }
 
-    /// Whether a client may log in with this password, or without one.
+    /// Returns whether a client may log in with `password`. `None` means that it gave no password.
     #[must_use]
     pub fn accepts(&self, password: Option<PasswordHash>) -> bool {
         self.is_on && (self.nopass || password.is_some_and(|hash| self.passwords.contains(&hash)))
     }
 
-    /// Whether it may do everything, so that no command needs a check.
+    /// Returns whether the user may do everything, so that no command needs a check.
     #[must_use]
     pub fn is_unrestricted(&self) -> bool {
         self.root.is_unrestricted()
     }
 
-    /// Whether the other is this user, perhaps with other rules, and not one that was created after it was deleted.
+    /// Returns whether `other` is the same user, perhaps with other rules, and not a new user created after
+    /// this one was deleted.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         self.serial == other.serial || self.serial == 0 || other.serial == 0
     }
 
-    /// The root and the other selectors.
+    /// Returns the root selector, followed by the others.
     pub fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
         std::iter::once(&self.root).chain(&self.selectors)
     }
 
-    /// Whether it may keep a subscription.
+    /// Returns whether the user may subscribe to the channel or pattern `name`.
     pub(super) fn may_subscribe(&self, kind: Kind, name: &[u8]) -> bool {
         self.all_selectors().any(|selector| match kind {
             Kind::Pattern => selector.allows_pattern(name),
@@ -276,7 +278,7 @@ impl User {
         })
     }
 
-    /// Its flags, in Redis' order.
+    /// Returns the user's flags, in Redis' order.
     #[must_use]
     pub fn flags(&self) -> Vec<&'static str> {
         let sanitizes = if self.sanitizes { "sanitize-payload" } else { "skip-sanitize-payload" };
@@ -285,13 +287,12 @@ impl User {
         flags.into_iter().flatten().collect()
     }
 
-    /// The hashes of its passwords.
     #[must_use]
     pub fn passwords(&self) -> &[PasswordHash] {
         &self.passwords
     }
 
-    /// The rules that make a new user this one. A selector is one rule.
+    /// Returns the rules that turn a new user into this one. Each selector is one rule.
     #[must_use]
     pub fn rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
         let flags = self.flags().into_iter().map(|flag| flag.as_bytes().to_vec());
@@ -305,20 +306,20 @@ impl User {
             .collect()
     }
 
-    /// Its line in ACL LIST or in a file.
+    /// Returns the user's line for ACL LIST or an ACL file.
     #[must_use]
     pub fn line(&self, spelling: Spelling) -> Vec<u8> {
         [format!("user {} ", self.name).into_bytes(), self.rules(spelling).join(&b' ')].concat()
     }
 
-    /// Its rules for the cluster state.
+    /// Returns the rules in the format of the cluster state.
     #[must_use]
     pub fn stored(&self) -> RuleText {
         RuleText(self.rules(Spelling::Stored).join(&b'\n').into())
     }
 }
 
-/// The hash that `>password`, `<password`, `#hash` or `!hash` means.
+/// Returns the hash for a rule `>password`, `<password`, `#hash` or `!hash`.
 fn hash_in(rule: &[u8]) -> Result<PasswordHash, RuleError> {
     match rule {
         [b'>' | b'<', password @ ..] => Ok(PasswordHash::of(password)),
@@ -330,7 +331,7 @@ fn quoted(rule: &[u8]) -> String {
     String::from_utf8_lossy(&rule[..rule.len().min(1024)]).into_owned()
 }
 
-/// Joins the words from one that opens a parenthesis to the next one that closes it.
+/// Groups `words` into rules, joining those from an opening parenthesis to the next closing one.
 fn join_selectors<'w>(mut words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<Vec<u8>>, UserError> {
     let (mut rules, mut bytes) = (Vec::new(), 0);
     while let Some(word) = words.next() {

@@ -1,28 +1,29 @@
-//! A reply that comes later than its command has returned.
+//! Deferred replies, which become available after their command's handler has returned.
 
 use crate::engine::Engine;
 use crate::engine::outbox::Stamp;
 use crate::resp::Error;
 use capstan_proto::env::BoxFuture;
 
-/// The answer of a command that has waited.
+/// The result of a command that had to wait.
 #[derive(Debug)]
 pub struct Answer {
-    /// The reply, as the client's protocol version has it. `None`: nothing came in time.
+    /// The reply, encoded in the client's protocol version. `Ok(None)` means that the wait timed out.
     pub reply: Result<Option<Vec<u8>>, Error>,
-    /// What it depends on when it leaves.
+    /// The conditions that must hold before the reply is sent.
     pub stamp: Stamp,
 }
 
 impl Answer {
-    /// One that tells of no data.
+    /// Creates an answer that reveals no data, and so may be sent unconditionally.
     #[must_use]
     pub fn without_data(reply: Result<Option<Vec<u8>>, Error>) -> Self {
         Self { reply, stamp: Stamp::default() }
     }
 
-    /// What it depends on now. In strict mode a timeout is a read: it says that there was nothing to take (I8).
-    /// `was_strict`: the wait began on a strict primary, which may have been demoted a moment ago.
+    /// Returns the stamp with which to send the reply. In strict mode a timeout counts as a read, because it
+    /// reveals that there was nothing to take (I8). `was_strict` means that the wait began on a strict
+    /// primary, which may have just been demoted.
     #[must_use]
     pub fn stamp_on(&self, engine: &Engine, was_strict: bool) -> Stamp {
         if !(matches!(self.reply, Ok(None)) && (was_strict || engine.log.in_sync().is_strict())) {
@@ -32,25 +33,24 @@ impl Answer {
     }
 }
 
-/// What becomes of a command that waits when its client leaves.
+/// What happens to a waiting command when its client disconnects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IfLeft {
-    /// It is given up: it was to tell the client something, or to take something for it.
+    /// The command is cancelled, because it only reads or takes something for that client.
     GivenUp,
-    /// It goes on: it changes what others see.
+    /// The command continues, because it changes what other clients see.
     GoesOn,
 }
 
-/// An answer that has to be waited for. Nothing of the data may be held meanwhile.
+/// A reply that must be awaited. No lane may be locked meanwhile.
 pub struct Later {
-    /// Ends with the answer.
+    /// Resolves to the answer.
     pub answer: BoxFuture<'static, Answer>,
-    /// Whether it is for the client alone.
     pub if_left: IfLeft,
 }
 
 impl Later {
-    /// An answer that comes when this ends.
+    /// Creates a deferred reply from the future `answer`.
     #[must_use]
     pub fn new(if_left: IfLeft, answer: impl Future<Output = Answer> + Send + 'static) -> Self {
         Self { answer: Box::pin(answer), if_left }
@@ -59,6 +59,6 @@ impl Later {
 
 impl std::fmt::Debug for Later {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Later").field("if_left", &self.if_left).finish_non_exhaustive()
+        f.debug_struct("DeferredReply").field("on_disconnect", &self.if_left).finish_non_exhaustive()
     }
 }

@@ -1,10 +1,10 @@
-//! The line that CLIENT LIST and CLIENT INFO show of a client, in Redis 7.2's format and order of fields.
+//! Formats a client's line for CLIENT LIST and CLIENT INFO, with the fields of Redis 7.2 in their order.
 
 use super::Client;
 use capstan_proto::env::Boot;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The line without its line break. `command` gives a command's full name by its number.
+/// Returns the line for `client`, without a line break. `command` maps a command id to its full name.
 #[must_use]
 pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<String>) -> String {
     let names = client.names();
@@ -59,7 +59,7 @@ pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<S
     )
 }
 
-/// Whether a name may stand in such a line: printable, without blanks.
+/// Returns whether `name` may appear in such a line: printable ASCII without spaces.
 #[must_use]
 pub(crate) fn is_valid_name(name: &[u8]) -> bool {
     name.iter().all(|b| (b'!'..=b'~').contains(b))

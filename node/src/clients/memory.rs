@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Client {
-    /// Bytes of its unfinished request, its queued transaction, its unsent replies and its subscriptions.
+    /// Returns the total bytes of the client's request buffer, queued transaction, unsent replies and
+    /// subscriptions.
     #[must_use]
     pub fn buffer_bytes(&self) -> usize {
         self.query_size() + self.queued.load(Relaxed) + self.waiting() + self.subscription_bytes()
     }
 }
 
-/// The clients that have to go, largest first, so that the others fit into `limit` bytes. As in Redis, clients under
-/// CLIENT NO-EVICT count towards the limit and are never chosen.
+/// Returns the clients to disconnect, with their sizes and largest first, so that the others fit into `limit`
+/// bytes. As in Redis, clients under CLIENT NO-EVICT count towards the limit but are never chosen.
 #[must_use]
 pub(crate) fn over_limit(clients: Vec<Arc<Client>>, limit: usize) -> Vec<(usize, Arc<Client>)> {
     let alive = clients.into_iter().filter(|client| !client.is_killed());

@@ -1,9 +1,9 @@
-//! Who is connected: one record per client connection, for CLIENT, INFO, the limits and the end of the node.
+//! The registry of client connections, used by CLIENT, INFO, the connection limits and shutdown.
 //!
-//! The connection owns its record and writes what it did into it once per read batch, with plain atomic stores: no
-//! lock and no shared cache line on the hot path. Everybody else only reads it, or cuts the client off: that marks the
-//! record and shuts the socket down, so a connection needs no timer and no wake-up of its own. The list of all
-//! records has one lock, taken when a client comes, goes or is listed.
+//! Each connection owns a record, and updates it once per batch of commands with plain atomic stores, so the
+//! hot path has no lock and no shared cache line. Other tasks only read the record, or kill the client.
+//! Killing marks the record and shuts down the socket, so a connection needs no timer or wake-up of its own.
+//! One lock protects the list of records, and is taken when clients connect, disconnect or are listed.
 
 pub mod answer;
 pub mod blocking;
@@ -29,41 +29,41 @@ use std::sync::atomic::{
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-/// What a client calls itself.
+/// A client's names and login state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
-    /// CLIENT SETNAME.
+    /// Set by CLIENT SETNAME.
     pub name: String,
-    /// CLIENT SETINFO LIB-NAME.
+    /// Set by CLIENT SETINFO LIB-NAME.
     pub library: String,
-    /// CLIENT SETINFO LIB-VER.
+    /// Set by CLIENT SETINFO LIB-VER.
     pub library_version: String,
-    /// The user that it acts as.
+    /// The client's ACL user.
     pub user: String,
-    /// Since when it has been expected to log in.
+    /// The time since which the client has needed to log in, or `None` if it does not need to.
     pub anonymous_since: Option<Boot>,
 }
 
-/// What a connection tells about itself after a batch of commands.
+/// The state that a connection reports after a batch of commands.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Activity {
     /// When the batch was read.
     pub at: Boot,
-    /// The last command, by its number in the table. `None`: it is the same as before.
+    /// The id of the last command, or `None` if it is unchanged.
     pub command: Option<usize>,
-    /// It waits for the answer to a command that is under way.
+    /// Whether the client is waiting for the reply to a command in progress.
     pub owed: bool,
     /// The selected database.
     pub db: u8,
     /// The protocol version, 2 or 3.
     pub resp: u8,
-    /// Commands that wait for EXEC; -1 outside of MULTI.
+    /// The number of commands queued for EXEC, or -1 outside MULTI.
     pub multi: i32,
-    /// Bytes of these commands.
+    /// The size of the queued commands, in bytes.
     pub queued: usize,
-    /// READONLY was said.
+    /// Whether the client has sent READONLY.
     pub readonly: bool,
-    /// Bytes of an unfinished request, and room left behind them.
+    /// The bytes of an unfinished request, and the free bytes in the read buffer.
     pub query: (usize, usize),
     /// Bytes of replies that could not be sent yet.
     pub waiting: usize,
@@ -75,17 +75,17 @@ type Socket = (Arc<TcpStream>, Option<Box<capstan_io::tls::Session>>);
 /// One connected client.
 #[derive(Debug)]
 pub struct Client {
-    /// CLIENT ID: never given twice by one process.
+    /// The CLIENT ID, which a process never reuses.
     pub id: u64,
-    /// Where it comes from.
+    /// The client's address.
     pub from: SocketAddr,
-    /// Which of our addresses it reached.
+    /// The local address that the client connected to.
     pub to: SocketAddr,
-    /// The descriptor's number, for CLIENT LIST.
+    /// The file descriptor number, for CLIENT LIST.
     pub descriptor: i32,
-    /// When it came.
+    /// When the client connected.
     pub since: Boot,
-    /// Its CLIENT TRACKING options.
+    /// The client's CLIENT TRACKING options.
     pub tracking: tracking::Shown,
     names: Mutex<Names>,
     pushes: pushes::Pushes,
@@ -106,12 +106,12 @@ pub struct Client {
     query: AtomicUsize,
     query_free: AtomicUsize,
     waiting: AtomicUsize,
-    /// When the soft output limit was first seen exceeded; `u64::MAX`: it is not. Written by the sweep.
+    /// When the sweep first saw the soft output limit exceeded, or `u64::MAX` while it is not exceeded.
     above_since: AtomicU64,
 }
 
 impl Client {
-    /// What the connection did last.
+    /// Records the connection's state after a batch of commands.
     pub fn note(&self, activity: &Activity) {
         self.used.store(activity.at.0, Relaxed);
         if let Some(command) = activity.command {
@@ -128,7 +128,7 @@ impl Client {
         self.waiting.store(activity.waiting, Relaxed);
     }
 
-    /// What the session is now, for a client that asks about itself in the middle of a batch.
+    /// Records the current session state, for a client that inspects itself in the middle of a batch.
     pub fn note_session(&self, (db, resp, readonly): (u8, Resp, bool), now: Boot, command: Option<usize>) {
         self.used.store(now.0, Relaxed);
         self.db.store(db, Relaxed);
@@ -144,29 +144,30 @@ impl Client {
         self.query.store(bytes, Relaxed);
     }
 
-    /// Returns its last command, by the number in the table.
+    /// Returns the id of the client's last command, or `None` before its first.
     #[must_use]
     pub fn last_command(&self) -> Option<usize> {
         Some(self.command.load(Relaxed)).filter(|id| *id != usize::MAX)
     }
 
-    /// Whether it waits for an element.
+    /// Records whether the client is blocked waiting for an element.
     pub fn note_blocked(&self, blocked: bool) {
         self.blocked.store(blocked, Relaxed);
     }
 
-    /// How many bytes of replies wait, told while the connection waits for the socket.
+    /// Records the bytes of unsent replies while the connection waits for its socket.
     pub fn note_waiting(&self, bytes: usize) {
         self.waiting.store(bytes, Relaxed);
     }
 
-    /// It has taken all that waited, so it is there.
+    /// Records that all pending replies have been sent, which counts as activity of the client.
     pub fn note_drained(&self, now: Boot) {
         self.waiting.store(0, Relaxed);
         self.used.store(now.0, Relaxed);
     }
 
-    /// Has the client go: it executes nothing more, but the replies to what it has executed still leave.
+    /// Closes the connection gracefully: no more commands run, but the replies to executed commands are still
+    /// sent.
     pub fn finish(&self) {
         self.killed.store(true, Relaxed);
         if let Some(socket) = &self.socket {
@@ -174,81 +175,81 @@ impl Client {
         }
     }
 
-    /// Cuts the client off: commands that it has sent and that have not begun are not executed any more.
+    /// Closes the connection at once. Commands that were received but have not started are not executed.
     pub fn kill(&self) {
         self.killed.store(true, Relaxed);
         if let Some(socket) = &self.socket {
             self.outbox().into_iter().for_each(|outbox| outbox.close_tls());
-            // It may be closed already: then there is nothing left to do.
+            // An error means that the socket is already closed.
             let _ = socket2::SockRef::from(&**socket).shutdown(std::net::Shutdown::Both);
         }
     }
 
-    /// Whether it was cut off: the connection asks before each batch.
+    /// Returns whether `kill` or `finish` was called. The connection checks this before each batch.
     #[inline]
     #[must_use]
     pub fn is_killed(&self) -> bool {
         self.killed.load(Relaxed)
     }
 
-    /// When it was last heard of: it has sent something, or has taken an answer.
+    /// Returns when the client last sent a request or received a reply.
     #[must_use]
     pub fn last_used(&self) -> Boot {
         Boot(self.used.load(Relaxed))
     }
 
-    /// Bytes of replies and pushes that wait.
+    /// Returns the bytes of unsent replies and pushes.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.waiting.load(Relaxed).max(self.unsent_pushes())
     }
 
-    /// Bytes that its request buffer occupies.
+    /// Returns the size of the request buffer, in bytes.
     #[must_use]
     pub fn query_size(&self) -> usize {
         self.query.load(Relaxed) + self.query_free.load(Relaxed)
     }
 
-    /// What it calls itself.
+    /// Returns a copy of the client's names.
     #[must_use]
     pub fn names(&self) -> Names {
         self.names.lock().clone()
     }
 
-    /// Since when it has been expected to log in.
+    /// Returns the time since which the client has needed to log in, or `None` if it does not need to.
     #[must_use]
     pub fn anonymous_since(&self) -> Option<Boot> {
         self.names.lock().anonymous_since
     }
 
-    /// Whether it receives messages or MONITOR's lines.
+    /// Returns whether the client is a subscriber or a monitor.
     #[must_use]
     pub fn is_listening(&self) -> bool {
         self.is_subscriber() || self.monitor.load(Relaxed)
     }
 
-    /// Changes what it calls itself.
+    /// Updates the client's names.
     pub fn rename(&self, change: impl FnOnce(&mut Names)) {
         change(&mut self.names.lock());
     }
 
-    /// CLIENT NO-EVICT.
+    /// Sets the CLIENT NO-EVICT flag.
     pub fn set_no_evict(&self, on: bool) {
         self.no_evict.store(on, Relaxed);
     }
 
-    /// CLIENT NO-TOUCH, to be shown; the session obeys it.
+    /// Sets the CLIENT NO-TOUCH flag for display. The session enforces it.
     pub fn set_no_touch(&self, on: bool) {
         self.no_touch.store(on, Relaxed);
     }
 }
 
-/// The node has as many clients as it may.
+/// The error for a connection beyond the node's client limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("ERR max number of clients reached")]
 pub struct Full;
 
-/// Everybody who is connected.
+/// All connected clients of a node.
 #[derive(Debug, Default)]
 pub struct Clients {
     all: Mutex<BTreeMap<u64, Arc<Client>>>,
@@ -257,7 +258,7 @@ pub struct Clients {
     left: Notify,
 }
 
-/// A connection's place in the list, given up when it is dropped.
+/// A connection's entry in `Clients`, which is removed on drop.
 #[derive(Debug)]
 pub struct Place {
     client: Arc<Client>,
@@ -265,7 +266,6 @@ pub struct Place {
 }
 
 impl Place {
-    /// The record.
     #[must_use]
     pub const fn client(&self) -> &Arc<Client> {
         &self.client
@@ -281,7 +281,8 @@ impl Drop for Place {
 }
 
 impl Clients {
-    /// Takes in a connection unless there are `most` already. `descriptor` is shown to operators only.
+    /// Registers a connection, unless there are already `max_clients`. `descriptor` is only displayed to
+    /// operators.
     pub fn enter(
         self: &Arc<Self>,
         socket: Arc<TcpStream>,
@@ -292,7 +293,7 @@ impl Clients {
         self.enter_with_tls((socket, None), descriptor, most, now)
     }
 
-    /// The same for a connection that may have finished a TLS handshake.
+    /// Like `register`, for a connection that may have completed a TLS handshake.
     pub(crate) fn enter_with_tls(
         self: &Arc<Self>,
         (socket, tls): Socket,
@@ -350,18 +351,18 @@ impl Clients {
         Ok(Place { client, clients: self.clone() })
     }
 
-    /// How many there are.
+    /// Returns the number of connected clients.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.count.load(Relaxed)
     }
 
-    /// Returns when nobody is connected any more.
+    /// Waits until no client is connected.
     pub async fn all_gone(&self) {
         loop {
             let left = self.left.notified();
             tokio::pin!(left);
-            // Enlist first, then look: one that leaves in between is not missed.
+            // Register for the notification before checking, so that a disconnect in between is not missed.
             left.as_mut().enable();
             if self.count() == 0 {
                 return;
@@ -370,13 +371,12 @@ impl Clients {
         }
     }
 
-    /// All of them, by id.
+    /// Returns all clients, ordered by id.
     #[must_use]
     pub fn list(&self) -> Vec<Arc<Client>> {
         self.all.lock().values().cloned().collect()
     }
 
-    /// One of them.
     #[must_use]
     pub fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.all.lock().get(&id).cloned()

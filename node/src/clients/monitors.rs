@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// All monitors of a node.
 #[derive(Debug, Default)]
 pub struct Monitors {
-    /// Whether the list has an entry: all that a command reads while nobody monitors.
+    /// Whether `list` is non-empty. Commands read only this flag while there is no monitor.
     any: AtomicBool,
     list: RwLock<Vec<Arc<Client>>>,
 }
 
-/// Keeps a client among the monitors until it is dropped.
+/// A guard that keeps a client registered as a monitor until it is dropped.
 #[derive(Debug)]
 pub struct Monitoring {
     monitors: Arc<Monitors>,
@@ -21,7 +21,7 @@ pub struct Monitoring {
 }
 
 impl Monitors {
-    /// Whether there is a monitor.
+    /// Returns whether there is any monitor.
     #[inline]
     #[must_use]
     pub fn any(&self) -> bool {

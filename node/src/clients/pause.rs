@@ -8,17 +8,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The bit of the word that says [`Mode::All`]. The other bits are the deadline.
+/// The bit of the word that is set for [`Mode::All`]. The other bits are the deadline.
 const ALL: u64 = 1;
-/// A waiting client tries again after this time at the latest: a milder pause may have replaced the one that stopped it.
+/// A paused client retries at least this often, because a less strict pause may have replaced the one that
+/// stopped it.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Which commands a pause stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Those that may change data or publish a message.
+    /// Commands that may change data or publish a message.
     Write,
-    /// All.
+    /// All commands.
     All,
 }
 
@@ -40,14 +41,15 @@ impl Drop for Waiting<'_> {
 }
 
 impl Pause {
-    /// Whether a pause of either mode is in force. Keys neither expire nor are evicted then.
+    /// Returns whether a pause of either mode is in force. During a pause, keys neither expire nor are
+    /// evicted.
     #[inline]
     #[must_use]
     pub fn is_on(&self, now: Boot) -> bool {
         self.word.load(Relaxed) > (now.0 | ALL)
     }
 
-    /// The mode and the remaining time of the pause in force.
+    /// Returns the mode and the remaining time of the current pause, if there is one.
     #[must_use]
     pub fn current(&self, now: Boot) -> Option<(Mode, Duration)> {
         let word = self.word.load(Relaxed);
@@ -63,7 +65,7 @@ impl Pause {
             true => Some(until.max(old & !ALL) | all | (old & ALL)),
             false => Some(until | all),
         };
-        // The closure never refuses.
+        // This cannot fail, because the closure always returns `Some`.
         let _ = self.word.fetch_update(Relaxed, Relaxed, merged);
     }
 
@@ -73,13 +75,13 @@ impl Pause {
         self.lifted.notify_waiters();
     }
 
-    /// How many clients wait for the pause to end.
+    /// Returns the number of clients that are waiting for the pause to end.
     #[must_use]
     pub fn waiting(&self) -> u64 {
         self.waiting.load(Relaxed)
     }
 
-    /// Returns when a stopped command should be tried again: at the end of the pause, or earlier. May be cancelled.
+    /// Waits until a paused command should be retried: at the end of the pause, or earlier. Cancel safe.
     pub async fn wait(&self, clock: &dyn Clock) {
         self.waiting.fetch_add(1, Relaxed);
         let _waiting = Waiting(&self.waiting);

@@ -1,4 +1,4 @@
-//! Sends a client what it has not asked for, and keeps the numbers of its subscriptions for those who list it.
+//! Sends push messages to a client, and records its subscription counts for CLIENT LIST.
 
 use super::blocking::Attempt;
 use super::{Client, Socket};
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 #[derive(Debug)]
 pub(super) struct Pushes {
     outbox: Option<Arc<Outbox>>,
-    /// Channels, patterns and shard channels.
+    /// The numbers of subscribed channels, patterns and shard channels.
     subscriptions: [AtomicUsize; 3],
     subscription_bytes: AtomicUsize,
 }
@@ -28,26 +28,27 @@ impl Pushes {
 }
 
 impl Client {
-    /// What its bytes leave through. A client without a socket has none.
+    /// Returns the outbox through which the client's output is sent, or `None` for a client without a socket.
     #[inline]
     #[must_use]
     pub const fn outbox(&self) -> Option<&Arc<Outbox>> {
         self.pushes.outbox.as_ref()
     }
 
-    /// Whether it speaks TLS.
+    /// Returns whether the connection uses TLS.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         self.outbox().is_some_and(|outbox| outbox.tls().is_some())
     }
 
-    /// Sends one whole RESP value from any thread, without waiting. A leading `>` becomes `*` in RESP2. False if the client
-    /// is gone or has been cut off.
+    /// Sends one complete RESP value from any thread, without waiting. A leading `>` becomes `*` in RESP2.
+    /// Returns `false` if the client has disconnected or was killed.
     pub fn push(&self, core: &Arc<Engine>, bytes: &[u8]) -> bool {
         self.outbox().is_some_and(|outbox| outbox.push(core, bytes))
     }
 
-    /// As [`Self::push`]: the first value for a RESP3 client, the second for a RESP2 subscriber, nothing for any other.
+    /// Like [`Self::push`], but sends `resp3` to a RESP3 client, `resp2_subscriber` to a RESP2 subscriber,
+    /// and nothing to any other client.
     pub fn push_either(&self, core: &Arc<Engine>, resp3: &[u8], resp2_subscriber: &[u8]) -> bool {
         self.outbox().is_some_and(|outbox| outbox.push_either(core, resp3, resp2_subscriber))
     }
@@ -66,31 +67,32 @@ impl Client {
         })
     }
 
-    /// Bytes of pushes that have not left.
+    /// Returns the bytes of unsent pushes.
     #[must_use]
     pub fn unsent_pushes(&self) -> usize {
         self.outbox().map_or(0, |outbox| outbox.unsent_pushes())
     }
 
-    /// Pushes use this protocol version from now on. Returns those of this turn in the other version.
+    /// Sets the protocol version for later pushes. Returns the pushes in the old version that were set aside
+    /// during the client's current commands.
     pub fn set_push_resp(&self, resp: Resp) -> Vec<u8> {
         self.resp.store(if resp == Resp::Three { 3 } else { 2 }, Relaxed);
         self.outbox().map(|outbox| outbox.set_resp(resp)).unwrap_or_default()
     }
 
-    /// How many channels, patterns and shard channels it subscribes to.
+    /// Returns the numbers of subscribed channels, patterns and shard channels.
     #[must_use]
     pub fn subscriptions(&self) -> [usize; 3] {
         self.pushes.subscriptions.each_ref().map(|count| count.load(Relaxed))
     }
 
-    /// About how many bytes its subscriptions occupy.
+    /// Returns the approximate memory of the client's subscriptions, in bytes.
     #[must_use]
     pub fn subscription_bytes(&self) -> usize {
         self.pushes.subscription_bytes.load(Relaxed)
     }
 
-    /// Records the numbers and the size of its subscriptions.
+    /// Records the counts and the size of the client's subscriptions.
     pub(crate) fn note_subscriptions(&self, counts: [usize; 3], bytes: usize) {
         self.pushes.subscription_bytes.store(bytes, Relaxed);
         let was_subscriber = self.is_subscriber();
@@ -100,13 +102,13 @@ impl Client {
         }
     }
 
-    /// Whether it has any subscription.
+    /// Returns whether the client has any subscription.
     #[must_use]
     pub fn is_subscriber(&self) -> bool {
         self.subscriptions() != [0; 3]
     }
 
-    /// Whether it is a RESP2 subscriber, which could not tell most replies from messages.
+    /// Returns whether the client is a RESP2 subscriber, which cannot distinguish most replies from messages.
     #[must_use]
     pub fn is_in_subscriber_mode(&self) -> bool {
         self.resp.load(Relaxed) == 2 && self.is_subscriber()

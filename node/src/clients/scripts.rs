@@ -1,7 +1,8 @@
-//! The scripts that run for long, for BUSY, SCRIPT KILL and FUNCTION STATS; and the gate for scripts that take lanes on demand.
+//! The registry of long-running scripts, for BUSY, SCRIPT KILL and FUNCTION STATS, and the gate for scripts
+//! that lock lanes on demand.
 //!
-//! A short script is never listed here. Two scripts that each hold a lane and want the other's would wait for ever, so only
-//! the holder of the [`Gate`] may wait for a lane while it holds one.
+//! A short script is never registered. Two scripts that each hold a lane and want the other's would deadlock,
+//! so only the holder of the [`Gate`] may wait for a lane while it holds another.
 
 use crate::resp::args::OwnedArgs;
 use crate::store::{Busy, Patience};
@@ -12,12 +13,12 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The gate in the place of a lane, in [`Busy`] and among the lanes of a [`LongScript`].
+/// The lane number that stands for the gate, in [`Busy`] and among the lanes of a [`LongScript`].
 pub(crate) const GATE: usize = usize::MAX;
-/// A worker is parked no longer than this before it looks whether the gate is held for long.
+/// How long a worker blocks on the gate before it checks again whether the gate is in a long hold.
 const PARKED_MAX: Duration = Duration::from_micros(100);
 
-/// What a script is called by.
+/// The kind of command that started a script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// EVAL and EVALSHA.
@@ -26,16 +27,16 @@ pub(crate) enum Kind {
     Function,
 }
 
-/// A script that has run for more than a moment.
+/// A script that has run long enough to be registered.
 #[derive(Debug)]
 pub(crate) struct LongScript {
     pub(crate) kind: Kind,
     /// The script's SHA-1 or the function's name, for messages.
     pub(crate) name: String,
     pub(crate) began: Boot,
-    /// The FCALL, for FUNCTION STATS.
+    /// The arguments of the FCALL, for FUNCTION STATS.
     pub(crate) call: Option<OwnedArgs>,
-    /// The lanes that it holds, and [`GATE`].
+    /// The lanes that the script holds, including [`GATE`] if it holds the gate.
     pub(crate) holds: Mutex<Vec<usize>>,
     state: AtomicU8,
 }
@@ -50,18 +51,19 @@ impl LongScript {
         Self { kind, name, began, call, holds: Mutex::default(), state }
     }
 
-    /// The first of writing and being killed excludes the other.
+    /// Moves from `CLEAN` to `state`, and returns whether the script is now in `state`. Writing and being
+    /// killed exclude each other; the first wins.
     fn settle(&self, state: u8) -> bool {
         let before = self.state.compare_exchange(Self::CLEAN, state, Ordering::AcqRel, Ordering::Acquire);
         before.err().is_none_or(|before| before == state)
     }
 
-    /// The script is about to write. False if it has been killed.
+    /// Records that the script is about to write. Returns `false` if it has been killed.
     pub(crate) fn begin_writing(&self) -> bool {
         self.settle(Self::WROTE)
     }
 
-    /// Has the script end. False if it has written.
+    /// Asks the script to stop. Returns `false` if it has already written.
     pub(crate) fn kill(&self) -> bool {
         self.settle(Self::KILLED)
     }
@@ -90,25 +92,25 @@ impl RunningScripts {
         self.count.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// How many there are.
+    /// Returns the number of long scripts.
     #[inline]
     pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// All of them, the oldest first.
+    /// Returns the long scripts, oldest first.
     pub(crate) fn list(&self) -> Vec<Arc<LongScript>> {
         let mut all = self.long.lock().clone();
         all.sort_by_key(|script| script.began);
         all
     }
 
-    /// The oldest one that holds the gate, or a lane that the gate's holder waits for.
+    /// Returns the oldest script that holds the gate, or a lane that the gate's holder is waiting for.
     pub(crate) fn gate_blocker(&self) -> Option<Arc<LongScript>> {
         self.holder(|lane| lane == GATE || self.gate.awaits(|awaited| awaited == lane))
     }
 
-    /// The oldest one that holds a lane of which this is true.
+    /// Returns the oldest script that holds a lane which `is_wanted` selects.
     pub(crate) fn holder(&self, is_wanted: impl Fn(usize) -> bool) -> Option<Arc<LongScript>> {
         if self.count() == 0 {
             return None;
@@ -117,19 +119,19 @@ impl RunningScripts {
     }
 }
 
-/// The right to wait for a lane while holding another, out of order.
+/// The lock that entitles its holder to wait for a lane out of order, while holding another.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     /// Reentrant only so that a thread can ask whether it is the holder.
     lock: ReentrantMutex<()>,
-    /// The holder may keep it for long.
+    /// Whether the holder may keep the gate for a long time.
     long: AtomicBool,
     /// The lanes that the holder waits for. It may have taken them since.
     awaited: Mutex<Vec<usize>>,
     turn: Notify,
 }
 
-/// The gate is held until this is dropped.
+/// Releases the gate on drop.
 #[derive(Debug)]
 pub(crate) struct GateGuard<'a> {
     gate: &'a Gate,
@@ -148,7 +150,8 @@ impl Drop for GateGuard<'_> {
 }
 
 impl Gate {
-    /// Takes the gate before any lane. A worker gives up if it is held for long.
+    /// Locks the gate, which must be done before locking any lane. A caller that may not block gets `Busy` if
+    /// the gate is in a long hold.
     #[inline]
     pub(crate) fn claim(&self, patience: Patience) -> Result<GateGuard<'_>, Busy> {
         if patience == Patience::Blocks {
@@ -166,19 +169,19 @@ impl Gate {
         }
     }
 
-    /// Takes the gate if it becomes free within this time.
+    /// Locks the gate if it becomes free within `limit`.
     #[inline]
     pub(crate) fn lock_within(&self, limit: Duration) -> Option<GateGuard<'_>> {
         self.lock.try_lock_for(limit).map(|lock| GateGuard { gate: self, _lock: lock })
     }
 
-    /// Whether this thread holds it.
+    /// Returns whether the current thread holds the gate.
     #[inline]
     pub(crate) fn is_mine(&self) -> bool {
         self.lock.is_owned_by_current_thread()
     }
 
-    /// The holder may keep it for long.
+    /// Announces that the holder may keep the gate for a long time.
     pub(crate) fn keep(&self) {
         self.long.store(true, Ordering::Release);
     }
@@ -188,7 +191,7 @@ impl Gate {
         *self.awaited.lock() = lanes.into_iter().collect();
     }
 
-    /// Whether the holder waits for a lane for which `is_held` is true.
+    /// Returns whether the holder is waiting for a lane for which `is_held` is true.
     pub(crate) fn awaits(&self, is_held: impl Fn(usize) -> bool) -> bool {
         self.awaited.lock().iter().copied().any(is_held)
     }

@@ -1,7 +1,8 @@
-//! Looks over all clients once a second and says whom to cut off: the idle, and those that let replies pile up.
+//! Decides which clients the periodic sweep disconnects: idle ones, and those whose unsent output is over the
+//! limit.
 //!
-//! Pure: [`judge`] decides on one client; the shell walks the list. A connection that grows beyond a *hard* limit
-//! notices that itself at once.
+//! [`judge`] decides for one client, and the caller iterates over all clients once a second. A connection
+//! that exceeds a *hard* limit detects that itself at once.
 
 use super::Client;
 use crate::config::{OutputLimits, Verdict};
@@ -9,24 +10,25 @@ use capstan_proto::env::Boot;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How often the shell walks the list.
+/// The interval between two sweeps.
 pub(crate) const EVERY: Duration = Duration::from_secs(1);
 
-/// Why a client is cut off.
+/// Why a client is disconnected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// `timeout`.
+    /// The client was idle for longer than `timeout`.
     Idle,
-    /// `client-output-buffer-limit`.
+    /// The client exceeded `client-output-buffer-limit`.
     Output,
 }
 
-/// Whether a client is to be cut off now. `idle_max`: zero for no limit.
+/// Returns why `client` must be disconnected now, or `None` if it may stay. An `idle_max` of zero means no
+/// limit.
 #[must_use]
 pub(crate) fn judge(client: &Client, limits: &OutputLimits, idle_max: Duration, now: Boot) -> Option<Reason> {
     let waiting = client.waiting() as u64;
     let since = Some(Boot(client.above_since.load(Relaxed))).filter(|since| since.0 != u64::MAX);
-    // Invalidations and MONITOR's lines are bounded like messages.
+    // Invalidations and MONITOR output count against the pub/sub limit.
     let is_pushed_to = client.is_subscriber() || 2 * client.unsent_pushes() as u64 > waiting;
     let limit = if is_pushed_to { limits.pubsub } else { limits.normal };
     match limit.judge(waiting, since, now) {
@@ -34,7 +36,7 @@ pub(crate) fn judge(client: &Client, limits: &OutputLimits, idle_max: Duration, 
         Verdict::Above(since) => client.above_since.store(since.0, Relaxed),
         Verdict::Fine => client.above_since.store(u64::MAX, Relaxed),
     }
-    // Who waits for an answer of ours, or for messages, is not idle.
+    // A client that is waiting for a reply or for messages is not idle.
     let listens = client.is_subscriber() || client.monitor.load(Relaxed);
     let owed = waiting > 0 || client.owed.load(Relaxed) || listens;
     let idle = !idle_max.is_zero() && !owed && now.since(client.last_used()) > idle_max;

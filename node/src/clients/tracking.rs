@@ -13,33 +13,32 @@ use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
-/// Which keys a client is told about.
+/// Which keys a client receives invalidations for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Those that it has read.
+    /// The keys that it has read.
     Reads,
-    /// Those that it has read directly after CLIENT CACHING YES.
+    /// The keys that it has read directly after CLIENT CACHING YES.
     OptIn,
-    /// Those that it has read, unless directly after CLIENT CACHING NO.
+    /// The keys that it has read, except directly after CLIENT CACHING NO.
     OptOut,
-    /// All that begin with one of its prefixes.
+    /// All keys that begin with one of its prefixes.
     Broadcast,
 }
 
-/// What CLIENT TRACKING ON has asked for.
+/// The options of CLIENT TRACKING ON.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Which keys.
     pub mode: Mode,
-    /// NOLOOP: the client is not told about its own writes.
+    /// NOLOOP: the client receives no invalidations for its own writes.
     pub no_loop: bool,
-    /// The client that gets the messages instead, with its id.
+    /// REDIRECT: the id and the record of the client that receives the messages instead.
     pub redirect: Option<(u64, Weak<Client>)>,
-    /// For [`Mode::Broadcast`].
+    /// The key prefixes, for [`Mode::Broadcast`].
     pub prefixes: BTreeSet<Box<[u8]>>,
 }
 
-/// What CLIENT LIST shows of a client's tracking.
+/// A client's tracking state, as CLIENT LIST shows it.
 #[derive(Debug)]
 pub struct Shown {
     redirect: AtomicI64,
@@ -61,17 +60,17 @@ impl Shown {
         self.broken.store(false, Relaxed);
     }
 
-    /// The id of the client that gets the messages; 0 without redirection, -1 without tracking.
+    /// Returns the id of the redirection target: 0 without redirection, and -1 without tracking.
     pub fn redirect(&self) -> i64 {
         self.redirect.load(Relaxed)
     }
 
-    /// Whether the client tracks in broadcast mode.
+    /// Returns whether the client tracks in broadcast mode.
     pub fn is_broadcast(&self) -> bool {
         self.broadcast.load(Relaxed)
     }
 
-    /// Whether a message was lost because the client that should have got it is gone.
+    /// Returns whether a message was lost because the redirection target has disconnected.
     pub fn is_broken(&self) -> bool {
         self.broken.load(Relaxed)
     }
@@ -87,9 +86,9 @@ struct Tracker {
 struct Registry {
     all: BTreeMap<TrackerId, Tracker>,
     by_prefix: BTreeMap<Box<[u8]>, BTreeSet<TrackerId>>,
-    /// How many ids were given out.
+    /// The number of ids issued so far.
     issued: u64,
-    /// How many clients have stopped tracking that may have left keys in the lanes.
+    /// The number of clients that have stopped tracking and may have left keys in the lanes.
     departures: u64,
 }
 
@@ -99,11 +98,11 @@ pub struct Trackers {
     registry: RwLock<Registry>,
 }
 
-/// One connection's tracking. It ends when this is dropped.
+/// One connection's tracking registration, which ends on drop.
 pub struct Tracking {
-    /// Its name in the lanes.
+    /// The id under which the lanes record this client's reads.
     pub id: TrackerId,
-    /// CLIENT CACHING applies to the next command or transaction.
+    /// Whether CLIENT CACHING applies to the next command or transaction.
     pub caching: bool,
     options: Options,
     trackers: Arc<Trackers>,
@@ -117,19 +116,19 @@ impl std::fmt::Debug for Tracking {
 }
 
 impl Tracking {
-    /// The options in force.
     #[must_use]
     pub const fn options(&self) -> &Options {
         &self.options
     }
 
-    /// Replaces the options. They keep the prefixes of the old ones, and the keys that were read stay tracked.
+    /// Replaces the options. The new options must include the old prefixes. Keys that were already read stay
+    /// tracked.
     pub fn change(&mut self, client: Arc<Client>, options: Options) {
         self.options = options.clone();
         self.trackers.registry.write().put(&self.engine, self.id, Tracker { client, options });
     }
 
-    /// Whether the keys of the present read are to be remembered.
+    /// Returns whether the keys that the current command reads should be tracked.
     #[must_use]
     pub const fn remembers(&self) -> bool {
         match self.options.mode {
@@ -183,18 +182,18 @@ impl Trackers {
         Tracking { id, caching: false, options, trackers: self.clone(), engine: engine.clone() }
     }
 
-    /// How many clients track, and how many distinct prefixes they have.
+    /// Returns the number of tracking clients, and the number of distinct prefixes.
     pub fn counts(&self) -> (u64, u64) {
         let registry = self.registry.read();
         (registry.all.len() as u64, registry.by_prefix.len() as u64)
     }
 
-    /// A number that rises whenever a client stops tracking and may leave keys behind.
+    /// Returns a counter that increases whenever a client stops tracking and may leave keys behind.
     pub fn departures(&self) -> u64 {
         self.registry.read().departures
     }
 
-    /// A test for ids that is false for exactly those that have ended by now.
+    /// Returns a predicate that is false for exactly those ids that have stopped tracking by now.
     pub fn still_tracking(&self) -> impl Fn(TrackerId) -> bool + use<> {
         let registry = self.registry.read();
         let (ids, issued): (Vec<TrackerId>, u64) = (registry.all.keys().copied().collect(), registry.issued);
@@ -212,7 +211,8 @@ impl Trackers {
         }
     }
 
-    /// Sends one message for each prefix that some of these sorted keys begin with.
+    /// Sends each broadcast client one message per prefix, with the matching `keys`. `keys` must be sorted,
+    /// and each is paired with its writer.
     pub fn broadcast(&self, engine: &Arc<Engine>, keys: &[(&[u8], Option<TrackerId>)]) {
         let registry = self.registry.read();
         for (prefix, ids) in &registry.by_prefix {
@@ -237,7 +237,7 @@ impl Trackers {
         }
     }
 
-    /// Tells clients to empty their caches.
+    /// Sends the clients that `audience` selects an invalidation of all keys.
     pub fn invalidate_all(&self, engine: &Arc<Engine>, whom: Audience) {
         let (registry, message) = (self.registry.read(), Message::new(None));
         for tracker in registry.all.values() {

@@ -6,7 +6,7 @@ use super::framework::lookup::CommandTable;
 use super::{Spec, cluster, keys, server, types};
 use std::sync::LazyLock;
 
-/// All families. A new family is one line here.
+/// All command families. To add a family, add a line here.
 static FAMILIES: &[&[Spec]] = &[
     server::acks::ROWS,
     server::acl::ROWS,

@@ -1,5 +1,5 @@
-//! Walks the whole command table: what a write has changed can be rebuilt from its effects alone, and a read records
-//! none. A new row without an example here fails.
+//! Tests over the whole command table: a write's changes can be rebuilt from its effects alone, and a read
+//! records no effects. A new row fails these tests until it has an example here.
 
 use super::test_harness::Desk;
 use super::{Flags, Group};
@@ -7,7 +7,7 @@ use crate::commands::table;
 use crate::store::NodeWide;
 use capstan_proto::level::Level;
 
-/// What is there before every example.
+/// The commands that create the data that every example starts with.
 const BEFORE: &[&str] = &[
     "SET text hello",
     "SET number 41",
@@ -39,11 +39,11 @@ const BEFORE: &[&str] = &[
     "GEOADD {t}geo 13.4 38.1 a 15.1 37.5 b",
 ];
 
-/// Payloads without blanks in them, as version 8 has them: a string, and a list of two elements.
+/// RESTORE commands whose RDB version 8 payloads contain no whitespace: a string, and a list of two elements.
 const RESTORE_TEXT: &str = "RESTORE new 0 \x00\x04aanx\x08\x00S:2FE)<K";
 const RESTORE_LIST: &str = "RESTORE text 5000 \x01\x02\x01a\x04buia\x08\x00~oz4d=G. REPLACE";
 
-/// Examples for each row that touches keys, by its full name. Those of a write all change something.
+/// Examples for each command that accesses keys, by full name. Every example of a write changes something.
 const EXAMPLES: &[(&str, &[&str])] = &[
     ("append", &["APPEND text world", "APPEND new x", "APPEND brief x"]),
     ("bitcount", &["BITCOUNT bits", "BITCOUNT nokey"]),
@@ -119,7 +119,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("pexpireat", &["PEXPIREAT text 4000000000000"]),
     ("pexpiretime", &["PEXPIRETIME brief"]),
     ("pfadd", &["PFADD {t}hll d", "PFADD fresh"]),
-    // With one key it caches the count: `hyperloglog/tests.rs` replays that.
+    // With one key, PFCOUNT caches the count. `hyperloglog/tests.rs` tests the replay of that.
     ("pfcount", &["PFCOUNT {t}hll {t}nokey"]),
     ("pfdebug", &["PFDEBUG TODENSE {t}hll"]),
     ("pfmerge", &["PFMERGE {t}fresh {t}hll"]),
@@ -157,7 +157,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("unlink", &["UNLINK text number"]),
 ];
 
-/// The same for the rows of collections.
+/// More examples, for the collection commands.
 const COLLECTIONS: &[(&str, &[&str])] = &[
     ("blmove", &["BLMOVE {t}list {t}last LEFT RIGHT 0"]),
     ("blmpop", &["BLMPOP 0 1 {t}list LEFT"]),
@@ -275,10 +275,10 @@ const COLLECTIONS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// These change something only when another server has answered: their own tests look at that.
+/// Commands that change data only after another server has replied. They have their own tests.
 const AFTER_AN_ANSWER: &[&str] = &["migrate"];
 
-/// A node with the data of [`BEFORE`] and nothing recorded.
+/// Returns a node with the data of [`SETUP`] and no recorded effects.
 fn prepared() -> Desk {
     let mut desk = Desk::new();
     for command in BEFORE {
@@ -288,7 +288,8 @@ fn prepared() -> Desk {
     desk
 }
 
-/// The record of a command that empties or swaps databases: a batch of its own, not an effect of a key.
+/// Returns the log record of a command that flushes or swaps databases. It is a batch of its own rather than
+/// an effect on a key.
 fn node_wide(name: &str) -> Option<NodeWide> {
     match name {
         "flushall" => Some(NodeWide::FlushAll),
@@ -302,7 +303,7 @@ fn node_wide(name: &str) -> Option<NodeWide> {
 fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
     for row in table().all() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);
-        // Libraries are no keys, and have no effects: `function/tests.rs` has their examples.
+        // Libraries are not keys and have no effects. Their examples are in `function/tests.rs`.
         if AFTER_AN_ANSWER.contains(&&*name) || name.starts_with("function|") {
             continue;
         }
@@ -316,7 +317,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
         if !flags.intersects(Flags::WRITE.union(Flags::READONLY)) {
             continue;
         }
-        // Long or whole-node rows of other families may need a whole server; those with keys never do.
+        // Long or whole-node commands of other families may need a full server. Commands with keys never do.
         let Some(examples) = examples else {
             panic!("{name}: give the new command an example in {}", file!());
         };
@@ -378,7 +379,7 @@ fn an_expired_key_is_deleted_by_an_effect_before_a_write_and_on_a_read() {
 fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
     for row in table().all() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);
-        // These take a key of any type, or overwrite what is there.
+        // These commands accept a key of any type, or overwrite it.
         let family = row.spec.group;
         let any = !row.spec.keys.any()
             || matches!(family, Group::Generic | Group::Server | Group::Scripting)
@@ -394,7 +395,7 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
             .find(|(there, _)| *there == name);
         let example = examples.map(|(_, examples)| examples[0]).expect("every row has an example");
         let mut desk = prepared();
-        // Every key of the example becomes one of a type that no family but its own takes.
+        // Replace every key of the example with a value of a type that the command does not accept.
         let other = if matches!(family, Group::Hash) { "LPUSH" } else { "HSET" };
         for word in example.split_whitespace().skip(1) {
             if desk.content().keys().any(|(_, key)| key == word.as_bytes()) || word.ends_with("nokey") {

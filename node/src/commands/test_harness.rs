@@ -1,4 +1,4 @@
-//! For tests: runs one command after the other against a node without connections, with a clock that stands still.
+//! A test harness that runs commands one at a time on a node without connections, with a frozen clock.
 
 use super::Ctx;
 use crate::commands::framework::invoke::account::Account;
@@ -18,10 +18,11 @@ use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A key with its database, and its value with its expiry: the changes that make it, in a fixed order.
+/// A node's data, for comparisons. Maps each database and key to the changes that build its value (in a fixed
+/// order) and its expiry.
 pub(crate) type Content = BTreeMap<(u8, Vec<u8>), (Vec<String>, Option<UnixMs>)>;
 
-/// A node and one session on it.
+/// A node with one session.
 pub(crate) struct Desk {
     pub(crate) core: Arc<NodeCore>,
     pub(crate) session: Session,
@@ -30,7 +31,7 @@ pub(crate) struct Desk {
 }
 
 impl Desk {
-    /// An empty emulated node whose lanes record effects.
+    /// Creates an empty standalone node whose lanes record effects.
     pub(crate) fn new() -> Self {
         let core = NodeCore::new(Env::real(), Config::default());
         for number in 0..core.lanes().count() {
@@ -39,13 +40,14 @@ impl Desk {
         Self { core, session: Session::default(), now: UnixMs(1_700_000_000_000), within: Within::Connection }
     }
 
-    /// `enable-debug-command yes`
+    /// Sets `enable-debug-command yes`.
     pub(crate) fn allow_debug(&self) {
         let value = Value::Number(2);
         self.core.config().apply(vec![Change { key: Key::EnableDebugCommand, value, raised_from: None }]);
     }
 
-    /// Runs a command given as words with blanks between; `''` is an empty word.
+    /// Runs a command given as whitespace-separated words, and returns the ASCII-escaped reply. `''` is an
+    /// empty argument.
     pub(crate) fn say(&mut self, text: &str) -> String {
         let words: Vec<&[u8]> =
             text.split_whitespace().map(|word| if word == "''" { "" } else { word }.as_bytes()).collect();
@@ -83,12 +85,12 @@ impl Desk {
         out.into_bytes()
     }
 
-    /// Takes the effects that were recorded since the last time.
+    /// Takes the effects recorded since the previous call.
     pub(crate) fn take_effects(&self) -> Vec<u8> {
         (0..self.core.lanes().count()).flat_map(|lane| self.core.lanes().recorded(lane).take_all()).collect()
     }
 
-    /// Applies recorded effects, as a replica would; says how many.
+    /// Applies recorded effects as a replica would, and returns their number.
     pub(crate) fn replay(&self, mut bytes: &[u8]) -> usize {
         let mut count = 0;
         while !bytes.is_empty() {
@@ -101,7 +103,7 @@ impl Desk {
         count
     }
 
-    /// All data.
+    /// Returns all of the node's data.
     pub(crate) fn content(&self) -> Content {
         let mut content = Content::new();
         for number in 0..self.core.lanes().count() {

@@ -1,7 +1,8 @@
-//! The client port: takes connections in and gives each a task. Refuses those beyond `maxclients` with Redis' error.
+//! The client listener: accepts connections and spawns a task for each. Connections beyond `maxclients` get
+//! Redis' error.
 //!
-//! The listener itself stays sound whatever happens: what fails is one connection that is gone already, or the limits
-//! of the system, which are not helped by asking again at once.
+//! No accept error stops the listener. An error concerns either one connection that is already gone, or a
+//! system limit, in which case the listener backs off.
 
 use crate::clients::{Full, Place};
 use crate::config::Key;
@@ -19,17 +20,17 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-/// The first pause after the system had no descriptor or no memory for another connection; doubled each time.
+/// The first delay after `accept` fails for lack of descriptors or memory. It doubles with each further
+/// failure.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(10);
-/// The longest of these pauses.
 const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 
-/// Accepts clients until it is dropped.
+/// Accepts clients until the future is dropped.
 pub async fn clients(core: Arc<NodeCore>, listener: TcpListener) {
     accept(listener, |stream, _| admit(&core, stream)).await;
 }
 
-/// Accepts clients of the TLS port until it is dropped. Each handshake has a task of its own.
+/// Accepts clients on the TLS port until the future is dropped. Each handshake runs in its own task.
 pub(crate) async fn tls_clients(core: Arc<NodeCore>, listener: TcpListener, tls: Arc<Tls>) {
     let handshakes = Arc::new(Handshakes::new(&core.engine.env));
     // Dropped with this future, so that no client is admitted after the node has begun to stop.
@@ -62,7 +63,7 @@ async fn accept(listener: TcpListener, mut each: impl FnMut(TcpStream, SocketAdd
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) => {
                 if pause == BACK_OFF_FIRST {
-                    tracing::warn!(%error, "no further client can be accepted now");
+                    tracing::warn!(%error, "cannot accept new clients");
                 }
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(BACK_OFF_MAX);
@@ -71,7 +72,7 @@ async fn accept(listener: TcpListener, mut each: impl FnMut(TcpStream, SocketAdd
     }
 }
 
-/// The connection was gone before it was accepted: nothing is wrong with the node.
+/// Returns whether an accept error affects only one connection, and not the listener.
 fn is_about_one_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -79,7 +80,7 @@ fn is_about_one_connection(error: &io::Error) -> bool {
     )
 }
 
-/// Gives a connection its place and its task, or tells it that there is no room.
+/// Registers a connection and spawns its task, or rejects it if `maxclients` is reached.
 fn admit(core: &Arc<NodeCore>, stream: TcpStream) {
     if let Err(error) = prepare(core, &stream) {
         tracing::debug!(%error, "a client was gone before it was served");
@@ -92,13 +93,14 @@ fn admit(core: &Arc<NodeCore>, stream: TcpStream) {
         Ok(place) => start(core, stream, place),
         Err(full @ Full) => {
             core.engine.stats.connections_rejected.fetch_add(1, Relaxed);
-            // A fresh socket has room for one line; if not, the client learns it by the close.
+            // A new socket can always buffer one line. If the write fails anyway, the client just sees the
+            // close.
             let _ = stream.try_write(format!("-{full}\r\n").as_bytes());
         }
     }
 }
 
-/// The same after a TLS handshake.
+/// Like `admit`, after a TLS handshake.
 fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
     let most = core.config().size(Key::Maxclients);
     if u64::from(core.clients.count()) >= most {
@@ -109,7 +111,7 @@ fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
     let socket = (stream.clone(), Some(Box::new(session)));
     match core.clients.enter_with_tls(socket, stream.as_raw_fd(), most, core.now()) {
         Ok(place) => start(core, stream, place),
-        // Another client has just taken the last place. This one learns it by the close.
+        // Another client has just reached `maxclients`. This connection is closed without an error message.
         Err(Full) => _ = core.engine.stats.connections_rejected.fetch_add(1, Relaxed),
     }
 }
@@ -118,13 +120,15 @@ fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
     tokio::spawn(connection::serve(core.clone(), stream, place));
 }
 
-/// Small replies leave at once; a client whose machine is gone is noticed.
+/// Enables `TCP_NODELAY`, so that small replies are sent at once, and TCP keepalive, to detect dead client
+/// hosts.
 fn prepare(core: &NodeCore, stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let seconds = core.config().size(Key::TcpKeepalive);
     if seconds > 0 {
         let socket = socket2::SockRef::from(stream);
-        // As Redis: the first probe after the interval, then three more at a third of it.
+        // As in Redis: send the first probe after `tcp-keepalive` seconds of idleness, and up to three probes
+        // in all, a third of that time apart.
         let idle = Duration::from_secs(seconds.min(MOST_KEEPALIVE_SECONDS));
         let every = Duration::from_secs((idle.as_secs() / 3).max(1));
         let probes = socket2::TcpKeepalive::new().with_time(idle).with_interval(every).with_retries(3);
@@ -133,5 +137,5 @@ fn prepare(core: &NodeCore, stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// The longest idle time that Linux takes.
+/// The longest keepalive idle time that Linux accepts.
 const MOST_KEEPALIVE_SECONDS: u64 = 32_767;

@@ -1,9 +1,11 @@
-//! One client connection: read, run what is complete, check the lease, send, again. The only shell of the hot path.
+//! The loop of one client connection: read, run the complete commands, check the lease, and send the replies.
+//! One such pass is a *turn*. This is the I/O side of the hot path.
 //!
-//! One task per connection on tokio's workers; commands run in place under their lanes' locks. One read and one write a
-//! turn, so a pipeline costs two system calls. While replies wait for the socket nothing more is read from the client,
-//! so what waits for it is bounded: at most [`output::FLUSH_BYTES`] and one reply more (I12). Buffers are lent by the
-//! worker thread for the length of a turn: an idle connection owns none.
+//! Each connection is a task on tokio's workers, and its commands run inline under their lanes' locks. A turn
+//! does one read and one write, so a pipeline costs two system calls. Nothing more is read from a client
+//! while too many replies wait for its socket, so its pending output is bounded (I12): a turn adds at most
+//! [`output::FLUSH_BYTES`] plus one reply. Buffers are borrowed from the worker thread for one turn, so an
+//! idle connection owns none.
 
 pub mod accept;
 mod paused;
@@ -30,23 +32,25 @@ use std::task::Poll;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-/// After so many turns without waiting for the client a connection lets the others of its worker run.
+/// A connection yields to the worker's other tasks after this many consecutive turns without waiting for the
+/// client.
 const TURNS_IN_A_ROW: u32 = 16;
-/// More than this takes long enough to execute that no gathered reply should wait for it.
+/// Input of more than this many bytes takes long to execute, so the worker first sends the replies that it
+/// has buffered.
 const LONG_INPUT: usize = 16 * 1024;
-/// At most this is looked at as a single command.
+/// A read of at most this many bytes is treated as a possible single command, whose key is prefetched.
 const SINGLE: usize = 1024;
 
 /// Why a connection ends.
 #[derive(Debug)]
 enum End {
-    /// The client left or asked to be left.
+    /// The client disconnected, or a command closed the connection.
     Closed,
-    /// It was cut off.
+    /// The server disconnected the client, because it exceeded a buffer limit or was killed.
     Cut,
-    /// The lease ended under commands that had executed: their outcome must stay unknown (rule `reply-under-lease`).
+    /// The lease ended after commands had executed. Their outcome must stay unknown to the client (rule
+    /// `reply-under-lease`).
     LeaseLost,
-    /// The socket failed.
     Failed(io::Error),
 }
 
@@ -56,11 +60,11 @@ impl From<io::Error> for End {
     }
 }
 
-/// What one read brought.
+/// The result of one read from the socket.
 struct Read {
-    /// How many bytes; 0 at the end of the stream.
+    /// The number of bytes read, or 0 at the end of the stream.
     len: usize,
-    /// Others of the worker could run before they came.
+    /// Whether the read had to wait, which let the worker's other tasks run.
     waited: bool,
 }
 
@@ -70,11 +74,11 @@ struct Connection {
     place: Place,
     session: Session,
     input: Input,
-    /// What the client is told leaves through it, and through nothing else.
+    /// All output to the client goes through this outbox.
     outbox: Arc<Outbox>,
 }
 
-/// Serves a client until it leaves or is cut off.
+/// Serves a client until its connection ends.
 pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
     core.engine.stats.connections.fetch_add(1, Ordering::Relaxed);
     let mut session = Session { client: Some(place.client().clone()), ..Session::default() };
@@ -115,7 +119,8 @@ impl Connection {
         let ended = self.turns().await;
         self.end_pushes();
         if matches!(ended, Ok(()) | Err(End::Closed)) {
-            // What was executed is still answered, once it may be. A client that was cut off takes no more.
+            // Send the replies of executed commands once they are released. A client that the server
+            // disconnected gets none.
             self.wait_until_at_most(0).await?;
         }
         ended
@@ -138,7 +143,8 @@ impl Connection {
                 return Ok(());
             }
             if !read.waited || self.input.pending().len() > LONG_INPUT {
-                // What others have been answered does not wait for a client that sends without end.
+                // Send the buffered replies of other clients, so that a client that sends continuously does
+                // not delay them.
                 flush::depart();
             }
             if read.waited
@@ -150,7 +156,7 @@ impl Connection {
                 prefetch::prefetch(self.core.lanes());
             }
             while !self.turn().await? {
-                // There is more to execute, once what it adds to is short enough.
+                // There is more input to execute. First wait until the pending output is small enough.
                 self.wait_until_at_most(WAITING_MAX).await?;
             }
             turns = if read.waited { 0 } else { turns + 1 };
@@ -161,8 +167,8 @@ impl Connection {
         }
     }
 
-    /// Reads what has arrived. While nothing has, the buffer is given back. `None`: replies that wait need this
-    /// connection first.
+    /// Reads the available input, and releases the input buffer while waiting. Returns `None` if the outbox
+    /// needs the connection's attention first.
     async fn read(&mut self) -> Result<Option<Read>, End> {
         let Self { stream, input, core, outbox, .. } = self;
         let mut waited = false;
@@ -189,7 +195,7 @@ impl Connection {
         Ok(Some(Read { len, waited }))
     }
 
-    /// The same for a client that wants notices, which is told them meanwhile.
+    /// Like `read`, but sends maintenance notifications while it waits. Returns `None` after sending any.
     async fn read_or_tell(&mut self) -> Result<Option<Read>, End> {
         let Some(mut listening) = self.session.listening.take() else { return Ok(None) };
         let read = tokio::select! {
@@ -201,7 +207,8 @@ impl Connection {
         read
     }
 
-    /// Waits until no more than `most` bytes of replies wait, and does what they need meanwhile.
+    /// Waits until at most `bytes_max` bytes of replies are pending, and writes them to the socket if the
+    /// outbox is blocked.
     async fn wait_until_at_most(&mut self, most: usize) -> Result<(), End> {
         let Self { core, stream, place, outbox, .. } = self;
         loop {
@@ -220,7 +227,7 @@ impl Connection {
         }
     }
 
-    /// Executes what is complete and sends the replies. Whether everything that was read has been dealt with.
+    /// Executes the complete commands and sends their replies. Returns whether all input has been processed.
     async fn turn(&mut self) -> Result<bool, End> {
         let mut out = Reply::over(output::borrow(), self.session.resp);
         let mut ran = Ran::default();
@@ -242,10 +249,11 @@ impl Connection {
         self.end_turn(out, &ran).await?;
         match step {
             Step::Drained => Ok(true),
-            // A client that reads as quickly as it is answered would never let go of the worker.
+            // Yield, because a client that reads its replies as fast as they are produced would otherwise
+            // monopolize the worker.
             Step::Flush | Step::GiveWay => {
                 tokio::task::yield_now().await;
-                // What the others were answered meanwhile does not wait for this client.
+                // Send the replies that other clients got meanwhile, so that this client does not delay them.
                 flush::depart();
                 Ok(false)
             }
@@ -264,11 +272,12 @@ impl Connection {
         }
     }
 
-    /// Tells the client list what happened.
+    /// Updates the client's entry in the client list after a turn.
     fn note(&self, ran: &Ran, step: &Step) {
         let session = &self.session;
         self.place.client().note(&Activity {
-            // Nothing ran: a request that is not complete, or a command before this turn that took long.
+            // `ran.at` is unset if nothing ran in this turn: the request is incomplete, or a long command ran
+            // before the turn.
             at: if ran.at == Boot::default() { self.core.now() } else { ran.at },
             command: ran.last_command,
             owed: step.owes_an_answer(),
@@ -282,11 +291,11 @@ impl Connection {
         });
     }
 
-    /// Runs a command that may take long on a thread that may block.
+    /// Runs a potentially long command on a blocking thread.
     async fn long(&mut self, call: Box<LongCall>) -> Result<(), End> {
         let call = Arc::new(call);
         loop {
-            // Closed never, and held until the thread is done.
+            // The semaphore is never closed. The permit is held until the thread is done.
             let room = call.room(&self.core, &self.session).acquire().await;
             self.outbox.begin_turn();
             let (core, call) = (self.core.clone(), call.clone());
@@ -311,8 +320,9 @@ impl Connection {
         }
     }
 
-    /// Waits for the answer of a command that answers later. Meanwhile the socket is read, since only so it is seen that the
-    /// client leaves: then nothing may be taken for it any more. What it sends meanwhile counts as one request.
+    /// Waits for a deferred reply and sends it. If the command is abandoned when its client disconnects, the
+    /// socket is read meanwhile to detect that, so that no element is popped for a client that is gone. Input
+    /// that arrives meanwhile counts as one request against `client-query-buffer-limit`.
     async fn later(&mut self) -> Result<(), End> {
         if let Some(pouring) = self.session.pouring.take() {
             return self.pour(pouring).await;
@@ -359,17 +369,19 @@ impl Connection {
         self.wait_until_at_most(WAITING_MAX).await
     }
 
-    /// Sends a file as fast as the client takes it. The connection ends behind it.
+    /// Streams an RDB file as fast as the client reads it, and then closes the connection.
     async fn pour(&mut self, mut pouring: Box<Pouring>) -> Result<(), End> {
         loop {
-            // Not while the client takes what was copied, for which it has all the time it wants.
+            // Hold the permit only while producing a piece, because the client may take arbitrarily long to
+            // read it.
             let room = self.core.whole_room.acquire().await;
             let next = pouring.next(self.core.clone()).await;
             drop(room);
             let Some((piece, rest)) = next else { return Err(End::Closed) };
             self.wait_until_at_most(0).await?;
             if self.place.client().is_killed() {
-                // Its user was deleted, which closes only the reading side of the socket.
+                // Deleting the client's ACL user closes only the read side of the socket, so check for a kill
+                // here.
                 return Err(End::Cut);
             }
             self.send(piece, Stamp::default()).await?;
@@ -377,7 +389,7 @@ impl Connection {
         }
     }
 
-    /// Sends the replies of a turn, and behind them the pushes that came during it.
+    /// Sends the replies of a turn, followed by the pushes that arrived during it.
     async fn end_turn(&mut self, out: Reply, ran: &Ran) -> Result<(), End> {
         if self.session.closing || self.session.pouring.is_some() {
             self.end_pushes();
@@ -391,7 +403,7 @@ impl Connection {
         self.wait_until_at_most(WAITING_MAX).await
     }
 
-    /// Sends replies. While the socket takes no more, nothing goes on.
+    /// Sends `bytes` through the outbox, and waits if too much output is pending.
     async fn send(&mut self, bytes: Vec<u8>, stamp: Stamp) -> Result<(), End> {
         if bytes.is_empty() {
             output::give_back(bytes);
@@ -404,8 +416,8 @@ impl Connection {
     }
 }
 
-/// Lets the other ready connections of this worker run once. Unlike tokio's `yield_now` it does not look for new
-/// ones in between, which would cost a system call.
+/// Lets the worker's other ready connections run once. Unlike tokio's `yield_now`, this does not poll for new
+/// I/O events, which would cost a system call.
 async fn let_others_read() {
     let mut they_had_their_turn = false;
     poll_fn(|context| match std::mem::replace(&mut they_had_their_turn, true) {
@@ -418,7 +430,7 @@ async fn let_others_read() {
     .await;
 }
 
-/// Waits until the socket takes more, unless so much waits that the client is cut off.
+/// Waits until the socket is writable. Fails if the pending output exceeds the client's output buffer limit.
 async fn wait_for_socket(
     core: &NodeCore,
     stream: &TcpStream,
@@ -440,7 +452,8 @@ async fn wait_for_socket(
     }
 }
 
-/// One recv(2), which is cheaper than a read(2) of a socket. A short one tells tokio that the socket is empty, which saves the read that would find that out.
+/// Reads once with recv(2), which is cheaper than read(2) on a socket. After a short read, it marks the
+/// socket as not ready in tokio, which saves a read that would return `WouldBlock`.
 fn read_once(stream: &TcpStream, tls: Option<&tls::Session>, room: &mut [u8]) -> io::Result<usize> {
     if let Some(tls) = tls {
         return tls.read(stream, room);

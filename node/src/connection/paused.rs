@@ -1,4 +1,5 @@
-//! A connection whose next command cannot run yet: its slot is changing hands, or CLIENT PAUSE is in force.
+//! Waiting while a connection is paused, either by a failover or migration of its next command's slot, or by
+//! CLIENT PAUSE.
 
 use super::{Connection, End, Read};
 use crate::config::Key;
@@ -6,7 +7,7 @@ use crate::engine::outbox::WAITING_MAX;
 use std::sync::atomic::Ordering;
 
 impl Connection {
-    /// Waits until the command should be tried again.
+    /// Waits until the paused command should be retried.
     pub(super) async fn held(&mut self) -> Result<(), End> {
         if std::mem::take(&mut self.session.is_paused) {
             // Boxed, so that a connection that is never paused does not carry this state.
@@ -16,7 +17,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads the socket meanwhile: the command of a client that leaves, or is killed, must not run after the pause.
+    /// Waits for the end of CLIENT PAUSE. Reads the socket meanwhile, because the command of a client that
+    /// disconnects or is killed must not run after the pause.
     async fn paused(&mut self) -> Result<(), End> {
         let core = self.core.clone();
         let mut over = std::pin::pin!(core.pause.wait(&*core.engine.env.clock));

@@ -1,8 +1,8 @@
-//! What clients of this node can ask of the meta group, and what they are told: for CONFIG SET of a cluster-wide setting,
-//! and for the CLUSTER verbs that change something.
+//! The requests that client commands make to the meta group, and their results. Examples are CONFIG SET of a
+//! cluster-wide setting and the CLUSTER subcommands that change the cluster.
 //!
-//! Plain values; [`Proposer`](super::propose::Proposer) asks. An emulated node has nobody to ask: its cluster-wide settings
-//! are its own.
+//! These are plain values, which [`Proposer`](super::propose::Proposer) sends. A standalone node has no meta
+//! group, and keeps its cluster-wide settings locally.
 
 use crate::resp::Error;
 use capstan_proto::ids::{ConfigEpoch, NodeId, ShardId};
@@ -12,108 +12,104 @@ use capstan_proto::rpc::v1::asked::Ask;
 use capstan_proto::slot::SlotRange;
 use std::net::IpAddr;
 
-/// What clients of this node can ask of the meta group.
+/// A change that a client of this node requests from the meta group.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Verb {
-    /// Sets a setting of the cluster.
+    /// Sets a cluster-wide setting.
     SetSetting {
-        /// Its name, as in CONFIG.
+        /// The setting's name, as in CONFIG.
         name: &'static str,
-        /// Its value in its canonical form.
+        /// The value in canonical form.
         value: String,
     },
-    /// Loads or deletes libraries of functions.
+    /// Loads or deletes function libraries.
     Libraries(LibraryChange),
     /// Sets or deletes ACL users.
     Users(capstan_proto::users::UserChange),
     /// Makes a node a replica of a shard.
     Replicate {
-        /// Which node.
         node: NodeId,
-        /// Which shard.
         shard: ShardId,
     },
-    /// What Redis asks of one node, and lets the others find out.
+    /// A change that Redis applies on one node and spreads by gossip, such as CLUSTER ADDSLOTS or CLUSTER
+    /// RESET.
     Ask {
-        /// Who is asked.
+        /// The node that the change applies to.
         node: NodeId,
-        /// For what.
+        /// The change.
         ask: Ask,
     },
-    /// This node and the one that clients reach there belong to one cluster.
+    /// CLUSTER MEET: joins this node and the node at the given client address into one cluster.
     Meet {
-        /// Its address.
         ip: IpAddr,
-        /// And the port for clients.
+        /// The other node's client port.
         port: u16,
     },
-    /// Slots of another shard go over to this node's, whatever is in them: keys that are there stay there.
+    /// Reassigns slots from another shard to this node's shard without their keys, which stay on the old
+    /// owner.
     Take {
-        /// All of them.
         slots: Vec<SlotRange>,
-        /// Who owns them.
+        /// The current owner.
         from: ShardId,
-        /// Who is to.
+        /// The new owner.
         to: ShardId,
     },
-    /// Begins to copy slots to another shard. It is done when it is committed as begun.
+    /// Starts a slot migration. The request completes once the start is committed.
     Move {
-        /// All of them.
         slots: Vec<SlotRange>,
-        /// Who owns them.
+        /// The current owner.
         from: ShardId,
-        /// Who is to.
+        /// The new owner.
         to: ShardId,
     },
-    /// A request in the form that the meta group reads.
+    /// A request that is already in the meta group's wire format.
     Direct(capstan_proto::rpc::v1::verb::Verb),
-    /// Undoes a migration.
+    /// Cancels a slot migration.
     Cancel(MigrationId),
-    /// Slots are nobody's, unless a key is in them once they are held.
+    /// Unassigns slots. Fails if they contain any key once they are paused.
     Vacate {
-        /// All of them.
         slots: Vec<SlotRange>,
-        /// Who owns them.
+        /// The current owner.
         from: ShardId,
-        /// What Redis says if there is one.
+        /// The Redis error text to return if the slots contain a key.
         refusal: &'static str,
     },
-    /// Begins a failover of a shard to this node. It is done when it is committed as begun, not when it has ended.
+    /// Starts a failover of a shard to this node. The request completes once the start is committed, not when
+    /// the failover ends.
     Failover {
-        /// Which.
         shard: ShardId,
-        /// How.
         kind: FailoverKind,
     },
 }
 
-/// How a client asks for a failover to the node that it speaks to.
+/// The kind of failover that a client requests, to the node that it is connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailoverKind {
-    /// The primary hands over: nothing acknowledged is lost.
+    /// The primary hands over, and no acknowledged write is lost.
     Planned,
-    /// What this node lacks is given up; the primary's end is waited for all the same (I4).
+    /// Writes that this node lacks are discarded. The promotion still waits until the old primary has stopped
+    /// serving (I4).
     Forced,
 }
 
-/// What has been done.
+/// The result of a successful request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Done {
-    /// What was asked for.
+    /// The request was applied, with no further result.
     AsAsked,
-    /// Slots have begun to move.
+    /// A slot migration has started.
     Begun(MigrationId),
-    /// Clients see this epoch of the node.
+    /// The node's config epoch, for CLUSTER BUMPEPOCH.
     Epoch {
-        /// The highest of all.
+        /// The config epoch, which is the highest in the cluster.
         epoch: ConfigEpoch,
-        /// It is a new one.
+        /// Whether the request raised the epoch.
         raised: bool,
     },
 }
 
 impl Done {
-    /// As clients are told it.
+    /// Returns the reply text for the client.
     #[must_use]
     pub fn text(self) -> String {
         match self {
@@ -124,30 +120,30 @@ impl Done {
     }
 }
 
-/// Why the meta group did not do what a client asked for.
+/// The reason why a request to the meta group failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    /// It said no: nothing changed.
+    /// The meta group rejected the request. Nothing changed.
     #[error("{why}")]
     Rejected {
-        /// In its words.
+        /// The meta group's explanation.
         why: String,
-        /// In Redis' words, without `ERR `, if Redis has a case like it.
+        /// The equivalent Redis error text without `ERR `, if Redis has one.
         redis: Option<String>,
     },
-    /// The change was computed from ACL users that have changed since: nothing changed.
+    /// The change was computed from ACL users that have been modified since. Nothing changed.
     #[error("the ACL users have changed meanwhile: try again")]
     Outdated,
-    /// It cannot be reached, or has no leader: nothing was proposed.
+    /// The meta group is unreachable or has no leader. Nothing was proposed.
     #[error("the meta group is unreachable: {0}")]
     Unreachable(String),
-    /// The answer was lost: the change may or may not happen.
+    /// The response was lost. The change may or may not take effect.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
 }
 
 impl AdminError {
-    /// What the client that asked for `command` is told: tools know Redis' words.
+    /// Returns the error reply for `command`. Redis' text is used where it exists, because tools match on it.
     #[must_use]
     pub fn reply(&self, command: &str) -> Error {
         match self {

@@ -1,7 +1,9 @@
-//! How this node comes to obey another meta group: by an operator's `capstan adopt`, and in no other way (rule `one-meta-group`).
+//! Switches this node to another meta group. Only an operator's `capstan adopt` can do that (rule
+//! `one-meta-group`).
 //!
-//! The word is on disk before it counts. It is carried out on the control path's own thread, so once it is answered nothing more of
-//! the old group is taken over: the state that the node tells then is the last that it has acted on. Its life and its data go on.
+//! An adoption is written to disk before it takes effect. It is applied on the control path's own thread, so
+//! once it is acknowledged, the node accepts nothing more from the old group. The cluster state that the node
+//! reports afterwards is the last one that it acted on. The node keeps its incarnation and its data.
 
 use super::client::{BadList, MetaGroup};
 use super::heartbeat;
@@ -20,13 +22,14 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
-/// The meta servers of an adopted node that was started with this `--meta`, for its supervisor. Blocks.
+/// Returns the meta servers for the supervisor of an adopted node that was started with `--meta` set to
+/// `meta`. Returns `None` if no adoption can be read from `dir`. Blocking.
 #[must_use]
 pub fn servers(env: &Env, dir: &Path, meta: &str) -> Option<String> {
     Some(Folder::unlocked(env, dir).adoption().ok()??.servers(meta).to_owned())
 }
 
-/// All that an adoption changes.
+/// The parts of the node that an adoption updates.
 pub(super) struct Ties<'a> {
     pub(super) core: &'a Control,
     pub(super) folder: Folder,
@@ -35,7 +38,7 @@ pub(super) struct Ties<'a> {
 }
 
 impl Ties<'_> {
-    /// Puts an adoption into force that is on disk.
+    /// Applies an adoption that is already on disk.
     pub(super) fn turn(&self, adoption: &Adoption) -> Result<(), BadList> {
         let (group, meta) = (adoption.group, self.core.engine.config.text(Key::Meta));
         let servers = adoption.servers(&meta);
@@ -46,13 +49,13 @@ impl Ties<'_> {
         Ok(())
     }
 
-    /// Carries out what operators say, one after the other.
+    /// Processes operators' adoption requests one at a time.
     pub(super) async fn run(&self) {
         let (sender, mut orders) = mpsc::channel(1);
-        // One control path a node: nobody was before.
+        // A node has only one control path, so this is not set yet.
         let _ = self.core.engine.allegiance.orders.set(sender.clone());
         while let Some((adoption, done)) = orders.recv().await {
-            // The verb may be gone.
+            // The requester may have disconnected.
             let _ = done.send(self.adopt(adoption).await);
         }
     }
@@ -66,7 +69,8 @@ impl Ties<'_> {
     }
 }
 
-/// Watch and heartbeats of a life: with the group that has registered it, and anew with each that adopts it.
+/// Runs the watch and the heartbeats: first with the group that registered this incarnation, and then with
+/// each group that adopts the node.
 pub(super) async fn attend(
     life: Arc<Life>,
     registrar: GroupId,
@@ -77,7 +81,7 @@ pub(super) async fn attend(
     life.core.engine.allegiance.seen.get_or_init(|| states.subscribe());
     loop {
         let group = adopter.borrow_and_update().unwrap_or(registrar);
-        // Each a task, so that no heartbeat waits for a busy watch.
+        // Use separate tasks, so that a busy watch does not delay heartbeats.
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(until_adopted(adopter.clone(), follow(Arc::clone(&life), group, known, states.clone())));
         tasks.spawn(until_adopted(

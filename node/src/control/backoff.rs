@@ -1,22 +1,24 @@
-//! How long a node waits before it tries the meta group again. Pure.
+//! The backoff between a node's attempts to reach the meta group.
 //!
-//! All nodes lose a meta server in the same instant, and those that are left have a leader to elect. So pauses double, and
-//! chance spreads them. But a lease runs meanwhile: they grow only as far as the number of nodes asks for.
+//! All nodes lose a meta server at the same moment, while the remaining servers are busy electing a leader.
+//! So the delays double, with random jitter. Leases keep expiring meanwhile, so the delays grow only as far
+//! as the number of nodes requires.
 
 use capstan_proto::timing::{LEASE_TTL_FLOOR_MS, heartbeat_every_ms};
 use std::time::Duration;
 
-/// What each node of the cluster adds to the longest pause: all of them together try some 4,000 times a second.
+/// Each node in the cluster adds this much to the maximum delay, which limits all nodes together to about
+/// 4,000 attempts per second.
 const PER_NODE: Duration = Duration::from_micros(300);
-/// No pause costs more than a lost heartbeat, which the shortest lease has room for.
+/// The maximum delay: one heartbeat interval of the shortest lease, which can tolerate one lost heartbeat.
 const LONGEST: Duration = Duration::from_millis(heartbeat_every_ms(LEASE_TTL_FLOOR_MS));
 
-/// Between half of a pause and all of it.
+/// Returns a duration between half of `pause` and `pause`, chosen by `random`.
 pub(crate) fn jittered(pause: Duration, chance: u64) -> Duration {
     pause - pause / 2048 * (chance % 1024) as u32
 }
 
-/// The pauses between tries that fail.
+/// Exponential backoff between failed attempts.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Backoff {
     first: Duration,
@@ -28,12 +30,12 @@ impl Backoff {
         Self { first, next: first }
     }
 
-    /// A try has succeeded.
+    /// Resets the delay after a successful attempt.
     pub(crate) const fn reset(&mut self) {
         self.next = self.first;
     }
 
-    /// The pause after a try that has failed, for one of so many nodes.
+    /// Returns the delay after a failed attempt, in a cluster of `nodes` nodes.
     pub(crate) fn pause(&mut self, nodes: usize, chance: u64) -> Duration {
         let longest = PER_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX)).min(LONGEST);
         let pause = self.next;

@@ -1,8 +1,8 @@
-//! The way to the meta group: which server to ask next, and a channel to it.
+//! The client of the meta group: chooses which server to contact next, and keeps channels to the servers.
 //!
-//! It decides the order in which servers are tried: the leader if one is known, else the configured ones in turn. It
-//! refuses to retry anything itself: whether a request may be sent again is for whoever sent it to know. A channel
-//! is kept for as long as its server answers, if only that it knows no leader, until one is found to stay with.
+//! It tries the leader if one is known, and otherwise the configured servers in turn. It never retries a
+//! request itself, because only the caller knows whether that is safe. A channel is kept while its server
+//! responds, even if only to report that it knows no leader, until the caller settles on one server.
 
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
@@ -14,10 +14,10 @@ use std::fmt;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// The most channels that are kept: the configured servers and those that redirects have named.
+/// Maximum number of cached channels, to configured servers and to those named in redirects.
 const CHANNELS_MAX: usize = 32;
 
-/// The meta servers, as one of a node's tasks sees them.
+/// One task's view of the meta servers, with its channels to them.
 pub struct MetaGroup {
     env: Env,
     secret: Secret,
@@ -26,11 +26,11 @@ pub struct MetaGroup {
 
 #[derive(Default)]
 struct Choice {
-    /// Never empty.
+    /// The configured addresses. Never empty.
     known: Vec<String>,
     leader: Option<String>,
     next: usize,
-    /// The list is gone through by chance.
+    /// Whether servers are chosen from the list at random instead of in order.
     scattered: bool,
     channels: BTreeMap<String, Channel>,
 }
@@ -41,25 +41,24 @@ impl fmt::Debug for MetaGroup {
     }
 }
 
-/// A list of meta servers that cannot be used.
+/// An invalid list of meta servers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadList {
-    /// Nothing in it.
-    #[error("no meta server is named: give --meta HOST:PORT,...")]
+    #[error("no meta server is configured: pass --meta HOST:PORT,...")]
     Empty,
-    /// Something in it is no address.
+    /// An entry is not a valid address.
     #[error("--meta: {0}")]
     Address(#[from] BadAddress),
 }
 
 impl MetaGroup {
-    /// The group behind `HOST:PORT,...`. Nothing is dialled yet.
+    /// Creates a client for the servers in `list`, written `HOST:PORT,...`. Does not connect yet.
     pub fn new(env: &Env, secret: &Secret, list: &str) -> Result<Self, BadList> {
         let group = Self { env: env.clone(), secret: secret.clone(), choice: Mutex::default() };
         group.turn_to(list).map(|()| group)
     }
 
-    /// These servers are asked from now on, and none that was named before.
+    /// Replaces the server list, and forgets the known leader.
     pub(super) fn turn_to(&self, list: &str) -> Result<(), BadList> {
         let known = self.read(list)?;
         let mut choice = self.choice.lock();
@@ -67,7 +66,7 @@ impl MetaGroup {
         Ok(())
     }
 
-    /// The addresses in a list that can be used.
+    /// Parses and validates a server list.
     pub(super) fn read(&self, list: &str) -> Result<Vec<String>, BadList> {
         let known: Vec<String> =
             list.split(',').map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned).collect();
@@ -78,7 +77,8 @@ impl MetaGroup {
         Ok(known)
     }
 
-    /// The server to ask now. An address that a redirect named and that is none is dropped, and the list goes on.
+    /// Returns the server to contact now. If a redirect named an invalid address, it is discarded and the
+    /// list is used instead.
     pub fn pick(&self) -> Result<(String, Channel), BadAddress> {
         let (leader, listed) = {
             let choice = self.choice.lock();
@@ -93,7 +93,8 @@ impl MetaGroup {
         self.channel(&listed).map(|channel| (listed, channel))
     }
 
-    /// A server did not do what was asked: follow its word about the leader, or try the next one.
+    /// Records that a request to `address` failed. Follows the redirect in `status` if there is one, and
+    /// otherwise moves to the next server.
     pub fn failed(&self, address: &str, status: &Status) {
         let mut choice = self.choice.lock();
         if !redirect::answered(status) {
@@ -105,16 +106,16 @@ impl MetaGroup {
         }
     }
 
-    /// A server fell silent: try the next one.
+    /// Records that `address` stopped responding, and moves to the next server.
     pub fn silent(&self, address: &str) {
         let mut choice = self.choice.lock();
-        // A connection that is silently dead is not used again.
+        // Do not reuse the connection, which may be dead.
         choice.channels.remove(address);
         self.step(&mut choice, address);
     }
 
-    /// From now on chance says which listed server is asked, so that many nodes spread over all of them. False if that was so
-    /// before.
+    /// Switches to choosing servers at random, so that many nodes spread over all of them. Returns `false` if
+    /// that was already the case.
     pub fn scatter(&self) -> bool {
         let mut choice = self.choice.lock();
         if !choice.scattered {
@@ -130,26 +131,27 @@ impl MetaGroup {
     fn step(&self, choice: &mut Choice, address: &str) {
         let skipped = if choice.scattered { self.below(choice.known.len() - 1) } else { 0 };
         match &choice.leader {
-            // The named leader failed: back to the list, where it was left.
+            // The known leader failed. Resume the list at the previous position.
             Some(leader) if leader == address => choice.leader = None,
-            // Somebody has named another one meanwhile: that one is next.
+            // Another leader has been named meanwhile, so try that one next.
             Some(_) => {}
             None => choice.next = choice.next.wrapping_add(1 + skipped),
         }
     }
 
-    /// The server answered as the leader.
+    /// Records that `address` responded as the leader, and closes the other channels.
     pub fn leads(&self, address: &str) {
         self.choice.lock().leader = Some(address.to_owned());
         self.stays_with(address);
     }
 
-    /// The server does what was asked. Connections to the others are closed: each costs its server a ping a second.
+    /// Closes the channels to all servers except `address`, because each open connection costs its server one
+    /// ping per second.
     pub fn stays_with(&self, address: &str) {
         self.choice.lock().channels.retain(|other, _| other == address);
     }
 
-    /// Whether the server to ask next is one that is said to lead.
+    /// Returns whether the next server to contact is believed to be the leader.
     pub fn knows_leader(&self) -> bool {
         self.choice.lock().leader.is_some()
     }

@@ -1,32 +1,35 @@
-//! Which replicas a primary has gone on without (rule `wait-for-holders`). Pure.
+//! Tracks the replicas that have missed writes while disconnected from their primary (rule
+//! `wait-for-holders`).
 //!
-//! The meta group records them, so that such a replica does not take over while the primary's disk has what it missed.
+//! The meta group records them, so that such a replica is not promoted while the primary's disk has the
+//! writes that it missed.
 
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{NodeId, Position};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What the primary knows of one replica.
+/// The primary's record of one replica.
 #[derive(Debug, Clone, Copy)]
 struct Replica {
     heard: Boot,
-    /// The newest batch that it has reported.
+    /// The newest batch that the replica has acknowledged.
     has: u64,
     missed_writes: bool,
 }
 
-/// The replicas of one epoch, looked at once a heartbeat.
+/// The replicas of the current epoch. Updated once per heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct Disconnected {
     replicas: BTreeMap<NodeId, Replica>,
-    /// Where the log ended at the last look: a replica that has come so far has caught up.
+    /// The end of the log at the previous update. A replica that has reached it has caught up.
     last: Position,
 }
 
 impl Disconnected {
-    /// The replicas that were not heard for `limit`, lack batches, and have not caught up since. A connected one comes with
-    /// the time of its last acknowledgement and the batch that this named.
+    /// Updates the records, and returns the replicas that have missed writes: they lacked batches after more
+    /// than `limit` without an acknowledgement, and have not caught up since. For each connected replica,
+    /// `replicas` gives the time and the batch of its last acknowledgement.
     pub(super) fn look(
         &mut self,
         replicas: impl Iterator<Item = (NodeId, Option<(Boot, u64)>)>,

@@ -1,11 +1,14 @@
-//! A primary that is about to stop lets a replica serve in its place first: it tells the meta group
-//! with its heartbeats, and waits for the new cluster state, within a bound.
+//! Graceful shutdown of a primary. It requests a failover in its heartbeats, and waits a limited time for the
+//! new cluster state before it stops.
 //!
-//! It decides how long waiting makes sense: not without a living replica, not when the meta group has fallen silent, not
-//! beyond the hold limit and a margin. What an end would destroy is worth a minute: the data, while the only replica is being
-//! copied, and a long command, which cannot be handed over; clients are served meanwhile. It promotes nobody and lets
-//! nothing go: the meta group plans, the lease and the log hold and release. What is not handed over in time ends as a killed
-//! process would, without loss of what was replicated.
+//! This module decides how long to wait. It does not wait if no replica is running or the meta group is
+//! unreachable, and normally waits at most `hold-limit` plus a margin. It waits up to a minute if stopping
+//! would destroy something: the data, while the only replica is in a full sync, or a long command, which
+//! cannot be handed over. Clients are served meanwhile.
+//!
+//! The meta group plans the failover, and the lease and the log control the pause and the replies. If the
+//! hand-over does not finish in time, the node stops as if it had been killed, and loses nothing that was
+//! replicated.
 
 use super::life::Life;
 use crate::replication::status::Serving;
@@ -18,24 +21,25 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Beyond the hold limit: planning, two commits, and the way of the new state to this node.
+/// Time allowed in addition to `hold-limit`: for planning, two commits, and the delivery of the new state to
+/// this node.
 pub(crate) const MARGIN: Duration = Duration::from_secs(3);
-/// A meta group that has answered no heartbeat for so long plans nothing either.
+/// The meta group counts as unreachable, and unable to plan a failover, after this long without a heartbeat
+/// response.
 const SILENT_AFTER: Duration = Duration::from_millis(3 * HEARTBEAT_MAX_MS);
-/// A client that has not been heard of for so long has found the new primary.
+/// After this long without any command, clients are assumed to have found the new primary.
 const QUIET: Duration = Duration::from_millis(200);
-/// Clients that go on coming (those that only look, for instance) are not waited for longer.
+/// Maximum wait for clients that keep sending commands, such as monitoring tools.
 const LINGER_MAX: Duration = Duration::from_secs(2);
-/// How often the bounds are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The bound that holds whatever the settings say, and whatever is waited for.
+/// Maximum wait for the hand-over, regardless of settings and obstacles.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The server's own bound, should this file not come to an end.
+/// The server's own timeout for the graceful shutdown, in case this module never returns.
 pub(crate) const LONGEST: Duration = Duration::from_secs(65);
 
 const _: () = assert!(LONGEST.as_millis() > WAIT_MAX.as_millis() + LINGER_MAX.as_millis());
 
-/// Returns when a hand-over was wanted and is done, or there is no point in waiting for it.
+/// Waits for a shutdown request, and then until the shard is handed over or further waiting is pointless.
 pub(crate) async fn when_wanted(life: &Life) {
     let mut in_force = life.in_force.subscribe();
     life.core.engine.stopping.wanted().await;
@@ -44,7 +48,7 @@ pub(crate) async fn when_wanted(life: &Life) {
     let (mut asked, mut ready_since, mut said) = (false, begun, None);
     let why = loop {
         let topology = life.core.engine.topology_snapshot();
-        // Only what is in force in every lane: commands that were held are answered by then.
+        // Act only on a state that is in force in every lane. Paused commands are answered by then.
         let installed = *in_force.borrow_and_update() >= topology.version;
         let now = clock.boot();
         if installed && topology.led_by(life.node).is_none() {
@@ -75,21 +79,23 @@ pub(crate) async fn when_wanted(life: &Life) {
         }
         tokio::select! {
             biased;
-            // Its sender lives as long as the life.
+            // This cannot fail, because the sender lasts as long as the incarnation.
             _ = in_force.changed() => {}
             () = tokio::time::sleep(LOOK_EVERY) => {}
         }
     };
     let took_ms = clock.boot().since(begun).as_millis();
     tracing::info!(why, asked, took_ms, "the handover has ended");
-    // A rolling restart has a primary hand over just before it is told to stop: its clients are no further then.
+    // In a rolling restart, a primary hands over just before it is asked to stop, so its clients have not
+    // moved yet either.
     let has_led = asked || life.handing_over.load(Ordering::SeqCst) != 0;
     if has_led && life.core.engine.topology().led_by(life.node).is_none() {
         linger(life).await;
     }
 }
 
-/// What is done for each replica. A copy lasts until it is on the replica's disk: only then is anything acknowledged.
+/// Returns the replication state of each replica. A full sync counts as running until it is on the replica's
+/// disk, because the replica acknowledges nothing before that.
 fn served(life: &Life) -> BTreeMap<NodeId, Serving> {
     let mut served = life.core.services.replication.served();
     let silent = life.core.engine.log.followers().into_iter().filter(|follower| follower.acked == 0);
@@ -97,11 +103,11 @@ fn served(life: &Life) -> BTreeMap<NodeId, Serving> {
     served
 }
 
-/// Tells clients where to go until none comes any more. A connection that is closed while a command is on its way leaves its
-/// client without an answer, and without knowing whether it was done.
+/// Keeps redirecting clients until they stop sending commands. If a connection closes with a command in
+/// flight, its client cannot know whether the command ran.
 async fn linger(life: &Life) {
     let (clock, processed) = (&life.core.engine.env.clock, &life.core.engine.stats.processed);
-    // Held commands are answered when the hold ends.
+    // Paused commands are answered when the pause ends.
     life.core.engine.hold.passed(&**clock).await;
     let begun = clock.boot();
     let (mut count, mut quiet_since) = (processed.load(Ordering::Relaxed), begun);
@@ -118,7 +124,7 @@ fn hold_limit(topology: &Topology) -> Duration {
     Duration::from_millis(topology.setting_number(HOLD_LIMIT)).min(WAIT_MAX)
 }
 
-/// Why the meta group begins no failover yet.
+/// Returns the reason why the meta group cannot start a failover yet, if there is one.
 fn obstacle(life: &Life, heir: Heir, hold_limit: Duration, now: Boot) -> Option<&'static str> {
     let busy = life.core.busy.longest(now).is_some_and(|(_, lasting)| lasting > busy_max(hold_limit));
     match heir {
@@ -128,14 +134,14 @@ fn obstacle(life: &Life, heir: Heir, hold_limit: Duration, now: Boot) -> Option<
     }
 }
 
-/// Who could lead a shard in this node's place.
+/// Whether a replica could replace this node as the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Heir {
-    /// No replica lives.
+    /// No replica is running.
     Nobody,
-    /// None has everything yet, but one is getting it.
+    /// No replica is in sync yet, but one is in a full sync.
     Copied,
-    /// One that follows, or that may be back in a moment.
+    /// A replica is following this node, or may reconnect shortly.
     Able,
 }
 
@@ -199,7 +205,7 @@ mod tests {
             let served = serving.map(|serving| (NodeId([2; 20]), serving)).into_iter().collect();
             heir(&topology(dead), NodeId([1; 20]), &served)
         };
-        // The state calls it whole in each case: it once was.
+        // The cluster state marks the replica as in sync in each case, because it was in sync earlier.
         assert_eq!(heir(false, Some(Serving::Copying)), Heir::Copied);
         assert_eq!(heir(false, Some(Serving::Following)), Heir::Able);
         assert_eq!(heir(false, None), Heir::Able, "its link may be back in a moment");

@@ -1,8 +1,9 @@
-//! The stream of heartbeats to the meta leader, and what its answers do to the lease.
+//! The heartbeat stream to the meta leader, and the handling of its responses, which renew the lease.
 //!
-//! It decides when to send (every tenth of a TTL, and at once when something changed), and when a server that does not
-//! answer is left for another. What a grant is worth is the lease's word (`view/lease.rs`). It runs on the control path's
-//! own thread and waits for nothing but the network: no lane, script or disk can delay it.
+//! This module decides when to send (every tenth of the lease duration, and immediately after a change), and
+//! when to switch from an unresponsive server to another. `view/lease/mod.rs` decides whether a grant is
+//! valid. The stream runs on the control path's own thread and waits only for the network, so no lane, script
+//! or disk can delay it.
 
 use super::backoff::{Backoff, jittered};
 use super::lag::Lag;
@@ -27,17 +28,17 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// Heartbeats that may wait for the connection. When it is full the connection does not move, or the next one tells
-/// the news.
+/// Maximum heartbeats queued for the connection. If the queue is full, either the connection is stuck, or a
+/// later heartbeat will carry the update.
 const QUEUE: usize = 16;
-/// A server answers the request for a stream within this, or another is asked.
+/// The timeout for opening a stream, after which another server is tried.
 const OPEN_LIMIT: Duration = Duration::from_secs(1);
-/// The first pause before another try.
+/// The initial delay before a reconnection.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A server that has left so many heartbeats in a row unanswered is left.
+/// The node switches to another server after this many consecutive unanswered heartbeats.
 const UNANSWERED_MAX: u32 = 3;
 
-/// Sends heartbeats until the life ends. `seen` is what the watch has brought.
+/// Sends heartbeats until the incarnation ends. `seen` is the newest cluster state from the watch.
 pub(crate) async fn run(life: Arc<Life>, group: GroupId, seen: watch::Receiver<Arc<Topology>>) {
     let mut number = 0;
     let mut backoff = Backoff::starting_at(PAUSE);
@@ -85,7 +86,7 @@ async fn open(life: &Life) -> Result<Opened, String> {
     }
 }
 
-/// One stream to one server.
+/// A heartbeat stream to one meta server.
 struct Stream<'a> {
     life: &'a Life,
     seen: &'a watch::Receiver<Arc<Topology>>,
@@ -96,7 +97,8 @@ struct Stream<'a> {
     down: Streaming<v1::HeartbeatReply>,
     unanswered: u32,
     lag: Lag,
-    /// How many whole copies have come, and the first heartbeat since.
+    /// The number of completed full syncs, and the sequence number of the first heartbeat after the latest
+    /// one.
     copies: (u64, u64),
     sent: super::users::Sent,
 }
@@ -125,7 +127,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Sends and listens until the stream is of no use any more, and says why.
+    /// Sends heartbeats and handles responses until the stream fails. Returns the reason.
     async fn beat(mut self) -> String {
         let mut next = Box::pin(tokio::time::sleep(Duration::ZERO));
         loop {
@@ -137,7 +139,7 @@ impl<'a> Stream<'a> {
                 () = self.life.report.urged() => {}
                 reply = self.down.message() => {
                     match reply {
-                        // The leader asks where this node stands: it hears that at once.
+                        // The leader requests this node's status, so send a heartbeat immediately.
                         Ok(Some(reply)) if reply.ask => {
                             if reply.renew[..] == self.life.incarnation.token.0 {
                                 tracing::info!("restarting for a rolling restart");
@@ -167,7 +169,8 @@ impl<'a> Stream<'a> {
             if !due {
                 continue;
             }
-            // Only those are counted that leave time for an answer: news can come in several heartbeats at once.
+            // Count only periodic heartbeats, which leave time for a response. Changes can trigger several
+            // heartbeats in quick succession.
             self.unanswered += 1;
             let ttl_ms = u64::try_from(self.life.ttl().as_millis()).unwrap_or(u64::MAX);
             let pause = Duration::from_millis(heartbeat_every_ms(ttl_ms));
@@ -175,7 +178,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Whether the connection took it.
+    /// Queues a heartbeat. Returns `false` if the queue is full or closed.
     fn send(&mut self) -> bool {
         let life = self.life;
         let fresh = addresses::announced(&life.core.engine);
@@ -184,7 +187,8 @@ impl<'a> Stream<'a> {
         }
         let Ok(place) = self.up.try_reserve() else { return false };
         life.note_health();
-        // Numbered, and its instant noted, before the bytes leave (rule `leader-counts-longer`).
+        // Assign the sequence number and record the send time before the heartbeat is sent (rule
+        // `leader-counts-longer`).
         let (sequence, reached, confirmed, claim) = life.with_lease(|lease, now| {
             let sequence = lease.send(self.number, now);
             (sequence, lease.reached(), lease.confirmed(), lease.claim())
@@ -282,13 +286,14 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// What lets `capstan check` compare `requirepass` between nodes without learning it.
+/// Returns a tag that lets `capstan check` compare `requirepass` between nodes without revealing it.
 fn password_tag(life: &Life) -> u32 {
     let password = life.core.engine.config.text(crate::config::Key::Requirepass);
     if password.is_empty() { 0 } else { life.secret.tag_of(password.as_bytes()) }
 }
 
-/// What there is to say beside the lease. The first command is told of the epoch that is claimed, and no other.
+/// Returns the status fields of a heartbeat. The time of the first served command is included only for the
+/// epoch in `claim`.
 fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
     let report = &life.core.engine.report;
     let (told, disk) = (report.told(), on_disk::told(life));
@@ -339,12 +344,13 @@ fn taken_in((id, taken): (MigrationId, TakenIn)) -> v1::TakenIn {
         waits: taken.waits,
         whole_at: taken.whole_at.as_ref().map(Into::into),
         trouble: taken.trouble,
-        // The source knows, and tells it when clients are released.
+        // Only the source knows the duration of the pause, and reports it when clients resume.
         hold_us: 0,
     }
 }
 
-/// For how long a replica has had no link. A primary forgets its last one, which says nothing about it once it is demoted.
+/// Returns how long a replica's link to its primary has been down. On a primary, this clears the time of the
+/// last disconnection, which would be misleading after a later demotion.
 fn link_down(life: &Life, claim: Option<Lead>) -> Duration {
     let now = life.core.engine.now();
     life.core.services.replication.with_link(|link| {

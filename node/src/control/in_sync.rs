@@ -1,14 +1,15 @@
-//! A strict primary reviews its in-sync set, and has a heartbeat carry each new proposal at once (rule `wait-before-proposing`).
+//! Periodically reviews the in-sync set of a primary in strict mode, and sends each new proposal in an
+//! immediate heartbeat (rule `wait-before-proposing`).
 
 use super::life::Life;
 use capstan_proto::rpc::v1;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the replicas are looked at. One that catches up is proposed at the third look.
+/// The interval between reviews. A replica that catches up is proposed at the third review.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Runs until the life ends.
+/// Reviews the in-sync set until the incarnation ends.
 pub(crate) async fn run(life: Arc<Life>) {
     let (log, mut in_force, mut proposed) = (&life.core.engine.log, life.in_force.subscribe(), None);
     loop {
@@ -28,7 +29,7 @@ pub(crate) async fn run(life: Arc<Life>) {
     }
 }
 
-/// The proposal, for a heartbeat.
+/// Returns the current proposal for a heartbeat, if there is one.
 pub(super) fn told(life: &Life) -> Option<v1::InSyncProposal> {
     let (epoch, set) = life.core.engine.log.in_sync().proposal()?;
     Some(v1::InSyncProposal { epoch: epoch.0, set: Some((&set).into()) })

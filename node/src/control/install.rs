@@ -1,10 +1,13 @@
-//! A new cluster state takes effect on this node, in the one order that is safe (rule `check-under-lane-lock`).
+//! Applies each new cluster state to this node, in the only safe order (rule `check-under-lane-lock`).
 //!
-//! First the lease learns of it, and ends if the role does; then what `view/role.rs` says. From then on it is in force: whoever
-//! takes a lane goes by it, and grants that waited for it are good (rule `grant-waits-for-version`). Commands that have their lanes since before may go
-//! on for long, and neither the lease nor the next state waits for them: [`settle`] does, and then the version is confirmed
-//! to the meta group. What may block is done off the control path's own thread, so that no heartbeat waits for it.
-//! A state that leaves this node's [`LocalView`] as they were is shown to clients, and that is all.
+//! The lease is updated first, and ends if the node loses its role. Then the steps from `view/role.rs` run.
+//! After that the state is *in force*: any command that locks a lane sees it, and grants that waited for this
+//! version become valid (rule `grant-waits-for-version`). Commands that locked their lanes earlier may still
+//! run for long. Neither the lease nor the next state waits for them. [`settle`] does, and then confirms the
+//! version to the meta group.
+//!
+//! Blocking work runs off the control path's thread, so that it does not delay heartbeats. A state that does
+//! not change this node's [`LocalView`] is only published to clients.
 
 use super::life::Life;
 use crate::clients::blocking::{self, Why};
@@ -27,10 +30,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Clients wait no longer than this for a new primary's first lease, which one heartbeat brings where all is well.
+/// Maximum time that clients wait for a new primary's first lease, which normally takes one heartbeat.
 const FIRST_LEASE_LIMIT: Duration = Duration::from_millis(500);
 
-/// Shows a cluster state to clients and lanes. Waits for none of them.
+/// Publishes a cluster state to clients and lanes, without waiting for them.
 pub(crate) fn show(core: &Control, view: View) {
     follow_settings(core, view.topology());
     core.engine.install(view);
@@ -44,19 +47,21 @@ fn follow_settings(core: &Control, topology: &Topology) {
     });
 }
 
-/// Installs what the watch brings, one state after the other, the newest only. Ends when the watch does.
+/// Installs the states from the watch one at a time, skipping to the newest. Returns when the watch ends.
 pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
     let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, local_view: None };
     let mut loaded_of = life.core.services.disk.recovered().and_then(|recovered| recovered.shard);
     while states.changed().await.is_ok() {
         let topology = super::settings::next_state(&life, &mut states).await;
-        // It may have left its shard while it was down. A state that does not know this life yet may be older than the disk.
+        // The node may have left its shard while it was down. Ignore a state that does not list this
+        // incarnation yet, because it may be older than the data on disk.
         let own = topology.nodes.get(&life.node).filter(|row| row.incarnation == life.incarnation);
         if own.is_some_and(|row| loaded_of.take().is_some_and(|shard| row.shard != Some(shard))) {
             installer.take(&topology, Step::Leave(Data::Dropped)).await;
         }
         let version = topology.version;
-        // Before a heartbeat reports the version: FUNCTION LOAD answers on that report.
+        // Update the libraries before a heartbeat reports this version, because FUNCTION LOAD replies on that
+        // report.
         life.core.engine.libraries.follow(&topology, life.node);
         let duty = Duty::of(&topology, life.node, life.incarnation);
         let before = *life.duty.borrow();
@@ -79,7 +84,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         let is_installed = installer.take_all(&topology, &role::steps(&before, &duty)).await;
         life.core.promoting.store(false, SeqCst);
         if !is_installed {
-            // Not all of it is in force, so nothing is: the lease runs out by itself.
+            // A partly installed state does not count as in force, so the lease is left to expire.
             tracing::error!(%version, "cannot install the cluster state");
             continue;
         }
@@ -92,7 +97,7 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
         let unseen = over.filter(|attempt| attempt.id.0 != life.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {
-            // It ended before its hand-over began: nobody else releases its clients.
+            // The attempt ended before its hand-over started, so nothing else would resume its clients.
             life.core.engine.hold.end(Until::HandedOver(attempt.id));
         }
         life.in_force.send_replace(version);
@@ -118,8 +123,9 @@ fn log_role(topology: &Topology, before: &Duty, duty: &Duty) {
     }
 }
 
-/// Confirms versions to the meta group, once nothing runs any more that was let in before them (rule `check-under-lane-lock`). Those who wait for
-/// elements of slots that have left are told only then: nobody can join them any more.
+/// Confirms each version to the meta group once all commands admitted before it have finished (rule
+/// `check-under-lane-lock`). Clients blocked on keys in slots that have moved away are released only then,
+/// when no more can block on those slots.
 pub(crate) async fn settle(life: Arc<Life>) {
     let mut in_force = life.in_force.subscribe();
     let mut taken = Version::default();
@@ -142,11 +148,12 @@ pub(crate) async fn settle(life: Arc<Life>) {
     }
 }
 
-/// This node has left its shard: its log is nobody's, and neither is a copy that it held. Blocks.
+/// Resets the log and the in-sync status after this node has left its shard, and drops the data if `data` is
+/// `Dropped`. Blocking.
 fn leave(core: &Control, data: Data) {
     if data == Data::Dropped {
         tracing::info!("this node has left its shard: dropping its copy of the shard's data");
-        // No checkpoint may take what is left for the shard's data.
+        // Reset the log first, so that no checkpoint records the remaining keys as the shard's data.
         core.engine.log.start_over(Position::default(), Vec::new());
         core.engine.lanes.apply_node_wide(NodeWide::FlushAll);
     }
@@ -154,18 +161,18 @@ fn leave(core: &Control, data: Data) {
     core.engine.report.set_whole_of(None);
 }
 
-/// What a change of roles leaves running.
+/// The state and the tasks that persist between installs.
 struct Installer {
     life: Arc<Life>,
     receiver: Option<Receiver>,
-    /// The log begins or ends while this node goes on serving.
+    /// The task that turns the log on or off while this node keeps serving.
     log: Option<tokio::task::JoinHandle<()>>,
-    /// What the lanes go by.
+    /// The local view that the lanes currently use.
     local_view: Option<LocalView>,
 }
 
 impl Installer {
-    /// Takes the steps one after the other; false if one could not be taken: then none after it is.
+    /// Runs `steps` in order. Stops and returns `false` if one fails.
     async fn take_all(&mut self, topology: &Arc<Topology>, steps: &[Step]) -> bool {
         for step in steps {
             if !self.take(topology, *step).await {
@@ -175,7 +182,7 @@ impl Installer {
         true
     }
 
-    /// Takes one step of a change of roles; false if it could not be taken.
+    /// Runs one step of a role change. Returns `false` if it fails.
     async fn take(&mut self, topology: &Arc<Topology>, step: Step) -> bool {
         let life = Arc::clone(&self.life);
         let core = Arc::clone(&life.core);
@@ -222,7 +229,7 @@ impl Installer {
             Step::StepDown => {
                 self.log_rests().await;
                 let closed = life.offload.run(move || {
-                    // What the log ends with is all that was executed.
+                    // Wait for running commands, so that the log contains everything that was executed.
                     core.engine.lanes.settle_access();
                     core.engine.log.step_down();
                     core.engine.releases.sweep(&core.engine);
@@ -237,7 +244,7 @@ impl Installer {
         done.is_some()
     }
 
-    /// Clients are answered by this state from now on, and lanes go by it.
+    /// Publishes `topology` to clients and lanes. Returns `None` if the offloaded call fails.
     async fn show(&mut self, topology: &Arc<Topology>) -> Option<()> {
         let (life, core) = (&self.life, Arc::clone(&self.life.core));
         let (incarnation, now) = (Some(life.incarnation), core.engine.wall_time());
@@ -264,16 +271,16 @@ impl Installer {
         Some(())
     }
 
-    /// Returns when nothing changes whether the log is wanted.
+    /// Waits for any pending task that turns the log on or off.
     async fn log_rests(&mut self) {
         if let Some(changing) = self.log.take() {
-            // An error means that the runtime is ending, and the node with it.
+            // An error means that the runtime, and with it the node, is shutting down.
             let _ = changing.await;
         }
     }
 }
 
-/// Imports what this node is to own, for as long as the cluster state says so. Runs until the life ends.
+/// Starts and stops this node's slot imports to match the cluster state, until the incarnation ends.
 pub(crate) async fn import_slots(life: Arc<Life>) {
     let mut in_force = life.in_force.subscribe();
     let mut imports = Imports::default();

@@ -1,22 +1,25 @@
-//! Whether the watch stays behind the meta leader: its server may be cut off from the others, or its disk hang. Pure.
+//! Detects a watch that lags behind the meta leader, for example because its server is partitioned from the
+//! others or has a hung disk.
 //!
-//! The intuition: each answer of the leader says how far the cluster state has come, and every server that is well has that
-//! within milliseconds. What the watch has not brought for [`LAG_MAX`] it will not bring.
+//! Each response of the leader carries the current version of the cluster state, and a healthy server has
+//! that version within milliseconds. If the watch has not delivered it after [`LAG_MAX`], its server is
+//! assumed to be stuck.
 
 use capstan_proto::env::Boot;
 use capstan_proto::ids::Version;
 use std::time::Duration;
 
-/// A version that the watch lacks for so long has to come from another server.
+/// How long the watch may lack a version before the node switches to another server.
 pub(crate) const LAG_MAX: Duration = Duration::from_secs(1);
 
-/// The oldest version that the leader has named and the watch has not brought, and since when that is known.
+/// The oldest version that the leader has reported and the watch has not delivered, and when it was first
+/// reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Lag(Option<(Version, Boot)>);
 
 impl Lag {
-    /// The leader has come to `newest`, the watch to `seen`. Says whether another server has to be asked; that one has as long
-    /// again.
+    /// Compares the watch's version `seen` with the leader's version `newest`. Returns `true` if the watch
+    /// must switch servers. The next server then gets a full `LAG_MAX` again.
     pub(crate) fn look(&mut self, seen: Version, newest: Version, now: Boot) -> bool {
         self.0 = match self.0 {
             Some((lacks, since)) if seen < lacks => Some((lacks, since)),
@@ -46,7 +49,7 @@ mod tests {
     fn a_watch_that_does_not_bring_what_the_leader_has_is_left_for_another_server() {
         let mut lag = Lag::default();
         assert!(!lag.look(at(7), at(7), ms(0)));
-        // The leader goes on meanwhile: what counts is the first version that is missing.
+        // The leader keeps advancing, but the lag is measured from the first missing version.
         for (now, newest) in [(500, 8), (900, 9), (1499, 12)] {
             assert!(!lag.look(at(7), at(newest), ms(now)), "{now} ms");
         }

@@ -11,10 +11,10 @@ use capstan_proto::library::{Libraries, Library, LibraryChange, Policy, Scope};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause before the meta group is asked again.
+/// The delay before a proposal to the meta group is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Runs until the life ends.
+/// Proposes the imported libraries, if there are any. Never returns.
 pub(crate) async fn run(life: Arc<Life>) {
     let pending = libraries::pending(&life.core.services.disk);
     if !pending.is_empty() {
@@ -30,7 +30,7 @@ async fn hand_over(life: &Life, pending: &Libraries) {
             && topology.nodes.get(&life.node).is_some_and(|row| row.shard.is_some())
     };
     let mut in_force = life.in_force.subscribe();
-    // The sender lives in `life`: an error cannot happen while this is awaited.
+    // This cannot fail: `incarnation` owns the sender.
     let _ = in_force.wait_for(|_| is_ready()).await;
     let mut refused = Libraries::default();
     for library in pending.iter() {
@@ -58,7 +58,8 @@ async fn hand_over(life: &Life, pending: &Libraries) {
     }
 }
 
-/// Asks until the meta group has decided.
+/// Proposes `library`, retrying until the meta group accepts or rejects it. The error is the reason for the
+/// rejection.
 async fn propose(life: &Life, library: &Arc<Library>) -> Result<(), String> {
     let change = LibraryChange::Load { libraries: vec![Arc::clone(library)], policy: Policy::Append };
     Libraries::default().after(&change, Scope::Cluster).map_err(|conflict| conflict.to_string())?;

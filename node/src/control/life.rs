@@ -1,7 +1,9 @@
-//! What the tasks of one registered life share: its lease, its way to the meta group, its folder.
+//! The state shared by the control tasks of one registered incarnation: its lease, its clients of the meta
+//! group and its data directory.
 //!
-//! It decides nothing; it keeps the node's lease and what the lanes read of it ([`Serving`](crate::view::serving::Serving))
-//! equal: both change under one lock, which is never held across an await. It refuses to wait for a lane.
+//! This module makes no decisions. It keeps the node's lease consistent with the copy that commands read
+//! ([`Serving`](crate::view::serving::Serving)): both change under one lock, which is never held across an
+//! await. Nothing here waits for a lane.
 
 use super::client::MetaGroup;
 use super::disconnected::Disconnected;
@@ -28,53 +30,52 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// One registered life of this node.
+/// The shared state of one registered incarnation of this node.
 pub struct Life {
-    /// The node.
     pub core: Arc<Control>,
-    /// Its id.
     pub node: NodeId,
-    /// This life.
     pub incarnation: Incarnation,
-    /// Since when the node runs this program: a worker that follows a crash is no newer than its supervisor.
+    /// When the node started running this executable. With a supervisor this is the supervisor's start time,
+    /// so replacing a crashed worker does not change it.
     pub program_began: Boot,
-    /// The way to the meta leader.
+    /// The client for calls to the meta leader.
     pub group: Arc<MetaGroup>,
-    /// The way to any meta server, for the watch.
+    /// The client for the watch stream, which any meta server can serve.
     pub watch_group: Arc<MetaGroup>,
-    /// The data folder.
+    /// The data directory.
     pub folder: Folder,
-    /// Where blocking calls are made.
+    /// Runs blocking calls.
     pub offload: Offload,
-    /// Something that the meta group should hear of at once.
+    /// Notified to send a heartbeat at once.
     pub urge: Notify,
-    /// The watch lags behind the meta leader: ask another server. Concerns the stream that is open, and none after it.
+    /// Signalled when the watch lags behind the meta leader and should switch to another server. Affects only
+    /// the stream that is open at the time.
     pub rewatch: watch::Sender<()>,
-    /// The version that whoever takes a lane goes by.
+    /// The version of the cluster state that is in force: the next holder of any lane sees it.
     pub in_force: watch::Sender<Version>,
-    /// The last version that changed what commands go by.
+    /// The last version that changed the view used by commands.
     pub affected: Mutex<Version>,
-    /// What this node is to its shard, as far as that is in force.
+    /// This node's role in its shard, according to the state in force.
     pub duty: watch::Sender<Duty>,
-    /// The last attempt whose hand-over has begun, by its number.
+    /// The number of the last attempt whose hand-over has begun, or 0 if there was none.
     pub handing_over: AtomicU64,
-    /// What the meta group is told beside the lease: the same as `core.report`.
+    /// The data that heartbeats report in addition to the lease. The same object as `core.report`.
     pub report: Arc<Report>,
-    /// Whether its disk moves.
+    /// Times the current write of the cached cluster state, to detect a stalled disk.
     pub writing: Writing,
-    /// How this node is reached.
+    /// The addresses that this node announces.
     pub addresses: ArcSwap<Addresses>,
-    /// How its log has grown.
+    /// Samples of the log's growth, used to convert `failover-max-loss` to a batch number.
     pub(super) marks: Mutex<Marks>,
-    /// The replicas that it has gone on without, as a primary.
+    /// On a primary, the replicas that are disconnected and have missed writes.
     pub(super) disconnected: Mutex<Disconnected>,
     /// The slots to free that the cluster state records no release for.
     pub(crate) unrecorded: Mutex<Unrecorded>,
-    /// When it was registered.
+    /// When this incarnation was registered.
     pub(super) registered: Boot,
     /// Why heartbeats fail or get no lease, for the log; empty while they succeed.
     pub(super) trouble: Mutex<String>,
-    /// The ACL users of this version are in force, and on disk.
+    /// The version of the cluster state whose ACL users are both in force and on disk.
     pub(super) users_kept: Mutex<Version>,
     /// The cluster secret.
     pub(super) secret: capstan_proto::auth::Secret,
@@ -86,12 +87,12 @@ pub struct Life {
 
 impl std::fmt::Debug for Life {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Life").field("node", &self.node).field("incarnation", &self.incarnation).finish()
+        f.debug_struct("IncarnationContext").field("node", &self.node).field("incarnation", &self.incarnation).finish()
     }
 }
 
 impl Life {
-    /// A life that has just registered: without a lease.
+    /// Creates the context of a newly registered incarnation, which has no lease yet.
     #[must_use]
     pub fn new(
         core: Arc<Control>,
@@ -134,7 +135,7 @@ impl Life {
         life
     }
 
-    /// Changes the lease, and what the lanes see of it, as one.
+    /// Applies `change` to the lease and publishes the result to commands, under one lock.
     pub fn with_lease<T>(&self, change: impl FnOnce(&mut NodeLease, Boot) -> T) -> T {
         let mut lease = self.lease.lock();
         let now = self.core.engine.now();
@@ -147,23 +148,22 @@ impl Life {
         done
     }
 
-    /// Reads the lease.
     pub(super) fn read_lease<T>(&self, read: impl FnOnce(&NodeLease) -> T) -> T {
         read(&self.lease.lock())
     }
 
-    /// The meta leader has answered.
+    /// Records that the meta leader has just replied.
     pub fn note_heard(&self) {
         self.heard.store(self.core.engine.now().0, Ordering::Relaxed);
     }
 
-    /// When the meta leader answered last.
+    /// Returns the time of the meta leader's last reply.
     #[must_use]
     pub fn heard(&self) -> Boot {
         Boot(self.heard.load(Ordering::Relaxed))
     }
 
-    /// Gives the lease up if the batcher has work and has not moved for half a TTL.
+    /// Releases the lease if the batcher has had work but made no progress for half a TTL.
     pub fn note_health(&self) {
         let ttl = self.ttl();
         self.with_lease(|lease, now| {
@@ -172,15 +172,15 @@ impl Life {
         });
     }
 
-    /// The TTL in force, as the meta leader said last.
+    /// Returns the lease TTL that the meta leader last reported.
     #[must_use]
     pub fn ttl(&self) -> Duration {
         Duration::from_millis(self.ttl_ms.load(Ordering::Relaxed))
     }
 
-    /// The TTL in force is this now.
+    /// Sets the lease TTL.
     pub fn set_ttl(&self, ttl_ms: u64) {
-        // Others may have been granted the one before until now.
+        // Other nodes may hold leases that were granted with the previous TTL until now.
         let longest = self.ttl_ms.swap(ttl_ms, Ordering::Relaxed).max(ttl_ms);
         self.core
             .engine

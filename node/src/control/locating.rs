@@ -1,6 +1,7 @@
-//! `REPLICAOF` names a node by a host and its client port or admin port: which node that is.
+//! Resolves the target of `REPLICAOF`, a host with a client port or admin port, to a node id.
 //!
-//! Nothing is dialled. Client ports are in the cluster state, and the meta leader knows admin ports from heartbeats.
+//! No connection is made to the target. Client ports are in the cluster state, and the meta leader learns
+//! admin ports from heartbeats.
 
 use super::admin::AdminError;
 use super::client::MetaGroup;
@@ -11,11 +12,11 @@ use capstan_proto::rpc::v1;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// A node that was just started has registered within this.
+/// How long to wait for the target to register, in case it has just started.
 const LIMIT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The running node that has this client port, or else this admin port, on a host.
+/// Finds the running node on `host` that has `port` as its client port or, failing that, as its admin port.
 pub(super) async fn find(
     life: &Life,
     group: &MetaGroup,

@@ -1,7 +1,8 @@
-//! CLUSTER MEET names a node by its address: who that is, by this node's own copy of the cluster state.
+//! Resolves the address given to CLUSTER MEET to a node id, using this node's copy of the cluster state.
 //!
-//! Every node of the meta group is registered there, whether a shard has taken it in or not. One that has just started may
-//! not have come here yet, so it is waited for. A node with keys does not join a cluster that serves, unless it brings slots along.
+//! Every node of the meta group is registered there, whether or not it belongs to a shard. A node that has
+//! just started may not be in this copy yet, so the lookup waits for it. A node with keys may join a cluster
+//! that serves slots only if it brings slots of its own.
 
 use super::admin::AdminError;
 use super::client::MetaGroup;
@@ -13,12 +14,12 @@ use capstan_proto::topology::{NodeRow, Topology};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// Who has just registered is known here long before.
+/// How long to wait for a node's registration or heartbeat to become visible. It normally takes far less.
 const LIMIT: Duration = Duration::from_secs(2);
-/// The pause before the meta leader is asked again what a node holds.
+/// The delay before the meta leader is asked again whether a node has keys.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The node that clients reach at an address.
+/// Finds the node that clients reach at `ip` and `port`.
 pub(super) async fn found(
     life: &Life,
     group: &MetaGroup,
@@ -31,7 +32,7 @@ pub(super) async fn found(
             if let Some(peer) = running_at(life, group, &[ip], port).await {
                 return peer;
             }
-            // The sender lives in `life`: an error cannot happen while this is awaited.
+            // This cannot fail: `incarnation` owns the sender.
             let _ = in_force.changed().await;
         }
     };
@@ -43,8 +44,9 @@ pub(super) async fn found(
     })
 }
 
-/// Refuses the meeting if one of the two would join with keys and no slot, so that none of its keys would be served. A node that
-/// the meta leader cannot tell of is let in: it becomes a primary, which erases nothing.
+/// Rejects CLUSTER MEET if this node or `peer` would join with keys but no slots, because none of those keys
+/// would be served. A node for which the meta leader has no heartbeat is admitted: it becomes a primary,
+/// which erases nothing.
 pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
     let topology = life.core.engine.topology_snapshot();
     let joins_without_slots = |row: &&NodeRow| {
@@ -60,7 +62,8 @@ pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) ->
         loop {
             if let Some(last) = last_heartbeat(group, row).await {
                 let version = last.version.and_then(|it| Version::try_from(it).ok()).unwrap_or_default();
-                // A node installs its first cluster state after loading. A copy of the shard that it has just left is dropped.
+                // A node installs its first cluster state only after loading. Keys that are a copy of the
+                // shard it has just left do not count: they are discarded.
                 objection = match last.health.unwrap_or_default().keys {
                     _ if version == Version::default() => Some("is still loading its data"),
                     1.. if last.whole_of.is_empty() => Some("is not empty"),
@@ -73,7 +76,7 @@ pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) ->
             tokio::time::sleep(PAUSE).await;
         }
     };
-    // At the limit the last heartbeat counts.
+    // On a timeout, the last heartbeat seen decides.
     let _ = tokio::time::timeout(LIMIT, asking).await;
     let Some(objection) = objection else { return Ok(()) };
     let (ip, port) = (&row.addresses.ip, row.addresses.port);
@@ -83,22 +86,25 @@ pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) ->
     Err(AdminError::Rejected { why, redis: None })
 }
 
-/// What the meta leader has last heard from this incarnation of a node.
+/// Returns the last heartbeat that the meta leader received from the node in `row`, if it came from the
+/// incarnation in `row`.
 async fn last_heartbeat(group: &MetaGroup, row: &NodeRow) -> Option<v1::HeartbeatRequest> {
     let reports = reports(group).await?;
     let last = reports.into_iter().find(|report| report.node == row.id.0[..])?.last?;
     (last.incarnation == Some((&row.incarnation).into())).then_some(last)
 }
 
-/// What the meta leader knows of the nodes' heartbeats.
+/// Fetches the meta leader's heartbeat reports for all nodes. Returns `None` if the call fails.
 pub(super) async fn reports(group: &MetaGroup) -> Option<Vec<v1::NodeReport>> {
     let (address, channel) = group.pick().ok()?;
     let reply = AdminClient::new(channel).state(v1::StateRequest { linearizable: true }).await;
     Some(reply.inspect_err(|status| group.failed(&address, status)).ok()?.into_inner().reports)
 }
 
-/// The node with this client port at one of these addresses. After a power loss nobody reports a node dead, and a new one may
-/// announce its address. Of several, the one that the meta leader has heard from last is meant.
+/// Finds the running node with client port `port` at one of `ips`.
+///
+/// Several nodes can match: after a power loss the old node is not reported dead, and a new one may announce
+/// the same address. The node with the most recent heartbeat is then chosen.
 pub(super) async fn running_at(life: &Life, group: &MetaGroup, ips: &[IpAddr], port: u16) -> Option<NodeId> {
     let topology = life.core.engine.topology_snapshot();
     let mut there: Vec<&NodeRow> =
@@ -117,7 +123,8 @@ pub(super) async fn running_at(life: &Life, group: &MetaGroup, ips: &[IpAddr], p
     heard_last(&there, &reports)
 }
 
-/// Without heartbeats to go by, a node that is still to join is the newer one.
+/// Returns the node with the most recent heartbeat. Without heartbeats, a node that has not joined a shard
+/// yet is assumed to be the newer one.
 fn heard_last(rows: &[&NodeRow], reports: &[v1::NodeReport]) -> Option<NodeId> {
     let silence = |row: &NodeRow| {
         let report =
@@ -127,8 +134,9 @@ fn heard_last(rows: &[&NodeRow], reports: &[v1::NodeReport]) -> Option<NodeId> {
     rows.iter().min_by_key(|row| (silence(row), row.shard.is_some())).map(|row| row.id)
 }
 
-/// Whether a node that announces another address is reached at this one: it announces a name that stands for it, or one of the
-/// two addresses is loopback and the other one belongs to this host.
+/// Returns whether the node in `row`, which announces a different address, is also reachable at `at`. That is
+/// the case if it announces a host name that resolves to `at`, or if one of the two addresses is loopback and
+/// the other belongs to this host.
 async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
     let net = &life.core.engine.env.net;
     let is_here = |ip: IpAddr| ip.is_loopback() || net.source_for(SocketAddr::new(ip, at.port())) == Some(ip);
@@ -141,8 +149,9 @@ async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
     announced.into_iter().any(|known| known == at || is_same_host(known.ip()))
 }
 
-/// The loopback address is the machine of the node that is asked. The machine id alone does not identify it: containers of one
-/// image share theirs.
+/// Returns the nodes that announce `ip` and `port` and are not recorded as dead. A loopback `ip` means the
+/// machine of node `me`. The machine id alone does not identify that machine, because containers of one image
+/// share the id.
 fn announcing(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) -> Vec<&NodeRow> {
     let own = topology.nodes.get(&me);
     let is_there = |row: &&NodeRow| {

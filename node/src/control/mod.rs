@@ -1,14 +1,20 @@
-//! The control path of a data node in a cluster, from its folder to its end.
+//! The control path of a data node in a cluster, from opening its data directory to shutdown.
 //!
-//! 1. `persistence/identity.rs` locks the folder and says who the node was.
-//! 2. `register.rs` makes this life known; until then nothing is served, whatever the folder remembers. Its data is loaded
-//!    meanwhile: the registration may be the proof of death that a failover waits for. It takes no role before that is done.
-//! 3. `watch.rs` keeps a copy of the cluster state; `install.rs` puts each version into effect (rule `check-under-lane-lock`), `topology_cache.rs` on disk.
-//!    `view/role.rs` says in which order a change of roles is safe; `handover.rs` hands a shard over (rule `commit-ends-attempt`).
-//! 4. `heartbeat.rs` asks for the lease, `view/lease.rs` says what an answer is worth (rules `leader-counts-longer`, `grant-waits-for-version`). `silence.rs` has it ask more often.
+//! 1. `persistence/identity.rs` locks the data directory and reads the node's identity.
+//! 2. `register.rs` registers this incarnation. Nothing is served before that, whatever the directory
+//!    contains. Registration runs while the data loads, because it may be the proof of death that a failover
+//!    waits for. The node takes no role until the data is loaded.
+//! 3. `watch.rs` keeps a copy of the cluster state. `install.rs` applies each version (rule
+//!    `check-under-lane-lock`), and `topology_cache.rs` saves it to disk. `view/role.rs` defines the safe
+//!    order of steps for a role change, and `handover/mod.rs` hands the shard over in a planned failover
+//!    (rule `commit-ends-attempt`).
+//! 4. `heartbeat.rs` requests the lease, and `view/lease/mod.rs` decides whether a grant is valid (rules
+//!    `leader-counts-longer` and `grant-waits-for-version`). `silence.rs` triggers extra heartbeats while
+//!    replicas are unreachable.
 //!
-//! It decides what ends the node: a folder or a group that cannot be used, or another life that has taken its place.
-//! Losing the meta group is none of these: the lease runs out, and comes back by itself, or from another group (`adoption.rs`).
+//! This module also decides which errors stop the node: an unusable data directory or meta group, or a newer
+//! incarnation that has replaced this one. Losing contact with the meta group does not stop it. The lease
+//! expires, and is granted again when the group returns or another group adopts the node (`adoption.rs`).
 
 pub mod admin;
 pub mod adoption;
@@ -66,26 +72,26 @@ use supervised::{Supervised, Word};
 pub struct ControlConfig {
     /// The cluster secret.
     pub secret: Secret,
-    /// The supervisor that started this process, if one did: it has drawn the token of this life.
+    /// The supervisor that started this process, if any. It has generated this incarnation's token.
     pub supervisor: Option<Arc<Supervised>>,
-    /// Where the control path leaves its folder, locked: whoever made this lets it go last, since the lock says that nothing
-    /// runs here any more (rule `death-needs-proof`).
+    /// Receives the locked data directory. The owner must drop it last, because releasing the lock signals
+    /// that nothing runs in the directory any more (rule `death-needs-proof`).
     pub folder: Arc<OnceLock<Folder>>,
 }
 
-/// Why the control path has ended, and with it the node.
+/// An error that stops the control path, and with it the node.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// The data folder.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The data in it.
+    /// The data on disk cannot be loaded.
     #[error(transparent)]
     Disk(#[from] crate::log::wal::error::DiskError),
-    /// The list of meta servers.
+    /// The list of meta servers is invalid.
     #[error(transparent)]
     Meta(#[from] BadList),
-    /// The registration.
+    /// Registration failed.
     #[error(transparent)]
     Register(#[from] RegisterError),
     /// Another process took over this node id.
@@ -93,36 +99,35 @@ pub enum ControlError {
         "node {node} has registered again as incarnation {theirs}: this process (incarnation {ours}) stops serving and exits"
     )]
     Replaced {
-        /// The node.
         node: NodeId,
-        /// This life.
+        /// The incarnation of this process.
         ours: Incarnation,
-        /// The present one.
+        /// The incarnation that has replaced it.
         theirs: Incarnation,
     },
-    /// This life was declared lost while nobody heard of it.
+    /// This incarnation was declared lost while it was unreachable.
     #[error("node {node} was declared lost in incarnation {ours}: it exits, and restarts as a replica")]
     DeclaredLost {
-        /// The node.
         node: NodeId,
-        /// This life.
+        /// The incarnation of this process.
         ours: Incarnation,
     },
-    /// The lost group had registered this life, and told nobody.
+    /// The adopting meta group does not know this incarnation, because only the lost group recorded its
+    /// registration.
     #[error(
         "the meta group that adopted this node does not know its incarnation {0}: it exits, and registers again after the restart"
     )]
     Unknown(Incarnation),
-    /// A part of it stopped, which none may.
+    /// A task of the control path stopped unexpectedly.
     #[error("an internal task of the control path has stopped: {0}")]
     Lost(&'static str),
-    /// Its thread or runtime could not be made.
+    /// The control thread or its runtime could not be created.
     #[error("the control path cannot start: {0}")]
     Start(#[from] io::Error),
 }
 
-/// Runs the control path on a thread of its own, so that no command, script or disk delays a heartbeat. The future
-/// ends when the node stops, or with the reason why it must.
+/// Runs the control path on its own thread, so that no command, script or disk I/O delays a heartbeat.
+/// Returns when the node stops, or with the error that forces it to stop.
 pub async fn run_on_own_thread(core: Arc<Control>, config: ControlConfig) -> Result<(), ControlError> {
     let (ended, end) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().name("capstan-control".to_owned()).spawn(move || {
@@ -130,27 +135,28 @@ pub async fn run_on_own_thread(core: Arc<Control>, config: ControlConfig) -> Res
         let result = match runtime {
             Ok(runtime) => {
                 let result = runtime.block_on(run(core, config));
-                // An install may still wait for a lane: the process does not wait for it.
+                // An install may still be waiting for a lane. Do not let it delay the exit.
                 runtime.shutdown_background();
                 result
             }
             Err(error) => Err(ControlError::Start(error)),
         };
-        // Whoever waited for the end may be gone.
+        // The receiver may have been dropped.
         let _ = ended.send(result);
     })?;
     end.await.unwrap_or(Err(ControlError::Lost("thread")))
 }
 
-/// The control path itself, in the runtime of the caller. Ends when the node stops.
+/// Runs the control path on the caller's runtime until the node stops.
 pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), ControlError> {
     let list = core.engine.config.text(Key::Meta);
     let group = |list: &str| MetaGroup::new(&core.engine.env, &config.secret, list).map(Arc::new);
     let groups = [group(&list)?, group(&list)?, group(&list)?];
     let ((folder, identity, known, place), adopted) = open(&core).await?;
-    // One control path a folder: nobody was before.
+    // A data directory has only one control path, so this is not set yet.
     let _ = config.folder.set(folder.clone());
-    // Set once: a second control path on one core would be a second node in one process.
+    // The id is set only once. A second control path with another id on this core would be a second node in
+    // one process.
     let node = core.engine.set_id(identity.node);
     if node != identity.node {
         return Err(ControlError::Lost("identity"));
@@ -168,9 +174,10 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
     }
 }
 
-/// Loads the data. Ends only if that fails, or if the node is to stop before it has anything to hand over.
+/// Loads the data. Returns only if loading fails, or if shutdown is requested before it completes.
 async fn load(core: &Arc<Control>) -> Result<(), ControlError> {
-    /// Time for an election, a registration and a heartbeat that says why: `capstan status` shows it.
+    /// How long to keep running after loading fails. This allows for an election, the registration, and a
+    /// heartbeat that reports the error for `capstan status`.
     const LAST_WORDS: std::time::Duration = std::time::Duration::from_secs(2);
     let started = tokio::select! {
         biased;
@@ -186,7 +193,7 @@ async fn load(core: &Arc<Control>) -> Result<(), ControlError> {
 
 type Opened = (Folder, Identity, Topology, ProcessPlace);
 
-/// One life, from its registration on.
+/// Registers this incarnation, and runs its tasks until it ends.
 async fn live(
     core: Arc<Control>,
     config: &ControlConfig,
@@ -197,7 +204,8 @@ async fn live(
     let supervisor = config.supervisor.as_deref();
     let token = supervisor.map_or_else(|| draw(&core), Supervised::token);
     let tell = |word| supervisor.into_iter().for_each(|supervisor| supervisor.say(word));
-    // Before the first request: what ends from here on may be registered, or become so.
+    // Notify the supervisor before the first request. From here on, a process that exits may be registered,
+    // or become registered later.
     tell(Word::Node(node));
     let offload = Offload::of(&core.engine.env);
     let applicant = Applicant { core: &core, group: &leader, folder: &folder, place, token, offload };
@@ -212,7 +220,7 @@ async fn live(
     life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.engine.started());
     life.secret = config.secret.clone();
     let life = Arc::new(life);
-    // A node that runs twice in one process keeps its first way to the group; both lead to the same one.
+    // If the node runs twice in one process, the first proposer is kept. Both connect to the same group.
     let _ = core.admin.set(Arc::new(Proposer::new(&life, admin)));
     let (states, installed) = tokio::sync::watch::channel(Arc::new(Topology::default()));
     let (seen, kept) = (states.subscribe(), states.subscribe());
@@ -220,7 +228,8 @@ async fn live(
     tasks.start("users", users::run(Arc::clone(&life), states.subscribe()));
     tasks.start("watch or heartbeats", adoption::attend(Arc::clone(&life), obeyed, known, states));
     core.services.disk.until_open().await;
-    // Only now: a start that is refused for what is on its disk would be refused again.
+    // Report this only once the disk is open, because a start that fails on the disk's contents would fail
+    // again after a restart.
     tell(Word::Registered);
     tasks.start("log on disk", on_disk::run(Arc::clone(&life)));
     tasks.start("install", install::run(Arc::clone(&life), installed));
@@ -249,20 +258,22 @@ async fn live(
     };
     tasks.stop();
     if result.is_err() || core.engine.stopping.is_orphaned() {
-        // Nothing more is served under this life. A node that stops by itself keeps what it has until it is gone.
+        // Stop serving under this incarnation at once. In an orderly shutdown, the node keeps its lease until
+        // it exits.
         life.with_lease(|lease, _| lease.give_up());
     }
     result
 }
 
-/// The folder, who the node was, the last state it saw, and where it runs now. That state is shown to clients that
-/// ask about the cluster; there is no lease, so nothing is served on the strength of it.
+/// Opens the data directory. Returns it with the node's identity, the cached cluster state and the process's
+/// location, and any recorded adoption. The cached state answers clients' cluster queries, but no data is
+/// served from it, because there is no lease yet.
 async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), ControlError> {
     let (of_disk, dir) = (Arc::clone(core), core.engine.config.text(Key::Dir));
     let opened = Offload::of(&core.engine.env).run(move || {
         let folder = Folder::open(&of_disk.engine.env, &dir)?;
         let (identity, adopted) = (folder.identity()?, folder.adoption()?);
-        // It is only remembered: what cannot be read is fetched anew.
+        // This is only a cache. If it is unreadable, the state is fetched again.
         let saved = folder.cluster_state().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the cached cluster state: fetching it from the meta group");
             None
@@ -276,14 +287,15 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         let shown = with_own_row(known.clone(), &of_disk, identity.node);
         of_disk.engine.libraries.follow(&known, identity.node);
         install::show(&of_disk, View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now));
-        // What another release wrote is shown, and read anew.
+        // A state written by another release is shown to clients, but is fetched again in full.
         let known = if complete { known } else { Topology::default() };
         Ok::<_, FolderError>(((folder, identity, known, place), adopted))
     });
     Ok(opened.await.ok_or(ControlError::Lost("disk"))??)
 }
 
-/// Tools expect a line for the node itself in CLUSTER NODES as soon as it answers, which is before it has registered.
+/// Adds a row for this node if `known` lacks one. Tools expect CLUSTER NODES to list the node itself as soon
+/// as it replies, which is before it has registered.
 fn with_own_row(mut known: Topology, core: &Control, id: NodeId) -> Topology {
     if !known.nodes.contains_key(&id) {
         known.set(Row::Node(NodeRow {
@@ -308,8 +320,9 @@ fn draw(core: &Control) -> SpawnToken {
     SpawnToken(token)
 }
 
-/// Returns when the cluster state says that this life is over: it names a later one, or has this one on record as ended. Nothing
-/// brings it back: only the next life can register.
+/// Waits until the cluster state shows that this incarnation has ended: it lists a later one, marks this one
+/// as dead, or comes from an adopting group that does not know it. This is final, and only a new incarnation
+/// can register.
 async fn over(
     life: &Life,
     registrar: GroupId,
@@ -335,7 +348,7 @@ async fn over(
     }
 }
 
-/// The tasks of one life; none of them may end before it.
+/// The background tasks of one incarnation. None of them may end before the incarnation does.
 #[derive(Default)]
 struct Tasks {
     set: tokio::task::JoinSet<&'static str>,
@@ -372,15 +385,15 @@ impl Tasks {
 pub struct Control {
     /// The data, the log and the view.
     pub engine: Arc<crate::engine::Engine>,
-    /// The layers below.
+    /// The lower layers.
     pub services: Arc<Services>,
-    /// The way to the meta group for clients' commands, set once the node has registered.
+    /// Sends clients' requests to the meta group. Set once the node has registered.
     pub admin: OnceLock<Arc<Proposer>>,
     /// Maintenance notifications, for the clients that have asked for them.
     pub(crate) notices: tokio::sync::watch::Sender<Board>,
-    /// Long commands that run now.
+    /// The long commands that are currently running.
     pub busy: Busy,
-    /// A promotion is being installed, which needs every lane.
+    /// Whether a promotion is being installed, which needs every lane.
     pub(crate) promoting: AtomicBool,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,

@@ -1,5 +1,5 @@
-//! What the meta group hears of this node's log on disk: whether it is read yet, whose it is, whether it takes writes, and how far
-//! behind a replica may be and still take over at once.
+//! Builds the part of a heartbeat that describes this node's WAL: whether it is loaded, which shard it
+//! belongs to, whether it accepts writes, and how far a replica may lag and still be promoted at once.
 
 use super::life::Life;
 use crate::config::Key;
@@ -11,22 +11,26 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// So many bytes of a reason are told: what the meta group takes.
+/// Maximum length of a reported error text. The meta group accepts no more.
 const TROUBLE_MAX: usize = 512;
-/// A disk that was outrun wins no race for so long: two that stall by turns do not pass their shard to and fro.
+/// How long a disk is reported as slow after a replica's disk has outrun it. This keeps two nodes that stall
+/// in turn from passing their shard back and forth.
 const SUSPECT_FOR: Duration = Duration::from_secs(60);
-/// Leases: the primary's, an election, and the next leader's grace period take fewer.
+/// A replica is reported as `astray` once its link has been down for this many lease TTLs. A failover takes
+/// less, even with the primary's lease, a meta election and the new leader's grace period.
 const ASTRAY_AFTER: u32 = 3;
-/// About so many marks cover what may be lost.
+/// The approximate number of samples that cover the last `failover-max-loss` bytes of the log.
 const MARKS: u64 = 64;
 
-/// Batches of one epoch, and how many bytes the log had taken up to each: positions count batches, the limit counts bytes. Pure.
+/// Samples of the log's growth in one epoch: a position, and the total bytes logged up to it. Positions count
+/// batches, whereas `failover-max-loss` counts bytes. Pure.
 #[derive(Debug, Default)]
 pub(super) struct Marks(VecDeque<(Position, u64)>);
 
 impl Marks {
-    /// The log has come so far. The oldest batch behind which no more than `most` bytes lie, taking batches between two marks to be
-    /// of one size.
+    /// Records the log's current position and size. Returns the number of the oldest batch that is followed
+    /// by at most `max_loss` bytes, or 0 if the samples do not reach back that far. Batches between two
+    /// samples are assumed to be of equal size.
     fn near(&mut self, now @ (last, bytes): (Position, u64), most: u64) -> u64 {
         let (marks, edge) = (&mut self.0, bytes.saturating_sub(most));
         marks.retain(|mark| mark.0.epoch == last.epoch && mark.0 <= last && mark.1 <= bytes);
@@ -51,7 +55,10 @@ fn short(why: Option<&String>) -> String {
         .collect()
 }
 
-/// To be asked before the position is: that of a node which is done with loading is the one that it has loaded.
+/// Returns the state of the WAL for a heartbeat, or `None` if the WAL is off.
+///
+/// Call this before reading the log position, so that a node that reports loading as finished also reports
+/// the position that it loaded.
 pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
     let (core, journal) = (&life.core, life.core.engine.log.journal());
     if !core.services.disk.is_open() {
@@ -93,7 +100,7 @@ fn disconnected(life: &Life, last: Position) -> Vec<Bytes> {
     found.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect()
 }
 
-/// Has the end of loading told at once, and each change of the disk's health.
+/// Triggers a heartbeat when loading ends, and whenever the disk's health changes.
 pub(super) async fn run(life: Arc<Life>) {
     let mut health = life.core.engine.log.journal().health();
     health.mark_changed();

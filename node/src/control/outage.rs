@@ -1,38 +1,39 @@
-//! The log of outages: one warning when a primary stops serving, with the cause, and one line when it serves again.
+//! Logs outages: one warning with the cause when a primary stops serving, and one line when it serves again.
 //!
-//! A node that is not a primary logs in the same way that it has lost the meta group. Nothing is decided here.
+//! A node that is not a primary logs the loss of the meta group in the same way. This module only logs.
 
 use super::life::Life;
 use capstan_proto::env::Boot;
 use capstan_proto::ids::ShardEpoch;
 use std::time::Duration;
 
-/// A node in a new role has so long for its first lease and its replicas before their absence is an outage.
+/// The time that a node in a new role has to get its first lease and its replicas before their absence is
+/// logged as an outage.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);
 
-/// What keeps a node from its work.
+/// The cause of an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
     NoLease,
     ClusterDown,
     TooFewReplicas,
-    /// Of a node that is not a primary.
+    /// Only on a node that is not a primary.
     NoMetaGroup,
 }
 
-/// What is to be logged.
+/// A change to log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
     Began(Cause),
     Ended(Cause, Duration),
 }
 
-/// What has been logged of a node's present role.
+/// Tracks the outages logged in the node's current role.
 #[derive(Debug, Default)]
 pub(super) struct Outages {
-    /// The epoch in which it is primary; none while it is not, or has handed over.
+    /// The epoch in which the node is primary. `None` if it is not a primary or has handed over.
     role: Option<ShardEpoch>,
-    /// Since when it has had the role without having worked in it.
+    /// When the node took its role. `None` once it has been healthy in that role.
     settling: Option<Boot>,
     open: Option<(Cause, Boot)>,
 }
@@ -40,7 +41,7 @@ pub(super) struct Outages {
 impl Outages {
     fn next(&mut self, role: Option<ShardEpoch>, cause: Option<Cause>, now: Boot) -> Option<Event> {
         if role != self.role {
-            // The change of role has its own line, which ends an outage.
+            // A role change is logged elsewhere, and ends any open outage.
             *self = Self { role, settling: Some(now), open: None };
         }
         let Some(cause) = cause else {
@@ -55,7 +56,7 @@ impl Outages {
         Some(Event::Began(cause))
     }
 
-    /// Looks at the node, and logs what has changed.
+    /// Checks the node's state, and logs the start or end of an outage.
     pub(super) fn look(&mut self, life: &Life, now: Boot) {
         let (lead, holds, is_stalled) = life.read_lease(|lease| {
             (
@@ -117,7 +118,8 @@ fn log(event: Event, shard: &str, why: &str) {
 mod tests {
     use super::*;
 
-    /// The events of a primary that is looked at once a second.
+    /// Returns the events of a primary that is checked once a second, with one element of `causes` for each
+    /// check.
     fn events(causes: &[Option<Cause>]) -> Vec<Event> {
         let mut outages = Outages::default();
         let at = |second| Boot(0).after(Duration::from_secs(second));

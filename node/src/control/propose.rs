@@ -1,9 +1,9 @@
-//! What clients of this node ask of the meta group: settings of the cluster (CONFIG SET), changes of its nodes and slots
-//! (CLUSTER), failovers to this node.
+//! Proposes changes to the meta group on behalf of this node's clients: cluster-wide settings (CONFIG SET),
+//! changes to nodes and slots (CLUSTER), and failovers to this node.
 //!
-//! It decides when an answer is one: committed, and in force in this node's lanes. A request whose answer was lost is
-//! asked again under its own id, which does it once; when time runs out without an answer the outcome is unknown, and
-//! that is what is said.
+//! A change is complete when it is committed and in force in this node's lanes. A request whose reply was
+//! lost is retried with the same id, so it is applied only once. If a request may have been sent but times
+//! out, its outcome is reported as unknown.
 
 use super::admin::{AdminError, Done, FailoverKind, Verb};
 use super::client::MetaGroup;
@@ -21,19 +21,21 @@ use capstan_proto::topology::Topology;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// A client waits so long for a change of the cluster.
+/// How long a client waits for a change to the cluster.
 const LIMIT: Duration = Duration::from_secs(10);
-/// The pause before it is asked again.
 const PAUSE: Duration = Duration::from_millis(100);
-/// A cluster whose processes have just been started comes to its feature level by itself within so long.
+/// How long a proposal is retried while the feature level is too low. A newly started cluster reaches its
+/// level within this time.
 const LEVEL_WITHIN: Duration = Duration::from_secs(5);
-/// What a refusal is called that comes before.
+/// The rejection code for a change that needs a higher feature level.
 const LEVEL_TOO_LOW: &str = "LEVELTOOLOW";
-/// And one that finds a slot at another shard.
+/// The rejection code for a change to a slot that belongs to another shard.
 const NOT_OWNER: &str = "NOTOWNER";
 
-/// The way to the meta group for this node's clients. The node's core holds it, and the life holds the core, so the
-/// life is only looked up here: when the control path has ended there is nobody to ask.
+/// Sends the requests of this node's clients to the meta group.
+///
+/// `Control` owns the proposer and the incarnation owns `Control`, so the reference to the incarnation is
+/// weak. Once the control tasks have ended, changes fail.
 #[derive(Debug)]
 pub struct Proposer {
     life: Weak<Life>,
@@ -42,7 +44,8 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// For a registered life, with a choice of servers of its own.
+    /// Creates a proposer for a registered incarnation. `group` is a separate client, with its own choice of
+    /// meta server.
     #[must_use]
     pub fn new(life: &Arc<Life>, group: Arc<MetaGroup>) -> Self {
         Self { life: Arc::downgrade(life), node: life.node, group }
@@ -52,12 +55,12 @@ impl Proposer {
         self.life.upgrade().ok_or_else(|| AdminError::Unreachable("this node is stopping".to_owned()))
     }
 
-    /// The node whose clients ask.
+    /// Returns the node's control handle, or an error if the node is stopping.
     pub fn core(&self) -> Result<Arc<Control>, AdminError> {
         self.life().map(|life| Arc::clone(&life.core))
     }
 
-    /// Asks for a change. Returns when it is committed and in force here.
+    /// Proposes a change, and returns once it is committed and in force on this node.
     pub async fn change(&self, verb: Verb) -> Result<Done, AdminError> {
         let life = self.life()?;
         let mut sent = Sent::Never;
@@ -74,7 +77,7 @@ impl Proposer {
                 }
             }
         };
-        // The meta leader waits one TTL for a node that misses a change of the users.
+        // The meta leader waits one TTL for a node that has not confirmed a change to the ACL users.
         let limit = if matches!(verb, Verb::Users(_)) { LIMIT + 2 * life.ttl() } else { LIMIT };
         let asked = tokio::time::timeout(limit, asking).await;
         match asked {
@@ -86,13 +89,13 @@ impl Proposer {
         }
     }
 
-    /// The running node that has this client port or admin port on a host.
+    /// Finds the running node on `host` that has `port` as its client port or admin port.
     pub(crate) async fn locate(&self, host: &str, port: u16) -> Result<NodeId, AdminError> {
         let life = self.life()?;
         super::locating::find(&life, &self.group, host, port).await
     }
 
-    /// What was decided about a shard. Asks until a leader answers.
+    /// Fetches the history of `shard`, retrying until a meta leader replies.
     pub(crate) async fn history(&self, shard: ShardId) -> Vec<v1::HistoryEvent> {
         let asked = v1::HistoryRequest { shard: shard.to_string(), linearizable: true, ..Default::default() };
         loop {
@@ -135,7 +138,7 @@ impl Proposer {
         }
     }
 
-    /// The verb as the meta group reads it, asked by this node.
+    /// Converts `verb` to its wire form, with this node as the requester.
     async fn wire(&self, life: &Life, verb: Verb) -> Result<v1::verb::Verb, AdminError> {
         use v1::verb::Verb as Wire;
         let (me, bytes) = (Bytes::copy_from_slice(&self.node.0), |id: &[u8; 20]| Bytes::copy_from_slice(id));
@@ -176,7 +179,7 @@ impl Proposer {
     }
 }
 
-/// A request of its own, which is done once.
+/// Builds a request with a new random id, by which the meta group recognizes retries.
 fn request(life: &Life, verb: v1::verb::Verb) -> v1::ProposeRequest {
     let mut id = [0; 16];
     life.core.engine.env.random.fill(&mut id);
@@ -189,7 +192,7 @@ fn request(life: &Life, verb: v1::verb::Verb) -> v1::ProposeRequest {
     }
 }
 
-/// An id for a shard that may be founded.
+/// Returns a random id for a new shard.
 #[must_use]
 pub(crate) fn fresh_shard(core: &Control) -> ShardId {
     let mut id = [0; 20];
@@ -197,7 +200,8 @@ pub(crate) fn fresh_shard(core: &Control) -> ShardId {
     ShardId(id)
 }
 
-/// A client that got its answer finds the change in force here.
+/// Converts `reply` to a result. For a committed change, first waits until it is in force on this node, so
+/// that the client's next command sees it.
 async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Done, AdminError> {
     let given_up = given_up(verb).filter(|_| reply.rejected_code == NOT_OWNER);
     if !reply.done && given_up.is_none() {
@@ -205,10 +209,11 @@ async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Do
     }
     let version = reply.version.and_then(|version| Version::try_from(version).ok()).unwrap_or_default();
     let mut in_force = life.in_force.subscribe();
-    // The sender lives in `life`: an error cannot happen while this is awaited.
+    // This cannot fail: `incarnation` owns the sender.
     let _ = in_force.wait_for(|reached| *reached >= version).await;
     if let Some(runs) = given_up {
-        // They had left before this node heard of it, and giving up what is another's changes nothing.
+        // DELSLOTS succeeds if the slots had already left before this node learned of it: removing another
+        // shard's slots changes nothing.
         let topology = life.core.engine.topology();
         let here = topology.led_by(life.node).map(|shard| shard.id);
         let have_left = runs.iter().flat_map(SlotRange::slots).all(|slot| topology.owner(slot) != here);
@@ -226,13 +231,14 @@ async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Do
     }
 }
 
-/// The slots of a DELSLOTS.
+/// Returns the slots to remove if `verb` is a DELSLOTS.
 fn given_up(verb: &Verb) -> Option<Vec<SlotRange>> {
     let Verb::Ask { ask: v1::asked::Ask::DelSlots(slots), .. } = verb else { return None };
     slots.runs.clone().into_iter().map(|run| run.try_into().ok()).collect()
 }
 
-/// What comes of a verb that has begun a migration.
+/// Returns the result of `verb`, which has started migration `id`. Except for `Verb::Move`, waits until the
+/// migration has ended.
 async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminError> {
     let (slots, owner, refusal) = match verb {
         Verb::Move { .. } => return Ok(Done::Begun(id)),
@@ -259,7 +265,7 @@ async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminE
     })
 }
 
-/// The first cluster state in force here that does not know a migration any more.
+/// Waits until a cluster state without migration `id` is in force on this node, and returns that state.
 async fn ended(life: &Life, id: MigrationId) -> Arc<Topology> {
     let mut in_force = life.in_force.subscribe();
     loop {
@@ -267,7 +273,7 @@ async fn ended(life: &Life, id: MigrationId) -> Arc<Topology> {
         if !state.migrations.contains_key(&id) && *in_force.borrow_and_update() >= state.version {
             return state;
         }
-        // As above.
+        // This cannot fail: `incarnation` owns the sender.
         let _ = in_force.changed().await;
     }
 }
@@ -277,7 +283,7 @@ fn rejected(reply: v1::ProposeReply) -> AdminError {
         return AdminError::Outdated;
     }
     let mut redis = None;
-    // A meta server of the first release says it in its own words only.
+    // A meta server of the first release sends no Redis error text, only `rejected_why`.
     if let Some(Reported::Refused(refusal)) = reply.finished.and_then(|finished| finished.outcome) {
         redis = Some(refusal.redis).filter(|words| !words.is_empty());
     }

@@ -1,8 +1,9 @@
-//! How a life of this node becomes known: it registers with the meta group, once, however often it has to ask.
+//! Registers an incarnation of this node with the meta group, exactly once however many retries it takes.
 //!
-//! It decides whether an answer means wait, ask again, or never. The token of the life is on disk before it is first
-//! sent, so that a life whose answer was lost is recognised by the next one. A group that this folder does not obey is
-//! refused (rule `one-meta-group`), and so is a folder whose node lives on elsewhere (rule `death-needs-proof`).
+//! Each reply means success, wait, retry or permanent failure. The incarnation's token is written to disk
+//! before it is first sent, so that the next incarnation recognizes a registration whose reply was lost.
+//! Registration fails if the data directory belongs to another meta group (rule `one-meta-group`), or if its
+//! node may still run elsewhere (rule `death-needs-proof`).
 
 use super::backoff::jittered;
 use super::client::MetaGroup;
@@ -22,18 +23,18 @@ use capstan_proto::topology::ProcessPlace;
 use std::time::Duration;
 use tonic::Code;
 
-/// One answer of a meta server is waited for so long. Above the leader's own limit for a proposal, so that a slow
-/// commit is answered and not asked for again.
+/// How long to wait for one reply of a meta server. Longer than the leader's own timeout for a proposal, so
+/// that a slow commit gets a reply instead of a retry.
 const ANSWER_LIMIT: Duration = Duration::from_secs(6);
-/// The longest pause before the next try when nobody could answer.
+/// The longest delay before a retry after a failed call.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The longest pause that a meta server can ask for.
+/// The longest delay that a meta server can request.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Why this life can never be registered.
+/// A permanent failure to register this incarnation.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
-    /// The data folder cannot keep what must be kept.
+    /// The identity could not be written to the data directory.
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// Another meta group answers at these addresses (rule `one-meta-group`).
@@ -41,48 +42,47 @@ pub enum RegisterError {
         "the meta servers belong to group {theirs}, but this node belongs to group {ours}: give it its own group's --meta, or an empty --dir"
     )]
     OtherGroup {
-        /// Whom the node obeys.
+        /// The group that this node belongs to.
         ours: GroupId,
-        /// Who answered.
+        /// The group that replied.
         theirs: GroupId,
     },
-    /// The node lives, or lived later, elsewhere.
+    /// The node is running elsewhere, or has run elsewhere since this directory was copied.
     #[error(
         "this directory is a copy of node {node}, which may still run elsewhere (incarnation {current}). To put the copy back, stop that node with SIGTERM; if it has stopped in another way or its host is gone, run `capstan lost {node}`. Then start again. To add a node, use an empty --dir"
     )]
     LivesElsewhere {
-        /// Whose copy it is.
+        /// The node that this directory is a copy of.
         node: NodeId,
-        /// The registered life, whose end is not on record.
+        /// The incarnation that is registered now.
         current: Incarnation,
     },
-    /// The meta group said no.
+    /// The meta group rejected the registration.
     #[error("the meta group refuses this node ({code}): {why}")]
     Refused {
-        /// The stable code.
+        /// The stable error code.
         code: String,
-        /// In words.
+        /// The human-readable reason.
         why: String,
     },
-    /// The node is stopping before it was registered.
+    /// The node was asked to stop before it was registered.
     #[error("stopped before the node was registered")]
     Stopped,
 }
 
-/// A life that asks to be registered.
+/// The inputs for registering one incarnation.
 #[allow(missing_debug_implementations)]
 pub(crate) struct Applicant<'a> {
-    /// The node.
     pub core: &'a Control,
-    /// The meta servers.
+    /// The client of the meta group.
     pub group: &'a MetaGroup,
-    /// The data folder.
+    /// The data directory.
     pub folder: &'a Folder,
-    /// Where it runs.
+    /// Where this process runs.
     pub place: ProcessPlace,
-    /// Drawn for this life by whoever started it.
+    /// The random token of this incarnation, chosen by the supervisor if there is one.
     pub token: SpawnToken,
-    /// Where blocking calls are made.
+    /// Runs blocking calls.
     pub offload: Offload,
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct Applicant<'a> {
 const LOG_AFTER: Duration = Duration::from_secs(3);
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// How long the node has been waiting, and when it last logged that.
+/// When the node started waiting, and when it last logged that it waits.
 struct Waiting {
     since: Boot,
     logged: Option<Boot>,
@@ -102,7 +102,8 @@ enum Next {
 }
 
 impl Applicant<'_> {
-    /// Asks until the life is registered, however long that takes; `identity` is kept up to date on disk.
+    /// Retries until the incarnation is registered, without a time limit. Keeps `identity` up to date on
+    /// disk.
     pub(crate) async fn register(&self, identity: &mut Identity) -> Result<Incarnation, RegisterError> {
         identity.attempt(self.token);
         self.keep(identity).await?;
@@ -198,7 +199,8 @@ impl Applicant<'_> {
         }
         if let Some(current) = reply.current.clone() {
             let current = Incarnation::try_from(current)?;
-            // An earlier life of this folder was registered and did not live to hear of it: follow that one.
+            // If an earlier incarnation of this directory was registered but exited before it got the reply,
+            // register as its successor.
             return Ok(match identity.learn(current) {
                 true if current.token != self.token => Ok(Next::Again(Duration::ZERO)),
                 _ if identity.last == Some(current) => Err(refused(reply)),
@@ -225,7 +227,7 @@ impl Applicant<'_> {
         Ok(Ok(Next::Registered(GroupId::from_slice(&reply.group)?, incarnation)))
     }
 
-    /// Logs what is waited for, once it takes long.
+    /// Returns a retry after a jittered delay. Logs `why` if the registration is taking long.
     fn later(&self, said: &mut Waiting, why: &str) -> Next {
         let now = self.core.engine.now();
         if now.since(said.since) >= LOG_AFTER && said.logged.is_none_or(|at| now.since(at) >= LOG_EVERY) {

@@ -1,7 +1,8 @@
 //! Cluster-wide settings in this node's own configuration.
 //!
-//! Heartbeats report those that differ from the cluster's, and the meta leader adopts each one that has never been set. The
-//! node warns of the others.
+//! Heartbeats report those that differ from the cluster's, and the meta leader adopts each one that has never
+//! been set. The
+//! node warns about the others.
 
 use super::life::Life;
 use crate::config::Config;
@@ -15,20 +16,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The first primary of a shard waits so long for its settings to be adopted.
+/// How long the first primary of a shard waits for its settings to be adopted.
 const ADOPTED_WITHIN: Duration = Duration::from_secs(3);
-/// A feature level that is still too low after this long is not that of a new cluster.
+/// A new cluster reaches its feature level within this time. A level that is still too low afterwards
+/// indicates an unfinished upgrade.
 const LEVEL_WITHIN: Duration = Duration::from_secs(10);
 
-/// The configured values that are not the cluster's.
+/// Returns the configured cluster-wide settings whose values differ from the cluster's.
 pub(super) fn differing(config: &Config, topology: &Topology) -> Vec<v1::Setting> {
     let all = config.cluster_wide().into_iter();
     let differing = all.filter(|(name, value)| topology.setting(name) != Some(value.as_str()));
     differing.map(|(name, value)| v1::Setting { name: name.to_owned(), value }).collect()
 }
 
-/// The next state to install. A node that founds a shard does not acknowledge its first writes under weaker rules than it was
-/// configured with, such as `min-replicas-to-write`.
+/// Returns the next cluster state to install.
+///
+/// The first primary of a new shard waits for its settings to be adopted, so that it does not acknowledge its
+/// first writes under weaker rules than it was configured with, such as `min-replicas-to-write`.
 pub(super) async fn next_state(life: &Life, states: &mut watch::Receiver<Arc<Topology>>) -> Arc<Topology> {
     let is_decided = |state: &Arc<Topology>| {
         differing(&life.core.engine.config, state).iter().all(|own| state.settings.contains_key(&own.name))
@@ -39,19 +43,19 @@ pub(super) async fn next_state(life: &Life, states: &mut watch::Receiver<Arc<Top
     if !founds || life.duty.borrow().lead().is_some() || is_decided(&state) {
         return state;
     }
-    // During an upgrade nothing is adopted yet: then it serves without.
+    // During an upgrade no setting is adopted yet. The node then serves without them after the timeout.
     let _ = tokio::time::timeout(ADOPTED_WITHIN, async { states.wait_for(is_decided).await.is_ok() }).await;
     Arc::clone(&states.borrow_and_update())
 }
 
-/// Warns once of each configured value that is not used.
+/// Warns once about each configured value that is not used.
 #[derive(Debug, Default)]
 pub(super) struct Conflicts {
     warned: Vec<String>,
 }
 
 impl Conflicts {
-    /// Compares with the state in force.
+    /// Compares the configuration with the current cluster state, and logs new conflicts.
     pub(super) fn look(&mut self, life: &Life, now: Boot) {
         let topology = life.core.engine.topology();
         let is_upgrading =

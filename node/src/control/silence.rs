@@ -1,7 +1,9 @@
-//! A primary whose replicas have fallen silent asks the meta group more often, so that it soon knows whether anybody hears
-//! it (rule `isolation-withholds-replies`). Once its lease is over, nobody will: connections whose replies have waited for that are closed (rule `reply-under-lease`).
+//! Sends heartbeats more often while a primary's replicas do not respond, so that the primary soon learns
+//! whether it is isolated (rule `isolation-withholds-replies`). Once its lease has expired, closes the
+//! connections whose replies were being withheld (rule `reply-under-lease`).
 //!
-//! What silence is, and what waits for its end, `log/contact.rs` decides. The same tick logs outages and unused settings.
+//! `log/contact.rs` defines isolation and decides which replies wait. The same timer also logs outages and
+//! unused settings.
 
 use super::life::Life;
 use super::outage::Outages;
@@ -11,19 +13,19 @@ use capstan_proto::env::Boot;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often is looked.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Replicas that owe an answer for so long have fallen silent. Those that are well answer within milliseconds.
+/// Replicas count as unresponsive when an acknowledgement is outstanding for this long. Healthy replicas
+/// respond within milliseconds.
 const FALLEN_SILENT: Duration = Duration::from_millis(50);
-/// The pause between two heartbeats then.
+/// The heartbeat interval while the replicas are unresponsive.
 const BEAT_EVERY: Duration = Duration::from_millis(100);
 
-// The first of these heartbeats has as long for its way as a pause between two, before replies have to wait.
+// The first fast heartbeat must have one full interval for its round trip before replies are withheld.
 const _: () = assert!(
     SILENCE.as_millis() >= FALLEN_SILENT.as_millis() + LOOK_EVERY.as_millis() + BEAT_EVERY.as_millis()
 );
 
-/// Looks until the life ends.
+/// Runs the periodic checks. Never returns.
 pub(crate) async fn run(life: Arc<Life>) {
     let (core, mut beaten) = (&life.core, Boot::default());
     let (mut outages, mut conflicts) = (Outages::default(), Conflicts::default());

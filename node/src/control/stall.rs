@@ -1,19 +1,20 @@
-//! Whether the batcher moves: a primary whose log does not must not go on serving (docs/internals/leases.md). Pure.
+//! Detects a stalled batcher: a primary whose log makes no progress must stop serving
+//! (docs/internals/leases.md). Pure.
 //!
-//! It decides since when there has been work without progress, from looks that are a heartbeat apart. The batcher waits for
-//! no lane, so a long command is no stall.
+//! It samples the batcher once per heartbeat, and computes since when there has been work without progress.
+//! The batcher never waits for a lane, so a long command is not a stall.
 
 use capstan_proto::env::Boot;
 
-/// What was seen at the last looks.
+/// Remembers the last batch sent while more work was pending, and when that batch was first observed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Stall {
     seen: Option<(u64, Boot)>,
 }
 
 impl Stall {
-    /// Looks once more. `work`: the newest batch that was sent, if there is more to do. Says since when nothing has moved
-    /// at least.
+    /// Takes a sample. `work` is the newest batch sent, or `None` if the batcher has no more work. Returns
+    /// the time since which no progress has been observed, or `None` if the batcher is idle.
     pub(crate) fn look(&mut self, work: Option<u64>, now: Boot) -> Option<Boot> {
         self.seen = match (work, self.seen) {
             (None, _) => None,

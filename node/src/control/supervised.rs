@@ -1,10 +1,11 @@
-//! The worker's end of its control pipe: what it tells the supervisor that started it, and how it learns that the
-//! supervisor has ended (rule `death-needs-proof`).
+//! The worker's end of the control pipe, over which it reports to its supervisor and detects the supervisor's
+//! exit (rule `death-needs-proof`).
 //!
-//! The pipe is a socket pair that the supervisor leaves as the worker's standard input. It carries lines of text: first the
-//! spawn token and when the supervisor began, down; then [`Word`]s, up. Its end is the message that matters most: the kernel closes a pipe however its
-//! holder ends, where a signal at the parent's death would be tied to one thread of it. What follows from it is decided in
-//! `server.rs` and `control.rs`.
+//! The pipe is a socket pair that the supervisor passes as the worker's standard input. It carries lines of
+//! text. The supervisor first sends the spawn token and its own start time; the worker then sends
+//! [`WorkerMessage`]s. End of file is the most important signal: the kernel closes a pipe however its holder
+//! exits, whereas a parent-death signal is tied to one thread of the parent. `server/mod.rs` and
+//! `control/mod.rs` decide how the node reacts.
 
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{NodeId, SpawnToken};
@@ -15,31 +16,33 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
-/// No line is longer; a longer one is none of ours.
+/// Maximum length of a line on the control pipe, in bytes. A longer line is not part of the protocol.
 pub const LINE_MAX: usize = 128;
-/// The token is written before the worker starts: whoever waits longer has no supervisor.
+/// How long to wait for the token. The supervisor writes it before the worker starts, so a timeout means that
+/// there is no supervisor.
 const TOKEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// What a worker tells its supervisor.
+/// A message from a worker to its supervisor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Word {
-    /// It has its folder, and this is the node whose life it is about to register.
+    /// The worker has opened its data directory, and is about to register an incarnation of this node.
     Node(NodeId),
-    /// The meta group knows this life.
+    /// The meta group has registered this incarnation.
     Registered,
-    /// A client has told it to end (SHUTDOWN): no other worker is to follow.
+    /// A client has sent SHUTDOWN: the supervisor must not start another worker.
     Ending,
-    /// It ends for the program that now lies at the supervisor's path: the supervisor goes on as that one.
+    /// The worker is exiting for a restart: the supervisor must execute the binary that is now at its path.
     Anew,
-    /// Its folder names other meta servers than `--meta` may (rule `one-meta-group`).
+    /// The node has been adopted: its data directory names meta servers that may differ from `--meta` (rule
+    /// `one-meta-group`).
     Adopted,
-    /// It loads its data. Repeated every second.
+    /// The worker is loading its data. Repeated every second.
     Loading,
-    /// It has loaded its data, and waits for the meta group.
+    /// The worker has loaded its data, and is waiting for the meta group.
     Registering,
-    /// Its start is complete.
+    /// The worker has finished starting.
     Ready,
-    /// It stops, and is no shard's primary: the report of its exit causes no failover.
+    /// The worker is stopping and is not a primary, so the report of its exit causes no failover.
     NotPrimary,
 }
 
@@ -60,7 +63,7 @@ impl fmt::Display for Word {
 }
 
 impl Word {
-    /// Those without an argument.
+    /// The messages that have no argument.
     const PLAIN: [Self; 8] = [
         Self::Registered,
         Self::Ending,
@@ -72,7 +75,7 @@ impl Word {
         Self::NotPrimary,
     ];
 
-    /// Reads a line. `None`: a later program may say more than this one knows.
+    /// Parses a line. Returns `None` for an unknown message, which a newer release may send.
     #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         match line.split_once(' ') {
@@ -83,7 +86,7 @@ impl Word {
     }
 }
 
-/// A worker's supervisor, as the worker sees it.
+/// The worker's handle to its supervisor.
 #[derive(Debug)]
 pub struct Supervised {
     token: SpawnToken,
@@ -92,7 +95,8 @@ pub struct Supervised {
 }
 
 impl Supervised {
-    /// Takes over the control pipe, and reads the token that the supervisor has drawn for this life. Blocks.
+    /// Takes over the control pipe, and reads the token that the supervisor has chosen for this incarnation.
+    /// Blocking.
     pub fn take(pipe: impl AsFd) -> io::Result<Self> {
         let mut pipe = UnixStream::from(pipe.as_fd().try_clone_to_owned()?);
         pipe.set_read_timeout(Some(TOKEN_WITHIN))?;
@@ -108,39 +112,41 @@ impl Supervised {
         let text = String::from_utf8_lossy(&line);
         let (token, began) = text.split_once(' ').unwrap_or((&text, ""));
         let token = token.parse().map_err(|bad| io::Error::new(io::ErrorKind::InvalidData, bad))?;
-        // One description for both directions: a line is short and the supervisor reads, so that a write that would wait
-        // means that something is broken.
+        // Non-blocking mode applies to both directions. Lines are short and the supervisor keeps reading, so
+        // a write that would block means that something is broken.
         pipe.set_nonblocking(true)?;
         Ok(Self { token, began: began.parse().ok().map(Boot), pipe })
     }
 
-    /// The token of this life.
+    /// Returns the spawn token of this incarnation.
     #[must_use]
     pub const fn token(&self) -> SpawnToken {
         self.token
     }
 
-    /// When the supervisor began as the program that it is, and that each of its workers is.
+    /// Returns when the supervisor started running its current executable, which its workers run too. `None`
+    /// if it sent no time.
     #[must_use]
     pub const fn began(&self) -> Option<Boot> {
         self.began
     }
 
-    /// Tells the supervisor something. One that is gone is noticed by [`Supervised::gone`].
+    /// Sends a message to the supervisor. A failed write is only logged: [`Supervised::exited`] detects that
+    /// the supervisor is gone.
     pub fn say(&self, word: Word) {
         if let Err(error) = (&self.pipe).write_all(format!("{word}\n").as_bytes()) {
             tracing::debug!(%error, %word, "cannot write to the supervisor");
         }
     }
 
-    /// Returns when the supervisor has ended.
+    /// Waits until the supervisor has exited.
     pub async fn gone(&self) -> io::Result<()> {
         let mut pipe = tokio::net::UnixStream::from_std(self.pipe.try_clone()?)?;
         let mut part = [0; LINE_MAX];
         loop {
             match pipe.read(&mut part).await {
                 Ok(0) => return Ok(()),
-                // Nothing is said after the token; a later supervisor may.
+                // The supervisor sends nothing after the token, but a newer release might.
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(%error, "the control pipe broke");

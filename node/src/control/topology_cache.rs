@@ -1,7 +1,8 @@
-//! The last cluster state that this node saw, on its disk: whom to ask at the next start.
+//! Caches the latest cluster state on disk, so that the node knows which servers to contact at its next
+//! start.
 //!
-//! A cache and nothing more, so nothing waits for it: a disk that hangs stops neither the lease nor the next state. Only the
-//! newest is written, and the larger it is the more seldom. What hangs is told in the heartbeats.
+//! Nothing waits for the cache: a stalled disk blocks neither the lease nor the next state. Only the newest
+//! state is written, and less often the larger it is. Heartbeats report a stalled write.
 
 use super::backoff::jittered;
 use super::life::Life;
@@ -12,20 +13,21 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A cluster of so many nodes has every state written at once.
+/// In a cluster of up to this many nodes, each state is written without delay.
 const FEW: usize = 32;
-/// What each further node adds to the wait before a write. It adds some 250 bytes too, so the disk gets a few KB a second
-/// however large the cluster is and however often it changes.
+/// The delay that each node beyond `SMALL_CLUSTER_NODES` adds before a write. A node also adds about 250
+/// bytes, so the disk receives a few KB per second however large the cluster is and however often it changes.
 const WAIT_PER_NODE: Duration = Duration::from_millis(100);
-/// So many open slots count as a node: files of a Redis open thousands, and each is closed by versions of its own.
+/// This many open slots count as one node. Importing Redis files can open thousands of slots, and closing
+/// each one creates new versions.
 const OPEN_PER_NODE: usize = 20;
 
-/// Since when a write has been under way.
+/// The start time of the current write to the cache, or 0 if there is none.
 #[derive(Debug, Default)]
 pub struct Writing(AtomicU64);
 
 impl Writing {
-    /// How long the disk has been busy with it; zero: it is not.
+    /// Returns how long the current write has taken so far, or zero if there is none.
     #[must_use]
     pub fn lasts(&self, clock: &dyn Clock) -> Duration {
         match self.0.load(Relaxed) {
@@ -35,7 +37,7 @@ impl Writing {
     }
 }
 
-/// Writes what the watch brings, until that ends.
+/// Writes the newest state in `states` to disk after each change, until the channel closes.
 pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
     while states.changed().await.is_ok() {
         let size = |state: &Topology| state.nodes.len() + state.open.len() / OPEN_PER_NODE;
@@ -49,7 +51,8 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         let kept = life.offload.run(move || folder.keep_cluster_state(&topology)).await;
         life.writing.0.store(0, Relaxed);
         if let Some(Err(error)) = kept {
-            // A copy for the next start only: the node goes on, the next state is tried again.
+            // The cache is only for the next start, so the node continues and tries again with the next
+            // state.
             tracing::error!(%error, "cannot write the cluster state to disk");
         }
     }

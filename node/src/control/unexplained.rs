@@ -1,7 +1,9 @@
-//! Keys in slots of other shards that no migration and no open slot explains: they are kept, counted and reported (rule `free-on-release`).
+//! Handles keys in other shards' slots that no migration or open slot explains: they are kept, counted and
+//! reported (rule `free-on-release`).
 //!
-//! They come from a file of Redis, from a server that ran alone, or from DELSLOTS. Those that a node holds when it becomes a primary
-//! have their slots opened as importing, because `redis-cli --cluster fix` looks only there. Nothing depends on that mark.
+//! Such keys come from a Redis file, from a former standalone server, or from DELSLOTS. When a node becomes a
+//! primary, the slots that hold such keys are opened as importing, because `redis-cli --cluster fix` checks
+//! only open slots. Nothing else depends on that mark.
 
 use super::admin::Verb;
 use super::life::Life;
@@ -18,19 +20,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Keys are counted no more often than this, however fast the cluster state changes.
+/// The minimum interval between two counts, however fast the cluster state changes.
 const PAUSE: Duration = Duration::from_millis(50);
-/// And this often without a change, while there are some: they may expire or be flushed.
+/// The interval between counts without a state change while there are unexplained keys, which may expire or
+/// be flushed.
 const AGAIN_WITH_KEYS: Duration = Duration::from_secs(1);
-/// The same while there are none.
+/// The interval between counts without a state change while there are no unexplained keys.
 const AGAIN_WITHOUT: Duration = Duration::from_secs(10);
-/// A heartbeat names so many runs of slots.
+/// Maximum number of slot ranges in a heartbeat.
 const RUNS_MAX: usize = 64;
 
 /// How many keys each slot holds.
 type Counts = BTreeMap<Slot, u64>;
 
-/// Counts after every change of the cluster state while this node is a primary. Runs until the life ends.
+/// Updates the count after every change of the cluster state while this node is a primary. Never returns.
 pub(crate) async fn run(life: Arc<Life>) {
     let mut in_force = life.in_force.subscribe();
     let mut counter = Counter { life: &life, last: None, found: Counts::new(), to_open: BTreeSet::new() };
@@ -38,7 +41,7 @@ pub(crate) async fn run(life: Arc<Life>) {
         let version = *in_force.borrow_and_update();
         let again = counter.look(version).await;
         tokio::time::sleep(PAUSE).await;
-        // The sender lives in `life`: its error cannot happen while this is awaited.
+        // `changed` cannot fail, because `incarnation` owns the sender. An error is the timeout.
         if tokio::time::timeout(again, in_force.changed()).await.is_err() {
             counter.last = counter.last.map(|(lead, _)| (lead, None));
         }
@@ -47,16 +50,18 @@ pub(crate) async fn run(life: Arc<Life>) {
 
 struct Counter<'a> {
     life: &'a Life,
-    /// As which lead it counted last, and the last version that had affected the lanes then, if that count is still good.
+    /// The lead under which the keys were last counted, and the last version that had changed the view by
+    /// then. The version is `None` when a recount is due.
     last: Option<(Lead, Option<Version>)>,
-    /// Slots without an owner included.
+    /// The result of the last count, including slots without an owner.
     found: Counts,
-    /// Slots that held such keys when this node became the primary, and that are not open yet.
+    /// The slots that held unexplained keys when this node became the primary, and that are not open yet.
     to_open: BTreeSet<Slot>,
 }
 
 impl Counter<'_> {
-    /// Reports what holds under this version, and says when to look again at the latest.
+    /// Updates the report of unexplained keys for `version`. Returns the longest time to wait before the next
+    /// check.
     async fn look(&mut self, version: Version) -> Duration {
         let (life, core) = (self.life, &self.life.core);
         let Some(lead) = life.duty.borrow().lead() else {
@@ -64,13 +69,14 @@ impl Counter<'_> {
             return AGAIN_WITHOUT;
         };
         let ended = life.unrecorded.lock().ended(&core.engine.topology(), lead.shard);
-        // No lane is ever taken on the control path's own thread.
+        // This is spawned because the control thread must never lock a lane.
         if !ended.is_empty() {
             let freed = core.engine.spawn(release::free(Arc::clone(&core.engine), lead, ended.clone())).await;
             let Ok(Some(())) = freed else { return Duration::ZERO };
             life.unrecorded.lock().freed(&core.engine.topology(), lead.shard, &ended);
         }
-        // A later version is marked as affecting the lanes before it is in force: this count may miss it.
+        // A later version is recorded in `last_view_change` before it is in force, and this count may not
+        // reflect it yet.
         let affected = Some(version.min(*life.affected.lock()));
         if self.last != Some((lead, affected)) {
             let Ok(found) = core.engine.spawn(count(Arc::clone(core), lead.shard)).await else {
@@ -111,7 +117,8 @@ async fn count(core: Arc<Control>, shard: ShardId) -> Counts {
     found
 }
 
-/// What a heartbeat says of them. Pure.
+/// Builds the heartbeat's report of unexplained keys. Ranges beyond the limit are merged into the last one.
+/// Pure.
 fn report(version: Version, found: &Counts) -> v1::Unexplained {
     let mut runs = SlotRange::of(&found.keys().copied().collect());
     let rest = runs.split_off(runs.len().min(RUNS_MAX - 1));
@@ -126,7 +133,7 @@ fn report(version: Version, found: &Counts) -> v1::Unexplained {
     }
 }
 
-/// Asks the meta group to open these slots here as importing, and says whether it has.
+/// Asks the meta group to open `slots` as importing on this node. Returns whether that succeeded.
 async fn open(life: &Life, slots: &BTreeSet<Slot>) -> bool {
     let Some(admin) = life.core.admin.get() else { return false };
     let ask = Ask::Keep(v1::SlotRuns { runs: SlotRange::of(slots).iter().map(Into::into).collect() });
@@ -134,7 +141,7 @@ async fn open(life: &Life, slots: &BTreeSet<Slot>) -> bool {
     match &opened {
         Ok(_) => tracing::warn!(
             slots = slots.len(),
-            "keys of other shards are kept here: `redis-cli --cluster fix` or `capstan repair` brings them home"
+            "keys of other shards are kept here: `redis-cli --cluster fix` or `capstan repair` moves them to their owners"
         ),
         Err(why) => {
             tracing::warn!(%why, "keys of other shards are kept here, and their slots are not open yet")

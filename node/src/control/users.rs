@@ -1,6 +1,8 @@
-//! Keeps this node's ACL users equal to the cluster's, and offers those of its configuration to a cluster that never had any.
+//! Keeps this node's ACL users equal to the cluster's, and offers its configured users to a cluster that has
+//! never had any.
 //!
-//! It does not wait for `install.rs`: users are in force while the data loads, and while a change of roles waits for a lane.
+//! This does not wait for `install.rs`, so users take effect even while data is loading or a role change is
+//! waiting for a lane.
 
 use super::admin::{AdminError, Verb};
 use super::life::Life;
@@ -15,17 +17,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause before the disk or the meta group is tried again.
+/// The delay before a failed disk write or proposal is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How many unanswered heartbeats are remembered.
 const SENT_MAX: usize = 32;
 
-/// When the unanswered heartbeats of one stream were sent.
+/// The sequence numbers and send times of the most recent heartbeats on one stream.
 #[derive(Debug, Default)]
 pub(super) struct Sent(VecDeque<(u64, Boot)>);
 
 impl Sent {
-    /// Notes a heartbeat before its bytes leave (rule `leader-counts-longer`).
+    /// Records a heartbeat. Must be called before the heartbeat is sent (rule `leader-counts-longer`).
     pub(super) fn note(&mut self, sequence: u64, now: Boot) {
         if self.0.len() == SENT_MAX {
             self.0.pop_front();
@@ -33,7 +35,8 @@ impl Sent {
         self.0.push_back((sequence, now));
     }
 
-    /// An answer confirms the users of its version for one TTL from when its heartbeat was sent.
+    /// Handles the reply to heartbeat `sequence`. It confirms the users of `version` for one TTL from the
+    /// time that the heartbeat was sent.
     pub(super) fn answered(&self, life: &Life, sequence: u64, version: Option<Version>) {
         if let Some(((_, sent), version)) = self.0.iter().find(|(number, _)| *number == sequence).zip(version)
         {
@@ -73,7 +76,8 @@ async fn follow(
     }
 }
 
-/// Writes the users in force to disk, and only then lets heartbeats report them. A disk that hangs delays no change here.
+/// Writes the users in force to disk, and only then lets heartbeats report them. A stalled disk does not
+/// delay their taking effect on this node.
 async fn keep(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
     let (mut kept, mut has_failed) = (Users::default(), false);
     while followed.changed().await.is_ok() {
@@ -98,7 +102,8 @@ async fn keep(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
     }
 }
 
-/// Gives the cluster the configured users, once this node is a member: a spare node does not alter a live cluster. Never ends.
+/// Proposes the configured users to the cluster once this node is a member of a shard, so that a spare node
+/// cannot alter a live cluster. Never returns.
 async fn offer(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
     let acl = &life.core.acl;
     let Some(configured) = acl.configured.get() else { return std::future::pending().await };
@@ -115,7 +120,7 @@ async fn offer(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
             if let Some(user) = configured.values().find(differs).map(|own| own.name.as_str()) {
                 tracing::warn!(
                     user,
-                    "an ACL user in this node's configuration is not the cluster's, which applies: change users with ACL SETUSER or ACL LOAD"
+                    "an ACL user in this node's configuration differs from the cluster's, and the cluster's applies: change users with ACL SETUSER or ACL LOAD"
                 );
             }
             break;

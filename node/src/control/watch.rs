@@ -1,9 +1,10 @@
-//! This node's copy of the cluster state: kept by a stream from any meta server, resumed where it broke.
+//! Maintains this node's copy of the cluster state from a watch stream, which any meta server can serve and
+//! which is resumed after a failure.
 //!
-//! It decides which events make a newer copy: versions only grow, a gap or a row that cannot be read means reading
-//! everything again, rows of unknown kinds are skipped. An event that needs a higher feature level than this program
-//! reads ends the node: it would confirm what it has not understood (rule `check-under-lane-lock`). It refuses another group's state (rule `one-meta-group`). It puts
-//! nothing into effect: `install.rs` does.
+//! Versions only grow. After a gap or an unreadable row, the whole state is fetched again. Rows of unknown
+//! kinds are skipped. An event that needs a higher feature level than this binary supports stops the node,
+//! which would otherwise confirm a version that it cannot fully read (rule `check-under-lane-lock`). The
+//! state of another meta group is rejected (rule `one-meta-group`). `install.rs` puts each state into effect.
 
 use super::backoff::Backoff;
 use super::life::Life;
@@ -19,33 +20,35 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Streaming;
 
-/// A meta server answers the request for a stream within this, or another is asked.
+/// How long to wait for a meta server to open the stream before trying another.
 const OPEN_LIMIT: Duration = Duration::from_secs(2);
-/// The first pause before another try.
+/// The initial delay of the retry backoff.
 const PAUSE: Duration = Duration::from_millis(100);
-/// More nodes than these spread their watches over all meta servers; fewer keep to the order of `--meta`.
+/// In a cluster of up to this many nodes, watches use the meta servers in the order of `--meta`. In a larger
+/// one, they are spread over all meta servers.
 const FEW: usize = 32;
 
-/// Why an event made no newer copy.
+/// The reason that a watch event could not be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
-    /// It cannot be read: read everything again.
+    /// The event is malformed, so the whole state must be fetched again.
     #[error(transparent)]
     Bad(#[from] BadMessage),
-    /// Another group's state (rule `one-meta-group`).
+    /// The event has the state of another meta group (rule `one-meta-group`).
     #[error("received the state of group {theirs}, but this node belongs to group {ours}")]
     OtherGroup {
-        /// Whom the node obeys.
+        /// The group that this node belongs to.
         ours: GroupId,
-        /// Whose state it is.
+        /// The group that sent the state.
         theirs: GroupId,
     },
-    /// The cluster has moved on to formats that this program does not read (rule `check-under-lane-lock`).
+    /// The cluster uses formats that this binary cannot read (rule `check-under-lane-lock`).
     #[error("{0}")]
     TooOld(String),
 }
 
-/// The next copy after an event, or nothing if the event is old. `group` is the one that this node obeys.
+/// Returns `copy` with `event` applied, or `None` if the event is not newer. `group` is the meta group that
+/// this node belongs to.
 pub fn follow(
     copy: &Topology,
     event: v1::WatchEvent,
@@ -62,7 +65,7 @@ pub fn follow(
     for row in event.rows {
         match Row::try_from(row) {
             Ok(row) => next.set(row),
-            // A newer meta group knows more kinds of rows: this node does without them.
+            // A newer meta group may send new kinds of rows, which this node can ignore.
             Err(BadMessage::UnknownRow) => {}
             Err(bad) => return Err(bad.into()),
         }
@@ -74,8 +77,8 @@ pub fn follow(
     Ok(Some(next))
 }
 
-/// Follows the cluster state until the life ends, or until it cannot be read any more. `known` is what this node knew
-/// before; it is resumed from there.
+/// Publishes each new cluster state to `states`, resuming from `known`. Returns only if this binary can no
+/// longer read the state.
 pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch::Sender<Arc<Topology>>) {
     let mut copy = known;
     let mut resume = copy.version > Version::default();
@@ -86,7 +89,7 @@ pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch
     loop {
         scatters(&life, &copy);
         let before = copy.version;
-        // Changes of one group do not fit the state of another.
+        // One group's changes cannot be applied to another group's state.
         let from = (resume && copy.group == Some(group)).then_some(copy.version);
         match open(&life, group, from).await {
             Ok((address, events)) => {
@@ -94,7 +97,7 @@ pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch
                 match follow_stream(&life, &address, events, group, &mut copy, &states).await {
                     Next::Resume => resume = true,
                     Next::Anew => resume = false,
-                    // Without its watch the node ends, and its lease with it.
+                    // Returning stops the node, which also ends its lease.
                     Next::Never => return,
                 }
             }
@@ -107,7 +110,7 @@ pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch
     }
 }
 
-/// Whether the cluster has just turned out to be a large one: then chance has chosen a server.
+/// Picks a random meta server the first time that the cluster is seen to be large. Returns `true` if it did.
 fn scatters(life: &Life, copy: &Topology) -> bool {
     copy.nodes.len() > FEW && life.watch_group.scatter()
 }
@@ -137,13 +140,13 @@ async fn open(
     }
 }
 
-/// How it goes on behind a stream that has ended.
+/// What to do after a stream has ended.
 enum Next {
-    /// From the copy.
+    /// Resume from the version of the local copy.
     Resume,
-    /// With everything anew.
+    /// Fetch the whole state again.
     Anew,
-    /// Not with this program.
+    /// Stop: this binary cannot read the state.
     Never,
 }
 
@@ -159,7 +162,7 @@ async fn follow_stream(
     loop {
         let event = tokio::select! {
             biased;
-            // The sender lives in `life`: an error cannot happen while this is awaited.
+            // This cannot fail: `incarnation` owns the sender.
             _ = rewatch.changed() => {
                 tracing::warn!(address, version = %copy.version, "this meta server's cluster state lags behind: switching to another");
                 life.watch_group.silent(address);

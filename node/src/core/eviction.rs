@@ -1,4 +1,4 @@
-//! What commands and the background task share about eviction.
+//! The eviction state shared by commands and the background task.
 
 use crate::store::eviction::Evictor;
 use capstan_proto::env::Boot;
@@ -10,21 +10,24 @@ use tokio::sync::Notify;
 /// The state of a node's eviction.
 #[derive(Debug, Default)]
 pub(crate) struct Eviction {
-    /// Made by the first eviction.
+    /// Created by the first eviction.
     pub(crate) evictor: Mutex<Option<Evictor>>,
-    /// The memory that was in use when an eviction last ran out of time; 0 once it has caught up.
+    /// The lowest memory use, in bytes, at which an eviction has run out of time since it last caught up. 0
+    /// once it has caught up.
     pub(crate) level: AtomicUsize,
-    /// The memory that was in use when the evictable keys got out of reach; 0 while they are within it.
+    /// The lowest memory use, in bytes, since the evictable keys became inaccessible. 0 while they are
+    /// accessible.
     pub(crate) blocked_at: AtomicUsize,
-    /// Since when the node is above its limit, and for how long it was before.
+    /// When the node went above its memory limit (`None` while it is below), and the total time that it spent
+    /// above the limit before.
     exceeded: Mutex<(Option<Boot>, Duration)>,
-    /// `evicted_clients`.
+    /// The `evicted_clients` counter.
     pub(crate) clients: AtomicU64,
     /// Wakes the background task.
     pub(crate) wake: Notify,
 }
 impl Eviction {
-    /// Notes whether the node is above its limit.
+    /// Records whether the node is above its memory limit.
     pub(crate) fn note_exceeded(&self, is_over: bool, now: Boot) {
         let (since, before) = &mut *self.exceeded.lock();
         if is_over {
@@ -34,14 +37,14 @@ impl Eviction {
         }
     }
 
-    /// For how long the node has been above its limit: this time, and in all.
+    /// Returns how long the node has been above its memory limit: in the current period, and in total.
     pub(crate) fn time_exceeded(&self, now: Boot) -> (Duration, Duration) {
         let (since, before) = *self.exceeded.lock();
         let current = since.map_or(Duration::ZERO, |since| now.since(since));
         (current, before + current)
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the counters, for CONFIG RESETSTAT.
     pub(crate) fn reset_stats(&self) {
         *self.exceeded.lock() = Default::default();
         self.clients.store(0, Relaxed);

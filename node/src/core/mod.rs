@@ -1,4 +1,5 @@
-//! The whole node, as commands and connections see it. `server/build.rs` builds it; no lower layer knows it.
+//! The whole node, as commands and connections see it. `server/build.rs` builds it, and no lower layer
+//! depends on it.
 
 pub(crate) mod eviction;
 
@@ -29,7 +30,7 @@ use tokio::sync::Semaphore;
 /// A handle of each layer, and the state of the commands.
 #[allow(missing_debug_implementations)]
 pub struct NodeCore {
-    /// Itself, for what goes on when the command that began it has let go of everything.
+    /// A reference to this struct, for work that continues after the command that started it has returned.
     pub me: Weak<Self>,
     /// The data, the log and the view.
     pub engine: Arc<Engine>,
@@ -37,50 +38,49 @@ pub struct NodeCore {
     pub disk: Arc<Persistence>,
     /// The link to its primary, or to its replicas.
     pub replication: Arc<Replication>,
-    /// Slots that move.
+    /// Slot migrations.
     pub migrations: Arc<Migrations>,
-    /// Its side of the meta group.
+    /// The node's interaction with the meta group.
     pub control: Arc<Control>,
-    /// Who is connected.
+    /// The connected clients.
     pub clients: Arc<Clients>,
-    /// Who may do what.
+    /// The ACL users and their permissions.
     pub acl: Arc<crate::acl::Acl>,
     /// Held by a CONFIG SET from loading certificates until its settings are in force.
     pub(crate) changing_tls: parking_lot::Mutex<()>,
-    /// Who caches keys.
+    /// The clients that use client-side caching.
     pub trackers: Arc<crate::clients::tracking::Trackers>,
-    /// Who waits for elements.
+    /// The clients blocked in commands such as BLPOP.
     pub blocking: Arc<Blocking>,
-    /// CLIENT PAUSE.
+    /// The state of CLIENT PAUSE.
     pub pause: Pause,
     /// The clients that have sent MONITOR.
     pub monitors: Arc<Monitors>,
-    /// Who subscribes to what.
+    /// Pub/sub subscriptions.
     pub pubsub: Arc<crate::pubsub::PubSub>,
     /// Keyspace events that wait for the in-sync set.
     pub(crate) held_events: crate::pubsub::held::HeldEvents,
-    /// Connections to servers that keys were moved to.
+    /// MIGRATE's cached connections to target servers.
     pub(crate) targets: Targets,
-    /// Scripts that run for long.
+    /// The long-running scripts.
     pub(crate) running_scripts: RunningScripts,
-    /// Room for commands that run off the I/O workers; the others wait in the order in which they came.
+    /// Permits for commands that run off the I/O workers. Commands wait for a permit in arrival order.
     pub long_room: Semaphore,
-    /// The same for those that need several lanes, one after the other or all at once: what waits for a lane that is held leaves
-    /// the others their room.
+    /// Separate permits for long commands that need several lanes, in turn or all at once, so that commands
+    /// waiting for a held lane do not use up `long_permits`.
     pub whole_room: Semaphore,
-    /// The state of eviction.
     pub(crate) eviction: eviction::Eviction,
     /// Rates, peaks, errors.
     pub gauges: Gauges,
-    /// The keys that cost most, while HOTKEYS tracks them.
+    /// The most expensive keys, while HOTKEYS tracks them.
     pub(crate) hotkeys: crate::metrics::hotkeys::HotKeys,
-    /// Commands that took long.
+    /// The log of slow commands.
     pub slow: SlowCommands,
-    /// How long commands took, while `latency-tracking` is on.
+    /// Command latency histograms, recorded while `latency-tracking` is on.
     pub latencies: Histograms,
-    /// The same by samples, while there is a metrics port.
+    /// Sampled command latencies, recorded while there is a metrics port.
     pub sampled_times: SampledTimes,
-    /// Where it is written down what was served when, if anybody wants to know.
+    /// The trace of which slots were served when, if tracing is enabled.
     pub trace: OnceLock<ServingTrace>,
 }
 
@@ -112,7 +112,7 @@ impl NodeCore {
         self.gauges.note_error(error);
     }
 
-    /// Whether clients must say a password.
+    /// Returns whether clients must authenticate.
     #[must_use]
     pub fn needs_password(&self) -> bool {
         !self.acl.table().default.accepts(None)

@@ -1,8 +1,8 @@
-//! The first half of the hot path: a chunk of commands parsed in place, their rows, keys, slots and hashes found, and
-//! the memory that they will touch prefetched.
+//! The first half of the hot path: parses a chunk of commands in place, finds their rows, keys, slots and
+//! hashes, and prefetches the memory that they will access.
 //!
-//! Nothing in here executes or decides anything about a command; what is wrong with one (no such command, wrong
-//! arity) is noted and answered in its turn.
+//! No command is executed or rejected here. An unknown command or a wrong arity gets its error reply later,
+//! in order.
 
 use super::input::Input;
 use crate::commands::framework::invoke::call::Call;
@@ -18,23 +18,23 @@ use crate::store::entries::Reach;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
-/// At most this many commands are prepared before they are executed: more would push the prefetched lines out again.
+/// Maximum number of commands prepared before they are executed. More would evict the prefetched cache lines.
 const CHUNK: usize = 64;
 
-/// Where a command of the chunk lies.
+/// The location of one command of the chunk.
 #[derive(Debug, Clone, Copy)]
 struct Request {
     command: Option<Command>,
-    /// Its bytes begin here, in the input's pending bytes or among the inline bytes.
+    /// The offset of the command's first byte, in the input's pending bytes or in `Scratch::inline`.
     base: usize,
     is_inline: bool,
-    /// Behind its last byte in the pending bytes.
+    /// The offset just past the command's last byte in the pending bytes.
     end: usize,
     spans: (u32, u32),
     keys: (u32, u32),
 }
 
-/// Reused room for a chunk. One per worker thread.
+/// Reusable buffers for a chunk. One per worker thread.
 #[derive(Debug, Default)]
 pub struct Scratch {
     requests: Vec<Request>,
@@ -44,18 +44,19 @@ pub struct Scratch {
     inline: Vec<u8>,
 }
 
-/// What a chunk's reading ended with.
+/// The reason that parsing of a chunk stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The chunk is full: there may be more.
+    /// The chunk is full. More commands may follow.
     Full,
-    /// What follows is unfinished, or nothing.
+    /// The remaining input is empty or an incomplete command.
     Unfinished,
-    /// What follows is no request.
+    /// The remaining input is not a valid request.
     Failed(ProtocolError),
 }
 
-/// Room beyond this is given back: a command of a million arguments should not be remembered for ever.
+/// The capacity, in elements, that each buffer keeps between chunks. One command with a million arguments
+/// should not occupy memory forever.
 const ROOM_KEPT: usize = 16 * 1024;
 
 thread_local! {
@@ -63,16 +64,17 @@ thread_local! {
 }
 
 impl Scratch {
-    /// Lends out this thread's room. Nothing may wait in `use_it`, and it must not ask again.
+    /// Calls `use_it` with this thread's buffers. `use_it` must not wait or call `with` again.
     pub fn with<T>(use_it: impl FnOnce(&mut Self) -> T) -> T {
         SCRATCH.with_borrow_mut(use_it)
     }
 
-    /// Reads the complete commands at the start of the input, up to a chunk of them. Also says how many bytes they
-    /// and the empty commands behind them occupy.
+    /// Parses up to one chunk of complete commands from the start of `input`. Returns the number of bytes
+    /// that they and any empty commands occupy, and why parsing stopped.
     pub fn read(&mut self, core: &NodeCore, input: &mut Input, limits: &Limits) -> (usize, End) {
         self.clear();
-        // A command may change what the next one may be (AUTH): before authentication they are read one by one.
+        // AUTH changes the limits for the next command, so commands are parsed one at a time before
+        // authentication.
         let most = if limits.authenticated { CHUNK } else { 1 };
         let (parser, bytes) = input.parts();
         let (mut at, mut end, mut needs) = (0, End::Full, 0);
@@ -145,7 +147,7 @@ impl Scratch {
         });
     }
 
-    /// The chunk that was read, over the input's pending bytes.
+    /// Returns the parsed chunk. `bytes` must be the input's pending bytes.
     #[must_use]
     pub fn batch<'a>(&'a self, bytes: &'a [u8]) -> Batch<'a> {
         Batch { scratch: self, bytes }
@@ -160,7 +162,7 @@ struct Source<'a> {
     end: usize,
 }
 
-/// The row of a command, or of its subcommand if it is a container and there is such a one.
+/// Looks up the row of a command. For a container command, returns the row of its subcommand if that exists.
 #[inline]
 fn resolve(args: Args<'_>) -> Option<Command> {
     let command = table().command(args.at(0))?;
@@ -186,19 +188,19 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// How many commands there are.
+    /// Returns the number of commands.
     #[must_use]
     pub fn len(&self) -> usize {
         self.scratch.requests.len()
     }
 
-    /// Behind the last byte of the first `done` commands.
+    /// Returns the offset just past the first `done` commands.
     #[must_use]
     pub fn end_of(&self, done: usize) -> usize {
         done.checked_sub(1).and_then(|i| self.scratch.requests.get(i)).map_or(0, |request| request.end)
     }
 
-    /// The commands, in order.
+    /// Returns the commands in order.
     pub fn calls(self) -> impl Iterator<Item = Call<'a>> {
         let scratch = self.scratch;
         scratch.requests.iter().map(move |request| {
@@ -209,8 +211,9 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// Brings what the commands will touch into the cache, step by step for all of them, so that their misses overlap; the
-    /// slots' headers are on their way already. A single key is not worth the trip.
+    /// Prefetches the memory that the commands will access, one level at a time for all keys, so that their
+    /// cache misses overlap. The slots' headers were prefetched during parsing. A single key gains nothing
+    /// and is skipped.
     pub fn prefetch(&self, lanes: &Lanes) {
         let keys = &self.scratch.keys;
         if keys.len() > 1 {

@@ -1,8 +1,9 @@
-//! The second half of the hot path: a connection's commands, one at a time, checked in the order in which Redis checks, then
-//! run under the locks of their lanes.
+//! The second half of the hot path: checks a connection's commands one at a time, in the same order as Redis,
+//! and runs them under the locks of their lanes.
 //!
-//! Order: what needs no lane (`call::admit`), queued if MULTI is open, owner and role and lease under the lane lock (rule `check-under-lane-lock`), short
-//! enough for an I/O worker, run (`call::call`).
+//! The steps are: do the checks that need no lane (`call::admit`); queue the command if MULTI is open; check
+//! owner, role and lease under the lane lock (rule `check-under-lane-lock`); check that it is short enough
+//! for an I/O worker; run it (`call::call`).
 
 use super::{Ran, script};
 use crate::clients::blocking;
@@ -34,7 +35,7 @@ pub struct LongCall {
 }
 
 impl Call<'_> {
-    /// A copy that outlives the read buffer.
+    /// Returns a copy that outlives the read buffer.
     #[must_use]
     pub fn to_long(self) -> LongCall {
         LongCall { command: self.command, args: self.args.to_owned() }
@@ -42,7 +43,7 @@ impl Call<'_> {
 }
 
 impl LongCall {
-    /// Where it finds room to run.
+    /// Returns the semaphore from which the command needs a permit to run.
     #[must_use]
     pub fn room<'c>(&self, core: &'c NodeCore, session: &Session) -> &'c Semaphore {
         let flags = self.command.map_or(Flags::empty(), |command| command.spec.flags);
@@ -55,8 +56,10 @@ impl LongCall {
         if needs_all || lanes.are_several() { &core.whole_room } else { &core.long_room }
     }
 
-    /// Runs the command on a thread that may block. An error: nothing has happened, since a key of it is on this way, or its
-    /// slot is held.
+    /// Runs the command on a thread that may block.
+    ///
+    /// An error means that the command did not run: `Some` is the MIGRATE transfer that is moving one of its
+    /// keys, and `None` means that it is paused.
     pub fn run(
         &self,
         core: &NodeCore,
@@ -75,7 +78,7 @@ impl LongCall {
         ran.under_lease = match one(core, session, out, &call, &mut runner) {
             Ok(under_lease) => under_lease,
             Err(Stop::Moving(way)) => return Err(Some(way)),
-            // The others are no answers to a thread that may block.
+            // `Busy` and `Long` do not occur on a thread that may block.
             Err(Stop::Held | Stop::Busy(_) | Stop::Long) => return Err(None),
         };
         runner.account.close();
@@ -92,18 +95,19 @@ impl LongCall {
     }
 }
 
-/// Who runs commands: an I/O worker a chunk of them, or a thread that may block a long one.
+/// The context in which commands run: a chunk on an I/O worker, or one long command on a thread that may
+/// block.
 pub(super) struct Runner<'c> {
-    /// Whether it may wait for a lane.
+    /// Whether the thread may wait for a lane.
     pub(super) patience: Patience,
-    /// The time by which commands are judged.
+    /// The time used for lease checks and key expiry.
     pub(super) now: Now,
-    /// Where they are counted.
+    /// Records the commands' statistics.
     pub(super) account: Account<'c>,
 }
 
-/// Runs, queues or refuses one command and writes its reply; honours CLIENT REPLY and ASKING, which hold for one command. Says
-/// whether it touched data under the lease.
+/// Runs, queues or refuses one command, and writes its reply. Handles CLIENT REPLY SKIP and ASKING, which
+/// apply to one command. Returns whether the command accessed data under the lease.
 #[inline]
 pub(super) fn one(
     core: &NodeCore,
@@ -130,11 +134,11 @@ pub(super) fn one(
         }
         Err(Refused::Error(error)) => {
             call::refuse(core, session, out, call.command, &error);
-            // These two say that a key is missing (I8).
+            // These two errors reveal that a key is missing (I8).
             core.engine.log.in_sync().is_strict() && matches!(error, Error::Ask { .. } | Error::TryAgain)
         }
     };
-    // It holds for a whole transaction, too.
+    // ASKING stays set for a whole transaction.
     if asked && session.multi.is_none() && call.command.is_none_or(|command| command.spec.name != "asking") {
         session.asking = false;
     }
@@ -142,16 +146,17 @@ pub(super) fn one(
         out.truncate(before);
     }
     if reply == ReplyMode::SkipNext && session.answers_later() {
-        // That answer is the one to skip: the connection sees to it.
+        // The reply to skip is the deferred one, so the connection has to skip it.
         session.reply = reply;
     }
     Ok(under_lease)
 }
 
-/// Whether a command's reply rests on the lease. A replica's reads, and INFO of a node without a lease, rest on none.
+/// Returns whether a command's reply depends on the lease. A replica's reads, and INFO on a node without a
+/// lease, do not.
 ///
-/// A strict primary tells of data only under its lease, also to a command without keys (I8). What may run while a node loads tells of
-/// none, so INFO answers while the in-sync set is waited for.
+/// A strict primary reveals data only under its lease, even for a command without keys (I8). Keyless commands
+/// that may run during loading reveal no data, so INFO replies even while the node waits for the in-sync set.
 #[inline]
 fn rests_on_lease(
     core: &NodeCore,
@@ -160,7 +165,7 @@ fn rests_on_lease(
     (now, leased): (Now, bool),
 ) -> Result<bool, Refused> {
     let (flags, holds_lanes) = (spec.flags, !matches!(locked, Locked::Visiting(_)));
-    // One that is given up at this very moment counts too.
+    // A lease that was released after `leased` was read counts too.
     let is_covered = || leased || core.engine.serving.covers(now.boot);
     if !core.engine.log.in_sync().is_strict() {
         return Ok((holds_lanes || flags.contains(Flags::WHOLE_NODE)) && is_covered());
@@ -233,13 +238,15 @@ fn attempt(
     Ok(under_lease)
 }
 
-/// Whether a command with keys takes every lane. An I/O worker never does: it hands SORT to a thread that may block.
+/// Returns whether a command with keys locks every lane. An I/O worker never does: it hands SORT to a thread
+/// that may block.
 #[inline]
 fn takes_all_lanes(core: &NodeCore, spec: &Spec, call: &Call<'_>, patience: Patience) -> bool {
     patience == Patience::Blocks && sort_needs_all_lanes(core, spec, call.args)
 }
 
-/// The lanes of a command with several keys, and what this node may do with their slots.
+/// Locks the lanes of a command with several keys, and returns them with this node's access to the keys'
+/// slots.
 #[inline]
 fn several<'c>(
     core: &'c NodeCore,
@@ -261,7 +268,8 @@ fn several<'c>(
     Ok((locked, access))
 }
 
-/// The lanes of a command without keys: those of a whole transaction, or all for a change of the whole node, or none.
+/// Locks the lanes of a command without keys: those of the transaction for EXEC, all lanes for a write to the
+/// whole node, and otherwise none.
 fn keyless<'c>(
     core: &'c NodeCore,
     session: &Session,

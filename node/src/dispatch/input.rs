@@ -1,22 +1,25 @@
-//! A connection's read buffer: one allocation that is lent to a connection while it has something to read.
+//! A connection's read buffer, borrowed from a pool while the connection has input.
 //!
-//! Buffers are kept by each worker thread and lent out, so an idle connection owns none. A connection keeps its buffer
-//! only while an unfinished command fills a good part of it; a small rest is moved into an allocation of its size.
-//! Growth follows the bytes that have arrived, never what a header announces (I12).
+//! Each worker thread has a pool, so an idle connection owns no buffer. A connection keeps its buffer while
+//! an incomplete command fills at least half of it; a smaller remainder is usually moved to an allocation of
+//! its own size. A buffer grows with the bytes that have arrived, never with the length that a header
+//! announces (I12).
 
 use crate::resp::parse::Parser;
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The size of a lent buffer: one read can take a pipeline of 16 values of 16 KB.
+/// The size of a pooled buffer in bytes: one read can take a pipeline of 16 values of 16 KB.
 pub const BUFFER: usize = 256 * 1024;
-/// A worker keeps this many idle buffers.
+/// Maximum number of idle buffers per worker.
 const KEPT: usize = 4;
-/// While a command needs more room than there is, at least this much is reserved at once.
+/// A full buffer may grow to twice its size or to this size, whichever is larger, but not far beyond what the
+/// command needs.
 const STEP: usize = 1024 * 1024;
 
-/// So many connections of the process may keep a lent buffer although little is in it, because a command is arriving
-/// right now: moving 16 KB aside and back costs more than executing them. All others move their rest (I12).
+/// Maximum number of connections in the process that may keep a mostly empty pooled buffer while a command is
+/// still arriving. Copying 16 KB out and back costs more than executing the command. All other connections
+/// move their remainder out (I12).
 const UNDERWAY_MAX: usize = 64;
 
 static UNDERWAY: AtomicUsize = AtomicUsize::new(0);
@@ -28,56 +31,56 @@ thread_local! {
 /// Bytes that were read and not yet executed.
 #[derive(Debug, Default)]
 pub struct Input {
-    /// All initialised; its length is its capacity for our purposes.
+    /// Fully initialized, so its length serves as the capacity.
     buffer: Vec<u8>,
-    /// The first byte that has not been executed.
+    /// The offset of the first byte that has not been executed.
     start: usize,
-    /// Behind the last byte that was read.
+    /// The offset just past the last byte read.
     end: usize,
-    /// How long the unfinished command is at least, counted from `start`.
+    /// The minimum length of the incomplete command, counted from `start`.
     needs: usize,
-    /// Counted in [`UNDERWAY`].
+    /// Whether this connection is counted in [`BUFFER_HOLDERS`].
     underway: bool,
     /// The state of the unfinished command.
     pub parser: Parser,
 }
 
 impl Input {
-    /// What has been read and not executed.
+    /// Returns the bytes that have been read but not executed.
     #[must_use]
     pub fn pending(&self) -> &[u8] {
         &self.buffer[self.start..self.end]
     }
 
-    /// The parser, and what it is to read.
+    /// Returns the parser and the pending bytes.
     pub fn parts(&mut self) -> (&mut Parser, &[u8]) {
         (&mut self.parser, &self.buffer[self.start..self.end])
     }
 
-    /// What the buffer occupies, and how much of that is used.
+    /// Returns the number of pending bytes, and the size of the rest of the buffer.
     #[must_use]
     pub fn size(&self) -> (usize, usize) {
         (self.end - self.start, self.buffer.len() - (self.end - self.start))
     }
 
-    /// So many bytes at the start have been executed.
+    /// Marks the first `len` pending bytes as executed.
     pub fn consume(&mut self, len: usize) {
         self.start = (self.start + len).min(self.end);
         self.needs = 0;
     }
 
-    /// The command at the start is unfinished; it will be at least so long.
+    /// Records that the first pending command is incomplete, and at least `needs` bytes long.
     pub const fn expect(&mut self, needs: usize) {
         self.needs = needs;
     }
 
-    /// Room to read into; never empty.
+    /// Returns the free space to read into, which is never empty.
     pub fn room(&mut self) -> &mut [u8] {
         self.make_room();
         &mut self.buffer[self.end..]
     }
 
-    /// So many bytes were read into the room.
+    /// Records that `len` bytes were read into the free space.
     pub fn filled(&mut self, len: usize) {
         self.end = (self.end + len).min(self.buffer.len());
     }
@@ -88,7 +91,7 @@ impl Input {
             (self.start, self.end) = (0, 0);
         }
         if self.buffer.len() < BUFFER {
-            // Nothing, or a rest that was put aside: continue in a lent buffer.
+            // The buffer is empty or holds only a saved remainder: switch to a pooled buffer.
             let mut lent = borrow();
             lent[..len].copy_from_slice(&self.buffer[self.start..self.end]);
             (self.buffer, self.start, self.end) = (lent, 0, len);
@@ -107,7 +110,8 @@ impl Input {
         }
     }
 
-    /// Nothing more has come yet: gives the buffer back, or keeps only what is needed.
+    /// Called when no more input is available. Returns the buffer to the pool, unless an incomplete command
+    /// justifies keeping it.
     pub fn idle(&mut self) {
         let len = self.end - self.start;
         if len == 0 {
@@ -119,14 +123,16 @@ impl Input {
         self.set_aside();
     }
 
-    /// Others of the worker are served before what was read: keeps only that, and gives the buffer back.
+    /// Moves the pending bytes to an allocation of their own and returns the buffer to the pool, so that the
+    /// worker's other connections can use it first.
     pub fn set_aside(&mut self) {
         let rest = self.pending().to_vec();
         (self.start, self.end) = (0, rest.len());
         give_back(std::mem::replace(&mut self.buffer, rest));
     }
 
-    /// Whether this connection may keep its buffer while the rest of a command is on its way.
+    /// Returns whether this connection may keep its buffer while the rest of a command arrives, and counts it
+    /// as a holder if so.
     fn stays_underway(&mut self) -> bool {
         if !self.underway && UNDERWAY.fetch_add(1, Ordering::Relaxed) < UNDERWAY_MAX {
             self.underway = true;
@@ -150,14 +156,14 @@ impl Drop for Input {
     }
 }
 
-/// A buffer of [`BUFFER`] bytes, from the worker's own or a fresh one.
+/// Takes a buffer of [`BUFFER`] bytes from the worker's pool, or allocates one.
 fn borrow() -> Vec<u8> {
     IDLE.with_borrow_mut(Vec::pop).unwrap_or_else(|| vec![0; BUFFER])
 }
 
 fn give_back(buffer: Vec<u8>) {
     if buffer.len() == BUFFER {
-        // The thread may be ending: then there is nothing left to give back to.
+        // The pool may already be destroyed if the thread is exiting.
         let _ = IDLE.try_with(|idle| {
             if let Ok(mut idle) = idle.try_borrow_mut()
                 && idle.len() < KEPT

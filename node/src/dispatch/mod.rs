@@ -39,38 +39,41 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A pipeline runs for so long at a stretch; the worker's other connections, and the log, come in between.
+/// How long a pipeline runs before it yields to the worker's other connections and to the log.
 const STRETCH: Duration = Duration::from_millis(1);
 
-/// A command that has found a lane taken so often in a row has a thread stand in line for it. Where long commands take turns
-/// in several lanes, whoever only tries would never find all of them free.
+/// After finding a lane busy this many times in a row, a command moves to a thread that queues for the lane.
+/// If long commands alternate between several lanes, a command that only retries might never find all of them
+/// free.
 const TRIES_MAX: u32 = 8;
 
-/// Why a run ended.
+/// The reason that [`run`] returned, which determines what the connection does next.
 #[derive(Debug)]
 pub enum Step {
     /// Every complete command was executed: read more.
     Drained,
-    /// Enough replies wait: send them, then run again.
+    /// The reply buffer is full enough: send it, then run again.
     Flush,
-    /// It has run for long: others of the worker first, then run again.
+    /// The time slice is used up: yield to the worker's other tasks, then run again.
     GiveWay,
-    /// A long command holds the lane of the next command: wait for its turn, then run again.
+    /// A long command holds the lane of the next command: wait for the lane, then run again.
     Busy(Busy),
-    /// A planned change holds the slot of the next command, or CLIENT PAUSE stops it: wait for its end, then run again.
+    /// A failover, a migration or CLIENT PAUSE has paused the next command: wait until the pause ends, then
+    /// run again.
     Held,
-    /// The next command would change a key that is on its way to another server: wait for its end, then run again.
+    /// The next command would change a key that MIGRATE is transferring: wait until the transfer ends, then
+    /// run again.
     Moving(Arc<Way>),
-    /// The next command is to run off the I/O workers; it has been taken from the input.
+    /// The next command must run off the I/O workers. It has been removed from the input.
     Long(Box<LongCall>),
-    /// The last command answers later: its future is in `session.later`.
+    /// The last command replies asynchronously: its future is in `session.later`.
     Later,
-    /// Send what waits, then close.
+    /// Send the pending replies, then close the connection.
     Close,
 }
 
 impl Step {
-    /// Whether a command is under way whose client waits for the answer, however long that takes.
+    /// Returns whether a command is in progress whose client is waiting for the reply.
     #[must_use]
     pub const fn owes_an_answer(&self) -> bool {
         match self {
@@ -80,38 +83,40 @@ impl Step {
     }
 }
 
-/// What one run did.
+/// A summary of the commands executed by one call of [`run`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Ran {
-    /// When its last chunk began.
+    /// When the last chunk began.
     pub at: Boot,
-    /// Some command touched data under the lease: replies may leave only while it holds (rule `reply-under-lease`).
+    /// Whether any command accessed data under the lease. If so, the replies may be sent only while the lease
+    /// holds (rule `reply-under-lease`).
     pub under_lease: bool,
-    /// The last command, by its number in the table.
+    /// The index of the last command in the command table.
     pub last_command: Option<usize>,
-    /// The newest batch that holds something of what was executed; 0: nothing was logged.
+    /// The newest batch that the replies must wait for, or 0 if there is none.
     pub batch: u64,
-    /// The lease that its first chunk was executed under.
+    /// The lease under which the first chunk was executed.
     pub tenure: Tenure,
-    /// Its replies wait for so long: it writes to slots that move faster than they can be copied.
+    /// How long to delay the replies, to slow a writer that outruns a slot migration or the disk.
     pub pause: Duration,
 }
 
 impl Ran {
-    /// What the replies depend on when they leave.
+    /// Returns the conditions that must be checked before the replies are sent.
     #[must_use]
     pub const fn stamp(&self) -> Stamp {
         Stamp { batch: self.batch, under_lease: self.under_lease, tenure: self.tenure }
     }
 
-    /// Takes note of what this thread has logged since it was last asked.
+    /// Records the newest batch that this thread has logged to since the last call.
     fn note_logged(&mut self, session: &mut Session) {
         self.batch = self.batch.max(take_logged());
         session.note_written(self.tenure.epoch, self.batch);
     }
 }
 
-/// Executes the complete commands of the input. Never waits and never blocks for more than another worker's turn.
+/// Executes the complete commands in `input`. Never awaits, and blocks only while another worker briefly
+/// holds a lane.
 pub fn run(
     core: &NodeCore,
     session: &mut Session,
@@ -120,7 +125,7 @@ pub fn run(
     scratch: &mut Scratch,
     ran: &mut Ran,
 ) -> Step {
-    // What somebody else has logged on this thread is no matter of this connection.
+    // Discard the record of earlier writes on this thread: they belong to other connections.
     take_logged();
     crate::engine::flush::resume();
     let mut began = None;
@@ -153,7 +158,7 @@ pub fn run(
     }
 }
 
-/// Counts the error with which a command ends after it has waited. `command` is its number in the table.
+/// Counts the error of a command that failed after waiting. `command` is its index in the command table.
 #[cold]
 pub(crate) fn count_late_error(core: &NodeCore, command: Option<usize>, error: &Error) {
     core.note_error(error);
@@ -175,7 +180,7 @@ fn limits(core: &NodeCore, session: &Session) -> Limits {
     }
 }
 
-/// The bytes are no request: says so and closes.
+/// Handles input that is not a valid request: reports the error and closes the connection.
 #[cold]
 fn refuse(
     core: &NodeCore,
@@ -192,7 +197,7 @@ fn refuse(
             let from = session.client.as_ref().map(|client| client.from);
             tracing::warn!(
                 from = from.map(tracing::field::display),
-                "a web page's request reached the port for clients: closed, nothing of it is executed"
+                "received an HTTP request on the client port: closing the connection without executing it"
             );
         }
     } else {
@@ -203,7 +208,8 @@ fn refuse(
     Step::Close
 }
 
-/// Executes the commands of one chunk. Says how many were, and why it stopped if there is a reason to.
+/// Executes the commands of one chunk. Returns how many were consumed, and the step for the connection to
+/// take, if any.
 fn chunk(
     core: &NodeCore,
     session: &mut Session,
@@ -241,7 +247,7 @@ fn chunk(
                     Stop::Busy(busy) => Some(Step::Busy(busy)),
                     Stop::Held => Some(Step::Held),
                     Stop::Moving(way) => Some(Step::Moving(way)),
-                    // What was executed before it is answered first.
+                    // Reply to the commands executed before it first.
                     Stop::Long if done > 0 => None,
                     Stop::Long => Some(long(&call)),
                 };
@@ -260,7 +266,7 @@ fn chunk(
     let commands = batch.calls().take(done).filter_map(|call| Some((call.command?.spec, call.args)));
     runner.account.close_chunk(session, now.wall, commands);
     touched.into_iter().for_each(Touched::end);
-    // A long command is taken from the input, too.
+    // A long command is removed from the input too.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     let writes =
         batch.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
@@ -273,9 +279,12 @@ fn chunk(
     (taken, step)
 }
 
-/// Who waits for the disk: a writer does, also one who found his change made by another; a reader does not, though he has found a
-/// key expired. While it is far behind writers rest, and while it is sick they were refused. In strict mode this
-/// also tells writers, whom `min-in-sync` concerns, from readers.
+/// Decides whether the replies to `calls` wait for the log.
+///
+/// A write waits, even if another client had already made the same change. A read does not, even if it
+/// expired a key. Writers are also delayed while the disk is far behind. They do not wait while the disk has
+/// failed, because their writes were refused. In strict mode this also separates writers, to which
+/// `min-in-sync` applies, from readers.
 fn mind_disk<'a>(
     core: &NodeCore,
     session: &mut Session,
@@ -306,7 +315,7 @@ fn long(call: &Call<'_>) -> Step {
     Step::Long(Box::new(call.to_long()))
 }
 
-/// Whether the connection has something to do before the next command.
+/// Returns the step that the connection must take before the next command, if any.
 #[inline]
 fn pause(session: &mut Session, out: &Reply) -> Option<Step> {
     if session.closing {

@@ -1,27 +1,28 @@
-//! Prefetching across connections: what a single command will touch is on its way to the cache while the other ready
-//! connections of the worker are read.
+//! Prefetching across connections: the memory for a single command is fetched while the worker reads its
+//! other ready connections.
 //!
-//! A lookup waits for memory several times in a row (`store/entries.rs`), and a pipeline of
-//! many commands overlaps those waits. A client that sends one command at a time leaves nothing to overlap them with but
-//! the commands of others. So a connection that has read one announces its key and lets the other ready connections
-//! of its worker do the same; the first that goes on prefetches for all, and then they execute one after the other,
-//! which also keeps the code of each half in the processor's instruction cache. Nothing is decided here: an announced
-//! key is a hint, and one that is forgotten costs time only (docs/internals/decisions/0012).
+//! A lookup takes several dependent cache misses (`store/entries.rs`), which a pipeline of many commands can
+//! overlap. The misses of a client that sends one command at a time can overlap only with those of other
+//! clients. So a connection that has read a single command announces its key and yields to the worker's other
+//! ready connections, which do the same. The first one to resume prefetches for all, and then they execute in
+//! turn. This also keeps the code of each phase in the instruction cache. An announced key is only a hint:
+//! losing one costs time, not correctness.
 
 use crate::store::Lanes;
 use crate::store::entries::Reach;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
-/// So many keys wait at most: more would push each other out of the cache again.
+/// Maximum number of announced keys. More would evict each other from the cache.
 const MOST: usize = 64;
 
 thread_local! {
     static SOON: RefCell<Vec<(Slot, u64)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Announces the key of a single command. False if these bytes are anything else (a pipeline overlaps its own misses),
-/// if no key is to be seen, or if enough are announced already: then waiting for others gains nothing.
+/// Announces the key of a single command. Returns `false` if yielding to other connections would gain
+/// nothing: `bytes` is not exactly one command (a pipeline overlaps its own misses), the command has no
+/// argument, or enough keys are announced already.
 pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
     let Some(key) = key_of_single(bytes) else { return false };
     SOON.with_borrow_mut(|soon| {
@@ -35,7 +36,7 @@ pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
     })
 }
 
-/// Prefetches what has been announced on this thread and nobody has prefetched yet; says how much that was.
+/// Prefetches the keys announced on this thread since the last call, and returns their number.
 pub(crate) fn prefetch(lanes: &Lanes) -> usize {
     SOON.with_borrow_mut(|soon| {
         lanes.prefetch(None, Reach::Entry, soon, |place| *place);
@@ -43,7 +44,8 @@ pub(crate) fn prefetch(lanes: &Lanes) -> usize {
     })
 }
 
-/// The argument behind the name, where nearly every command has its first key, if these bytes are one whole command.
+/// Returns the first argument after the command name, where nearly every command has its first key, if
+/// `bytes` is exactly one complete command.
 #[inline]
 fn key_of_single(bytes: &[u8]) -> Option<&[u8]> {
     let (args, mut rest) = number(bytes, b'*')?;
@@ -58,7 +60,8 @@ fn key_of_single(bytes: &[u8]) -> Option<&[u8]> {
     key.filter(|_| rest.is_empty())
 }
 
-/// A number of at most four digits behind its mark, and what follows its line.
+/// Parses a line that consists of `mark` and a number of at most four digits. Returns the number and the
+/// bytes after the line.
 #[inline]
 fn number(bytes: &[u8], mark: u8) -> Option<(usize, &[u8])> {
     let (first, rest) = bytes.split_first()?;
@@ -128,7 +131,7 @@ mod tests {
         ) {
             let (bytes, twice) = (encoded(&words), encoded(&words).repeat(2));
             prop_assert_eq!(key_of_single(&bytes), Some(&words[1][..]));
-            // Neither a part of a command nor two are a single one.
+            // Neither a partial command nor two commands count as a single command.
             prop_assert_eq!(key_of_single(&bytes[..cut.index(bytes.len())]), None);
             prop_assert_eq!(key_of_single(&twice), None);
         }

@@ -29,7 +29,7 @@ pub(super) fn push(
         let held = core.lanes().claim(core.lanes().of(key.slot), patience)?;
         now.renew(core, patience);
         if locks::may_touch(core, session, command.spec, &held, key, now)?.is_open() {
-            // The others are in the same slot.
+            // The other keys are in the same slot.
             let (spec, held) = (Some(command.spec), Locked::One(held));
             open::may_run(core, session, spec, &held, call.args.keys(), now)?;
             break;
@@ -49,7 +49,7 @@ pub(super) fn push(
     Ok(())
 }
 
-/// The lanes that EXEC needs.
+/// Returns the lanes that EXEC needs.
 pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
     let mut queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let mut set = LaneSet::of(core, queue.clone().flat_map(|(_, args)| args.key_places()));
@@ -64,8 +64,8 @@ pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
     set
 }
 
-/// Takes the lanes for EXEC and checks the keys of everything that is queued. What may not run here discards the
-/// transaction, as in Redis.
+/// Locks the lanes for EXEC and checks the keys of all queued commands. If any command may not run on this
+/// node, the transaction is discarded, as in Redis.
 pub(super) fn lock<'c>(
     core: &'c NodeCore,
     session: &Session,
@@ -77,7 +77,7 @@ pub(super) fn lock<'c>(
     }
     let locked = locks::claim_set(core, &lanes(core, session), patience)?;
     now.renew(core, patience);
-    // It runs as a whole once a hold has ended, or is refused as a whole.
+    // The transaction is run, paused or refused as a whole.
     check(core, session, &locked, *now)?;
     if patience == Patience::Worker && is_long(core, session, &locked) {
         return Err(Stop::Long.into());
@@ -89,7 +89,8 @@ pub(super) fn lock<'c>(
     Ok(locked)
 }
 
-/// Whether all that is queued is too much for an I/O worker, judged by what is there before the first of it runs.
+/// Returns whether the queued commands together are too much work for an I/O worker, estimated from the data
+/// before any of them runs.
 fn is_long(core: &NodeCore, session: &Session, locked: &Locked<'_>) -> bool {
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);

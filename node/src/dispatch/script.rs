@@ -1,4 +1,5 @@
-//! What `dispatch` does around a command that runs scripts, and for those that wait behind a long script.
+//! The dispatch steps before and after a command that runs scripts, and the handling of commands that wait
+//! for a long script.
 
 use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::framework::invoke::call::Call;
@@ -13,7 +14,8 @@ use capstan_node_engine::scripting::Reach;
 use capstan_node_lua as lua;
 use std::time::Duration;
 
-/// While so many scripts run for long, each on a thread, further ones wait for room among the long commands.
+/// While this many long scripts are running, each on its own thread, further scripts wait for a permit like
+/// long commands.
 const LONG_AT_ONCE: usize = 64;
 /// A waiting command notices a change of `busy-reply-threshold` within this time.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -23,7 +25,7 @@ const FIRST_RUN_POLL: Duration = Duration::from_millis(10);
 /// Stands in for a script's row when a replica may serve it.
 static ON_REPLICA: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
 
-/// Whether a command is a script, or the EXEC of a transaction that has one.
+/// Returns whether a command is a script, or the EXEC of a transaction that contains one.
 #[inline]
 pub(super) fn is_run_by(session: &Session, spec: &Spec) -> bool {
     spec.flags.contains(Flags::SCRIPT)
@@ -92,11 +94,12 @@ fn gate_in_cluster(
     Ok(Some(guard))
 }
 
-/// Finishes a script or an EXEC while its lanes are held. Says whether a script took a slot under the lease.
+/// Finishes a script or an EXEC while its lanes are held. Returns whether a script accessed a slot under the
+/// lease.
 pub(super) fn after(ctx: &mut Ctx<'_>, now: Now) -> bool {
     ctx.data.log_together();
     let after = &mut ctx.session.scripts;
-    // The chunk's other commands would be judged by an old time.
+    // After a slow script, yield: the rest of the chunk would otherwise run with a stale time.
     after.gives_way |= after.until.since(now.boot) >= long::INLINE_MAX;
     std::mem::take(&mut after.under_lease)
 }
@@ -113,7 +116,8 @@ pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: Stop) -> Re
     error.map_or(Refused::Stop(stop), Refused::Error)
 }
 
-/// Waits for the turn of a lane or of the gate, or until the script that holds it is past `busy-reply-threshold`.
+/// Waits until the lane or gate in `busy` can be tried again, or until the script that holds it is past
+/// `busy-reply-threshold`.
 pub async fn turn(core: &NodeCore, busy: Busy) {
     let overdue = async {
         loop {

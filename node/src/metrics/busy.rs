@@ -1,17 +1,17 @@
-//! Which long commands run at this moment, so that the meta group, and whoever asks it, can say what keeps a node busy.
+//! Tracks the running long commands, so that heartbeats can report what keeps a node busy.
 
 use capstan_proto::env::Boot;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The long commands that run, by the order in which they began.
+/// The running long commands, in the order in which they started.
 #[derive(Debug, Default)]
 pub struct Busy {
     running: Mutex<BTreeMap<u64, (&'static str, Boot)>>,
 }
 
-/// One that runs until this is dropped.
+/// A guard that keeps a command listed as running until it is dropped.
 #[derive(Debug)]
 pub struct Running<'a> {
     of: &'a Busy,
@@ -19,7 +19,7 @@ pub struct Running<'a> {
 }
 
 impl Busy {
-    /// A long command begins.
+    /// Lists the command `name` as running.
     pub fn begin(&self, name: &'static str, now: Boot) -> Running<'_> {
         let mut running = self.running.lock();
         let number = running.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -27,7 +27,7 @@ impl Busy {
         Running { of: self, number }
     }
 
-    /// The one that has run for longest, and for how long.
+    /// Returns the name and elapsed time of the longest-running command.
     #[must_use]
     pub fn longest(&self, now: Boot) -> Option<(&'static str, Duration)> {
         let running = self.running.lock();

@@ -1,7 +1,7 @@
-//! What is measured now and then instead of per command: rates, peaks, errors by their code, clients cut off.
+//! Statistics that are not updated for each command: rates, peaks, errors by code, and disconnected clients.
 //!
-//! A ticker in the server calls [`Gauges::tick`]; the hot path never comes here. Errors do, and a client that makes
-//! them as fast as it can pays with one short lock each.
+//! A timer in the server calls [`Gauges::tick`]. Successful commands never use this module. Each error reply
+//! takes one short lock.
 
 use capstan_proto::env::Boot;
 use parking_lot::Mutex;
@@ -11,11 +11,11 @@ use std::time::Duration;
 
 /// How often the rates are sampled.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
-/// Rates are taken over so many samples, as in Redis: 1.6 s.
+/// The number of samples over which rates are computed, as in Redis: 1.6 s.
 const SAMPLES: usize = 16;
-/// After a warning of a request of HTTP there is none for so long.
+/// The minimum interval between two warnings about HTTP requests.
 const HTTP_SILENCE: Duration = Duration::from_secs(60);
-/// More different error codes than this are not told apart (I12): codes come from our own closed list.
+/// Maximum number of distinct error codes that are counted (I12). Further codes are ignored.
 const CODES_MAX: usize = 128;
 
 /// Totals at one instant.
@@ -29,7 +29,7 @@ pub struct Totals {
     pub bytes_out: u64,
 }
 
-/// Changes per second.
+/// Rates per second.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Rates {
     /// Commands.
@@ -40,7 +40,7 @@ pub struct Rates {
     pub kib_out: f64,
 }
 
-/// All of them.
+/// A node's rates, peaks, error counts and disconnection counts.
 #[derive(Debug, Default)]
 pub struct Gauges {
     samples: Mutex<VecDeque<(Boot, Totals)>>,
@@ -48,17 +48,17 @@ pub struct Gauges {
     clients_input_max: AtomicU64,
     clients_output_max: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
-    /// When requests of HTTP may be warned of again.
+    /// The earliest time for the next warning about an HTTP request.
     http_silent_until: AtomicU64,
-    /// Wrong passwords.
+    /// The number of failed authentications.
     pub logins_refused: AtomicU64,
-    /// Commands that ACL rules have refused: as such, for a key, and for a channel.
+    /// The number of commands denied by ACL rules: for the command itself, for a key, and for a channel.
     pub denied: [AtomicU64; 3],
-    /// Clients cut off because their request outgrew `client-query-buffer-limit`.
+    /// Clients disconnected because a request exceeded `client-query-buffer-limit`.
     pub cut_for_query: AtomicU64,
-    /// Clients cut off because their replies outgrew `client-output-buffer-limit`.
+    /// Clients disconnected because their replies exceeded `client-output-buffer-limit`.
     pub cut_for_output: AtomicU64,
-    /// Clients cut off because they were silent for `timeout`.
+    /// Clients disconnected because they were idle for `timeout`.
     pub cut_for_silence: AtomicU64,
 }
 
@@ -76,7 +76,7 @@ impl Gauges {
         samples.push_back((now, totals));
     }
 
-    /// What happened per second lately.
+    /// Returns the rates over the recent samples.
     #[must_use]
     pub fn rates(&self) -> Rates {
         let samples = self.samples.lock();
@@ -95,12 +95,12 @@ impl Gauges {
         }
     }
 
-    /// The most memory ever seen, this sight included.
+    /// Updates the peak memory use with `used`, and returns the peak.
     pub fn memory_peak(&self, used: u64) -> u64 {
         self.memory_peak.fetch_max(used, Relaxed).max(used)
     }
 
-    /// The largest buffers seen at one client, these included.
+    /// Updates the peak sizes of a client's input and output buffers, and returns the two peaks.
     pub fn client_buffers(&self, input: u64, output: u64) -> (u64, u64) {
         (
             self.clients_input_max.fetch_max(input, Relaxed).max(input),
@@ -108,7 +108,7 @@ impl Gauges {
         )
     }
 
-    /// An error reply was given; its code is the first word.
+    /// Counts an error reply under its code, which is its first word.
     pub fn note_error(&self, error: &impl std::fmt::Display) {
         let text = error.to_string();
         let code = text.split(' ').next().unwrap_or("ERR");
@@ -121,7 +121,8 @@ impl Gauges {
         }
     }
 
-    /// Whether the log should tell of a request of HTTP: a page that sends one after the other fills no disk.
+    /// Returns whether a warning about an HTTP request may be logged now. The rate limit keeps repeated
+    /// requests from filling the disk.
     pub fn may_warn_of_http(&self, now: Boot) -> bool {
         let may = now.0 >= self.http_silent_until.load(Relaxed);
         if may {
@@ -130,13 +131,13 @@ impl Gauges {
         may
     }
 
-    /// How often each error code was answered.
+    /// Returns the number of error replies for each code.
     #[must_use]
     pub fn errors(&self) -> Vec<(String, u64)> {
         self.errors.lock().iter().map(|(code, count)| (code.clone(), *count)).collect()
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the statistics, for CONFIG RESETSTAT. `memory` becomes the new peak.
     pub fn reset(&self, memory: u64) {
         self.samples.lock().clear();
         self.errors.lock().clear();

@@ -4,12 +4,13 @@ use super::slow::Event;
 
 /// Samples in one block of the graph.
 const COLUMNS: usize = 80;
-/// Lines that the highest sample fills.
+/// The height of the highest sample, in lines.
 const ROWS: usize = 4;
-/// The top of a column, from low to high within its line.
+/// The characters for the top of a column, from low to high within its line.
 const TOPS: [char; 3] = ['_', 'o', '#'];
 
-/// One column for each sample, with the sample's age written downwards below it. `now` is in seconds since 1970.
+/// Draws one column for each sample, with the sample's age written vertically below it. `now` is in seconds
+/// since the Unix epoch.
 #[must_use]
 pub(crate) fn draw(name: &str, event: &Event, now: u64) -> String {
     let times = || event.samples.iter().map(|sample| sample.milliseconds);

@@ -1,7 +1,7 @@
-//! How long each command takes, as a distribution: `INFO latencystats` and LATENCY HISTOGRAM.
+//! Per-command latency histograms, for `INFO latencystats` and LATENCY HISTOGRAM.
 //!
-//! Each power of two is split into [`STEPS`] equal buckets, so a reported time is less than 1% above the measured one.
-//! A command gets its 31 KiB of buckets with its first recorded call.
+//! Each power of two is split into [`STEPS`] equal buckets, so a reported time is less than 1% above the
+//! measured one. A command's 31 KiB of buckets are allocated on its first recorded call.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const STEP_BITS: u32 = 7;
 /// Buckets in each power of two.
 const STEPS: u64 = 1 << STEP_BITS;
-/// A longer time, in nanoseconds, counts as this one: about 137 seconds.
+/// The longest time recorded, about 137 seconds. Longer times are clamped to it.
 const NANOS_MAX: u64 = (1 << 37) - 1;
 /// The first bound of LATENCY HISTOGRAM, in nanoseconds.
 const FIRST_BOUND: u64 = 1024;
@@ -19,7 +19,7 @@ const fn bucket_of(nanos: u64) -> usize {
     (shift as u64 * STEPS + (nanos >> shift)) as usize
 }
 
-/// The longest time that falls into a bucket.
+/// Returns the longest time that falls into `bucket`, in nanoseconds.
 const fn top_of(bucket: usize) -> u64 {
     let shift = (bucket as u64 / STEPS).saturating_sub(1);
     ((bucket as u64 - shift * STEPS + 1) << shift) - 1
@@ -30,7 +30,7 @@ const fn top_of(bucket: usize) -> u64 {
 pub struct Histograms(Box<[OnceLock<Box<[AtomicU64]>>]>);
 
 impl Histograms {
-    /// Empty histograms for so many commands.
+    /// Creates an empty histogram for each of `commands` commands.
     #[must_use]
     pub fn new(commands: usize) -> Self {
         Self((0..commands).map(|_| OnceLock::new()).collect())
@@ -42,7 +42,7 @@ impl Histograms {
         self.0[command].get_or_init(empty)[bucket_of(nanos.min(NANOS_MAX))].fetch_add(1, Relaxed);
     }
 
-    /// A copy of a command's histogram, unless it is empty.
+    /// Returns a copy of a command's histogram, or `None` if it is empty.
     #[must_use]
     pub fn of(&self, command: usize) -> Option<Distribution> {
         let counts = self.0[command].get()?.iter().map(|count| count.load(Relaxed));
@@ -55,7 +55,7 @@ impl Histograms {
         (!steps.is_empty()).then_some(Distribution(steps))
     }
 
-    /// CONFIG RESETSTAT.
+    /// Clears all histograms, for CONFIG RESETSTAT.
     pub fn reset(&self) {
         self.0.iter().filter_map(OnceLock::get).flatten().for_each(|count| count.store(0, Relaxed));
     }
@@ -66,13 +66,13 @@ impl Histograms {
 pub struct Distribution(Vec<(u64, u64)>);
 
 impl Distribution {
-    /// How many calls were recorded.
+    /// Returns the number of recorded calls.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.0.last().map_or(0, |(_, calls)| *calls)
     }
 
-    /// The time in nanoseconds that this percentage of the calls did not exceed.
+    /// Returns the time in nanoseconds that `percent` percent of the calls did not exceed.
     #[must_use]
     pub fn percentile(&self, percent: f64) -> u64 {
         let rank = (percent / 100.0 * self.calls() as f64).round() as u64;
@@ -80,7 +80,8 @@ impl Distribution {
         reached.or(self.0.last()).map_or(0, |(nanos, _)| *nanos)
     }
 
-    /// Cumulative counts at bounds that double, in microseconds. As in Redis, a bound that adds no call is left out.
+    /// Returns pairs of a bound in microseconds and the cumulative number of calls, for bounds that double.
+    /// As in Redis, a bound that adds no calls is omitted.
     #[must_use]
     pub fn by_doubling_bounds(&self) -> Vec<(u64, u64)> {
         let mut rows: Vec<(u64, u64)> = Vec::new();

@@ -1,7 +1,8 @@
-//! The state of HOTKEYS: which keys take the most CPU time and network bytes, in bounded memory.
+//! The state of HOTKEYS: finds the keys that use the most CPU time and network bytes, in bounded memory.
 //!
-//! Keys are spread over shards, each with a lock of its own. A shard ranks them by the Space-Saving algorithm: a key without a
-//! counter takes over the lowest one. What it inherits decides only whom to replace next, so a figure is never too high.
+//! Keys are spread over shards, each with its own lock. A shard ranks its keys with the Space-Saving
+//! algorithm: a key without a counter takes over the lowest counter. The inherited count only decides which
+//! counter is replaced next and is not reported, so a reported figure is never too high.
 
 use crate::key::Key;
 use crate::store::slot_set::SlotSet;
@@ -13,31 +14,31 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The longest list that can be asked for, and the number of counters in a shard.
+/// The longest list that can be requested, and the number of counters in each ranking.
 pub(crate) const COUNT_MAX: usize = 64;
 const SHARDS: usize = 16;
-/// So many bytes of a key's name are kept.
+/// Key names are truncated to this length.
 const NAME_MAX: usize = 1024;
 
-/// The current or the last session of a node.
+/// A node's current or last HOTKEYS session.
 #[derive(Default)]
 pub(crate) struct HotKeys {
-    /// All that a command reads while nothing is tracked.
+    /// Whether tracking is on. While it is off, commands read no other field.
     active: AtomicBool,
     session: ArcSwapOption<Session>,
-    /// Orders starts, stops and resets.
+    /// Serializes starts, stops and resets.
     changing: Mutex<()>,
 }
 
-/// What HOTKEYS START has asked for.
+/// The options of HOTKEYS START.
 pub(crate) struct Options {
     pub(crate) by_cpu: bool,
     pub(crate) by_net: bool,
     pub(crate) count: usize,
     pub(crate) duration: Option<Duration>,
-    /// One command in so many is sampled.
+    /// One in `ratio` commands is sampled.
     pub(crate) ratio: u64,
-    /// Nothing: all slots.
+    /// The slots to track. `None` means all slots.
     pub(crate) slots: Option<SlotSet>,
 }
 
@@ -49,14 +50,15 @@ pub(crate) struct Reading {
     pub(crate) system: Duration,
 }
 
-/// What commands have cost.
+/// The CPU time and network bytes used by commands.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cost {
     pub(crate) nanos: u64,
     pub(crate) bytes: u64,
 }
 
-/// How far a command is of interest. Each scope is a part of the one before it.
+/// The set of commands that a total covers: all commands, those in the selected slots, or the sampled ones
+/// among these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
     All,
@@ -64,7 +66,7 @@ pub(crate) enum Scope {
     Sampled,
 }
 
-/// One run of the tracking.
+/// One run of HOTKEYS tracking.
 pub(crate) struct Session {
     pub(crate) options: Options,
     pub(crate) started: UnixMs,
@@ -76,7 +78,7 @@ pub(crate) struct Session {
 #[derive(Default)]
 #[repr(align(64))]
 struct Shard {
-    /// By [`Scope`].
+    /// Indexed by [`Scope`].
     totals: [Cost; 3],
     cpu: Ranking,
     net: Ranking,
@@ -102,7 +104,7 @@ impl Ranking {
         if self.0.len() < COUNT_MAX {
             self.0.push(Counter::default());
         }
-        // Of equal ones the last, which is the new one if there is one.
+        // On a tie this takes the last counter, which is the new one if one was just added.
         if let Some(lowest) = self.0.iter_mut().rev().min_by_key(|counter| counter.own + counter.inherited) {
             (lowest.hash, lowest.inherited, lowest.own) = (key.hash, lowest.inherited + lowest.own, amount);
             lowest.name.clear();
@@ -139,7 +141,7 @@ impl Session {
         }
     }
 
-    /// What the commands of a scope have cost.
+    /// Returns the total cost of the commands in `scope`.
     pub(crate) fn total(&self, scope: Scope) -> Cost {
         let parts = self.shards.iter().map(|shard| shard.lock().totals[scope as usize]);
         parts.fold(Cost::default(), |sum, part| Cost {
@@ -148,7 +150,7 @@ impl Session {
         })
     }
 
-    /// The keys with the most nanoseconds, and those with the most bytes, in descending order.
+    /// Returns the top keys by nanoseconds and the top keys by bytes, each in descending order.
     pub(crate) fn hottest(&self) -> [Vec<(Vec<u8>, u64)>; 2] {
         let mut lists = [Vec::new(), Vec::new()];
         for shard in &self.shards {
@@ -166,18 +168,18 @@ impl Session {
 }
 
 impl HotKeys {
-    /// Whether commands are tracked.
+    /// Returns whether commands are being tracked.
     #[inline]
     pub(crate) fn is_active(&self) -> bool {
         self.active.load(Relaxed)
     }
 
-    /// The current session, or the last one unless it was reset.
+    /// Returns the current session, or the last one unless it was reset.
     pub(crate) fn session(&self) -> arc_swap::Guard<Option<Arc<Session>>> {
         self.session.load()
     }
 
-    /// Starts a session, unless one is active.
+    /// Starts a session. Returns `false` if one is already active.
     pub(crate) fn start(&self, options: Options, started: UnixMs, start: Reading) -> bool {
         let _changing = self.changing.lock();
         if self.is_active() {
@@ -189,7 +191,7 @@ impl HotKeys {
         true
     }
 
-    /// Ends a session, unless it has ended.
+    /// Ends `session`. Returns `false` if it had already ended.
     pub(crate) fn stop(&self, session: &Session, end: Reading) -> bool {
         let _changing = self.changing.lock();
         let was_active = session.end.set(end).is_ok();
@@ -197,7 +199,7 @@ impl HotKeys {
         was_active
     }
 
-    /// Forgets the last session, unless it is active.
+    /// Discards the last session. Returns `false` if it is still active.
     pub(crate) fn reset(&self) -> bool {
         let _changing = self.changing.lock();
         if !self.is_active() {

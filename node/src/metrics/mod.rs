@@ -1,4 +1,4 @@
-//! What is measured of commands and clients, for INFO, SLOWLOG, LATENCY, heartbeats and checkers.
+//! Measurements of commands and clients, for INFO, SLOWLOG, LATENCY, heartbeats and consistency checkers.
 
 pub(crate) mod busy;
 pub(crate) mod gauges;

@@ -1,33 +1,32 @@
-//! What the kernel knows about this process: memory and CPU time, from `/proc`.
+//! Reads this process's memory usage and CPU time from `/proc`.
 //!
-//! The parsers are pure. A file that is missing or reads differently gives zeros: INFO is no reason to fail.
+//! A missing or unparsable file yields zeros, so that INFO never fails because of it.
 
 use std::time::Duration;
 
 /// The kernel counts CPU time for user space in units of 10 ms on every architecture (USER_HZ is part of its ABI).
 const TICK: Duration = Duration::from_millis(10);
-/// Memory in `/proc` is counted in pages for `statm`.
 const KIB: u64 = 1024;
 
 /// Memory and CPU time of this process, and the machine's memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Process {
-    /// Bytes in memory.
+    /// The resident set size, in bytes.
     pub resident: u64,
-    /// The part of it that is mapped from files: the program's code.
+    /// The part of `resident` that is mapped from files or shared memory, mainly the program's code.
     pub code: u64,
-    /// CPU time spent outside the kernel.
+    /// CPU time in user mode.
     pub cpu_user: Duration,
-    /// CPU time spent inside the kernel.
+    /// CPU time in kernel mode.
     pub cpu_system: Duration,
-    /// The same of children that have ended.
+    /// User and system CPU time of the child processes that have exited.
     pub cpu_children: (Duration, Duration),
-    /// Bytes of memory that the machine has.
+    /// The machine's total memory, in bytes.
     pub machine_memory: u64,
 }
 
 impl Process {
-    /// Asks the kernel.
+    /// Reads the current values from `/proc`.
     #[must_use]
     pub(crate) fn now() -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
@@ -44,7 +43,8 @@ impl Process {
     }
 }
 
-/// Fields 14 to 17 of `/proc/PID/stat`, counted from 1; the second is a name in parentheses that may hold anything.
+/// Parses the CPU times in fields 14 to 17 (counted from 1) of `/proc/PID/stat`. Field 2 is the process name
+/// in parentheses, which may contain any character.
 fn cpu_times(stat: &str) -> (Duration, Duration, (Duration, Duration)) {
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let ticks = |field: usize| {
@@ -55,7 +55,7 @@ fn cpu_times(stat: &str) -> (Duration, Duration, (Duration, Duration)) {
     (ticks(14), ticks(15), (ticks(16), ticks(17)))
 }
 
-/// Bytes of a line `NAME   123 kB`.
+/// Parses the line `name   123 kB` in `text`, and returns the amount in bytes.
 fn kib_of(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|line| line.split_ascii_whitespace().next()).and_then(|n| n.parse().ok()).unwrap_or(0u64)

@@ -1,7 +1,9 @@
-//! The histograms of command times on the metrics port. They are sampled, because timing every command costs too much.
+//! The command latency histograms of the metrics port. They are sampled, because timing every command costs
+//! too much.
 //!
-//! Up to [`TIMED_PER_SECOND`] commands a second, every command is timed. Above that, one chunk of a pipeline in N is, and each
-//! of its commands counts N times. Commands that are timed anyway (long ones, those of EXEC and of scripts) count once.
+//! Up to [`TIMED_PER_SECOND`] commands per second, every command is timed. Above that rate, one in N pipeline
+//! chunks is timed, and each of its commands counts N times. Commands that are timed anyway (long commands,
+//! and those inside EXEC or a script) count once.
 
 use capstan_io::metrics::Buckets;
 use capstan_proto::env::Boot;
@@ -9,9 +11,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// About this many commands a second are timed for the histograms alone.
+/// The approximate number of commands per second that are timed only for these histograms.
 const TIMED_PER_SECOND: u64 = 4000;
-/// N is at most this.
+/// The upper limit on the sampling period N.
 const EVERY_MAX: u64 = 1024;
 /// Upper bounds of the buckets.
 const BOUNDS_MICROS: [u64; 16] =
@@ -19,7 +21,7 @@ const BOUNDS_MICROS: [u64; 16] =
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// The last one has no bound.
+    /// The last bucket has no upper bound.
     buckets: [AtomicU64; BOUNDS_MICROS.len() + 1],
     nanos: AtomicU64,
 }
@@ -27,18 +29,18 @@ struct Counts {
 /// The histograms of all commands, by command id.
 #[derive(Debug)]
 pub struct SampledTimes {
-    /// N, a power of two; 0 without a metrics port.
+    /// The sampling period N, a power of two. 0 if there is no metrics port.
     every: AtomicU64,
     commands: Box<[OnceLock<Box<Counts>>]>,
 }
 
 impl SampledTimes {
-    /// For so many commands. Nothing is recorded before [`Self::adapt`].
+    /// Creates histograms for `commands` commands. Nothing is recorded until [`Self::adapt`] is called.
     pub(crate) fn new(commands: usize) -> Self {
         Self { every: AtomicU64::new(0), commands: (0..commands).map(|_| OnceLock::new()).collect() }
     }
 
-    /// Chooses N for this load.
+    /// Chooses the sampling period for the given load.
     pub(crate) fn adapt(&self, commands_per_second: u64) {
         let every = commands_per_second.div_ceil(TIMED_PER_SECOND).min(EVERY_MAX).next_power_of_two();
         if self.every.load(Relaxed) != every {
@@ -46,7 +48,8 @@ impl SampledTimes {
         }
     }
 
-    /// How often each command of the chunk that begins now counts; 0 if it is not sampled. `is_timed`: they are timed anyway.
+    /// Returns how many times each command counts in the chunk that starts at `now`, or 0 if the chunk is not
+    /// sampled. `is_timed` means that its commands are timed anyway.
     #[inline]
     pub(crate) fn weight(&self, now: Boot, is_timed: bool) -> u64 {
         match self.every.load(Relaxed) {
@@ -66,7 +69,7 @@ impl SampledTimes {
         counts.nanos.fetch_add(nanos.saturating_mul(weight), Relaxed);
     }
 
-    /// A command's histogram, if a call was recorded.
+    /// Returns a command's histogram, or `None` if no call was recorded.
     pub(crate) fn of(&self, command: usize) -> Option<Buckets> {
         let counts = self.commands[command].get()?;
         let mut all = Buckets { sum: Duration::from_nanos(counts.nanos.load(Relaxed)), ..Buckets::default() };

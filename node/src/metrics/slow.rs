@@ -1,11 +1,12 @@
-//! Commands that took long: what SLOWLOG and LATENCY tell. COMMANDLOG adds two logs of large commands.
+//! Records slow commands for SLOWLOG and LATENCY, and large requests and replies for COMMANDLOG.
 //!
-//! A command that runs off the I/O workers is timed for itself. The others are timed by the chunk in which they were
-//! read, and at next to no cost: only a chunk during which the kernel's coarse clock has moved on can have lasted
-//! [`COARSE`], so only then is the exact clock read. If such a chunk was slow, its entry names the command that may have
-//! had most to do, and says with how many others it ran. Whoever asks for less than [`COARSE`], or for
-//! `latency-tracking`, has every command timed.
-//! The time is that of the command itself and of waiting for its keys' lock, never that of the client.
+//! A command that runs off the I/O workers is timed individually. Other commands are timed per chunk, at
+//! almost no cost: a chunk can have lasted [`COARSE_TICK_MAX`] only if the kernel's coarse clock advanced
+//! during it, so only then is the exact clock read. The entry for a slow chunk names the command with the
+//! most estimated work, and the number of other commands in the chunk. Every command is timed if a threshold
+//! is below [`COARSE_TICK_MAX`] or `latency-tracking` is on.
+//!
+//! The time covers execution and the wait for the keys' lock, but never any wait for the client.
 
 use crate::config::{Config, Key};
 use crate::resp::args::Args;
@@ -13,21 +14,21 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The coarse clock of every kernel moves on within this.
+/// The coarse clock advances at least this often on every kernel.
 const COARSE: Duration = Duration::from_millis(10);
-/// So many arguments of a command are kept, the last of them telling how many there were more …
+/// Maximum number of arguments in a log entry. If a command has more, the last one gives the number omitted.
 const ARGS_MAX: usize = 32;
-/// … and so many bytes of each.
+/// Arguments in a log entry are truncated to this length.
 const ARG_MAX: usize = 128;
-/// In the place of what may be a password.
+/// Replaces an argument that may be a password.
 const REDACTED: &[u8] = b"(redacted)";
-/// So many samples of an event are kept.
+/// Maximum number of samples kept for each latency event.
 const SAMPLES_MAX: usize = 160;
 
 /// Why a command is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogKind {
-    /// It took long.
+    /// The command was slow.
     Slow,
     /// Its arguments were large.
     LargeRequest,
@@ -38,7 +39,7 @@ pub enum LogKind {
 /// A command in a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Counted from 0 since the process began.
+    /// A sequence number, counted from 0 since the process started.
     pub id: u64,
     /// When it ended, in seconds since 1970.
     pub at: u64,
@@ -50,12 +51,11 @@ pub struct Entry {
     pub client: (String, String),
 }
 
-/// The slowest command of a second.
+/// The latency of the slowest command in one second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
     /// Seconds since 1970.
     pub at: u64,
-    /// How long it took.
     pub milliseconds: u64,
 }
 
@@ -64,11 +64,11 @@ pub struct Sample {
 pub struct Event {
     /// Oldest first.
     pub samples: VecDeque<Sample>,
-    /// The worst since the last LATENCY RESET.
+    /// The highest latency since the last LATENCY RESET, in milliseconds.
     pub worst: u64,
 }
 
-/// What is asked for at this moment: read once a chunk.
+/// A snapshot of the logging and latency settings, read once per chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Thresholds {
     log: Option<Duration>,
@@ -79,7 +79,7 @@ pub(crate) struct Thresholds {
 }
 
 impl Thresholds {
-    /// As the settings have them.
+    /// Reads the thresholds from `config`.
     #[inline]
     #[must_use]
     pub(crate) fn of(config: &Config) -> Self {
@@ -95,14 +95,15 @@ impl Thresholds {
         }
     }
 
-    /// Whether `latency-tracking` is on.
+    /// Returns whether `latency-tracking` is on.
     #[inline]
     #[must_use]
     pub(crate) const fn want_histograms(self) -> bool {
         self.histograms
     }
 
-    /// Whether the coarse clock would miss what is asked for.
+    /// Returns whether every command must be timed, because the coarse clock is too imprecise for these
+    /// settings.
     #[inline]
     #[must_use]
     pub(crate) fn want_each(self) -> bool {
@@ -110,7 +111,7 @@ impl Thresholds {
         self.histograms || is_short(self.log) || is_short(self.latency)
     }
 
-    /// Whether anybody wants to know of this.
+    /// Returns whether `spent` reaches the slow log threshold or the latency monitor threshold.
     #[inline]
     #[must_use]
     pub(crate) fn are_met(self, spent: Duration) -> bool {
@@ -118,22 +119,21 @@ impl Thresholds {
     }
 }
 
-/// A command as it is noted.
+/// An executed command, as it is passed to the logs.
 #[derive(Debug, Clone)]
 pub struct Slow<'a> {
-    /// Its name, with that of its subcommand behind `|`.
+    /// The command's name, followed by `|` and the subcommand if there is one.
     pub name: String,
-    /// Whether it is flagged as fast.
+    /// Whether the command is flagged as fast.
     pub is_fast: bool,
-    /// Whether it is kept out of SLOWLOG.
+    /// Whether the command is excluded from the logs.
     pub is_skipped: bool,
-    /// Which of its arguments are passwords.
+    /// The indexes of the arguments that may be passwords.
     pub secrets: Vec<usize>,
-    /// Its arguments.
     pub args: Args<'a>,
-    /// How many others ran in the same time.
+    /// The number of other commands that were timed together with this one.
     pub others: usize,
-    /// How long that was.
+    /// The time that these commands took together.
     pub spent: Duration,
     /// When it ended, in seconds since 1970.
     pub at: u64,
@@ -146,16 +146,17 @@ struct Log {
     entries: VecDeque<Entry>,
 }
 
-/// What is remembered of slow commands.
+/// The command logs and the latency events.
 #[derive(Debug, Default)]
 pub struct SlowCommands {
-    /// By [`LogKind`].
+    /// Indexed by [`LogKind`].
     logs: [Mutex<Log>; 3],
     events: Mutex<BTreeMap<&'static str, Event>>,
 }
 
 impl SlowCommands {
-    /// A command took long: it is remembered where its time is above the threshold.
+    /// Records a slow command in the latency events and in the slow log, in each only if it reaches that
+    /// threshold.
     #[cold]
     pub fn note(&self, config: &Config, slow: &Slow<'_>, client: impl FnOnce() -> (String, String)) {
         let thresholds = Thresholds::of(config);
@@ -192,13 +193,13 @@ impl SlowCommands {
         }
     }
 
-    /// The newest entries of a log, newest first.
+    /// Returns the newest `count` entries of a log, newest first.
     #[must_use]
     pub fn newest(&self, kind: LogKind, count: usize) -> Vec<Entry> {
         self.logs[kind as usize].lock().entries.iter().take(count).cloned().collect()
     }
 
-    /// How many entries a log has.
+    /// Returns the number of entries in a log.
     #[must_use]
     pub fn len(&self, kind: LogKind) -> usize {
         self.logs[kind as usize].lock().entries.len()
@@ -209,13 +210,13 @@ impl SlowCommands {
         self.logs[kind as usize].lock().entries.clear();
     }
 
-    /// What LATENCY remembers, by event.
+    /// Returns a copy of all latency events, by name.
     #[must_use]
     pub fn events(&self) -> Vec<(&'static str, Event)> {
         self.events.lock().iter().map(|(name, event)| (*name, event.clone())).collect()
     }
 
-    /// Forgets the events that are named; says how many there were.
+    /// Removes the events for which `named` returns `true`, and returns their number.
     pub fn forget(&self, mut named: impl FnMut(&str) -> bool) -> usize {
         let mut events = self.events.lock();
         let before = events.len();
@@ -239,7 +240,7 @@ impl Event {
     }
 }
 
-/// The arguments of an entry. What may be a password is not among them.
+/// Returns the arguments for a log entry: truncated, and with possible passwords redacted.
 fn shown(slow: &Slow<'_>) -> Vec<Vec<u8>> {
     let Slow { secrets, args, others, .. } = slow;
     let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };

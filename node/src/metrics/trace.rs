@@ -1,11 +1,15 @@
-//! `--trace-serving FILE`: when this node executed client commands, of which lanes, under which epoch, so that a checker can
-//! tell whether two nodes ever served the same slots at the same instant (I4; `jepsen/src/serving.rs` reads it).
+//! `--trace-serving FILE`: records when this node executed client commands, in which lanes and under which
+//! epoch. A checker uses this to detect two nodes serving the same slots at the same instant (I4; see
+//! `jepsen/src/serving.rs`).
 //!
-//! A line for each lane that a chunk of commands touched: `SHARD EPOCH LANE FROM TO served|late`, the instants in nanoseconds of
-//! `CLOCK_BOOTTIME`; before the first one of a life, `node ID lanes COUNT`. `FROM` is what the lease was judged by, `TO` is read
-//! after the last command. `late` says that the lease had ended by then: the replies do not leave (rule `reply-under-lease`), so only the beginning was
-//! serving. Each line is in the kernel's hands before the replies are, however the process ends. That costs a system call a
-//! chunk; without the flag it costs one load.
+//! Each incarnation first writes `node ID lanes COUNT`. Each chunk of commands then writes one line for each
+//! lane that it accessed: `SHARD EPOCH LANE FROM TO served|late`, with times in nanoseconds of
+//! `CLOCK_BOOTTIME`. `FROM` is the time used for the lease check, and `TO` is read after the last command.
+//! `late` means that the lease had expired by `TO`. The replies are then not sent (rule `reply-under-lease`),
+//! so only `FROM` counts as serving.
+//!
+//! Each line is passed to the kernel before the replies are, so it survives any exit of the process. That
+//! costs one system call per chunk, or one load without the flag.
 
 use crate::engine::Engine;
 use crate::key::KeyAt;
@@ -19,14 +23,14 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// The file, and whether this life has said who it is.
+/// The trace file, and whether this incarnation has written its header line.
 #[derive(Debug)]
 pub struct ServingTrace {
     file: Mutex<(File, bool)>,
 }
 
 impl ServingTrace {
-    /// Appends to a file.
+    /// Opens `path` for appending.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().create(true).append(true).open(path)?;
         Ok(Self { file: Mutex::new((file, false)) })
@@ -39,7 +43,7 @@ impl ServingTrace {
             (false, Some(node)) => format!("node {node} lanes {}\n", core.lanes.count()),
             (true, _) | (false, None) => String::new(),
         };
-        // In one call, so that a killed process leaves whole lines.
+        // Write with one call, so that a killed process leaves only complete lines.
         match file.write_all((head + lines).as_bytes()) {
             Ok(()) => *introduced = true,
             Err(error) => tracing::error!(%error, "cannot write the serving trace: it is incomplete"),
@@ -47,7 +51,7 @@ impl ServingTrace {
     }
 }
 
-/// What a chunk of commands has touched so far.
+/// The lanes that a chunk of commands has accessed so far.
 pub(crate) struct Touched<'c> {
     core: &'c Engine,
     trace: &'c ServingTrace,
@@ -58,7 +62,7 @@ pub(crate) struct Touched<'c> {
 }
 
 impl<'c> Touched<'c> {
-    /// Begins, if there is a trace and this node leads a shard.
+    /// Starts tracing a chunk. Returns `None` if there is no trace or this node is not a primary.
     #[inline]
     pub(crate) fn begin(core: &'c Engine, trace: Option<&'c ServingTrace>, from: Boot) -> Option<Self> {
         trace.and_then(|trace| Self::on(core, trace, from))
@@ -72,25 +76,27 @@ impl<'c> Touched<'c> {
         Some(Self { core, trace, lead, from, lanes: [false; LANES_MAX], every: false })
     }
 
-    /// It was judged later than it was asked for: its lanes were busy.
+    /// Moves the start time to `from`, for a command whose lease check came later because it waited for its
+    /// lanes.
     pub(crate) const fn began(&mut self, from: Boot) {
         self.from = from;
     }
 
-    /// A command on these keys was executed under the lease; without keys it may have touched anything.
+    /// Records that a command on `keys` was executed under the lease. A command without keys may have
+    /// accessed any lane.
     pub(crate) fn add(&mut self, lanes: &Lanes, keys: &[KeyAt]) {
         self.every |= keys.is_empty();
         keys.iter().for_each(|key| self.lanes[lanes.of(key.slot)] = true);
     }
 
-    /// Writes it down.
+    /// Writes the chunk's lines to the trace.
     pub(crate) fn end(self) {
         let to = self.core.env.clock.boot();
         let kind = if self.core.serving.covers(to) { "served" } else { "late" };
         let ((shard, epoch), from) = (self.lead, self.from.0);
         let mut lines = String::new();
         let mut line = |lane: &dyn std::fmt::Display| {
-            // Writing to a text does not fail.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(lines, "{shard} {epoch} {lane} {from} {} {kind}", to.0);
         };
         if self.every {

@@ -1,7 +1,9 @@
-//! Keyspace events of a strict primary, which wait like replies until the in-sync set has the change (I8).
+//! Delays the keyspace events of a strict primary, like replies, until the in-sync set has acknowledged the
+//! change (I8).
 //!
-//! An event is raised under its lane's lock, before its batch has a number. So a task takes the events that have gathered,
-//! passes through each of their lanes, and then waits for the newest batch. Events of a lease that has ended are dropped.
+//! An event is raised under its lane's lock, before its batch has a number. So a task takes the queued
+//! events, locks each of their lanes once, and then waits for the newest batch. Events raised under a lease
+//! that has since ended are dropped.
 
 use crate::engine::{Engine, flush};
 use crate::replication::snapshot::hold;
@@ -14,11 +16,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Events that would take more memory than this are dropped.
+/// Maximum memory for waiting events. Further events are dropped.
 const BYTES_MAX: usize = 64 << 20;
-/// Only acknowledgements wake the task; it looks at the disk and the lease this often.
+/// How often the waiting task checks the disk and the lease, because only acknowledgements wake it.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// So many events are published before other tasks run.
+/// The number of events published before the task yields.
 const IN_A_ROW: usize = 256;
 
 /// A keyspace event.
@@ -37,18 +39,19 @@ impl Event {
     }
 }
 
-/// The events that wait.
+/// The keyspace events that are waiting for the in-sync set.
 #[derive(Debug, Default)]
 pub(crate) struct HeldEvents {
     queue: Mutex<Vec<Event>>,
-    /// Of the queue, and of what the task has taken from it.
+    /// The size of the events in `queue`, plus those that the task has taken but not yet published.
     bytes: AtomicUsize,
     dropped: AtomicUsize,
     added: Notify,
 }
 
 impl HeldEvents {
-    /// Keeps an event if it has to wait, or others do that came before it. Says whether it was taken.
+    /// Queues an event in strict mode, or if earlier events are still waiting; drops it if the queue is full.
+    /// Returns `false` if the caller should publish the event itself.
     pub(crate) fn take(
         &self,
         core: &Engine,
@@ -74,7 +77,7 @@ impl HeldEvents {
     }
 }
 
-/// Publishes what has waited. Runs until it is dropped.
+/// Publishes queued events once the in-sync set has acknowledged them. Never returns.
 pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(&Event)) {
     loop {
         held.added.notified().await;
@@ -105,7 +108,7 @@ pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(&Even
     }
 }
 
-/// Waits until the in-sync set has a batch; false if the lease ends first.
+/// Waits until the in-sync set has acknowledged `batch`. Returns `false` if the lease ends first.
 async fn may_leave(core: &Engine, batch: u64, tenure: Tenure) -> bool {
     loop {
         let has_passed = core.log.leaves_up_to() >= batch;

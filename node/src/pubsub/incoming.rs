@@ -1,7 +1,8 @@
-//! The links on which other nodes send what their clients publish.
+//! The links on which other nodes send the messages that their clients publish.
 //!
-//! Each of these nodes is told what this one has subscribers for, and holds a lease on that list (`outgoing/queue.rs`). A
-//! subscription is confirmed once every node has acknowledged it or has lost its lease.
+//! Each of these nodes receives the list of this node's interests (the channels and patterns that have
+//! subscribers), and holds a lease on that list (`outgoing/queue.rs`). A subscription is confirmed once every
+//! node has acknowledged it or its lease has expired.
 
 use super::outgoing::LEASE;
 use super::wire::{self, Record, Records, Scope};
@@ -21,18 +22,19 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 
-/// A lease ends so much later here than at its holder, whose clock may be slower.
+/// How much longer a lease is counted here than by its holder, whose clock may be slower.
 const LEASE_MARGIN: Duration = Duration::from_millis(50);
-/// A node that leaves so many bytes of changes unread is disconnected. It gets the whole list when it is back.
+/// A node is disconnected when this many bytes of interest changes are waiting for it. It gets the whole list
+/// when it reconnects.
 const CHANGES_MAX: usize = 16 << 20;
-/// After so many deliveries a link lets the other tasks of its worker run.
+/// The number of deliveries after which a link yields to the other tasks of its worker.
 const DELIVERIES_IN_A_ROW: usize = 10_000;
 
 /// The links of one scope.
 #[derive(Default)]
 pub(super) struct Incoming {
     state: Mutex<State>,
-    /// A node has acknowledged something, or is gone.
+    /// Notified when a node acknowledges an interest or disconnects.
     progress: Notify,
 }
 
@@ -54,12 +56,13 @@ struct Peer {
 #[derive(Default)]
 struct Link {
     has_output: Notify,
-    /// Held while a message is delivered, so that none of an old connection overtakes one of the node's next.
+    /// Locked while a message is delivered, so that a node's old connection delivers nothing once its new one
+    /// has started.
     is_closed: Mutex<bool>,
 }
 
 impl Incoming {
-    /// Tells all nodes of a new interest. The caller holds the registry's write lock.
+    /// Sends a new interest to all nodes. The caller holds the registry's write lock.
     pub(super) fn add(&self, interest: wire::Interest<'_>) {
         let mut state = self.state.lock();
         state.announced += 1;
@@ -67,15 +70,15 @@ impl Incoming {
         state.tell_all(record);
     }
 
-    /// Tells all nodes of the end of an interest. The caller holds the registry's write lock.
+    /// Sends the removal of an interest to all nodes. The caller holds the registry's write lock.
     pub(super) fn remove(&self, interest: wire::Interest<'_>) {
         self.state.lock().tell_all(Record::Remove(interest));
     }
 
-    /// Returns when no node can publish any more without knowing the present interests. That takes one lease at most.
+    /// Waits until no node can publish without knowing the current interests. This takes at most one lease.
     pub(super) async fn announced(&self, clock: &dyn Clock) {
         let number = self.state.lock().announced;
-        // A later lease comes behind these interests on its link.
+        // Later leases need not be waited for: they are sent after these interests on the same link.
         let Some(deadline) = self.state.lock().ignorant_until(number) else { return };
         loop {
             let progress = self.progress.notified();
@@ -84,7 +87,7 @@ impl Incoming {
             if left.is_zero() {
                 return;
             }
-            // Either way it is time to look again.
+            // Check again after either progress or the timeout.
             let _ = tokio::time::timeout(left, progress).await;
         }
     }
@@ -100,13 +103,14 @@ impl State {
         }
     }
 
-    /// The end of the last lease among the nodes that have not acknowledged this number.
+    /// Returns when the last lease expires among the nodes that have not acknowledged interest `number`, or
+    /// `None` if all have.
     fn ignorant_until(&self, number: u64) -> Option<Boot> {
         self.peers.values().filter(|peer| peer.acknowledged < number).map(|peer| peer.lease_end).max()
     }
 }
 
-/// A connection's place among the links, given up when it is dropped.
+/// A connection that is registered in `Incoming`. Dropping it unregisters it.
 struct Admitted<'p> {
     pubsub: &'p PubSub,
     incoming: &'p Incoming,
@@ -163,7 +167,8 @@ fn replaced() -> io::Error {
 }
 
 impl<'p> Admitted<'p> {
-    /// Takes the place of the node's earlier connection. Also returns the records of all present interests.
+    /// Registers a connection from node `from`, replacing any earlier one. Also returns the encoded records
+    /// of all current interests.
     fn new(pubsub: &'p PubSub, from: NodeId, scope: Scope) -> (Self, Vec<u8>) {
         let (incoming, link, mut interests) = (&pubsub.incoming[scope as usize], Arc::default(), Vec::new());
         let registry = pubsub.registry.read();
@@ -218,7 +223,7 @@ impl<'p> Admitted<'p> {
         }
     }
 
-    /// Acts on a record. Returns how many clients got a message.
+    /// Handles a record. Returns the number of clients that received a message.
     fn hear(&self, record: Record<'_>) -> io::Result<usize> {
         match record {
             Record::Message { channel, message } => {

@@ -1,7 +1,9 @@
-//! Pub/sub: who subscribes to what on this node, and the delivery of messages to them and to other nodes.
+//! Pub/sub: the subscriptions on this node, and the delivery of messages to local subscribers and to other
+//! nodes.
 //!
-//! Publishers share a read lock on the registry, and a change of subscriptions takes the write lock. Locks are taken in the
-//! order lane, registry, link or outbox. Nothing in here takes a lane, and no publisher waits for a client or a node.
+//! Publishers share a read lock on the registry, and a change of subscriptions takes the write lock. The lock
+//! order is lane, registry, then link or outbox. This module never locks a lane, and a publisher never waits
+//! for a client or a node.
 
 pub(crate) mod held;
 mod incoming;
@@ -26,7 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use wire::{Interest, Scope};
 
-/// What a subscription names.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A channel of the whole cluster.
@@ -47,7 +49,7 @@ impl Kind {
         }
     }
 
-    /// What other nodes are told of a name that has subscribers.
+    /// Returns the interest that is announced to other nodes while `name` has subscribers.
     fn interest(self, name: &[u8]) -> Interest<'_> {
         match self {
             Self::Channel | Self::Shard => Interest::Channel(wire::hash(name)),
@@ -55,7 +57,7 @@ impl Kind {
         }
     }
 
-    /// The first word of the confirmation of a subscription.
+    /// Returns the first word of the reply that confirms a subscription.
     #[must_use]
     pub const fn subscribed(self) -> &'static str {
         match self {
@@ -65,7 +67,7 @@ impl Kind {
         }
     }
 
-    /// The first word of the confirmation of its end.
+    /// Returns the first word of the reply that confirms an unsubscription.
     #[must_use]
     pub const fn unsubscribed(self) -> &'static str {
         match self {
@@ -75,7 +77,8 @@ impl Kind {
         }
     }
 
-    /// The number that confirmations report, of a client's channels, patterns and shard channels.
+    /// Returns the subscription count to report in a confirmation, given a client's numbers of channels,
+    /// patterns and shard channels.
     #[must_use]
     pub const fn count(self, [channels, patterns, shard_channels]: [usize; 3]) -> usize {
         match self {
@@ -108,11 +111,11 @@ pub struct Counts {
     pub sent: u64,
     /// Messages received from other nodes.
     pub received: u64,
-    /// Messages given up for a node that was too slow or could not be reached.
+    /// Messages dropped because their destination node was too slow or unreachable.
     pub dropped: u64,
 }
 
-/// Counts the messages between nodes, once for each node.
+/// Counters of messages between nodes. A message counts once for each destination.
 #[derive(Debug, Default)]
 struct Traffic {
     sent: AtomicU64,
@@ -120,7 +123,7 @@ struct Traffic {
     dropped: AtomicU64,
 }
 
-/// Writes to another node, unless it takes nothing for too long.
+/// Writes `bytes` to another node. Fails if the write makes no progress for `PEER_TIMEOUT`.
 async fn write_patiently(write: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         if tokio::time::timeout(outgoing::PATIENCE, write.write_buf(&mut bytes)).await?? == 0 {
@@ -135,7 +138,7 @@ pub struct PubSub {
     core: Arc<Services>,
     registry: RwLock<Registry>,
     has_subscribers: AtomicBool,
-    /// By scope.
+    /// Indexed by `Scope`, like `incoming`.
     outgoing: [Outgoing; 2],
     incoming: [Incoming; 2],
     traffic: Arc<Traffic>,
@@ -148,7 +151,8 @@ impl std::fmt::Debug for PubSub {
 }
 
 impl PubSub {
-    /// Without subscribers. The peer port hands it the links of other nodes. Starts no task.
+    /// Creates an empty registry, and registers it with the peer port to receive links from other nodes.
+    /// Starts no task.
     #[must_use]
     pub fn new(core: Arc<Services>) -> Arc<Self> {
         Arc::new_cyclic(|me: &std::sync::Weak<Self>| {
@@ -159,7 +163,7 @@ impl PubSub {
         })
     }
 
-    /// Whether any client of this node subscribes to a channel or a pattern.
+    /// Returns whether any client of this node subscribes to a channel or a pattern.
     #[inline]
     #[must_use]
     pub fn has_subscribers(&self) -> bool {
@@ -185,7 +189,8 @@ impl PubSub {
         }
     }
 
-    /// Returns when every message that any node publishes from then on will reach the present subscribers.
+    /// Waits until the current subscriptions are known to all publishing nodes, so that every later message
+    /// reaches these subscribers.
     pub async fn announced(&self) {
         let [cluster, shard] =
             self.incoming.each_ref().map(|links| links.announced(&*self.core.engine.env.clock));
@@ -212,7 +217,8 @@ impl PubSub {
         audience.map_or(0, |audience| self.deliver(audience, &[b"smessage", channel, message]))
     }
 
-    /// Encodes once for all. The audience stays locked, so that all its members get its messages in one order.
+    /// Encodes a message once and pushes it to all subscribers. The subscriber list stays locked meanwhile,
+    /// so that all of them receive its messages in the same order.
     fn deliver(&self, audience: &Audience, words: &[&[u8]]) -> usize {
         let mut out = Reply::over(output::borrow(), Resp::Three);
         out.push(words.len());
@@ -225,7 +231,8 @@ impl PubSub {
         members.len()
     }
 
-    /// Subscribes a client. `confirm` gets the number to report, and runs before any message can be sent for it.
+    /// Subscribes a client. `confirm` receives the subscription count, and runs before any message can be
+    /// sent for this subscription.
     pub fn subscribe(&self, client: &Arc<Client>, kind: Kind, name: &[u8], confirm: impl FnOnce(usize)) {
         let mut registry = self.registry.write();
         if registry.add(client, kind, name) {
@@ -237,13 +244,14 @@ impl PubSub {
         self.note(&registry);
     }
 
-    /// Ends a subscription, if the client has it. `confirm` gets the number to report, and runs after its last message.
+    /// Removes a subscription, if the client has it. `confirm` receives the subscription count, and runs
+    /// after the subscription's last message.
     pub fn unsubscribe(&self, client: &Client, kind: Kind, name: &[u8], confirm: impl FnOnce(usize)) {
         let mut registry = self.registry.write();
         confirm(self.remove(&mut registry, client, kind, name));
     }
 
-    /// Returns the number to report.
+    /// Removes a subscription, and returns the subscription count to report.
     fn remove(&self, registry: &mut Registry, client: &Client, kind: Kind, name: &[u8]) -> usize {
         if registry.remove(client.id, kind, name) {
             self.incoming[kind.scope() as usize].remove(kind.interest(name));
@@ -254,7 +262,7 @@ impl PubSub {
         kind.count(counts)
     }
 
-    /// Ends all subscriptions of a client without telling it.
+    /// Removes all subscriptions of a client without sending confirmations.
     pub fn forget(&self, client: &Client) {
         if !client.is_subscriber() {
             return;
@@ -268,31 +276,31 @@ impl PubSub {
         self.has_subscribers.store(registry.len(Kind::Channel) + registry.len(Kind::Pattern) > 0, Relaxed);
     }
 
-    /// What a client subscribes to, in alphabetical order.
+    /// Returns the names of `kind` that a client subscribes to, in alphabetical order.
     #[must_use]
     pub fn names_of(&self, client: &Client, kind: Kind) -> Vec<Arc<[u8]>> {
         self.registry.read().names_of(client.id, kind)
     }
 
-    /// About how many bytes a client's subscriptions would occupy with these as well.
+    /// Estimates the bytes that a client's subscriptions would occupy if `names` were added.
     #[must_use]
     pub fn size_with<'n>(&self, client: &Client, kind: Kind, names: impl Iterator<Item = &'n [u8]>) -> usize {
         self.registry.read().size_with(client.id, kind, names)
     }
 
-    /// The channels or patterns that have a subscriber.
+    /// Returns the channels or patterns that have a subscriber.
     #[must_use]
     pub fn names(&self, kind: Kind) -> Vec<Arc<[u8]>> {
         self.registry.read().all(kind).map(|(name, _)| name.clone()).collect()
     }
 
-    /// How many clients subscribe to this very name.
+    /// Returns the number of clients that subscribe to exactly `name`.
     #[must_use]
     pub fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
         self.registry.read().audience(kind, name).map_or(0, |audience| audience.lock().len())
     }
 
-    /// The numbers that INFO shows.
+    /// Returns the numbers that INFO shows.
     #[must_use]
     pub fn counts(&self) -> Counts {
         let registry = self.registry.read();

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// About what one subscription occupies beside its name.
+/// The approximate memory that one subscription occupies in addition to its name, in bytes.
 const OVERHEAD: usize = 256;
-/// A table of names with less room than this is never shrunk.
+/// A table of names is not shrunk while its capacity is at most this.
 const ROOM_KEPT: usize = 64;
 
 /// The subscribers of one name, by client id.
@@ -21,7 +21,7 @@ struct Subscriber {
     size: usize,
 }
 
-/// Holds no empty audience, and no client without a subscription.
+/// All subscriptions. It never contains a name without subscribers or a client without subscriptions.
 #[derive(Default)]
 pub(super) struct Registry {
     audiences: [HashMap<Arc<[u8]>, Audience>; 3],
@@ -29,7 +29,7 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    /// Adds a subscription. Says whether it is the first to this name.
+    /// Adds a subscription. Returns whether it is the first one to `name`.
     pub(super) fn add(&mut self, client: &Arc<Client>, kind: Kind, name: &[u8]) -> bool {
         let Some(outbox) = client.outbox() else { return false };
         let audiences = &mut self.audiences[kind as usize];
@@ -46,7 +46,7 @@ impl Registry {
         is_first
     }
 
-    /// Removes a subscription. Says whether it was the last to this name.
+    /// Removes a subscription. Returns whether it was the last one to `name`.
     pub(super) fn remove(&mut self, client: u64, kind: Kind, name: &[u8]) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(&client) else { return false };
         if !subscriber.names[kind as usize].remove(name) {
@@ -63,7 +63,7 @@ impl Registry {
             return false;
         }
         audiences.remove(name);
-        // Every message walks the table of patterns, with its empty places.
+        // Every message iterates over the table of patterns, including its empty buckets.
         if audiences.capacity() > ROOM_KEPT.max(8 * audiences.len()) {
             audiences.shrink_to(2 * audiences.len());
         }
@@ -79,7 +79,7 @@ impl Registry {
         self.audiences[kind as usize].iter()
     }
 
-    /// The clients that subscribe to this very name.
+    /// Returns the clients that subscribe to exactly `name`.
     pub(super) fn members(&self, kind: Kind, name: &[u8]) -> Vec<Arc<Client>> {
         let Some(audience) = self.audience(kind, name) else { return Vec::new() };
         audience.lock().keys().filter_map(|id| Some(self.subscribers.get(id)?.client.clone())).collect()

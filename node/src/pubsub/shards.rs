@@ -1,4 +1,4 @@
-//! Which shard channels a node serves, and the end of the subscriptions to all others.
+//! Decides which shard channels a node serves, and ends the subscriptions to all others.
 
 use super::{Kind, PubSub};
 use crate::resp::{Reply, Resp};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub enum Relation {
     /// The shard owns it.
     Own,
-    /// A migration brings it to the shard.
+    /// A migration is moving the slot to the shard.
     Arriving,
     /// It is marked as importing at the shard.
     Importing,
@@ -21,7 +21,7 @@ pub enum Relation {
 }
 
 impl Relation {
-    /// For the node whose view this is.
+    /// Returns how `slot` relates to the shard of the node that `view` belongs to.
     #[must_use]
     pub fn of(view: &View, slot: Slot) -> Self {
         let (Some(own), topology) = (view.shard(), view.topology()) else { return Self::Foreign };
@@ -38,7 +38,7 @@ impl Relation {
 }
 
 impl PubSub {
-    /// Follows the changes of the cluster until it is dropped.
+    /// Updates subscriptions and links after each change of the view. Never returns.
     pub async fn follow_cluster(self: Arc<Self>) {
         loop {
             self.core.engine.view_changed().await;

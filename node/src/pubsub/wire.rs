@@ -6,13 +6,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::ids::NodeId;
 use std::io;
 
-/// The tag and the length.
+/// The size of a record's tag and length, in bytes.
 const HEAD: usize = 5;
 /// A longer pattern is announced as `*`.
 const PATTERN_MAX: usize = 1024;
-/// No record but a message has a longer body.
+/// The maximum body length of every record except a message, in bytes.
 const SHORT_MAX: usize = PATTERN_MAX + 8;
-/// The room that a read gets when little is coming, and the most that it gets.
+/// The minimum and maximum buffer space reserved for one read, in bytes.
 const READ: (usize, usize) = (512, 64 * 1024);
 
 const HELLO: u8 = 1;
@@ -28,13 +28,14 @@ const ACK: u8 = 9;
 /// Which channels a link carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// Those of PUBLISH, between all nodes.
+    /// The channels of PUBLISH, between all nodes.
     Cluster,
-    /// Those of SPUBLISH, between the nodes of a shard.
+    /// The channels of SPUBLISH, between the nodes of a shard.
     Shard,
 }
 
-/// Something that a node has subscribers for. Two names may give the same interest, which costs needless messages only.
+/// A channel or pattern that a node has subscribers for. Two names may map to the same interest, which only
+/// causes unnecessary messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Interest<'a> {
     /// A channel, by [`hash`].
@@ -49,7 +50,7 @@ impl<'a> Interest<'a> {
     }
 }
 
-/// What a channel is known by in an [`Interest`].
+/// Returns the hash that identifies a channel in an [`Interest`].
 pub(super) fn hash(channel: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(channel)
 }
@@ -57,28 +58,28 @@ pub(super) fn hash(channel: &[u8]) -> u64 {
 /// One record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Record<'a> {
-    /// The publishing node's first.
+    /// The first record that the publishing node sends.
     Hello { from: NodeId, to: NodeId, scope: Scope },
     /// A published message.
     Message { channel: &'a [u8], message: &'a [u8] },
     /// The publishing node asks for a lease on its list of interests.
     Ping,
-    /// The lease. Every earlier change of interests came before it.
+    /// Grants the lease. All earlier changes of interests precede it on the link.
     Pong,
-    /// A new interest, and the number that acknowledges it.
+    /// A new interest, with the sequence number to acknowledge.
     Add(u64, Interest<'a>),
-    /// The end of an interest.
+    /// The removal of an interest.
     Remove(Interest<'a>),
-    /// The publishing node knows all new interests up to this number.
+    /// The publishing node has received all new interests up to this sequence number.
     Ack(u64),
 }
 
-/// The error for bytes that are no record, or a record that is out of place.
+/// Returns the error for an invalid or unexpected record.
 pub(super) fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the peer sent a malformed pub/sub record")
 }
 
-/// A message as a record that several links can share. `None` if it is too long for one.
+/// Encodes a message as a record that several links can share. Returns `None` if it is too long for a record.
 pub(super) fn message(channel: &[u8], message: &[u8]) -> Option<Bytes> {
     let length = 4 + channel.len() + message.len();
     u32::try_from(length).ok()?;
@@ -88,7 +89,7 @@ pub(super) fn message(channel: &[u8], message: &[u8]) -> Option<Bytes> {
 }
 
 impl<'a> Record<'a> {
-    /// Appends it.
+    /// Appends the encoded record to `out`.
     pub(super) fn put(self, out: &mut Vec<u8>) {
         let mut put = |tag, parts: &[&[u8]]| {
             out.put_u8(tag);
@@ -140,11 +141,12 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Bytes that were read from a link. A length is believed only as far as bytes come.
+/// The read buffer of a link. It grows with the bytes received, never with the length that a record
+/// announces.
 #[derive(Debug, Default)]
 pub(super) struct Records {
     bytes: BytesMut,
-    /// So many of them were handed out as records.
+    /// The number of leading bytes that have already been returned as records.
     taken: usize,
 }
 
@@ -153,7 +155,8 @@ impl Records {
         Self { bytes, taken: 0 }
     }
 
-    /// Where the next read goes. The room follows the traffic, so that a thousand quiet links stay small.
+    /// Returns the buffer to read into. The reserved space follows the traffic, so that a thousand quiet
+    /// links use little memory.
     pub(super) fn room(&mut self) -> &mut BytesMut {
         let (wanted, taken) = ((2 * self.bytes.len()).clamp(READ.0, READ.1), std::mem::take(&mut self.taken));
         self.bytes.advance(taken);
@@ -165,7 +168,7 @@ impl Records {
         &mut self.bytes
     }
 
-    /// The next record, if all of it has come.
+    /// Returns the next record, or `None` if it is incomplete.
     pub(super) fn pop(&mut self) -> io::Result<Option<Record<'_>>> {
         let Some(([tag, length @ ..], rest)) = self.bytes[self.taken..].split_first_chunk::<HEAD>() else {
             return Ok(None);

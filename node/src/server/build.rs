@@ -16,14 +16,14 @@ use capstan_proto::env::Env;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Semaphore;
 
-/// So many long commands run, or wait for their lane, at once. Each has a thread of those that the node's own work needs too,
-/// of which there are 512.
+/// Maximum number of long commands that run, or wait for their lane, at once. Each takes one of the 512
+/// blocking threads, which the node's own work also needs.
 const LONG_AT_ONCE: usize = 64;
-/// And so many that look at the whole node.
+/// The separate limit for long commands that need several lanes.
 const WHOLE_AT_ONCE: usize = 8;
 
 impl NodeCore {
-    /// A node without data. Starts no task and opens no file.
+    /// Creates a node without data. Starts no task and opens no file.
     #[must_use]
     pub fn new(env: Env, config: Config) -> Arc<Self> {
         let table = crate::commands::table();

@@ -1,5 +1,5 @@
-//! What is done now and then: rates for INFO ten times a second, a look over all clients once a second, and the
-//! reclaimer's ticks.
+//! Periodic tasks: samples the rates for INFO ten times a second, checks all clients once a second, and
+//! drives the reclaimer.
 
 use crate::clients::sweep::{self, Reason};
 use crate::config::{Key, memory};
@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The clients are looked over once in so many ticks.
+/// The number of ticks between two sweeps over the clients.
 const SWEEP_TICKS: u32 = (sweep::EVERY.as_millis() / TICK.as_millis()) as u32;
 
-/// The reclaimer's ticks are so many of ours.
+/// The number of ticks between two ticks of the reclaimer.
 const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u32;
 
-/// A node keeps this much of a log that nobody reads from memory.
+/// How much of the log is kept in memory while it has no reader.
 const UNREAD_LOG_BYTES: usize = 1 << 20;
 
-/// Runs until it is dropped.
+/// Runs the periodic tasks. Never returns.
 pub(super) async fn run(core: Arc<NodeCore>) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -64,7 +64,7 @@ fn evict_clients(core: &NodeCore) {
     }
 }
 
-/// Cuts off the idle, and those that let replies pile up.
+/// Disconnects idle clients, and clients over their output buffer limit.
 fn sweep_clients(core: &NodeCore) {
     let limits = core.config().output_limits();
     let idle_max = Duration::from_secs(core.config().size(Key::Timeout));

@@ -1,4 +1,5 @@
-//! The sockets that clients connect to: every address of `bind`, all on one port, or a message that says what to do.
+//! Opens the listening sockets for clients: every address in `bind`, all on the same port. Errors tell the
+//! operator what to do.
 
 use crate::config::{Config, Key, Needed};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -9,42 +10,39 @@ use tokio::net::TcpListener;
 /// Why an address cannot be listened on.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    /// Somebody else listens there.
+    /// Another socket is listening on the address.
     #[error("{0} is in use: another server listens there. Choose another --port, or stop that one")]
     InUse(SocketAddr),
-    /// Only a privileged user may.
+    /// Listening on the address needs privileges.
     #[error("{0}: this user may not listen there. Ports below 1024 need privileges: choose another --port")]
     Forbidden(SocketAddr),
     /// The machine has no such address.
     #[error("{0} is not an address of this host: correct --bind, or put a '-' before it to go on without it")]
     NotHere(SocketAddr),
-    /// A name that stands for no address.
+    /// A host name cannot be resolved.
     #[error("bind: '{name}' cannot be resolved: {error}")]
     Name {
-        /// The name.
         name: String,
-        /// What the resolver said.
+        /// The resolver's error.
         error: io::Error,
     },
-    /// Nothing of what could have been there was.
+    /// None of the optional addresses is available.
     #[error("bind: this host has none of the addresses '{0}'")]
     Nothing(String),
-    /// One of these, for the admin port.
+    /// An error on the admin port.
     #[error(
         "the admin port cannot be opened (read --admin-port for --port, and --admin-bind for --bind): {0}"
     )]
     Admin(Box<ListenError>),
-    /// Anything else.
+    /// Any other error.
     #[error("{address}: {error}")]
     Other {
-        /// Where.
         address: SocketAddr,
-        /// What the system said.
         error: io::Error,
     },
 }
 
-/// The listeners of the admin port, if there is one.
+/// Listens on the admin port, if one is configured.
 pub(super) async fn admin(config: &Config) -> Result<Vec<TcpListener>, ListenError> {
     let Some(port) = config.admin_port() else { return Ok(Vec::new()) };
     let listeners = on(config, port, config.admin_addresses()).await;
@@ -108,7 +106,8 @@ fn explain(address: SocketAddr, error: io::Error) -> ListenError {
     }
 }
 
-/// `*` is every address of IPv4, `::*` and `::` every one of IPv6; a name is looked up.
+/// Resolves an element of `bind`. `*` is every IPv4 address, `::*` and `::` are every IPv6 address, and a
+/// host name is looked up.
 async fn resolve(name: &str) -> Result<Vec<IpAddr>, ListenError> {
     let bare = name.trim_start_matches('[').trim_end_matches(']');
     match bare {
@@ -132,7 +131,7 @@ async fn resolve(name: &str) -> Result<Vec<IpAddr>, ListenError> {
 
 fn one(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    // A restart must not wait for old connections to be forgotten; two servers on one port stay impossible.
+    // A restart must not wait for old connections in TIME_WAIT. Two servers still cannot share a port.
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;

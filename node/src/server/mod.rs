@@ -1,8 +1,10 @@
-//! A data node from start to end: folder, sockets, clients, and a stop that loses nothing that was executed.
+//! The lifecycle of a data node: opens the data directory and sockets, serves clients, and stops without
+//! losing an executed command.
 //!
-//! [`Server::bind`] fails with a message that says what to do; [`Server::serve`] runs until it is told to stop, by its
-//! caller (signals) or by SHUTDOWN. Then nobody is accepted any more, each connection finishes the commands it has
-//! begun, its replies leave, and it ends; who is not done within [`GRACE`] is cut off.
+//! [`Server::bind`] fails with a message that tells the operator what to do. [`Server::serve`] runs until its
+//! caller (on a signal) or SHUTDOWN stops it. It then accepts no more connections. Each connection finishes
+//! the commands that it has started, sends their replies and closes. Connections that have not finished
+//! within [`GRACE`] are killed.
 
 mod build;
 mod housekeeping;
@@ -33,18 +35,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// Why a node does not start.
+/// The reason that a node failed to start or stopped with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The data folder cannot be used.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The folder is that of a node of a cluster, and the node was started without one.
+    /// The data directory belongs to a cluster node, but the node was started without `--meta`.
     #[error(
         "the data directory {0} belongs to a node of a cluster: start it with --meta, or choose another --dir for a standalone node"
     )]
     OfACluster(String),
-    /// The control path cannot go on.
+    /// The control path failed.
     #[error(transparent)]
     Control(#[from] ControlError),
     /// An address cannot be listened on.
@@ -62,7 +64,7 @@ pub enum NodeError {
     /// The configured ACL users cannot be used.
     #[error("{0}")]
     Users(String),
-    /// Its background tasks failed.
+    /// A background task failed, or the data could not be saved at shutdown.
     #[error("the node stopped after an error: {0}")]
     Ended(String),
 }
@@ -76,11 +78,11 @@ pub struct NodeConfig {
     pub secret: Secret,
     /// The supervisor that started this process, if one did.
     pub supervisor: Option<Supervised>,
-    /// Where to write down what was served when.
+    /// The trace for `--trace-serving`, if it is enabled.
     pub trace: Option<ServingTrace>,
 }
 
-/// A node that listens and does not serve yet.
+/// A node that has bound its ports but does not serve yet.
 #[allow(missing_debug_implementations)]
 pub struct Server {
     core: Arc<NodeCore>,
@@ -88,7 +90,8 @@ pub struct Server {
     admin: Vec<TcpListener>,
     peers: Vec<Box<dyn Listener>>,
     control: ControlConfig,
-    /// The folder of a node that is alone, locked until it has ended. In a cluster the control path opens it.
+    /// The data directory of a standalone node, locked until the node has stopped. In a cluster the control
+    /// path opens the directory.
     folder: Option<Folder>,
     observer: fn(ServiceState),
     /// Open until the node has stopped.
@@ -107,7 +110,7 @@ pub async fn run(
 }
 
 impl Server {
-    /// Takes the data folder, the client port and the peer port.
+    /// Binds the node's ports. On a standalone node, first opens and locks the data directory.
     pub async fn bind(env: Env, config: NodeConfig) -> Result<Self, NodeError> {
         let settings = config.settings;
         let env = with_tls(env, &settings)?;
@@ -117,14 +120,14 @@ impl Server {
         let acl = core.acl.clone();
         let started = tokio::task::spawn_blocking(move || acl.start()).await;
         started.unwrap_or_else(|error| Err(error.to_string())).map_err(NodeError::Users)?;
-        // After everything that takes time: who connects waits for an answer from then on.
+        // Listen only after the slow steps: from now on, a client that connects waits for a reply.
         let admin = listen::admin(core.config()).await?;
         let listeners = listen::all(core.config()).await?;
         if let Some(trace) = config.trace {
             let _ = core.trace.set(trace);
         }
         let folder = alone.map(|(folder, id)| {
-            // Set once, here: nobody else could have been first.
+            // This cannot fail: no other code can have set the id yet.
             core.engine.set_id(id);
             folder
         });
@@ -154,18 +157,19 @@ impl Server {
         Ok(Self { core, listeners, admin, peers, control, folder, observer: |_| {}, _metrics })
     }
 
-    /// Has each change of the node's state passed to this function, which must not block. A supervisor hears of them anyway.
+    /// Sets a function that is called with each change of the node's state. It must not block. A supervisor
+    /// is notified of the changes regardless.
     pub fn observe(&mut self, observer: fn(ServiceState)) {
         self.observer = observer;
     }
 
-    /// What connections and tests share.
+    /// Returns the node's shared state.
     #[must_use]
     pub const fn core(&self) -> &Arc<NodeCore> {
         &self.core
     }
 
-    /// Where it listens.
+    /// Returns the addresses on which the node listens for clients.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect()
@@ -194,7 +198,8 @@ impl Server {
                 accept_clients(core, listener).await;
             });
         }
-        // Replicas are served until the last client is done: what it is told was written, they have.
+        // Replicas are served until the last client has finished, so that they receive every acknowledged
+        // write.
         let mut peers = tokio::task::JoinSet::new();
         for listener in self.peers {
             peers.spawn(peer_port::run(core.control.services.clone(), listener, self.control.secret.clone()));
@@ -204,7 +209,8 @@ impl Server {
         tasks.spawn(crate::notifications::run(core.clone()));
         tasks.spawn(core.pubsub.clone().follow_cluster());
         tasks.spawn(crate::expiry::run(core.clone()));
-        // Without tokio's budget: a budget that is used up would look like a replica's socket that is full.
+        // Exempt from tokio's cooperative budget: an exhausted budget would look like a full socket to a
+        // replica.
         let batcher = tokio::spawn(tokio::task::unconstrained(run_batcher(core.engine.clone())));
         let supervisor = self.control.supervisor.clone();
         let of_cluster = self.control.folder.clone();
@@ -221,7 +227,7 @@ impl Server {
             () = orphaned(&core, supervisor.as_deref()) => Ok(()),
             () = starting => Ok(()),
             ended = &mut control => ended.map_err(NodeError::from),
-            // These tasks have no end of their own: one that ends has failed.
+            // These tasks never return, so one that ends has failed.
             ended = tasks.join_next() => Err(task_failed(ended.and_then(Result::err))),
             Some(ended) = peers.join_next() => Err(task_failed(ended.err())),
         };
@@ -230,12 +236,12 @@ impl Server {
         supervisor.iter().for_each(|supervisor| explain_stop(&core, supervisor));
         tasks.shutdown().await;
         finish_clients(&core).await;
-        // Replies wait for it: it ends after the last client.
+        // Replies wait for the batcher, so it stops after the last client.
         batcher.abort();
         peers.shutdown().await;
         let closed = crate::persistence::close(&core.disk).await;
         if closed.is_busy {
-            // A call of the disk may still change the folder: it stays locked until the process has ended.
+            // A disk operation may still change the directory, so it stays locked until the process exits.
             std::mem::forget((self.folder.clone(), of_cluster.clone()));
         }
         let saved = save_at_the_end(&core).await;
@@ -243,14 +249,15 @@ impl Server {
             tracing::warn!(script, "a script is still running: none of its writes are kept");
             std::mem::forget((self.folder.clone(), of_cluster.clone()));
         }
-        // Last: its lock proves that nothing is executed here any more (rule `death-needs-proof`).
+        // Unlock the directory last: a free lock proves that this node executes nothing any more (rule
+        // `death-needs-proof`).
         drop((self.folder, of_cluster));
         tracing::info!("stopped");
         ended.and(saved.and(closed.result()).map_err(NodeError::Ended))
     }
 }
 
-/// The same `Env` with the node's certificates, if it uses TLS.
+/// Returns `env` with the node's certificates added, if it uses TLS.
 pub fn with_tls(env: Env, settings: &Config) -> Result<Env, TlsError> {
     let Some(files) = settings.tls_settings(&[]) else { return Ok(env) };
     Ok(TlsNet::around(env, Tls::load(files)?, settings.tls_cluster()))
@@ -264,7 +271,8 @@ async fn accept_clients(core: Arc<NodeCore>, listener: TcpListener) {
     }
 }
 
-/// Writes the last dump, if one is wanted. A script that has written cannot be killed, and the dump needs its lanes.
+/// Writes the final dump, if one is wanted. Fails if a script that has written does not finish: it cannot be
+/// killed, and the dump needs its lanes.
 async fn save_at_the_end(core: &NodeCore) -> Result<(), String> {
     let stuck = async {
         loop {
@@ -290,12 +298,12 @@ fn report(observer: fn(ServiceState), supervisor: Option<&Supervised>, state: Se
         ServiceState::Loading => supervisor.say(Word::Loading),
         ServiceState::Registering => supervisor.say(Word::Registering),
         ServiceState::Ready => supervisor.say(Word::Ready),
-        // Whether the service stops with this process follows from `explain_stop`.
+        // `explain_stop` tells the supervisor whether the service stops with this process.
         ServiceState::Stopping => {}
     }
 }
 
-/// Tells the supervisor what it needs to know to decide what follows this process.
+/// Reports the details that the supervisor needs to decide what to do after this process exits.
 fn explain_stop(core: &NodeCore, supervisor: &Supervised) {
     if core.engine.stopping.is_shut_down() {
         supervisor.say(Word::Ending);
@@ -311,7 +319,8 @@ fn task_failed(error: Option<tokio::task::JoinError>) -> NodeError {
     NodeError::Ended(error.map_or_else(|| "a background task returned".to_owned(), |error| error.to_string()))
 }
 
-/// The control path of a node in a cluster; a node that is alone has none: it loads its data, and waits for ever.
+/// Runs the control path of a cluster node. A standalone node has none: it loads its data and then waits
+/// forever.
 async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), ControlError> {
     match core.engine.mode {
         Mode::Cluster => {
@@ -329,7 +338,8 @@ async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
     }
 }
 
-/// Returns when the node is to end: at once, or after a hand-over, for which a node that is alone has nobody.
+/// Waits until a stop is requested. In a cluster, also waits for the hand-over of the node's shard, up to a
+/// time limit.
 async fn to_end(core: &NodeCore) {
     core.engine.stopping.wanted().await;
     let handed_over = async {
@@ -345,8 +355,8 @@ async fn to_end(core: &NodeCore) {
     }
 }
 
-/// Has the node end, in order, when its supervisor has ended: its end could not be proved any more. Returns only
-/// if that cannot be watched.
+/// Starts a graceful shutdown when the supervisor exits, because the worker's own exit could no longer be
+/// reported. Returns only if the control pipe cannot be monitored.
 async fn orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
     let Some(supervisor) = supervisor else { return std::future::pending().await };
     if let Err(error) = supervisor.gone().await {
@@ -358,14 +368,16 @@ async fn orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
     std::future::pending().await
 }
 
-/// The folder and the id of a node that is alone. Without a folder the id is a new one at each start.
+/// Opens the data directory of a standalone node, and returns it with the node's id. Without a directory, the
+/// id is new at each start.
 async fn open_alone(env: &Env, settings: &Config) -> Result<(Folder, NodeId), NodeError> {
     let (env, dir) = (env.clone(), settings.text(Key::Dir));
     let opened = tokio::task::spawn_blocking(move || {
         let folder = Folder::open(&env, &dir)?;
         let identity = folder.identity()?;
-        // Serving all slots of a cluster's node from a copy of nothing would answer its clients wrongly.
-        // One that has registered and never saw a shard may go back: it may hold databases that a cluster cannot load.
+        // A cluster node must not start standalone: it would serve all slots without their data, and give its
+        // clients wrong replies. A node that has registered but never seen a shard may become standalone
+        // again, because it may hold databases that a cluster cannot load.
         let is_standalone = identity.group.is_none()
             || folder.cluster_state()?.is_none_or(|saved| saved.topology.shards.is_empty())
                 && crate::persistence::standalone::is_of_no_shard(&env, std::path::Path::new(&*dir));
@@ -377,7 +389,7 @@ async fn open_alone(env: &Env, settings: &Config) -> Result<(Folder, NodeId), No
     opened.await.unwrap_or_else(|error| Err(NodeError::Ended(error.to_string())))
 }
 
-/// Lets every connection finish, and cuts off those that do not.
+/// Lets every connection finish, and kills those that do not finish in time.
 async fn finish_clients(core: &NodeCore) {
     core.clients.list().iter().for_each(|client| client.finish());
     let gone = async {

@@ -1,28 +1,29 @@
-//! Whether the node is ready, for the server log and for whoever started the process.
+//! Reports whether the node is ready, to the server log and to the supervisor or service manager.
 //!
-//! A standalone node is ready when its data is loaded, a node of a cluster when it has also registered with the meta group.
+//! A standalone node is ready when its data is loaded. A cluster node must also have registered with the meta
+//! group.
 
 use crate::config::{Key, Mode};
 use crate::core::NodeCore;
 use std::time::Duration;
 
-/// How often the start is looked at.
+/// How often the state is checked during startup.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Loading is reported again after this long, so that a service manager extends its timeout.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 /// A node that has not registered by then logs a warning. An election takes less.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
-/// What a node is doing, as a service manager wants to know it.
+/// The state of a node, as reported to a service manager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServiceState {
-    /// It loads its data. Reported every second while that lasts.
+    /// The node is loading its data. Reported every second meanwhile.
     Loading,
-    /// It has loaded its data, and waits for the meta group.
+    /// The node has loaded its data, and is waiting for the meta group.
     Registering,
-    /// It has started.
+    /// The node has finished starting.
     Ready,
-    /// It is about to exit.
+    /// The node is about to exit.
     Stopping,
 }
 

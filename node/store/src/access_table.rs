@@ -1,9 +1,9 @@
-//! What this node may do with each slot, and whether it logs what it does: put down for lanes that nobody has taken since
-//! that changed.
+//! Stores each slot's access, and whether effects are logged, until the lanes pick up the change.
 //!
-//! The cluster state never waits for a lane: it is written here, and each lane is marked as stale. Whoever takes a lane next
-//! brings it up to date before anything else (rule `check-under-lane-lock`). On a primary that includes freeing the slots that its shard has released, so no
-//! command ever sees their old keys (rule `free-on-release`).
+//! Installing a cluster state never waits for a lane. The state is written here, and each lane is marked as
+//! stale. The next holder of a lane updates it before anything else (rule `check-under-lane-lock`). On a
+//! primary that includes freeing the slots that its shard has released, so no command ever sees their old
+//! keys (rule `free-on-release`).
 
 use super::effect::{Change, Effect, KeyChange};
 use super::lane::{Access, Lane};
@@ -13,26 +13,27 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-/// One for all lanes of a node.
+/// The access table that all lanes of a node share.
 #[derive(Debug)]
 pub(super) struct AccessTable {
     lanes: usize,
-    /// Under one lock, so that no slot is opened without its version.
+    /// The access of each slot, and the slot versions. They share one lock, so that no slot becomes
+    /// accessible without its version.
     access: Mutex<(Arc<[Access]>, Option<ShardVersions>)>,
-    /// By lane: what may be done with its slots has changed since it was brought up to date.
+    /// Per lane: the access of its slots has changed since the lane was last updated.
     behind: Box<[AtomicBool]>,
-    /// Effects are recorded.
+    /// Whether effects are logged.
     wanted: AtomicBool,
 }
 
 impl AccessTable {
-    /// Nothing is said yet.
+    /// Creates an empty table.
     pub(super) fn new(lanes: usize) -> Self {
         let behind = (0..lanes).map(|_| AtomicBool::new(false)).collect();
         Self { lanes, access: Mutex::default(), behind, wanted: AtomicBool::new(false) }
     }
 
-    /// This is so from now on.
+    /// Sets the access of every slot, and the slot versions.
     pub(super) fn put(&self, access: impl Fn(Slot) -> Access, versions: Option<ShardVersions>) {
         let fresh = (Slot::all().map(access).collect(), versions);
         let mut known = self.access.lock();
@@ -42,7 +43,7 @@ impl AccessTable {
         }
     }
 
-    /// Whether effects are recorded from now on.
+    /// Sets whether effects are logged.
     pub(super) fn want(&self, wanted: bool) {
         self.wanted.store(wanted, SeqCst);
     }
@@ -50,7 +51,7 @@ impl AccessTable {
     /// Brings a stale lane up to date.
     #[cold]
     pub(super) fn freshen(&self, stale: &AtomicBool, lane: &mut Lane) {
-        // First the flag, then the table: what is said in between raises the flag once more.
+        // Clear the flag before reading the table, so that a change in between sets it again.
         stale.swap(false, SeqCst);
         lane.gathered().want(self.wanted.load(SeqCst));
         if self.behind[lane.number()].swap(false, SeqCst) {
@@ -60,7 +61,8 @@ impl AccessTable {
 
     fn set_access(&self, lane: &mut Lane) {
         let (access, versions) = self.access.lock().clone();
-        // Whoever watches a key of a slot that leaves cannot know what becomes of it.
+        // Mark watched keys as changed if their slot is leaving, because this node will not see their later
+        // changes.
         let is_own = |slot: Slot| access.get(slot.index()).is_some_and(|access| access.is_own());
         let leaves = |slot: Slot| lane.slot(slot).access().is_own() && !is_own(slot);
         lane.watchers.touch_where(|_, key| leaves(Slot::of_key(key)));
@@ -86,7 +88,7 @@ impl Lane {
         }
     }
 
-    /// Says which ownership of a slot its keys belong to.
+    /// Applies and logs the version of ownership that the keys in `slot` belong to.
     pub fn set_version(&mut self, slot: Slot, version: SlotVersion) {
         self.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Version(version)) });
     }

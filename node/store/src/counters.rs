@@ -1,7 +1,9 @@
-//! What INFO, DBSIZE and their kin add up over all lanes: written by whoever holds a lane, read by anybody at any time.
+//! Per-lane counters that INFO, DBSIZE and similar commands add up. The lane's holder writes them, and any
+//! thread may read them.
 //!
-//! A number has one writer at a time, so raising it is a load and a store and no locked instruction. What is read over
-//! several lanes is no instant of the whole node; within a transaction that asks for it every lane is held, and it is.
+//! Each counter has one writer at a time, so an increment is a plain load and store, without a locked
+//! instruction. A sum over several lanes is not a consistent snapshot, except in a transaction that holds
+//! every lane.
 
 use crate::expiry::Deadline;
 use capstan_base::time::UnixMs;
@@ -9,14 +11,14 @@ use std::iter::Sum;
 use std::ops::{Add, Sub};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// How many keys a database has in a lane.
+/// The key counts of one database in one lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 // Packed because the 16-byte alignment of `u128` would put a lane's lock and its flags in different cache lines.
 #[repr(C, packed(8))]
 pub struct DatabaseCount {
-    /// All.
+    /// The number of keys.
     pub keys: u64,
-    /// With an expiry.
+    /// The number of keys with an expiry.
     pub expiring: u64,
     /// The sum of the expiry times, in Unix milliseconds. Exact under the lane's lock, and within a millisecond per key in [`Counters`].
     pub expiry_sum: u128,
@@ -55,12 +57,12 @@ impl Sub for DatabaseCount {
     }
 }
 
-/// What happened in lanes.
+/// Event counts of one lane, or their sum over lanes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LaneStats {
-    /// Lookups by reads that found a key.
+    /// Reads that found their key.
     pub hits: u64,
-    /// And those that did not.
+    /// Reads that did not find their key.
     pub misses: u64,
     /// Keys removed because they had expired.
     pub expired: u64,
@@ -77,7 +79,7 @@ impl Sum for DatabaseCount {
 }
 
 impl LaneStats {
-    /// What was counted between these and later ones.
+    /// Returns the counts between this snapshot and `later`.
     #[must_use]
     pub const fn until(&self, later: Self) -> Self {
         Self {
@@ -119,7 +121,8 @@ pub struct Counters {
 struct DatabaseCounters {
     keys: Count,
     expiring: Count,
-    /// The mean expiry time, in Unix milliseconds. A sum would be far off when it is read with an `expiring` of another instant.
+    /// The mean expiry time, in Unix milliseconds. A sum would give a badly wrong mean if it were read with
+    /// an `expiring` from another instant.
     mean_expiry: Count,
 }
 
@@ -151,34 +154,34 @@ impl Counters {
         Self { hits, misses, expired, expired_fields, evicted, earliest_deadline, databases }
     }
 
-    /// A read has found a key.
+    /// Counts a read that found its key.
     #[inline]
     pub(super) fn hit(&self) {
         self.hits.raise();
     }
 
-    /// A read has not found a key.
+    /// Counts a read that did not find its key.
     #[inline]
     pub(super) fn miss(&self) {
         self.misses.raise();
     }
 
-    /// A key was removed because its time had come.
+    /// Counts a key that was removed because it had expired.
     pub(super) fn expire(&self) {
         self.expired.raise();
     }
 
-    /// A hash field was removed because its time had come.
+    /// Counts a hash field that was removed because it had expired.
     pub(super) fn expire_field(&self) {
         self.expired_fields.raise();
     }
 
-    /// A key was removed to free memory.
+    /// Counts an evicted key.
     pub(super) fn evict(&self) {
         self.evicted.raise();
     }
 
-    /// A database of the lane holds so much now.
+    /// Publishes the key counts of database `db` in this lane.
     #[inline]
     pub(super) fn tell(&self, db: usize, count: DatabaseCount) {
         if let Some(database) = self.databases.get(db) {
@@ -203,7 +206,7 @@ impl Counters {
         Deadline(self.earliest_deadline.get())
     }
 
-    /// What has happened in the lane since it was made.
+    /// Returns the event counts since the lane was created.
     #[must_use]
     pub fn stats(&self) -> LaneStats {
         LaneStats {
@@ -215,7 +218,7 @@ impl Counters {
         }
     }
 
-    /// What a database holds in this lane.
+    /// Returns the key counts of database `db` in this lane.
     #[must_use]
     pub fn database(&self, db: usize) -> DatabaseCount {
         self.databases.get(db).map_or_else(DatabaseCount::default, |database| {

@@ -1,8 +1,9 @@
-//! What clients leave behind in a lane that somebody else holds: places in queues, watched keys, keys that were moved.
+//! Deferred removal of a client's registrations from a lane that it does not hold: blocked waits, watched
+//! keys and keys being migrated.
 //!
-//! A client that leaves never waits for a lane. Its places mean nothing any more (a waiter without a sender is skipped, a
-//! flag that nobody reads may be raised), so they can stay until the lane is next taken. Who takes it clears away a part
-//! of what there is, and so never much at once; each later holder does the same, so little stays however much comes.
+//! A disconnecting client never waits for a lane. Its registrations are harmless (a waiter without a sender
+//! is skipped, and an unread flag may be set), so they can stay until the lane is next locked. Each holder
+//! removes a fraction of them, so that no holder does much work and the queue stays short.
 
 use super::lane::Lane;
 use super::moving::Way;
@@ -12,28 +13,27 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// So many are cleared away at a time, and a quarter of what there is if that is more.
+/// Each holder removes this many registrations, or a quarter of the queue if that is more.
 const AT_ONCE: usize = 256;
 
-/// One thing that a client has left in a lane.
+/// A client's registration that must be removed from a lane.
 #[derive(Debug)]
 pub struct Left {
     /// The key's database.
     pub db: u8,
-    /// The key.
     pub key: Box<[u8]>,
-    /// What it was to the client.
+    /// The kind of registration.
     pub what: Interest,
 }
 
-/// Why a client was interested in a key.
+/// Why a client was registered for a key.
 #[derive(Debug)]
 pub enum Interest {
-    /// It waited for an element.
+    /// The client was blocked, waiting for an element.
     Waited(Arc<dyn Waiter>),
-    /// It watched the key with this flag.
+    /// The client watched the key, with this dirty flag.
     Watched(Arc<AtomicBool>),
-    /// It had sent the key on this way.
+    /// The client was moving the key with MIGRATE.
     Moved(Arc<Way>),
 }
 
@@ -50,7 +50,7 @@ impl Left {
     }
 }
 
-/// What was left in one lane, oldest first.
+/// The registrations to remove from one lane, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct DeferredCleanup {
     some: AtomicBool,
@@ -58,7 +58,7 @@ pub(super) struct DeferredCleanup {
 }
 
 impl DeferredCleanup {
-    /// Whether there is something. One that comes at this moment is seen by the next holder.
+    /// Returns whether the queue is not empty. If this misses a concurrent addition, the next holder sees it.
     #[inline]
     pub(super) fn has_some(&self) -> bool {
         self.some.load(Relaxed)
@@ -70,7 +70,7 @@ impl DeferredCleanup {
         self.some.store(true, Relaxed);
     }
 
-    /// Clears a part of it away. The caller has just taken the lane.
+    /// Removes a batch of registrations. The caller has just locked the lane.
     #[cold]
     pub(super) fn clear_from(&self, lane: &mut Lane) {
         let part: Vec<Left> = {

@@ -1,15 +1,16 @@
-//! Between two long commands of a lane everybody passes who has waited for the first.
+//! Fairness between long commands: everyone who waited for one long command on a lane gets a turn before the
+//! next starts.
 //!
-//! Without it a lane that always has a long command in its line would be handed from one to the next, and connections, which
-//! only ever try, would not get it again.
+//! Otherwise a lane that always has a long command queued would pass directly from one to the next, and
+//! connections, which only use try-lock, would never get it again.
 
 use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
 
-/// Whoever has not come by then waits on.
+/// The longest that the next long command waits for earlier waiters to take their turn.
 const PASSING_MAX: Duration = Duration::from_millis(2);
 
-/// How many wait for the end of a long command.
+/// Counts the waiters for the end of a long command.
 #[derive(Default)]
 pub(super) struct Passing {
     waiting: Mutex<usize>,
@@ -17,20 +18,20 @@ pub(super) struct Passing {
 }
 
 impl Passing {
-    /// Somebody waits until this is dropped.
+    /// Registers a waiter until the returned guard is dropped.
     pub(super) fn enlist(&self) -> Passer<'_> {
         *self.waiting.lock() += 1;
         Passer(self)
     }
 
-    /// Returns once all have passed, or have been given the time to.
+    /// Blocks until all registered waiters have had their turn, or `YIELD_TIMEOUT` has passed.
     pub(super) fn let_pass(&self) {
         let mut waiting = self.waiting.lock();
         self.nobody.wait_while_for(&mut waiting, |waiting| *waiting > 0, PASSING_MAX);
     }
 }
 
-/// One who waits.
+/// The registration of one waiter.
 pub(super) struct Passer<'a>(&'a Passing);
 
 impl Drop for Passer<'_> {

@@ -7,7 +7,7 @@ use crate::object::{Collection, Done, Hash, Kind, Object, Value, hash};
 use crate::{Change, Effect, Entry, Lane, observe};
 use capstan_base::time::UnixMs;
 
-/// The earliest deadline of a field, if the entry is a hash that has one.
+/// Returns the earliest field deadline of `entry`, or `None` unless it is a hash with expiring fields.
 #[inline]
 #[must_use]
 pub fn earliest(entry: &Entry) -> Option<UnixMs> {
@@ -54,7 +54,8 @@ impl Lane {
         fields.is_empty() || self.remove_fields(db, key, bucket, &fields)
     }
 
-    /// Removes fields, and the key with the last one. That is no access of the key. Returns whether the key is still there.
+    /// Removes `fields`, and the key if that empties the hash. Does not count as an access of the key.
+    /// Returns whether the key still exists.
     fn remove_fields(&mut self, db: u8, key: Key<'_>, bucket: usize, fields: &[impl AsRef<[u8]>]) -> bool {
         let (slot, hasher) = (key.slot, self.hasher.clone());
         let (spot, mut is_empty) = (Spot { slot, hash: key.hash, db, key: key.bytes }, false);

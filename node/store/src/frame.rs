@@ -1,4 +1,4 @@
-//! A frame: one batch of a shard's log as bytes, the same in memory, on the wire and on disk.
+//! A frame is one encoded batch of a shard's log. Its bytes are the same in memory, on the wire and on disk.
 //!
 //! The header is 40 bytes, little-endian:
 //!
@@ -10,33 +10,34 @@
 //! CRC32C of the 32 bytes before, u32 | CRC32C of the body, u32
 //! ```
 //!
-//! A header is believed only when its own checksum fits, so a length is never trusted before that (I12). The body of an
-//! [`Kind::Effects`] frame is entries of `codec.rs`, of a [`Kind::NodeWide`] frame three bytes (op and two
-//! databases), of an [`Kind::EpochOpened`] frame nothing (rule `batch-opens-epoch`). Pure: it neither reads nor sends.
+//! The header has its own checksum, so the length is verified before it is used (I12). The body of a
+//! [`Kind::Effects`] frame is a sequence of entries (see `codec.rs`). The body of a [`Kind::NodeWide`] frame
+//! is three bytes (an op and two databases), and that of a [`Kind::EpochOpened`] frame is empty (rule
+//! `batch-opens-epoch`). This module does no I/O.
 
 use crate::codec::{self, DecodeError};
 use crate::{Effect, NodeWide};
 use bytes::{Bytes, BytesMut};
 use capstan_base::ids::{BatchNumber, Position, ShardEpoch};
 
-/// Bytes before the body.
+/// The size of the header in bytes.
 pub const HEAD: usize = 40;
-/// The longest body: its length is 32 bits wide. Longer batches are not kept.
+/// The maximum size of a body in bytes, limited by the 32-bit length field.
 pub const BODY_MAX: usize = u32::MAX as usize;
 
 const MAGIC: u8 = 0xCA;
 const VERSION: u8 = 1;
-/// What the header's own checksum covers.
+/// The number of header bytes that the header checksum covers.
 const SUMMED: usize = 32;
 
-/// What a batch holds.
+/// The kind of a batch's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Changes of single slots, in an order that keeps each lane's own.
+    /// Effects on individual slots. The order within each lane is preserved.
     Effects,
-    /// One change of the whole node: a barrier.
+    /// One change to the whole node, which acts as a barrier.
     NodeWide,
-    /// Nothing: a new primary opens its epoch (rule `batch-opens-epoch`).
+    /// An empty batch with which a new primary opens its epoch (rule `batch-opens-epoch`).
     EpochOpened,
 }
 
@@ -59,56 +60,53 @@ impl Kind {
     }
 }
 
-/// Why bytes are no frame.
+/// An error from parsing a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// They end too early, or go on behind the body.
+    /// The input is shorter or longer than the frame.
     #[error("the frame has {got} bytes instead of {want}")]
     Length {
-        /// How many there should be.
         want: usize,
-        /// How many there are.
         got: usize,
     },
-    /// They do not begin like a frame of a version that this program reads.
-    #[error("no frame of version {VERSION}")]
+    /// The magic byte or the version is not supported.
+    #[error("not a frame of version {VERSION}")]
     Magic,
-    /// The header was damaged.
-    #[error("the header's checksum does not fit")]
+    /// The header is corrupt.
+    #[error("checksum mismatch in the frame header")]
     HeadSum,
-    /// The body was damaged.
-    #[error("the body's checksum does not fit")]
+    /// The body is corrupt.
+    #[error("checksum mismatch in the frame body")]
     BodySum,
-    /// A kind that this program does not know.
+    /// The kind is unknown to this version.
     #[error("frames of kind {0} are unknown")]
     Kind(u16),
-    /// A whole header that says what cannot be.
-    #[error("a frame whose header contradicts itself")]
+    /// The checksums match, but the kind, entry count and body length are inconsistent.
+    #[error("inconsistent frame header")]
     Contradiction,
-    /// The body is no list of entries.
+    /// An entry of the body cannot be decoded.
     #[error("in the body: {0}")]
     Entry(#[from] DecodeError),
-    /// A change of the whole node that this program does not know.
-    #[error("a change of the whole node that is unknown")]
+    /// The node-wide change is unknown to this version.
+    #[error("unknown node-wide change")]
     NodeWide,
 }
 
-/// A header that was checked.
+/// A validated frame header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// Epoch and number.
+    /// The batch's epoch and number.
     pub position: Position,
-    /// What the body is.
     pub kind: Kind,
-    /// How long it is.
+    /// The length of the body in bytes.
     pub body_len: usize,
-    /// How many entries it has.
+    /// The number of entries in the body.
     pub entries: u32,
     body_sum: u32,
 }
 
 impl Head {
-    /// Checks a header; nothing behind it is looked at.
+    /// Parses and validates a header. The body is not checked.
     pub fn parse(bytes: &[u8; HEAD]) -> Result<Self, FrameError> {
         if bytes[..2] != [VERSION, MAGIC] {
             return Err(FrameError::Magic);
@@ -133,7 +131,7 @@ impl Head {
         if fits { Ok(head) } else { Err(FrameError::Contradiction) }
     }
 
-    /// Header and body together.
+    /// Returns the length of header and body in bytes.
     #[must_use]
     pub const fn frame_len(&self) -> usize {
         HEAD + self.body_len
@@ -148,7 +146,7 @@ fn u64_at(bytes: &[u8; HEAD], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }
 
-/// One batch: header and body, both checked, or sealed here. Cheap to clone; the bytes never change.
+/// One batch, either validated or sealed locally. Immutable and cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
     head: Head,
@@ -156,7 +154,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Checks a whole frame: exactly these bytes.
+    /// Parses and validates `bytes`, which must be exactly one frame.
     pub fn parse(bytes: Bytes) -> Result<Self, FrameError> {
         let Some(head) = bytes.first_chunk::<HEAD>() else {
             return Err(FrameError::Length { want: HEAD, got: bytes.len() });
@@ -171,8 +169,8 @@ impl Frame {
         Ok(Self { head, bytes })
     }
 
-    /// Seals a body that was written behind [`HEAD`] bytes of room: the header is filled in. The body must not be
-    /// longer than [`BODY_MAX`].
+    /// Builds a frame by filling in the header. `buffer` has [`FRAME_HEADER_BYTES`] reserved bytes followed
+    /// by the body, which must not exceed [`BODY_MAX`].
     #[must_use]
     pub fn seal(mut room: BytesMut, position: Position, kind: Kind, entries: u32) -> Self {
         debug_assert!(
@@ -188,7 +186,7 @@ impl Frame {
         Self { head, bytes: room.freeze() }
     }
 
-    /// A change of the whole node.
+    /// Builds the frame for a node-wide change.
     #[must_use]
     pub fn node_wide(position: Position, record: NodeWide) -> Self {
         let mut room = BytesMut::zeroed(HEAD);
@@ -196,44 +194,42 @@ impl Frame {
         Self::seal(room, position, Kind::NodeWide, 1)
     }
 
-    /// The first batch of an epoch (rule `batch-opens-epoch`).
+    /// Builds the first batch of an epoch (rule `batch-opens-epoch`).
     #[must_use]
     pub fn epoch_opened(position: Position) -> Self {
         Self::seal(BytesMut::zeroed(HEAD), position, Kind::EpochOpened, 0)
     }
 
-    /// Epoch and number.
+    /// Returns the batch's epoch and number.
     #[must_use]
     pub const fn position(&self) -> Position {
         self.head.position
     }
 
-    /// The number alone.
+    /// Returns the batch number.
     #[must_use]
     pub const fn number(&self) -> u64 {
         self.head.position.batch.0
     }
 
-    /// What it holds.
     #[must_use]
     pub const fn kind(&self) -> Kind {
         self.head.kind
     }
 
-    /// What is behind the header.
     #[must_use]
     pub fn body(&self) -> &[u8] {
         self.bytes.get(HEAD..).unwrap_or_default()
     }
 
-    /// All of it, as it travels and lies on disk.
+    /// Returns the whole frame, as it is sent and stored.
     #[must_use]
     pub const fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// The effects of an [`Kind::Effects`] frame, in order; ends behind the first that cannot be read. A count that
-    /// does not fit is an error too. Other kinds have none.
+    /// Iterates over the effects of a [`Kind::Effects`] frame; other kinds have none. Stops after the first
+    /// error. An entry count that differs from the header's is an error too.
     pub fn entries(&self) -> impl Iterator<Item = Result<Effect<'_>, FrameError>> {
         let effects = match self.head.kind {
             Kind::Effects => (self.body(), self.head.entries),
@@ -257,7 +253,7 @@ impl Frame {
         })
     }
 
-    /// The change of a [`Kind::NodeWide`] frame.
+    /// Returns the change in a [`Kind::NodeWide`] frame.
     pub fn whole_node_change(&self) -> Result<NodeWide, FrameError> {
         match (self.head.kind, self.body()) {
             (Kind::NodeWide, &[op, a, b]) => node_wide_of_bytes([op, a, b]).ok_or(FrameError::NodeWide),

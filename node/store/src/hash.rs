@@ -1,4 +1,5 @@
-//! The hash of keys inside their slot's table: foldhash, seeded per process so that nobody can choose colliding keys.
+//! The hash function for keys in a slot's table: foldhash, seeded per process so that clients cannot choose
+//! colliding keys.
 
 use foldhash::SharedSeed;
 use foldhash::fast::SeedableRandomState;
@@ -9,14 +10,13 @@ use std::hash::{BuildHasher, Hasher as _};
 pub struct Hasher(SeedableRandomState);
 
 impl Hasher {
-    /// A hasher that depends on a random seed. One is made per process: the seed stays for its life.
+    /// Creates a hasher from a random seed. Create only one per process: the shared seed is leaked.
     #[must_use]
     pub fn seeded(seed: u64) -> Self {
         let shared: &'static SharedSeed = Box::leak(Box::new(SharedSeed::from_u64(seed)));
         Self(SeedableRandomState::with_seed(seed.rotate_left(32), shared))
     }
 
-    /// The hash of a key.
     #[inline]
     #[must_use]
     pub fn hash(&self, key: &[u8]) -> u64 {
@@ -25,8 +25,8 @@ impl Hasher {
         hasher.finish()
     }
 
-    /// A tag for a table that has been laid out anew so often: 65,536 in a row differ, and other processes begin
-    /// elsewhere.
+    /// Returns the layout tag of a table that has been rebuilt `moves` times. Any 65,536 consecutive tags
+    /// differ, and the first depends on the process's seed.
     #[must_use]
     pub fn tag(&self, moves: u32) -> u16 {
         (self.hash(b"") as u16).wrapping_add(moves as u16)

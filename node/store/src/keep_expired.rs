@@ -1,7 +1,7 @@
 //! Lets a read leave expired keys in place, for a primary whose writes are paused.
 //!
-//! The choice holds for one command on one thread, and is looked at only when a key has expired. A command that writes must
-//! never run under it: the write would build on the expired value.
+//! The flag applies to one command on one thread, and is checked only when a key has expired. A write command
+//! must never run with it set, because the write would build on the expired value.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
@@ -10,7 +10,7 @@ thread_local! {
     static KEEPS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// While this lives, lookups on this thread report an expired key as missing and do not delete it.
+/// While this guard exists, lookups on this thread report an expired key as missing but do not delete it.
 #[derive(Debug)]
 pub struct KeepExpired {
     before: bool,
@@ -32,7 +32,7 @@ impl Drop for KeepExpired {
     }
 }
 
-/// Whether a [`KeepExpired`] lives on this thread.
+/// Returns whether a [`KeepExpired`] guard exists on this thread.
 #[cold]
 pub(crate) fn is_on() -> bool {
     KEEPS.get()

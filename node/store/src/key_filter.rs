@@ -1,33 +1,33 @@
-//! Which keys a small set may hold, in one word: a write to any other key is told so without a search.
+//! A one-word filter over a small set of keys, which rules out most other keys without a lookup.
 //!
-//! WATCH and those who wait for elements name a few keys of a lane, and every write of the lane asks about its own. Most
-//! answers are "no", and this says it without an allocation. A "maybe" is followed by the search. Pure.
+//! WATCH and blocking commands register a few keys per lane, and every write in the lane checks its own key
+//! against them. The answer is usually "no", which this filter gives without allocating. A "maybe" is
+//! followed by the real lookup.
 
-/// One bit for each of 64 classes of keys.
+/// One bit for each of 64 hash classes of keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Marks(u64);
 
 impl Marks {
-    /// The set holds a key.
     pub(super) fn add(&mut self, key: &[u8]) {
         self.0 |= class(key);
     }
 
-    /// Whether the set may hold a key: if it does, yes.
+    /// Returns whether the set may contain `key`. There are no false negatives.
     #[inline]
     pub(super) fn may_hold(self, key: &[u8]) -> bool {
         self.0 & class(key) != 0
     }
 }
 
-/// Keys differ in their last bytes more often than elsewhere.
+/// Returns the bit for `key`. Uses the last bytes, in which keys differ most often.
 #[inline]
 fn class(key: &[u8]) -> u64 {
     let tail = match key.last_chunk::<8>() {
         Some(tail) => u64::from_le_bytes(*tail),
         None => key.iter().fold(key.len() as u64, |sum, byte| sum << 8 | u64::from(*byte)),
     };
-    // The golden ratio spreads neighbours over the upper bits.
+    // Multiplying by the golden ratio spreads similar values over the upper bits.
     1 << (tail.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58)
 }
 

@@ -1,16 +1,17 @@
-//! A lane: the slots with equal `slot % lanes`, one table of entries per slot, one lock around all of it.
+//! A lane: the slots with equal `slot % lanes`, each with its own table of entries, under one lock.
 //!
-//! A table per slot keeps growth short (a table of 300 keys doubles in 10 us), and makes counting, scanning and
-//! dropping a slot free. Everything in here runs under the lane's lock; nothing in here waits.
+//! A table per slot keeps resizes short (a table of 300 keys doubles in 10 us), and makes it cheap to count,
+//! scan or drop a slot. All code here runs under the lane's lock and never waits.
 //!
 //! # Invariants
 //!
-//! * `bytes` of a slot is the sum of `Entry::allocated` over its table; `expiring` counts its entries with an expiry.
-//! * `databases[d]` counts the lane's entries of database `d`, and those with an expiry; `counters` says the same to those
-//!   who do not hold the lane. What staged slots hold is counted in `staged` instead: only clusters have such, and these have
-//!   one database.
-//! * Data changes only through [`super::effect::apply`], and step by step through [`super::edit`], which logs the same
-//!   effects.
+//! * A slot's `bytes` is the sum of `Entry::allocated` over its table, and `expiring` counts its entries with
+//!   an expiry.
+//! * `databases[d]` counts the lane's entries of database `d`, and those with an expiry. `counters` publishes
+//!   the same numbers to threads that do not hold the lane. Entries of staged slots are counted in `staged`
+//!   instead; only clusters have staged slots, and they have one database.
+//! * Data changes only through [`super::effect::apply`], or incrementally through [`super::edit`], which logs
+//!   the same effects.
 
 use super::counters::Counters;
 use super::effect::{Change, Effect, KeyChange, NodeWide};
@@ -40,27 +41,29 @@ const ALLOCATION_STEP_BYTES: usize = 16 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub enum Access {
-    /// Nobody owns it, as far as this node knows.
+    /// The slot has no owner, as far as this node knows.
     #[default]
     Unassigned,
-    /// This node is its primary.
+    /// This node is the slot's primary.
     Mine,
-    /// The same, and its keys leave one by one: who looks for one that is not here is sent on.
+    /// This node is the primary, and keys are leaving one by one. Clients that ask for a missing key are
+    /// redirected.
     Migrating,
-    /// Its keys come one by one: this node serves those who were sent on.
+    /// Keys are arriving one by one. This node serves clients that were redirected to it.
     Importing,
-    /// This node is its primary, and a planned change holds its clients: nothing executes (rule `commit-ends-attempt`).
+    /// This node is the primary, but a planned failover or migration has paused the slot: no command executes
+    /// (rule `commit-ends-attempt`).
     Held,
-    /// This node is a replica of its shard.
+    /// This node is a replica of the slot's shard.
     Replica,
-    /// Another shard owns it.
+    /// Another shard owns the slot.
     Elsewhere,
-    /// Another shard owns it, and what is in it is being copied to this one: nobody sees it yet.
+    /// Another shard owns the slot, and its keys are being copied here. Clients cannot see them yet.
     Staged,
 }
 
 impl Access {
-    /// Whether this node is the one that serves the slot, if anybody does.
+    /// Returns whether this node is the primary of the slot's owner.
     #[must_use]
     pub(super) const fn is_own(self) -> bool {
         match self {
@@ -69,14 +72,14 @@ impl Access {
         }
     }
 
-    /// Whether the slot's keys are on their way, one by one.
+    /// Returns whether the slot's keys are being moved one by one.
     #[inline]
     #[must_use]
     pub const fn is_open(self) -> bool {
         matches!(self, Self::Migrating | Self::Importing)
     }
 
-    /// Whether this node, as a primary, changes what is in the slot.
+    /// Returns whether this node, as a primary, may change the slot's contents.
     #[inline]
     #[must_use]
     pub const fn is_served(self) -> bool {
@@ -93,12 +96,13 @@ pub struct SlotTable {
     pub(super) expiring: u32,
     /// No key or hash field in the slot expires before this time.
     pub(super) earliest: Deadline,
-    /// How often entries have changed their buckets: the table grew, shrank or was cleaned up.
+    /// The number of times that entries have changed buckets because the table was rebuilt.
     pub(super) moves: u32,
-    /// How often a value has moved to another key of the slot.
+    /// The number of times that a value has moved to another key of the slot.
     pub(super) renames: u32,
     pub(super) access: Access,
-    /// Its primary has freed it while this node follows: it has another owner, whom this node has not heard of yet.
+    /// Set on a replica whose primary has freed the slot: it has a new owner that this node does not know
+    /// yet.
     pub is_freed: bool,
     /// Which ownership of the slot its keys belong to (rule `free-on-release`).
     pub version: SlotVersion,
@@ -107,43 +111,41 @@ pub struct SlotTable {
 const _: () = assert!(size_of::<SlotTable>() == 64);
 
 impl SlotTable {
-    /// How many keys the slot holds, expired ones that are still there included.
+    /// Returns the number of keys, including expired ones that have not been removed.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether it holds none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// How many of them have an expiry.
+    /// Returns the number of keys with an expiry.
     #[must_use]
     pub const fn expiring(&self) -> u32 {
         self.expiring
     }
 
-    /// What they occupy.
+    /// Returns the bytes allocated for the entries.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What this node may do with the slot.
     #[inline]
     #[must_use]
     pub const fn access(&self) -> Access {
         self.access
     }
 
-    /// The entries, in no order.
+    /// Iterates over the entries in arbitrary order.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter()
     }
 
-    /// The table itself, for scans that remember a bucket.
+    /// Returns the hash table, for scans that resume at a bucket.
     #[inline]
     #[must_use]
     pub const fn table(&self) -> &Entries {
@@ -151,7 +153,7 @@ impl SlotTable {
     }
 }
 
-/// The slots of one lane and what belongs to them.
+/// The slots of one lane, and the state that is kept per lane.
 #[derive(Debug)]
 pub struct Lane {
     number: usize,
@@ -160,15 +162,15 @@ pub struct Lane {
     pub(super) shift: u32,
     pub(super) databases: Vec<DatabaseCount>,
     pub(super) staged: DatabaseCount,
-    /// How often the whole node was changed.
+    /// The number of node-wide changes so far.
     swept: u32,
     pub(super) hasher: Hasher,
     counters: Arc<Counters>,
-    /// Who waits for keys of this lane.
+    /// The clients that are blocked on keys of this lane.
     pub waiting: Waiting,
-    /// Who watches keys of this lane.
+    /// The clients that watch keys of this lane.
     pub watchers: Watchers,
-    /// Which of its keys are on their way to another server.
+    /// The keys that MIGRATE is sending to another server.
     pub moving: Moving,
     pub(super) log: Gathered,
     pub(super) reclaimer: Arc<Reclaimer>,
@@ -216,18 +218,17 @@ impl Lane {
         }
     }
 
-    /// Where the tables lie, for prefetching.
+    /// Returns the address of the slot tables, for prefetching.
     pub(super) fn tables_address(&self) -> usize {
         self.slots.as_ptr().addr()
     }
 
-    /// Which lane this is.
     #[must_use]
     pub const fn number(&self) -> usize {
         self.number
     }
 
-    /// The table of one of this lane's slots.
+    /// Returns the table of `slot`, which must belong to this lane.
     #[inline]
     #[must_use]
     pub fn slot(&self, slot: Slot) -> &SlotTable {
@@ -239,7 +240,7 @@ impl Lane {
         &mut self.slots[slot.index() >> self.shift]
     }
 
-    /// This lane's slots, in order, with their tables.
+    /// Iterates over this lane's slots and their tables, in order.
     pub fn slots(&self) -> impl Iterator<Item = (Slot, &SlotTable)> {
         let (number, shift) = (self.number, self.shift);
         self.slots
@@ -248,51 +249,52 @@ impl Lane {
             .filter_map(move |(i, table)| Slot::new(((i << shift) | number) as u16).map(|slot| (slot, table)))
     }
 
-    /// One of this lane's slots with its table, counted in the order of [`Self::slots`].
+    /// Returns the slot and table at `index` in the order of [`Self::slots`].
     #[must_use]
     pub fn slot_at(&self, index: usize) -> Option<(Slot, &SlotTable)> {
         let table = self.slots.get(index)?;
         Slot::new(((index << self.shift) | self.number) as u16).map(|slot| (slot, table))
     }
 
-    /// Changes whenever entries of the slot change their buckets, and differs from process to process: a scan that
-    /// remembers a bucket remembers this with it.
+    /// Returns a tag that changes whenever the slot's entries change buckets, and differs between processes.
+    /// A scan stores it with its bucket.
     #[must_use]
     pub fn layout_tag(&self, slot: Slot) -> u16 {
         self.hasher.tag(self.slot(slot).moves)
     }
 
-    /// What was changed since the lane was taken, for the log.
+    /// Returns the effects recorded since the lane was locked.
     #[inline]
     pub fn gathered(&mut self) -> &mut Gathered {
         &mut self.log
     }
 
-    /// What large collections find their elements with, for values that are built before they are put here.
+    /// Returns the hasher for the elements of large collections, to build a value before it is stored here.
     #[must_use]
     pub const fn hasher(&self) -> &Hasher {
         &self.hasher
     }
 
-    /// What those can know who do not hold the lane.
+    /// Returns the counters that can be read without locking the lane.
     #[must_use]
     pub const fn counters(&self) -> &Arc<Counters> {
         &self.counters
     }
 
-    /// The keys of each database.
+    /// Returns the key counts of each database.
     #[must_use]
     pub fn databases(&self) -> &[DatabaseCount] {
         &self.databases
     }
 
-    /// How often the whole node was changed (FLUSHALL and its kin) since it started.
+    /// Returns the number of node-wide changes, such as FLUSHALL, since the node started.
     #[must_use]
     pub const fn swept(&self) -> u32 {
         self.swept
     }
 
-    /// Changes what this node may do with a slot (rule `check-under-lane-lock`: under the lane lock).
+    /// Changes what this node may do with `slot`. This happens under the lane lock (rule
+    /// `check-under-lane-lock`).
     pub fn set_access(&mut self, slot: Slot, access: Access) {
         let table = self.slot_mut(slot);
         let before = std::mem::replace(&mut table.access, access);
@@ -326,7 +328,7 @@ impl Lane {
         DatabaseCount { keys: table.len() as u64, expiring: table.expiring.into(), expiry_sum }
     }
 
-    /// Where the keys of a slot are counted.
+    /// Returns the counter for the keys of `slot` in `db`.
     #[inline]
     pub(super) fn count_mut(&mut self, slot: Slot, db: u8) -> Option<&mut DatabaseCount> {
         if self.slot(slot).access == Access::Staged {
@@ -335,22 +337,21 @@ impl Lane {
         self.databases.get_mut(usize::from(db))
     }
 
-    /// The entry of a key, expired or not.
+    /// Returns the entry of `key`, even if it has expired.
     #[inline]
     #[must_use]
     pub fn find(&self, db: u8, key: Key<'_>) -> Option<&Entry> {
         self.slot(key.slot).entries.find(key.hash, |entry| entry.is(db, key.bytes))
     }
 
-    /// Whether the entry's time has come.
     #[inline]
     #[must_use]
     pub fn has_expired(entry: &Entry, now: UnixMs) -> bool {
         entry.expires().is_some_and(|at| at <= now)
     }
 
-    /// Where in its slot's table a key's entry is, if it has not expired. A primary removes what has (rule `primary-expires-keys`); a replica
-    /// only answers that it is missing.
+    /// Returns the bucket of `key`, unless it is missing or has expired. A primary removes an expired key
+    /// (rule `primary-expires-keys`); a replica only reports it as missing.
     #[inline]
     pub(super) fn live(&mut self, db: u8, key: Key<'_>, now: UnixMs) -> Option<usize> {
         let slot = self.slot(key.slot);
@@ -364,16 +365,17 @@ impl Lane {
         Some(at)
     }
 
-    /// Changes a key. The one way in: commands, replicas and recovery alike.
+    /// Applies and logs an effect. Commands, replication and recovery all change keys through effects.
     #[inline]
     pub fn apply(&mut self, effect: &Effect<'_>) {
         let hash = self.hasher.hash(effect.key);
         self.apply_hashed(hash, effect);
-        // The effect is not a command's, and the next command must not pay for a whole restore or replication stream.
+        // This effect is not from a command, and the next command must not pay the debt of a whole restore or
+        // replication stream.
         self.expiry_debt = 0;
     }
 
-    /// [`Self::apply`] for a caller that knows the key's hash.
+    /// Like [`Self::apply`], for a caller that knows the key's hash. Leaves the expiry debt in place.
     #[inline]
     pub fn apply_hashed(&mut self, hash: u64, effect: &Effect<'_>) {
         super::effect::apply(self, hash, effect);
@@ -389,14 +391,15 @@ impl Lane {
         }
     }
 
-    /// Notes in the log that a piece of a copy was taken (rule `marker-begins-copy`): under the same hold of the lane in which it was.
+    /// Logs a marker that a piece of a copy was taken. The lane must have stayed locked since the piece was
+    /// taken (rule `marker-begins-copy`).
     pub fn mark(&mut self, slot: Slot, copy: u64, piece: u64) {
         let change = Change::Key(KeyChange::Marker { copy, piece });
         self.log.record(&Effect { slot, db: 0, key: b"", change });
     }
 
-    /// Takes over another lane's entries and gives its own away: for the swap of a complete copy. Who watches a key is
-    /// told, what this node may do with each slot stays, and no table moves in memory.
+    /// Swaps entries with `other`, to install a completed full sync. All watched keys are invalidated, each
+    /// slot keeps its access, and no table moves in memory.
     pub(super) fn exchange(&mut self, other: &mut Self) {
         self.watchers.touch_where(|_, _| true);
         self.invalidate_all();
@@ -411,7 +414,7 @@ impl Lane {
             std::mem::swap(&mut here.expiring, &mut there.expiring);
             std::mem::swap(&mut here.earliest, &mut there.earliest);
             std::mem::swap(&mut here.version, &mut there.version);
-            // Different from both numbers that a scan may remember.
+            // Differs from both values that a scan may have stored.
             here.moves = here.moves.max(there.moves).wrapping_add(1);
         }
         self.enter_accounts();
@@ -425,7 +428,7 @@ impl Lane {
         self.tell_counts();
     }
 
-    /// Tells those who do not hold the lane what a database has in it.
+    /// Publishes the key counts of `db` to threads that do not hold the lane.
     #[inline]
     pub(super) fn tell_count(&self, db: usize) {
         if let Some(count) = self.databases.get(db) {
@@ -447,12 +450,12 @@ impl Lane {
         }
     }
 
-    /// Tells the node's sum what it has not been told yet.
+    /// Adds this lane's unreported memory changes to the node's total.
     pub(super) fn report_memory(&mut self) {
         self.memory.report();
     }
 
-    /// This lane's part of a node-wide record; the caller holds every lane (barrier).
+    /// Applies this lane's part of a node-wide change. The caller holds every lane.
     pub(super) fn apply_node_wide(&mut self, record: NodeWide) {
         super::effect::apply_node_wide(self, record);
         self.swept = self.swept.wrapping_add(1);

@@ -1,6 +1,6 @@
-//! The data: lanes of slots, tables of entries, and the effects that change them.
+//! The data store: lanes of slots, tables of entries, and the effects that change them.
 //!
-//! [`Data`] is what a command sees of it: the lanes of its keys, locked, and its database.
+//! A command accesses the store through [`Data`], which holds the locked lanes of its keys and its database.
 #![deny(unsafe_code)]
 
 mod access_table;
@@ -61,49 +61,50 @@ pub struct Data<'a> {
     now: UnixMs,
     /// Lookups and changes count as accesses of their keys.
     touches: bool,
-    /// Keys that somebody waits for and that have been pushed to.
+    /// Keys that received an element and that blocked clients are waiting for.
     ready: Vec<Ready>,
-    /// An empty lane that is nobody's: see [`astray`].
+    /// An empty lane outside the keyspace: see [`scratch_lane`].
     astray: Option<Box<Lane>>,
 }
 
-/// A command touches a key that its row does not declare, which only a fault in the program does. No lock is taken for it
-/// behind everybody's back: it goes on with an empty lane, and is answered with an error.
+/// Returns an empty lane for a command that touches a key which its table row does not declare. That is
+/// always a bug. The command continues without taking an unexpected lock, and the client gets an error.
 #[cold]
 fn astray<'l>(lanes: &Lanes, lane: &'l mut Option<Box<Lane>>) -> &'l mut Lane {
     debug_assert!(false, "a command touched a key that its row does not declare");
     lane.get_or_insert_with(|| Box::new(lanes.stand_in()))
 }
 
-/// Which lanes a command holds. `dispatch` takes them; nothing in here does, but for [`Data::visit`], which says so.
+/// The lanes that a command holds. `dispatch` locks them. The only exception here is [`Data::visit`].
 #[allow(missing_debug_implementations)]
 pub enum Locked<'a> {
-    /// The lane of its keys.
+    /// The one lane of the command's keys.
     One(Held<'a>),
-    /// Several lanes, by their number: an emulated command over several slots, or a transaction.
+    /// Several lanes, indexed by number: for a command over several slots on a standalone node, or a
+    /// transaction.
     Many(Vec<Option<Held<'a>>>),
-    /// None of its own: it has no keys, and may look at one lane after the other.
+    /// The command has no keys, and may lock one lane after another.
     Visiting(Visit<'a>),
 }
 
-/// Where a command is that looks at one lane after the other.
+/// The state of a command that locks one lane after another.
 #[allow(missing_debug_implementations)]
 pub struct Visit<'a> {
     patience: Patience,
     held: Option<Held<'a>>,
-    /// It could not have this lane.
+    /// The lane that the command could not lock, if any.
     busy: Option<Busy>,
 }
 
 impl<'a> Locked<'a> {
-    /// No lane yet.
+    /// Creates the state of a command that holds no lane yet.
     #[inline]
     #[must_use]
     pub const fn nothing(patience: Patience) -> Self {
         Self::Visiting(Visit { patience, held: None, busy: None })
     }
 
-    /// A lane, if it is held.
+    /// Returns lane `number` if it is held.
     #[inline]
     #[must_use]
     pub fn lane(&self, number: usize) -> Option<&Held<'a>> {
@@ -126,51 +127,50 @@ impl<'a> Locked<'a> {
     }
 }
 
-/// What a command leaves to `dispatch` instead of an answer.
+/// Why a command has no reply, which `dispatch` must then handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unanswered {
-    /// It has to wait for a lane, and to run again.
+    /// The command must wait for a lane and run again.
     Busy(Busy),
-    /// It touched a key that its row does not declare.
+    /// The command touched a key that its table row does not declare.
     Astray,
 }
 
 impl<'a> Data<'a> {
-    /// What a command of database `db` sees at time `now`.
+    /// Creates the keyspace for a command in database `db` at time `now`.
     #[inline]
     #[must_use]
     pub const fn new(lanes: &'a Lanes, locked: Locked<'a>, db: u8, now: UnixMs) -> Self {
         Self { lanes, locked, db, now, touches: true, ready: Vec::new(), astray: None }
     }
 
-    /// The lanes themselves.
     #[inline]
     #[must_use]
     pub const fn lanes(&self) -> &'a Lanes {
         self.lanes
     }
 
-    /// The database.
+    /// Returns the number of the current database.
     #[inline]
     #[must_use]
     pub const fn db(&self) -> u8 {
         self.db
     }
 
-    /// The time that expiry is judged by.
+    /// Returns the time against which expiry is checked.
     #[inline]
     #[must_use]
     pub const fn now(&self) -> UnixMs {
         self.now
     }
 
-    /// The same lanes seen from another database (COPY, MOVE, SWAPDB).
+    /// Switches to another database within the same lanes (COPY, MOVE, SWAPDB).
     #[inline]
     pub const fn set_db(&mut self, db: u8) {
         self.db = db;
     }
 
-    /// The lane of a slot: that of a declared key, or one that is visited.
+    /// Returns the lane of `slot`, which must be the lane of a declared key or the one being visited.
     #[inline]
     pub fn lane(&mut self, slot: Slot) -> &mut Lane {
         let number = self.lanes.of(slot);
@@ -185,14 +185,16 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// A lane, for a command that looks at whole lanes. Within a transaction it is held already; else it is taken now, and
-    /// the one before is let go. `None`: a long command holds it, and this one must not wait here. It ends, and runs again
-    /// at the lane's turn, unless it says that it has an answer all the same ([`Self::has_answer`]).
+    /// Returns lane `number`, for a command that scans whole lanes. In a transaction the lane is already
+    /// held. Otherwise the previous lane is released and this one is locked.
+    ///
+    /// Returns `None` if a long command holds the lane and this command must not wait here. The command
+    /// should then return. It runs again when the lane is free, unless it calls [`Self::ignore_busy_lane`].
     pub fn visit(&mut self, number: usize) -> Option<&mut Lane> {
         if self.locked.lane(number).is_none()
             && let Locked::Visiting(visit) = &mut self.locked
         {
-            // Let go before the next is taken: two that visit cannot block each other.
+            // Release the previous lane first, so that two visiting commands cannot deadlock.
             visit.held = None;
             match self.lanes.claim(number, visit.patience) {
                 Ok(held) => visit.held = Some(held),
@@ -205,7 +207,7 @@ impl<'a> Data<'a> {
         Some(self.held(number))
     }
 
-    /// The command has an answer without the lane that it could not have.
+    /// Declares that the command's reply is valid without the lane that it could not lock.
     #[inline]
     pub const fn has_answer(&mut self) {
         if let Locked::Visiting(visit) = &mut self.locked {
@@ -213,7 +215,7 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Why the command that has just run has no answer, or none that holds.
+    /// Returns why the command that has just run has no valid reply, or `None` if it has one.
     #[inline]
     #[must_use]
     pub fn unanswered(&mut self) -> Option<Unanswered> {
@@ -227,14 +229,14 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Each lane that is held.
+    /// Calls `visit` for each held lane. Does nothing unless the command holds [`Locked::Many`].
     fn each_held(&mut self, mut visit: impl FnMut(&mut Lane)) {
         if let Locked::Many(held) = &mut self.locked {
             held.iter_mut().flatten().for_each(|held| visit(held));
         }
     }
 
-    /// A connection watches a key from now on.
+    /// Adds `key` to a connection's watched keys (WATCH).
     pub fn watch(&mut self, key: Key<'_>, watched: &mut Watched) {
         let (db, now) = (self.db, self.now);
         let lane = self.lane(key.slot);
@@ -245,7 +247,7 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// A connection watches nothing any more.
+    /// Removes all of a connection's watched keys.
     pub fn unwatch(&mut self, watched: &mut Watched) {
         for (slot, left) in watched.leave() {
             let number = self.lanes.of(slot);
@@ -256,7 +258,7 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Whether a watched key has changed, or has expired since it was watched.
+    /// Returns whether a watched key has changed, or has expired since it was watched.
     pub fn is_dirty(&mut self, watched: &Watched) -> bool {
         let now = self.now;
         watched.is_dirty()
@@ -267,8 +269,9 @@ impl<'a> Data<'a> {
             })
     }
 
-    /// Removes, in two databases that are about to change places, the watched keys whose time has come (rule `primary-expires-keys`). One that
-    /// has expired on one side and is missing on the other is then missing before and after: that is no change.
+    /// Removes the expired watched keys in two databases that are about to be swapped (rule
+    /// `primary-expires-keys`). A key that has expired in one and is missing in the other is then missing
+    /// both before and after, so it does not count as changed.
     pub fn expire_watched(&mut self, dbs: [u8; 2]) {
         let now = self.now;
         self.each_held(|lane| {
@@ -282,7 +285,7 @@ impl<'a> Data<'a> {
         });
     }
 
-    /// Applies a node-wide record, for which every lane is held.
+    /// Applies a node-wide change. Every lane must be held.
     pub fn apply_node_wide(&mut self, record: NodeWide) {
         let Locked::Many(held) = &mut self.locked else {
             astray(self.lanes, &mut self.astray);
@@ -294,13 +297,13 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// A key's entry, if it is there and has not expired. Counts a hit or a miss, as a read does.
+    /// Returns the entry of `key`, unless it is missing or has expired. Counts a keyspace hit or miss.
     #[inline]
     pub fn read(&mut self, key: Key<'_>) -> Option<&Entry> {
         self.read_touching(key, self.touches)
     }
 
-    /// The same, with the caller's choice whether that is an access of the key.
+    /// Like `read`, but `touches` decides whether the lookup counts as an access of the key.
     #[inline]
     pub fn read_touching(&mut self, key: Key<'_>, touches: bool) -> Option<&Entry> {
         let (db, now) = (self.db, self.now);
@@ -318,7 +321,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// A key's entry, if it is there and has not expired. Counts nothing, as a write does.
+    /// Returns the entry of `key`, unless it is missing or has expired. Counts no hit or miss, as for a
+    /// write.
     #[inline]
     pub fn peek(&mut self, key: Key<'_>) -> Option<&Entry> {
         let (db, now) = (self.db, self.now);
@@ -327,7 +331,7 @@ impl<'a> Data<'a> {
         lane.slot(key.slot).table().get_bucket(at)
     }
 
-    /// Changes a key.
+    /// Applies and logs a change to `key`.
     #[inline]
     pub fn apply(&mut self, key: Key<'_>, change: Change<'_>) {
         if !self.touches {
@@ -342,8 +346,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// OBJECT ENCODING takes a string for one that was written into. No byte changes, so as in Redis neither a replica nor
-    /// a watcher hears of it.
+    /// Makes OBJECT ENCODING treat a string as modified in place. No byte changes, so as in Redis this is not
+    /// replicated and does not affect WATCH.
     pub fn count_as_written(&mut self, key: Key<'_>) {
         let (db, now) = (self.db, self.now);
         let lane = self.lane(key.slot);
@@ -355,14 +359,14 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Whether somebody waits for what was put into a key.
+    /// Returns whether a key that blocked clients wait for has received an element.
     #[inline]
     #[must_use]
     pub const fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Something was put into a key that somebody waits for.
+    /// Records that `key`, for which blocked clients wait, has received an element.
     #[cold]
     pub fn note_ready(&mut self, key: Key<'_>) {
         let ready = Ready { db: self.db, slot: key.slot, hash: key.hash, bytes: key.bytes.into() };
@@ -371,19 +375,19 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// The first of these keys.
+    /// Removes and returns the oldest ready key.
     pub fn take_ready(&mut self) -> Option<Ready> {
         if self.ready.is_empty() { None } else { Some(self.ready.remove(0)) }
     }
 
-    /// Whether the lane of a slot is held.
+    /// Returns whether the lane of `slot` is held.
     #[inline]
     #[must_use]
     pub fn holds(&self, slot: Slot) -> bool {
         self.locked.lane(self.lanes.of(slot)).is_some()
     }
 
-    /// After two databases have changed places: whoever waits in one may find something now.
+    /// Marks all awaited keys in two swapped databases as ready, because they may have elements now.
     fn note_swapped(&mut self, databases: [u8; 2]) {
         let home = self.db;
         let mut wanted = Vec::new();

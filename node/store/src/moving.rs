@@ -1,29 +1,29 @@
-//! Keys that are on their way to another server (MIGRATE): who would change one waits for a while, who reads goes on.
+//! Keys that MIGRATE is sending to another server. Writes to them wait for a limited time, while reads
+//! proceed.
 //!
-//! Waiting only spares the way from being in vain. That no write is lost rests on nobody's patience: a key is removed at
-//! the end of its way only if nothing has changed it since it was sent ([`super::watch`]).
+//! The wait only avoids wasting the transfer. Safety does not depend on it: at the end of the transfer, a key
+//! is removed only if it has not changed since it was sent ([`super::watch`]).
 
 use capstan_base::time::{Boot, Clock};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The way of some keys, from before the first is sent until they are removed here, or stay.
+/// One MIGRATE in progress, from before its first key is sent until the keys are removed here or kept.
 #[derive(Debug)]
 pub struct Way {
-    /// Nobody waits any longer.
+    /// The time after which writers stop waiting.
     until: Boot,
     over: watch::Sender<bool>,
 }
 
 impl Way {
-    /// One that begins.
     #[must_use]
     pub fn new(until: Boot) -> Arc<Self> {
         Arc::new(Self { until, over: watch::Sender::new(false) })
     }
 
-    /// Whoever waits goes on.
+    /// Ends the transfer and wakes the waiting writers.
     pub fn end(&self) {
         self.over.send_replace(true);
     }
@@ -32,51 +32,51 @@ impl Way {
         now < self.until && !*self.over.borrow()
     }
 
-    /// Returns when the way has ended, or has lasted for too long.
+    /// Waits until the transfer ends or its time limit passes.
     pub async fn passed(&self, clock: &dyn Clock) {
         let mut over = self.over.subscribe();
         let left = self.until.since(clock.boot());
-        // Neither the time nor the sender matters here: the command looks again.
+        // The result does not matter, because the command checks again.
         let _ = tokio::time::timeout(left, over.wait_for(|over| *over)).await;
     }
 }
 
-/// The keys of a lane that are on their way. By their hash alone: whoever has another key with the same waits in vain.
+/// The keys of a lane that are being transferred. They are identified only by hash, so a write to a colliding
+/// key waits unnecessarily.
 #[derive(Debug, Default)]
 pub struct Moving {
-    /// While none is, a write costs one comparison.
+    /// While this is empty, a write costs one comparison.
     by_hash: HashMap<u64, Arc<Way>>,
 }
 
 impl Moving {
-    /// The way that a write to a key has to wait for.
+    /// Returns the transfer that a write to the key with this `hash` must wait for, if any.
     #[inline]
     #[must_use]
     pub fn way_of(&self, hash: u64, now: Boot) -> Option<&Arc<Way>> {
         self.by_hash.get(&hash).filter(|way| way.is_waited_for(now))
     }
 
-    /// Whether no key is on its way.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_hash.is_empty()
     }
 
-    /// A way that a script has to wait for, which may write to any key.
+    /// Returns any transfer in progress, for a script, which may write to any key.
     #[must_use]
     pub fn any_way(&self, now: Boot) -> Option<&Arc<Way>> {
         self.by_hash.values().find(|way| way.is_waited_for(now))
     }
 
-    /// A key begins its way.
+    /// Registers a key as part of `transfer`.
     pub fn add(&mut self, hash: u64, way: &Arc<Way>) {
         self.by_hash.insert(hash, way.clone());
     }
 
-    /// A key has ended it.
+    /// Unregisters a key if it is still part of `transfer`.
     pub fn remove(&mut self, hash: u64, way: &Arc<Way>) {
-        // Another one may have begun since this one was waited for in vain.
+        // Another transfer may have replaced this one after its time limit passed.
         if self.by_hash.get(&hash).is_some_and(|there| Arc::ptr_eq(there, way)) {
             self.by_hash.remove(&hash);
         }

@@ -1,6 +1,7 @@
-//! How the lanes tell the node about keyspace events and about keys that clients may have cached.
+//! How the lanes report keyspace events, and changes to keys that clients may have cached, to the node.
 //!
-//! All lanes share one [`Observers`]. While no event is selected and no client tracks keys, a change costs one relaxed load here.
+//! All lanes share one [`Observers`]. While no event is selected and no client tracks keys, a change costs
+//! one relaxed load here.
 
 use crate::effect::{Change, Effect, KeyChange};
 use crate::events::{self, Class};
@@ -11,31 +12,33 @@ use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{OnceLock, Weak};
 
-/// Names one period in which a client has tracking on. No number is used twice.
+/// Identifies one period during which a client has tracking on. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TrackerId(pub NonZeroU64);
 
-/// Receives what the lanes observe. It is called while lanes are held, so it must not wait or take a lane.
+/// Receives events and invalidations from the lanes. It is called while lanes are locked, so it must not wait
+/// or lock a lane.
 pub trait Listener: Send + Sync {
-    /// An event of a selected class. `channels` has `K`, `E` or both.
+    /// Delivers an event of a selected class. `channels` has `K`, `E` or both.
     fn event(&self, channels: Class, db: u8, name: &'static str, key: &[u8]);
 
-    /// A key that `readers` have read is no longer tracked. `writer` has changed it, if a tracking client has.
+    /// Invalidates `key` for the `readers` that tracked it. `writer` is the tracking client that changed it,
+    /// if any.
     fn invalidate(&self, key: &[u8], readers: &[TrackerId], writer: Option<TrackerId>);
 
-    /// These keys have changed, each with its writer: for clients in broadcast mode. They are sorted and distinct.
+    /// Reports changed keys, each with its writer, to clients in broadcast mode. The keys are sorted and
+    /// distinct.
     fn broadcast(&self, keys: &[(&[u8], Option<TrackerId>)]);
 
-    /// Keys that cannot be named have changed.
+    /// Invalidates all keys, because the changed ones cannot be listed.
     fn invalidate_all(&self, whom: Audience);
 }
 
 /// Which tracking clients have to empty their caches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
-    /// All of them.
     Everybody,
-    /// Those in broadcast mode. The others are told key by key.
+    /// The clients in broadcast mode. The others get an invalidation for each key.
     Broadcast,
 }
 
@@ -59,12 +62,12 @@ pub fn as_writer<T>(writer: Option<TrackerId>, run: impl FnOnce() -> T) -> T {
     result
 }
 
-/// The tracking client that the present change is attributed to.
+/// Returns the tracking client to which the current change is attributed.
 pub(crate) fn writer() -> Option<TrackerId> {
     WRITER.get()
 }
 
-/// What is observed on a node, and by whom.
+/// The node's listener, and which events and invalidations it wants.
 #[derive(Debug, Default)]
 pub struct Observers {
     wanted: AtomicU32,
@@ -99,17 +102,17 @@ impl Observers {
     }
 
     fn replace(&self, mask: u32, bits: u32) {
-        // The closure never refuses.
+        // The closure always returns `Some`, so this cannot fail.
         let _ = self.wanted.fetch_update(SeqCst, SeqCst, |wanted| Some((wanted & !mask) | bits));
     }
 
-    /// How many keys are tracked.
+    /// Returns the number of tracked keys.
     #[must_use]
     pub fn tracked_keys(&self) -> u64 {
         self.totals.keys.load(Relaxed)
     }
 
-    /// How many pairs of a key and a client are tracked.
+    /// Returns the number of tracked (key, client) pairs.
     #[must_use]
     pub fn tracked_items(&self) -> u64 {
         self.totals.items.load(Relaxed)
@@ -142,7 +145,7 @@ impl Observers {
 }
 
 impl Lane {
-    /// Tells watchers, tracking clients and, on a replica, subscribers about an effect that was applied.
+    /// Notifies watchers, tracking clients and, on a replica, subscribers of an effect that was applied.
     #[inline]
     pub(crate) fn announce(&mut self, effect: &Effect<'_>) {
         if !self.watchers.is_idle() {
@@ -170,14 +173,16 @@ impl Lane {
         }
     }
 
-    /// Invalidates the keys of a slot that is about to be emptied. In a slot that clients cannot read, that is done already.
+    /// Invalidates the keys of a slot that is about to be emptied. If clients cannot read the slot, they are
+    /// already invalidated.
     pub(crate) fn invalidate_cleared(&mut self, slot: Slot) {
         if is_readable(self.slot(slot).access()) && !self.slot(slot).is_empty() {
             self.watchers.tracked.invalidate_slots(|of| of == slot);
         }
     }
 
-    /// Invalidates the keys of slots whose changes this node may miss with the access that comes `next`, indexed by slot.
+    /// Invalidates the keys of slots whose changes this node may miss under their new access. `next` has the
+    /// new access, indexed by slot.
     pub(crate) fn invalidate_leaving(&mut self, next: &[Access]) {
         if self.watchers.is_idle() {
             return;
@@ -190,7 +195,8 @@ impl Lane {
         }
     }
 
-    /// Invalidates every key. The caller holds all lanes and calls this for each, so clients are told for the first one only.
+    /// Invalidates every key. The caller holds all lanes and calls this for each, so only lane 0 notifies the
+    /// clients.
     pub(crate) fn invalidate_all(&mut self) {
         self.watchers.tracked.clear();
         if self.number() == 0 {
@@ -206,13 +212,14 @@ const fn is_readable(access: Access) -> bool {
     }
 }
 
-/// Whether keys of a slot can change elsewhere, unseen by this node, after its access has changed so.
+/// Returns whether, after a slot's access changes from `now` to `next`, its keys can change without this node
+/// noticing.
 fn loses_sight(now: Access, next: Access) -> bool {
     match next {
         Access::Unassigned | Access::Elsewhere | Access::Staged => is_readable(now),
         // A demoted primary may lose its last writes, and may lag from now on.
         Access::Replica | Access::Importing => now.is_own(),
-        // A key that was cached as missing is created on the target.
+        // A key that a client cached as missing may be created on the target.
         Access::Migrating => now == Access::Mine,
         Access::Mine | Access::Held => false,
     }

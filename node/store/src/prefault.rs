@@ -1,32 +1,36 @@
-//! Memory that new entries will soon be put in, given its pages before a worker touches them.
+//! Faults in memory for new entries in the background, before a worker touches it.
 //!
-//! The first touch of a huge page clears 2 MiB in the page fault: some 100 us on a machine of one's own, 4 to 5 ms in
-//! a virtual machine that gives free memory back to its host, and every client of that worker waits. An allocator
-//! hands addresses out in ascending order, so once entries come to the second half of a part, the next one is near; a
-//! thread of low priority populates that one meanwhile (`MADV_POPULATE_WRITE`, Linux 5.14 and later; elsewhere nothing
-//! happens, and the worker takes the fault as before). The price is one part of 2 MiB that may never be used.
+//! The first touch of a huge page clears 2 MiB in the page fault, while every client of that worker waits.
+//! That takes about 100 us on bare metal, and 4 to 5 ms in a virtual machine that returns free memory to its
+//! host.
 //!
-//! What is seen is a property of the process, as its heap is: hence the statics.
+//! The allocator hands out addresses in ascending order, so once entries reach the second half of a 2 MiB
+//! region, the next region will be needed soon. A low-priority thread then populates it with
+//! `MADV_POPULATE_WRITE` (Linux 5.14 and later; elsewhere the worker takes the fault). The cost is one region
+//! that may never be used.
+//!
+//! The state is in statics because, like the heap, it belongs to the process.
 
 use super::raw;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-/// A part of the address space: the size of a huge page.
+/// The base-2 logarithm of the region size, which is that of a huge page.
 const PART_BITS: u32 = 21;
 const PART_BYTES: usize = 1 << PART_BITS;
-/// The bit of an address that is set in the second half of a part.
+/// The address bit that is set in the second half of a region.
 const HALF: usize = PART_BYTES / 2;
-/// Parts that are told apart: those of 128 GiB. Farther ones share a bit, and are then not populated.
+/// The number of regions that are tracked, covering 128 GiB. Regions that are further apart may share a bit,
+/// and are then not populated.
 const PARTS: usize = 1 << 16;
-/// Parts waiting to be populated; the worker itself touches what finds no room here.
+/// The maximum number of queued regions. Beyond it, the worker takes the fault itself.
 const WAITING_MAX: usize = 64;
 
 static SEEN: [AtomicU64; PARTS / 64] = [const { AtomicU64::new(0) }; PARTS / 64];
 static THREAD: OnceLock<Option<SyncSender<usize>>> = OnceLock::new();
 
-/// Starts the thread of this process, once. Without one (nobody called this, or the system refuses a thread),
+/// Starts the background thread, once per process. Without it (never started, or refused by the system),
 /// nothing is populated.
 pub fn start() {
     THREAD.get_or_init(|| {
@@ -39,7 +43,7 @@ pub fn start() {
     });
 }
 
-/// An entry was put here.
+/// Records that an entry was allocated at `address`.
 #[inline]
 pub(super) fn note(address: usize) {
     let part = address >> PART_BITS;
@@ -48,7 +52,8 @@ pub(super) fn note(address: usize) {
     }
 }
 
-/// Free memory was given back: what is taken next may have no pages again.
+/// Forgets which regions were seen. Called after free memory was returned to the system, because it may need
+/// new pages.
 pub(super) fn forget() {
     SEEN.iter().for_each(|word| word.store(0, Ordering::Relaxed));
 }
@@ -68,13 +73,13 @@ fn first_seen(part: usize) {
     let (word, bit) = bit(part);
     SEEN[word].fetch_or(bit, Ordering::Relaxed);
     if let Some(Some(thread)) = THREAD.get() {
-        // A full queue means that the thread is behind already.
+        // If the queue is full, the thread is already behind, so drop the request.
         let _ = thread.try_send(part + 1);
     }
 }
 
 fn run(parts: &Receiver<usize>) {
-    // On Linux a nice value belongs to a thread. Failing to lower it only makes us a less polite neighbour.
+    // On Linux the nice value is per thread. Failing to lower the priority is harmless.
     let _ = rustix::process::setpriority_process(None, 19);
     while let Ok(part) = parts.recv() {
         if !is_seen(part) {
@@ -87,7 +92,7 @@ fn run(parts: &Receiver<usize>) {
 mod tests {
     use super::*;
 
-    /// Parts that no address of a process has.
+    /// A region outside any process's address space.
     const NOWHERE: usize = 0x7fff_0000_0000_0000 >> PART_BITS;
 
     #[test]
@@ -99,7 +104,7 @@ mod tests {
         assert!(is_seen(NOWHERE) && !is_seen(NOWHERE + 1));
         note((NOWHERE << PART_BITS) + PART_BYTES - 1);
         assert!(!is_seen(NOWHERE + 1), "the last byte belongs to the same part");
-        // Other tests put entries somewhere meanwhile; nobody but this one calls `forget` or uses these parts.
+        // Other tests allocate entries concurrently, but only this one calls `forget` or uses these regions.
         forget();
         assert!(!is_seen(NOWHERE));
     }
@@ -107,7 +112,8 @@ mod tests {
     #[test]
     #[cfg(all(target_os = "linux", not(miri)))]
     fn the_part_after_a_first_entry_gets_its_pages_and_keeps_its_content() {
-        // What the kernel says of each page of this very memory: others of the process come and go.
+        // Ask the kernel about exactly these pages, because the rest of the process's memory changes
+        // concurrently.
         let present_kib = |from: usize, bytes: usize| {
             let page = rustix::param::page_size();
             let mut entries = vec![0; bytes / page * 8];
@@ -128,7 +134,7 @@ mod tests {
             "32 parts of 2048 KiB were populated: {there} KiB are there"
         );
         assert_eq!(memory, [7]);
-        // Where nothing is mapped, nothing happens.
+        // Populating an unmapped range does nothing.
         raw::populate(NOWHERE << PART_BITS, PART_BYTES);
     }
 }

@@ -1,9 +1,10 @@
-//! An entry as the effects that make it anew on a copy: what a full copy sends, and what the log says of a value that was
-//! put somewhere whole (COPY, SORT STORE and their kin). In pieces, so that a large collection can be sent without holding
-//! its lane for long, and no effect is larger than a piece or a string.
+//! Turns an entry into the changes that recreate it elsewhere. A full sync sends these, and the log records
+//! them for a value that is stored as a whole (COPY, SORT STORE and similar commands).
 //!
-//! A piece ends after [`PIECE_BYTES`] or with the entry. Whoever lets go of the lane between two pieces must know that
-//! the entry has not changed, or begin again.
+//! The changes come in pieces, so that a large collection can be sent without holding its lane for long, and
+//! no effect is larger than a piece or a string. A piece ends after [`PIECE_BYTES`] or at the end of the
+//! entry. A caller that releases the lane between two pieces must verify that the entry has not changed, or
+//! start again.
 
 use super::effect::{Change, KeyChange};
 use super::field_expiry;
@@ -11,22 +12,23 @@ use super::object::{End, Kind, Places, Room, Value, Whole, array, hash, list, se
 use super::raw::Entry;
 use capstan_base::level::Level;
 
-/// What one piece holds at least, unless it is the last.
+/// The minimum size of a piece, except for the last one.
 pub const PIECE_BYTES: usize = 256 * 1024;
 
-/// How far an entry has been walked: 0 at the beginning.
+/// A position within an entry. The default, 0, is the beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Place(pub(super) usize);
 
-const _: () = assert!(usize::BITS >= u64::BITS, "a place holds an index of an array");
+const _: () = assert!(usize::BITS >= u64::BITS, "a cursor must hold an array index");
 
-/// Shows the changes of the next piece to `each`, for a copy that does not have the key. Says where the next one begins,
-/// unless this was the last.
+/// Calls `each` with the changes of the piece that starts at `from`, for a receiver that does not have the
+/// key. Returns the start of the next piece, or `None` after the last.
 pub fn piece(entry: &Entry, from: Place, mut each: impl FnMut(Change<'_>)) -> Option<Place> {
     part(entry, from, PIECE_BYTES, &mut each)
 }
 
-/// A piece that ends after so many bytes. Not generic: the walks of all types are much code to compile for each caller.
+/// Like `piece`, but the piece ends after about `max_bytes`. Not generic, because compiling the traversal of
+/// every type for each caller would generate much code.
 pub(super) fn part(
     entry: &Entry,
     from: Place,
@@ -64,7 +66,8 @@ pub(super) fn part(
         Value::Array(it) => it
             .describe((from.0 as u64, array::INDEX_MAX), most, |change| each(Change::Array(change)))
             .map(|index| Place(index as usize)),
-        // One piece, of small effects. Whoever lets go of the lane in between uses the stream's own walk.
+        // A stream is one piece of small effects. A caller that needs to release the lane in between uses the
+        // stream's own `Walk`.
         Value::Stream(stream) => {
             stream.describe(|change| each(Change::Stream(change)));
             None
@@ -79,14 +82,14 @@ pub(super) fn part(
 fn text(entry: &Entry, value: &[u8], mut each: impl FnMut(Change<'_>)) {
     each(Change::set(value, entry.expires()));
     if entry.was_written() {
-        // Nothing, at its end: that it was written into is all that this says.
+        // An empty write at the end marks the string as modified in place, without changing it.
         each(Change::write(value.len() as u32, b""));
     }
 }
 
-/// Shows all changes, for who holds the entry anyway.
+/// Calls `each` with all changes at once, for callers that hold the entry's lane throughout.
 pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
-    // Most keys of a full sync are strings, so these get by without an indirect call.
+    // Most keys of a full sync are strings, so this path avoids the indirect call.
     if let Value::Text(value) = Value::of(entry) {
         return text(entry, value, each);
     }
@@ -96,8 +99,9 @@ pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
     }
 }
 
-/// Shows the changes after which a key has exactly this value, whatever it had before, to readers of a level. From the
-/// second one on nothing is missing in between: the first piece replaces what was there, the others add to it.
+/// Calls `each` with changes that replace any previous value of the key with `entry`, in a format that
+/// feature level `level` allows. From level 2 on, the key never disappears in between: the first piece
+/// replaces the old value, and the other pieces add to it.
 pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     match entry.kind() {
         Kind::Text => return all(entry, each),
@@ -131,13 +135,13 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     }
 }
 
-/// The feature level from which a value may exist.
+/// Returns the lowest feature level that can represent `entry`.
 #[must_use]
 pub fn level(entry: &Entry) -> Level {
     if field_expiry::earliest(entry).is_some() { Level::SIXTH } else { entry.kind().level() }
 }
 
-/// What an element costs beside its own bytes.
+/// The bytes charged for each element in addition to its contents.
 const OVERHEAD: usize = 32;
 
 fn by_place<P: Places>(
@@ -180,7 +184,7 @@ mod tests {
         lanes.lock(lanes.of(slot)).apply(&Effect { slot, db: 0, key: KEY, change });
     }
 
-    /// Rebuilds the key piece by piece in other lanes; says in how many pieces.
+    /// Rebuilds the key in `copy` piece by piece, and returns the number of pieces.
     fn rebuilt(lanes: &Lanes, copy: &Lanes) -> usize {
         let held = lanes.lock(lanes.of(Slot::of_key(KEY)));
         let entry = held.slot(Slot::of_key(KEY)).entries().next().expect("one key");

@@ -1,29 +1,30 @@
-//! Frames become the data of a shadow, by several threads at once: each reads all of them, and applies what is for its lanes.
+//! Replays frames into a `Shadow` on several threads. Each thread reads all frames, and applies the effects
+//! for its own lanes.
 //!
-//! Nobody waits for anybody, not even at a node-wide record: no effect concerns two lanes. No clock is asked, so nothing expires
-//! on the way (rule `primary-expires-keys`).
+//! The threads never wait for each other, even at a node-wide record, because no effect involves two lanes.
+//! Replay reads no clock, so no key expires during it (rule `primary-expires-keys`).
 
 use super::entries::{Reach, Step};
 use super::frame::{Frame, FrameError, Kind};
 use super::{Effect, Lane, NodeWide, codec};
 
-/// So many effects are looked up before the first is applied.
+/// The number of effects whose keys are prefetched before the first of them is applied.
 const GROUP: usize = 32;
 
-/// Why a sound frame is not applied.
+/// Why an intact frame cannot be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// It has a record that this program does not know.
-    #[error("{0}: start the capstan that has written it, or a newer one")]
+    /// The frame contains a record that this version does not know.
+    #[error("{0}: start the version of capstan that wrote it, or a newer one")]
     Unknown(#[from] FrameError),
-    /// It names a database that this node lacks.
+    /// The frame refers to a database that this node does not have.
     #[error(
         "it has keys in database {0}, which this node lacks. A cluster has only database 0: start the node without --meta, with --appendonly yes and enough `databases`, MOVE or flush those keys, and run BGREWRITEAOF"
     )]
     Database(u8),
 }
 
-/// The effects of a frame, however many its header names.
+/// Decodes all effects in the body of `frame`, ignoring the count in its header.
 fn effects(frame: &Frame) -> impl Iterator<Item = Result<Effect<'_>, FrameError>> {
     let mut rest = frame.body();
     std::iter::from_fn(move || {
@@ -33,7 +34,7 @@ fn effects(frame: &Frame) -> impl Iterator<Item = Result<Effect<'_>, FrameError>
     })
 }
 
-/// Whether this program knows everything in a frame.
+/// Checks that this version can decode every record in `frame`.
 pub fn check(frame: &Frame) -> Result<(), Unfit> {
     match frame.kind() {
         Kind::NodeWide => Ok(frame.whole_node_change().map(drop)?),
@@ -41,17 +42,17 @@ pub fn check(frame: &Frame) -> Result<(), Unfit> {
     }
 }
 
-/// One thread's lanes, each at the place of its number.
+/// The lanes that one replay thread fills, indexed by lane number. Other threads' lanes are `None`.
 pub struct Share<'a> {
     lanes: Vec<Option<&'a mut Lane>>,
     databases: usize,
 }
 
-/// An effect, its lane, its key's hash, and how its lookup goes on.
+/// An effect, its lane number, its key's hash, and the next prefetch step.
 type Item<'f> = (Effect<'f>, usize, u64, Option<Step>);
 
 impl<'a> Share<'a> {
-    /// Deals lanes out to so many, one at least.
+    /// Distributes `lanes` round-robin into `count` shares: at least one, and at most one per lane.
     pub(super) fn deal(lanes: &'a mut [Lane], count: usize) -> Vec<Self> {
         let (count, databases) = (count.clamp(1, lanes.len()), lanes[0].databases().len());
         let none = |_| Self { lanes: lanes.iter().map(|_| None).collect(), databases };
@@ -62,7 +63,7 @@ impl<'a> Share<'a> {
         shares
     }
 
-    /// Applies its part of frames that follow each other.
+    /// Applies the effects in the consecutive `frames` that belong to this share's lanes.
     pub fn apply(&mut self, frames: &[Frame]) -> Result<(), Unfit> {
         let mut group = Vec::with_capacity(GROUP);
         for frame in frames {
@@ -78,7 +79,8 @@ impl<'a> Share<'a> {
                 self.has(effect.db)?;
                 let hash = lane.hasher().hash(effect.key);
                 lane.slot(effect.slot).table().first_line(hash).fetch();
-                // Within one slot, as a checkpoint goes, everything is in the cache.
+                // Consecutive effects for one slot, as in a checkpoint, find the table in the CPU cache and
+                // need no more prefetching.
                 let is_far = group.last().is_none_or(|last: &Item<'_>| last.0.slot != effect.slot);
                 group.push((effect, number, hash, is_far.then_some(Step::Group)));
                 if group.len() == GROUP {
@@ -102,7 +104,8 @@ impl<'a> Share<'a> {
         Ok(())
     }
 
-    /// Their groups are asked for together, then their entries, so that the misses overlap.
+    /// Applies the effects in `group`. Prefetches all of their hash table groups first, then their entries,
+    /// so that the cache misses overlap.
     fn apply_group(&mut self, group: &mut Vec<Item<'_>>) {
         for _ in 0..2 {
             for (effect, number, hash, step) in group.iter_mut() {

@@ -1,15 +1,15 @@
-//! A copy of all slots in the making, beside the data that still answers: filled piece by piece, swapped in when it is
-//! complete (rule `marker-begins-copy`).
+//! A shadow is a copy of all slots that is built while the old data is still served. It is filled piece by
+//! piece, and swapped in when it is complete (rule `marker-begins-copy`).
 //!
-//! A slot begins with the piece that says so. What the log says about a slot before its beginning is in that piece
-//! already and is ignored; what it says afterwards is applied. Keys that a later piece will bring may be built up from
-//! effects in the meantime, as far as these go: the piece then states them whole.
+//! Each piece lists the slots that begin with it. Log effects for a slot that has not begun are ignored,
+//! because its pieces will include them. Later effects are applied. They may build a partial value for a key
+//! whose piece has not arrived yet; that piece then replaces the value.
 //!
 //! # Invariants
 //!
-//! * Nobody but the receiver of the stream sees a shadow, so its lanes need no locks.
-//! * A shadow's memory is in the node's transient account (`accounts.rs`) until the swap.
-//! * A shadow that is dropped frees its entries in the background and takes them out of that account.
+//! * Only the receiver of the stream can access a shadow, so its lanes need no locks.
+//! * A shadow's memory counts towards the node's transient account (`accounts.rs`) until the swap.
+//! * Dropping a shadow frees its entries in the background and removes them from that account.
 
 use super::codec::{self, DecodeError};
 use super::effect::{self, Change, Effect, KeyChange, NodeWide, TextChange};
@@ -19,7 +19,7 @@ use super::raw::Entry;
 use super::replay::Share;
 use capstan_base::slot::{SLOTS, Slot};
 
-/// The copy in the making.
+/// A copy of all slots that is still being built.
 #[derive(Debug)]
 pub struct Shadow {
     lanes: Vec<Lane>,
@@ -29,26 +29,26 @@ pub struct Shadow {
 }
 
 impl Shadow {
-    /// Nothing yet, to be swapped into these lanes some day.
+    /// Creates an empty shadow that can later be swapped into `lanes`.
     #[must_use]
     pub fn of(lanes: &Lanes) -> Self {
         let begun = vec![false; usize::from(SLOTS)].into();
         Self { lanes: lanes.alike(), begun, slots_begun: 0, keys: 0 }
     }
 
-    /// Whether every slot has begun.
+    /// Returns whether every slot has begun.
     #[must_use]
     pub const fn has_every_slot(&self) -> bool {
         self.slots_begun == SLOTS
     }
 
-    /// Keys that pieces have brought, those of slots that began again included.
+    /// Returns the number of keys received in pieces. The keys of a restarted slot are counted again.
     #[must_use]
     pub const fn keys(&self) -> u64 {
         self.keys
     }
 
-    /// Applies what the log says, if its slot has begun.
+    /// Applies an effect from the log, if its slot has begun.
     #[inline]
     pub fn apply(&mut self, effect: &Effect<'_>) {
         if self.begun[effect.slot.index()] {
@@ -61,7 +61,8 @@ impl Shadow {
         self.lanes.iter_mut().for_each(|lane| lane.apply_node_wide(record));
     }
 
-    /// Takes a piece in: these slots begin (again), then the effects that build its keys.
+    /// Applies a piece: begins or restarts the slots in `begins`, then applies the encoded `effects` that
+    /// build its keys.
     pub fn take_in(&mut self, begins: &[Slot], mut effects: &[u8]) -> Result<(), DecodeError> {
         for slot in begins {
             if std::mem::replace(&mut self.begun[slot.index()], true) {
@@ -72,7 +73,8 @@ impl Shadow {
         }
         while !effects.is_empty() {
             let (effect, rest) = codec::decode(effects)?;
-            // A piece begins each key by its value or by deleting what there may be, a large value by its room.
+            // The first change for each key sets its value, deletes any old value, or reserves capacity for a
+            // large value.
             let begins = matches!(
                 effect.change,
                 Change::Text(TextChange::Set { .. })
@@ -85,12 +87,12 @@ impl Shadow {
         Ok(())
     }
 
-    /// Its lanes for so many threads, which fill them from disk.
+    /// Splits the lanes among `count` threads, which fill them from disk.
     pub fn shares(&mut self, count: usize) -> Vec<Share<'_>> {
         Share::deal(&mut self.lanes, count)
     }
 
-    /// The lane of a slot, whether that has begun or not.
+    /// Returns the lane of `slot`, whether or not the slot has begun.
     pub fn lane(&mut self, slot: Slot) -> &mut Lane {
         let lane = slot.index() & (self.lanes.len() - 1);
         &mut self.lanes[lane]
@@ -113,8 +115,8 @@ impl Shadow {
         Some(entry)
     }
 
-    /// Puts the copy in the place of the data, behind a barrier of all lanes; what was there before is freed in the
-    /// background. `behind` runs while all lanes are held. May block: not for I/O workers.
+    /// Replaces the data in `lanes` with this copy while holding all lane locks, and runs `after_swap` before
+    /// releasing them. The old data is freed in the background. Blocking: do not call this on an I/O worker.
     pub fn swap_into<T>(mut self, lanes: &Lanes, behind: impl FnOnce() -> T) -> T {
         let mut all = lanes.lock_all();
         for (held, fresh) in all.iter_mut().zip(&mut self.lanes) {
@@ -208,7 +210,7 @@ mod tests {
         assert_eq!((value(&lanes, b"old"), value(&lanes, b"new")), (None, Some(fresh)));
         let slot = Slot::of_key(b"new");
         assert_eq!(lanes.lock(lanes.of(slot)).slot(slot).access(), Access::Replica);
-        // At most 16 KiB a lane are not reported.
+        // Up to 16 KiB per lane may be unreported.
         assert!(lanes.memory() > 30_000 && lanes.memory() < 120_000, "{}", lanes.memory());
     }
 

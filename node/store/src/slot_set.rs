@@ -1,10 +1,10 @@
-//! A set of slots: one bit each. Pure.
+//! A set of slots, stored as a bitmap.
 
 use capstan_base::slot::{SLOTS, Slot, SlotRange};
 
 const WORDS: usize = SLOTS as usize / 64;
 
-/// Some slots of the cluster.
+/// A set of hash slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotSet(Box<[u64; WORDS]>);
 
@@ -15,7 +15,7 @@ impl Default for SlotSet {
 }
 
 impl SlotSet {
-    /// The slots of these runs.
+    /// Returns the set of all slots in `runs`.
     #[must_use]
     pub fn of(runs: &[SlotRange]) -> Self {
         let mut set = Self::default();
@@ -25,24 +25,23 @@ impl SlotSet {
         set
     }
 
-    /// Whether a slot is among them.
+    /// Returns whether the set contains `slot`.
     #[inline]
     #[must_use]
     pub fn has(&self, slot: Slot) -> bool {
         self.0[slot.index() / 64] & (1 << (slot.index() % 64)) != 0
     }
 
-    /// Adds a slot.
     pub fn add(&mut self, slot: Slot) {
         self.0[slot.index() / 64] |= 1 << (slot.index() % 64);
     }
 
-    /// How many they are.
+    /// Returns the number of slots in the set.
     pub fn count(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
 
-    /// All of them, in order.
+    /// Iterates over the slots in ascending order.
     pub fn slots(&self) -> impl Iterator<Item = Slot> + '_ {
         Slot::all().filter(|slot| self.has(*slot))
     }

@@ -11,11 +11,11 @@ use hashbrown::HashTable;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Changed keys are broadcast when the lane is released, or as soon as there are so many.
+/// Changed keys are broadcast when the lane is released, or as soon as this many have accumulated.
 const BROADCAST_KEYS_MAX: usize = 1024;
-/// Or as soon as they have so many bytes.
+/// Changed keys are also broadcast as soon as they total this many bytes.
 const BROADCAST_BYTES_MAX: usize = 64 * 1024;
-/// One step of a sweep looks at so many buckets.
+/// The number of buckets that one step of a sweep visits.
 const BUCKETS_A_STEP: usize = 1024;
 
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl Readers {
     }
 }
 
-/// How far a sweep has come in one table.
+/// The progress of a sweep through one table.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sweep {
     bucket: usize,
@@ -75,15 +75,15 @@ pub struct Tracked {
     pub(crate) observers: Arc<Observers>,
     hasher: Hasher,
     table: HashTable<Item>,
-    /// The sum of the readers of all keys.
+    /// The number of readers, summed over all keys.
     items: usize,
-    /// Rises whenever items may have changed their buckets.
+    /// Incremented whenever items may have moved to other buckets.
     layout: u32,
-    /// The bucket at which the next eviction begins.
+    /// A counter from which the next eviction derives its first bucket.
     hand: usize,
-    /// The keys that wait to be broadcast, one after the other.
+    /// The concatenated keys that are waiting to be broadcast.
     changed: Vec<u8>,
-    /// Where each of them ends, and its writer.
+    /// For each key in `changed`, its end offset and the client that wrote it.
     ends: Vec<(usize, Option<TrackerId>)>,
 }
 
@@ -93,20 +93,19 @@ impl Tracked {
         Self { observers, hasher, table, items: 0, layout: 0, hand: 0, changed, ends }
     }
 
-    /// How many keys are tracked here.
+    /// Returns the number of tracked keys in this lane.
     #[must_use]
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Whether no key is tracked here.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
 
-    /// Remembers that a client has read a key. If that takes the node above `most` keys, another key of this lane is
-    /// invalidated for it. 0 is no limit.
+    /// Records that `reader` has read `key`. If that takes the node above `max_keys` tracked keys (0 for no
+    /// limit), invalidates another key of this lane.
     pub fn remember(&mut self, key: Key<'_>, reader: TrackerId, most: u64) {
         if let Some(item) = self.table.find_mut(key.hash, |item| *item.key == *key.bytes) {
             if item.readers.add(reader) {
@@ -125,7 +124,7 @@ impl Tracked {
         self.count_in(1);
     }
 
-    /// Invalidates one key to make room. Returns whether there was one.
+    /// Invalidates one key to make room. Returns `false` if the table is empty.
     pub fn evict(&mut self) -> bool {
         let buckets = self.table.num_buckets();
         // Consecutive buckets would leave one part of the table empty and crowd the rest.
@@ -139,7 +138,8 @@ impl Tracked {
         true
     }
 
-    /// Removes clients that track no more from some buckets. Returns whether the sweep has covered the table.
+    /// Runs one step of a sweep, which removes clients that have stopped tracking. Returns whether the sweep
+    /// has covered the table.
     pub fn sweep(&mut self, sweep: &mut Sweep, is_tracking: impl Fn(TrackerId) -> bool) -> bool {
         if sweep.layout != self.layout {
             *sweep = Sweep { bucket: 0, layout: self.layout };
@@ -163,7 +163,7 @@ impl Tracked {
         end == buckets
     }
 
-    /// A key has changed.
+    /// Invalidates `key`, which has changed, and queues it for broadcast if any client needs that.
     pub(crate) fn touch(&mut self, key: &[u8]) {
         if !self.table.is_empty()
             && let Ok(entry) = self.table.find_entry(self.hasher.hash(key), |item| *item.key == *key)
@@ -181,7 +181,7 @@ impl Tracked {
         }
     }
 
-    /// The lane is about to be released.
+    /// Broadcasts the queued keys. Called just before the lane is released.
     #[inline]
     pub(crate) fn release(&mut self) {
         if !self.ends.is_empty() {
@@ -207,7 +207,7 @@ impl Tracked {
         self.changed.shrink_to(BROADCAST_BYTES_MAX);
     }
 
-    /// Invalidates all keys of some slots.
+    /// Invalidates all keys of the slots that `is_affected` selects.
     pub(crate) fn invalidate_slots(&mut self, is_affected: impl Fn(Slot) -> bool) {
         let gone: Vec<Item> = self.table.extract_if(|item| is_affected(item.slot)).collect();
         gone.iter().for_each(|item| self.invalidate(item, None));
@@ -217,21 +217,21 @@ impl Tracked {
         }
     }
 
-    /// Forgets all keys. The caller tells the clients.
+    /// Removes all keys. The caller must notify the clients.
     pub(crate) fn clear(&mut self) {
         self.count_out(self.table.len(), self.items);
         self.table = HashTable::new();
         self.layout = self.layout.wrapping_add(1);
     }
 
-    /// Tells the readers of an item that was removed from the table.
+    /// Sends invalidations to the readers of an item that was removed from the table.
     fn invalidate(&mut self, item: &Item, writer: Option<TrackerId>) {
         let readers = item.readers.as_slice();
         self.count_out(1, readers.len());
         self.observers.tell(|listener| listener.invalidate(&item.key, readers, writer));
     }
 
-    /// Gives back the memory of a table that is mostly empty.
+    /// Shrinks the table if it is mostly empty.
     fn shrink(&mut self) {
         if self.table.num_buckets() > 64 && self.table.len() < self.table.num_buckets() / 16 {
             self.table.shrink_to(self.table.len() * 2, |item| self.hasher.hash(&item.key));
@@ -239,7 +239,7 @@ impl Tracked {
         }
     }
 
-    /// Counts one more reader, and so many more keys.
+    /// Adds one reader and `keys` keys to the counters.
     fn count_in(&mut self, keys: u64) {
         self.items += 1;
         self.observers.totals.keys.fetch_add(keys, Relaxed);

@@ -5,7 +5,8 @@
 //! frequency   1 | minute 18 | 0 | logarithmic counter 8
 //! ```
 //!
-//! A stamp says which of the two it is, so keys keep a sensible rank when the policy changes. The clock counts from the start
+//! A stamp records which format it has, so keys keep a sensible rank when the policy changes. The clock
+//! counts from the start
 //! of the node and wraps after 182 days. Stamps are local to a node: they are neither logged nor stored.
 
 use super::Data;
@@ -21,16 +22,16 @@ use std::time::Duration;
 
 /// Set in a stamp that counts frequency.
 const FREQUENCY: u32 = 1 << (ACCESS_BITS - 1);
-/// The bits of the clock.
+/// The mask of the clock bits.
 const CLOCK: u32 = FREQUENCY - 1;
 const MINUTE_SHIFT: u32 = 9;
 const TICKS_A_MINUTE: u32 = 1 << MINUTE_SHIFT;
-/// The bits of the clock that count minutes.
+/// The mask of the clock bits that count minutes.
 const MINUTES: u32 = CLOCK & !(TICKS_A_MINUTE - 1);
 /// The counter of a new key: above 0, so that it is not evicted before it has had a chance to be read.
 const COUNTER_NEW: u8 = 5;
 
-/// What stamps record.
+/// The quantity that access stamps record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Measure {
     /// The time of the last access.
@@ -41,7 +42,7 @@ pub enum Measure {
     Frequency {
         /// `lfu-log-factor`: the higher, the more accesses it takes to raise the counter.
         log_factor: u32,
-        /// `lfu-decay-time`: the counter falls by one in so many minutes; 0 means never.
+        /// `lfu-decay-time`: the minutes after which the counter falls by one; 0 means never.
         decay_minutes: u32,
     },
 }
@@ -50,21 +51,21 @@ pub enum Measure {
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct Usage {
-    /// The stamp of a key that is created now.
+    /// The stamp for a key that is created now.
     fresh: AtomicU32,
-    /// The measure is [`Measure::Modification`].
+    /// Whether the measure is [`Measure::Modification`].
     only_changes: AtomicBool,
     log_factor: AtomicU32,
     decay_minutes: AtomicU32,
 }
 
 impl Usage {
-    /// The clock should be set this often.
+    /// The interval at which `set` should be called.
     pub const TICK: Duration = Duration::from_millis(100);
 
-    /// Sets the clock, and what is recorded from now on.
+    /// Sets the clock, and the measure that stamps record from now on.
     pub fn set(&self, uptime: Duration, measure: Measure) {
-        // A minute ahead, so that no stamp is 0 at the start.
+        // The clock runs one minute ahead, so that no stamp is 0 at startup.
         let clock = (ticks(uptime) as u32).wrapping_add(TICKS_A_MINUTE) & CLOCK;
         let fresh = match measure {
             Measure::Recency | Measure::Modification => clock,
@@ -78,7 +79,7 @@ impl Usage {
         self.only_changes.store(measure == Measure::Modification, Relaxed);
     }
 
-    /// The clock and the settings at this moment.
+    /// Returns a snapshot of the clock and the settings.
     #[inline]
     #[must_use]
     pub fn now(&self) -> Reading {
@@ -90,23 +91,24 @@ const fn ticks(time: Duration) -> u128 {
     time.as_millis() * TICKS_A_MINUTE as u128 / 60_000
 }
 
-/// A frequency stamp with the minute of `clock`.
+/// Returns a frequency stamp with `counter` and the minute of `clock`.
 const fn counting(clock: u32, counter: u8) -> u32 {
     FREQUENCY | clock & MINUTES | counter as u32
 }
 
-/// The time in a stamp of either kind.
+/// Returns the time in a stamp of either format.
 const fn time_of(stamp: u32) -> u32 {
     if stamp & FREQUENCY == 0 { stamp } else { stamp & MINUTES }
 }
 
-/// Ticks from one time to another. A time that is slightly ahead was stamped by a thread with a newer reading.
+/// Returns the ticks from `then` to `now`, or 0 if `then` is slightly ahead, which happens when a thread with
+/// a newer snapshot wrote the stamp.
 const fn ticks_between(then: u32, now: u32) -> u32 {
     let ticks = now.wrapping_sub(then) & CLOCK;
     if ticks > CLOCK - 2 * TICKS_A_MINUTE { 0 } else { ticks }
 }
 
-/// One reading of [`Usage`], which interprets stamps.
+/// A snapshot of [`Usage`], used to interpret stamps.
 #[derive(Debug, Clone, Copy)]
 pub struct Reading {
     fresh: u32,
@@ -114,19 +116,20 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// Ticks since the entry was last used; below 2^27.
+    /// Returns the ticks since `entry` was last used, which are below 2^27.
     #[inline]
     pub(crate) fn idle_ticks(self, entry: &Entry) -> u32 {
         ticks_between(time_of(entry.access()), time_of(self.fresh))
     }
 
-    /// OBJECT IDLETIME, rounded to the nearest second.
+    /// Returns the idle time for OBJECT IDLETIME, rounded to the nearest second.
     #[must_use]
     pub fn idle_seconds(self, entry: &Entry) -> u32 {
         ((u64::from(self.idle_ticks(entry)) * 60 + u64::from(TICKS_A_MINUTE / 2)) >> MINUTE_SHIFT) as u32
     }
 
-    /// OBJECT FREQ: the counter after its decay. A key that was last used under another policy counts as created then.
+    /// Returns the decayed counter, for OBJECT FREQ. A key that was last used under another policy counts as
+    /// created at that time.
     #[inline]
     #[must_use]
     pub fn frequency(self, entry: &Entry) -> u8 {
@@ -140,16 +143,16 @@ impl Reading {
         counter.saturating_sub(u8::try_from(periods).unwrap_or(u8::MAX))
     }
 
-    /// RESTORE IDLETIME; ignored while frequency is recorded.
+    /// Sets the idle time, for RESTORE IDLETIME. Does nothing while frequency is recorded.
     pub fn set_idle(self, entry: &mut Entry, idle: Duration) {
         if self.fresh & FREQUENCY == 0 {
-            // Half the clock's range at most, so that the key can go on ageing.
+            // At most half the clock's range, so that the key can age further without wrapping.
             let ticks = ticks(idle).min(u128::from(CLOCK / 2)) as u32;
             entry.set_access((self.fresh.wrapping_sub(ticks) & CLOCK).max(1));
         }
     }
 
-    /// RESTORE FREQ; ignored unless frequency is recorded.
+    /// Sets the counter, for RESTORE FREQ. Does nothing unless frequency is recorded.
     pub fn set_frequency(self, entry: &mut Entry, counter: u8) {
         if self.fresh & FREQUENCY != 0 {
             entry.set_access(counting(self.fresh, counter));
@@ -157,7 +160,7 @@ impl Reading {
     }
 }
 
-/// A small generator (SplitMix64) for a seed that came from `Env`.
+/// A small pseudo-random generator. Its seed must come from `Env`.
 #[derive(Debug)]
 pub(crate) struct Dice(pub(crate) u64);
 
@@ -170,7 +173,7 @@ impl Dice {
         mixed ^ mixed >> 31
     }
 
-    /// A number below `end`, or 0 if that is 0.
+    /// Returns a random number below `end`, or 0 if `end` is 0.
     #[inline]
     pub(crate) const fn below(&mut self, end: u64) -> u64 {
         ((self.roll() as u128 * end as u128) >> 64) as u64
@@ -189,7 +192,8 @@ impl Stamper {
         Self { usage, dice: Dice(seed) }
     }
 
-    /// An entry is put into a table. One that is renamed or restored may bring a stamp.
+    /// Stamps an entry that is being inserted, unless it already has a stamp, as a renamed or restored entry
+    /// may.
     #[inline]
     pub(crate) fn create(&self, entry: &mut Entry) {
         if entry.access() == 0 {
@@ -210,7 +214,7 @@ impl Stamper {
         if fresh & FREQUENCY == 0 { entry.set_access(fresh) } else { self.count(entry, fresh) }
     }
 
-    /// Redis' logarithmic counter: it rises with probability 1 / ((counter - 5) * factor + 1).
+    /// Updates Redis' logarithmic counter, which rises with probability 1 / ((counter - 5) * factor + 1).
     #[inline(never)]
     fn count(&mut self, entry: &mut Entry, fresh: u32) {
         let counter = Reading { fresh, ..self.usage.now() }.frequency(entry);
@@ -222,7 +226,7 @@ impl Stamper {
 }
 
 impl Lane {
-    /// The entry in a bucket, with an access recorded if `touches` says so.
+    /// Returns the entry in bucket `at`, and records an access if `touches` is set.
     #[inline(always)]
     pub(crate) fn use_entry(&mut self, slot: Slot, at: usize, touches: bool) -> Option<&mut Entry> {
         let entry = self.slots[slot.index() >> self.shift].entries.get_bucket_mut(at)?;
@@ -240,7 +244,7 @@ impl Lane {
         }
     }
 
-    /// The entry of a key that an effect changes, with an access recorded.
+    /// Returns the entry that an effect changes, and records an access.
     #[inline]
     pub(crate) fn use_key(&mut self, spot: Spot<'_>) -> Option<&mut Entry> {
         let entries = &mut self.slots[spot.slot.index() >> self.shift].entries;
@@ -249,7 +253,8 @@ impl Lane {
         Some(entry)
     }
 
-    /// An entry is about to replace the one in a bucket. Unless it brings a stamp, that is one more access of the key.
+    /// Gives `replacement` the stamp of the entry in bucket `at`, plus one access. Does nothing if
+    /// `replacement` already has a stamp.
     pub(crate) fn inherit_stamp(&mut self, slot: Slot, at: usize, heir: &mut Entry) {
         if heir.access() == 0
             && let Some(old) = self.slot(slot).entries.get_bucket(at)
@@ -261,19 +266,19 @@ impl Lane {
 }
 
 impl Data<'_> {
-    /// Whether commands record their accesses from now on; not under CLIENT NO-TOUCH.
+    /// Sets whether the following commands record their accesses. CLIENT NO-TOUCH turns this off.
     #[inline]
     pub const fn set_touching(&mut self, touches: bool) {
         self.touches = touches;
     }
 
-    /// [`Self::read`] for a command that asks about a key without using it (EXISTS, TTL).
+    /// Like [`Self::read`], but records no access. For commands such as EXISTS and TTL.
     #[inline]
     pub fn inspect(&mut self, key: Key<'_>) -> Option<&Entry> {
         self.read_touching(key, false)
     }
 
-    /// [`Self::peek`] for a command that uses the value.
+    /// Like [`Self::peek`], but records an access. For commands that use the value.
     pub fn peek_used(&mut self, key: Key<'_>) -> Option<&Entry> {
         let (db, now, touches) = (self.db, self.now, self.touches);
         let lane = self.lane(key.slot);
@@ -281,7 +286,8 @@ impl Data<'_> {
         lane.use_entry(key.slot, at, touches).map(|entry| &*entry)
     }
 
-    /// [`Self::apply`] under CLIENT NO-TOUCH: a key that was there keeps its stamp, unless stamps record changes.
+    /// Like [`Self::apply`], but for CLIENT NO-TOUCH: an existing key keeps its stamp, unless stamps record
+    /// changes.
     #[cold]
     pub(crate) fn apply_untouched(&mut self, key: Key<'_>, change: Change<'_>) {
         let db = self.db;

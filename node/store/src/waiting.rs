@@ -1,4 +1,5 @@
-//! Who waits for a key of a lane, in the order in which they came, and the keys that have become ready.
+//! The clients that are blocked on the keys of a lane, in arrival order, and the keys that have become ready
+//! for them.
 
 use super::key_filter::Marks;
 use crate::key::Key;
@@ -7,42 +8,39 @@ use capstan_base::slot::Slot;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// A blocked client, as far as its queue needs to know it.
+/// The interface that a lane's queue needs from a blocked client.
 pub trait Waiter: std::any::Any + std::fmt::Debug + Send + Sync {
-    /// The type that it waits for.
+    /// Returns the type of value that the client waits for.
     fn kind(&self) -> Kind;
-    /// Whether nobody has answered yet.
+    /// Returns `true` until the client has been answered.
     fn is_waiting(&self) -> bool;
-    /// Asks a reader of streams to look at its keys again soon. Called with a lane held.
+    /// Asks a stream reader to check its keys again soon. Called with a lane locked.
     fn nudge(&self) {}
 }
 
-/// Who waits, by database and key.
+/// The blocked clients, by database and key.
 type Queues = HashMap<(u8, Box<[u8]>), VecDeque<Arc<dyn Waiter>>>;
 
-/// The queues of a lane.
+/// The queues of blocked clients in one lane.
 #[derive(Debug, Default)]
 pub struct Waiting {
-    /// Nothing while nobody waits: then a push costs one comparison.
+    /// `None` while no client is blocked, so that a push then costs only one comparison.
     by_key: Option<Box<Queues>>,
     marks: Marks,
 }
 
-/// A key that somebody waits for, and that has been pushed to.
+/// A key that has been pushed to while a client is blocked on it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ready {
-    /// Its database.
     pub db: u8,
-    /// Its slot.
     pub slot: Slot,
-    /// Its hash in the slot's table.
+    /// The key's hash in the slot's table.
     pub hash: u64,
-    /// The key.
     pub bytes: Box<[u8]>,
 }
 
 impl Ready {
-    /// As commands name it.
+    /// Borrows this as a `Key`.
     #[must_use]
     pub fn key(&self) -> Key<'_> {
         Key { bytes: &self.bytes, slot: self.slot, hash: self.hash }
@@ -50,7 +48,7 @@ impl Ready {
 }
 
 impl Waiting {
-    /// Whether somebody waits for a key.
+    /// Returns whether any client is blocked on `key`.
     #[inline]
     #[must_use]
     pub fn is_wanted(&self, db: u8, key: &[u8]) -> bool {
@@ -58,53 +56,53 @@ impl Waiting {
         by_key.is_some_and(|by_key| by_key.contains_key(&(db, key.into())))
     }
 
-    /// Everybody who waits for a key, in the order in which they came.
+    /// Returns the clients blocked on `key`, in arrival order.
     pub fn all(&self, db: u8, key: &[u8]) -> impl Iterator<Item = &Arc<dyn Waiter>> + use<'_> {
         let by_key = self.by_key.as_ref().filter(|_| self.marks.may_hold(key));
         by_key.and_then(|by_key| by_key.get(&(db, key.into()))).into_iter().flatten()
     }
 
-    /// Nudges those who wait for a key.
+    /// Nudges the clients blocked on `key`.
     pub(crate) fn nudge(&self, db: u8, key: &[u8]) {
         self.all(db, key).for_each(|waiter| waiter.nudge());
     }
 
-    /// Nudges those who wait for any key.
+    /// Nudges all blocked clients.
     pub(crate) fn nudge_all(&self) {
         self.by_key.iter().flat_map(|by_key| by_key.values()).flatten().for_each(|waiter| waiter.nudge());
     }
 
-    /// The keys of some databases that somebody waits for.
+    /// Returns the keys that have blocked clients, in the databases that `wanted` selects.
     pub fn keys(&self, wanted: impl Fn(u8) -> bool) -> Vec<(u8, Box<[u8]>)> {
         let all = self.by_key.iter().flat_map(|by_key| by_key.keys());
         all.filter(|(db, _)| wanted(*db)).cloned().collect()
     }
 
-    /// Somebody waits from now on, behind those who do already.
+    /// Adds `waiter` to the back of the key's queue.
     pub fn add(&mut self, db: u8, key: &[u8], waiter: Arc<dyn Waiter>) {
         self.marks.add(key);
         self.by_key.get_or_insert_default().entry((db, key.into())).or_default().push_back(waiter);
     }
 
-    /// Somebody waits on, before all others.
+    /// Returns `waiter` to the front of the key's queue.
     pub fn put_back(&mut self, db: u8, key: &[u8], waiter: Arc<dyn Waiter>) {
         self.marks.add(key);
         self.by_key.get_or_insert_default().entry((db, key.into())).or_default().push_front(waiter);
     }
 
-    /// The first who waits for a value of this type and was not answered elsewhere.
+    /// Returns the first unanswered client that waits on `key` for a value of type `kind`.
     #[must_use]
     pub fn first(&self, db: u8, key: &[u8], kind: Kind) -> Option<Arc<dyn Waiter>> {
         let queue = self.by_key.as_ref()?.get(&(db, key.into()))?;
         queue.iter().find(|waiter| waiter.kind() == kind && waiter.is_waiting()).cloned()
     }
 
-    /// Somebody waits no more.
+    /// Removes `waiter` from the key's queue.
     pub fn remove(&mut self, db: u8, key: &[u8], waiter: &dyn Waiter) {
         let Some(by_key) = &mut self.by_key else { return };
         let place = (db, key.into());
         if let Some(queue) = by_key.get_mut(&place) {
-            // Whoever is served is the first, or near.
+            // A linear search is fine: a served client is at or near the front.
             if let Some(at) = queue.iter().position(|there| std::ptr::addr_eq(&**there, waiter)) {
                 queue.remove(at);
             }

@@ -1,7 +1,8 @@
-//! WATCH: who wants to know that a key changed. Costs two comparisons per effect while nobody watches or tracks anything.
+//! The bookkeeping for WATCH. It costs two comparisons per effect while no key is watched or tracked.
 //!
-//! A connection has one flag for all its watched keys; a lane maps keys to the flags of those who watch them. The
-//! effect that changes a key raises the flags under the lane lock, so EXEC, which holds the same lock, cannot miss it.
+//! A connection has one dirty flag for all its watched keys, and a lane maps each watched key to the flags of
+//! its watchers. An effect that changes the key sets the flags under the lane lock, so EXEC, which holds the
+//! same lock, cannot miss the change.
 
 use super::deferred_cleanup::{Interest, Left};
 use super::hash::Hasher;
@@ -18,55 +19,53 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct Watched {
     dirty: Option<Arc<AtomicBool>>,
     keys: Vec<WatchedKey>,
-    /// The same keys, once there are more than [`FEW`] of them.
+    /// An index of `keys`, built once there are more than [`LINEAR_SEARCH_KEYS_MAX`] of them.
     index: HashSet<(u8, Box<[u8]>)>,
     bytes: usize,
 }
 
-/// So many keys are looked through one after the other.
+/// Up to this many watched keys are searched without an index.
 const FEW: usize = 16;
 
 /// One key that a connection watches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchedKey {
-    /// Its database.
     pub db: u8,
-    /// Its slot.
     pub slot: Slot,
-    /// Its hash in the slot's table.
+    /// The key's hash in the slot's table.
     pub hash: u64,
-    /// The key.
     pub key: Box<[u8]>,
-    /// It had expired already, but was still there, when it was watched: its removal is no change.
+    /// The key had expired, but not yet been removed, when it was watched. Its removal does not count as a
+    /// change.
     pub expired: bool,
 }
 
 impl Watched {
-    /// Whether nothing is watched.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// The keys, in the order in which they were watched.
+    /// Returns the keys in the order in which they were watched.
     #[must_use]
     pub fn keys(&self) -> &[WatchedKey] {
         &self.keys
     }
 
-    /// What they occupy, roughly: for limits.
+    /// Returns the approximate memory use, for enforcing limits.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether one of them has changed.
+    /// Returns whether any watched key has changed.
     #[must_use]
     pub fn is_dirty(&self) -> bool {
         self.dirty.as_ref().is_some_and(|dirty| dirty.load(Ordering::Acquire))
     }
 
-    /// Adds a key; `None` if it is watched already, else the flag that its lane must raise.
+    /// Adds a key, and returns the flag to register in its lane. Returns `None` if the key is already
+    /// watched.
     pub fn add(&mut self, key: WatchedKey) -> Option<Arc<AtomicBool>> {
         if self.keys.len() <= FEW {
             if self.keys.iter().any(|there| there.db == key.db && there.key == key.key) {
@@ -84,7 +83,8 @@ impl Watched {
         Some(self.dirty.get_or_insert_default().clone())
     }
 
-    /// Forgets everything, and says what is left of it in which slot's lane.
+    /// Unwatches all keys. Returns each key's slot and the registration that must still be removed from its
+    /// lane.
     pub fn leave(&mut self) -> impl Iterator<Item = (Slot, Left)> + use<> {
         let Self { dirty, keys, .. } = std::mem::take(self);
         keys.into_iter().filter_map(move |WatchedKey { db, slot, key, .. }| {
@@ -93,10 +93,10 @@ impl Watched {
     }
 }
 
-/// The flags of those who watch a key, by database and key.
+/// The watchers' dirty flags, by database and key.
 type Flags = HashMap<(u8, Box<[u8]>), Vec<Arc<AtomicBool>>>;
 
-/// The keys of a lane that somebody watches or tracks.
+/// The keys of a lane that clients watch or track.
 #[derive(Debug)]
 pub struct Watchers {
     by_key: Option<Box<Flags>>,
@@ -115,13 +115,13 @@ impl Watchers {
         &self.tracked.observers
     }
 
-    /// Whether nobody wants to know of changes.
+    /// Returns whether no watcher or observer needs to be notified of changes.
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
         self.by_key.is_none() && self.observers().is_idle()
     }
 
-    /// A key has changed: raises the flags of those who watch it, and invalidates it for those who track it.
+    /// Reports a change of `key`: sets the flags of its watchers, and invalidates it for tracking clients.
     #[inline]
     pub fn touch(&mut self, db: u8, key: &[u8]) {
         if !self.observers().is_idle() {
@@ -134,7 +134,7 @@ impl Watchers {
         }
     }
 
-    /// Raises every flag whose key satisfies the condition (FLUSHALL, a slot that leaves).
+    /// Sets the flags of all keys that `affected` selects, as for FLUSHALL or a slot that moves away.
     pub fn touch_where(&self, mut affected: impl FnMut(u8, &[u8]) -> bool) {
         for ((db, key), flags) in self.by_key.iter().flat_map(|by_key| by_key.iter()) {
             if affected(*db, key) {
@@ -143,20 +143,20 @@ impl Watchers {
         }
     }
 
-    /// The watched keys of two databases.
+    /// Returns the watched keys in either of two databases.
     #[must_use]
     pub fn keys_of(&self, dbs: [u8; 2]) -> Vec<Box<[u8]>> {
         let all = self.by_key.iter().flat_map(|by_key| by_key.keys());
         all.filter(|(db, _)| dbs.contains(db)).map(|(_, key)| key.clone()).collect()
     }
 
-    /// Somebody watches a key from now on.
+    /// Registers a watcher's `flag` for `key`.
     pub fn add(&mut self, db: u8, key: &[u8], flag: Arc<AtomicBool>) {
         self.marks.add(key);
         self.by_key.get_or_insert_default().entry((db, key.into())).or_default().push(flag);
     }
 
-    /// And no more.
+    /// Unregisters a watcher's `flag` for `key`.
     pub fn remove(&mut self, db: u8, key: &[u8], flag: &Arc<AtomicBool>) {
         let Some(by_key) = &mut self.by_key else { return };
         let place = (db, key.into());

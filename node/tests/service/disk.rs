@@ -1,4 +1,4 @@
-//! What clients see of a node that keeps its data on a real disk, sound or sick.
+//! Tests of what clients see when a node stores its data on a real disk, healthy or failed.
 
 use super::wire::{Client, Node, Parts, Value, settings, wait_until};
 use capstan_proto::env::{AilingDisk, Env};
@@ -16,7 +16,7 @@ impl Home {
         Self(tempfile::tempdir().expect("a folder"))
     }
 
-    /// A node that has loaded its data, and a client of it.
+    /// Starts a node, waits until it has loaded its data, and returns it with a client.
     fn start(&self, workers: usize, flags: &[(&str, &str)]) -> (Node, Client) {
         let env = Env { disk: Arc::new(AilingDisk::told_by("ails".into())), ..Env::real() };
         let own = [("dir", self.0.path().to_str().expect("text")), ("disk-timeout", "60000"), ("save", "")];
@@ -108,7 +108,7 @@ fn on_a_sick_disk_reads_go_on_and_writers_are_told_why_until_it_is_well_again() 
         let mut writer = node.client();
         wait_until(how, || {
             writer.send("INCR count");
-            // Whoever was waiting for the disk is closed.
+            // A client that was waiting for the disk is disconnected.
             writer
                 .read()
                 .map_err(|_| writer = node.client())
@@ -190,7 +190,7 @@ fn a_log_that_is_moved_away_is_written_anew_and_is_known_to_be_old_when_it_is_pu
     rename("data", "first");
     wait_until("it is noticed", || client.info_field("aof_rewrites") == "2");
     client.ok("SET a 2");
-    // A stop looks once more.
+    // The node checks once more when it stops.
     rename("data", "second");
     drop(node);
     let found = || {
@@ -225,7 +225,7 @@ fn bgsave_has_each_key_once_that_is_renamed_or_moved_by_a_transaction_meanwhile(
     let home = Home::new();
     let (node, mut client) = home.start(1, &[]);
     client.ok(&format!("MSET{}", (0..50).map(|n| format!(" r{n}:0 {n} t{n}:0 {n}")).collect::<String>()));
-    // The dump stands still once a pipe is full, and is read from there.
+    // The dump is written to a FIFO, so it stalls when the FIFO is full. The test reads the dump from there.
     let (part, mut dump) = (home.0.path().join("dump.rdb.part"), vec![0]);
     assert!(utility("mkfifo").arg(&part).status().expect("it runs").success());
     let noise: String = (1..3000_u64)

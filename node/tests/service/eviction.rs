@@ -82,7 +82,7 @@ fn a_lower_limit_evicts_without_a_write_but_not_during_a_pause_and_aborts_watche
     watcher.ok("WATCH key7");
     client.ok("CLIENT PAUSE 600000 WRITE");
     client.ok("CONFIG SET maxmemory 1");
-    // The background task looks every 100 ms, and starts this clock after its first chance to evict.
+    // The background task runs every 100 ms, and starts this timer after its first chance to evict.
     wait_until("eviction has had its turns", || number(&mut client, "current_eviction_exceeded_time") > 250);
     assert_eq!(int(&mut client, "DBSIZE"), 300);
     client.ok("CLIENT UNPAUSE");

@@ -1,4 +1,4 @@
-//! What clients and tools see of a node besides its data: INFO, CONFIG, CLIENT, COMMAND, AUTH, limits, start and stop.
+//! Tests of a node's service features: INFO, CONFIG, CLIENT, COMMAND, AUTH, limits, start and stop.
 
 mod disk;
 mod eviction;
@@ -380,7 +380,7 @@ fn a_node_that_cannot_start_says_why() {
     assert!(fails(&[("bind", "no.such.host.invalid"), ("requirepass", "x")]).contains("cannot be resolved"));
 }
 
-/// A page in a browser can send these bytes to a server on the same machine, and commands behind them.
+/// A web page can make a browser send these bytes, followed by commands, to a server on the same machine.
 #[test]
 fn what_begins_like_http_ends_the_connection_and_nothing_behind_it_is_executed() {
     let node = Node::start(&[]);

@@ -7,7 +7,7 @@ fn a_monitor_that_does_not_read_is_disconnected_and_delays_nobody() {
     let node = Node::start(&[("client-output-buffer-limit", "pubsub 256kb 0 0")]);
     let (mut client, mut monitor) = (node.client(), node.client());
     monitor.ok("MONITOR");
-    // Each byte takes four in the line, which fills the socket's buffers sooner.
+    // Each zero byte is escaped to four bytes in the MONITOR line, which fills the socket buffers sooner.
     let key = vec![0; 16 << 10];
     wait_until("the monitor is disconnected", || {
         (0..16).for_each(|_| assert_eq!(client.ask_args(&[b"EXISTS", &key]).string(), "0"));

@@ -1,8 +1,8 @@
-//! CLIENT PAUSE: what waits, what goes on, and what becomes of a client that waits.
+//! Tests of CLIENT PAUSE: which commands wait, which continue, and what happens to a paused client.
 
 use crate::wire::{Client, Node, Parts, Value, wait_until};
 
-/// Far longer than any test.
+/// A pause far longer than any test.
 const PAUSE_WRITES: &str = "CLIENT PAUSE 600000 WRITE";
 
 fn await_paused(admin: &mut Client, count: u32) {
@@ -62,7 +62,7 @@ fn an_expired_key_is_hidden_but_not_deleted_during_a_pause() {
     for command in ["MULTI", "SET k v PX 1", "SET later v PX 350", PAUSE_WRITES, "EXEC"] {
         client.ask(command);
     }
-    // The sweep has several rounds meanwhile.
+    // The expiry sweep runs several times meanwhile.
     wait_until("both keys have expired", || client.ask("EXISTS k later").string() == "0");
     assert_eq!(client.info_field("expired_keys"), "0");
     client.ok("CLIENT UNPAUSE");

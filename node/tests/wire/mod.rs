@@ -1,7 +1,6 @@
-//! A node in this process on a port of its own, and a client of it.
+//! Test fixtures: a node that runs in this process on its own port, and a client for it.
 //!
-//! Decides nothing: what an answer should be is said by the tests. Every wait is for a condition and ends with a
-//! panic after [`PATIENCE`].
+//! Every wait is for a condition, and panics after [`PATIENCE`].
 
 #![allow(dead_code, unreachable_pub, unused_imports)]
 
@@ -26,7 +25,7 @@ pub struct Node {
     thread: Option<std::thread::JoinHandle<Result<(), NodeError>>>,
 }
 
-/// Settings as flags would give them.
+/// Builds settings from command-line flags.
 pub fn settings(flags: &[(&str, &str)]) -> Config {
     let flags = [("port", "0")].iter().chain(flags).map(|(name, value)| ((*name).into(), (*value).into()));
     load::load(None, |_| None, flags).expect("valid settings")
@@ -41,7 +40,7 @@ impl Node {
         Self::on(2, settings)
     }
 
-    /// A node with so many workers.
+    /// Starts a node with `workers` worker threads.
     pub fn on(workers: usize, settings: Config) -> Self {
         Self::within(Env::real(), workers, settings)
     }
@@ -66,13 +65,13 @@ impl Node {
         Client::connect(self.address)
     }
 
-    /// Tells it to stop and waits until it has.
+    /// Stops the node, and waits until it has stopped.
     pub fn stop(&mut self) -> Result<(), NodeError> {
         drop(self.stop.take());
         self.ended()
     }
 
-    /// Waits until it has ended.
+    /// Waits until the node has stopped.
     pub fn ended(&mut self) -> Result<(), NodeError> {
         match self.thread.take() {
             Some(thread) => thread.join().expect("no panic"),
@@ -90,11 +89,11 @@ impl Drop for Node {
     }
 }
 
-/// The parts of a reply. The test fails if the reply is of another type.
+/// Accessors for a reply. They panic if the reply has another type.
 pub trait Parts {
     fn string(&self) -> String;
     fn list(&self) -> &[Value];
-    /// The pairs of a map, or of a flat array that stands for one.
+    /// Returns the pairs of a map, or of a flat array that represents one.
     fn pairs(&self) -> Vec<(Value, Value)>;
 
     fn texts(&self) -> Vec<String> {
@@ -136,7 +135,7 @@ impl Client {
         Self(Wire::connect(address).expect("connects"))
     }
 
-    /// Sends a command, split at blanks, without waiting for the answer.
+    /// Sends a command, split at spaces, without waiting for the reply.
     pub fn send(&mut self, command: &str) {
         self.0.send(&encode(&Vec::from_iter(command.split_ascii_whitespace()))).expect("sent");
     }
@@ -150,7 +149,7 @@ impl Client {
         self.0.call(words).expect("an answer")
     }
 
-    /// The text of an error reply.
+    /// Sends a command, and returns the text of its error reply.
     pub fn error(&mut self, command: &str) -> String {
         let reply = self.ask(command);
         reply.error().unwrap_or_else(|| panic!("{command}: {reply:?} is not an error"))
@@ -160,7 +159,7 @@ impl Client {
         assert_eq!(self.ask(command), Value::Simple("OK".into()), "{command}");
     }
 
-    /// INFO as a list of fields.
+    /// Returns a section of INFO as pairs of field name and value.
     pub fn info(&mut self, section: &str) -> Vec<(String, String)> {
         let text = self.ask(&format!("INFO {section}")).string();
         let fields = text.split("\r\n").filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -172,10 +171,10 @@ impl Client {
         found.unwrap_or_else(|| panic!("INFO has no {name}")).1
     }
 
-    /// Whether the node closes this connection, whatever it says before.
+    /// Returns whether the node closes this connection. Any replies before that are ignored.
     pub fn is_closed(&mut self) -> bool {
         while self.read().is_ok() {
-            // Whatever it says before.
+            // Skip any replies.
         }
         true
     }

@@ -1,17 +1,18 @@
-//! The feature level: what everybody who takes part can read.
+//! The feature level: the set of formats that every process in the cluster can read.
 //!
-//! A cluster is upgraded one process at a time, so for a while two releases read the same log, snapshots and streams.
-//! Whatever an older release cannot read is written only once the cluster state says a level that allows it, and the
-//! state says so only after every process has announced it. Until then the old form is written, and one may go back.
+//! A cluster is upgraded one process at a time, so for a while two releases read the same log, snapshots and
+//! streams. A format that an older release cannot read is written only after the level in the cluster state
+//! allows it, and that level is raised only after every process has announced support for it. Until then the
+//! old format is written, and a downgrade is possible.
 
 use serde::{Deserialize, Serialize};
 
-/// A set of formats that a process can read; each level contains those before it.
+/// A set of formats that a process can read. Each level includes all lower levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Level(pub u32);
 
 impl Default for Level {
-    /// Whoever says nothing of levels.
+    /// Returns the level of a process that announces none.
     fn default() -> Self {
         Self::FIRST
     }
@@ -24,29 +25,32 @@ impl std::fmt::Display for Level {
 }
 
 impl Level {
-    /// What the first release reads, which knew of no levels.
+    /// The formats of the first release, which had no feature levels.
     pub const FIRST: Self = Self(1);
-    /// The second release: state as rows that can grow, effects `Put` and `Rename`.
+    /// Adds the cluster state as extensible rows, and the effects `Put` and `Rename`.
     pub const SECOND: Self = Self(2);
-    /// Slots that move: migrations, marks of open slots, nodes that bring slots along, effect `Clear`.
+    /// Adds slot migrations, open slots, nodes that join with slots, and the effect `Clear`.
     pub const THIRD: Self = Self(3);
-    /// Clusters that are run: migrations with a pace, replicas that go where they are missed, owners as runs.
+    /// Adds rate-limited migrations, replica migration, and slot owners stored as runs.
     pub const FOURTH: Self = Self(4);
-    /// Data on disk: a restarted member is promoted with what it has recovered, a replica is rewound by keys.
+    /// Adds persistence: a restarted member is promoted with its recovered data, and a replica is rewound key
+    /// by key.
     pub const FIFTH: Self = Self(5);
-    /// Whose data is kept: the state says which members hold a copy on disk, and which slots a shard has released.
-    /// Also libraries of functions and ACL users in the state, and the script cache on the peer port.
+    /// Adds to the cluster state which members have a copy on disk, which slots a shard has released,
+    /// function libraries and ACL users. Also adds the script cache on the peer port.
     pub const SIXTH: Self = Self(6);
-    /// What this program reads.
+    /// The highest level that this build supports.
     pub const NEWEST: Self = Self::SIXTH;
 
-    /// What a process announces in a message; the first release announces nothing.
+    /// Converts the level field of a message. The first release does not set the field, so 0 means the first
+    /// level.
     #[must_use]
     pub const fn announced(number: u32) -> Self {
         if number == 0 { Self::FIRST } else { Self(number) }
     }
 
-    /// Why a process that reads no more than `theirs` cannot take part where this level is in force; nothing if it can.
+    /// Returns why a process that supports only `theirs` cannot join a cluster at this level, or `None` if it
+    /// can.
     #[must_use]
     pub fn refuses(self, theirs: Self) -> Option<String> {
         (theirs < self).then(|| {

@@ -1,65 +1,88 @@
-//! The switches of the numbered rules rule `shard-epoch-only`..rule `promote-in-sync-only` of docs/internals/invariants.md, for tests that show what breaks without one.
+//! Switches for the safety rules of docs/internals/invariants.md, used by tests that show what breaks without
+//! a rule.
 //!
-//! In a release build there is one value only, with every rule on: the switches do not exist there.
+//! The switches do not exist in release builds, where every rule is always on.
 
 use std::fmt;
 
-/// A numbered rule of the design that a test can switch off.
+/// A safety rule that a test can switch off. The discriminant is the rule's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Rule {
-    /// rule `decision-names-leader` a decision names the leader id it was taken under, and `apply` checks it.
+    /// Rule `decision-names-leader`: a decision carries the id of the leader that made it, and `apply` checks
+    /// that id.
     DecisionsNameTheirLeader = 2,
-    /// rule `validate-promotion` `apply` itself judges a promotion: member, life, whole, floor.
+    /// Rule `validate-promotion`: `apply` checks a candidate's membership, incarnation, complete copy and
+    /// position against the floor.
     PromotionIsJudged = 3,
-    /// rule `leader-counts-longer` the node counts from sending, the leader from receiving plus 1 %.
+    /// Rule `leader-counts-longer`: the node counts a lease from sending the heartbeat, and the leader from
+    /// receiving it, plus 1%.
     LeaderCountsLonger = 4,
-    /// rule `new-leader-waits` a new leader promotes by expiry only after a full grace period.
+    /// Rule `new-leader-waits`: a new meta leader treats no lease as expired until a full grace period has
+    /// passed.
     NewLeaderWaits = 5,
-    /// rule `stop-granting-first` granting stops before a lease is counted as over, and the table is checked again.
+    /// Rule `stop-granting-first`: granting stops before a lease is declared expired, and the lease table is
+    /// then checked again.
     StopGrantingFirst = 6,
-    /// rule `grant-waits-for-version` a grant is used only by a node whose copy of the state has reached the grant's version.
+    /// Rule `grant-waits-for-version`: a node uses a grant only once its copy of the cluster state has
+    /// reached the grant's version.
     GrantWaitsForVersion = 7,
-    /// rule `check-under-lane-lock` owner, role and lease are checked under the lane lock, and a version is confirmed when every lane was locked.
+    /// Rule `check-under-lane-lock`: owner, role and lease are checked under the lane lock, and a version is
+    /// confirmed only after every affected lane has been locked.
     CheckUnderLaneLock = 8,
-    /// rule `reply-under-lease` the lease is checked again before replies leave.
+    /// Rule `reply-under-lease`: the lease is checked again before a reply is sent.
     CheckBeforeReply = 9,
-    /// rule `owner-stops-first` slots get another owner only once the present one has stopped serving them, under the epoch in force.
+    /// Rule `owner-stops-first`: slots get a new owner only after the current owner has stopped serving them,
+    /// in the current epoch.
     OwnerLetsGoFirst = 11,
-    /// rule `batch-opens-epoch` a new primary opens its epoch in the log with a batch, even an empty one, before it serves.
+    /// Rule `batch-opens-epoch`: a new primary writes a batch in its epoch, even an empty one, before it
+    /// serves.
     EpochOpensWithBatch = 12,
-    /// rule `death-needs-proof` a death is believed only of a supervisor or of the holder of the same folder on the same machine.
+    /// Rule `death-needs-proof`: an exit is proved only by the supervisor's report, or by a process that
+    /// locks the same directory on the same machine.
     DeathNeedsProof = 13,
-    /// rule `commit-ends-attempt` an attempt ends only by a committed command.
+    /// Rule `commit-ends-attempt`: only a committed command ends an attempt.
     AttemptEndsByCommit = 14,
-    /// rule `rewind-diverged-log` a replica with a tail that its primary's log does not have is not continued: what the tail touched is fetched anew.
+    /// Rule `rewind-diverged-log`: a replica whose tail is not in its primary's log does not continue that
+    /// log. It fetches the affected keys again.
     TailIsNotContinued = 15,
-    /// rule `wait-before-proposing` a replica is waited for before it is proposed for the in-sync set, and until that proposal is void.
+    /// Rule `wait-before-proposing`: a primary waits for a replica's acknowledgements from before it proposes
+    /// the replica for the in-sync set until that proposal is void.
     JoinerIsAwaited = 16,
-    /// rule `acks-per-epoch` what a node had in an earlier epoch does not count: a failed primary leaves the in-sync set, and each member
-    /// acknowledges anew.
+    /// Rule `acks-per-epoch`: acknowledgements from an earlier epoch do not count. A failed primary leaves
+    /// the in-sync set, and each member acknowledges again.
     AcknowledgementsNameTheirEpoch = 17,
-    /// rule `primary-expires-keys` in strict mode the reply to a read waits for all that it may have seen, an expired key's deletion included.
+    /// Rule `primary-expires-keys`: in strict mode, the reply to a read waits for every write that it may
+    /// have seen, including the deletion of an expired key.
     ReadsWaitForInSync = 18,
-    /// rule `mode-change-empties-set` a shard that changes its `write-safety` starts with an empty in-sync set, in a new revision.
+    /// Rule `mode-change-empties-set`: a shard whose `write-safety` changes gets an empty in-sync set with a
+    /// new revision.
     SwitchEmptiesTheSet = 19,
-    /// rule `one-meta-group` a group answers only nodes that obey it; one that follows a lost group outwaits its leases and leaps over its epochs.
+    /// Rule `one-meta-group`: a meta group answers only its own nodes. The successor of a lost group waits
+    /// for the old leases to expire, and continues with higher epochs.
     LostGroupIsFenced = 20,
-    /// rule `marker-begins-copy` a marker in the log says where a slot's copy began, and each key is copied at one point.
+    /// Rule `marker-begins-copy`: a marker in the log records where the copy of a slot began, and each key is
+    /// copied at a single point in the log.
     MarkerBeginsCopy = 21,
-    /// rule `target-has-all-data` slots move only to a target whose present primary, and whoever may follow it, holds all that is in them.
+    /// Rule `target-has-all-data`: slots move only once the target's primary, and every replica that could
+    /// succeed it, has all their data.
     TargetIsWhole = 22,
-    /// rule `isolation-withholds-replies` a primary that hears neither the meta group nor a replica holds back the replies of writes.
+    /// Rule `isolation-withholds-replies`: a primary that has no contact with the meta group or any replica
+    /// withholds the replies to writes.
     SilenceHoldsReplies = 23,
-    /// rule `wait-for-holders` a member that holds a copy on disk is waited for, until it has shown its position or an operator gives it up.
+    /// Rule `wait-for-holders`: a shard waits for each member with a copy on disk, until the member reports
+    /// its position or an operator declares it lost.
     HoldersAreAwaited = 24,
-    /// rule `free-on-release` the keys of a slot are freed only on a committed release of that slot, and then they never come back.
+    /// Rule `free-on-release`: a slot's keys are freed only after a committed release of the slot, and then
+    /// never come back.
     KeysGoByRelease = 25,
-    /// rule `set-aside-only-copy` data that is not known to be contained in what replaces it is set aside.
+    /// Rule `set-aside-only-copy`: data is set aside unless its replacement is known to contain it.
     OnlyCopyIsSetAside = 26,
-    /// rule `reply-waits-for-in-sync` in strict mode a reply leaves only when the in-sync set has acknowledged its batch.
+    /// Rule `reply-waits-for-in-sync`: in strict mode, a reply is sent only after the in-sync set has
+    /// acknowledged its batch.
     RepliesWaitForInSync = 27,
-    /// rule `promote-in-sync-only` in strict mode only a member of the in-sync set is promoted without an operator's consent.
+    /// Rule `promote-in-sync-only`: in strict mode, only a member of the in-sync set is promoted without an
+    /// operator's consent.
     OnlyMembersArePromoted = 28,
 }
 
@@ -98,24 +121,25 @@ impl Rule {
     }
 }
 
-/// A defect that a debug build of the servers can be given, to show that the consistency checker finds it.
+/// A defect that can be injected into a debug build, to show that the consistency checker finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Break {
-    /// A primary executes and answers commands without looking at its lease.
+    /// A primary executes commands and replies without checking its lease.
     NoLeaseCheck,
-    /// A new meta leader takes every lease that it has not granted itself for expired.
+    /// A new meta leader treats every lease that it did not grant itself as expired.
     NoGracePeriod,
     /// In strict mode, a reply does not wait for the in-sync set.
     ReplyBeforeInSync,
     /// In strict mode, a replica outside the in-sync set is promoted.
     StaleReplicaPromoted,
-    /// The meta leader takes the first progress report of a migration's target for its last.
+    /// The meta leader treats the first progress report of a migration's target as the final one.
     MigrationCommittedEarly,
-    /// In strict mode, what a node had in an earlier epoch counts.
+    /// In strict mode, acknowledgements from an earlier epoch count.
     OldEpochAcknowledgement,
 }
 
-/// Each break with its name and the rules that it switches off. A layer that covers for those asks [`Rules::is_broken`].
+/// Each defect with its name and the rules that it switches off. Code that would otherwise mask a defect
+/// checks [`Rules::is_broken`].
 #[cfg(debug_assertions)]
 const BREAKS: [(&str, Break, &[Rule]); 6] = [
     ("no-lease-check", Break::NoLeaseCheck, &[Rule::CheckUnderLaneLock, Rule::CheckBeforeReply]),
@@ -126,7 +150,7 @@ const BREAKS: [(&str, Break, &[Rule]); 6] = [
     ("old-epoch-acknowledgement", Break::OldEpochAcknowledgement, &[Rule::AcknowledgementsNameTheirEpoch]),
 ];
 
-/// Which rules are in force. [`Rules::ALL`] is the only value that a release build can make.
+/// The set of rules in force. In a release build, [`Rules::ALL`] is the only possible value.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Rules {
     #[cfg(debug_assertions)]
@@ -143,14 +167,14 @@ impl Rules {
     #[cfg(not(debug_assertions))]
     pub const ALL: Self = Self {};
 
-    /// These rules without one of them: for tests and models only.
+    /// Returns this set with `rule` switched off. For tests and models only.
     #[cfg(debug_assertions)]
     #[must_use]
     pub const fn without(self, rule: Rule) -> Self {
         Self { off: self.off | (1 << rule as u32), ..self }
     }
 
-    /// The rules of a build with the break of this name: for tests only.
+    /// Returns the rules for the injected defect called `name`. For tests only.
     #[cfg(debug_assertions)]
     pub fn with_break(name: &str) -> Result<Self, String> {
         let Some((_, broken, off)) = BREAKS.iter().find(|row| row.0 == name) else {
@@ -162,7 +186,7 @@ impl Rules {
         Ok(off.iter().fold(Self { broken: Some(*broken), ..Self::ALL }, |rules, rule| rules.without(*rule)))
     }
 
-    /// Whether the servers have this defect; never in a release build.
+    /// Returns whether `defect` is injected. Always `false` in a release build.
     #[must_use]
     pub fn is_broken(self, defect: Break) -> bool {
         #[cfg(debug_assertions)]
@@ -174,7 +198,7 @@ impl Rules {
         };
     }
 
-    /// Whether a rule is in force.
+    /// Returns whether `rule` is in force.
     #[must_use]
     pub const fn on(self, rule: Rule) -> bool {
         #[cfg(debug_assertions)]

@@ -1,14 +1,15 @@
-//! Slots: CRC16 (XMODEM) of a key, or of its hash tag, modulo 16384.
+//! Hash slots: the CRC16 (XMODEM) of a key, or of its hash tag, modulo 16384.
 //!
-//! The tables of the fast path come from the `crc16` crate itself, so the two cannot disagree. Eight bytes are
-//! folded at a time because a bytewise CRC costs four times as much (19 against 4 ns for a key of 16 bytes).
+//! The lookup tables are generated with the `crc16` crate, so the results cannot differ from it. Eight bytes
+//! are processed at a time, because a bytewise CRC costs four times as much (19 ns against 4 ns for a 16-byte
+//! key).
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::LazyLock;
 
-/// How many slots a cluster has.
+/// The number of slots in a cluster.
 pub const SLOTS: u16 = 16384;
 
 /// One of the 16384 hash slots: the unit of ownership, of migration and of snapshots.
@@ -16,7 +17,7 @@ pub const SLOTS: u16 = 16384;
 pub struct Slot(u16);
 
 impl Slot {
-    /// The slot with this number, if there is one.
+    /// Returns the slot with this number, or `None` if the number is out of range.
     #[must_use]
     pub const fn new(number: u16) -> Option<Self> {
         if number < SLOTS { Some(Self(number)) } else { None }
@@ -34,7 +35,7 @@ impl Slot {
         self.0 as usize
     }
 
-    /// The slot of a key: its hash tag counts if it has one that is not empty, else all of it.
+    /// Returns the slot of `key`. If the key has a non-empty hash tag, only the tag is hashed.
     #[inline]
     #[must_use]
     pub fn of_key(key: &[u8]) -> Self {
@@ -59,34 +60,33 @@ impl fmt::Debug for Slot {
     }
 }
 
-/// A run of slots, both ends included.
+/// An inclusive range of slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SlotRange {
-    /// The first slot.
     pub first: Slot,
     /// The last slot, not before the first.
     pub last: Slot,
 }
 
 impl SlotRange {
-    /// Whether the slot is in it.
+    /// Returns whether the range contains `slot`.
     #[must_use]
     pub const fn has(&self, slot: Slot) -> bool {
         self.first.0 <= slot.0 && slot.0 <= self.last.0
     }
 
-    /// Its slots, in order; none if it runs backwards.
+    /// Iterates over the slots in order. A reversed range is empty.
     pub fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
         (self.first.0..=self.last.0).map(Slot)
     }
 
-    /// How many slots are in it.
+    /// Returns the number of slots in the range.
     #[must_use]
     pub fn count(&self) -> u32 {
         u32::from(self.last.0.saturating_sub(self.first.0)) + u32::from(self.first.0 <= self.last.0)
     }
 
-    /// Slots in any order, each named once, as the fewest runs in order.
+    /// Converts a set of slots to the minimal list of sorted ranges.
     #[must_use]
     pub fn of(slots: &BTreeSet<Slot>) -> Vec<Self> {
         let mut runs: Vec<Self> = Vec::new();
@@ -101,13 +101,14 @@ impl SlotRange {
 }
 
 impl fmt::Display for SlotRange {
-    /// As Redis writes it: `7`, or `7-12`.
+    /// Formats the range as Redis does: `7` or `7-12`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.first == self.last { self.first.fmt(f) } else { write!(f, "{}-{}", self.first, self.last) }
     }
 }
 
-/// The part of a key that is hashed: what stands between the first `{` and the first `}` after it, unless empty.
+/// Returns the part of `key` that is hashed: the bytes between the first `{` and the next `}` if there are
+/// any, and otherwise the whole key.
 fn hash_tag(key: &[u8]) -> &[u8] {
     let plain = 8 * key.as_chunks().0.iter().take_while(|word| !has_brace(**word)).count();
     let Some(open) = (plain..key.len()).find(|&at| key[at] == b'{') else { return key };
@@ -117,14 +118,15 @@ fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Whether one of eight bytes is `{`, at one look: only a byte that has become zero borrows into its highest bit.
+/// Tests eight bytes for `{` at once. The XOR turns each `{` into zero, and subtracting one from a zero byte
+/// sets its high bit.
 const fn has_brace(word: [u8; 8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     let different = u64::from_ne_bytes(word) ^ u64::from_ne_bytes([b'{'; 8]);
     different.wrapping_sub(ONES) & !different & (ONES << 7) != 0
 }
 
-/// `TABLES[k][b]`: what byte `b` with `k` bytes after it contributes to the CRC.
+/// `TABLES[k][b]` is the contribution to the CRC of byte `b` followed by `k` more bytes.
 static TABLES: LazyLock<[[u16; 256]; 8]> = LazyLock::new(|| {
     let mut tables = [[0; 256]; 8];
     for (k, table) in tables.iter_mut().enumerate() {
@@ -137,7 +139,7 @@ static TABLES: LazyLock<[[u16; 256]; 8]> = LazyLock::new(|| {
     tables
 });
 
-/// CRC16/XMODEM by slices of eight. Exact: property-tested against the `crc16` crate.
+/// Computes CRC16/XMODEM with slicing-by-8. A property test compares it with the `crc16` crate.
 fn crc16(bytes: &[u8]) -> u16 {
     let t = &*TABLES;
     let mut crc = 0u16;

@@ -1,33 +1,33 @@
-//! When each shard last released and acquired each slot (rule `free-on-release`). Pure.
+//! Slot versions: when each shard last released and acquired each slot (rule `free-on-release`). Pure.
 //!
-//! The moves of a slot are numbered 1, 2, 3 and so on. A shard's data carries the same record for each slot, so a node can tell
-//! keys of an earlier ownership from current ones. Small numbers let neighbouring slots share one run, even when they were moved
-//! one at a time.
+//! The moves of a slot are numbered 1, 2, 3 and so on. A shard's data stores the same record for each slot,
+//! so a node can distinguish keys of an earlier ownership from current ones. Because the numbers are small,
+//! neighbouring slots can share a run even if they were moved one at a time.
 
 use crate::slot::{Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The last moves of a slot that concerned one shard; 0: there was none.
+/// The numbers of the last moves of a slot that involved one shard. 0 means that there was no such move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SlotVersion {
-    /// The move that took the slot's keys away from the shard, or whose copy to the shard was undone.
+    /// The last move that took the slot's keys from the shard, or whose copy to the shard was aborted.
     pub released: u32,
-    /// The move that has brought the slot to the shard since.
+    /// The move that has brought the slot to the shard since that release.
     pub acquired: u32,
 }
 
 impl SlotVersion {
-    /// For keys that were read from somebody else's file: no release covers them.
+    /// The version of keys imported from an external file. No release covers them.
     pub const IMPORTED: Self = Self { released: u32::MAX, acquired: 0 };
 
-    /// The later of the two moves.
+    /// Returns the number of the later of the two moves.
     #[must_use]
     pub fn number(self) -> u32 {
         self.released.max(self.acquired)
     }
 
-    /// Whether keys that were stored under this version are covered by the release in `current`.
+    /// Returns whether keys stored under this version are covered by the release in `current`.
     #[must_use]
     pub fn is_released_by(self, current: Self) -> bool {
         self.number() < current.released
@@ -36,36 +36,35 @@ impl SlotVersion {
 
 /// The versions of one shard's slots.
 ///
-/// *Invariant:* the slots whose version is not the default, as the fewest runs, in order.
+/// *Invariant:* only slots with a non-default version are stored, as maximal runs in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShardVersions(Arc<Vec<(SlotRange, SlotVersion)>>);
 
 impl ShardVersions {
-    /// The version of a slot.
     #[must_use]
     pub fn of(&self, slot: Slot) -> SlotVersion {
         let run = self.0.get(self.0.partition_point(|(run, _)| run.last < slot));
         run.filter(|(run, _)| run.has(slot)).map(|(_, version)| *version).unwrap_or_default()
     }
 
-    /// The slots that have moved, in order.
+    /// Returns the runs of slots that have moved, in order.
     #[must_use]
     pub fn runs(&self) -> &[(SlotRange, SlotVersion)] {
         &self.0
     }
 
-    /// All slots of a range as the fewest runs, those that never moved included.
+    /// Splits `range` into maximal runs of equal version, including slots that have never moved.
     #[must_use]
     pub fn within(&self, range: SlotRange) -> Vec<(SlotRange, SlotVersion)> {
         merged(range.slots().map(|slot| (SlotRange { first: slot, last: slot }, self.of(slot))))
     }
 
-    /// Gives slots a version, and says whether that changed anything.
+    /// Sets the version of `range`, and returns whether anything changed.
     pub fn set(&mut self, range: SlotRange, version: SlotVersion) -> bool {
         if range.first > range.last {
             return false;
         }
-        // The runs that it overlaps or touches are written again.
+        // Rewrite the existing runs that overlap or adjoin the range.
         let from = self.0.partition_point(|(old, _)| old.last.index() + 1 < range.first.index());
         let to = self.0.partition_point(|(old, _)| old.first.index() <= range.last.index() + 1);
         let old = &self.0[from..to];
@@ -92,7 +91,7 @@ impl FromIterator<(SlotRange, SlotVersion)> for ShardVersions {
     }
 }
 
-/// Joins equal neighbours among runs that follow each other without a gap.
+/// Merges neighbouring runs that have the same version. The runs must be contiguous.
 fn merged(runs: impl Iterator<Item = (SlotRange, SlotVersion)>) -> Vec<(SlotRange, SlotVersion)> {
     let mut all: Vec<(SlotRange, SlotVersion)> = Vec::new();
     for (run, version) in runs {

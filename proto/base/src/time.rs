@@ -3,35 +3,37 @@
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// An instant of `CLOCK_BOOTTIME`: nanoseconds since this machine booted. Means nothing on another machine.
+/// An instant on `CLOCK_BOOTTIME`, in nanoseconds since this machine booted. It is meaningless on another
+/// machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Boot(pub u64);
 
 impl Boot {
-    /// This much later; saturates.
+    /// Returns the instant `wait` after this one, saturating on overflow.
     #[must_use]
     pub const fn after(self, wait: Duration) -> Self {
         Self(self.0.saturating_add(wait.as_nanos() as u64))
     }
 
-    /// How long it is since `earlier`: zero if that lies ahead.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Milliseconds since 1970, as expiry times and events are written.
+/// Milliseconds since the Unix epoch, as used for expiry times and events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct UnixMs(pub u64);
 
-/// The time, for whoever may ask: shells only, never a pure file.
+/// The source of the current time. Only I/O code reads it; pure code takes the time as an argument.
 pub trait Clock: Send + Sync + 'static {
-    /// Now on `CLOCK_BOOTTIME`.
+    /// Returns the current time on `CLOCK_BOOTTIME`.
     fn boot(&self) -> Boot;
-    /// Now on the wall.
+    /// Returns the current wall-clock time.
     fn wall(&self) -> UnixMs;
-    /// On the wall when the kernel looked last, a few milliseconds ago at most: a tenth of the price of [`wall`](Self::wall).
+    /// Returns the coarse wall-clock time, which lags by at most a few milliseconds and costs a tenth of
+    /// [`wall`](Self::wall).
     fn wall_lately(&self) -> UnixMs {
         self.wall()
     }

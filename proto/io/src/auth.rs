@@ -1,10 +1,13 @@
-//! How two servers convince each other that they know the same cluster secret, before the first byte of anything else.
+//! The handshake that starts every connection between servers, in which both sides prove that they have the
+//! cluster secret.
 //!
-//! Both sides send a nonce and then an HMAC-SHA-256 over both nonces, each under its own label, so that neither
-//! answer can be reflected. Who opened the connection proves first: a stranger who knocks learns nothing that he could
-//! guess the secret from. And the label names the service: a server that dials a stranger proves itself to one kind of
-//! port only, so he cannot pass that on to another. Without a secret both sides say so, and servers listen on loopback
-//! only. This encrypts nothing: with `tls-cluster` it runs inside mutual TLS (docs/operations/tls.md).
+//! Both sides send a nonce and then an HMAC-SHA-256 over both nonces. Each side uses its own label, so a
+//! proof cannot be reflected. The dialer sends its proof first, so an attacker who connects receives nothing
+//! from which to guess the secret. The label also names the service, so an attacker whom a server dials
+//! cannot relay the proof to another kind of port.
+//!
+//! Without a secret, both sides declare that they have none, and servers listen only on loopback. The
+//! handshake provides no encryption: with `tls-cluster` it runs inside mutual TLS (docs/operations/tls.md).
 
 use crate::env::{Random, Stream};
 use hmac::{Hmac, Mac};
@@ -21,14 +24,15 @@ pub const MAGIC: [u8; 8] = *b"capstan\x01";
 pub const NEEDS_TLS: [u8; 8] = *b"use tls\x01";
 const NONCE: usize = 32;
 const PROOF: usize = 32;
-/// The beginning of a nonce of whoever names the service in his proof. The first release does not, and neither does who
-/// speaks to it. Nobody can take the mark off on the way: the proofs are over the nonces.
+/// The nonce prefix by which a server announces that it can include the service in its proof. The first
+/// release cannot, so the service is included only if both nonces have the prefix. An attacker cannot strip
+/// the prefix, because the proofs cover the nonces.
 const NAMES_SERVICE: [u8; 8] = *b"service\x01";
-/// What a listener sends instead of a proof to somebody who has proved nothing.
+/// Sent by the listener instead of a proof if the dialer's proof was invalid.
 const NO_PROOF: [u8; PROOF] = [0; PROOF];
-/// A shorter secret can be found by trying, once somebody has seen a single proof.
+/// A shorter secret can be brute-forced by an attacker who has seen a single proof.
 const SHORT: usize = 16;
-/// A handshake that takes longer is cut off.
+/// The timeout of a handshake.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 
 /// The secret that all servers of a cluster share. Never printed.
@@ -36,10 +40,10 @@ pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 pub struct Secret(Option<Arc<[u8]>>);
 
 impl Secret {
-    /// A cluster without a secret: loopback only.
+    /// No secret. Servers then listen only on loopback.
     pub const NONE: Self = Self(None);
 
-    /// The content of a secret file, without white space around it. An empty one is refused.
+    /// Parses the contents of a secret file, ignoring surrounding whitespace. Rejects an empty secret.
     pub fn from_text(text: &str) -> Result<Self, AuthError> {
         match text.trim() {
             "" => Err(AuthError::EmptySecret),
@@ -47,19 +51,19 @@ impl Secret {
         }
     }
 
-    /// Whether there is one.
     #[must_use]
     pub const fn is_set(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Whether there is one that can be guessed.
+    /// Returns whether a secret is set and is short enough to be guessed.
     #[must_use]
     pub fn is_short(&self) -> bool {
         self.0.as_ref().is_some_and(|secret| secret.len() < SHORT)
     }
 
-    /// A tag by which holders of the secret compare a password. Without the secret it tells nothing. Never 0.
+    /// Returns a non-zero tag with which servers that share the secret can compare passwords. Without the
+    /// secret, the tag reveals nothing about the password.
     #[must_use]
     pub fn tag_of(&self, password: &[u8]) -> u32 {
         let mac = self.prove([b"password tag ", password], [&[0; NONCE]; 2]).finalize().into_bytes();
@@ -83,45 +87,39 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Why two servers did not agree.
+/// Why a handshake failed, or a secret was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthError {
-    /// A secret file with nothing in it.
     #[error("the cluster secret is empty: put at least one character into its file")]
     EmptySecret,
-    /// The other end is no Capstan server, or speaks another version of the handshake.
+    /// The other side is not a Capstan server, or uses another version of the handshake.
     #[error("the other side does not speak this version's Capstan handshake")]
     Foreign,
-    /// The other end accepts only TLS.
     #[error(
         "the other side requires TLS: set --tls-cluster, --tls-cert-file, --tls-key-file and --tls-ca-cert-file"
     )]
     NeedsTls,
-    /// The other end has tried TLS.
     #[error("the other side tried TLS, but tls-cluster is off here")]
     TriedTls,
-    /// The TLS handshake failed, for this reason.
+    /// The TLS handshake failed.
     #[error("{0}")]
     Tls(io::Error),
-    /// One side has a secret, the other has none.
     #[error("one side has a cluster secret and the other has none: give both the same --secret-file")]
     OneSided,
-    /// The secrets differ.
     #[error("the cluster secrets differ: give both servers the same --secret-file")]
     Mismatch,
-    /// No answer in time.
+    /// The handshake timed out.
     #[error("no complete handshake within {} s", HANDSHAKE_LIMIT.as_secs())]
     Slow,
-    /// No answer before its place was needed.
+    /// The handshake was cancelled to make room for a newer one.
     #[error("too many handshakes are pending, and this one was the oldest")]
     Crowded,
-    /// The connection broke.
     #[error("connection broken during the handshake: {0}")]
     Io(#[from] io::Error),
 }
 
 impl AuthError {
-    /// Tells a refusal in a TLS handshake from a connection that broke.
+    /// Classifies an error from a TLS handshake as a rejection (`Tls`) or a broken connection (`Io`).
     #[must_use]
     pub fn of_tls(error: io::Error) -> Self {
         match error.kind() {
@@ -131,7 +129,7 @@ impl AuthError {
     }
 }
 
-/// The greeting that makes the other side's handshake fail with [`AuthError::NeedsTls`].
+/// Returns the greeting that makes the other side's handshake fail with [`AuthError::NeedsTls`].
 pub(crate) fn tls_required() -> Vec<u8> {
     [&NEEDS_TLS[..], &[0; 1 + NONCE]].concat()
 }
@@ -145,12 +143,12 @@ impl From<AuthError> for io::Error {
     }
 }
 
-/// Which end of the connection this is; the proofs of the two ends differ by it.
+/// One end of a connection. The two ends use different labels in their proofs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// It opened the connection.
+    /// The end that opened the connection.
     Dialer,
-    /// It accepted the connection.
+    /// The end that accepted the connection.
     Listener,
 }
 
@@ -170,12 +168,12 @@ impl Side {
     }
 }
 
-/// What a connection is for.
+/// The kind of port that a connection goes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
-    /// A meta server's port: its peers, data nodes, admins.
+    /// A meta server's port, used by other meta servers, data nodes and administrators.
     Meta,
-    /// A data node's port for other nodes.
+    /// A data node's peer port.
     Peer,
 }
 
@@ -188,8 +186,8 @@ impl Service {
     }
 }
 
-/// Runs the handshake on a fresh connection. On success both ends hold the same secret, or both have none, and mean the
-/// same service.
+/// Runs the handshake on a new connection. On success, either both ends have the same secret and expect the
+/// same service, or neither has a secret.
 pub async fn handshake(
     stream: &mut Stream,
     side: Side,
@@ -275,7 +273,7 @@ mod tests {
     use super::*;
     use crate::env::RealRandom;
 
-    /// One end of a connection: the service that it means, its secret, its nonce.
+    /// One end of a connection: the service that it expects, its secret and its nonce.
     type End = (Service, Secret, [u8; NONCE]);
 
     fn end(service: Service, secret: Secret) -> End {
@@ -284,7 +282,7 @@ mod tests {
         (service, secret, nonce)
     }
 
-    /// It names no service, whichever it means.
+    /// Returns an end that behaves like the first release, whose proof does not include the service.
     fn first_release(secret: Secret) -> End {
         let mut nonce = [0; NONCE];
         RealRandom.fill(&mut nonce);
@@ -353,7 +351,8 @@ mod tests {
         assert!(matches!(listening.await.expect("no panic"), Err(AuthError::Mismatch)));
     }
 
-    /// A server dials an address that is a stranger's now, who carries every byte to another port and back.
+    /// A server dials an address that an attacker has taken over, and the attacker relays all bytes to
+    /// another port.
     #[tokio::test]
     async fn a_proof_for_one_service_opens_no_other() {
         let ends = [Service::Meta, Service::Peer].map(|service| end(service, secret("s")));

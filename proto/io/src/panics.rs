@@ -1,8 +1,8 @@
-//! Which panics do not end the process.
+//! Containment of panics that must not abort the process.
 //!
-//! A server that panics is in a state that nobody foresaw: its panic hook logs and aborts, the supervisor starts the
-//! next life (I12). The exception is foreign code that panics on damaged files: it runs inside [`contain`], which
-//! turns the panic into an error. The hook asks [`is_contained`].
+//! A server that panics is in an unforeseen state, so its panic hook logs the panic and aborts, and the
+//! supervisor starts a new incarnation (I12). The exception is third-party code that panics on damaged files.
+//! It runs inside [`contain`], which turns the panic into an error. The hook checks [`is_contained`].
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,13 +16,13 @@ thread_local! {
 #[error("{0}")]
 pub struct Panicked(pub String);
 
-/// Whether a panic of this thread, now, is going to be caught by [`contain`].
+/// Returns whether a panic on this thread would currently be caught by [`contain`].
 #[must_use]
 pub fn is_contained() -> bool {
     CONTAINED.get()
 }
 
-/// Runs code whose panic is an answer. What it touched must not be used after a panic.
+/// Calls `run` and turns a panic into an error. After a panic, any state that `run` touched must not be used.
 pub fn contain<T>(run: impl FnOnce() -> T) -> Result<T, Panicked> {
     let outer = CONTAINED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(run));

@@ -9,9 +9,10 @@ use crate::slot::{Slot, SlotRange};
 use crate::topology::{NodeRow, ShardRow, SlotRun, Topology};
 use serde::{Deserialize, Serialize};
 
-/// The longest text that is read. One range for each slot, indented, takes a third of it.
+/// The maximum size of a configuration, in bytes. Indented JSON with a separate range for every slot takes a
+/// third of it.
 pub const TEXT_MAX: usize = 4 << 20;
-/// Characters of the input that an error quotes.
+/// The maximum number of input characters quoted in an error.
 const QUOTED_MAX: usize = 200;
 const HEALTHS: [&str; 4] = ["online", "loading", "fail", "hidden"];
 
@@ -49,7 +50,7 @@ struct Migration {
     slot_ranges: Vec<Range>,
 }
 
-/// Reads and checks a configuration.
+/// Parses and validates a configuration.
 pub fn read(text: &[u8]) -> Result<Layout, BadLayout> {
     if text.len() > TEXT_MAX {
         return Err(BadLayout(format!("it is longer than {TEXT_MAX} bytes")));
@@ -88,7 +89,7 @@ fn id(text: &str) -> Result<NodeId, BadLayout> {
     text.parse().map_err(|_| unknown_id(&quoted(text)))
 }
 
-/// The refusal of an id that no node has.
+/// Returns the error for an id that matches no node.
 #[must_use]
 pub fn unknown_id(id: &str) -> BadLayout {
     BadLayout(format!(
@@ -104,7 +105,8 @@ fn ranges(ranges: &[Range]) -> Result<Vec<SlotRange>, BadLayout> {
     ranges.iter().map(|range| Ok(SlotRange { first: slot(range.start)?, last: slot(range.end)? })).collect()
 }
 
-/// The configuration that describes a cluster as it is. Slots that are being moved count as their source's.
+/// Returns the JSON configuration that describes the current cluster. Migrating slots are listed under their
+/// source shard.
 #[must_use]
 pub fn write(topology: &Topology) -> String {
     let listed = |row: &NodeRow| Node {

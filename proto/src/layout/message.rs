@@ -1,4 +1,4 @@
-//! Layouts and their plans as protobuf messages, and back. What is read is checked like what a client sends.
+//! Protobuf conversions for layouts and their plans. A decoded layout is validated like one sent by a client.
 
 use super::{Layout, LayoutPlan, LayoutShard, PlannedMove, PlannedShard, Progress};
 use crate::ids::{NodeId, ShardEpoch, ShardId};
@@ -61,7 +61,7 @@ impl TryFrom<v1::Layout> for Layout {
 }
 
 impl Progress {
-    /// The message that says this of the plan with that number.
+    /// Converts to the progress message for plan `number`.
     #[must_use]
     pub fn to_message(&self, number: u64) -> v1::LayoutProgress {
         let (state, why) = match self {
@@ -73,7 +73,7 @@ impl Progress {
         v1::LayoutProgress { number, state, why }
     }
 
-    /// The number of the plan that a message is about, and its progress.
+    /// Parses a progress message into the plan's number and its progress.
     pub fn from_message(read: v1::LayoutProgress) -> Result<(u64, Self), BadMessage> {
         let progress = match read.state {
             0 => Self::Running,
@@ -89,7 +89,7 @@ impl Progress {
 }
 
 impl LayoutPlan {
-    /// The row of a plan, or of none.
+    /// Converts a plan to its row. `None` becomes the empty row.
     pub(crate) fn to_row(plan: Option<&Self>) -> v1::LayoutPlan {
         let Some(plan) = plan else { return v1::LayoutPlan::default() };
         let shard = |it: &PlannedShard| v1::PlannedShard { id: out(it.id.0), epoch: it.epoch.0 };
@@ -109,7 +109,7 @@ impl LayoutPlan {
         }
     }
 
-    /// The plan in a row.
+    /// Parses a row, returning `None` if it contains no plan.
     pub(crate) fn from_row(read: v1::LayoutPlan) -> Result<Option<Arc<Self>>, BadMessage> {
         let Some(layout) = read.layout.map(Layout::try_from).transpose()? else { return Ok(None) };
         if read.shards.len() != layout.shards.len() {

@@ -1,8 +1,9 @@
-//! A declared layout of the cluster, as `DFLYCLUSTER CONFIG` sends it, and the plan that leads there. Plain values.
+//! A cluster layout as declared by `DFLYCLUSTER CONFIG`, and the plan for reaching it.
 //!
-//! A [`Layout`] is valid and canonical by construction, so two texts that mean the same compare equal. The cluster state keeps
-//! the last one in a [`LayoutPlan`]: that is how a repeated text is recognised, and how a new meta leader continues the work.
-//! Meta servers check and compare layouts between two heartbeats, so that work goes by ranges and not slot by slot.
+//! A [`Layout`] is valid and canonical by construction, so equivalent configurations compare equal. The
+//! cluster state keeps the latest layout in a [`LayoutPlan`], so that a repeated configuration is recognised
+//! and a new meta leader can continue the work. Meta servers check and compare layouts between heartbeats, so
+//! the code works on ranges rather than on single slots.
 
 pub mod json;
 mod message;
@@ -19,34 +20,33 @@ use std::collections::{BTreeMap, BTreeSet};
 #[error("{0}")]
 pub struct BadLayout(pub String);
 
-/// One shard of a layout. It has no id: it is known by its nodes.
+/// One shard of a layout. It has no id, and is identified by its nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LayoutShard {
-    /// The node that is to be its primary.
+    /// The desired primary.
     pub primary: NodeId,
-    /// Its other nodes.
     pub replicas: Vec<NodeId>,
-    /// Its slots, including those of `migrations`.
+    /// The shard's slots, including those in `migrations`.
     pub slots: Vec<SlotRange>,
-    /// Slots that are to go on to the shard of another primary.
+    /// Slots to move out of this shard, grouped by the primary of the target shard.
     pub migrations: Vec<(NodeId, Vec<SlotRange>)>,
 }
 
 impl LayoutShard {
-    /// Its nodes, the primary first.
+    /// Returns the shard's nodes, the primary first.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         std::iter::once(self.primary).chain(self.replicas.iter().copied())
     }
 }
 
-/// Shards that cover every slot once and name each node once, in the order of their first slots.
+/// A list of shards, sorted by first slot, in which every slot and each listed node appear exactly once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
     shards: Vec<LayoutShard>,
 }
 
 impl Layout {
-    /// Checks the shards and brings them into the canonical form.
+    /// Validates `shards` and converts them to canonical form.
     pub fn new(mut shards: Vec<LayoutShard>) -> Result<Self, BadLayout> {
         let mut nodes = BTreeSet::new();
         if let Some(node) = shards.iter().flat_map(LayoutShard::nodes).find(|node| !nodes.insert(*node)) {
@@ -68,13 +68,12 @@ impl Layout {
         Ok(Self { shards })
     }
 
-    /// Its shards.
     #[must_use]
     pub fn shards(&self) -> &[LayoutShard] {
         &self.shards
     }
 
-    /// For each slot, the position in [`Self::shards`] of its owner once the migrations have finished.
+    /// Returns, for each slot, the index in [`Self::shards`] of its owner after the migrations have finished.
     #[must_use]
     pub fn owners(&self) -> Vec<usize> {
         let positions: BTreeMap<NodeId, usize> =
@@ -92,7 +91,7 @@ impl Layout {
         owners
     }
 
-    /// All slots in order, cut wherever the layout or a cluster has the start of a range.
+    /// Splits all slots, in order, at every range boundary of the layout or of `topology`.
     #[must_use]
     pub fn pieces(&self, topology: &Topology) -> Vec<Piece> {
         let (declared, wanted) = (self.declared_owners(), self.owners());
@@ -111,16 +110,15 @@ impl Layout {
     }
 }
 
-/// Slots that have one owner in a cluster, and one in a layout.
+/// A range of slots that has a single owner in the cluster and a single owner in a layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Piece {
-    /// The slots.
     pub slots: SlotRange,
-    /// Their owner in the cluster.
+    /// The current owner in the cluster.
     pub owner: Option<ShardId>,
-    /// The position of the layout's shard that lists them.
+    /// The index of the layout shard that lists the slots.
     pub declared: usize,
-    /// The position of the one that has them once the layout's migrations have finished.
+    /// The index of the layout shard that owns the slots after the layout's migrations have finished.
     pub wanted: usize,
 }
 
@@ -128,13 +126,13 @@ fn give(owners: &mut [usize], runs: &[SlotRange], to: usize) {
     runs.iter().for_each(|run| owners[run.first.index()..=run.last.index()].fill(to));
 }
 
-/// The slots from `first` to just before `end`, if there are any.
+/// Returns the slots `first..end`, or `None` if that range is empty.
 fn between(first: u16, end: u16) -> Option<SlotRange> {
     let range = SlotRange { first: Slot::new(first)?, last: Slot::new(end.checked_sub(1)?)? };
     (first < end).then_some(range)
 }
 
-/// Ranges that do not overlap, as the fewest ranges in order.
+/// Sorts non-overlapping ranges and merges adjacent ones.
 #[must_use]
 pub fn merged(mut runs: Vec<SlotRange>) -> Vec<SlotRange> {
     runs.sort_unstable();
@@ -148,7 +146,7 @@ pub fn merged(mut runs: Vec<SlotRange>) -> Vec<SlotRange> {
     runs
 }
 
-/// The same for ranges that may be faulty.
+/// Like `merged`, but rejects reversed or overlapping ranges. `what` names the ranges in the error.
 fn checked(mut runs: Vec<SlotRange>, what: &str) -> Result<Vec<SlotRange>, BadLayout> {
     if let Some(run) = runs.iter().find(|run| run.first > run.last) {
         return Err(BadLayout(format!("slot range {run} starts after its end")));
@@ -160,7 +158,7 @@ fn checked(mut runs: Vec<SlotRange>, what: &str) -> Result<Vec<SlotRange>, BadLa
     Ok(merged(runs))
 }
 
-/// The first slots that merged ranges leave out.
+/// Returns the first range of slots not covered by `runs`, which must be merged.
 fn first_gap(runs: &[SlotRange]) -> Option<SlotRange> {
     let start = |at: usize| runs.get(at).map_or(SLOTS, |run| run.first.number());
     between(0, start(0)).or_else(|| between(runs.first()?.last.number() + 1, start(1)))
@@ -190,31 +188,29 @@ fn check_migrations(shard: &mut LayoutShard, primaries: &BTreeSet<NodeId>) -> Re
     checked(all, "migrations").map(drop)
 }
 
-/// The last layout that was declared, and what the meta group has made of it.
+/// The most recently declared layout, and the meta group's plan for reaching it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LayoutPlan {
-    /// 1, 2, 3 … in the order of declaration.
+    /// The plan's sequence number, starting at 1.
     pub number: u64,
-    /// What was declared.
     pub layout: Layout,
-    /// Which shard of the cluster each shard of the layout is, in the same order.
+    /// The cluster shard that corresponds to each shard of the layout, in the same order.
     pub shards: Vec<PlannedShard>,
     /// Members of the cluster that the layout does not list.
     pub leaving: Vec<NodeId>,
-    /// The slots that it moves, for reports.
+    /// The slots that the plan moves, for status reports.
     pub moves: Vec<PlannedMove>,
-    /// How far it has come.
     pub progress: Progress,
 }
 
 impl LayoutPlan {
-    /// Whether the meta leader still works on it.
+    /// Returns whether the meta leader is still working on the plan.
     #[must_use]
     pub const fn is_active(&self) -> bool {
         matches!(self.progress, Progress::Running | Progress::Stalled(_))
     }
 
-    /// The slots that a cluster does not have where the plan wants them, by their present and their next owner.
+    /// Returns the slots that are not yet at their planned shard, keyed by (current owner, planned owner).
     #[must_use]
     pub fn misplaced(&self, topology: &Topology) -> BTreeMap<(Option<ShardId>, ShardId), Vec<SlotRange>> {
         let mut slots: BTreeMap<(Option<ShardId>, ShardId), Vec<SlotRange>> = BTreeMap::new();
@@ -227,32 +223,31 @@ impl LayoutPlan {
     }
 }
 
-/// A shard of the cluster that stays, or is to be founded.
+/// A shard that the plan keeps or creates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlannedShard {
-    /// Its id.
     pub id: ShardId,
-    /// The declared primary is promoted only up to this epoch: a later failover is newer than the layout.
+    /// The declared primary is promoted only while the shard's epoch does not exceed this one. A later
+    /// failover takes precedence over the layout.
     pub epoch: ShardEpoch,
 }
 
-/// Slots that change their shard.
+/// Slots that the plan moves from one shard to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedMove {
     /// The source and the target.
     pub shards: [ShardId; 2],
-    /// Their primaries when the layout was declared.
+    /// The primaries of the source and the target when the layout was declared.
     pub primaries: [NodeId; 2],
-    /// The slots.
     pub slots: Vec<SlotRange>,
 }
 
-/// How far a plan has come.
+/// The status of a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// Steps are left.
+    /// Steps remain to be done.
     Running,
-    /// The next step waits, for this reason.
+    /// The next step is blocked, for the given reason.
     Stalled(String),
     /// The cluster has reached the layout.
     Done,

@@ -1,4 +1,4 @@
-//! Layouts: what is refused, what compares equal, and the way over the wire.
+//! Tests for layout validation, equality and protobuf conversion.
 
 use super::{Layout, LayoutPlan, PlannedMove, PlannedShard, Progress, json};
 use crate::ids::{NodeId, ShardEpoch, ShardId};

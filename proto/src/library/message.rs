@@ -1,4 +1,4 @@
-//! Libraries and their changes as protobuf messages, and a set of libraries as the content of a file.
+//! Protobuf conversions for libraries and their changes, and the file format for a set of libraries.
 
 use super::{Function, Libraries, Library, LibraryChange, Policy};
 use crate::rpc::convert::BadMessage;
@@ -7,14 +7,15 @@ use bytes::Bytes;
 use prost::Message;
 use std::sync::Arc;
 
-/// The first byte of a file.
+/// The format version, stored in the first byte of the file.
 const FORMAT: u8 = 1;
 
 fn bad(why: impl ToString) -> BadMessage {
     BadMessage::Field { field: "function libraries", why: why.to_string() }
 }
 
-/// A name appears in logs and in the history, so it has only the characters that Redis allows.
+/// Validates a name. Names appear in logs and in the history, so only the characters that Redis allows are
+/// accepted.
 fn name(name: String) -> Result<String, BadMessage> {
     let is_valid = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if is_valid { Ok(name) } else { Err(bad("a name must consist of letters, digits and underscores")) }
@@ -80,7 +81,7 @@ impl TryFrom<v1::LibraryChange> for LibraryChange {
     }
 }
 
-/// A format byte, a `LibraryList`, and the CRC32C of both.
+/// Encodes `libraries` as a format byte, a `LibraryList`, and the CRC32C of both.
 #[must_use]
 pub fn encode(libraries: &Libraries) -> Vec<u8> {
     let mut bytes = vec![FORMAT];
@@ -89,7 +90,7 @@ pub fn encode(libraries: &Libraries) -> Vec<u8> {
     bytes
 }
 
-/// Reads what [`encode`] wrote.
+/// Decodes the output of [`encode`].
 pub fn decode(bytes: &[u8]) -> Result<Libraries, BadMessage> {
     let checked = bytes.split_last_chunk().filter(|(rest, sum)| crc32c::crc32c(rest).to_le_bytes() == **sum);
     match checked.ok_or_else(|| bad("the checksum does not match"))?.0 {

@@ -1,7 +1,7 @@
-//! Libraries of functions as values, and the rules by which a set of them changes.
+//! Function libraries, and the rules for changing a set of them.
 //!
-//! The cluster state and a standalone node use the same rules. Nothing here runs Lua: the node that receives a library compiles
-//! it, and records its functions beside the code.
+//! The cluster state and a standalone node use the same rules. This module does not run Lua: the node that
+//! receives a library compiles it, and records its functions along with the code.
 
 mod message;
 #[cfg(test)]
@@ -12,11 +12,11 @@ pub use message::{decode, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What all libraries of a cluster may take, by [`Library::bytes`].
+/// The maximum total size of a cluster's libraries, as measured by [`Library::bytes`].
 pub const CLUSTER_BYTES_MAX: usize = 1 << 20;
-/// What all libraries of a standalone node may take.
+/// The maximum total size of a standalone node's libraries.
 pub const STANDALONE_BYTES_MAX: usize = 64 << 20;
-/// Counted for each library, function and flag: no less than its framing in a message.
+/// Bytes charged for each library, function and flag. This is at least its framing overhead in a message.
 const OVERHEAD: usize = 16;
 /// A function name up to this length is looked up without an allocation.
 const SHORT_NAME: usize = 64;
@@ -24,27 +24,27 @@ const SHORT_NAME: usize = 64;
 /// A function that a library registers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Function {
-    /// What FCALL names.
+    /// The name used in FCALL.
     pub name: String,
-    /// For FUNCTION LIST.
+    /// The description shown by FUNCTION LIST.
     pub description: Option<Vec<u8>>,
-    /// As Redis spells them, such as `no-writes`.
+    /// The flags as Redis spells them, such as `no-writes`.
     pub flags: Vec<String>,
 }
 
-/// A library that has compiled.
+/// A library that has compiled successfully.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Library {
-    /// From its first line.
+    /// The name given in the first line of the code.
     pub name: String,
-    /// The source, with its first line.
+    /// The source code, including its first line.
     pub code: Vec<u8>,
     /// In order of registration.
     pub functions: Vec<Function>,
 }
 
 impl Library {
-    /// What it counts against a limit.
+    /// Returns the size in bytes that counts towards the limit.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let function = |function: &Function| {
@@ -58,44 +58,42 @@ impl Library {
 /// What happens to existing libraries when others are loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
-    /// They stay, and a name that is taken refuses the change.
+    /// They are kept, and a name conflict rejects the change.
     Append,
-    /// Those of the same name are replaced.
+    /// Those with the same name as a new library are replaced.
     Replace,
     /// All of them are deleted.
     Flush,
 }
 
-/// One atomic change of a set of libraries.
+/// An atomic change to a set of libraries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LibraryChange {
     /// FUNCTION LOAD, RESTORE and FLUSH.
     Load {
-        /// What is added.
+        /// The libraries to add.
         libraries: Vec<Arc<Library>>,
-        /// What happens to the others.
+        /// What happens to the existing libraries.
         policy: Policy,
     },
     /// FUNCTION DELETE.
     Delete {
-        /// The library.
         name: String,
     },
 }
 
-/// Whose libraries change.
+/// Whether a change applies to a standalone node or to a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// Those of one node: the rules of Redis.
+    /// A standalone node, which follows the rules of Redis.
     Standalone,
-    /// Those of a cluster. Clients send a change to every primary, so a change that has been made already succeeds.
+    /// A cluster. Clients send each change to every primary, so repeating a change succeeds.
     Cluster,
 }
 
-/// Why a change is refused. Redis has the same texts for the first three.
+/// Why a change is rejected. The first three messages match those of Redis.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
-    /// The name of a library is taken.
     #[error("Library '{0}' already exists")]
     LibraryExists(String),
     /// Another library has a function of this name.
@@ -109,21 +107,21 @@ pub enum Conflict {
         "the function libraries would take {bytes} bytes, but the limit is {most}: delete or shorten a library"
     )]
     TooLarge {
-        /// What they would take.
+        /// The total size that the libraries would have.
         bytes: usize,
-        /// The limit.
+        /// The limit, in bytes.
         most: usize,
     },
 }
 
-/// A set of libraries. Copies share their content.
+/// A set of libraries. Clones share their contents until one is changed.
 #[derive(Debug, Clone, Default)]
 pub struct Libraries(Arc<Content>);
 
 #[derive(Debug, Clone, Default)]
 struct Content {
     by_name: BTreeMap<String, Arc<Library>>,
-    /// By the function's name in lower case: its library, and its index there.
+    /// Maps each lowercased function name to its library and its index in that library.
     functions: BTreeMap<Vec<u8>, (Arc<Library>, usize)>,
     bytes: usize,
 }
@@ -149,20 +147,19 @@ fn index_key(function: &Function) -> Vec<u8> {
 }
 
 impl Libraries {
-    /// The library of this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Arc<Library>> {
         self.0.by_name.get(name)
     }
 
-    /// The function of this name, in any case, and its library.
+    /// Looks up a function by case-insensitive name, and returns it with its library.
     #[must_use]
     pub fn function(&self, name: &[u8]) -> Option<(&Arc<Library>, &Function)> {
         let (library, index) = self.position(name)?;
         Some((library, library.functions.get(index)?))
     }
 
-    /// The library that has a function of this name, in any case, and the function's index there.
+    /// Looks up a function by case-insensitive name, and returns its library and its index in that library.
     #[must_use]
     pub fn position(&self, name: &[u8]) -> Option<(&Arc<Library>, usize)> {
         let found = match [0; SHORT_NAME].get_mut(..name.len()) {
@@ -176,36 +173,35 @@ impl Libraries {
         found.map(|(library, index)| (library, *index))
     }
 
-    /// All libraries, by name.
+    /// Iterates over the libraries in name order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Library>> {
         self.0.by_name.values()
     }
 
-    /// How many libraries there are.
+    /// Returns the number of libraries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.by_name.len()
     }
 
-    /// Whether there is no library.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.by_name.is_empty()
     }
 
-    /// How many functions they have together.
+    /// Returns the total number of functions in all libraries.
     #[must_use]
     pub fn function_count(&self) -> usize {
         self.0.functions.len()
     }
 
-    /// What they count against their limit.
+    /// Returns the total size in bytes that counts towards the limit.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.bytes
     }
 
-    /// Adds or replaces a library without a check, and says whether anything differs.
+    /// Adds or replaces a library without checking for conflicts. Returns whether the set changed.
     pub fn put(&mut self, library: Arc<Library>) -> bool {
         if self.get(&library.name) == Some(&library) {
             return false;
@@ -220,14 +216,14 @@ impl Libraries {
         true
     }
 
-    /// Removes a library, and says whether it was there.
+    /// Removes a library. Returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.get(name).cloned() else { return false };
         let content = Arc::make_mut(&mut self.0);
         content.by_name.remove(name);
         content.bytes -= library.bytes();
         for key in library.functions.iter().map(index_key) {
-            // The function may have moved to a library that was put first.
+            // The function may already belong to another library that was added earlier.
             if content.functions.get(&key).is_some_and(|(owner, _)| owner.name == name) {
                 content.functions.remove(&key);
             }
@@ -235,7 +231,7 @@ impl Libraries {
         true
     }
 
-    /// The set after a change. A library that does not change keeps its allocation.
+    /// Returns the set that results from applying `change`. Unchanged libraries keep their allocation.
     pub fn after(&self, change: &LibraryChange, scope: Scope) -> Result<Self, Conflict> {
         let mut next = self.clone();
         match change {

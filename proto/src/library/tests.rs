@@ -1,4 +1,4 @@
-//! The rules of a change, and the encoding.
+//! Tests for changing and encoding a set of libraries.
 
 use super::{
     CLUSTER_BYTES_MAX, Conflict, Function, Libraries, Library, LibraryChange, Policy, Scope, decode, encode,

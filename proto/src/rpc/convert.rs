@@ -1,4 +1,4 @@
-//! Messages to domain types and back, one pair of functions a type.
+//! Conversions between protobuf messages and domain types.
 
 use super::v1;
 use crate::holding::Holding;
@@ -16,21 +16,20 @@ use crate::topology::{
 };
 use bytes::Bytes;
 
-/// A message that another version of this program, or no program at all, has sent.
+/// A message that is malformed, or was sent by an incompatible version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadMessage {
-    /// A field that must be there is not.
+    /// A required field is missing.
     #[error("message without {0}")]
     Missing(&'static str),
-    /// A field that does not hold what it should.
+    /// A field has an invalid value.
     #[error("{field}: {why}")]
     Field {
-        /// Which.
+        /// The name of the field.
         field: &'static str,
-        /// What is wrong with it.
         why: String,
     },
-    /// A row of a kind that this version does not know: a watcher skips it.
+    /// A row of a kind that this version does not know. Watchers skip such rows.
     #[error("a row of a kind that this version does not know")]
     UnknownRow,
 }
@@ -100,7 +99,7 @@ both_ways!(
         preferred: match w.preferred {
             1 => EndpointType::Hostname,
             2 => EndpointType::UnknownEndpoint,
-            // 0, and whatever a later version adds.
+            // 0, or a value added by a later version.
             _ => EndpointType::Ip,
         },
     })

@@ -1,10 +1,12 @@
-//! Who comes in at a port for servers: whoever knows the cluster's secret.
+//! Authentication of incoming connections on the meta port and the peer port.
 //!
-//! A node that is refused says why in its own log, and operators look into the other one too: so a refusal is a warning.
-//! But anybody can knock, and no stranger may fill a log: one in [`TELL_EVERY`] is told, with the number of the others.
+//! A rejected node logs the reason itself, but operators also check the log of the rejecting server, so a
+//! rejection is a warning. Anyone can connect, so at most one warning is logged per [`WARN_INTERVAL`], with
+//! the number of rejections suppressed.
 //!
-//! Nor may strangers use up the descriptors: only so many stand at the door, and for one more the first of them has to go.
-//! Whoever knows the secret is through within two round trips, so silent sockets keep nobody out.
+//! Unauthenticated clients must not exhaust the file descriptors either. The number of pending handshakes is
+//! limited, and a new one evicts the oldest. A peer that has the secret finishes within two round trips, so
+//! idle sockets cannot lock it out.
 
 use super::login::HTTP2_FIRST_BYTE;
 use crate::auth::{AuthError, HANDSHAKE_LIMIT, Secret, Service, Side, handshake};
@@ -17,12 +19,12 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::oneshot;
 
 const TELL_EVERY: Duration = Duration::from_secs(10);
-/// Handshakes at once: two of every node that there can be.
+/// The maximum number of concurrent handshakes: two for each node of the largest cluster.
 const HANDSHAKES_MAX: usize = 4096;
-/// They get one in so many of the process' descriptors at most.
+/// Pending handshakes may use at most 1/N of the process's file descriptors.
 const DESCRIPTORS_SHARE: usize = 4;
 
-/// The way in at one kind of port.
+/// Authenticates the incoming connections of one service.
 #[allow(missing_debug_implementations)]
 pub struct Door {
     secret: Secret,
@@ -30,15 +32,15 @@ pub struct Door {
     handshakes: Handshakes,
 }
 
-/// Who has come in at a meta port.
+/// A connection that was admitted on a meta port.
 pub(super) enum Entered {
-    /// A holder of the secret.
+    /// A peer that has proved the cluster secret.
     Trusted(Stream),
     /// A standard gRPC client, and the common name of its certificate.
     Guest(Stream, Option<String>),
 }
 
-/// The handshakes under way at one port: their number and their time are limited.
+/// The pending handshakes of one port, limited in number and duration.
 #[allow(missing_debug_implementations)]
 pub struct Handshakes {
     env: Env,
@@ -46,11 +48,11 @@ pub struct Handshakes {
     line: Mutex<Line>,
 }
 
-/// Connections in the order in which they came. When it is full, the oldest has to go.
+/// A bounded set of connections in arrival order. When it is full, a new connection evicts the oldest.
 pub(super) struct Line {
     places: usize,
     came: u64,
-    /// Each stays for as long as its sender is here.
+    /// The connections by number. Dropping a sender evicts its connection.
     standing: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
@@ -63,7 +65,7 @@ impl Line {
         self.standing.remove(&number);
     }
 
-    /// One more: its number, and what tells it to go.
+    /// Adds a connection. Returns its number, and a receiver that completes when the connection is evicted.
     pub(super) fn join(&mut self) -> (u64, oneshot::Receiver<()>) {
         if self.standing.len() >= self.places {
             self.standing.pop_first();
@@ -75,7 +77,7 @@ impl Line {
     }
 }
 
-/// Refusals, as far as the log has not heard of them.
+/// A rate limiter for warnings about rejected connections.
 #[derive(Debug, Default)]
 pub struct Refusals {
     told: Option<Boot>,
@@ -83,7 +85,8 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    /// One more. Whether it is told, and how many were not since the last one that was.
+    /// Records a rejection. Returns `None` if it should not be logged, and otherwise the number of rejections
+    /// suppressed since the last logged one.
     pub fn add(&mut self, now: Boot) -> Option<u32> {
         if self.told.is_some_and(|told| now.since(told) < TELL_EVERY) {
             self.untold = self.untold.saturating_add(1);
@@ -95,13 +98,12 @@ impl Refusals {
 }
 
 impl Door {
-    /// For connections to this service.
     #[must_use]
     pub fn new(env: &Env, secret: &Secret, service: Service) -> Self {
         Self { secret: secret.clone(), service, handshakes: Handshakes::new(env) }
     }
 
-    /// The stream to speak over, if the other end of a fresh connection may come in.
+    /// Authenticates a new connection. Returns the stream to use, or `None` if the handshake failed.
     pub async fn admit(&self, stream: Stream, from: SocketAddr) -> Option<Stream> {
         let env = &self.handshakes.env;
         let shaking = async {
@@ -112,7 +114,8 @@ impl Door {
         self.handshakes.run(from, shaking).await
     }
 
-    /// The same at a meta port. It also takes standard gRPC clients: over TLS, or in plain text from loopback.
+    /// Like `admit`, for a meta port, which also accepts standard gRPC clients: over TLS, or in plain text
+    /// from loopback.
     pub(super) async fn admit_to_meta(&self, stream: Stream, from: SocketAddr) -> Option<Entered> {
         let env = &self.handshakes.env;
         let shaking = async {
@@ -120,7 +123,7 @@ impl Door {
                 match env.net.secure_meta(stream, &self.secret).await.map_err(AuthError::of_tls)? {
                     Secured::Guest(stream, name) => return Ok(Entered::Guest(stream, name)),
                     Secured::Plain(stream) if from.ip().to_canonical().is_loopback() => {
-                        // Longer reads pass this buffer by.
+                        // A one-byte buffer suffices for peeking, and longer reads bypass it.
                         let mut stream = BufReader::with_capacity(1, stream);
                         if stream.fill_buf().await?.first() == Some(&HTTP2_FIRST_BYTE) {
                             return Ok(Entered::Guest(Box::new(stream), None));
@@ -137,7 +140,6 @@ impl Door {
 }
 
 impl Handshakes {
-    /// For one port.
     #[must_use]
     pub fn new(env: &Env) -> Self {
         let places = HANDSHAKES_MAX.min(RealNet::descriptors() / DESCRIPTORS_SHARE);
@@ -145,7 +147,8 @@ impl Handshakes {
         Self { env: env.clone(), refusals: Mutex::default(), line }
     }
 
-    /// Runs a handshake until it ends, [`HANDSHAKE_LIMIT`] is over, or its place is needed. Logs a failure.
+    /// Runs a handshake until it completes, [`HANDSHAKE_LIMIT`] expires, or a newer handshake evicts it. On
+    /// failure, logs the error and returns `None`.
     pub async fn run<T>(
         &self,
         from: SocketAddr,
@@ -162,7 +165,8 @@ impl Handshakes {
             Ok(done) => return Some(done),
             Err(error) => error,
         };
-        // Who hangs up has asked for nothing: a load balancer's look, a node that has tried another server.
+        // A peer that just disconnects deserves no warning: it may be a load balancer's health check, or a
+        // node that chose another server.
         let asked = !matches!(error, AuthError::Io(_));
         let told = if asked { self.refusals.lock().add(self.env.clock.boot()) } else { None };
         match told {

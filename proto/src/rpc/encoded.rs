@@ -1,4 +1,4 @@
-//! A row as the bytes of its message: what a watch event carries.
+//! Converts rows to and from their protobuf bytes, which is how watch events carry them.
 
 use super::convert::BadMessage;
 use super::v1;

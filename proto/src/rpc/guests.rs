@@ -1,7 +1,9 @@
-//! Connections to a meta port that have not proved the cluster secret: standard gRPC clients, whose every call is checked.
+//! Guests: standard gRPC connections to a meta port that have not proved the cluster secret. Each of their
+//! calls is authorised separately.
 //!
-//! They can take neither the descriptors nor the places of servers. Those that have not logged in and those that have each stand
-//! in a line of their own, in which the oldest gives way, so strangers cannot push out an administrator either.
+//! Guests are limited so that they cannot use up the file descriptors or connection capacity that servers
+//! need. Guests that have logged in and guests that have not are kept in separate queues, each of which
+//! evicts its oldest connection when full. Unauthenticated clients therefore cannot evict an administrator.
 
 use super::door::Line;
 use crate::env::{BoxFuture, RealNet};
@@ -10,32 +12,33 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// A connection on which no call has logged in is closed after this long.
+/// A connection is closed if none of its calls has logged in within this time.
 const LOGIN_LIMIT: Duration = Duration::from_secs(30);
-/// Connections in each of the two lines.
+/// The maximum number of connections in each of the two queues.
 const PLACES_MAX: usize = 256;
-/// Each line gets one in so many of the process' descriptors at most.
+/// Each queue may use at most 1/N of the process's file descriptors.
 const DESCRIPTORS_SHARE: usize = 8;
-/// Calls at once on one connection.
+/// The maximum number of concurrent calls on one connection.
 pub const CALLS_MAX: usize = 32;
 
-/// One such connection, as its calls see it.
+/// The state of a guest connection, shared by its calls.
 #[derive(Debug)]
 pub struct Guest {
-    /// The common name of the client certificate, if it presented one of a trusted CA.
+    /// The common name of the client certificate, if the client presented one from a trusted CA.
     pub certificate: Option<String>,
     calls: Arc<Semaphore>,
     logged_in: Notify,
 }
 
 impl Guest {
-    /// A place for one call, to be held until its answer has ended; `None` above [`CALLS_MAX`].
+    /// Acquires a permit for one call, to be held until the response ends. Returns `None` if [`CALLS_MAX`]
+    /// calls are running.
     #[must_use]
     pub fn place_for_call(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.calls).try_acquire_owned().ok()
     }
 
-    /// A call has shown a valid credential, so the connection may stay.
+    /// Records that a call has presented a valid credential, so the connection may stay open.
     pub fn has_logged_in(&self) {
         self.logged_in.notify_one();
     }
@@ -47,7 +50,7 @@ pub(super) struct Guests {
     known: Arc<Mutex<Line>>,
 }
 
-/// A place in a line, which is given up when this is dropped.
+/// An entry in a queue of connections. It is removed on drop.
 struct Place {
     line: Arc<Mutex<Line>>,
     number: u64,
@@ -77,7 +80,7 @@ impl Guests {
         Self { strangers: line(), known: line() }
     }
 
-    /// One more, and what is ready when its connection must be closed.
+    /// Registers a guest. Returns it with a future that completes when its connection must be closed.
     pub(super) fn add(&self, certificate: Option<String>) -> (Arc<Guest>, BoxFuture<'static, ()>) {
         let calls = Arc::new(Semaphore::new(CALLS_MAX));
         let guest = Arc::new(Guest { certificate, calls, logged_in: Notify::new() });

@@ -1,6 +1,8 @@
-//! Channels to a meta server for an administrator who has a token or a certificate instead of the cluster secret.
+//! Channels to a meta server for an administrator who has a token or a certificate instead of the cluster
+//! secret.
 //!
-//! Whoever reads a token can use it. So it travels only inside TLS, to a server whose name was checked, or over loopback.
+//! Anyone who sees a token can use it, so it is sent only over TLS to a server with a verified name, or over
+//! loopback.
 
 use super::transport::{self, BadAddress};
 use crate::auth::{self, Secret, Service, Side};
@@ -15,18 +17,18 @@ pub use capstan_io::tls::{ClientOptions, Connector, TlsError};
 /// The first byte of HTTP/2 in plain text.
 pub(super) const HTTP2_FIRST_BYTE: u8 = b'P';
 
-/// How a token may travel.
+/// The transports over which a token may be sent.
 #[derive(Debug, Clone)]
 pub enum TokenWay {
     /// Inside TLS.
     Tls(Connector),
-    /// Inside TLS if the server speaks it, else as [`TokenWay::Loopback`].
+    /// TLS if the server supports it, and otherwise like [`TokenTransport::Loopback`].
     TlsOrLoopback(Connector),
     /// In plain text, to a loopback address only.
     Loopback,
 }
 
-/// A channel on which a token may be sent.
+/// Creates a channel over which a token can be sent safely.
 pub fn for_token(env: &Env, way: &TokenWay, address: &str) -> Result<Channel, BadAddress> {
     let (env, way) = (env.clone(), way.clone());
     transport::channel_over(address, move |address| {
@@ -44,7 +46,8 @@ pub fn for_token(env: &Env, way: &TokenWay, address: &str) -> Result<Channel, Ba
     })
 }
 
-/// A channel that logs in with the certificate of `tls`. A server that has no secret lets everybody in as it does otherwise.
+/// Creates a channel that logs in with the certificate of `tls`. A server without a secret admits all
+/// clients, as it always does.
 pub fn for_certificate(env: &Env, tls: &Connector, address: &str) -> Result<Channel, BadAddress> {
     let (env, tls) = (env.clone(), tls.clone());
     transport::channel_over(address, move |address| {
@@ -58,7 +61,7 @@ pub fn for_certificate(env: &Env, tls: &Connector, address: &str) -> Result<Chan
                         .await?;
                     Ok(stream)
                 }
-                // With `tls-cluster optional` this goes on in plain text.
+                // With `tls-cluster optional`, this falls back to plain text.
                 Err(error) => {
                     transport::dial(&env, Service::Meta, &Secret::NONE, &address).await.or(Err(error))
                 }
@@ -84,7 +87,8 @@ async fn plain(env: &Env, address: &str) -> io::Result<Stream> {
             "a token is sent beyond loopback only over TLS: pass --tls-ca-cert-file, and turn on tls-cluster on the meta servers",
         ));
     }
-    // The first bytes of a trial connection show a server that wants something else. HTTP/2 would only report a broken frame.
+    // Probe with a separate connection to find out whether the server expects another protocol. HTTP/2 would
+    // only report a broken frame.
     let (mut trial, mut first) = (env.net.connect_plain(address).await?, [0; 8]);
     trial.write_all(&[HTTP2_FIRST_BYTE]).await?;
     trial.read_exact(&mut first).await?;

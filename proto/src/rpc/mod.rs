@@ -1,6 +1,6 @@
-//! The generated messages and services, and how they become domain types.
+//! The generated gRPC messages and services, their conversion to domain types, and their transport.
 //!
-//! Whatever arrives is checked here once: a message that is short of a field or lies about a length becomes a
+//! Incoming messages are validated once, here. A missing field or a wrong length yields a
 //! [`convert::BadMessage`], never a panic (I12).
 
 pub mod convert;

@@ -1,13 +1,14 @@
-//! How a meta server that cannot answer says who can, and what an error says about the request.
+//! Redirects to the meta leader, and the classification of gRPC errors for retries.
 //!
-//! Pure: whoever asks keeps the list of servers and decides how long it goes on.
+//! Pure: the caller keeps the list of servers and decides how long to retry.
 
 use tonic::{Code, Status};
 
-/// The metadata key under which a server that does not lead names the one that does, as HOST:PORT.
+/// The metadata key in which a follower returns the leader's address, as HOST:PORT.
 const LEADER_KEY: &str = "x-leader";
 
-/// "Ask this server": the request was not done here. Without a known leader the asker tries the next server.
+/// Returns the error with which a non-leader declines a request without executing it. The error names the
+/// leader if it is known; otherwise the client tries the next server.
 #[must_use]
 pub fn not_leader(leader: Option<&str>) -> Status {
     let Some((address, value)) = leader.and_then(|address| Some((address, address.parse().ok()?))) else {
@@ -19,15 +20,15 @@ pub fn not_leader(leader: Option<&str>) -> Status {
     status
 }
 
-/// The address of the leader, if that is what an error says.
+/// Returns the leader's address if `status` is a redirect.
 #[must_use]
 pub fn leader(status: &Status) -> Option<&str> {
     let address = status.metadata().get(LEADER_KEY)?.to_str().ok()?;
     (!address.is_empty()).then_some(address)
 }
 
-/// Whether an error says nothing about the request but that this server did not answer it: another one may, and what
-/// was asked may still have been done (a cut shows as any of these).
+/// Returns whether the error means only that this server did not answer, so that another one should be tried.
+/// The request may still have been executed: a broken connection can yield any of these codes.
 #[must_use]
 pub fn try_the_next(status: &Status) -> bool {
     match status.code() {
@@ -48,19 +49,19 @@ pub fn try_the_next(status: &Status) -> bool {
     }
 }
 
-/// Whether the connection, or its handshake, did not come about: the request was never sent.
+/// Returns whether the connection or its handshake failed, so that the request was never sent.
 #[must_use]
 pub fn never_sent(status: &Status) -> bool {
     causes(status).any(|cause| cause.is::<tonic::ConnectError>())
 }
 
-/// Whether the server itself said so: nothing is wrong with the connection.
+/// Returns whether the error came from the server rather than from the connection.
 #[must_use]
 pub fn answered(status: &Status) -> bool {
     causes(status).next().is_none()
 }
 
-/// The innermost cause of an error: "transport error" alone helps nobody.
+/// Returns the innermost cause of an error, which is more useful than "transport error".
 #[must_use]
 pub fn reason(status: &Status) -> String {
     causes(status).last().map_or_else(|| status.message().to_owned(), ToString::to_string)

@@ -1,8 +1,8 @@
-//! gRPC over the net seam: how a channel to a meta server is made, and what a meta server accepts connections with.
+//! gRPC over the `Net` abstraction: channels to meta servers, and the accept loop of a meta server.
 //!
-//! A connection begins with [`crate::auth::handshake`] before the first byte of HTTP/2, or is one of [`super::guests`]. Nothing
-//! here waits without a bound: dialling, the handshake and the first byte of a peer have limits, silent peers are
-//! found by HTTP/2 pings.
+//! A connection either runs [`crate::auth::handshake`] before the first byte of HTTP/2, or is one of the
+//! [`super::guests`]. Every wait is bounded: dialling, the handshake and a peer's first byte have timeouts,
+//! and HTTP/2 pings detect dead peers.
 
 use super::door::{Door, Entered};
 use super::guests::{Guest, Guests};
@@ -20,36 +20,38 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint};
 
-/// The largest message that a client or a server decodes: a whole cluster state with room to spare.
+/// The maximum size in bytes of a message that a client or server decodes. A whole cluster state fits easily.
 pub const MESSAGE_MAX: usize = 64 << 20;
-/// A peer that answers no ping for so long after [`PING_EVERY`] is gone.
+/// A peer is considered dead if it does not answer a ping within this time.
 pub const PING_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How often a silent connection is pinged.
+/// How often an idle connection is pinged.
 pub const PING_EVERY: Duration = Duration::from_millis(1000);
-/// A server that cannot be dialled within this is unreachable.
+/// The timeout for opening a connection, including its handshakes.
 pub const DIAL_LIMIT: Duration = Duration::from_secs(2);
-/// A peer that has authenticated but says nothing for so long is cut off.
+/// An authenticated peer is disconnected if it sends no first byte within this time.
 const FIRST_BYTE_LIMIT: Duration = Duration::from_secs(10);
-/// Connections at once, those in their handshake included; above it new ones are closed at once.
+/// The maximum number of connections, including those in their handshake. Further connections are closed
+/// immediately.
 const CONNECTIONS_MAX: usize = 16_384;
-/// Authenticated connections that wait for the server to take them.
+/// The maximum number of authenticated connections queued for the gRPC server.
 const ACCEPT_QUEUE: usize = 64;
-/// After a failed accept (out of descriptors) wait so long.
+/// The pause after a failed accept, which usually means that no file descriptor is left.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// An address that no channel can be made to.
+/// An address that is not a valid `HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a valid HOST:PORT")]
 pub struct BadAddress(pub String);
 
-/// A channel to one meta server. It dials when it is first used and again after every break; the caller bounds each
-/// call by a timeout of its own. Unknown, Unavailable, Cancelled and DeadlineExceeded all mean: try another server.
+/// Creates a channel to one meta server. It connects on first use and reconnects after every failure. The
+/// caller must apply a timeout to each call. Unknown, Unavailable, Cancelled and DeadlineExceeded all mean
+/// that another server should be tried.
 pub fn channel(env: &Env, secret: &Secret, address: &str) -> Result<Channel, BadAddress> {
     channel_over(address, dialer(env, secret))
 }
 
-/// A channel to one meta server for large messages. It sends no pings, which on a slow link would time out behind the
-/// message, so the caller must detect a dead peer.
+/// Creates a channel to one meta server for large messages. It sends no pings, which on a slow link would
+/// time out behind the message, so the caller must detect a dead peer.
 pub fn bulk_channel(env: &Env, secret: &Secret, address: &str) -> Result<Channel, BadAddress> {
     Ok(connect_lazily(&endpoint(address)?, address, dialer(env, secret)))
 }
@@ -65,7 +67,7 @@ fn dialer(
     }
 }
 
-/// A [`channel`] over connections that `open` makes, each within [`DIAL_LIMIT`].
+/// Like [`channel`], but opens each connection with `open`, within [`DIAL_LIMIT`].
 pub(super) fn channel_over(
     address: &str,
     open: impl Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send + 'static,
@@ -93,7 +95,7 @@ fn connect_lazily(
     open: impl Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send + 'static,
 ) -> Channel {
     let address = Arc::<str>::from(address);
-    // One type for all callers, so that the connector is compiled once.
+    // Box the closure, so that the connector is compiled only once for all callers.
     let open: Box<dyn Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send> = Box::new(open);
     let connector = tower::service_fn(move |_: tonic::transport::Uri| {
         let opening = open(Arc::clone(&address));
@@ -102,7 +104,7 @@ fn connect_lazily(
     endpoint.connect_with_connector_lazy(connector)
 }
 
-/// `localhost`, `127.x.y.z` or `[::1]`, with a port.
+/// Returns whether the host of a `host:port` is `localhost`, `127.x.y.z` or `[::1]`.
 #[must_use]
 pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -127,28 +129,29 @@ async fn in_time(opening: impl Future<Output = io::Result<Stream>>) -> io::Resul
     }
 }
 
-/// Where a call comes from. It is in the extensions of every request.
+/// The origin of a call, stored in the extensions of every request.
 #[derive(Debug, Clone)]
 pub struct Origin {
-    /// The other end of its connection.
+    /// The remote address of the connection.
     pub from: SocketAddr,
     /// `None` if the connection has proved the cluster secret.
     pub guest: Option<Arc<Guest>>,
 }
 
-/// A connection that was let in, as a gRPC server takes it.
+/// An admitted connection, ready to be served by the gRPC server.
 pub struct Accepted {
     stream: Stream,
     origin: Origin,
-    /// Ready when a guest has to go.
+    /// Completes when a guest's connection must be closed.
     stay: Option<BoxFuture<'static, ()>>,
-    /// Until the first byte came.
+    /// The deadline for the peer's first byte; `None` once that has arrived.
     silent_until: Option<Pin<Box<tokio::time::Sleep>>>,
     _place: OwnedSemaphorePermit,
 }
 
 impl Accepted {
-    /// Checked for reads and for writes: a guest that takes no answer must go too.
+    /// Fails if the connection belongs to a guest that has timed out or been evicted. Writes check this too,
+    /// because a guest may stop reading its responses.
     fn may_stay(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.stay.as_mut().is_some_and(|stay| stay.as_mut().poll(cx).is_ready()) {
             self.stay = None;
@@ -208,7 +211,7 @@ impl AsyncWrite for Accepted {
     }
 }
 
-/// Accepts connections, with the [`Origin`] of each, until the returned stream is dropped: give it to
+/// Accepts connections, each with its [`Origin`], until the returned stream is dropped. Pass the stream to
 /// `tonic::transport::Server::serve_with_incoming`.
 pub fn incoming(
     door: Door,
@@ -257,6 +260,6 @@ async fn welcome(
     };
     let origin = Origin { from, guest };
     let silent_until = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_LIMIT)));
-    // If the server has ended meanwhile nobody misses this connection.
+    // Sending fails only if the server has stopped, in which case the connection is not needed.
     let _ = taken.send(Ok(Accepted { stream, origin, stay, silent_until, _place: place })).await;
 }

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 /// Where a node can be reached, as it announces itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Addresses {
-    /// The numeric address that clients dial; empty while unknown.
+    /// The IP address that clients connect to; empty while unknown.
     pub ip: String,
-    /// The client port: the plain one, or the TLS port of a node that has no other.
+    /// The plain client port, or the TLS port if the node has no plain one.
     pub port: u16,
     /// The peer port, shown to clients as the cluster bus.
     pub peer_port: u16,
@@ -21,13 +21,13 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// The port that a client is sent to: one of its own kind, if the node has one.
+    /// Returns the port to which a client is redirected: the TLS port for a TLS client, if the node has one.
     #[must_use]
     pub const fn port_for(&self, is_tls: bool) -> u16 {
         if is_tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }
 
-    /// Whether this is one of its client ports.
+    /// Returns whether `port` is one of the node's client ports.
     #[must_use]
     pub const fn has_port(&self, port: u16) -> bool {
         port == self.port || port == self.port_for(true)
@@ -37,11 +37,11 @@ impl Addresses {
 /// Which form of its address a node wants clients to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum EndpointType {
-    /// The numeric address.
+    /// The IP address.
     #[default]
     Ip,
     /// The announced host name.
     Hostname,
-    /// None: the client keeps the host it used.
+    /// No address: the client reuses the host that it connected to.
     UnknownEndpoint,
 }

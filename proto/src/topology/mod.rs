@@ -1,11 +1,12 @@
-//! The part of the cluster state that data nodes and tools hold a copy of: nodes, shards, slot owners, settings.
+//! The topology: the part of the cluster state of which data nodes and tools keep a copy, such as nodes,
+//! shards, slot owners and settings.
 //!
-//! Rows have a key each and travel alone, so that a watcher gets the changed rows only and an older node can apply
-//! what a newer meta group sends. [`Topology::change`] is the one way in, on both sides.
+//! The state is sent as independent rows, so a watcher receives only the changed rows, and an older node can
+//! apply what a newer meta group sends. Both sides apply rows through [`Topology::change`].
 //!
-//! What serde makes of these types is the form of the first release, and frozen. They grow all the same: a new field or
-//! a new kind of row is `#[serde(skip)]` and travels in the messages of `rpc/convert.rs`, which are all that is written
-//! from [`Level::SECOND`] on.
+//! The serde encoding of these types is the format of the first release, and is frozen. A new field or kind
+//! of row must be `#[serde(skip)]`. It is carried by the protobuf messages of `rpc/convert.rs`, which are the
+//! only format written from [`Level::SECOND`] on.
 
 mod addresses;
 mod owners;
@@ -37,21 +38,23 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What tells two lives of a process on one machine apart from two machines (rule `death-needs-proof`).
+/// Where a process runs. It shows whether two incarnations ran on the same machine and in the same directory
+/// (rule `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct ProcessPlace {
-    /// `/etc/machine-id`, or the boot id where there is none. If it is empty, nothing is proved.
+    /// `/etc/machine-id`, or the boot id if that is missing. An empty value proves nothing.
     pub machine: String,
     /// `/proc/sys/kernel/random/boot_id`.
     pub boot: String,
     /// The inode of the PID namespace.
     pub pid_namespace: u64,
-    /// Device and inode of the file whose lock the process holds, in the data folder.
+    /// The device and inode of the lock file that the process holds in its data directory.
     pub folder: (u64, u64),
 }
 
 impl ProcessPlace {
-    /// Whether a process that holds the folder lock *here* proves that the one that held it *there* has ended.
+    /// Returns whether a process that holds the directory lock at `self` proves that the process at `earlier`
+    /// has exited.
     #[must_use]
     pub fn proves_end_of(&self, earlier: &Self) -> bool {
         !self.machine.is_empty() && !self.boot.is_empty() && self == earlier
@@ -61,63 +64,61 @@ impl ProcessPlace {
 /// A data node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NodeRow {
-    /// Its identity.
     pub id: NodeId,
-    /// Its present life.
+    /// The node's current incarnation.
     pub incarnation: Incarnation,
-    /// Where this life runs.
+    /// Where the current incarnation runs.
     pub place: ProcessPlace,
-    /// How clients and peers reach it.
     pub addresses: Addresses,
-    /// Its shard, once it has joined one.
+    /// The node's shard, or `None` if it has not joined one.
     pub shard: Option<ShardId>,
-    /// Set when the end of the present incarnation is proved (rule `death-needs-proof`): no lease is granted to it any more.
+    /// Whether the exit of the current incarnation has been proved (rule `death-needs-proof`). If so, it gets
+    /// no more leases.
     pub dead: bool,
-    /// It has once held a complete copy in this incarnation, or is the primary (rule `validate-promotion`).
+    /// Whether the node is the primary, or has had a complete copy at some time in this incarnation (rule
+    /// `validate-promotion`).
     pub whole: bool,
-    /// `capstan_version` of the process.
+    /// The `capstan_version` of the process.
     pub software: String,
-    /// Its copy of its shard (rule `wait-for-holders`).
+    /// The state of the node's copy of its shard (rule `wait-for-holders`).
     #[serde(skip)]
     pub holding: Holding,
-    /// Its failure marks.
+    /// The failure marks that clients see.
     #[serde(skip)]
     pub reach: Reach,
 }
 
 impl NodeRow {
-    /// Whether clients are told that it has failed: its exit is confirmed, or it is unreachable.
+    /// Returns whether clients see the node as failed: its exit is confirmed, or it is unreachable.
     #[must_use]
     pub const fn is_failed(&self) -> bool {
         self.dead || self.reach.unreachable
     }
 
-    /// What is lost together: the host that it announces.
+    /// Returns the host that the node announces. Nodes on the same host are assumed to fail together.
     #[must_use]
     pub fn machine(&self) -> &str {
         if self.addresses.ip.is_empty() { &self.addresses.hostname } else { &self.addresses.ip }
     }
 }
 
-/// What a shard is doing besides serving.
+/// Whether a requested failover of a shard is in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum ShardPhase {
-    /// Nothing.
+    /// None is in progress.
     #[default]
     Steady,
-    /// A planned failover holds its clients (rule `commit-ends-attempt`).
+    /// A planned failover is in progress, and pauses the shard's clients (rule `commit-ends-attempt`).
     Planned {
-        /// The try that may end it.
         attempt: AttemptId,
-        /// Who is to be primary.
+        /// The node to promote.
         candidate: NodeId,
     },
-    /// The same by force: whatever the candidate lacks is given up, and only the end of the primary's serving is
-    /// waited for (I4).
+    /// A forced failover is in progress. It waits only until the primary has stopped serving (I4), and writes
+    /// that the candidate lacks are lost.
     Forced {
-        /// The try that may end it.
         attempt: AttemptId,
-        /// Who is to be primary.
+        /// The node to promote.
         candidate: NodeId,
         /// The operator who consented to the loss.
         who: String,
@@ -125,7 +126,7 @@ pub enum ShardPhase {
 }
 
 impl ShardPhase {
-    /// The planned failover under way, forced or not: its attempt and who is to be primary.
+    /// Returns the attempt and the candidate of the planned or forced failover in progress.
     #[must_use]
     pub const fn planned(&self) -> Option<(AttemptId, NodeId)> {
         match self {
@@ -140,27 +141,25 @@ impl ShardPhase {
 /// A set of slots served by one primary and its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ShardRow {
-    /// Its identity.
     pub id: ShardId,
-    /// 1, 2, 3 … in the order of founding: what people call it.
+    /// The number by which operators refer to the shard: 1, 2, 3 … in order of creation.
     pub number: u32,
-    /// The one that serves (I2).
+    /// The node that serves the shard's slots (I2).
     pub primary: NodeId,
-    /// The life of the primary that was promoted: another life must be promoted again.
+    /// The incarnation of the primary that was promoted. A later incarnation must be promoted again.
     pub incarnation: Incarnation,
     /// Grows by one at each promotion (I3).
     pub epoch: ShardEpoch,
-    /// What clients see.
+    /// The epoch that clients see.
     pub config_epoch: ConfigEpoch,
-    /// The others, in id order.
+    /// The shard's other members, sorted by id.
     pub replicas: Vec<NodeId>,
-    /// A planned change under way.
     pub phase: ShardPhase,
-    /// The last attempt that was numbered.
+    /// The most recently assigned attempt number.
     pub last_attempt: AttemptId,
-    /// A candidate below this position is refused.
+    /// The minimum position that a candidate needs to be promoted.
     pub floor: Option<Position>,
-    /// Its `write-safety` and its in-sync set.
+    /// The shard's `write-safety` and in-sync set.
     #[serde(skip)]
     pub safety: Safety,
 }
@@ -168,118 +167,111 @@ pub struct ShardRow {
 /// One changed row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Row {
-    /// A node as it is now.
+    /// A node was added or changed.
     Node(NodeRow),
-    /// A node that is no more.
+    /// A node was removed.
     NodeGone(NodeId),
-    /// A shard as it is now.
+    /// A shard was added or changed.
     Shard(ShardRow),
-    /// A shard that is no more.
+    /// A shard was removed.
     ShardGone(ShardId),
-    /// These slots have this owner now.
+    /// The new owner of a run of slots.
     Slots(SlotRun),
     /// A setting of the cluster; an empty value means its default.
     Setting {
-        /// Its name, as in CONFIG.
+        /// The name, as used in CONFIG.
         name: String,
-        /// Its value in its canonical form.
+        /// The value, in canonical form.
         value: String,
     },
-    /// Numbers of the cluster as a whole.
+    /// Values that apply to the whole cluster.
     Cluster {
-        /// Which meta group this is (rule `one-meta-group`).
+        /// The id of the meta group (rule `one-meta-group`).
         group: GroupId,
-        /// The highest config epoch handed out.
+        /// The highest config epoch assigned so far.
         config_epoch: ConfigEpoch,
     },
-    /// Whether a node is drained: it leads nothing, and is promoted only where no other copy is left.
+    /// Whether a node is drained. A drained node hands over its shard, and is promoted only if no other copy
+    /// is left.
     Drain {
-        /// The node.
         node: NodeId,
-        /// It is, from now on; else not any more.
         on: bool,
     },
-    /// What everybody who takes part can read.
+    /// The feature level, which every process in the cluster supports.
     #[serde(skip)]
     Level(Level),
-    /// Slots that are about to leave a shard.
+    /// A migration in progress.
     #[serde(skip)]
     Migration(Migration),
-    /// A migration that is over: the owners say how it ended.
+    /// A migration has ended. The slots' owners show its outcome.
     #[serde(skip)]
     MigrationGone(MigrationId),
-    /// How a slot is open at a shard; not at all without a mark.
+    /// Opens or closes a slot on one shard.
     #[serde(skip)]
     Open {
-        /// The slot.
         slot: Slot,
-        /// At whom.
         shard: ShardId,
-        /// To which side.
+        /// Whether the slot is migrating or importing; `None` closes it.
         mark: Option<Mark>,
     },
-    /// What a node without a shard brings along when it joins.
+    /// The slots and config epoch that a node without a shard will have when it joins.
     #[serde(skip)]
     Staged {
-        /// The node.
         node: NodeId,
-        /// Nothing, if this is empty.
+        /// An empty value removes the entry.
         staged: Staged,
     },
-    /// The last layout that was declared, if any.
+    /// The most recently declared layout, if any.
     #[serde(skip)]
     Layout(Option<Arc<LayoutPlan>>),
     /// When a shard last released and acquired some slots (rule `free-on-release`).
     #[serde(skip)]
     SlotVersion {
-        /// The shard.
         shard: ShardId,
-        /// The slots.
         slots: SlotRange,
-        /// The default: never.
+        /// The default value means that the shard has never released or acquired the slots.
         version: SlotVersion,
     },
-    /// A library of functions as it is now.
+    /// A function library was added or changed.
     #[serde(skip)]
     Library(Arc<Library>),
-    /// A library that was deleted.
+    /// A function library was deleted.
     #[serde(skip)]
     LibraryGone(String),
-    /// An ACL user, or how far the cluster has come in using them.
+    /// An ACL user, or the cluster's stage in adopting ACL users.
     #[serde(skip)]
     User(UserRow),
 }
 
-/// The cluster as data nodes, clients and tools see it, at one version. Copies share nodes, shards and owners.
+/// One version of the cluster as data nodes, clients and tools see it. Clones share the nodes, shards and
+/// slot owners.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
-    /// The version of the last change in here.
+    /// The version of the last change applied.
     pub version: Version,
     /// The meta group, once known.
     pub group: Option<GroupId>,
-    /// The highest config epoch handed out.
+    /// The highest config epoch assigned so far.
     pub config_epoch: ConfigEpoch,
-    /// All nodes.
     pub nodes: Table<NodeId, NodeRow>,
-    /// All shards.
     pub shards: Table<ShardId, ShardRow>,
     /// Nodes that an operator has drained.
     pub drained: BTreeSet<NodeId>,
-    /// Settings that are not at their default.
+    /// The settings that have been set. Others have their default value.
     pub settings: BTreeMap<String, String>,
-    /// What may be written, since everybody reads it.
+    /// The feature level, which determines the formats that may be written.
     pub level: Level,
-    /// Slots that are about to leave their shards.
+    /// The migrations in progress.
     pub migrations: BTreeMap<MigrationId, Migration>,
-    /// Slots that are open at a shard.
+    /// The open slots, by slot and the shard on which it is marked.
     pub open: BTreeMap<(Slot, ShardId), Mark>,
-    /// What nodes without a shard bring along when they join.
+    /// The slots and config epochs that nodes without a shard will have when they join.
     pub staged: BTreeMap<NodeId, Staged>,
-    /// The last layout that was declared.
+    /// The most recently declared layout.
     pub layout: Option<Arc<LayoutPlan>>,
     /// When each shard last released and acquired each slot.
     pub slot_versions: SlotVersions,
-    /// The libraries of functions.
+    /// The function libraries.
     pub libraries: Libraries,
     /// The ACL users.
     pub users: Users,
@@ -310,12 +302,12 @@ impl Default for Topology {
 }
 
 impl Topology {
-    /// Takes over one changed row.
+    /// Applies a row.
     pub fn set(&mut self, row: Row) {
         self.change(row);
     }
 
-    /// Takes over one row, and says whether anything differs from before.
+    /// Applies a row, and returns whether the topology changed.
     pub fn change(&mut self, row: Row) -> bool {
         match row {
             Row::Node(node) => self.nodes.put(node.id, node),
@@ -355,14 +347,15 @@ impl Topology {
         }
     }
 
-    /// All of it as rows: `Topology::default()` after taking them over equals this, but for the version.
+    /// Returns the whole topology as rows. Applying them to `Topology::default()` reproduces it, except for
+    /// the version.
     #[must_use]
     pub fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
         if let Some(group) = self.group {
             rows.push(Row::Cluster { group, config_epoch: self.config_epoch });
         }
-        // Below that nobody knows of levels.
+        // The first release does not know this kind of row.
         if self.level > Level::FIRST {
             rows.push(Row::Level(self.level));
         }
@@ -388,44 +381,44 @@ impl Topology {
         rows
     }
 
-    /// Who owns a slot.
+    /// Returns the shard that owns `slot`.
     #[must_use]
     pub fn owner(&self, slot: Slot) -> Option<ShardId> {
         self.owners.of(slot)
     }
 
-    /// All slots as the fewest runs, in order.
+    /// Returns all slots, including unowned ones, as maximal runs in order.
     #[must_use]
     pub fn runs(&self) -> Vec<SlotRun> {
         self.owners.all()
     }
 
-    /// Those of them that have an owner.
+    /// Returns the runs that have an owner, in order.
     #[must_use]
     pub fn owned(&self) -> &[SlotRun] {
         self.owners.owned()
     }
 
-    /// The runs that a shard owns, in order.
+    /// Returns the runs that `shard` owns, in order.
     #[must_use]
     pub fn runs_of(&self, shard: ShardId) -> Vec<SlotRun> {
         self.owned().iter().copied().filter(|run| run.owner == Some(shard)).collect()
     }
 
-    /// The migration that a slot is in.
+    /// Returns the migration that includes `slot`.
     #[must_use]
     pub fn migration_of(&self, slot: Slot) -> Option<&Migration> {
         self.migrations.values().find(|migration| migration.has(slot))
     }
 
-    /// The shard that a node is the primary of.
+    /// Returns the shard of which `node` is the primary.
     #[must_use]
     pub fn led_by(&self, node: NodeId) -> Option<&ShardRow> {
         let shard = self.shards.get(&self.nodes.get(&node)?.shard?)?;
         (shard.primary == node).then_some(shard)
     }
 
-    /// The lease TTL in force, milliseconds.
+    /// Returns the lease TTL in force, in milliseconds.
     #[must_use]
     pub fn lease_ttl_ms(&self) -> u64 {
         let set = self.settings.get("cluster-node-timeout").and_then(|text| text.parse().ok());

@@ -1,4 +1,5 @@
-//! Who owns which slots, kept as it travels: in runs. Copies of a topology share them until a slot changes hands.
+//! The owners of the slots, stored as runs like on the wire. Clones of a topology share the runs until a slot
+//! changes owner.
 
 use crate::ids::ShardId;
 use crate::slot::{SLOTS, Slot};
@@ -8,21 +9,21 @@ use std::sync::Arc;
 /// A run of slots with one owner, or with none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SlotRun {
-    /// The first slot.
     pub first: Slot,
     /// The last slot, not before the first.
     pub last: Slot,
-    /// Who owns them.
     pub owner: Option<ShardId>,
 }
 
-/// The slots from one number to just before another, if there are any.
+/// Returns the run of slots `from..before`, or `None` if that range is empty.
 fn between(from: u16, before: u16, owner: Option<ShardId>) -> Option<SlotRun> {
     let (first, last) = (Slot::new(from)?, Slot::new(before.checked_sub(1)?)?);
     (first <= last).then_some(SlotRun { first, last, owner })
 }
 
-/// *Invariant:* the slots that have an owner, as the fewest runs, in order.
+/// The slots that have an owner.
+///
+/// *Invariant:* the runs are sorted, and adjacent runs with the same owner are merged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Owners(Arc<Vec<SlotRun>>);
 
@@ -36,7 +37,7 @@ impl Owners {
         &self.0
     }
 
-    /// With the runs between them that nobody owns.
+    /// Returns all runs, including the unowned gaps.
     pub(super) fn all(&self) -> Vec<SlotRun> {
         let (mut runs, mut next) = (Vec::new(), 0);
         for run in self.owned() {
@@ -48,13 +49,13 @@ impl Owners {
         runs
     }
 
-    /// Says whether anything differs from before. What is no run of slots changes nothing.
+    /// Sets the owner of a run, and returns whether anything changed. An invalid run is ignored.
     pub(super) fn set(&mut self, run: SlotRun) -> bool {
         if run.first > run.last || run.last.number() >= SLOTS {
             return false;
         }
         let (begin, end) = (run.first.number(), run.last.number() + 1);
-        // Those that it overlaps or touches are written anew.
+        // Rewrite the existing runs that overlap or adjoin the new one.
         let from = self.0.partition_point(|old| old.last.number() + 1 < begin);
         let to = self.0.partition_point(|old| old.first.number() <= end);
         let old = &self.0[from..to];

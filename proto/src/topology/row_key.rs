@@ -5,37 +5,35 @@ use crate::ids::{NodeId, ShardId};
 use crate::migration::MigrationId;
 use crate::slot::Slot;
 
-/// What a row is about: a later row with the same key replaces it.
+/// The key of a row. A later row replaces an earlier one with the same key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowKey {
-    /// A node, there or gone.
+    /// A node or its removal.
     Node(NodeId),
-    /// A shard, there or gone.
+    /// A shard or its removal.
     Shard(ShardId),
-    /// A setting.
     Setting(String),
     /// The cluster as a whole.
     Cluster,
     /// Whether this node is drained.
     Drain(NodeId),
-    /// The feature level.
     Level,
-    /// A migration, under way or over.
+    /// A migration or its end.
     Migration(MigrationId),
-    /// How a slot is open at a shard.
+    /// The mark of an open slot on one shard.
     Open(Slot, ShardId),
-    /// What a node brings along.
+    /// The staged slots of a node.
     Staged(NodeId),
     /// The declared layout.
     Layout,
-    /// A library, there or gone.
+    /// A function library or its deletion.
     Library(String),
-    /// An ACL user, there or gone; without a name, their stage.
+    /// An ACL user or its deletion. `None` is the key of the users' stage.
     User(Option<String>),
 }
 
 impl Row {
-    /// What it is about. Runs of slots have no key: they overlap in part.
+    /// Returns the row's key. Rows about slot ranges have none, because ranges can overlap partially.
     #[must_use]
     pub fn key(&self) -> Option<RowKey> {
         Some(match self {

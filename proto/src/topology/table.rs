@@ -1,20 +1,21 @@
-//! Rows in the order of their ids, shared between the copies of a topology.
+//! A copy-on-write map of rows, ordered by id and shared between the copies of a topology.
 //!
-//! Every node makes a copy for every version, and most versions change one row of a thousand. So rows lie on pages, by the
-//! first bits of their ids, which are random: a copy shares everything, a change copies the pointers of one page and those to
-//! the pages, and what two copies differ in is found without reading the rest.
+//! Every node copies the topology for every version, and most versions change one row in a thousand. Rows are
+//! therefore grouped into pages by the first bits of their random ids. A clone shares everything, a change
+//! copies only the pointers of one page and the page index, and two copies can be compared without reading
+//! their shared pages.
 
 use crate::ids::{NodeId, ShardId};
 use std::fmt;
 use std::ops::Index;
 use std::sync::Arc;
 
-/// 64 pages: sixteen rows on each with a thousand nodes.
+/// Gives 64 pages, which is about 16 rows per page with a thousand nodes.
 const PAGE_BITS: u32 = 6;
 
-/// What rows are found by.
+/// The key of a [`Table`].
 pub trait Key: Ord + Copy {
-    /// The page of its row: never a lower one for a higher key.
+    /// Returns the key's page number. A higher key must never have a lower page number.
     fn page(&self) -> u8;
 }
 
@@ -30,20 +31,21 @@ impl Key for ShardId {
     }
 }
 
-/// Shared things in the order of their keys.
+/// Shared values, sorted by key.
 type Sorted<K, V> = Vec<(K, Arc<V>)>;
 
 fn find<K: Ord, V>(sorted: &[(K, Arc<V>)], key: &K) -> Result<usize, usize> {
     sorted.binary_search_by(|(other, _)| other.cmp(key))
 }
 
-/// What `ours` has and does not share with `theirs`, each with what that has under the same key.
+/// Returns the values of `ours` that are not shared with `theirs`, each with the value that `theirs` has
+/// under the same key.
 fn unshared<'a, K: Ord, V>(
     ours: &'a [(K, Arc<V>)],
     theirs: &'a [(K, Arc<V>)],
 ) -> impl Iterator<Item = (&'a V, Option<&'a V>)> {
     ours.iter().enumerate().filter_map(|(at, (key, own))| {
-        // Unless something has come or gone, it is at the same place.
+        // The key is at the same index unless entries were added or removed.
         let beside = theirs.get(at).filter(|(other, _)| other == key);
         match beside.or_else(|| theirs.get(find(theirs, key).ok()?)) {
             Some((_, other)) if Arc::ptr_eq(own, other) => None,
@@ -52,9 +54,9 @@ fn unshared<'a, K: Ord, V>(
     })
 }
 
-/// An ordered map whose copies cost nothing.
+/// An ordered map that is cheap to clone.
 ///
-/// *Invariants:* no page is empty; `len` is the number of rows on all of them.
+/// *Invariants:* no page is empty, and `len` is the total number of rows.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Table<K, V> {
     pages: Arc<Sorted<u8, Sorted<K, V>>>,
@@ -68,51 +70,48 @@ impl<K, V> Default for Table<K, V> {
 }
 
 impl<K: Key, V> Table<K, V> {
-    /// How many rows there are.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is none.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The row of a key.
     pub fn get(&self, key: &K) -> Option<&V> {
         let (page, row) = self.place(key)?;
         Some(&self.pages[page].1[row].1)
     }
 
-    /// Whether a key has a row.
     pub fn contains_key(&self, key: &K) -> bool {
         self.place(key).is_some()
     }
 
-    /// Keys and their rows, in order.
+    /// Iterates over the keys and rows in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
         self.pages.iter().flat_map(|(_, page)| page.iter()).map(|(key, row)| (key, &**row))
     }
 
-    /// The keys, in order.
+    /// Iterates over the keys in order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
         self.iter().map(|(key, _)| key)
     }
 
-    /// The rows, in the order of their keys.
+    /// Iterates over the rows in key order.
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
         self.iter().map(|(_, row)| row)
     }
 
-    /// The rows that this does not share with another table: those written since it was copied from that one, else all.
+    /// Returns the rows that are not shared with `other`: those written since this table was cloned from it,
+    /// or all rows if the tables are unrelated.
     pub fn written_since<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a V> {
         let pages = unshared(&self.pages, &other.pages);
         pages.flat_map(|(ours, theirs)| unshared(ours, theirs.map_or(&[], Vec::as_slice))).map(|(row, _)| row)
     }
 
-    /// Takes a row out; says whether there was one.
+    /// Removes a row. Returns whether it existed.
     pub fn remove(&mut self, key: &K) -> bool {
         let Some((page, row)) = self.place(key) else { return false };
         self.page_mut(page).remove(row);
@@ -124,7 +123,8 @@ impl<K: Key, V> Table<K, V> {
     }
 
     fn place(&self, key: &K) -> Option<(usize, usize)> {
-        // In a large table no page is missing. And a page is walked sooner than it is searched: no read waits for another.
+        // A large table has every page, so the page number is its index. Within a page, a linear scan beats a
+        // binary search because its memory reads are independent.
         let number = key.page();
         let page = if self.pages.len() == 1 << PAGE_BITS {
             number.into()
@@ -140,13 +140,13 @@ impl<K: Key, V> Table<K, V> {
 }
 
 impl<K: Key, V: Clone + PartialEq> Table<K, V> {
-    /// The row of a key, to be changed in this copy alone.
+    /// Returns a row for modification, first copying it if it is shared.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (page, row) = self.place(key)?;
         Some(Arc::make_mut(&mut self.page_mut(page)[row].1))
     }
 
-    /// A key has this row from now on; says whether that differs from before.
+    /// Inserts or replaces a row. Returns whether the table changed.
     pub fn put(&mut self, key: K, row: V) -> bool {
         if let Some((page, at)) = self.place(&key) {
             let differs = *self.pages[page].1[at].1 != row;
@@ -166,7 +166,7 @@ impl<K: Key, V: Clone + PartialEq> Table<K, V> {
     }
 }
 
-/// For keys that are known to have a row, as with any map.
+/// Panics if the key has no row, like other maps.
 impl<K: Key, V> Index<&K> for Table<K, V> {
     type Output = V;
 

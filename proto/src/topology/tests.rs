@@ -1,4 +1,4 @@
-//! Rows make a topology, and a topology is rows.
+//! Tests for applying rows to a topology and rebuilding it from its rows.
 
 use super::*;
 use crate::migration::Way;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 pub struct SlotVersions(Arc<BTreeMap<ShardId, ShardVersions>>);
 
 impl SlotVersions {
-    /// Those of one shard.
+    /// Returns the versions of one shard's slots.
     #[must_use]
     pub fn of(&self, shard: ShardId) -> ShardVersions {
         self.0.get(&shard).cloned().unwrap_or_default()
     }
 
-    /// The number of the next move of these slots.
+    /// Returns the number for the next move of `slots`.
     #[must_use]
     pub fn next(&self, slots: &[SlotRange]) -> u32 {
         let is_among = |run: &SlotRange| {
@@ -28,14 +28,14 @@ impl SlotVersions {
         runs.map(|(_, version)| version.number()).max().unwrap_or(0).saturating_add(1)
     }
 
-    /// The rows that say that a shard has released these slots by this move.
+    /// Returns the rows that record that `shard` released `slots` in move `number`.
     #[must_use]
     pub fn release(shard: ShardId, slots: &[SlotRange], number: u32) -> Vec<Row> {
         let version = SlotVersion { released: number, acquired: 0 };
         slots.iter().map(|slots| Row::SlotVersion { shard, slots: *slots, version }).collect()
     }
 
-    /// The rows that say that a shard has acquired these slots by this move.
+    /// Returns the rows that record that `shard` acquired `slots` in move `number`.
     #[must_use]
     pub fn acquire(&self, shard: ShardId, slots: &[SlotRange], number: u32) -> Vec<Row> {
         let versions = self.of(shard);
@@ -48,7 +48,7 @@ impl SlotVersions {
         .collect()
     }
 
-    /// The rows that state all of it.
+    /// Returns all versions as rows.
     pub fn rows(&self) -> impl Iterator<Item = Row> {
         self.0.iter().flat_map(|(&shard, versions)| {
             versions.runs().iter().map(move |&(slots, version)| Row::SlotVersion { shard, slots, version })

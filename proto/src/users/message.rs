@@ -1,4 +1,4 @@
-//! Users and their changes as protobuf messages, and all users as the content of a file.
+//! Protobuf conversions for ACL users and their changes, and the file format for the users.
 
 use super::{NAME_MAX, RuleText, Stage, StoredUser, UserChange, UserEdit, UserRow, Users};
 use crate::ids::Version;
@@ -7,7 +7,7 @@ use crate::rpc::v1;
 use bytes::Bytes;
 use prost::Message;
 
-/// The first byte of a file.
+/// The format version, stored in the first byte of the file.
 const FORMAT: u8 = 1;
 
 fn bad(why: impl ToString) -> BadMessage {
@@ -75,7 +75,7 @@ impl TryFrom<v1::UserChange> for UserChange {
     }
 }
 
-/// A format byte, the users at a version of the cluster state as `SavedUsers`, and the CRC32C of both.
+/// Encodes the users at `version` as a format byte, a `SavedUsers` message, and the CRC32C of both.
 #[must_use]
 pub fn encode(users: &Users, version: Version) -> Vec<u8> {
     let rows = users.rows().map(|row| (&row).into()).collect();
@@ -85,7 +85,7 @@ pub fn encode(users: &Users, version: Version) -> Vec<u8> {
     bytes
 }
 
-/// Reads what [`encode`] wrote.
+/// Decodes the output of [`encode`].
 pub fn decode(bytes: &[u8]) -> Result<(Users, Version), BadMessage> {
     let checked = bytes.split_last_chunk().filter(|(rest, sum)| crc32c::crc32c(rest).to_le_bytes() == **sum);
     let [FORMAT, message @ ..] = checked.ok_or_else(|| bad("the checksum does not match"))?.0 else {

@@ -1,6 +1,7 @@
-//! ACL users as the cluster state holds them: a name and rule text each. Only data nodes interpret the text.
+//! ACL users as stored in the cluster state: each is a name and a rule text. Only data nodes interpret the
+//! text.
 //!
-//! The text has passwords as SHA-256 hashes. It is never logged, and `Debug` does not show it.
+//! The text contains SHA-256 hashes of passwords, so it is never logged and `Debug` omits it.
 
 mod message;
 
@@ -12,13 +13,13 @@ use std::sync::Arc;
 
 /// The user that a connection starts as.
 pub const DEFAULT_USER: &str = "default";
-/// What all users may take together, by [`Users::bytes`].
+/// The maximum total size of all users, as measured by [`Users::bytes`].
 pub const BYTES_MAX: usize = 1 << 20;
-/// The longest user name.
+/// The maximum length of a user name, in bytes.
 pub const NAME_MAX: usize = 256;
-/// The code of a refusal whose sender worked from an outdated user. It computes the change again.
+/// The rejection code for a change based on an outdated user. The sender must compute the change again.
 pub const OUTDATED: &str = "USERCHANGED";
-/// Counted for each user: no less than its framing in a change.
+/// Bytes charged for each user. This is at least its framing overhead in a change.
 const OVERHEAD: usize = 64;
 
 /// The rules of one user, separated by line feeds.
@@ -31,38 +32,36 @@ impl std::fmt::Debug for RuleText {
     }
 }
 
-/// One user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredUser {
-    /// What it may do.
     pub rules: RuleText,
-    /// Tells it from a deleted user of the same name. Never 0.
+    /// Distinguishes the user from a deleted one of the same name. Never 0.
     pub serial: u64,
 }
 
-/// How far a cluster has come in using ACL users. It never goes back.
+/// The cluster's stage in adopting cluster-wide ACL users. It only moves forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Stage {
     /// Each node uses the users of its own configuration.
     #[default]
     Unused,
-    /// The same, but a node executes commands only while the meta leader confirms its users.
+    /// Nodes still use their own users, but execute commands only while the meta leader confirms that those
+    /// are current.
     Announced,
-    /// The users of the cluster state apply, and no node's configuration does.
+    /// The users in the cluster state apply, and those in the nodes' configurations do not.
     InUse,
 }
 
-/// A row of the cluster state about users.
+/// A row of the cluster state that concerns ACL users.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UserRow {
-    /// A user as it is now; `None` if it was deleted.
+    /// A user's name and new value; `None` if the user was deleted.
     User(String, Option<StoredUser>),
-    /// The stage.
     Stage(Stage),
 }
 
 impl UserRow {
-    /// The user that it is about.
+    /// Returns the user's name, or `None` for a stage row.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match self {
@@ -71,7 +70,7 @@ impl UserRow {
         }
     }
 
-    /// What it counts against a limit.
+    /// Returns the size in bytes that the row counts towards a limit.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -81,39 +80,39 @@ impl UserRow {
     }
 }
 
-/// What a user counts against [`BYTES_MAX`].
+/// Returns the size in bytes that a user counts towards [`BYTES_MAX`].
 #[must_use]
 pub fn size(name: &str, rules: Option<&RuleText>) -> usize {
     OVERHEAD + name.len() + rules.map_or(0, |rules| rules.0.len())
 }
 
-/// Sets or deletes one user, provided that it is still what the sender saw.
+/// A compare-and-set that changes or deletes one user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserEdit {
-    /// The user.
     pub name: String,
-    /// The SHA-256 of its rules before; `None` if it did not exist.
+    /// The SHA-256 of the user's previous rules; `None` if the user did not exist.
     pub expected: Option<[u8; 32]>,
-    /// Its rules afterwards; `None` deletes it.
+    /// The new rules; `None` deletes the user.
     pub rules: Option<RuleText>,
 }
 
-/// One atomic change. Without an edit it only reaches [`Stage::Announced`].
+/// An atomic change to the users. A change without edits only advances the stage to [`Stage::Announced`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UserChange {
-    /// At most one for each user.
+    /// At most one edit per user.
     pub edits: Vec<UserEdit>,
-    /// The sender worked from the users of its own configuration, so the change is refused at [`Stage::InUse`].
+    /// Whether the change is based on the users in the sender's own configuration. Such a change is rejected
+    /// at [`Stage::InUse`].
     pub is_first: bool,
 }
 
 /// Why a change is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
-    /// Another change came first.
+    /// A concurrent change was committed first.
     #[error("the ACL users have changed meanwhile: try again")]
     Outdated,
-    /// It would delete the default user.
+    /// The change would delete the default user.
     #[error("The 'default' user cannot be removed")]
     DefaultUser,
     /// The users would exceed [`BYTES_MAX`].
@@ -123,7 +122,7 @@ pub enum Conflict {
     TooLarge(usize),
 }
 
-/// All users of a cluster. Copies share their content.
+/// All ACL users of a cluster. Clones share their contents until one is changed.
 #[derive(Debug, Clone, Default)]
 pub struct Users {
     stage: Stage,
@@ -140,30 +139,29 @@ impl PartialEq for Users {
 impl Eq for Users {}
 
 impl Users {
-    /// How far the cluster has come in using them.
     #[must_use]
     pub const fn stage(&self) -> Stage {
         self.stage
     }
 
-    /// The user of this name. The default user is here only once it has been changed.
+    /// Looks up a user. The default user is stored only after it has been changed.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&StoredUser> {
         self.by_name.get(name)
     }
 
-    /// All users, by name.
+    /// Iterates over the users in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&String, &StoredUser)> {
         self.by_name.iter()
     }
 
-    /// What they count against [`BYTES_MAX`].
+    /// Returns the total size in bytes that counts towards [`BYTES_MAX`].
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.iter().map(|(name, user)| size(name, Some(&user.rules))).sum()
     }
 
-    /// Takes over a row, and says whether anything differs.
+    /// Applies a row, and returns whether anything changed.
     pub fn change(&mut self, row: UserRow) -> bool {
         match row {
             UserRow::Stage(stage) => std::mem::replace(&mut self.stage, stage) != stage,
@@ -179,7 +177,7 @@ impl Users {
         }
     }
 
-    /// All of it as rows.
+    /// Returns the stage and all users as rows.
     pub fn rows(&self) -> impl Iterator<Item = UserRow> {
         let stage = (self.stage != Stage::Unused).then_some(UserRow::Stage(self.stage));
         stage
@@ -187,7 +185,7 @@ impl Users {
             .chain(self.iter().map(|(name, user)| UserRow::User(name.clone(), Some(user.clone()))))
     }
 
-    /// The edit that gives a user these rules, starting from its present ones.
+    /// Returns an edit that replaces the user's current rules with `rules`.
     #[must_use]
     pub fn edit(&self, name: &str, rules: Option<RuleText>) -> UserEdit {
         UserEdit { name: name.to_owned(), expected: self.digest(name), rules }
@@ -197,7 +195,7 @@ impl Users {
         self.get(name).map(|user| Sha256::digest(&user.rules.0).into())
     }
 
-    /// The rows that carry out a change. `serial` is for the users that it creates.
+    /// Validates `change` and returns the rows that apply it. New users get the serial number `serial`.
     pub fn judge(&self, change: &UserChange, serial: u64) -> Result<Vec<UserRow>, Conflict> {
         if change.is_first && self.stage == Stage::InUse {
             return Err(Conflict::Outdated);

@@ -103,7 +103,7 @@ impl Fleet {
     /// Starts a data node. It is standalone unless `flags` has `--meta`.
     pub fn start_node(&mut self, port: u16, flags: &[&str]) {
         let mut command = capstan(&["node", "--port", &port.to_string()]);
-        // After SIGINT a primary does not look for a successor.
+        // SIGINT stops a primary without a hand-over.
         self.start(&node_name(port), command.args(flags)).stop_with = Signal::INT;
     }
 

@@ -13,7 +13,7 @@ use std::process::Command;
 
 /// Servers by name, such as `meta-ID` and `node-PORT`. Each has the directory `NAME` and the log `NAME.log`.
 pub struct Fleet {
-    /// Those that were started and not taken out.
+    /// The servers that were started and not removed.
     pub running: BTreeMap<String, Process>,
     /// Environment variables for the servers that are started from now on.
     pub env: Vec<(&'static str, &'static str)>,

@@ -20,12 +20,12 @@ use std::time::Duration;
 /// The pause after a failed `accept`, as when the process is out of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(20);
 
-/// What a data node, named by its port, is connected with.
+/// A link of the data node with this port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Link {
-    /// With the meta servers.
+    /// The node's connections to the meta servers.
     Meta(u16),
-    /// With the other data nodes, by whoever dialled.
+    /// The node's connections with other data nodes, whichever side opened them.
     Peers(u16),
     /// The bytes that one server sends to another, whichever of the two dialled.
     OneWay {
@@ -52,11 +52,11 @@ struct Rules {
     processes: BTreeMap<u32, u16>,
     /// The number of calls of [`Cuts::name`]. An unknown dialler is looked up again only when this has changed.
     namings: u64,
-    /// What data nodes send each other is held back from these bytes on.
+    /// Traffic between data nodes is withheld from the first occurrence of these bytes.
     stop: Option<Vec<u8>>,
-    /// They have come.
+    /// Whether the bytes in `stop` have been seen.
     has_stopped: bool,
-    /// Bytes between data nodes so far.
+    /// Total bytes relayed between data nodes.
     carried: usize,
 }
 
@@ -216,14 +216,14 @@ impl Direction {
     }
 }
 
-/// Whose connections a relay carries.
+/// The port that a relay forwards to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Front {
-    /// It stands in front of a meta server.
+    /// A meta server's port.
     Meta,
-    /// It stands in front of the peer port of this data node.
+    /// The peer port of this data node.
     Peers(u16),
-    /// It stands in front of the client port of this data node, where other data nodes may connect, too.
+    /// The client port of this data node. Other data nodes may connect to it too.
     Clients(u16),
     /// It stands in front of any port of this server. Only [`Link::OneWay`] cuts its connections.
     Server(u16),

@@ -1,4 +1,5 @@
-//! Which process has the other end of a loopback connection. A proxy needs that to cut the links of one server.
+//! Finds the process that owns the other end of a loopback connection. A proxy needs this to cut the links of
+//! one server.
 
 use crate::process::process_tree;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};

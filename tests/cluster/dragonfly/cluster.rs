@@ -1,4 +1,4 @@
-//! Nodes with admin ports, and what Dragonfly's users send to them.
+//! A fixture of nodes with admin ports, and the commands that Dragonfly users send to them.
 
 use crate::operator::{Operator, start_meta_group};
 use capstan_proto::level::Level;
@@ -11,7 +11,7 @@ use capstan_tests::wire::{Wire, tell};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// So many keys are written by [`Cluster::fill`].
+/// Number of keys that [`Cluster::fill`] writes.
 const KEYS: usize = 300;
 
 /// A shard of a configuration: its nodes by their numbers, the master first, and its slot ranges.
@@ -23,7 +23,7 @@ pub(super) struct Node {
     pub(super) id: String,
 }
 
-/// The nodes stop before their meta group does.
+/// A meta group and its nodes. The field order makes the nodes stop first.
 pub(super) struct Cluster {
     pub(super) fleet: Fleet,
     pub(super) nodes: Vec<Node>,

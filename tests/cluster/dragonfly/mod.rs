@@ -1,4 +1,4 @@
-//! Dragonfly's way to run a cluster: the admin port, REPLICAOF and DFLYCLUSTER.
+//! Tests of Dragonfly-style cluster management: the admin port, REPLICAOF and DFLYCLUSTER.
 
 mod cluster;
 

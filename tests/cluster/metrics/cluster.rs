@@ -10,7 +10,7 @@ use capstan_tests::wait::{eventually, until};
 use rustix::process::Signal;
 
 const SHAPE: Shape = Shape { shards: 2, replicas: 1, meta: 3 };
-/// Servers are named by their distance from the first port.
+/// Servers are identified by their port's offset from the first port.
 const NODES: [u16; 4] = [0, 1, 2, 3];
 const METAS: [u16; 3] = [50, 51, 52];
 

@@ -1,4 +1,5 @@
-//! The metrics port as Prometheus and probes see it, the alert rules and the dashboard, and redis_exporter.
+//! Tests of the metrics port with Prometheus and probes, of the alert rules and the dashboard, and of
+//! redis_exporter.
 
 mod cluster;
 mod exporter;

@@ -1,4 +1,4 @@
-//! The files that describe the metrics, checked against real pages: the reference, the alert rules and the dashboard.
+//! Checks the metrics reference, the alert rules and the dashboard against real scrapes.
 
 use super::{Scrape, program};
 use capstan_tests::admin::run;

@@ -1,4 +1,4 @@
-//! `fix`, with each of its cases provoked. One cannot be: no slot ever has two owners (I2).
+//! Tests each case of `redis-cli --cluster fix`, except for a slot with two owners, which cannot occur (I2).
 
 use super::{Cluster, SLOTS_COUNTED, id, on, slots, tell, value, well};
 use crate::counting::{KEYS_A_SLOT, key};
@@ -79,7 +79,7 @@ fn last_words(at: SocketAddr, words: &[&str]) {
 fn fix_closes_open_slots_and_no_client_notices() {
     on(6, |cluster| {
         let [owner, other, third] = cluster.three();
-        // A move is finished if no key has left, undone if few have, finished if most have.
+        // `fix` finishes a move if no keys or most keys have moved, and undoes it if only a few have.
         for (slot, left, says, ends_at) in
             [(4, 0, "Case 1", other), (0, 1, NO_OWNER, owner), (0, 2, NO_OWNER, other)]
         {

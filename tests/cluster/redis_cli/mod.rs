@@ -1,7 +1,7 @@
-//! `redis-cli --cluster` as Debian ships it makes, changes and repairs clusters of 6, 7 and 8 nodes that were started by hand,
-//! while the tutorial's consistency checker counts in the very slots that it works on.
+//! Tests that Debian's `redis-cli --cluster` creates, changes and repairs clusters of 6, 7 and 8 manually
+//! started nodes. Meanwhile the tutorial's consistency checker writes to the affected slots.
 //!
-//! Each test has one of the three sizes; `CAPSTAN_NODES=7` gives all of them that one.
+//! Each test uses one of the three sizes. `CAPSTAN_NODES=7` makes all of them use that size.
 
 mod fix;
 mod newer;
@@ -15,13 +15,14 @@ use capstan_tests::process::wait_until;
 use std::net::SocketAddr;
 
 const COVERED: &str = "[OK] All 16384 slots covered.";
-/// The checker counts in so many slots of each shard: the first ones, which redis-cli moves first.
+/// Number of slots per shard that the checker writes to. They are the shard's first slots, which redis-cli
+/// moves first.
 const SLOTS_COUNTED: u16 = 5;
 
-/// A cluster that `create` has made, with a replica or two for each primary.
+/// A cluster made by `redis-cli --cluster create`, with one or two replicas per primary.
 struct Cluster {
     counting: Counting,
-    /// The primaries as they were at first, in the order of their slots.
+    /// The initial primaries, in slot order.
     owners: Vec<SocketAddr>,
     cli: RedisCli,
     nodes: Vec<SocketAddr>,

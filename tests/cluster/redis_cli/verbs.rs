@@ -1,4 +1,5 @@
-//! Every verb but `fix`. Values of every type go through `import` and `backup` in `tests/compat/import.rs`.
+//! Tests every `redis-cli --cluster` subcommand except `fix`. `tests/compat/import.rs` tests `import` and
+//! `backup` with values of every type.
 
 use super::{COVERED, id, on, own_line, slots, tell, value, well, words};
 use crate::nodes::ask;

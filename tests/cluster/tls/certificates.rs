@@ -1,4 +1,5 @@
-//! Certificates: made, refused, expired, of the kinds that OpenSSL makes, and replaced while the node runs.
+//! Tests of certificates: creation, rejection, expiry, the kinds that OpenSSL makes, and replacement while
+//! the node runs.
 
 use super::{Certs, Secure, assert_says, require_redis_cli, standalone};
 use capstan_io::tls::ClientOptions;

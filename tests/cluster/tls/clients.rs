@@ -1,4 +1,4 @@
-//! The TLS port of a standalone node: traffic of every size, pushes, limits, and clients that do it wrong.
+//! Tests of a standalone node's TLS port: traffic of every size, pushes, limits, and misbehaving clients.
 
 use super::{Certs, Secure, assert_says, require_redis_cli, standalone, within};
 use capstan_io::tls::ClientOptions;

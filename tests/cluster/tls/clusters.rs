@@ -1,4 +1,5 @@
-//! Clusters with TLS: the ports that clients are told, redis-cli's verbs, failover, and the switch from plain text.
+//! Tests of clusters with TLS: the ports announced to clients, `redis-cli --cluster`, failover, and switching
+//! from plain text.
 
 use super::{Certs, Secure, assert_says, require_redis_cli};
 use capstan_tests::admin::{Admin, run};
@@ -11,7 +12,7 @@ use capstan_tests::wait::until;
 use capstan_tests::wire::Value;
 use rustix::process::Signal;
 
-/// A node's TLS port is so far above its plain one.
+/// The offset from a node's plaintext port to its TLS port.
 const TLS_OFFSET: u16 = 10;
 
 /// One meta server, and data nodes that are started one by one.

@@ -90,7 +90,7 @@ fn standalone(fleet: &mut Fleet, certs: &Certs, flags: &[&str]) -> u16 {
     port
 }
 
-/// A TLS connection whose calls block.
+/// A blocking TLS connection.
 struct Secure {
     stream: Stream,
     decoder: Decoder,

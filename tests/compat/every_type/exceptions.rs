@@ -1,4 +1,4 @@
-//! The differences from Redis 8.8 and Valkey 9.1 that are meant. docs/compatibility.md lists them for users.
+//! Intentional differences from Redis 8.8 and Valkey 9.1. docs/compatibility.md lists them for users.
 
 use super::Command;
 use crate::pair::{Both, Replies};

@@ -1,8 +1,8 @@
-//! One seeded generator for all data types in one keyspace, beside Redis 8.8 and Valkey 9.1. Replies must agree, and after
-//! every few commands the type, the expiry time and the digest of every key.
+//! One seeded generator for all data types in one keyspace, compared with Redis 8.8 and Valkey 9.1. Replies
+//! must match. After every few commands, so must the type, expiry time and digest of every key.
 //!
-//! A run lasts `COMPAT_SECONDS` and follows `COMPAT_SEED`. The seed is fixed by default, because Redis breaks a tie in
-//! distance in no particular order.
+//! `COMPAT_SECONDS` sets the duration and `COMPAT_SEED` the seed. The seed is fixed by default, because Redis
+//! breaks ties in geo distance in no particular order.
 
 mod exceptions;
 mod patterns;
@@ -20,13 +20,15 @@ use std::collections::BTreeMap;
 
 type Command = Vec<Vec<u8>>;
 
-/// Commands between two comparisons of the data.
+/// Number of commands between comparisons of the data.
 const PIPELINE: usize = 40;
-/// Keys of each family.
+/// Number of keys per family.
 const KEYS: usize = 3;
-/// Pipelines between two fresh starts. Otherwise every key would end up with the wrong type.
+/// Number of pipelines between resets of the data. Without resets, every key would end up with the wrong
+/// type.
 const ROUND: u64 = 60;
-/// Without `COMPAT_SECONDS` a fast machine stops here, so that it does not fail where others never get.
+/// Limit on pipelines unless `COMPAT_SECONDS` is set, so that a fast machine does not fail at a point that
+/// slower ones never reach.
 const PIPELINES_MAX: u64 = 10_000;
 /// Transactions and databases are covered by `random.rs`.
 const LEFT_OUT: [&str; 7] = ["MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH", "SELECT", "MOVE"];
@@ -123,13 +125,13 @@ fn questions() -> Vec<Command> {
     lines.map(|line| line.split(' ').map(Vec::from).collect()).collect()
 }
 
-/// What a run found.
+/// The results of a run.
 #[derive(Default)]
 struct Findings {
     commands: usize,
     /// How often each named exception applied.
     excepted: BTreeMap<&'static str, u64>,
-    /// The first other difference of each command.
+    /// For each command, the first difference that no exception covers.
     differences: BTreeMap<Vec<u8>, String>,
 }
 

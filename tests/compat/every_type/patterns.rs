@@ -9,7 +9,7 @@ pub(super) type Group = (&'static [&'static str], &'static str);
 pub(super) const FAMILIES: [&str; 9] =
     ["key", "hll", "hash", "list", "set", "zset", "flat", "stream", "unwatched"];
 
-/// What is sent to Redis 8.8.
+/// The commands that are compared with Redis 8.8.
 pub(super) const REDIS: &[Group] = &[
     (random::PATTERNS, "key"),
     (random_collections::PATTERNS, "key"),
@@ -23,7 +23,8 @@ pub(super) const REDIS: &[Group] = &[
     (ANY_TYPE, "key"),
 ];
 
-/// What is sent to Valkey 9.1: its own commands, among others that give them keys of every type.
+/// The commands that are compared with Valkey 9.1: its own commands, mixed with others that create keys of
+/// every type.
 pub(super) const VALKEY: &[Group] = &[(generated::POLYGONS, "key"), (MAKERS, "key"), (ANY_TYPE, "key")];
 
 const FIELDS: &[&str] = &[

@@ -1,4 +1,5 @@
-//! An import tells its own keys from those of others, also when it resumes a state directory of release 0.2.0.
+//! Tests that an import distinguishes its own keys from foreign ones, including when it resumes a state
+//! directory of release 0.2.0.
 
 use super::{ALLOW, CUTOVER, Job, redis, run};
 use capstan_tests::process::{Server, capstan_node};
@@ -62,7 +63,8 @@ fn interrupted_import(source: &Server, target: &Server) -> Job {
     job
 }
 
-/// The servers are not those of the stored checkpoint, so the import must be told that no client has switched.
+/// Flags for resuming. The servers differ from those in the stored checkpoint, so `--allow-target-writes`
+/// must confirm that no client has switched.
 const RESUME: [&str; 4] = ["--once", "--state", "state", ALLOW];
 
 #[test]

@@ -1,4 +1,5 @@
-//! An import notices when either side has lost data or its role, and does not report a complete copy then.
+//! Tests that an import notices when either side has lost data or its role, and then does not report a
+//! complete copy.
 
 use super::{ALLOW, CUTOVER, Job, ask, redis, run};
 use capstan_tests::dev::{DevCluster, Shape};

@@ -1,4 +1,4 @@
-//! An import or a comparison does no harm to its source, and copes with what real sources do.
+//! Tests that an import or comparison does not harm its source, and handles the behaviour of real sources.
 
 use super::{CUTOVER, Job, ask, redis, run};
 use capstan_tests::newer::Newer;

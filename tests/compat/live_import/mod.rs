@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-/// A busy machine must not make a cutover give up.
+/// Flags for a cutover, with a pause limit long enough for a busy machine.
 const CUTOVER: [&str; 3] = ["--cutover", "--max-pause", "30000"];
 const ALLOW: &str = "--allow-target-writes";
 
@@ -51,7 +51,7 @@ struct Job {
     sides: [String; 2],
     folder: tempfile::TempDir,
     runs: Cell<usize>,
-    /// How long one command may take.
+    /// Timeout for one command.
     limit: Duration,
 }
 

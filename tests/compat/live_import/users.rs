@@ -1,4 +1,4 @@
-//! An import carries the source's ACL users, and locks nobody out of the target.
+//! Tests that an import copies the source's ACL users, and locks no user out of the target.
 
 use super::{Job, ask, redis, run};
 use capstan_tests::dev::{DevCluster, Shape};

@@ -1,11 +1,15 @@
-//! Three nodes of a shard and their logs, through several primaries (rule `batch-opens-epoch`, I6).
+//! A model of a shard's three nodes and their logs, across several primaries (rule `batch-opens-epoch`, I6).
 //!
-//! Imports `node/engine/src/log/ring.rs`, which says what is a prefix, what may follow, and with which batch an epoch is opened, and
-//! `meta/src/planner/candidates.rs`, which says who takes over. Modelled are writes that reach some replicas and not others,
-//! primaries that are cut off with a tail that nobody has, promotions among those that are there, and replicas that come back
-//! and are continued or copied whole. What is looked for: that the highest position is always that of the latest history, so
-//! that nothing which a primary has served is undone while a candidate that holds all of it is there; and that logs which hold a
-//! batch with the same position agree up to it.
+//! The product's code makes the decisions. `node/engine/src/log/ring.rs` decides what is a prefix, which
+//! batch may follow, and which batch opens an epoch. `meta/src/planner/candidates.rs` chooses the new
+//! primary. The model adds writes that reach only some replicas, primaries that are cut off with an
+//! unreplicated tail, promotions among the reachable nodes, and replicas that return by partial or full sync.
+//!
+//! It checks two properties:
+//!
+//! * The highest position always belongs to the latest history, so nothing that a primary has served is
+//!   undone while a candidate has all of it.
+//! * Logs that have a batch at the same position are identical up to that batch.
 
 mod runs;
 mod step;

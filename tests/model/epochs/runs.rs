@@ -1,4 +1,4 @@
-//! The explorations: rules `batch-opens-epoch` and `rewind-diverged-log` on, and one of them off.
+//! The explorations: with rules `batch-opens-epoch` and `rewind-diverged-log` on, and with each of them off.
 
 use super::step::Epochs;
 use super::world::Bounds;

@@ -1,4 +1,4 @@
-//! What can happen next, and what it changes. Everything that decides is a call into the product's files.
+//! The model's steps and their effects. Every decision is a call into the product's code.
 
 use super::world::{Batch, Bounds, NODES, Role, World, frame, id};
 use capstan_meta::planner::candidates::{self, CandidatePosition};
@@ -13,15 +13,15 @@ pub(super) enum Step {
     Write,
     /// A follower receives the next batch.
     Deliver { to: usize },
-    /// A node is not heard of any more; a primary's lease is over by then.
+    /// A node becomes unreachable. If it is the primary, its lease has expired.
     Lose { node: usize },
-    /// It is back, as a replica, with the log that it had.
+    /// The node returns as a replica, with its old log.
     Return { node: usize },
-    /// The planner chooses among those that are there.
+    /// The planner chooses among the reachable nodes.
     Promote,
-    /// The chosen one opens its epoch, and serves.
+    /// The chosen node opens its epoch and starts to serve.
     Serve,
-    /// A replica shows its position to the primary, and is continued or copied whole.
+    /// A replica sends its position to the primary, and gets a partial or a full sync.
     Attach { node: usize },
 }
 

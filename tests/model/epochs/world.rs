@@ -1,4 +1,5 @@
-//! What there is in the model: the logs with what is truly in them, the roles, and what must hold. It changes nothing.
+//! The model's state and properties: the true contents of the logs, and the roles. State changes are in
+//! `step.rs`.
 
 use bytes::BytesMut;
 use capstan_node::log::ring::{EpochStart, Ring};
@@ -7,49 +8,50 @@ use capstan_node::store::frame::HEAD;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use capstan_proto::rules::Rules;
 
-/// Nodes of the shard; the first one leads it in the beginning.
+/// Number of nodes in the shard. The first is the initial primary.
 pub(super) const NODES: usize = 3;
 
 /// The bounds of one exploration, and the rules in force.
 #[derive(Debug, Clone)]
 pub(super) struct Bounds {
-    /// Batches that primaries make by writes.
+    /// Maximum number of batches that writes create.
     pub(super) writes: u8,
-    /// Promotions.
+    /// Maximum number of promotions.
     pub(super) promotions: u64,
-    /// Replicas that fall away beside the primaries that do.
+    /// Maximum number of replicas that become unreachable. Primaries do not count.
     pub(super) losses: u8,
     pub(super) rules: Rules,
 }
 
-/// A batch, and who has made it: two batches with one position and different makers would be two histories.
+/// A batch and the node that created it. Two batches with the same position and different makers would be
+/// diverging histories.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Batch {
     pub(super) position: Position,
     pub(super) maker: usize,
 }
 
-/// What a node does in its shard.
+/// A node's role in the shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Role {
-    /// It was chosen, and has not opened its epoch.
+    /// Chosen for promotion, but has not opened its epoch yet.
     Chosen,
-    /// It serves.
+    /// The serving primary.
     Primary,
-    /// It follows nobody yet.
+    /// A replica that is not attached to a primary yet.
     Replica,
-    /// It gets what the primary of the present epoch makes.
+    /// A replica that receives batches from the current epoch's primary.
     Follows,
-    /// Nobody hears it. It keeps its log.
+    /// Unreachable. The node keeps its log.
     Away,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Node {
     pub(super) role: Role,
-    /// Everything that its data holds, oldest first.
+    /// All batches that the node's data reflects, oldest first.
     pub(super) log: Vec<Batch>,
-    /// So much of it came as a whole copy.
+    /// Number of those batches that arrived by full sync.
     pub(super) copied: usize,
 }
 
@@ -59,11 +61,12 @@ pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) writes: u8,
     pub(super) losses: u8,
-    /// What the newest primary that has served had in its log when it did so last.
+    /// The log of the newest primary that has served, as of the last time it served.
     pub(super) served: Vec<Batch>,
-    /// Somebody was promoted who lacks some of that, while another candidate had all of it.
+    /// A node that lacks part of `served` was promoted while another candidate had all of it.
     pub(super) undone: bool,
-    /// A replica was continued whose log is no prefix, or a prefix was sent to a copy, or a frame did not follow.
+    /// The ring decided wrongly: it continued a log that is not a prefix, required a full sync for a prefix,
+    /// or rejected the next frame.
     pub(super) misjudged: bool,
     pub(super) diverged: bool,
 }

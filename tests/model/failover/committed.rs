@@ -1,7 +1,7 @@
-//! The committed states: each one once, named by a number, so that a world is small.
+//! Interns the committed states, so that a world stores only a number.
 //!
-//! Two states with the same rows under the same version are the same here, whatever their histories say, and finished
-//! requests are forgotten: what is sent again meets the epochs and incarnations alone, which is the harder case.
+//! States with the same rows and version count as equal, regardless of their histories. Finished requests are
+//! forgotten, so a resent request is checked only against epochs and incarnations, which is the harder case.
 
 use super::world::{A, B, LEADER, SHARD};
 use capstan_meta::state::{Body, Command, JoinRole, NodeUpdate, Outcome, Register, State, Switches};

@@ -1,4 +1,4 @@
-//! What each step changes. Everything that decides is a call into the product's files.
+//! The effect of each step. Every decision is a call into the product's code.
 
 use super::committed::{Committed, life, registration};
 use super::step::{Failover, Step};

@@ -1,9 +1,15 @@
-//! Two nodes of a shard, their next lives, leaders that fail over, and planned hand-overs.
+//! A model of a shard's two nodes, their restarts, failovers under changing meta leaders, and planned
+//! hand-overs.
 //!
-//! The product's own files decide: the planner whom to promote and when to end an attempt, the lease tables who may be
-//! serving, `apply` what is committed, the nodes' leases who executes, their roles and `handover/course.rs` when a primary holds
-//! its clients, gives up its lease and lets them go. Modelled are time, deaths, elections, and proposals that commit late or are
-//! lost.
+//! The product's code makes the decisions:
+//!
+//! * The planner decides which node to promote and when to end an attempt.
+//! * The lease tables decide which node may be serving, and the nodes' leases which one executes commands.
+//! * `apply` decides what is committed.
+//! * The nodes' roles and `handover/course.rs` decide when a primary pauses its clients, releases its lease,
+//!   and resumes them.
+//!
+//! The model adds time, crashes, elections, and proposals that commit late or are lost.
 
 mod committed;
 mod deeds;

@@ -1,7 +1,8 @@
-//! Two members with logs on disk that are killed at once, with the meta leader, and come back in any order.
+//! A model of two members with WALs that are killed together with the meta leader, and restart in any order.
 //!
-//! The planner and `apply` decide; modelled are disks, starts, heartbeats, and time in steps longer than every bounded wait.
-//! Leases are the other explorations' concern: here one is over whenever its holder is.
+//! The planner and `apply` make the decisions. The model adds disks, starts, heartbeats, and time steps
+//! longer than every bounded wait. Leases are covered by other explorations: here a lease ends when its
+//! holder dies.
 
 use super::committed::{Committed, Id, life, registration};
 use super::deeds::nothing_new;
@@ -26,7 +27,7 @@ struct Bounds {
     kills: u8,
     writes: u8,
     minutes: u64,
-    /// The planted bug: a node does not say that it is still reading.
+    /// An injected bug: a node does not report that it is still loading.
     hides_loading: bool,
 }
 
@@ -43,7 +44,7 @@ enum Phase {
 struct Member {
     life: u64,
     phase: Phase,
-    /// Where its log ends, and how many acknowledged writes are in it.
+    /// The position of the member's log, and the number of acknowledged writes in it.
     log: (Position, u8),
 }
 
@@ -64,11 +65,12 @@ enum Step {
     KillAll,
     Time,
     Look,
-    /// Its supervisor's word is committed.
+    /// The supervisor's report of the member's exit is committed.
     Dead(usize),
-    /// Its data is gone from its disk.
+    /// The member's disk loses its data.
     Wipe(usize),
-    /// It registers, has read its disk, opens its epoch, writes, or catches up: whichever is next.
+    /// The member takes its next step: it registers, finishes loading, opens its epoch, writes, or catches
+    /// up.
     GoOn(usize),
     Beat(usize),
 }

@@ -1,4 +1,4 @@
-//! What can happen next in the model.
+//! The steps that are possible in each state of the model.
 
 use super::committed::Committed;
 use super::world::{A, Bounds, Process, Story, World};
@@ -8,50 +8,52 @@ use stateright::{Model, Property};
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Step {
     Time,
-    /// A heartbeat of a process reaches the newest leader. If the quorum confirms that, it is answered and the answer
-    /// arrives; else the leader has only heard it.
+    /// A heartbeat reaches the newest leader. If `answered`, the quorum confirms the leader and the reply
+    /// arrives. Otherwise the leader only records the heartbeat.
     Beat {
         process: usize,
         answered: bool,
     },
-    /// A process learns the committed state: its lease does so first.
+    /// A process receives the committed state. Its lease sees the state first.
     Learn {
         process: usize,
     },
-    /// Lanes and clients go by it as well. A step of its own where hand-overs are looked at, else one with the first.
+    /// The received state takes effect for lanes and clients. This is a separate step only in explorations of
+    /// hand-overs, and otherwise part of `Learn`.
     PutInForce {
         process: usize,
     },
-    /// The newest leader plans, and does what comes out of it up to the proposal.
+    /// The newest leader runs the planner and acts on the result, up to making a proposal.
     Look,
-    /// What the newest leader has proposed is committed.
+    /// The newest leader's proposal is committed.
     Commit,
-    /// A proposal of a leader that lost its office is committed after all, if Raft still lets it.
+    /// A former leader's proposal is committed late, if Raft still allows that.
     CommitLate {
         which: usize,
     },
-    /// The next leader. What the old one had proposed is on its way.
+    /// A new leader is elected. The old leader's proposal stays in flight.
     Elect,
     Die {
         process: usize,
     },
-    /// A supervisor's word about a process that has ended is committed.
+    /// A supervisor's report of an exited process is committed.
     Dead {
         process: usize,
     },
-    /// A late duplicate of a supervisor's word about the life before this one.
+    /// A late duplicate of a supervisor's report about the previous incarnation.
     DeadLate {
         process: usize,
     },
-    /// The next life in the same folder, after the old process has ended.
+    /// A new incarnation starts in the same directory, after the old process has exited.
     Restart {
         process: usize,
     },
-    /// A copy of the folder is started elsewhere while the old process may go on.
+    /// A copy of the directory is started elsewhere, while the old process may still be running.
     Copy {
         process: usize,
     },
-    /// A life registers: with proof, or because the newest leader counts the old lease as over, or without either.
+    /// An incarnation registers: with proof of the old one's death, because the newest leader considers the
+    /// old lease expired, or with neither.
     Register {
         process: usize,
     },
@@ -63,7 +65,8 @@ pub(super) enum Step {
     HandOver {
         process: usize,
     },
-    /// Only without rule `commit-ends-attempt` on the node: it lets its clients go because time has passed.
+    /// The node resumes its clients after a timeout. Possible only with rule `commit-ends-attempt` off on the
+    /// node.
     LetGo {
         process: usize,
     },

@@ -1,6 +1,7 @@
-//! What there is in the model: the committed state, the leaders, the processes and the time.
+//! The model's state: the committed state, the leaders, the processes and the time.
 //!
-//! It says who *could* execute a command right now, and what must hold. It changes nothing: `step.rs` and `deeds.rs` do.
+//! It defines which processes *could* execute a command right now, and the properties to check. State changes
+//! are in `step.rs` and `transitions.rs`.
 
 use super::committed::{Committed, Id, life};
 use capstan_meta::lease::{Holder, LeaseTable};
@@ -18,15 +19,15 @@ pub(super) const A: NodeId = NodeId([0xa; 20]);
 pub(super) const B: NodeId = NodeId([0xb; 20]);
 pub(super) const SHARD: ShardId = ShardId([1; 20]);
 pub(super) const LEADER: LeaderId = LeaderId { term: 1, node: MetaId(1) };
-/// One step of time. Within it a lease is fresh, after it a claim is stale and a question is given up, after two a lease
-/// is over as the leader counts it, the 1 % included.
+/// One step of time. A lease is fresh within one step. After one step, reports are stale and requests time
+/// out. After two, a lease has expired by the leader's count, including the 1% margin.
 pub(super) const STEP: Duration = Duration::from_millis(1600);
 pub(super) const TTL: Duration = Duration::from_millis(3000);
 
-/// What happens in an exploration beside heartbeats, rounds and elections.
+/// The events of an exploration, besides heartbeats, rounds and elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Story {
-    /// Processes end and come back, folders are copied.
+    /// Processes exit and restart, and directories are copied.
     Deaths,
     /// A planned failover under writes.
     Attempts,
@@ -37,21 +38,21 @@ pub(super) enum Story {
 pub(super) struct Bounds {
     pub(super) story: Story,
     pub(super) time: u64,
-    /// Heartbeats of each process.
+    /// Maximum number of heartbeats per process.
     pub(super) beats: u8,
     pub(super) leaders: usize,
-    /// Processes that end.
+    /// Maximum number of process exits.
     pub(super) deaths: u8,
-    /// Lives beside the first two.
+    /// Maximum number of incarnations after the first two.
     pub(super) lives: usize,
     pub(super) writes: u8,
-    /// Attempts that an operator begins.
+    /// Maximum number of planned failovers that an operator starts.
     pub(super) attempts: u8,
     pub(super) meta: Rules,
     pub(super) node: Rules,
 }
 
-/// A promotion as it was decided.
+/// A proposed promotion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Proposed {
     pub(super) by: LeaderId,
@@ -60,7 +61,7 @@ pub(super) struct Proposed {
     pub(super) incarnation: Incarnation,
     pub(super) fence: Proof,
     pub(super) attempt: Option<AttemptId>,
-    /// No complete copy is left, so it is promoted empty.
+    /// Whether no complete copy is left, so that the candidate is promoted without data.
     pub(super) empty: bool,
 }
 
@@ -100,18 +101,18 @@ pub(super) struct Leader {
     pub(super) heard: u64,
     pub(super) asked: BTreeMap<ShardId, Asked>,
     pub(super) attempts: BTreeMap<ShardId, (AttemptId, Boot)>,
-    /// Proposed, its outcome not known yet.
+    /// A proposal whose outcome is not known yet.
     pub(super) pending: Option<Proposed>,
 }
 
-/// A primary that holds its clients (rule `commit-ends-attempt`).
+/// A primary's pause of its clients for a planned failover (rule `commit-ends-attempt`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Hold {
     pub(super) attempt: Attempt,
-    /// What it led when the hold began.
+    /// The primary's leadership of the shard when the pause began.
     pub(super) lead: Option<Lead>,
     pub(super) since: u64,
-    /// It has given up its lease, and said that the candidate has everything.
+    /// Whether the primary has released its lease and reported that the candidate has all writes.
     pub(super) handed_over: bool,
 }
 
@@ -122,14 +123,14 @@ pub(super) struct Process {
     pub(super) copied: bool,
     pub(super) runs: bool,
     pub(super) lease: NodeLease,
-    /// The committed state that it knows.
+    /// The newest committed state that the process has received.
     pub(super) knows: Id,
-    /// The one that its lanes and its clients go by: the same, or the one before.
+    /// The state in effect for its lanes and clients: `knows`, or the state before it.
     pub(super) in_force: Id,
     pub(super) beats: u8,
-    /// It truly holds a complete copy.
+    /// Whether the process actually has a complete copy.
     pub(super) has_copy: bool,
-    /// Writes in its data.
+    /// Number of writes in the process's data.
     pub(super) writes: u8,
     pub(super) hold: Option<Hold>,
 }
@@ -139,16 +140,16 @@ pub(super) struct World {
     pub(super) time: u64,
     pub(super) state: Id,
     pub(super) leaders: Vec<Leader>,
-    /// Promotions whose leader lost its office before it knew the outcome: they may still commit.
+    /// Promotions whose leader was replaced before it learned the outcome. They may still commit.
     pub(super) late: Vec<Proposed>,
     pub(super) processes: Vec<Process>,
-    /// Writes that a primary has acknowledged.
+    /// Number of writes that a primary has acknowledged.
     pub(super) acknowledged: u8,
     pub(super) begun: u8,
     pub(super) deaths: u8,
-    /// A promotion said that the data is lost.
+    /// Whether a promotion has reported data loss.
     pub(super) loss_said: bool,
-    /// A planned promotion is what made the present primary, and no other followed.
+    /// Whether the most recent promotion was a planned one.
     pub(super) planned: bool,
 }
 

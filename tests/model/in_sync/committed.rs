@@ -1,4 +1,5 @@
-//! The committed states: each one once, named by a number, so that a world is small. Their versions do not tell them apart.
+//! Interns the committed states, so that a world stores only a number. States that differ only in their
+//! version count as equal.
 
 use capstan_meta::state::{
     Ask, Body, Command, Consent, Fence, JoinRole, NodeUpdate, Outcome, Promote, Register, State, Switches,
@@ -19,7 +20,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 pub(super) const SHARD: ShardId = ShardId([9; 20]);
-/// `stalled-member-timeout`. A step of time is as long, which the tracker does not take for a pause of its own process.
+/// `stalled-member-timeout`, which is also the length of a time step. It is short enough that the tracker
+/// does not mistake it for a pause of its own process.
 pub(super) const STALL_MS: u64 = 200;
 const LEADER: LeaderId = LeaderId { term: 1, node: MetaId(1) };
 
@@ -39,7 +41,7 @@ pub(super) const fn member(at: usize, counter: u64) -> Member {
     Member { node: node(at), incarnation: Incarnation { counter, token } }
 }
 
-/// Why a primary is replaced, and by what kind of copy.
+/// The basis of a promotion: the kind of copy that the new primary has, or a hand-over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Ground {
     Whole,
@@ -48,7 +50,7 @@ pub(super) enum Ground {
     HandedOver(AttemptId),
 }
 
-/// A command of the cluster state, in a form that a world can hold.
+/// A cluster state command, in a form that can be stored in a world.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Wish {
     Register(Member),

@@ -1,4 +1,4 @@
-//! The properties, and the explorations: all rules on, and each of strict mode's off.
+//! The properties and the explorations: with all rules on, and with each rule of strict mode off.
 
 use super::committed::{SHARD, Wish};
 use super::step::InSync;

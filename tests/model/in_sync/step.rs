@@ -1,4 +1,4 @@
-//! What can happen next, and what comes of it.
+//! The model's steps and their effects.
 
 use super::committed::{Committed, Ground, SHARD, STALL_MS, Wish, index, member, node};
 use super::world::{Ack, Batch, Bounds, Fault, Node, Role, World, written};
@@ -17,20 +17,20 @@ use stateright::{Model, Property};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Longer than every wait of the planner that has a limit.
+/// A time later than every bounded wait of the planner.
 const LONG_AFTER: Boot = Boot(86_400_000_000_000);
 
-/// What a death leaves on the disk.
+/// The data that remains on the disk after a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Left {
-    /// The process has crashed, and its supervisor says so.
+    /// Everything: only the process crashed, and its supervisor reports the exit.
     All,
-    /// A power loss takes what came after the newest epoch was opened.
+    /// A power loss discards everything after the batch that opened the newest epoch.
     Synced,
     Nothing,
 }
 
-/// Whether a command commits at once.
+/// Whether a command commits immediately or later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum When {
     Now,
@@ -40,17 +40,18 @@ pub(super) enum When {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     Write(usize),
-    /// A replica takes the next batch, or a whole copy if it cannot go on from its log.
+    /// A replica receives the next batch, or a full sync if its log cannot be continued.
     Replicate(usize),
-    /// Its acknowledgement arrives.
+    /// A replica's acknowledgement arrives.
     Acknowledge(usize),
-    /// A primary reviews its set.
+    /// A primary reviews its in-sync set.
     Look(usize),
     /// A node installs the newest cluster state.
     See(usize),
     Propose(usize, When),
     CommitLate,
-    /// The planner counts the primary's lease as over, and hears every running node but that life and this one.
+    /// The planner considers the primary's lease expired. It has reports from every running node except the
+    /// primary's incarnation and the given node.
     FailOver(Option<usize>, When),
     BeginHandOver(usize),
     HandOver(usize, When),

@@ -1,4 +1,4 @@
-//! The state of the model, and what must hold in each.
+//! The model's state, and the properties that must hold in every state.
 
 use super::committed::{Id, SHARD, Wish, index, member, node};
 use capstan_node::log::in_sync::Tracker;
@@ -8,10 +8,10 @@ use capstan_proto::in_sync::Member;
 use capstan_proto::rules::Rules;
 use capstan_proto::topology::Topology;
 
-/// What may go wrong, or be changed by an operator.
+/// A fault, or a change by an operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// Time passes for as long as `stalled-member-timeout`.
+    /// Time advances by `stalled-member-timeout`.
     Stall,
     Death,
     /// A proposal or a promotion is sent, and commits at any later time or never.
@@ -27,18 +27,18 @@ pub(super) struct Bounds {
     pub(super) min_in_sync: u8,
     pub(super) writes: u8,
     pub(super) promotions: u64,
-    /// How many faults there are in all, in any order and mix of these kinds.
+    /// The total number of faults, and the kinds that they may be, in any order.
     pub(super) faults: (u8, &'static [Fault]),
-    /// Acknowledgements take a step of their own, and may outlive their sender or their epoch.
+    /// Whether acknowledgements are separate steps, so that they may outlive their sender or their epoch.
     pub(super) late_acks: bool,
     pub(super) rules: Rules,
 }
 
-/// A batch is known by its place in a log and by this.
+/// A batch, identified by its index in a log and these fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Batch {
     pub(super) epoch: u8,
-    /// Else it opens its epoch.
+    /// `false` for the batch that opens an epoch.
     pub(super) is_write: bool,
 }
 
@@ -52,7 +52,7 @@ pub(super) fn written(log: &[Batch]) -> &[Batch] {
     &log[..log.iter().rposition(|batch| batch.is_write).map_or(0, |at| at + 1)]
 }
 
-/// What a node is by the last cluster state that it has seen.
+/// A node's role according to the last cluster state that it has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Role {
     Down,
@@ -65,20 +65,21 @@ pub(super) enum Role {
 pub(super) struct Node {
     pub(super) life: u64,
     pub(super) role: Role,
-    /// In memory while it runs, and on its disk while it does not.
+    /// The node's log: in memory while it runs, and on disk while it is down.
     pub(super) log: Vec<Batch>,
-    /// Its disk has lost something, and nothing was written to it since.
+    /// Whether the disk has lost data, and nothing has been written to it since.
     pub(super) is_in_doubt: bool,
-    /// That was not so when this life began.
+    /// Whether `is_in_doubt` was false when this incarnation started.
     pub(super) was_intact: bool,
-    /// The epoch in which it has caught up.
+    /// The epoch in which the node has caught up, if any.
     pub(super) whole_of: Option<ShardEpoch>,
     pub(super) tracker: Tracker,
-    /// As a primary: the life of each replica that it has heard, and the newest batch that this has acknowledged.
+    /// On a primary, for each replica that has been in contact: its incarnation, and the newest batch that it
+    /// has acknowledged.
     pub(super) followers: [Option<(u64, u64)>; 3],
-    /// As a primary: the hand-over for which it holds its clients, and the candidate.
+    /// On a primary, the hand-over for which clients are paused, and its candidate.
     pub(super) attempt: Option<(AttemptId, usize)>,
-    /// An acknowledgement that is under way.
+    /// An acknowledgement in flight.
     pub(super) ack: Option<Ack>,
 }
 
@@ -121,9 +122,10 @@ pub(super) struct World {
     pub(super) writes: u8,
     pub(super) faults: u8,
     pub(super) was_async: bool,
-    /// The log up to the last write that was acknowledged since the shard became strict, as far as any copy of it is left.
+    /// The log up to the last write acknowledged since the shard became strict, limited to what some copy
+    /// still has.
     pub(super) acknowledged: Vec<Batch>,
-    /// The same for what reads have shown.
+    /// Like `acknowledged`, for the writes that reads have returned.
     pub(super) shown: Vec<Batch>,
 }
 

@@ -1,7 +1,8 @@
-//! What can happen next in the model, and what it changes.
+//! The model's steps and their effects.
 //!
-//! Every decision about a lease is a call into the product's two pure files. What is modelled is the world around them:
-//! time, loss, delay, repetition, elections, and a log that commits a leader's proposal or loses it with the leader.
+//! Every lease decision is a call into the product's two lease modules. The model adds their environment:
+//! time, lost, delayed and repeated messages, elections, and a log that either commits a leader's proposal or
+//! loses it with the leader.
 
 use super::world::{
     A, B, Beat, Bounds, Command, Owner, Reply, Rows, SHARD, Story, TTL, World, life, stream, version,
@@ -21,11 +22,12 @@ pub(super) enum Step {
     Arrive {
         beat: usize,
     },
-    /// The round begins and the quorum confirms the leader; its state is what is applied now.
+    /// A round begins and the quorum confirms the leader. The round uses the state that is applied at this
+    /// moment.
     Read {
         leader: usize,
     },
-    /// The leader hears of it, possibly long after, and answers.
+    /// The leader receives the confirmation, possibly much later, and answers the heartbeats.
     Answer {
         leader: usize,
     },
@@ -35,23 +37,26 @@ pub(super) enum Step {
     Learn {
         process: usize,
     },
-    /// Every lane was taken once since the newest version came into force: whoever kept one has let it go.
+    /// Every lane has been locked once since the newest version took effect, so all earlier holders have
+    /// released their lanes.
     EveryLaneTaken {
         process: usize,
     },
-    /// A command is let in, and keeps its lane for long.
+    /// A command is admitted, and holds its lane for a long time.
     Run {
         process: usize,
     },
-    /// Only where nobody looks at the lane again behind the lease.
+    /// A command locks its lane. Possible only if the lane is not rechecked after the lease check.
     TakeLane {
         process: usize,
     },
-    /// Only where the check is not made in the lane.
+    /// A command is admitted without executing yet. Possible only if the check is not made under the lane
+    /// lock.
     LetIn {
         process: usize,
     },
-    /// A's process ends and its next life starts in the same folder, or a copy starts while it goes on.
+    /// With `proof`, A's process exits and its next incarnation starts in the same directory. Otherwise a
+    /// copy starts while it keeps running.
     SecondLife {
         proof: bool,
     },
@@ -62,7 +67,8 @@ pub(super) enum Step {
     Commit {
         leader: usize,
     },
-    /// The next leader; what the old one had proposed is lost (the other outcome is `Commit` just before).
+    /// A new leader is elected, and the old leader's proposal is lost. A `Commit` just before covers the
+    /// other outcome.
     Elect,
 }
 

@@ -1,6 +1,6 @@
-//! What there is in the model: the committed states, the leaders, the processes, the messages, the time.
+//! The model's state: the committed states, the leaders, the processes, the messages and the time.
 //!
-//! It decides who *could* execute a command right now. It refuses to change anything: `step.rs` does.
+//! It defines which processes *could* execute a command right now. State changes are in `step.rs`.
 
 use capstan_meta::lease::{Holder, LeaseTable, NodeStatus, RoundId, StreamId};
 use capstan_node::view::lease::{Grant, Lead, NodeLease, StreamNumber};
@@ -12,16 +12,16 @@ use std::time::Duration;
 
 /// One big step of time.
 pub(super) const BIG: u64 = 1_000_000;
-/// One tiny step, less than 1 % of a lease: what a leader that counts without the 1 % is wrong by.
+/// One tiny step of time, less than 1% of a lease. A leader that omits the 1% margin is wrong by this much.
 pub(super) const TINY: u64 = BIG / 100;
 /// A lease lasts two big steps and a tiny one, so that there is an instant just before its end.
 pub(super) const TTL: Duration = Duration::from_nanos(2 * BIG + TINY);
 
 pub(super) const A: NodeId = NodeId([0xa; 20]);
 pub(super) const B: NodeId = NodeId([0xb; 20]);
-/// The shard whose slot is looked at.
+/// The shard that initially owns the modelled slot.
 pub(super) const SHARD: ShardId = ShardId([1; 20]);
-/// The shard of B in the story *take*.
+/// B's shard in the *take* scenario.
 pub(super) const OTHER: ShardId = ShardId([2; 20]);
 
 pub(super) fn life(counter: u64) -> Incarnation {
@@ -31,7 +31,7 @@ pub(super) fn life(counter: u64) -> Incarnation {
 /// Which commands the meta leaders want to commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Story {
-    /// The shard goes to another node or another life.
+    /// The shard moves to another node or another incarnation.
     Promote,
     /// The slot goes to another shard.
     Take,
@@ -43,28 +43,30 @@ pub(super) struct Bounds {
     pub(super) story: Story,
     pub(super) big: u64,
     pub(super) tiny: u64,
-    /// Heartbeats that each process may send.
+    /// Maximum number of heartbeats per process.
     pub(super) heartbeats: usize,
-    /// How often one heartbeat may arrive.
+    /// Maximum number of times that one heartbeat is delivered.
     pub(super) arrivals: u8,
-    /// Rounds of each leader.
+    /// Maximum number of rounds per leader.
     pub(super) rounds: u8,
     pub(super) commits: usize,
     pub(super) leaders: usize,
     pub(super) second_life: bool,
-    /// Whether every lane is taken only some time after a version has come into force. Commands run meanwhile.
+    /// Whether there is a delay between a version taking effect and every lane having been locked. Commands
+    /// run meanwhile.
     pub(super) slow_lanes: bool,
-    /// Whoever takes a lane first looks whether it is stale, and then decides by the version that is in force.
+    /// Whether a command that locks a lane first checks the lane's stale flag, and then uses the version in
+    /// effect.
     pub(super) flag_honoured: bool,
-    /// And looks once more behind its look at the lease.
+    /// Whether the command checks that flag again after checking the lease.
     pub(super) looks_again: bool,
     pub(super) meta: Rules,
     pub(super) node: Rules,
-    /// rule `check-under-lane-lock` at the lane: owner and lease are checked at the instant of execution.
+    /// Whether owner and lease are checked at the instant of execution (rule `check-under-lane-lock`).
     pub(super) checked_in_lane: bool,
 }
 
-/// Who owns the slot that is looked at.
+/// The owner of the modelled slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Owner {
     Shard,
@@ -72,10 +74,10 @@ pub(super) enum Owner {
     Other,
 }
 
-/// The cluster state, as far as it matters here.
+/// The part of the cluster state that the model needs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Rows {
-    /// The registered life of A; B keeps its first.
+    /// The registered incarnation of A. B keeps its first incarnation.
     pub(super) life_of_a: u64,
     pub(super) primary: NodeId,
     pub(super) promoted: Incarnation,
@@ -105,10 +107,11 @@ impl Rows {
     }
 }
 
-/// What a leader proposes.
+/// A command that a leader proposes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Command {
-    /// A's next life registers, replacing this one; by proof of death or because the lease of the old one is over.
+    /// A's next incarnation registers and replaces this one, after a proof of death or the expiry of its
+    /// lease.
     Register(u64),
     Promote {
         to: NodeId,
@@ -125,7 +128,7 @@ pub(super) struct Leader {
     pub(super) rounds: u8,
     /// A round that the quorum has confirmed, with the version that was applied then.
     pub(super) read: Option<(RoundId, usize)>,
-    /// Proposed, its outcome not known yet.
+    /// A proposal whose outcome is not known yet.
     pub(super) proposed: Option<Command>,
 }
 
@@ -136,14 +139,16 @@ pub(super) struct Process {
     pub(super) runs: bool,
     pub(super) lease: NodeLease,
     pub(super) sent: usize,
-    /// The version since which every lane was taken once; an index into the history. Nothing before the first.
+    /// The version since which every lane has been locked once, as an index into the history. `None` before
+    /// the first.
     pub(super) lanes: Option<usize>,
-    /// A command that was let in goes on under its lease and keeps its lane.
+    /// Whether an admitted command is still running under its lease and holding its lane.
     pub(super) running: bool,
-    /// A command has taken its lane when the slot was ours, and has not looked at the lease yet: only where it does not
-    /// look at the lane again.
+    /// Whether a command locked its lane while this node owned the slot, and has not checked the lease yet.
+    /// Used only if the lane is not rechecked.
     pub(super) taken: bool,
-    /// A command that was let in and has not executed yet: only where the check is not made in the lane.
+    /// Whether a command was admitted and has not executed yet. Used only if the check is not made under the
+    /// lane lock.
     pub(super) let_in: bool,
 }
 
@@ -154,7 +159,8 @@ pub(super) struct Beat {
     pub(super) arrived: u8,
 }
 
-/// A grant on its way to a process. Never taken off the network: it may arrive late, twice, or never.
+/// A grant in flight to a process. It is never removed from the network, so it may arrive late, twice, or
+/// never.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Reply {
     pub(super) to: usize,

@@ -1,4 +1,4 @@
-//! The committed states: each one once, named by a number. Versions and histories make no difference here.
+//! Interns the committed states, so that a world stores only a number. Versions and histories are ignored.
 
 use capstan_meta::state::{Body, Command, JoinRole, NodeUpdate, Outcome, Register, State, Switches};
 use capstan_proto::env::UnixMs;
@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 pub(super) const LEADER: LeaderId = LeaderId { term: 1, node: MetaId(1) };
-/// The shard that gives, and the one that takes.
+/// The source shard and the target shard.
 pub(super) const SHARDS: [ShardId; 2] = [ShardId([1; 20]), ShardId([2; 20])];
 
 /// The first primary of each shard, and its replica.

@@ -1,8 +1,12 @@
-//! A slot on its way from one shard to another, while primaries on both sides die and are replaced (rules `owner-stops-first`, `commit-ends-attempt`, `target-has-all-data`).
+//! A model of one slot migrating between shards, while primaries on both sides die and are replaced (rules
+//! `owner-stops-first`, `commit-ends-attempt`, `target-has-all-data`).
 //!
-//! The product's own files decide: the planner when a migration ends, `apply` what is committed. Modelled are processes that
-//! learn the state late, copying, ends that are committed long after they were decided, operators who cancel, and promotions; that only one process of a shard leads at a time is the business of the other models. What is looked for: that
-//! one process at most serves the slot, and that it has every write that was acknowledged.
+//! The product's code makes the decisions: the planner decides when a migration ends, and `apply` what is
+//! committed. The model adds processes that learn the state late, copying, completions that commit long after
+//! they were decided, cancellations, and promotions. Other models check that a shard has only one primary at
+//! a time.
+//!
+//! It checks that at most one process serves the slot, and that this process has every acknowledged write.
 
 mod committed;
 mod runs;

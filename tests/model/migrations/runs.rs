@@ -1,4 +1,4 @@
-//! The explorations: all rules on, and each that moving slots rests on off once.
+//! The explorations: with all rules on, and with each rule that migration relies on off.
 
 use super::step::Migrations;
 use super::world::Bounds;

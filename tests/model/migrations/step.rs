@@ -1,4 +1,4 @@
-//! What can happen next in the model.
+//! The steps that are possible in each state of the model.
 
 use super::committed::{Committed, Id, SHARDS, life, slot};
 use super::world::{Bounds, Import, World, led, under_way};
@@ -15,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Step {
-    /// A client writes, and is answered: the replica has it then.
+    /// A client's write is acknowledged, and the replica has it too.
     Write {
         process: usize,
     },
-    /// An operator wants the slot to move.
+    /// An operator starts a migration of the slot.
     Begin,
-    /// An operator does not want it any more.
+    /// An operator cancels the migration.
     Cancel,
     Learn {
         process: usize,
@@ -34,20 +34,21 @@ pub(super) enum Step {
     LetGo {
         process: usize,
     },
-    /// What the target has is all there is, and its replica has it too.
+    /// The target has caught up with the source, and so has the target's replica.
     Level {
         process: usize,
     },
-    /// The leader plans on what it hears at this instant, and proposes what comes out of it: what is old then is what is late
-    /// when it is committed.
+    /// The leader runs the planner on the current reports, and proposes the result. Stale reports need no
+    /// separate step, because a late commit has the same effect.
     Look,
-    /// What was proposed is committed, however late.
+    /// The proposal is committed, however late.
     Commit,
     /// A primary dies, and its replica is promoted.
     Replace {
         shard: usize,
     },
-    /// Only without rule `commit-ends-attempt` on the node: the source goes on because time has passed.
+    /// The source resumes serving after a timeout. Possible only with rule `commit-ends-attempt` off on the
+    /// node.
     GoOn {
         process: usize,
     },

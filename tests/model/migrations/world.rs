@@ -1,4 +1,4 @@
-//! Everything there is at one instant.
+//! The model's state.
 
 use super::committed::{Committed, Id, SHARDS, life, node, slot};
 use capstan_meta::planner::Said;
@@ -19,12 +19,12 @@ pub(super) struct Bounds {
     pub(super) nodes: Rules,
 }
 
-/// What a target has copied: for which migration, from the source of which epoch.
+/// A target's copy of the slot: its migration, and the epoch of the source it was copied from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Import {
     pub(super) id: MigrationId,
     pub(super) source: ShardEpoch,
-    /// All of it, and its replica has it too.
+    /// Whether the copy is complete, on both the target and its replica.
     pub(super) whole: bool,
 }
 
@@ -32,16 +32,16 @@ pub(super) struct Import {
 pub(super) struct Process {
     pub(super) node: NodeId,
     pub(super) runs: bool,
-    /// The state that it goes by.
+    /// The committed state that the process acts on.
     pub(super) knows: Id,
-    /// The writes that are in its slot.
+    /// Number of writes in the process's copy of the slot.
     pub(super) writes: u8,
-    /// The migration for which it has stopped serving the slot.
+    /// The migration for which the process has stopped serving the slot.
     pub(super) let_go: Option<MigrationId>,
     pub(super) import: Option<Import>,
 }
 
-/// The end of a migration, proposed: which one, and the epochs under which it was decided.
+/// A proposed completion of a migration: its id, and the epochs under which it was decided.
 pub(super) type Proposed = (MigrationId, ShardEpoch, Option<ShardEpoch>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -1,7 +1,7 @@
-//! Every write of a run, as a tree: a promotion that loses writes starts a new branch.
+//! Every write of a run, as a tree. A promotion that loses writes starts a new branch.
 //!
-//! Write N creates key N and may delete an older key, in one batch. So the highest key of a copy names its last write, and the
-//! tree says exactly which keys that copy must and must not have.
+//! Write N creates key N and may delete an older key, in one batch. The highest key of a copy therefore
+//! identifies its last write, and the tree determines exactly which keys that copy must have.
 
 use capstan_proto::ids::ShardEpoch;
 use std::collections::BTreeSet;

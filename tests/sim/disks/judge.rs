@@ -1,47 +1,48 @@
-//! The judge: which acknowledged writes a new primary may lack. Pure.
+//! Decides which acknowledged writes a new primary may lack. Pure.
 //!
-//! It tracks for each node the state that the node must still have: what was seen in its memory, less what its `appendfsync`
-//! policy allows a crash to take. A write may be missing after a promotion only if the new primary was a connected replica that
-//! never got it, or if no node must have it any more, other than those that an operator gave up. The judge reads no position and
-//! no flag that the product uses for the same decision.
+//! For each node, the judge tracks the state that the node must still have: the state seen in its memory,
+//! minus what its `appendfsync` policy allows a crash to lose. A write may be missing after a promotion in
+//! two cases: the new primary was a connected replica that never received it, or no node is still required to
+//! have it, apart from nodes that an operator gave up. The judge reads no position or flag that the product
+//! uses for the same decision.
 
 use super::history::{History, Keys, Serial};
 use super::plan::{Log, Stop};
 use capstan_proto::ids::{NodeId, ShardEpoch, Version};
 use std::collections::BTreeMap;
 
-/// How the verdicts begin that tests look for.
+/// The prefix of a verdict that tests look for, as is the next constant.
 pub(super) const WIPED_ON_RETURN: &str = "lost, though the last primary is back";
 pub(super) const GIVEN_UP_BY_REPAIR: &str = "lost by repair";
 
-/// A node has written what it received so long ago, a full sync included.
+/// A node has written any data, including a full sync, this long after receiving it.
 const WRITTEN_MS: u64 = 300;
-/// With `everysec` it has synced it after a second, one look of its timer, and a margin.
+/// With `everysec`, a node has synced data after this long: one second, one timer tick, and a margin.
 const SYNCED_MS: u64 = 1_300;
-/// A node whose links were cut may need so long to be heard again.
+/// The time that a node may need to reconnect after its links are restored.
 const RECONNECTED_MS: u64 = 10_000;
 
-/// What is known of one node's copy.
+/// The judge's record of one node's copy.
 #[derive(Debug, Default)]
 pub(super) struct Member {
     name: String,
     log: Log,
-    /// The states that it has had, with the millisecond of each. It must still have the last one.
+    /// The states that the node has had, each with its time in milliseconds. It must still have the last one.
     states: Vec<(u64, Serial)>,
-    /// The last write that it acknowledged as a primary.
+    /// The last write that the node acknowledged as a primary.
     acknowledged: Serial,
     running: bool,
-    /// The newest epoch in which its present process was a connected replica with a complete copy.
+    /// The newest epoch in which the node's current process was a connected replica with a complete copy.
     pub(super) followed: ShardEpoch,
-    /// The cluster state has recorded its copy, and no operator has given it up since.
+    /// Whether the cluster state has recorded the node's copy, and no operator has given it up since.
     pub(super) recorded: bool,
-    /// The cluster may believe that it has a copy.
+    /// Whether the cluster may believe that the node has a copy.
     pub(super) believed: bool,
-    /// The version at which an operator last gave it up.
+    /// The version at which an operator last gave up the node's copy.
     pub(super) given_up_at: Version,
-    /// An operator's `lost` or FORGET is on its way.
+    /// Whether an operator's `lost` or FORGET for this node is in flight.
     pub(super) in_question: bool,
-    /// When its links were last cut until.
+    /// The time when the most recent cut of the node's links ends.
     pub(super) cut_until_ms: Option<u64>,
 }
 
@@ -62,7 +63,7 @@ impl Member {
 pub(super) struct Judge {
     pub(super) history: History,
     pub(super) members: BTreeMap<NodeId, Member>,
-    /// The newest epoch that was opened, and by whom.
+    /// The newest epoch that was opened. `primary` is the node that opened it.
     pub(super) epoch: ShardEpoch,
     pub(super) primary: Option<NodeId>,
     /// The node that `repair` is promoting.

@@ -1,7 +1,9 @@
-//! The disk scenario: one shard whose members stop, lose power or their disks, stay away for any time and return in any order.
+//! The disk scenario: one shard whose members stop, lose power or their disks, stay down for any time, and
+//! return in any order.
 //!
-//! `plan.rs` draws the schedule, `world.rs` has the machines, `run.rs` drives them, `operator.rs` gives the operator's commands,
-//! and `judge.rs` decides which of the writes in `history.rs` may be missing. docs/internals/simulation.md describes the rules.
+//! `plan.rs` generates the schedule, `world.rs` has the machines, `run.rs` drives them, `operator.rs` sends
+//! the operator's commands, and `judge.rs` decides which of the writes in `history.rs` may be missing.
+//! docs/internals/simulation.md describes the rules.
 
 mod history;
 mod judge;
@@ -17,11 +19,12 @@ use std::iter::once;
 
 const DISKS: Scenario = Scenario("disks::one_seed");
 
-/// How many seeds run by default. CAPSTAN_SIM_DISKS changes it.
+/// Default number of seeds. `CAPSTAN_SIM_DISKS` overrides it.
 const SEEDS: u64 = 40;
-/// A fault that a rule prevents must be found within so many seeds. The one that found it last is tried first.
+/// With a rule switched off, the violation must be found within this many seeds. The seed that last found it
+/// is tried first.
 const BUDGET: u64 = 400;
-/// From so many seeds on, each of [`COVERED`] must have happened.
+/// With at least this many seeds, every event in [`COVERED`] must have occurred.
 const ENOUGH_SEEDS: u64 = 400;
 const COVERED: [&str; 10] = [
     "stop: Worker",
@@ -36,7 +39,7 @@ const COVERED: [&str; 10] = [
     "excused: no copy was left",
 ];
 
-/// Runs the seed that the environment names, if it names one.
+/// Runs the seed that is set in the environment, if any.
 #[test]
 fn one_seed() {
     seeds::run_wanted(run::run);

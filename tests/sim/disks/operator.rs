@@ -1,6 +1,8 @@
-//! The operator of the disk scenario: forms the shard, and sends the requests of `capstan lost`, `capstan repair` and CLUSTER FORGET.
+//! The operator of the disk scenario. It forms the shard, and sends the requests of `capstan lost`,
+//! `capstan repair` and CLUSTER FORGET.
 //!
-//! Whether `repair` may give a shard to an empty node is decided by the shipped function that the command itself calls.
+//! Whether `repair` may give a shard to an empty node is decided by the same function that the real command
+//! calls.
 
 use super::judge::Judge;
 use super::plan::{LEASE_MS, Setup};
@@ -23,12 +25,12 @@ use tokio::sync::mpsc;
 
 pub(super) const SHARD: ShardId = ShardId([7; 20]);
 const PAUSE: Duration = Duration::from_millis(100);
-/// `lost` is refused while the node was heard lately or may hold a lease. It is repeated after so long, and so often.
+/// Delay between tries of `lost`, which is refused while the node has a recent heartbeat or may hold a lease.
 const LOST_PAUSE: Duration = Duration::from_millis(500);
 const LOST_TRIES: usize = 20;
-/// `repair` looks at the cluster at most so often.
+/// Maximum number of times that `repair` polls the cluster.
 const REPAIR_LOOKS: usize = 8;
-/// The commands call a node silent whose last heartbeat is so old.
+/// The commands treat a node as unreachable if its last heartbeat is this old.
 const SILENT_MS: u64 = 3_000;
 
 #[derive(Debug, Clone, Copy)]
@@ -39,13 +41,13 @@ pub(super) enum Command {
     Forget(NodeId),
 }
 
-/// What the operator and the driver share.
+/// State shared by the operator and the driver.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
     pub(super) judge: Judge,
-    /// Commands that are not finished.
+    /// Number of unfinished commands.
     pub(super) busy: usize,
-    /// `repair` needs a node without a shard.
+    /// Whether `repair` needs a spare node.
     pub(super) wants_spare: bool,
 }
 

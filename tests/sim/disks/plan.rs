@@ -1,13 +1,13 @@
 //! The random schedule of the disk scenario. Pure.
 //!
-//! Each seed draws a set-up and the kinds of events that it has at all. Each event is then drawn from those that are possible at
-//! that moment, so that few are wasted. No order of events is scripted.
+//! Each seed chooses a setup and the kinds of event that may occur. Each event is then chosen from those that
+//! are possible at that moment, so that few are wasted. No order of events is scripted.
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-/// The lease is as short as the product allows, which makes waiting cheap.
+/// The shortest lease that the product allows, which keeps waits cheap.
 pub(super) const LEASE_MS: u64 = capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 
 /// A node's `appendonly` and `appendfsync`.
@@ -23,19 +23,19 @@ pub(super) enum Log {
 /// How a node stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// Its worker is killed, and its supervisor reports that.
+    /// The worker is killed, and its supervisor reports the exit.
     Worker,
     /// Worker and supervisor are killed. The page cache survives.
     Process,
-    /// It hands its shard over if it can, and ends.
+    /// The node hands its shard over if it can, and exits.
     Sigterm,
-    /// Its machine loses power, and with it any part of what was not synced.
+    /// The machine loses power, and any part of the unsynced data.
     PowerCut,
-    /// The same, and the machine comes back with an empty disk, as a new node.
+    /// Like `PowerCut`, but the machine returns with an empty disk, as a new node.
     DiskLost,
 }
 
-/// What happens next. Each event is applied to one of the nodes that it fits, chosen by [`Step::pick`].
+/// An event of the schedule. It is applied to one of the eligible nodes, chosen by [`Step::pick`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {
     Stop(Stop),
@@ -54,11 +54,11 @@ pub(super) enum Event {
     CutFromPeers {
         for_ms: u64,
     },
-    /// A node cannot reach anybody.
+    /// A node cannot reach any other server.
     CutOff {
         for_ms: u64,
     },
-    /// Every clock jumps ahead: a long outage that costs no simulated steps.
+    /// Every clock jumps ahead, which simulates a long outage without running its steps.
     Skip {
         hours: u64,
     },
@@ -72,19 +72,19 @@ pub(super) enum Event {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Step {
     pub(super) event: Event,
-    /// Which of the nodes that the event fits, modulo their number.
+    /// The index among the eligible nodes, modulo their number.
     pub(super) pick: usize,
     /// The time until the next event.
     pub(super) pause_ms: u64,
 }
 
-/// What a seed keeps for its whole run.
+/// The parameters that a seed fixes for its whole run.
 #[derive(Debug, Clone)]
 pub(super) struct Setup {
-    /// One for each member, and the last for a spare node that runs only when `repair` needs one.
+    /// The log setting of each member. The last is for a spare node that runs only when `repair` needs one.
     pub(super) logs: Vec<Log>,
     pub(super) restart_wait_ms: u64,
-    /// So small a log gets a checkpoint, so that crashes meet some.
+    /// The WAL size that triggers a checkpoint. It is small, so that some crashes interrupt one.
     pub(super) checkpoint_size: &'static str,
     pub(super) steps: usize,
     stops: Vec<Stop>,

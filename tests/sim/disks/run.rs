@@ -1,6 +1,8 @@
-//! One run of the disk scenario: forms the shard, applies the schedule under a trickle of writes, and brings everything back.
+//! One run of the disk scenario: forms the shard, applies the schedule under a light write load, and then
+//! restarts everything.
 //!
-//! The driver is the client. After each step it shows the judge what every node has, so the first wrong promotion ends the run.
+//! The driver is also the client. After each step it passes every node's data to the judge, so the first
+//! wrong promotion ends the run.
 
 use super::history::{Keys, Serial};
 use super::operator::{Command, SHARD};
@@ -21,30 +23,31 @@ use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
-/// A write is sent in one step of so many.
+/// A write is sent in one of this many steps.
 const WRITE_ONE_IN: u32 = 15;
 /// Keys have one of these hash tags.
 const TAGS: [&str; 2] = ["a", "b"];
-/// What has not happened after so long is stuck: leases, a new leader's grace period and `restart-wait` take less together.
+/// Timeout after which the run counts as stuck. It exceeds the sum of a lease, a new leader's grace period
+/// and `restart-wait`.
 const STUCK_MS: u64 = 60_000;
-/// The schedule waits so long at most for the operator.
+/// Maximum time that the schedule waits for the operator.
 const OPERATOR_MS: u64 = 6_000;
 
 #[derive(Default)]
 struct Node {
-    /// It was started, and has not stopped since.
+    /// Whether the node is running.
     is_up: bool,
-    /// The spare node has not, until `repair` needs it.
+    /// Whether the node has ever been started. The spare is started only when `repair` needs it.
     was_started: bool,
     got_sigterm: bool,
-    /// Its process, once that has loaded its data.
+    /// The running node, once it has loaded its data.
     core: Option<Arc<NodeCore>>,
-    /// Who it is by its disk, and its present incarnation.
+    /// The node id stored on its disk.
     id: Option<NodeId>,
     life: Option<Life>,
-    /// Its keys were last read at this position of its log and this version of the cluster state.
+    /// The log position and cluster state version at which the node's keys were last read.
     seen: Option<(Position, Version)>,
-    /// Writes whose replies have not left.
+    /// Writes whose replies have not been released yet.
     waiting: Vec<(Serial, Stamp)>,
 }
 
@@ -53,7 +56,7 @@ struct Run {
     nodes: Vec<Node>,
     /// Nodes whose disks are gone.
     destroyed: Vec<NodeId>,
-    /// For what the plan does not decide: writes, and what a power cut leaves.
+    /// Randomness for what the plan does not decide: writes, and the data that survives a power cut.
     rng: SmallRng,
     is_quiet: bool,
 }

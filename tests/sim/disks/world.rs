@@ -1,6 +1,8 @@
-//! The machines of the disk scenario: one meta server, the members of one shard, a spare node, and the operator's machine.
+//! The machines of the disk scenario: one meta server, the members of one shard, a spare node, and the
+//! operator's machine.
 //!
-//! A step is 10 ms, ten times that of the other scenarios: most of a run is waiting, and each step costs the same.
+//! A step is 10 ms, ten times as long as in the other scenarios, because most of a run is waiting and every
+//! step costs the same.
 
 use super::operator::{Command, Operator, Shared};
 use super::plan::{Log, Setup};
@@ -23,17 +25,17 @@ use tokio::sync::mpsc;
 use turmoil::Sim;
 
 pub(super) const STEP_MS: u64 = 10;
-/// More commands than a run has.
+/// Capacity of the command channel, which is more than a run needs.
 const COMMANDS_MAX: usize = 256;
 
 /// The machine of a data node.
 pub(super) struct Host {
     pub(super) machine: Machine,
     pub(super) log: Log,
-    /// Its small files and locks, and its large files.
+    /// The machine's small files and locks, and its large files.
     disk: Rc<RefCell<(MemDisk, MemFiles)>>,
     pub(super) has_power: bool,
-    /// Until when it cannot reach the other data nodes, and the meta server.
+    /// The time until which the node cannot reach the other data nodes.
     pub(super) cut_from_peers_until: u64,
     pub(super) cut_from_meta_until: u64,
 }
@@ -41,7 +43,7 @@ pub(super) struct Host {
 pub(super) struct World {
     sim: Sim<'static>,
     pub(super) stage: Stage,
-    /// The time of the next step, without what the clocks have skipped.
+    /// The time of the next step, not counting clock jumps.
     pub(super) ms: u64,
     pub(super) skipped_ms: u64,
     pub(super) hosts: Vec<Host>,
@@ -50,7 +52,7 @@ pub(super) struct World {
     meta_disk: MemDisk,
     /// When the meta server starts again, while it is down.
     pub(super) meta_down_until: Option<u64>,
-    /// Links that are down: from a data node to another, or to the meta server.
+    /// Links that are down, from a data node to another one, or to the meta server for `None`.
     cut: BTreeSet<(usize, Option<usize>)>,
 }
 

@@ -1,19 +1,19 @@
-//! What was written to the slots that move, and what whoever serves them next may be without. Pure.
+//! Records the writes to the moving slots, and decides which of them their next server may lack. Pure.
 //!
-//! The keys are lists of numbers that no two writes share, so one that is lost, doubled, or back after its deletion shows. A new
-//! server has exactly what was there behind some write. It lacks the later ones only if they are the last of a primary that
-//! was struck (docs/guarantees.md); a move lacks none (I9).
+//! Each key is a list of numbers that are unique per write, so a lost, duplicated or resurrected write is
+//! visible. A new server must have exactly the state after some write. It may lack later writes only if they
+//! are the last ones of a primary that suffered the fault (docs/guarantees.md). A migration loses none (I9).
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// By key; an empty one is no key.
+/// The lists by key. An empty list is equivalent to a missing key.
 pub(super) type Lists = BTreeMap<String, Vec<u64>>;
 
-/// What becomes of a list.
+/// A write to a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Deed {
-    /// It gets the number of the write.
+    /// Appends the write's number.
     Push,
     Delete,
 }
@@ -27,25 +27,25 @@ struct Write {
     acknowledged: bool,
 }
 
-/// The writes that a failover may cost.
+/// The writes that a failover may lose.
 #[derive(Debug)]
 pub(super) struct AtRisk {
-    /// Those of this process.
+    /// The process that executed the writes.
     pub(super) by: String,
-    /// If they were acknowledged: only those that it executed then.
+    /// Acknowledged writes are at risk only if they were executed in this time range.
     pub(super) within_ms: RangeInclusive<u64>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Book {
     lists: Lists,
-    /// By their numbers.
+    /// The writes by number.
     writes: BTreeMap<u64, Write>,
     /// The process that serves the slots.
     pub(super) server: String,
     pub(super) at_risk: Option<AtRisk>,
     pub(super) acknowledged: u64,
-    /// Acknowledged, and gone.
+    /// Number of acknowledged writes that were lost.
     pub(super) lost: u64,
 }
 

@@ -1,7 +1,8 @@
-//! The crash matrix of moving slots: each seed strikes one move in one phase, and ends as soon as all is well again.
+//! The crash matrix of slot migration. Each seed injects one fault into one phase of a migration, and ends
+//! when the cluster has recovered.
 //!
-//! `run.rs` moves, strikes and judges the end; `users.rs` writes to the slots meanwhile; `book.rs` says which of their writes
-//! must be there.
+//! `run.rs` migrates, injects the fault and checks the result. `users.rs` writes to the slots meanwhile, and
+//! `book.rs` decides which of those writes must survive.
 
 mod book;
 mod run;
@@ -11,12 +12,12 @@ use crate::seeds::{self, Scenario};
 use capstan_proto::rules::Rule;
 use capstan_tests::matrix::{Blow, CELLS, Cell, Hit, Phase, Side, table};
 
-/// How many seeds are run when nobody asks for more: every blow, every phase, and a source that dies before it has freed
-/// anything. CAPSTAN_SIM_MOVES changes it.
+/// Default number of seeds. They cover every fault, every phase, and a source that dies before it has freed
+/// any keys. `CAPSTAN_SIM_MOVES` overrides it.
 const SEEDS: u64 = 8;
 const MOVES: Scenario = Scenario("matrix::one_seed");
 
-/// The run of the seed that the environment names; nothing without one.
+/// Runs the seed that is set in the environment, if any.
 #[test]
 fn one_seed() {
     seeds::run_wanted(run::run);

@@ -1,8 +1,9 @@
-//! One run of the matrix: slots move to and fro until a move is seen in the seed's phase, and the blow falls in that millisecond.
+//! One run of the matrix. Slots move back and forth until a migration is observed in the seed's phase, and
+//! the fault is injected in that millisecond.
 //!
-//! The phase is read off the processes themselves. The seed also says how a node dies or what it is cut from, for how long, and
-//! which link is slow. Afterwards the move must end, every key must be at its owner's two nodes and at no other, and one more
-//! move must arrive.
+//! The phase is read from the processes themselves. The seed also determines how a node dies or what it is
+//! cut off from, for how long, and which link is slow. Afterwards the migration must end, every key must be
+//! on its owner's two nodes and on no other, and one more migration must succeed.
 
 use super::book::AtRisk;
 use super::users::Users;
@@ -28,18 +29,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The first so many slots move, between the first two shards.
+/// Number of slots that move between the first two shards, starting at slot 0.
 const MOVING: u16 = 256;
-/// Messages take up to this long, so that a phase outlasts a step; and so long on the slow link.
+/// Maximum message latency, chosen so that a phase lasts longer than a step. `SLOW_MS` applies on the slow
+/// link.
 const LATENCY_MS: u64 = 12;
 const SLOW_MS: u64 = 60;
-/// A primary that is cut off acknowledges writes for so long at most (docs/guarantees.md, rule `isolation-withholds-replies`).
+/// Maximum time for which an isolated primary acknowledges writes (docs/guarantees.md, rule
+/// `isolation-withholds-replies`).
 const UNNOTICED_MS: u64 = 500;
-/// What has not come about after so long is stuck: a lease, the grace of a new leader and a link's time limit are 5 s each.
+/// Timeout after which the run counts as stuck. A lease, a new leader's grace period and a link's timeout are
+/// 5 s each.
 const STUCK_MS: u64 = 20_000;
-/// What takes long to look at is looked at so often.
+/// Interval between expensive checks.
 const LOOK_EVERY_MS: u64 = 10;
-/// So many moves may pass the wanted phase between two steps.
+/// Maximum number of migrations that may pass through the wanted phase between two steps, unobserved.
 const MISSES_MAX: u32 = 40;
 
 /// The link that is slow.
@@ -61,14 +65,14 @@ impl Slow {
     }
 }
 
-/// How much a blow takes. Seeds of one cell take turns.
+/// The severity of a fault. The seeds of one cell use the severities in rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Force {
-    /// A worker; the link to the other side.
+    /// Kills the worker, or cuts the link to the other side.
     Light,
-    /// Its supervisor too; the links to the meta group.
+    /// Kills the supervisor too, or cuts the links to the meta group.
     Middle,
-    /// The machine, with what it had not sent; every link.
+    /// Kills the machine along with its unsent data, or cuts every link.
     Heavy,
 }
 
@@ -108,7 +112,7 @@ struct Run {
     world: World,
     users: Arc<Users>,
     slots: SlotRange,
-    /// The place of the shard that gives in the present move.
+    /// The index of the current migration's source shard.
     source: usize,
     /// The keys from before the first move.
     old: BTreeMap<String, String>,

@@ -1,7 +1,8 @@
-//! Clients of the slots that move, in every process: they write where the slots are served, and read everywhere else.
+//! Clients of the moving slots, in every process. They write on the node that serves the slots, and read on
+//! all others.
 //!
-//! They are busy while something happens, so that writes fall between the pieces of a copy and right before a blow, and slow
-//! while everybody waits for a lease to end.
+//! They run fast while the cluster is changing, so that writes land between the pieces of a copy and just
+//! before a fault. They run slowly while the cluster waits for a lease to expire.
 
 use super::book::{Book, Deed, Lists};
 use crate::clients::{bytes, execute, is_able};
@@ -15,15 +16,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// So many tags have keys from before the move. As many again have a list only, so their slots are empty now and then.
+/// Number of hash tags with keys from before the migration. As many other tags have only a list, so their
+/// slots are sometimes empty.
 const OLD_TAGS: usize = 12;
-/// A client is busy for so long after its node has heard news, and else looks up so often; milliseconds.
+/// A client runs fast for this long after its node sees a change. Otherwise it waits `SLOW_MS` between
+/// commands.
 const BUSY_MS: u64 = 150;
 const SLOW_MS: u64 = 40;
-/// One write in so many is a deletion.
+/// One in this many writes is a deletion.
 const DELETES_ONE_IN: u64 = 6;
 
-/// What all of them share.
+/// State shared by all clients.
 pub(super) struct Users {
     tags: Vec<String>,
     pub(super) book: Mutex<Book>,

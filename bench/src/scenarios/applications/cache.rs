@@ -16,9 +16,10 @@ use std::io;
 const MIB: u64 = 1 << 20;
 /// `maxmemory` while CPU and resident memory are measured.
 const LIMIT: u64 = 128 * MIB;
-/// So many keys that nearly every SET makes a new one.
+/// A key range so large that nearly every SET creates a new key.
 const ENDLESS: u64 = 1 << 32;
-/// `maxmemory` while hits are counted. With values of this size, all servers hold about a tenth of the keys.
+/// `maxmemory` while hit rates are measured. With values of `ZIPF_VALUE_BYTES`, each server holds about a
+/// tenth of the keys.
 const ZIPF_LIMIT: u64 = 64 * MIB;
 const ZIPF_VALUE_BYTES: usize = 1000;
 const ZIPF_KEYS: u64 = 500_000;

@@ -1,4 +1,4 @@
-//! What applications lean on beside plain commands: scripts, pub/sub and eviction, each compared with the best of the other servers.
+//! Benchmarks of scripts, pub/sub and eviction, each compared with the best of the other servers.
 
 mod cache;
 mod publish;
@@ -11,15 +11,15 @@ use crate::servers::{Configuration, Kind, Running, Server};
 use crate::stats::{median, paired_ratio};
 use std::io;
 
-/// The whole scenario.
+/// The parameters of the scenario.
 pub(crate) struct Plan<'a> {
     /// Capstan first, then the others.
     pub(crate) kinds: &'a [&'a Kind],
-    /// How often the servers take turns.
+    /// Number of rounds in which the servers alternate.
     pub(crate) rounds: usize,
-    /// Operations of each run, as a part of the usual number.
+    /// Scale factor for the number of operations in each run.
     pub(crate) scale: f64,
-    /// Hears of each run.
+    /// Called with a progress line for each run.
     pub(crate) say: fn(String),
 }
 

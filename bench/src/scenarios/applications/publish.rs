@@ -12,9 +12,9 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
 const CHANNEL: &str = "chn:000000000000";
-/// Messages between two reads of the subscribers. They fit the sockets' buffers.
+/// Number of messages published before the subscribers read. They fit in the socket buffers.
 const BURST: u64 = 400;
-/// Subscribers, and bursts of one run.
+/// The cases: number of subscribers, and bursts per run.
 const CELLS: [(usize, u64); 3] = [(1, 300), (100, 60), (10_000, 1)];
 
 /// Raises this process' limit of open files, which the servers inherit.

@@ -1,4 +1,5 @@
-//! A checkpoint under writes, beside Redis' fork, and beside another process that burns as much CPU as ours has taken.
+//! Measures a checkpoint under writes. It is compared with Redis' fork, and with another process that uses as
+//! much CPU as the checkpoint did.
 
 use super::{Run, rewrite, row};
 use crate::commands::{Commands, Keys, Verb};
@@ -17,15 +18,15 @@ use std::time::Duration;
 
 const KEYS: u64 = 5_000_000;
 const RATE: f64 = 20_000.0;
-/// For so long the writes alone are measured.
+/// How long the writes are measured without a checkpoint.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// What was seen while something went on.
+/// The measurements of one phase.
 struct Seen {
     latency: Latency,
     seconds: f64,
     cpu_seconds: f64,
-    /// At its peak, to what it was before.
+    /// Peak memory, as a ratio to the memory before the phase.
     memory: f64,
 }
 

@@ -1,4 +1,4 @@
-//! What data on disk costs: the log for each write, a checkpoint for the clients, a start for whoever waits.
+//! The cost of persistence: WAL overhead per write, client latency during a checkpoint, and startup time.
 
 mod checkpoint;
 mod recovery;
@@ -12,45 +12,45 @@ use capstan_tests::wire::info_field;
 use std::io;
 use std::time::Duration;
 
-/// How long a checkpoint or a start may take.
+/// Timeout for a checkpoint or a startup.
 const LONGEST: Duration = Duration::from_secs(180);
-/// Between two looks at a checkpoint.
+/// Interval for polling the progress of a checkpoint.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// What is measured.
+/// The options of the `disk` scenario.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct Plan {
-    /// Which part.
+    /// The part to run.
     pub(crate) part: Part,
-    /// Of `everysec` and `always`: at this pipeline only.
+    /// For `everysec` and `always`: measure only this pipeline depth.
     #[arg(long)]
     pipeline: Option<usize>,
 }
 
-/// One figure, or a few.
+/// A part of the `disk` scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Part {
-    /// Server CPU per SET at pipeline 1, 16, 64: beside no log, and beside Redis.
+    /// Server CPU per SET at pipeline 1, 16, 64, compared with no WAL and with Redis.
     Everysec,
-    /// SETs a second of 50 clients at pipeline 1 and 16.
+    /// SETs per second from 50 clients at pipeline 1 and 16.
     Always,
     /// Memory and p99.9 during a checkpoint of 5 million keys under 20,000 writes a second.
     Checkpoint,
-    /// A start with 5 million keys, from the log and from a checkpoint.
+    /// Startup with 5 million keys, from the WAL and from a checkpoint.
     Keys,
-    /// The same with 1 GiB of mixed values.
+    /// Startup with 1 GiB of mixed values.
     Mixed,
 }
 
 /// One run of a part.
 pub(crate) struct Run<'a> {
-    /// Ours, then theirs.
+    /// Capstan, then the server it is compared with.
     pub(crate) kinds: [&'a Kind; 2],
     pub(crate) rounds: usize,
-    /// Keys and operations, as a part of the usual numbers.
+    /// Scale factor for the numbers of keys and operations.
     pub(crate) scale: f64,
     pub(crate) say: fn(String),
-    /// All that were started.
+    /// The configurations of all servers that were started.
     pub(crate) servers: Vec<Configuration>,
 }
 

@@ -1,7 +1,8 @@
-//! From the start of a process that was killed until it has all its keys: a node alone, with its files in the page cache.
+//! Measures the time from restarting a killed standalone node until it has loaded all keys, with its files in
+//! the page cache.
 //!
-//! One server after the other, so that only one needs memory. Redis does not compress: our values repeat themselves, and its
-//! file would be a small part of what real ones make.
+//! The servers run one at a time to save memory. Redis' compression is off, because the test's values are
+//! repetitive and its file would be unrealistically small.
 
 use super::{LONGEST, Run, rewrite, row};
 use crate::commands::{Keys, Shape};

@@ -1,4 +1,5 @@
-//! SET with a log. The kernel's own threads, which write pages back, are in nobody's CPU time.
+//! Measures SET with the WAL enabled. The kernel's writeback threads are not counted in either server's CPU
+//! time.
 
 use super::{Run, row};
 use crate::commands::Verb;
@@ -9,10 +10,10 @@ use crate::servers::Running;
 use std::io;
 
 const KEYS: u64 = 1_000_000;
-/// Pipeline, operations of a run, and the bounds beside no log and beside Redis.
+/// Pipeline depth, operations per run, and the maximum CPU ratios against no WAL and against Redis.
 const EVERYSEC: [(usize, u64, f64, f64); 3] =
     [(1, 100_000, 1.2, 0.85), (16, 600_000, 1.3, 0.4), (64, 1_000_000, 1.4, 0.25)];
-/// Pipeline, operations of a run, and how many times as fast as Redis.
+/// Pipeline depth, operations per run, and the required speedup over Redis.
 const ALWAYS: [(usize, u64, f64); 2] = [(1, 30_000, 1.0), (16, 300_000, 1.5)];
 
 pub(super) fn everysec(run: &mut Run<'_>, only: Option<usize>) -> io::Result<Vec<Row>> {

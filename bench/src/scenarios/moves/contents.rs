@@ -1,6 +1,8 @@
-//! What the moving slots must hold: counters, texts that come and go, a large hash of counters, a long string.
+//! The expected contents of the moving slots: counters, strings that are set and deleted, a large hash of
+//! counters, and a long string.
 //!
-//! Writes to keys and fields answer with what was there, so a later write hides nothing that was lost, doubled or came back.
+//! Writes to keys and fields return the previous value, so a later write cannot hide a lost, duplicated or
+//! resurrected one.
 
 use super::MOVING;
 use crate::admin::Admin;
@@ -14,11 +16,11 @@ const SLOTS: usize = MOVING as usize;
 /// The slots of the two large values.
 const HASH_SLOT: usize = 300;
 const STRING_SLOT: usize = 700;
-/// The long string is read in parts of so many bytes, and the hash of so many fields.
+/// The long string is read in parts of this many bytes, and the hash in parts of `FIELDS` fields.
 const PART: usize = 1 << 20;
 const FIELDS: usize = 1000;
 
-/// One write: where to, and a number that no other has.
+/// One write: the index of its target and, for `Set` and `Bytes`, a unique value.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Write {
     Count(usize),
@@ -28,9 +30,9 @@ pub(super) enum Write {
     Bytes(usize, u64),
 }
 
-/// What was acknowledged.
+/// The data according to the acknowledged writes.
 pub(super) struct Contents {
-    /// One for each slot.
+    /// A hash tag for each slot.
     tags: Vec<String>,
     values: Vec<Option<u64>>,
     fields: Vec<u64>,

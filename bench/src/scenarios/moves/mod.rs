@@ -1,8 +1,8 @@
-//! A thousand slots move to and fro while cluster clients write to them: is everything as it was written, how long are
-//! they held, what do the clients of other slots feel, and how does it compare with `redis-cli --cluster reshard`?
+//! Moves 1,000 slots back and forth while cluster clients write to them. Checks the data, measures the pause
+//! and the latency in other slots, and compares with `redis-cli --cluster reshard`.
 //!
-//! The quiet run has the same writers and no move. A move counts from the start of the program that asks for it to that
-//! program's end, with Redis as with us. Redis takes long, so it moves once, under the lowest rate, unless more is asked for.
+//! The quiet run has the same writers but no move. For both servers, a move is timed from the start to the
+//! exit of the program that requests it. Redis is slow, so by default it moves only once, at the lowest rate.
 
 mod contents;
 mod shards;
@@ -26,50 +26,52 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use writers::Written;
 
-/// The first so many slots move.
+/// Number of slots that move, starting at slot 0.
 const MOVING: u16 = 1000;
-/// Writes a second to them.
+/// Write rates for the moving slots, per second.
 const RATES: [u64; 4] = [5_000, 30_000, 50_000, 100_000];
-/// Commands a second of the clients of other slots, at each of the two primaries.
+/// Commands per second on other slots, at each of the two primaries.
 const OTHERS_RATE: f64 = 1000.0;
-/// Before the moves of a rate, and after them.
+/// The time without moves before and after the moves at each rate.
 const QUIET: Duration = Duration::from_millis(1500);
-/// The old owner frees the slots: for the others that belongs to the move.
+/// The time after a move in which the old owner frees the slots. Other clients' latency then counts as part
+/// of the move.
 const AFTERMATH: Duration = Duration::from_millis(150);
 
-/// How much of it.
+/// The options of the `moves` scenario.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct Plan {
-    /// Keys in the slots; the large hash and the long string are in proportion (500,000 fields, 256 MiB).
+    /// Number of keys in the moving slots; the large hash and the long string scale with it (by default
+    /// 500,000 fields and 256 MiB).
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1000..=2_000_000))]
     keys: u64,
-    /// Moves at each rate.
+    /// Number of moves at each rate.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     moves: u64,
-    /// Only so many writes a second, instead of 5,000, 30,000, 50,000 and 100,000.
+    /// Use only this many writes per second, instead of 5,000, 30,000, 50,000 and 100,000.
     #[arg(long)]
     rate: Option<u64>,
-    /// Replicas of each of our two shards; Redis has none.
+    /// Replicas in each of Capstan's two shards; Redis has none.
     #[arg(long, default_value_t = 0)]
     replicas: u16,
-    /// Our nodes keep their log on disk; Redis has none.
+    /// Enable the WAL on Capstan's nodes; Redis has no log.
     #[arg(long)]
     log: bool,
-    /// Without the comparison.
+    /// Skip the comparison with Redis.
     #[arg(long)]
     pub(crate) no_redis: bool,
-    /// Redis moves once at every rate: minutes.
+    /// Run one Redis move at every rate, which takes minutes.
     #[arg(long, conflicts_with = "no_redis")]
     redis_at_every_rate: bool,
 }
 
-/// The moves at one rate.
+/// The results of the moves at one rate.
 struct Series {
     rate: u64,
     holds_ms: Vec<f64>,
     keys_per_second: Vec<f64>,
     written: Written,
-    /// What the clients of other slots felt.
+    /// Latency of the clients of other slots without a move. `moving` is their latency during moves.
     quiet: Latency,
     moving: Latency,
 }

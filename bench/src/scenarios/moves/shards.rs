@@ -1,4 +1,4 @@
-//! Two shards with half of the slots each, ours or Redis', and how slots go from one to the other.
+//! Two shards of Capstan or Redis with half of the slots each, and slot moves between them.
 
 use super::{MOVING, Plan};
 use crate::admin::Admin;
@@ -12,11 +12,11 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-/// They serve.
+/// Two running shards.
 pub(super) struct Shards {
-    /// Their primaries.
+    /// The primary of each shard.
     pub(super) servers: [Server; 2],
-    /// Which of them has the slots that move.
+    /// The index of the shard that currently owns the moving slots.
     pub(super) owner: usize,
     of: Of,
 }

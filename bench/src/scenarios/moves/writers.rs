@@ -1,7 +1,7 @@
-//! Cluster clients that write at a rate: what is due goes out in pipelines, and follows MOVED and ASK.
+//! Cluster clients that write at a fixed rate. They send due writes in pipelines, and follow MOVED and ASK.
 //!
-//! Writes are due by the clock, so clients that had to wait make up for it afterwards. A slot belongs to one client, whose
-//! replies tell the order of its writes.
+//! Writes are due by the clock, so clients catch up after a wait. Each slot has only one client, so the
+//! replies give the order of its writes.
 
 use super::MOVING;
 use super::contents::{Contents, Write};
@@ -14,19 +14,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const CLIENTS: usize = 4;
-/// All of them have no more writes under way.
+/// Maximum number of writes in flight, across all clients.
 const AT_ONCE_MAX: u64 = 512;
-/// What becomes due within this goes out together.
+/// Writes that become due within this time are sent together.
 const TICK: Duration = Duration::from_millis(1);
-/// A write that is sent on for longer has failed.
+/// A write that is still being redirected after this long has failed.
 const SENT_ON_MAX: Duration = Duration::from_secs(60);
 
-/// What they have done.
+/// The writers' statistics.
 #[derive(Debug, Default)]
 pub(super) struct Written {
     writes: u64,
     took: Duration,
-    /// From sending a write to its acknowledgement, by whichever server.
+    /// The longest time from sending a write to its acknowledgement, including redirects.
     slowest: Duration,
 }
 
@@ -37,13 +37,13 @@ impl std::fmt::Display for Written {
     }
 }
 
-/// A write, to which server it goes, and whether ASK has sent it there.
+/// A write, the index of its server, and whether ASK redirected it there.
 type Sent = (Write, usize, bool);
 
 struct Clients<'a> {
-    /// Those to the first server, then those to the second.
+    /// The connections to the first server, followed by those to the second.
     links: Vec<Admin>,
-    /// Of each slot, as far as they know.
+    /// The last known owner of each slot.
     owners: Vec<usize>,
     contents: &'a mut Contents,
 }

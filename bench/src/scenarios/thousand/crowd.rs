@@ -1,7 +1,8 @@
-//! Hundreds of data nodes in one process, and the lines of text by which that process is asked about them.
+//! Runs hundreds of data nodes (a crowd) in one process, which is queried with a line-based text protocol.
 //!
-//! Each node is the shipped core with its whole control path, its log and its peer port, a folder, a loopback address and
-//! connections of its own; replicas follow their primaries. They share one thread, and have neither client ports nor supervisors.
+//! Each node is the real core, with its own control path, log, peer port, directory, loopback address and
+//! connections. Replicas follow their primaries. The nodes share one thread, and have no client ports or
+//! supervisors.
 
 use capstan_node::config::load;
 use capstan_node::control::{self, ControlConfig};
@@ -18,30 +19,31 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 
-/// About as many as one node has: each thread that has ever read a view makes the next one dearer to put in its place.
+/// About as many blocking threads as a single node has. Every thread that has ever read a view makes
+/// replacing the view more expensive.
 const BLOCKING_THREADS: usize = 8;
 
-/// Who is in a crowd.
+/// The nodes of a crowd.
 #[derive(clap::Args, Debug, Clone, Copy)]
 pub(crate) struct Members {
-    /// The address of the first node; the others follow.
+    /// The address of the first node. The others have consecutive addresses.
     pub(super) first: Ipv4Addr,
-    /// The port of all of them.
+    /// The port that all nodes use.
     pub(super) port: u16,
-    /// How many.
+    /// Number of nodes.
     pub(super) count: u32,
 }
 
-/// What all nodes of a crowd are waited for to be.
+/// A state that all nodes of a crowd must reach.
 #[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
 pub(super) enum Wanted {
-    /// Clients would be answered by the version with this index, or by a later one.
+    /// The node serves clients using the version with this index, or a later one.
     At(u64),
-    /// Registered, and in its own copy of the state.
+    /// The node has registered, and appears in its own copy of the cluster state.
     Registered,
-    /// A replica that is on record with a complete copy.
+    /// The node is a replica that is recorded as having a complete copy.
     Whole,
-    /// A primary under a lease.
+    /// The node is a primary with a lease.
     Serving,
 }
 
@@ -62,12 +64,12 @@ impl Wanted {
     }
 }
 
-/// The process, from outside; killed when dropped.
+/// A handle to a crowd's process, which is killed on drop.
 pub(super) struct Crowd {
     child: Child,
     questions: ChildStdin,
     answers: BufReader<ChildStdout>,
-    /// Its nodes, in the order of their addresses.
+    /// The id and spawn token of each node, in address order.
     pub(super) lives: Vec<(NodeId, SpawnToken)>,
 }
 

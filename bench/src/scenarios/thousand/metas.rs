@@ -1,4 +1,4 @@
-//! Three real meta servers, and what an operator and the supervisors of nodes say to them.
+//! Three real meta servers, and the requests that an operator and the nodes' supervisors send to them.
 
 use crate::process::Process;
 use crate::servers::READY_MAX;
@@ -22,16 +22,16 @@ use tonic::transport::Channel;
 
 const SERVERS: usize = 3;
 
-/// The group; stopped when dropped.
+/// A meta group, which is stopped on drop.
 pub(super) struct Metas {
-    /// As `--meta` takes it.
+    /// The servers' addresses, in the format of `--meta`.
     pub(super) list: String,
     processes: Vec<Process>,
     group: MetaGroup,
     runtime: Runtime,
 }
 
-/// What the leader says.
+/// The meta leader's PID, term and topology.
 pub(super) struct Led {
     pub(super) pid: u32,
     pub(super) term: u64,

@@ -1,8 +1,8 @@
-//! A thousand nodes under three meta servers (ours only): the leader at rest, a change on its way to the last node, and half
-//! of all primaries killed at once.
+//! A thousand nodes under three meta servers (Capstan only). Measures the idle leader's CPU, the time for a
+//! change to reach the last node, and recovery after half of all primaries are killed at once.
 //!
-//! Four processes hold a quarter of the nodes each: the primaries of one half of the shards, those of the other, and the
-//! replicas of either. All of them share this machine with the meta servers, so every time includes the wait for a core.
+//! Four processes run a quarter of the nodes each: the primaries of each half of the shards, and the replicas
+//! of each half. They share this machine with the meta servers, so all times include waiting for a core.
 
 pub(crate) mod crowd;
 mod metas;
@@ -31,28 +31,28 @@ use std::time::Duration;
 const LEADER_CORES_MAX: f64 = 0.5;
 const CHANGE_MS_MAX: f64 = 250.0;
 const REPLACED_S_MAX: f64 = 2.0;
-/// From the beginning of one change to that of the next.
+/// Interval between the starts of consecutive changes.
 const CHANGE_EVERY: Duration = Duration::from_millis(250);
-/// The changes, which take turns.
+/// The kinds of change, used in rotation.
 const KINDS: [&str; 4] = ["a node is drained", "a setting", "a drain ends", "a slot begins to move"];
 
-/// How large it is.
+/// The options of the `thousand` scenario.
 #[derive(clap::Args, Debug, Clone, Copy)]
 pub(crate) struct Plan {
-    /// Data nodes, two a shard; rounded down to a multiple of four.
+    /// Number of data nodes, two per shard; rounded down to a multiple of four.
     #[arg(long, default_value_t = Self::FULL.nodes, value_parser = clap::value_parser!(u32).range(4..=2000))]
     nodes: u32,
-    /// Changes that are timed.
+    /// Number of changes to time.
     #[arg(long, default_value_t = Self::FULL.changes, value_parser = clap::value_parser!(u32).range(4..=10_000))]
     changes: u32,
-    /// Seconds for which the leader is watched at rest.
+    /// Seconds for which the idle leader is measured.
     #[arg(long, default_value_t = Self::FULL.rest, value_parser = clap::value_parser!(u64).range(1..))]
     rest: u64,
 }
 
 impl Plan {
     pub(crate) const FULL: Self = Self { nodes: 1000, changes: 100, rest: 5 };
-    /// Enough nodes for watches to spread, and for changes to travel together.
+    /// Enough nodes that watches spread across servers and changes are sent together.
     pub(crate) const SMALL: Self = Self { nodes: 160, changes: 8, rest: 1 };
 }
 

@@ -11,14 +11,14 @@ use crate::servers::Server;
 use crate::stats::median;
 use std::io;
 
-/// The servers take turns so often within a run.
+/// Number of times that the servers alternate within a run.
 const SLICES: u64 = 4;
 
 /// A command of the table. Patterns are those of [`Commands::like`].
 struct Case {
-    /// Run on every key first.
+    /// Commands that are run on every key beforehand.
     setup: &'static [&'static str],
-    /// Adds what the command takes away.
+    /// A command that adds the elements that `command` consumes.
     refill: Option<&'static str>,
     command: &'static str,
 }
@@ -62,7 +62,7 @@ const TABLE: [Case; 20] = [
     case(&[PLACES], "GEOSEARCH <key> FROMLONLAT 13.4 52.5 BYRADIUS 10 km ASC"),
 ];
 
-/// One figure of the table.
+/// The parameters and bound of one measurement.
 #[derive(Clone, Copy)]
 struct Cell {
     keys: u64,

@@ -1,4 +1,5 @@
-//! One large value of each type: by what factor CPU per command and bytes per element grow at ten times the elements.
+//! Measures one large value of each type: the factor by which CPU per command and bytes per element grow with
+//! ten times as many elements.
 
 use super::{Plan, send};
 use crate::commands::Keys;
@@ -10,10 +11,12 @@ use crate::scenarios::memory::at_rest;
 use crate::servers::Server;
 use std::io;
 
-/// Elements of the smaller value, spread evenly over one doubling. Bytes per element rise and fall with a table's load,
-/// and each server's tables double at other sizes, so a single size would compare those and not the growth.
+/// Element counts of the smaller value, spread evenly over one doubling. Bytes per element vary with a
+/// table's load factor, and each server's tables double at different sizes, so a single size would compare
+/// load factors and not growth.
 const ELEMENTS: [u64; 4] = [120_000, 143_000, 170_000, 202_000];
-/// The two values and the servers take turns so often, since the speed of a shared machine changes by the second.
+/// Number of times that the two values and the servers alternate, since a shared machine's speed changes from
+/// second to second.
 const SLICES: u64 = 8;
 
 /// A name, the command that adds an element, and the command that is measured. `<it>` is the value's key, and `<key>` names an element.
@@ -25,7 +28,7 @@ const SHAPES: [(&str, &str, &str); 5] = [
     ("stream", "XADD <it> 1-* f <value>", "XRANGE <it> 1-<number> + COUNT 1"),
 ];
 
-/// The keys of the two values, and their elements in the end.
+/// The keys of the two values, with their final element counts.
 const VALUES: [(&str, u64); 2] = [("small", ELEMENTS[3]), ("large", 10 * ELEMENTS[3])];
 
 pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {

@@ -11,8 +11,8 @@ use std::io;
 
 const HASH: &str = "HSET <key> f0 <value> f1 <value> f2 <value> f3 <value> f4 <value>";
 
-/// A name, how many keys, and the commands that make one. Collections have five elements.
-/// Resident memory moves in huge pages of 2 MiB, so every shape fills dozens of them.
+/// A name, the number of keys, and the commands that create one key. Collections have five elements. Resident
+/// memory changes in huge pages of 2 MiB, so every shape fills dozens of them.
 const SHAPES: [(&str, u64, &[&str]); 10] = [
     ("strings", 1_000_000, &["SET <key> <value>"]),
     ("hashes", 600_000, &[HASH]),

@@ -1,4 +1,5 @@
-//! Every data type beside the better of Redis and Valkey: CPU per command, memory per key, and how both grow with a value.
+//! Compares every data type with the better of Redis and Valkey: CPU per command, memory per key, and how
+//! both scale with the size of a value.
 
 mod cpu;
 mod growth;
@@ -11,19 +12,19 @@ use crate::report::Row;
 use crate::servers::{Configuration, Kind, Running, Server};
 use std::io;
 
-/// The whole scenario.
+/// The parameters of the scenario.
 pub(crate) struct Plan<'a> {
     /// Capstan first, then the others.
     pub(crate) kinds: &'a [&'a Kind],
     /// Whether all servers write a log, with one fsync a second.
     pub(crate) everysec: bool,
-    /// How often the servers take turns.
+    /// Number of rounds in which the servers alternate.
     pub(crate) rounds: usize,
-    /// Operations of each run, as a part of the usual number.
+    /// Scale factor for the number of operations in each run.
     pub(crate) scale: f64,
-    /// Only the rows with this in their name.
+    /// Only rows whose name contains this text are measured.
     pub(crate) only: &'a str,
-    /// Hears of each row.
+    /// Called with a progress line for each row.
     pub(crate) say: fn(String),
 }
 

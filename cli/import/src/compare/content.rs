@@ -1,4 +1,5 @@
-//! Whether two DUMP payloads hold the same value, whatever their encodings and the versions that wrote them.
+//! Decides whether two DUMP payloads hold the same value, regardless of their encodings and the versions that
+//! wrote them.
 
 use crate::values::Dump;
 use capstan_node_store::hash::Hasher;
@@ -9,7 +10,7 @@ use capstan_node_store::rdb::payload;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The version and the checksum that end a payload.
+/// The size of the version and checksum at the end of a payload, in bytes.
 const FOOTER: usize = 10;
 const HLL_HEADER: usize = 16;
 const HLL_REGISTERS: usize = 16_384;
@@ -18,9 +19,9 @@ const HLL_REGISTERS: usize = 16_384;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// Only the source has it.
+    /// Only the source has the key.
     Missing,
-    /// Only the target has it.
+    /// Only the target has the key.
     Extra,
     /// The types differ.
     Type,
@@ -34,7 +35,7 @@ pub enum Kind {
     Groups,
     /// The payloads differ, and their type cannot be decoded.
     Opaque,
-    /// It was written during every recheck.
+    /// The key kept changing during the rechecks.
     Changing,
 }
 
@@ -58,7 +59,8 @@ fn body(dump: &Dump) -> &[u8] {
     &dump.payload[..dump.payload.len().saturating_sub(FOOTER)]
 }
 
-/// Changes when the value does. The expiry time counts only by its presence: one computed from PTTL jitters.
+/// Returns a hash of the value. Only the presence of an expiry time is included, because a time computed from
+/// PTTL jitters.
 pub(super) fn hash(dump: &Dump) -> u64 {
     xxh3_64(body(dump)) ^ u64::from(dump.expires.is_some())
 }
@@ -72,7 +74,8 @@ pub(crate) fn is_same_value(source: &Dump, target: &Dump) -> bool {
     matches!(difference(Some(source), Some(target), crate::unix_ms(), 0), None | Some(Kind::Ttl))
 }
 
-/// How a key differs between the source and the target at the time `now`.
+/// Returns how a key differs between the source and the target, or `None` if it does not. `now` and
+/// `tolerance` are in milliseconds.
 pub(super) fn difference(
     source: Option<&Dump>,
     target: Option<&Dump>,
@@ -111,7 +114,8 @@ pub(super) fn difference(
     if is_equal { of_ttl } else { Some(Kind::Value) }
 }
 
-/// Looks for each field of `a` in `b`. A payload may still contain fields that have expired.
+/// Returns how the first mismatching field of `a` differs in `b`. A payload may still contain fields that
+/// have expired.
 fn of_fields<'a>(a: hash::View<'a>, b: hash::View<'a>, now: u64, tolerance: u64) -> Option<Kind> {
     a.fields().find_map(|field| {
         let deadline = field.deadline.map(|at| at.0);
@@ -125,7 +129,8 @@ fn of_fields<'a>(a: hash::View<'a>, b: hash::View<'a>, now: u64, tolerance: u64)
     })
 }
 
-/// Idle times, read counters and consumers without pending entries do not count: Redis does not replicate them reliably.
+/// Returns how two streams differ. Idle times, read counters and consumers without pending entries are
+/// ignored, because Redis does not replicate them reliably.
 fn of_streams(a: &Stream, b: &Stream) -> Option<Kind> {
     let mut entries = a.entries.from(Id::MIN).zip(b.entries.from(Id::MIN));
     if (a.counters.last, a.entries.len()) != (b.counters.last, b.entries.len())
@@ -142,7 +147,8 @@ fn of_streams(a: &Stream, b: &Stream) -> Option<Kind> {
     (!are_equal).then_some(Kind::Groups)
 }
 
-/// The registers of a HyperLogLog, dense or sparse. Its header caches a count, which PFCOUNT changes.
+/// Decodes the registers of a dense or sparse HyperLogLog, or returns `None` for any other string. The header
+/// is ignored, because it caches a count that PFCOUNT changes.
 fn registers(text: &[u8]) -> Option<Vec<u8>> {
     let (header, data) = text.split_at_checked(HLL_HEADER)?;
     let mut registers = Vec::new();

@@ -1,7 +1,8 @@
 //! `capstan compare`: checks that two servers or clusters have the same keys, values and expiry times.
 //!
-//! It walks the source and reads each key from both sides, then walks the target for keys that the source lacks. A key that
-//! differs is read again for a while, because a write may be on its way from one side to the other.
+//! It walks the source and reads each key from both sides, then walks the target for keys that the source
+//! lacks. A key that
+//! differs is read again for a while, because a write may be in flight from one side to the other.
 
 mod content;
 
@@ -18,30 +19,30 @@ use serde::Serialize;
 use std::collections::HashSet;
 use std::time::Duration;
 
-/// When this many keys differ, they are rechecked before the walk goes on.
+/// When this many keys differ, they are rechecked before the scan continues.
 const SUSPECTS_MAX: usize = 200_000;
 const RECHECKS: u32 = 8;
 
-/// What to compare.
+/// The options of a comparison.
 pub struct Options {
     /// One side.
     pub source: Endpoint,
     /// The other side.
     pub target: Endpoint,
-    /// Which keys.
+    /// The keys to compare.
     pub selection: Selection,
     /// Expiry times of keys and hash fields may be this far apart.
     pub tolerance: Duration,
-    /// How long a key that differs is given to become equal.
+    /// How long a differing key is rechecked before it is reported.
     pub recheck: Duration,
-    /// How many differences the report lists.
+    /// The maximum number of differences that the report lists.
     pub listed: usize,
 }
 
 /// One key that differs.
 #[derive(Debug, Clone, Serialize)]
 pub struct Difference {
-    /// Its database at the source.
+    /// The key's database at the source.
     pub db: u8,
     /// The key. Bytes that are not printable ASCII are escaped.
     pub key: String,
@@ -49,7 +50,7 @@ pub struct Difference {
     pub kind: Kind,
 }
 
-/// The result, or the state so far.
+/// The result of a comparison.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Report {
     /// Keys that SCAN returned at the source.
@@ -60,7 +61,7 @@ pub struct Report {
     pub different: u64,
     /// Keys that were written during every recheck, and were never equal.
     pub changing: u64,
-    /// The first of both.
+    /// The first different or changing keys, up to `Options::listed`.
     pub differences: Vec<Difference>,
     /// Whether both addresses lead to the same keys, so that the verdict proves nothing.
     pub same_server: bool,
@@ -72,7 +73,7 @@ struct Suspect {
     kind: Kind,
     /// Hashes of the values at the source and at the target.
     seen: [u64; 2],
-    /// For how many rechecks both have stayed the same.
+    /// The number of consecutive rechecks in which both hashes stayed the same.
     stable_for: u32,
 }
 
@@ -87,7 +88,8 @@ struct Comparison<'a> {
     report: Report,
 }
 
-/// Compares. `progress` is told how many keys were looked at, and how many both sides had at the start.
+/// Runs the comparison. `progress` receives the number of keys scanned so far, and the total that both sides
+/// had at the start.
 pub fn run<'a>(options: &'a Options, progress: &'a mut dyn FnMut(u64, u64)) -> Work<'a, Result<Report>> {
     Box::pin(compare(options, progress))
 }

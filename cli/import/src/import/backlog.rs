@@ -1,4 +1,5 @@
-//! What the links have received and the target does not have yet. The links add to it, and each round takes all of it.
+//! The changes that the links have received and the target does not have yet. The links add to the backlog,
+//! and each round takes all of it.
 
 use super::changes::{self, Change};
 use crate::resp;
@@ -13,25 +14,25 @@ use std::sync::Arc;
 
 /// The links stop reading when the backlog takes this much memory.
 const BYTES_MAX: usize = 512 << 20;
-/// What an item takes beside its key or command.
+/// The memory that an item uses in addition to its key or command.
 const ITEM_BYTES: usize = 64;
 
-/// A place in a replication stream.
+/// A position in a replication stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) offset: u64,
-    /// The database that the stream has selected there.
+    /// The database selected at this position. `None` if its number is above 255.
     pub(super) db: Option<u8>,
 }
 
-/// By replication id.
+/// The position in each stream, by replication id.
 pub(super) type Positions = BTreeMap<String, Position>;
 
 /// A command on a large key.
 pub(super) struct Replay {
     pub(super) key: Key,
     pub(super) stream: Arc<str>,
-    /// Where the command ends.
+    /// The stream offset at which the command ends.
     pub(super) offset: u64,
     pub(super) command: Vec<u8>,
 }
@@ -39,7 +40,7 @@ pub(super) struct Replay {
 /// What one round does, in the order of the fields.
 #[derive(Default)]
 pub(super) struct Work {
-    /// Each with the address of the primary that sent it.
+    /// The snapshot files, each with the address of the primary that sent it.
     pub(super) snapshots: Vec<(String, PathBuf)>,
     /// Slots to copy again with SCAN.
     pub(super) rescan: BTreeSet<Slot>,
@@ -54,7 +55,7 @@ pub(super) struct Work {
 }
 
 impl Work {
-    /// Copies all keys and libraries with SCAN.
+    /// Returns the work that copies all keys and libraries with SCAN.
     pub(super) fn whole_copy() -> Self {
         Self { rescan: Slot::all().collect(), functions: true, ..Self::default() }
     }
@@ -63,7 +64,7 @@ impl Work {
         self.rescan.extend(Slot::all());
     }
 
-    /// Whether it reads or writes keys that it does not name.
+    /// Returns whether the work reads or writes keys that it does not list individually.
     pub(super) fn is_bulk(&self) -> bool {
         self.sweep || !self.snapshots.is_empty() || !self.rescan.is_empty()
     }
@@ -87,7 +88,7 @@ impl Backlog {
         self.work.bytes >= BYTES_MAX
     }
 
-    /// Adds a command that takes these bytes of its stream.
+    /// Adds a command that occupies the byte range `span` of `stream`.
     pub(super) fn add(
         &mut self,
         stream: &Arc<str>,
@@ -155,7 +156,8 @@ impl Backlog {
         }
         self.work.has_failed_over = true;
         if was_inherited {
-            // The earlier run may have copied writes that the failover lost, and nothing says which keys.
+            // The earlier run may have copied writes that the failover lost, and the affected keys are
+            // unknown.
             self.work.rescan_all();
         }
     }
@@ -169,7 +171,7 @@ impl Backlog {
     }
 }
 
-/// How many bytes `positions` are behind `heads`; nothing if a stream is missing.
+/// Returns how many bytes `positions` are behind `heads`, or `None` if a stream is missing.
 pub(super) fn lag(positions: &Positions, heads: &[(String, u64)]) -> Option<u64> {
     heads.iter().map(|(id, head)| Some(head.saturating_sub(positions.get(id)?.offset))).sum()
 }

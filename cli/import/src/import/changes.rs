@@ -1,7 +1,8 @@
-//! What a command of a replication stream may have changed.
+//! Determines which keys a command of a replication stream may have changed.
 //!
-//! Naming too many keys is harmless, since each is then read from the source. So every argument of an unknown command counts as a key.
-//! Delivery counts of pending stream entries can change without a replicated command; `pending.rs` handles them.
+//! Reporting too many keys is harmless, since each is then read from the source. So every argument of an
+//! unknown command counts as a key. Delivery counts of pending stream entries can change without a replicated
+//! command; `pending.rs` handles them.
 
 use crate::resp::number;
 use capstan_proto::slot::SLOTS;
@@ -14,7 +15,7 @@ pub(super) enum Change<'a> {
     Keys(Vec<(u8, &'a [u8])>),
     /// One key, by a command that has the same result on any server with the same value.
     Replayable(&'a [u8]),
-    /// Later commands are about this database; nothing if it is beyond 255.
+    /// Later commands apply to this database. `None` if its number is above 255.
     Select(Option<u8>),
     /// Keys were deleted without being named.
     Flush,
@@ -24,7 +25,7 @@ pub(super) enum Change<'a> {
     Nothing,
 }
 
-/// Reads a command that was executed in database `db`.
+/// Returns the change made by a command that was executed in database `db`.
 pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
     let Some((name, args)) = words.split_first() else { return Change::Nothing };
     let keys = |skip: usize, step: usize, count: usize| {
@@ -60,7 +61,7 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         b"SELECT" => Change::Select(args.first().and_then(|text| number(text))),
         b"FLUSHALL" | b"FLUSHDB" => Change::Flush,
         b"SWAPDB" => Change::Slots(vec![0..=SLOTS - 1]),
-        // An atomic slot migration ends so at the slots' former owner.
+        // This command ends an atomic slot migration at the slots' former owner.
         b"TRIMSLOTS" => slots(args.get(2..).unwrap_or_default()),
         b"SFLUSH" => slots(args),
         b"CLUSTER" if is(0, "FLUSHSLOT") => slots(&[args.get(1).copied().unwrap_or_default(); 2]),
@@ -72,7 +73,7 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
     }
 }
 
-/// Pairs of a first and a last slot.
+/// Parses pairs of a first and a last slot.
 fn slots(args: &[&[u8]]) -> Change<'static> {
     let pairs = args.as_chunks::<2>().0.iter();
     Change::Slots(pairs.filter_map(|[first, last]| Some(number(first)?..=number(last)?)).collect())

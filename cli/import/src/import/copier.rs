@@ -1,7 +1,7 @@
-//! Does the work of one round: loads snapshots, and copies changed keys as they are now.
+//! Executes the work of one round: loads snapshots, and copies the current values of changed keys.
 //!
-//! One task does all of it in turn, so an older value never overwrites a newer one, not even of a key that moves between the
-//! source's shards. Large keys take the path in `large.rs`.
+//! A single task does all of this sequentially, so an older value never overwrites a newer one, even for a
+//! key that moves between the source's shards. `large.rs` handles large keys.
 
 use super::backlog::Work;
 use super::large::Anchor;
@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// Batches of a snapshot that are decoded ahead of the one being written.
 const BATCHES_AHEAD: usize = 2;
-/// No batch is written on an older check for the target's clients.
+/// The maximum age of the last check for client writes at the target when a batch is written.
 const USAGE_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Copier {
@@ -32,7 +32,7 @@ pub(super) struct Copier {
     /// The run ids and replication ids of the source's primaries when they were last checked.
     pub(super) source_ids: BTreeSet<String>,
     pub(super) usage: Usage,
-    /// When `usage` was last checked, and the target's runs then.
+    /// When `usage` was last checked, and the target's runs at that time.
     pub(super) checked: (Boot, Runs),
     pub(super) fetcher: Fetcher,
     pub(super) target: Target,
@@ -42,7 +42,7 @@ pub(super) struct Copier {
 }
 
 impl Copier {
-    /// Returns the keys that it read from the source one by one.
+    /// Executes `work`. Returns the keys that were read from the source individually.
     pub(super) async fn apply(&mut self, mut work: Work) -> Result<Vec<Key>> {
         if work.is_bulk() {
             self.anchors.clear();
@@ -61,7 +61,7 @@ impl Copier {
             self.sweep().await?;
         }
         if work.is_bulk() {
-            // That may have taken long, and the source may have restarted.
+            // The bulk work may have taken a long time, during which the source may have restarted.
             self.check_source().await?;
         }
         if work.functions && self.shared.options.copies_functions {
@@ -85,7 +85,8 @@ impl Copier {
         Ok(keys)
     }
 
-    /// Writes one batch. Clients may switch to the target in the middle of a long copy.
+    /// Writes one batch. First checks for client writes if a check is due, because clients may switch to the
+    /// target during a long copy.
     pub(super) async fn write(&mut self, items: Vec<(Key, Option<Dump>)>) -> Result<()> {
         if self.usage.was_complete && now().since(self.checked.0) >= USAGE_CHECK_EVERY {
             self.check_usage(&Runs::new()).await?;
@@ -93,7 +94,8 @@ impl Copier {
         self.target.write(items).await
     }
 
-    /// Fails if clients have begun to write to the target. Otherwise returns whether one of `known` may have lost writes.
+    /// Fails if clients have started to write to the target. Otherwise returns whether a primary in `known`
+    /// may have lost writes.
     pub(super) async fn check_usage(&mut self, known: &Runs) -> Result<bool> {
         let began = now();
         let (runs, has_lost) = self.target.runs_patiently(known).await?;
@@ -122,7 +124,8 @@ impl Copier {
         reader.await.map_err(|why| Error::Refused(format!("cannot read the source's snapshot: {why}")))?
     }
 
-    /// Copies keys as they are now, and deletes those that the source no longer has. Keys that `have_changed` may do so again.
+    /// Copies the current values of `keys`, and deletes the keys that the source no longer has. With
+    /// `have_changed`, the keys may change again, so the large ones are marked for replay.
     pub(super) async fn copy(&mut self, mut keys: &[Key], have_changed: bool) -> Result<()> {
         while !keys.is_empty() {
             let names = Vec::from_iter(keys.iter().take(self.fetcher.batch).map(|key| (key.db, &*key.name)));

@@ -15,24 +15,27 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 const PAUSE_BETWEEN_ROUNDS: Duration = Duration::from_millis(20);
-/// The pause is longer after large keys were dumped, so that this takes a fifth of the source's time at most.
+/// After large keys were dumped, the pause between rounds is this many times the dump time (up to
+/// `PAUSE_MAX`), so that dumps take at most a fifth of the source's time.
 const PAUSE_PER_DUMP_TIME: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// A round waits this long for the links, and then applies what is there.
+/// How long a round waits for the links before it applies the changes received so far.
 const RECEIVE_WITHIN: Duration = Duration::from_millis(100);
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
-/// Beyond this many keys, a failover of the source is followed by a whole new copy.
+/// With more unconfirmed keys than this, a failover of the source causes a full copy.
 const UNCONFIRMED_MAX: usize = 1_000_000;
-/// Rounds before a cutover, in each of which less is left. They end early when one is quick.
+/// Maximum number of rounds that shrink the backlog before a cutover. They stop early when one takes less
+/// than `QUICK_ROUND`.
 const APPROACH_ROUNDS: usize = 20;
 const QUICK_ROUND: Duration = Duration::from_millis(20);
 
 pub(super) struct Follower {
     pub(super) copier: Copier,
-    /// What has been applied. Its positions are stored with some delay.
+    /// The progress applied so far. It is written to disk with some delay.
     checkpoint: Checkpoint,
     saved: (Boot, Checkpoint),
-    /// Keys whose copies may be ahead of what the links have received. If a failover loses those writes, no stream says so.
+    /// Keys whose copies may be newer than the streams received so far. If a failover loses those writes, no
+    /// stream reports it.
     unconfirmed: HashSet<Key>,
     is_all_unconfirmed: bool,
     has_caught_up: bool,
@@ -54,7 +57,7 @@ impl Follower {
         }
     }
 
-    /// The id and offset of each primary's stream.
+    /// Returns the id and offset of each primary's stream.
     async fn heads(&mut self) -> Result<Vec<(String, u64)>> {
         let source = &mut self.copier.source;
         source.refresh().await?;
@@ -75,7 +78,7 @@ impl Follower {
         heads.collect::<Option<_>>().ok_or_else(|| Error::Unavailable("the source is failing over".into()))
     }
 
-    /// Waits until the links have received this much, and returns whether they have.
+    /// Waits up to `limit` for the links to reach `heads`, and returns whether they have.
     async fn await_links(&self, heads: &[(String, u64)], limit: Duration) -> bool {
         let shared = &self.copier.shared;
         let received = async {
@@ -86,11 +89,12 @@ impl Follower {
         tokio::time::timeout(limit, received).await.is_ok()
     }
 
-    /// Returns whether the target now has everything that the source had at the start.
+    /// Runs one round. Returns whether the target now has everything that the source had when the round
+    /// began.
     async fn round(&mut self, limit: Duration) -> Result<bool> {
         let heads = match self.heads().await {
             Ok(heads) => Some(heads),
-            // The links decide when to give up.
+            // The links decide when an unavailable source ends the import.
             Err(Error::Unavailable(_)) => None,
             Err(error) => return Err(error),
         };
@@ -140,13 +144,15 @@ impl Follower {
         self.end_if_in_use(applied).await
     }
 
-    /// Fails if clients have begun to write to the target. Otherwise returns whether it may have lost writes.
+    /// Fails if clients have started to write to the target. Otherwise returns whether the target may have
+    /// lost writes.
     async fn check_usage(&mut self) -> Result<bool> {
         let checked = self.copier.check_usage(&self.checkpoint.target_runs).await;
         self.end_if_in_use(checked).await
     }
 
-    /// Stores that clients use the target, so that the next run is refused too.
+    /// Returns `outcome`. If clients use the target, first saves that in the checkpoint, so that the next run
+    /// is refused too.
     async fn end_if_in_use<T>(&mut self, outcome: Result<T>) -> Result<T> {
         if self.copier.usage.check(&self.copier.shared.options).is_err() {
             self.end().await?;
@@ -173,7 +179,7 @@ impl Follower {
             let notice = "a primary of the target was restarted, replaced or flushed, and may have lost writes; copying all keys again";
             self.copier.shared.notice(notice.into());
             self.is_all_unconfirmed = true;
-            // What the lost primary has executed is never counted.
+            // The commands that the lost primary executed will never be counted.
             self.copier.usage.replays = 0;
             let copied = self.copier.apply(Work::whole_copy()).await;
             self.end_if_in_use(copied).await?;
@@ -182,7 +188,7 @@ impl Follower {
         Ok(!has_lost)
     }
 
-    /// Copies everything with SCAN, and again for as long as the target may have lost writes.
+    /// Copies everything with SCAN, and repeats that as long as the target may have lost writes.
     pub(super) async fn scan(&mut self) -> Result<()> {
         if self.check_target().await? {
             self.apply(Work::whole_copy()).await?;
@@ -192,7 +198,7 @@ impl Follower {
         self.save().await
     }
 
-    /// Stores the checkpoint of a run that sends nothing more.
+    /// Saves the final checkpoint of a run. No command may be sent to the target afterwards.
     pub(super) async fn end(&mut self) -> Result<()> {
         self.copier.anchors.clear();
         self.save().await
@@ -201,7 +207,7 @@ impl Follower {
     async fn save(&mut self) -> Result<()> {
         self.checkpoint.source_ids.clone_from(&self.copier.source_ids);
         self.checkpoint.usage = self.copier.usage;
-        // The rest of each run stays, since the next check must still find a loss.
+        // Update only the write counts: the next check needs the other fields unchanged to detect a loss.
         for (node, old) in &mut self.checkpoint.target_runs {
             let counted = self.copier.checked.1.get(node).filter(|run| run.id == old.id);
             old.writes = counted.map_or(old.writes, |run| run.writes);
@@ -214,7 +220,8 @@ impl Follower {
         Ok(())
     }
 
-    /// One round and its upkeep. Returns how long the round took, if it was complete.
+    /// Runs one round, and checks the target and saves a checkpoint when due. Returns how long the round
+    /// took, or `None` if it was incomplete.
     async fn step(&mut self) -> Result<Option<Duration>> {
         let began = now();
         let mut is_complete = self.round(RECEIVE_WITHIN).await?;
@@ -250,7 +257,7 @@ impl Follower {
         }
     }
 
-    /// Catches up, on a target that has lost nothing.
+    /// Catches up, and repeats that until the target has lost no writes.
     pub(super) async fn complete(&mut self) -> Result<()> {
         self.catch_up().await?;
         while !self.check_target().await? {
@@ -283,7 +290,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Copies streams for their delivery counts. It is no part of a round, in which a refused write ends the import.
+    /// Copies streams again to update their delivery counts. This is not part of a round, because a refused
+    /// write in a round ends the import.
     async fn copy_pending_streams(&mut self, keys: Vec<Key>) -> Result<()> {
         for key in &keys {
             // The new copy includes the commands that would be replayed on the old one.
@@ -309,9 +317,11 @@ impl Follower {
         }
     }
 
-    /// Pauses the source's writers and drains. Returns how long that took, or nothing if it took too long and they go on.
+    /// Pauses the source's writers and drains the backlog. Returns how long that took, or `None` if the
+    /// attempt failed or took too long and the writers resume.
     ///
-    /// The first pause ends by itself, so a kill of this process cannot leave the source paused before the target is complete.
+    /// The first pause expires by itself, so killing this process cannot leave the source paused before the
+    /// target is complete.
     pub(super) async fn cut_over(&mut self, cutover: Cutover) -> Result<Option<Duration>> {
         let (began, layout) = (now(), self.copier.source.layout.clone());
         let is_in_time = || now().since(began) < cutover.max_pause;

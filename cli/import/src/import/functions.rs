@@ -8,7 +8,7 @@ use crate::resp::{self, Reply};
 use crate::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The code of each library on a node, by name.
+/// Returns the code of each library on `node`, by name.
 pub(super) async fn libraries(client: &mut Client, node: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
     let reply = client.call(node, 0, &resp::encode(&["FUNCTION", "LIST", "WITHCODE"])).await?;
     // Redis 6 has no functions.

@@ -1,7 +1,9 @@
-//! Large keys that keep changing, such as queues and streams. Copying one whole for every write would stall the source.
+//! Handles large keys that keep changing, such as queues and streams. Copying one in full for every write
+//! would stall the source.
 //!
-//! Such a key is copied once, together with the exact replication offset of that copy: its anchor. Later commands on it are sent to
-//! the target, each at most once. Whenever the outcome of one is in doubt, the key is copied whole again.
+//! Such a key is copied once, together with the exact replication offset of that copy, which is called its
+//! anchor. Later commands on the key are replayed at the target, each at most once. Whenever the outcome of a
+//! command is in doubt, the key is copied in full again.
 
 use super::backlog::Replay;
 use super::copier::Copier;
@@ -14,15 +16,18 @@ use capstan_proto::slot::Slot;
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
-/// A key is large from this payload size on.
+/// A key is large if its payload has at least this size.
 const LARGE_BYTES: usize = 16 << 10;
 const LARGE_KEYS_MAX: usize = 100_000;
-/// A command is not replayed on a key that expires this soon. At the target the key might be gone already.
+/// Commands are not replayed on a key that expires within this time, because the key might already have
+/// expired at the target.
 const EXPIRY_MARGIN_MS: u64 = 600_000;
-/// The RDB types of hashes whose fields expire. Commands on them are never replayed, for the same reason.
+/// The RDB types of hashes with expiring fields. Commands on them are never replayed, because a field might
+/// already have expired at the target.
 const EXPIRING_HASHES: RangeInclusive<u8> = 22..=25;
 
-/// The target has a key as it was at this offset of this stream, plus the commands replayed since.
+/// The point at which a key was copied: the target has its value as of `offset` in `stream`, plus the
+/// commands replayed since.
 pub(super) struct Anchor {
     stream: String,
     offset: u64,
@@ -34,7 +39,8 @@ fn is_worth_replaying(dump: &Dump) -> bool {
 }
 
 impl Copier {
-    /// Has the backlog keep the commands on the large ones among these keys.
+    /// Marks the large keys among `items`, so that the backlog keeps their commands for replay, and unmarks
+    /// the others.
     pub(super) fn note_large(&self, items: &[(Key, Option<Dump>)]) {
         let mut backlog = self.shared.backlog.lock();
         for (key, dump) in items {
@@ -96,7 +102,8 @@ impl Copier {
         Ok(())
     }
 
-    /// Reads a key and the replication offset in one transaction. Nothing if the key is gone or moving, or the source refuses.
+    /// Reads a key and the replication offset in one transaction. Returns `None` if the key is gone or
+    /// moving, or the request fails.
     async fn dump_with_offset(&mut self, key: &Key) -> Option<(Dump, Anchor)> {
         let commands: [&[&[u8]]; 5] = [
             &[b"MULTI"],

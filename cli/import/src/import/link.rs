@@ -17,12 +17,13 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 
 /// A diskless transfer ends with a random mark of this length.
 const MARK_BYTES: usize = 40;
-/// The facts that a snapshot states about itself lie within this many bytes.
+/// A snapshot's auxiliary fields are within this many bytes of its start.
 const HEAD_BYTES: usize = 1024;
 const FILE_BUFFER: usize = 1 << 20;
-/// After a diskless transfer the stream starts with the first acknowledgement that finds the primary ready.
+/// The interval between acknowledgements. After a diskless transfer, the primary starts the stream at the
+/// first acknowledgement that arrives once it is ready.
 const ACK_EVERY: Duration = Duration::from_millis(100);
-/// An idle primary pings every 10 s by default.
+/// The minimum read timeout. An idle primary pings every 10 s by default.
 const SILENCE_MIN: Duration = Duration::from_secs(60);
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(10);
@@ -34,7 +35,7 @@ const LOWER_VERSION: [&str; 5] = ["REPLCONF", "version", "7.2.0", "GETACK", "*"]
 
 /// Why a link ended.
 pub(super) enum Ended {
-    /// The primary does not allow PSYNC. The text says so in its words.
+    /// The primary does not allow PSYNC. The text includes its error reply.
     Forbidden(String),
     Failed(Error),
 }
@@ -45,7 +46,7 @@ impl From<Error> for Ended {
     }
 }
 
-/// Follows a primary until something fails.
+/// Replicates from a primary until an error occurs.
 pub(super) async fn run(
     shared: &Shared,
     address: &str,
@@ -63,7 +64,7 @@ pub(super) async fn run(
     }
 }
 
-/// The id and offset of a stream that the primary with this INFO may be able to continue.
+/// Returns the id and offset of a stream that the primary with this `info` may be able to continue.
 async fn position_for(shared: &Shared, info: &str) -> Option<(String, u64)> {
     let ids = ["master_replid", "master_replid2"].map(|name| resp::field(info, name).unwrap_or_default());
     let is_linked = |id: &str| shared.backlog.lock().linked.values().any(|stream| **stream == *id);
@@ -136,8 +137,8 @@ async fn synchronize(
     }
 }
 
-/// Writes a snapshot to a file, and returns the database that the stream has selected after it. The mark of a diskless transfer
-/// stays in the file, behind the end of the snapshot.
+/// Writes a snapshot to a file, and returns the database that the stream has selected after it. The end mark
+/// of a diskless transfer stays in the file, after the snapshot.
 async fn download(shared: &Shared, reader: &mut Reader, path: &Path) -> Result<Option<u8>> {
     let line = reader.line().await?;
     let mark = line.strip_prefix(b"$EOF:").filter(|mark| mark.len() == MARK_BYTES);

@@ -1,8 +1,9 @@
 //! `capstan import`: copies a running server or cluster into another one, and keeps the copy current.
 //!
-//! `link` is a replica of one primary of the source, and `watch` keeps one link to each. They fill the `backlog` with snapshots and the
-//! names of changed keys. `follow` empties it in rounds, which `copier` carries out. The replication stream only says which keys to
-//! read again, so any step can be repeated after a failure (docs/internals/decisions/0051-an-import-copies-changed-keys.md).
+//! `link` acts as a replica of one source primary, and `watch` keeps one link to each primary. The links fill
+//! the `backlog` with snapshots and the names of changed keys. `follow` drains the backlog in rounds, which
+//! `copier` executes. The replication stream only identifies the keys to read again, so any step can be
+//! repeated after a failure (docs/internals/decisions/0051-an-import-copies-changed-keys.md).
 
 mod backlog;
 mod changes;
@@ -41,7 +42,7 @@ use target::Target;
 use tokio::sync::Notify;
 
 const CUTOVER_ATTEMPTS: usize = 10;
-/// Between two attempts, writers run for this long.
+/// How long writers run between two cutover attempts.
 const CUTOVER_RETRY: Duration = Duration::from_secs(1);
 const SCAN_MISSES: &str = "copying with SCAN and DUMP, in one pass: a key that is written, deleted or moved to another shard \
                            meanwhile may be missed; stop the writers, run the import again, and check with `capstan compare`";
@@ -62,7 +63,7 @@ pub enum Method {
 /// What happens to a key that the target has, and that the import did not write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Conflict {
-    /// The import fails.
+    /// The target's key is kept.
     Stop,
     /// The target's key stays.
     Keep,
@@ -73,9 +74,9 @@ pub enum Conflict {
 /// How a cutover pauses the source's writers.
 #[derive(Debug, Clone, Copy)]
 pub struct Cutover {
-    /// An attempt that takes longer lets them go on.
+    /// The longest pause for one attempt. If the attempt takes longer, the writers resume.
     pub max_pause: Duration,
-    /// How long they stay paused after the cutover.
+    /// How long the writers stay paused after the cutover.
     pub hold: Duration,
 }
 
@@ -90,14 +91,14 @@ pub enum Until {
     Cutover(Cutover),
 }
 
-/// What to import.
+/// The options of an import.
 #[derive(Clone)]
 pub struct Options {
-    /// Where keys come from.
+    /// The server or cluster to copy from.
     pub source: Endpoint,
-    /// Where they go.
+    /// The server or cluster to copy to.
     pub target: Endpoint,
-    /// Which keys.
+    /// The keys to copy.
     pub selection: Selection,
     /// The directory for checkpoints and snapshots.
     pub state: PathBuf,
@@ -107,7 +108,7 @@ pub struct Options {
     pub conflict: Conflict,
     /// When to end.
     pub until: Until,
-    /// Whether it goes on although clients write to the target.
+    /// Whether the import continues even if clients write to the target.
     pub allows_target_writes: bool,
     /// Whether a value that the target cannot store is left out instead of ending the import.
     pub skips_unsupported: bool,
@@ -121,21 +122,20 @@ pub struct Options {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// It waits for snapshots, or receives them.
+    /// Waiting for snapshots, or receiving them.
     #[default]
     Receiving,
-    /// It copies all keys.
+    /// Copying all keys.
     Copying,
-    /// It looks for keys that were deleted at the source.
+    /// Searching for keys that were deleted at the source.
     Sweeping,
-    /// It copies changes.
+    /// Copying changes.
     Following,
 }
 
 /// Counters of this run.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Progress {
-    /// What it is doing.
     pub phase: Phase,
     /// Keys read from snapshots or by SCAN.
     pub read: u64,
@@ -170,10 +170,10 @@ pub struct Progress {
     pub synced_at: Option<Boot>,
 }
 
-/// Something to tell the user at once.
+/// An event to show to the user at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A sentence about a link, a conflict or a retry.
+    /// A message about a link, a conflict or a retry.
     Notice(String),
     /// The target has caught up for the first time.
     InSync,
@@ -186,29 +186,30 @@ pub enum Outcome {
     CaughtUp,
     /// One pass of SCAN is complete.
     Scanned,
-    /// The source's writers are paused, and the target has all their writes. They have waited this long.
+    /// The source's writers are paused, and the target has all their writes. The value is how long they have
+    /// been paused.
     CutOver(Duration),
-    /// It was told to stop.
+    /// The import was asked to stop.
     Interrupted,
 }
 
-/// What the two sides have before the import.
+/// The primaries and key counts of both sides before the import.
 #[derive(Debug, Clone, Serialize)]
 pub struct Survey {
-    /// Addresses.
+    /// The addresses of the source's primaries.
     pub source_primaries: Vec<String>,
     /// Keys in the selected databases, whether they match a pattern or not.
     pub source_keys: u64,
-    /// Addresses.
+    /// The addresses of the target's primaries.
     pub target_primaries: Vec<String>,
     /// Keys in the selected databases.
     pub target_keys: u64,
 }
 
-/// Is told what an import does.
+/// A callback that receives the import's events.
 pub type OnEvent = Box<dyn Fn(Event) + Send + Sync>;
 
-/// What the links and the rounds share.
+/// The state shared by the links and the rounds.
 struct Shared {
     options: Options,
     /// Whether an earlier run has written keys.
@@ -226,7 +227,7 @@ impl Shared {
     }
 }
 
-/// The id and offset of a server's replication stream, from its INFO.
+/// Returns the id and offset of a server's replication stream, from its INFO.
 fn head(info: &str) -> Option<(String, u64)> {
     Some((
         resp::field(info, "master_replid")?.to_owned(),
@@ -234,14 +235,14 @@ fn head(info: &str) -> Option<(String, u64)> {
     ))
 }
 
-/// An import that has reached both sides, and has changed nothing yet.
+/// An import that has connected to both sides, and has changed nothing yet.
 pub struct Import {
     options: Options,
     source: Client,
     target: Client,
-    /// What it found.
+    /// The state of both sides before the import.
     pub survey: Survey,
-    /// Its counters, once it runs.
+    /// The counters, which are updated while the import runs.
     pub progress: Arc<Mutex<Progress>>,
 }
 
@@ -282,7 +283,7 @@ impl Import {
         Ok(Self { options, source, target, survey, progress: Arc::default() })
     }
 
-    /// Refuses a checkpoint of another import: its keys would count as deleted at this source.
+    /// Rejects a checkpoint of a different import, whose keys would appear to be deleted at this source.
     async fn check(&mut self, saved: &Checkpoint) -> Result<()> {
         let Options { source, target, selection, state, .. } = &self.options;
         let mut is_same_source = saved.source == source.address;
@@ -307,7 +308,8 @@ impl Import {
         )))
     }
 
-    /// Imports until the options say so, or `stop` completes. A cutover that has paused the source is finished or undone first.
+    /// Imports until `Options::until` is reached or `stop` completes. A cutover that has paused the source is
+    /// finished or undone first.
     pub fn run(self, on_event: OnEvent, stop: Work<'_, ()>) -> Work<'_, Result<Outcome>> {
         Box::pin(self.import(on_event, stop))
     }
@@ -440,11 +442,11 @@ async fn replicate(
             return Ok(Outcome::CutOver(paused));
         }
         shared.notice(format!(
-            "the cutover did not finish within {} ms; writers go on",
+            "the cutover did not finish within {} ms; writers resume",
             cutover.max_pause.as_millis()
         ));
     }
     let message =
-        format!("none of {CUTOVER_ATTEMPTS} cutovers finished in time, and writers go on; raise --max-pause");
+        format!("none of {CUTOVER_ATTEMPTS} cutovers finished in time, and writers have resumed; raise --max-pause");
     Err(Error::Refused(message).into())
 }

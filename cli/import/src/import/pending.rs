@@ -16,7 +16,8 @@ const IN_PAUSE_KEYS_MAX: usize = 256;
 /// Maximum bytes of those streams in all.
 const IN_PAUSE_BYTES_MAX: usize = 512 << 10;
 
-/// Returns whether a reply to XINFO GROUPS shows pending entries. An error leaves that open, so it counts too.
+/// Returns whether a reply to XINFO GROUPS shows pending entries. An error reply is inconclusive, so it
+/// counts too.
 fn may_have_pending(reply: &Reply) -> bool {
     let is_pending = |[name, count]: &[Reply; 2]| name.bytes() == b"pending" && *count != Reply::Integer(0);
     matches!(reply, Reply::Error(_))
@@ -24,7 +25,8 @@ fn may_have_pending(reply: &Reply) -> bool {
 }
 
 impl Copier {
-    /// Returns every imported stream with pending entries, and the smallest of them, which fit into a pause.
+    /// Returns all imported streams with pending entries, and the subset of the smallest ones that can be
+    /// copied within a pause.
     ///
     /// It searches the target, which has the same pending entries as the source and no clients yet.
     pub(super) async fn find_pending_streams(&mut self) -> Result<(Vec<Key>, Vec<Key>)> {

@@ -1,4 +1,5 @@
-//! Cuts an RDB file into RESTORE payloads. It holds one window of the file, which grows only for a larger value.
+//! Splits an RDB file into RESTORE payloads. Only one window of the file is in memory, and it grows only for
+//! a larger value.
 
 use super::state;
 use crate::selection::{Key, Selection};
@@ -13,7 +14,7 @@ use std::path::Path;
 const WINDOW: usize = 4 << 20;
 const BATCH_KEYS: usize = 4096;
 const BATCH_BYTES: usize = 4 << 20;
-/// `REDIS` or `VALKEY`, and the version.
+/// The size of the file header in bytes: `REDIS` or `VALKEY`, and the version.
 const HEAD: usize = 9;
 
 /// Keys of a snapshot.
@@ -25,7 +26,8 @@ pub(super) struct Batch {
     bytes: usize,
 }
 
-/// Reads a file, and hands its selected keys to `deliver` until that returns false. It blocks.
+/// Reads the snapshot at `path`, and passes batches of its selected keys to `deliver` until that returns
+/// `false`. Blocking.
 pub(super) fn split(
     path: &Path,
     selection: &Selection,
@@ -76,7 +78,7 @@ pub(super) fn split(
     Ok(())
 }
 
-/// A record is a type, a key and a value. A payload is the type, the value, the version and a checksum.
+/// Converts an RDB record (type, key, value) to a RESTORE payload (type, value, version, checksum).
 fn payload(record: &[u8], version: u16) -> Option<Vec<u8>> {
     let (form, rest) = record.split_first()?;
     let value = after_string(rest)?;
@@ -88,7 +90,7 @@ fn payload(record: &[u8], version: u16) -> Option<Vec<u8>> {
     Some(payload)
 }
 
-/// Steps over a string, which is an integer, compressed or plain.
+/// Skips an RDB string (integer, compressed or plain), and returns the bytes after it.
 fn after_string(bytes: &[u8]) -> Option<&[u8]> {
     match bytes.split_first()? {
         (code @ 0xc0..=0xc2, rest) => rest.get(1 << (code & 3)..),

@@ -25,7 +25,7 @@ const SNAPSHOT_PREFIX: &str = "snapshot-";
 /// A record of `owned` is one of these two bytes, and an [`Id`].
 const CLAIM: u8 = b'+';
 const RELEASE: u8 = b'-';
-/// `owned` is rewritten when it has this many records more than twice its keys.
+/// `owned` is rewritten when its number of records exceeds twice its number of keys by this much.
 const SLACK_RECORDS: usize = 1 << 20;
 
 /// The content of `state.json`.
@@ -35,7 +35,7 @@ pub(super) struct Checkpoint {
     pub(super) source: String,
     pub(super) target: String,
     pub(super) selection: Selection,
-    /// Whether conflicts, and values that the target cannot store, were left out.
+    /// Whether conflicting keys were left out, and whether values that the target cannot store were left out.
     pub(super) leaves_out: [bool; 2],
     pub(super) positions: Positions,
     /// The run ids and replication ids of the source's primaries.
@@ -45,21 +45,24 @@ pub(super) struct Checkpoint {
     pub(super) usage: Usage,
 }
 
-/// What shows whether a primary of the target still has the writes that it acknowledged.
+/// The state of one target primary that shows whether it still has the writes that it acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Run {
     pub(super) id: String,
-    /// How often it has executed each command that flushes.
+    /// How many times the primary has executed each of the flush commands.
     pub(super) flushes: Vec<u64>,
     pub(super) epoch: u64,
     pub(super) slots: usize,
-    /// How many write commands it has executed, other than those that copy keys.
+    /// How many write commands the primary has executed, other than those that copy keys.
     #[serde(default)]
     pub(super) writes: u64,
 }
 
 impl Run {
-    /// A slot migration raises the epoch too. If the number of slots is the same, the cause was a failover and another one back.
+    /// Returns whether the primary still has the writes that it had in `old`.
+    ///
+    /// A slot migration also raises the epoch. A changed epoch with an unchanged number of slots means a
+    /// failover and a failback.
     pub(super) fn continues(&self, old: &Self) -> bool {
         self.id == old.id
             && self.flushes == old.flushes
@@ -67,7 +70,7 @@ impl Run {
     }
 }
 
-/// By address.
+/// The run of each target primary, by address.
 pub(super) type Runs = BTreeMap<String, Run>;
 
 pub(super) struct State {
@@ -89,7 +92,7 @@ pub(super) fn snapshot_path(dir: &Path, address: &str) -> PathBuf {
     dir.join(format!("{SNAPSHOT_PREFIX}{name}-{:x}.rdb", RealRandom.u64()))
 }
 
-/// Deletes a snapshot in the background. One that stays is deleted by the next run.
+/// Deletes a snapshot in the background. If that fails, the next run deletes it.
 pub(super) fn discard(path: &Path) {
     let path = path.to_owned();
     tokio::spawn(async move { tokio::fs::remove_file(&path).await });
@@ -116,7 +119,7 @@ async fn read(path: &Path) -> Result<Option<Vec<u8>>> {
     }
 }
 
-/// Replaces a file in one step, and returns it open at its end.
+/// Replaces a file atomically, and returns it open and positioned at its end.
 async fn replace(path: &Path, content: &[u8]) -> Result<tokio::fs::File> {
     let draft = path.with_extension("new");
     let write = async {
@@ -143,7 +146,8 @@ async fn rewrite(path: &Path, ids: &HashSet<Id>) -> Result<tokio::fs::File> {
 /// Returns the ids that `records` leave claimed, or `None` if they are damaged. An id has `N` bytes.
 fn claimed<const N: usize, T: Eq + Hash>(records: &[u8], id: fn([u8; N]) -> T) -> Option<HashSet<T>> {
     let mut ids = HashSet::new();
-    // A kill can cut the last record short, and a power failure can leave zeros. Either way no key is claimed wrongly.
+    // A kill can truncate the last record, and a power failure can leave zeros. In neither case is a key
+    // claimed wrongly.
     for record in records.chunks_exact(N + 1) {
         let id = id(*record.last_chunk()?);
         match record[0] {
@@ -156,7 +160,7 @@ fn claimed<const N: usize, T: Eq + Hash>(records: &[u8], id: fn([u8; N]) -> T) -
     Some(ids)
 }
 
-/// Creates and locks the directory, and deletes the snapshots of an earlier run. It blocks.
+/// Creates and locks the directory, and deletes the snapshots of an earlier run. Blocking.
 fn prepare(dir: &Path) -> Result<std::fs::File> {
     let unusable = |why| failed("use the state directory", dir, &why);
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(unusable)?;
@@ -261,13 +265,13 @@ impl State {
         self.owned.is_empty() && self.old_hashes.is_none()
     }
 
-    /// Call this before the keys are written.
+    /// Records that the import owns `ids`. Call this before the keys are written.
     pub(super) async fn claim(&mut self, ids: &[Id]) -> Result<()> {
         self.owned.extend(ids);
         self.append(CLAIM, ids).await
     }
 
-    /// Call this after the keys are deleted.
+    /// Records that the import no longer owns `ids`. Call this after the keys are deleted.
     pub(super) async fn release(&mut self, ids: &[Id]) -> Result<()> {
         ids.iter().for_each(|id| _ = self.owned.remove(id));
         self.append(RELEASE, ids).await
@@ -282,7 +286,7 @@ impl State {
         written.and(self.journal.flush().await).map_err(|why| failed("write", &self.dir.join("owned"), &why))
     }
 
-    /// Stores a checkpoint, after the claims that it depends on.
+    /// Stores a checkpoint, after syncing the claims that it depends on.
     pub(super) async fn save(&mut self, checkpoint: &Checkpoint) -> Result<()> {
         let path = self.dir.join("owned");
         if self.records > 2 * self.owned.len() + SLACK_RECORDS {

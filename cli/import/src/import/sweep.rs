@@ -9,7 +9,8 @@ use crate::{Error, Result, resp};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 
-/// The ids that a server shares with its predecessors and successors. A restart without a snapshot changes all of them.
+/// Returns the ids that a server shares with its predecessors and successors. A restart without a snapshot
+/// changes all of them.
 fn lineage(address: &str, info: &str) -> Vec<String> {
     // A replica keeps its run id when its primary restarts empty.
     let run_id = (resp::field(info, "role") != Some("slave")).then_some("run_id");
@@ -19,7 +20,7 @@ fn lineage(address: &str, info: &str) -> Vec<String> {
     if ids.is_empty() { vec![address.to_owned()] } else { ids }
 }
 
-/// By primary of the source: the number of its imported keys, and how many of them it lacks.
+/// For each source primary, the number of imported keys in its slots and how many of them it lacks.
 type Counts = BTreeMap<String, (u64, u64)>;
 
 fn refuse_loss(counts: &Counts) -> Result<()> {
@@ -48,7 +49,7 @@ impl Copier {
         Ok(())
     }
 
-    /// The next imported keys of a walk over the target, each with whether the source has it.
+    /// Returns the next imported keys of a walk over the target, each with whether the source has it.
     async fn next_imported(&mut self, walk: &mut Walk) -> Result<Option<Vec<(Key, bool)>>> {
         let Some(mut keys) = self.next_at_target(walk).await? else { return Ok(None) };
         keys.retain(|key| self.target.owns(key));
@@ -56,7 +57,8 @@ impl Copier {
         Ok(Some(keys.into_iter().zip(exist).collect()))
     }
 
-    /// Fails if a primary of the source is new to the import, and lacks most of its imported keys. The target may have their last copy.
+    /// Fails if a source primary is new to the import and lacks most of its imported keys, because the target
+    /// may have their last copy.
     pub(super) async fn check_source(&mut self) -> Result<()> {
         let lineages = self.lineages_patiently().await?;
         let mut counts = self.new_primaries(&lineages);
@@ -71,7 +73,8 @@ impl Copier {
         Ok(())
     }
 
-    /// As [`Self::check_source`], for keys that were looked up before: the slot of each, and whether the source had it.
+    /// Like [`Self::check_source`], but for keys that were looked up earlier. `keys` has the slot of each,
+    /// and whether the source had it.
     ///
     /// The source may have restarted since that lookup, so a new primary stays new for the next check.
     pub(super) async fn check_source_with(&mut self, keys: impl Iterator<Item = (Slot, bool)>) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Writes whole keys to the target, by the rule for conflicts. Every write is idempotent.
+//! Writes whole keys to the target, following the conflict rule. Every write is idempotent.
 
 use super::state::{Run, Runs, State};
 use super::unconfirmed::{Doubt, Unconfirmed};
@@ -13,7 +13,7 @@ use crate::{Error, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// So many kept or skipped keys are named, each in a notice.
+/// Maximum number of kept keys, and of skipped keys, that get their own notice.
 const NAMED_MAX: u64 = 10;
 /// Commands that remove imported keys or libraries at the target without naming them.
 const FLUSHES: [&str; 5] = ["flushall", "flushdb", "sflush", "swapdb", "function|flush"];
@@ -29,7 +29,7 @@ pub(super) struct Target {
     write_commands: WriteCommands,
 }
 
-/// How often a server has executed a command, by its INFO.
+/// Returns how many times a server has executed `command`, from its INFO.
 fn calls(info: &str, command: &str) -> u64 {
     let stats = resp::field(info, &format!("cmdstat_{command}"));
     stats.and_then(|it| it.strip_prefix("calls=")?.split(',').next()?.parse().ok()).unwrap_or_default()
@@ -55,7 +55,8 @@ impl Target {
         self.state.owns(Id::of_key(key))
     }
 
-    /// Gives each key its value, or deletes it if it has none. A key must not appear twice with different values.
+    /// Writes each key's value, or deletes the key if its value is `None`. A key must not appear twice with
+    /// different values.
     pub(super) async fn write(&mut self, mut items: Vec<(Key, Option<Dump>)>) -> Result<()> {
         items.retain(|(key, dump)| dump.is_some() || self.owns(key));
         self.resolve_conflicts(&mut items).await?;
@@ -103,7 +104,7 @@ impl Target {
 
     fn request(&self, key: &Key, dump: Option<&Dump>) -> Request {
         let command = match dump {
-            // To RESTORE, 0 means no expiry. It deletes a key whose time has passed.
+            // For RESTORE, 0 means no expiry, and a time in the past deletes the key.
             Some(Dump { payload, expires }) => {
                 let expires = expires.map_or(0, |at| at.max(1)).to_string();
                 resp::encode::<&[u8]>(&[
@@ -120,7 +121,11 @@ impl Target {
         Request::new(self.shared.options.selection.target_db(key.db), &key.name, command)
     }
 
-    /// Looks before it claims. RESTORE without REPLACE would not do: after a lost reply, BUSYKEY does not say whose key it is.
+    /// Checks whether the keys that the import does not own exist at the target, and applies the conflict
+    /// rule to them.
+    ///
+    /// RESTORE without REPLACE is not enough: after a lost reply, BUSYKEY does not show whether the import
+    /// wrote the key.
     async fn resolve_conflicts(&mut self, items: &mut Vec<(Key, Option<Dump>)>) -> Result<()> {
         let options = &self.shared.options;
         if options.conflict == Conflict::Replace {
@@ -184,7 +189,7 @@ impl Target {
         Ok(())
     }
 
-    /// As [`Self::runs`], and waits for a target that is unavailable.
+    /// Like [`Self::runs`], but retries while the target is unavailable.
     pub(super) async fn runs_patiently(&mut self, known: &Runs) -> Result<(Runs, bool)> {
         let mut retries = Retries::default();
         loop {
@@ -195,7 +200,8 @@ impl Target {
         }
     }
 
-    /// The run of each primary, and whether one of `known` has restarted, was flushed or no longer serves. Writes may have been lost.
+    /// Returns the run of each primary, and whether writes may have been lost: that is, whether a primary in
+    /// `known` has restarted, was flushed or no longer serves.
     pub(super) async fn runs(&mut self, known: &Runs) -> Result<(Runs, bool)> {
         self.client.refresh().await?;
         let nodes = self.client.layout.serving();

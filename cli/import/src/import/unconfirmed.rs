@@ -19,9 +19,11 @@ const EXISTS_BATCH_KEYS: usize = 1024;
 /// Why a key is unconfirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Doubt {
-    /// Nothing suggests another owner, but the source lacks the key. The import takes it over if the source gets it again.
+    /// The source lacks the key, but nothing suggests another owner. The import claims the key if it
+    /// reappears at the source.
     Gone,
-    /// The source lacks the key, and someone else writes to its database too. It counts as a conflict if the source gets it again.
+    /// The source lacks the key, and another writer uses its database too. The key counts as a conflict if it
+    /// reappears at the source.
     Missing,
     /// The hash may be that of a key in another database. The key counts as a conflict if the source has it.
     Ambiguous,
@@ -86,7 +88,8 @@ pub(super) fn decode(bytes: &[u8], selection: &Selection) -> Option<Unconfirmed>
     std::str::from_utf8(bytes).ok()?.lines().filter(|line| !line.is_empty()).map(entry).collect()
 }
 
-/// Drops the keys that are settled from the list, and reports the others.
+/// Removes the keys that the import now owns or the target no longer has from the list, and reports the
+/// others.
 pub(super) async fn review(shared: &Shared, target: &mut Target) -> Result<()> {
     let selection = &shared.options.selection;
     let mut listed = Vec::from_iter(target.state.load_unconfirmed(selection).await?);

@@ -33,7 +33,7 @@ enum AtSource {
     Nothing,
 }
 
-/// What the target shows about the origin of its keys. Databases have their numbers at the source.
+/// Evidence about the origin of the target's keys. Databases are identified by their numbers at the source.
 #[derive(Default)]
 struct Evidence {
     /// By database, the recorded hashes that its keys match.

@@ -1,6 +1,8 @@
-//! Notices that clients write to the target, so that an import which outlives their switch does not copy old data over theirs.
+//! Detects client writes to the target, so that an import that still runs after clients have switched does
+//! not overwrite their data.
 //!
-//! Only a cutover marks the switch. Without one, the sign is a write command in the target's INFO that the import did not send.
+//! Only a cutover marks the switch. Without one, the sign is a write command in the target's INFO that the
+//! import did not send.
 
 use super::Options;
 use super::state::Runs;
@@ -9,14 +11,15 @@ use crate::{Error, Result, resp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The writes of an import, and of a slot migration at the target.
+/// The write commands that an import or a slot migration at the target uses, which do not count as client
+/// writes.
 const NOT_OF_CLIENTS: [&str; 4] = ["restore", "unlink", "migrate", "restore-asking"];
 
 /// The commands by which clients change keys at a server.
 pub(super) struct WriteCommands(BTreeSet<String>);
 
 impl WriteCommands {
-    /// There are none if the server refuses to tell.
+    /// Fetches the server's write commands. The set is empty if the server refuses ACL CAT.
     pub(super) async fn of(client: &mut Client) -> Result<Self> {
         let (node, command) =
             (client.layout.serving().into_iter().next(), resp::encode(&["ACL", "CAT", "write"]));
@@ -32,7 +35,7 @@ impl WriteCommands {
         !self.0.is_empty()
     }
 
-    /// How often a server has executed them, by its INFO.
+    /// Returns how many times a server has executed these commands, from its INFO.
     pub(super) fn calls(&self, info: &str) -> u64 {
         let calls = info.lines().filter_map(|line| {
             let (name, stats) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
@@ -42,21 +45,22 @@ impl WriteCommands {
     }
 }
 
-/// What is known of the target's clients. It is part of the checkpoint.
+/// Tracks whether clients write to the target. It is part of the checkpoint.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Usage {
-    /// The target has been complete once. No client has switched before that.
+    /// Whether the target has been complete at least once. Clients are assumed not to switch before that.
     pub(super) was_complete: bool,
-    /// Commands that were replayed on large keys, and that no look has counted yet. INFO does not tell them from those of clients.
+    /// The number of commands replayed on large keys that no check has seen yet. INFO does not distinguish
+    /// them from client writes.
     pub(super) replays: u64,
-    /// The run that stored this may have replayed more.
+    /// Whether the run that stored this value may have replayed more commands afterwards.
     pub(super) may_replay: bool,
     /// Clients may have written since the target was complete.
     is_in_use: bool,
 }
 
 impl Usage {
-    /// Compares two looks at the target's primaries.
+    /// Compares two samples of the target's primaries, to detect client writes between them.
     pub(super) fn observe(&mut self, before: &Runs, now: &Runs) {
         let grown = now.iter().filter_map(|(node, run)| {
             before.get(node).filter(|old| old.id == run.id).map(|old| run.writes.saturating_sub(old.writes))
@@ -66,7 +70,8 @@ impl Usage {
         self.replays = self.replays.saturating_sub(writes);
     }
 
-    /// Begins a run. A primary that `has_lost` writes since the last run has lost their count too.
+    /// Initializes the state for a new run. `has_lost` means that a primary may have lost writes since the
+    /// last run, and therefore their count too.
     pub(super) fn resume(&mut self, [before, now]: [&Runs; 2], target_keys: u64, has_lost: bool) {
         if !self.may_replay {
             self.observe(before, now);

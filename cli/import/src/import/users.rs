@@ -1,7 +1,9 @@
-//! Copies ACL users with their password hashes, once at the start of each run: no replication stream tells of them.
+//! Copies ACL users with their password hashes, once at the start of each run, because replication streams do
+//! not carry them.
 //!
-//! Nobody can be locked out of the target, because only users that the import has created there are ever changed. Nobody gains a
-//! permission, because a user that cannot be copied faithfully is left out. Neither ends the import: a notice says what to do.
+//! No user can be locked out of the target, because only users that the import has created there are ever
+//! changed. No user gains a permission, because a user that cannot be copied faithfully is left out. Neither
+//! case ends the import: a notice tells the operator what to do.
 
 use super::Shared;
 use super::target::Target;
@@ -12,9 +14,9 @@ use crate::{Error, Result};
 use std::collections::{BTreeMap, HashMap};
 
 const DEFAULT: &[u8] = b"default";
-/// What a server says of a rule for a command or category that it lacks.
+/// The error text for a rule that names a command or category that the server lacks.
 const UNKNOWN: &str = "Unknown command or category";
-/// So many hexadecimal digits in a row may be a part of a password hash.
+/// A run of at least this many hexadecimal digits may be part of a password hash.
 const HASH_DIGITS_MIN: usize = 16;
 
 /// A rule outside of parentheses, or the rules of one selector.
@@ -35,7 +37,7 @@ impl Rule {
         }
     }
 
-    /// As an argument of ACL SETUSER, without some words.
+    /// Returns the rule as an argument of ACL SETUSER, omitting the words in `without`.
     fn argument(&self, without: &[Vec<u8>]) -> Vec<u8> {
         let words: Vec<_> = self.words().iter().filter(|word| !without.contains(word)).cloned().collect();
         match self {
@@ -45,7 +47,8 @@ impl Rule {
     }
 }
 
-/// Reads a line of ACL LIST. Hashes come first and sorted, so that equal users are equal whatever their history.
+/// Parses a line of ACL LIST into a name and rules. Hashes come first and are sorted, so that the order in
+/// which passwords were added does not affect equality.
 fn parse(line: &[u8]) -> Option<(Vec<u8>, Vec<Rule>)> {
     let mut words = line.strip_prefix(b"user ")?.split(|byte| *byte == b' ');
     let (name, mut hashes, mut rules) = (words.next()?.to_vec(), Vec::new(), Vec::new());
@@ -58,7 +61,7 @@ fn parse(line: &[u8]) -> Option<(Vec<u8>, Vec<Rule>)> {
         let closes = open.is_some() && matches!(word, [b'+' | b'-', .., b')']);
         let word = word[..word.len() - usize::from(closes)].to_vec();
         match (&mut open, &word[..]) {
-            // Valkey's word for what holds here anyway.
+            // A Valkey rule that always applies in Capstan anyway.
             (_, b"alldbs") => {}
             (Some(selector), _) => selector.push(word),
             (None, [b'#', ..]) => hashes.push(word),
@@ -74,13 +77,13 @@ fn has(rules: &[Rule], word: &str) -> bool {
     rules.contains(&Rule::Plain(word.into()))
 }
 
-/// Whether these are the rules of a default user that nobody has changed.
+/// Returns whether `rules` are those of an unmodified default user.
 fn is_open(rules: &[Rule]) -> bool {
     ["on", "nopass", "~*", "+@all"].iter().all(|word| has(rules, word))
         && !rules.iter().any(|rule| matches!(rule, Rule::Plain(word) if word.starts_with(b"-")))
 }
 
-/// An error reply may quote the arguments.
+/// Hides password hashes in `text`. An error reply may quote the command's arguments.
 fn without_hashes(text: &str) -> String {
     let pieces = text.split_inclusive(|letter: char| !letter.is_ascii_hexdigit());
     let hidden = pieces.map(|piece| {
@@ -90,7 +93,7 @@ fn without_hashes(text: &str) -> String {
     hidden.collect()
 }
 
-/// The users of one node.
+/// Returns the users of one node.
 pub(super) async fn list(client: &mut Client, node: &str) -> Result<Users> {
     let label = client.label(node);
     let reply = accepted(client.call(node, 0, &resp::encode(&["ACL", "LIST"])).await?, "ACL LIST", &label)?;
@@ -98,7 +101,7 @@ pub(super) async fn list(client: &mut Client, node: &str) -> Result<Users> {
     users.ok_or_else(|| Error::Refused(format!("{label} lists its users in an unknown form")))
 }
 
-/// The users of each primary.
+/// Returns the users of each primary.
 async fn lists(source: &mut Client) -> Result<Vec<Users>> {
     let mut all = Vec::new();
     for node in source.layout.serving() {
@@ -126,7 +129,7 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
             }
             Err(Error::Unavailable(why)) => {
                 source.recover(&mut retries, Error::Unavailable(without_hashes(&why))).await?;
-                // If it fails, the next attempt says why.
+                // If the refresh fails, the next attempt reports the error.
                 let _ = target.client.refresh().await;
             }
         }
@@ -136,12 +139,12 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
 struct Writer<'a> {
     shared: &'a Shared,
     target: &'a mut Target,
-    /// Whether the target lacks what a rule names.
+    /// For each rule word already probed, whether the target lacks the command or category that it names.
     lacks: HashMap<Vec<u8>, bool>,
 }
 
 impl Writer<'_> {
-    /// A cluster's users are the same on all its nodes, so one is enough.
+    /// Returns a node of the target. One is enough, because a cluster's users are the same on all its nodes.
     fn node(&self) -> String {
         self.target.client.layout.serving().into_iter().next().unwrap_or_default()
     }
@@ -176,7 +179,8 @@ impl Writer<'_> {
                 copied += u64::from(self.write(name, rules, present.contains_key(name)).await?);
             }
         }
-        // It is not deleted: a source that has restarted empty must not take the users of its successor with it.
+        // A user that is gone from the source is not deleted: a source that has restarted empty must not
+        // remove the target's users.
         for name in present.keys().filter(|name| !wanted.contains_key(&name[..])) {
             if self.target.state.owns(Id::of_user(name)) {
                 self.warn(
@@ -195,7 +199,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Returns whether the target has taken the user.
+    /// Writes a user to the target, and returns whether the target accepted it.
     async fn write(&mut self, name: &[u8], rules: &[Rule], is_present: bool) -> Result<bool> {
         let id = Id::of_user(name);
         if !self.target.state.owns(id) {
@@ -239,7 +243,8 @@ impl Writer<'_> {
         unless_transient(reply, "ACL SETUSER", "the target")
     }
 
-    /// The rules that name a command or category which the target lacks, by its own word: to drop any other could widen the user.
+    /// Returns the rule words whose command or category the target reports as unknown. Dropping any other
+    /// word could widen the user's permissions.
     async fn unknown(&mut self, name: &[u8], rules: &[Rule]) -> Result<Vec<Vec<u8>>> {
         let mut unknown = Vec::new();
         for word in

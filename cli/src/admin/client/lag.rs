@@ -1,7 +1,8 @@
-//! Tells a meta server that is behind from one that only lacks the entries of the last moment.
+//! Distinguishes a meta server that is behind from one that only lacks the most recent entries.
 //!
-//! The size of a lag does not decide this: one entry can be a megabyte, and a healthy follower of a busy group always lacks a few.
-//! A server is behind if it does not reach, within [`CATCH_UP_LIMIT`], the entries that the leader had applied at the start.
+//! The size of the lag is no guide: one entry can be a megabyte, and a healthy follower of a busy group
+//! always lacks a few. A server is behind if it does not reach, within [`CATCH_UP_LIMIT`], the entries that
+//! the leader had applied at the start.
 
 use super::Client;
 use crate::admin::view::DISK_HANGS_MS;

@@ -1,7 +1,8 @@
-//! Asks a meta group: tries its servers in turn, follows the way to the leader, gives up after a bounded time.
+//! The client of a meta group: tries its servers in turn, follows redirects to the leader, and stops at a
+//! timeout.
 //!
-//! A request that changes something keeps its id through all tries, so that it is done once. It decides what an
-//! error says about the request: nothing was sent, it was refused, or its outcome is unknown.
+//! A request for a change keeps its id across all attempts, so it is applied at most once. Errors distinguish
+//! three cases: the request was not sent, it was refused, or its outcome is unknown.
 
 mod lag;
 
@@ -23,40 +24,39 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-/// How often one try follows the way to the leader before it starts again from the list.
+/// Maximum number of calls in one chain of redirects, before the next listed server is tried.
 const REDIRECTS_MAX: usize = 4;
-/// One try is not cut off before, even if the timeout has passed.
+/// The minimum time allowed for one call, even if the timeout has passed.
 const TRY_MIN: Duration = Duration::from_millis(2500);
-/// The pause before the whole list is tried again.
+/// The delay before the whole list of servers is tried again.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// The user is told after this long that no connection has succeeded.
+/// The time without a connection after which the user is warned.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 const NEEDS_LOGIN: &str =
     "the server requires the cluster secret: pass --secret-file, or an admin token with --token-file";
 
-/// Why the group gave no answer that could be used.
+/// The reason that a request to the meta group failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
-    /// No server was reached, or none had an answer in time. What was asked changes nothing, or was never sent.
+    /// No server was reached, or none replied in time. The request was read-only, or was never sent.
     #[error("no meta server answered: {}", by_reason(tried))]
     Silent {
-        /// Each server's last word.
+        /// The last error from each server, by address.
         tried: BTreeMap<String, String>,
     },
-    /// A change was sent, and whether it was done is not known.
+    /// A change was sent, but it is unknown whether it was applied.
     #[error(
         "request {request} was sent, but no reply came ({why}); it may still be applied. Check with: capstan outcome {request}"
     )]
     Unknown {
-        /// The request.
         request: RequestId,
-        /// The last error.
+        /// The last error from one of the servers that were tried.
         why: String,
     },
-    /// The group said no.
+    /// The meta group refused the request.
     #[error("refused: {0}")]
     Refused(String),
-    /// An answer of another version of the program.
+    /// The reply cannot be decoded, probably because it is from another release.
     #[error("the meta server's reply cannot be decoded: {0}")]
     Foreign(#[from] BadMessage),
 }
@@ -71,12 +71,12 @@ impl From<AskError> for Ended {
     }
 }
 
-/// What one call of one server came to.
+/// The result of one call to one server.
 enum Answer<T> {
     Here(T),
-    /// Ask this server: it leads.
+    /// The server is not the leader, and redirects to this address.
     There(String),
-    /// This one has no answer; `sent` if the request may have arrived.
+    /// The server gave no usable reply. `sent` is `true` if the request may have arrived.
     Nothing {
         why: String,
         sent: bool,
@@ -84,7 +84,7 @@ enum Answer<T> {
     Refused(String),
 }
 
-/// Asks one meta group. Cheap to make: it connects when it asks.
+/// A client of one meta group. It is cheap to create, and connects on first use.
 pub(crate) struct Client {
     env: Env,
     login: Login,
@@ -92,23 +92,23 @@ pub(crate) struct Client {
     channels: BTreeMap<String, Channel>,
     leader: Option<String>,
     timeout: Duration,
-    /// Whether to tell the user, once, that no server can be reached yet.
+    /// Whether to warn the user, once, that no server can be reached yet.
     warns: bool,
 }
 
 const _: () = assert!(TRY_MIN.as_millis() > DIAL_LIMIT.as_millis());
 
 type Admin = AdminClient<InterceptedService<Channel, Bearer>>;
-/// One call, made anew for every try.
+/// A function that makes one call. It is invoked again for every attempt.
 type Call<T> = dyn Fn(Admin) -> BoxFuture<'static, Result<Response<T>, Status>> + Send + Sync;
 
 impl Client {
-    /// A client of the group that has servers at these addresses.
+    /// Creates a client of the meta group with servers at `addresses`.
     pub(crate) fn new(env: Env, secret: Secret, addresses: Vec<String>, timeout: Duration) -> Self {
         Self::with_login((env, Login::Secret(secret)), addresses, timeout)
     }
 
-    /// Whether it logs in with a cluster secret.
+    /// Returns whether the client logs in with a cluster secret.
     pub(super) const fn has_secret(&self) -> bool {
         self.login.has_secret()
     }
@@ -117,7 +117,8 @@ impl Client {
         Self { env, login, addresses, channels: BTreeMap::new(), leader: None, timeout, warns: false }
     }
 
-    /// The cluster state. Linearizable: not older than the question; else what any server has.
+    /// Fetches the cluster state. With `linearizable` it is at least as new as the request; otherwise it is
+    /// any server's copy.
     pub(crate) async fn state(&mut self, linearizable: bool) -> Result<v1::StateReply, AskError> {
         let request = v1::StateRequest { linearizable };
         let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
@@ -126,7 +127,7 @@ impl Client {
         self.read(&call).await
     }
 
-    /// Past decisions.
+    /// Fetches the history of decisions.
     pub(crate) async fn history(
         &mut self,
         request: v1::HistoryRequest,
@@ -138,7 +139,7 @@ impl Client {
         self.read(&call).await
     }
 
-    /// The cluster state as it was.
+    /// Fetches a past version of the cluster state.
     pub(crate) async fn past(&mut self, request: v1::PastRequest) -> Result<v1::PastReply, AskError> {
         let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.past(request).await })
@@ -146,7 +147,7 @@ impl Client {
         self.read(&call).await
     }
 
-    /// The meta servers.
+    /// Fetches the list of meta servers.
     pub(crate) async fn members(&mut self) -> Result<v1::MembersReply, AskError> {
         let call = |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.members(v1::MembersRequest {}).await })
@@ -154,7 +155,7 @@ impl Client {
         self.read(&call).await
     }
 
-    /// How this client has logged in.
+    /// Fetches the credential with which this client is logged in.
     pub(super) async fn who_am_i(&mut self) -> Result<v1::Credential, AskError> {
         let call = |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.who_am_i(v1::WhoAmIRequest {}).await })
@@ -162,7 +163,7 @@ impl Client {
         self.read(&call).await
     }
 
-    /// The admin tokens and certificate names.
+    /// Fetches the admin tokens and certificate names.
     pub(super) async fn credentials(&mut self) -> Result<v1::CredentialsReply, AskError> {
         let call = |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.credentials(v1::CredentialsRequest {}).await })
@@ -170,7 +171,7 @@ impl Client {
         self.read(&call).await
     }
 
-    /// What became of a request.
+    /// Fetches the outcome of an earlier request.
     pub(crate) async fn outcome(&mut self, request: RequestId) -> Result<v1::OutcomeReply, AskError> {
         let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             let request = v1::OutcomeRequest { request_id: request.0.to_vec().into() };
@@ -179,7 +180,7 @@ impl Client {
         self.read(&call).await
     }
 
-    /// Asks for a change of the cluster state. A rejection is an answer here, not an error.
+    /// Proposes a change to the cluster state. A rejection is returned as a reply, not as an error.
     pub(crate) async fn propose(
         &mut self,
         request: RequestId,
@@ -198,7 +199,7 @@ impl Client {
         };
         match self.change(request, &call).await {
             Err(AskError::Unknown { request, why }) => {
-                // The leader that took it may have been lost after the commit: the log knows.
+                // The leader may have failed after it committed the request, so look up the outcome.
                 let found = self.outcome(request).await.ok().filter(|reply| reply.found);
                 found.and_then(|reply| reply.outcome).ok_or(AskError::Unknown { request, why })
             }
@@ -206,7 +207,7 @@ impl Client {
         }
     }
 
-    /// Asks for a change of the group itself.
+    /// Requests a change to the membership of the meta group.
     pub(crate) async fn change_members(
         &mut self,
         request: RequestId,
@@ -225,7 +226,8 @@ impl Client {
         self.change(request, &call).await
     }
 
-    /// Asks for the floor for a rolling restart, or has a process go on as the program that now lies at its path.
+    /// Requests permission for a rolling restart, or makes a process execute the binary that is now at its
+    /// path.
     pub(crate) async fn renew(&mut self, message: v1::RenewRequest) -> Result<v1::RenewReply, AskError> {
         let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             let message = message.clone();
@@ -293,7 +295,7 @@ impl Client {
         }
     }
 
-    /// The leader, if known, then the others as they were given.
+    /// Returns the addresses to try: the leader, if it is known, and then the others in the order given.
     fn in_order(&self) -> Vec<String> {
         let others = self.addresses.iter().filter(|address| Some(*address) != self.leader.as_ref());
         self.leader.iter().chain(others).cloned().collect()
@@ -307,7 +309,8 @@ impl Client {
         let admin = AdminClient::with_interceptor(channel, self.login.bearer())
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
-        // Long enough for a connection to fail by itself: only then it is known that nothing was sent.
+        // Wait long enough for the connection attempt to fail by itself: only then is it certain that nothing
+        // was sent.
         match tokio::time::timeout(left.max(TRY_MIN), call(admin)).await {
             Ok(Ok(response)) => Answer::Here(response.into_inner()),
             Ok(Err(status)) => match judge(&status) {
@@ -320,12 +323,12 @@ impl Client {
         }
     }
 
-    /// Its TLS credentials, for the client ports of data nodes.
+    /// Returns the client's TLS credentials, for the client ports of data nodes.
     pub(crate) fn connector(&self) -> Option<capstan_io::tls::Connector> {
         self.env.net.tls().map(|tls| tls.connector()).or_else(|| self.login.connector())
     }
 
-    /// Says what to do about a connection that failed for this reason.
+    /// Returns the connection error `why`, with advice on what to do about it.
     fn with_advice(&self, why: String) -> String {
         match (why.contains(&AuthError::OneSided.to_string()), self.login.has_secret()) {
             (true, false) => NEEDS_LOGIN.to_owned(),
@@ -350,7 +353,7 @@ enum Exhausted {
     Silent { tried: BTreeMap<String, String>, sent: bool },
 }
 
-/// What an error status says about the request.
+/// Classifies an error status as a redirect, a retryable failure or a refusal.
 fn judge<T>(status: &Status) -> Answer<T> {
     if let Some(leader) = redirect::leader(status) {
         return Answer::There(leader.to_owned());
@@ -366,12 +369,14 @@ fn judge<T>(status: &Status) -> Answer<T> {
     Answer::Refused(status.message().to_owned())
 }
 
-/// A client for the meta servers that the flags or the environment name, else for those of the dev cluster.
+/// Creates a client for the meta servers given by the flags or the environment, or else for those of the dev
+/// cluster.
 pub(super) fn connect(ask: &Ask) -> Result<Client, Ended> {
     connect_as(ask, Login::of(ask)?)
 }
 
-/// The same for a subcommand that goes on to the peer ports of data nodes, and so needs the cluster secret.
+/// Like [`connect`], for a subcommand that also calls the peer ports of data nodes and therefore needs the
+/// cluster secret.
 pub(super) async fn connect_with_secret(ask: &Ask) -> Result<Client, Ended> {
     let mut client = connect_as(ask, Login::for_peer_ports(ask)?)?;
     // Only the servers know whether they have a secret. Any other error is left to the subcommand's own first request.
@@ -396,7 +401,8 @@ fn connect_as(ask: &Ask, login: (Env, Login)) -> Result<Client, Ended> {
     Ok(Client { warns: true, ..client })
 }
 
-/// The meta servers of `capstan dev` in the current directory, or where it would start them.
+/// Returns the addresses of the meta servers of `capstan dev` in the current directory, or its default
+/// addresses.
 fn dev_addresses() -> Vec<String> {
     let layout = std::fs::read("./capstan-dev/dev.json").unwrap_or_default();
     let layout: serde_json::Value = serde_json::from_slice(&layout).unwrap_or_default();
@@ -406,7 +412,7 @@ fn dev_addresses() -> Vec<String> {
     (first..first.saturating_add(number("meta", 3))).map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
-/// Checks an address before it is asked for or stored.
+/// Checks that `address` has the form `HOST:PORT`.
 pub(crate) fn host_and_port(address: &str) -> Result<(), String> {
     let bad = || format!("'{address}' is not a HOST:PORT address");
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
@@ -416,7 +422,7 @@ pub(crate) fn host_and_port(address: &str) -> Result<(), String> {
     }
 }
 
-/// Each reason once, after the servers that it holds for.
+/// Formats the errors in `tried`: each distinct reason once, after the servers that it applies to.
 fn by_reason(tried: &BTreeMap<String, String>) -> String {
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     tried.iter().for_each(|(address, why)| reasons.entry(why).or_default().push(address));

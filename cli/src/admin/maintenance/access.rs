@@ -1,6 +1,8 @@
-//! `capstan access`: who may use admin subcommands without the cluster secret.
+//! `capstan access`: manages the tokens and certificates that can run admin subcommands without the cluster
+//! secret.
 //!
-//! A token is drawn here, and only its hash is sent. So a request can be repeated, and no server ever has to return a secret.
+//! Tokens are generated here and only their hash is sent, so a request can be retried and no server ever has
+//! to return a secret.
 
 use crate::admin::change;
 use crate::admin::client::{Client, connect};
@@ -51,7 +53,7 @@ async fn create(
     json: bool,
 ) -> Result<Ended, Ended> {
     let token = Token::draw(&RealRandom);
-    // The file comes first: a token that is in force must not be lost to a full disk or a lost answer.
+    // Write the file first, so that a full disk or a lost reply cannot lose a token that is already valid.
     if let Some(path) = file {
         write_new(path, &token).map_err(|why| Ended::refused(format!("{}: {why}", path.display())))?;
     }

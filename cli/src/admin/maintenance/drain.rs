@@ -1,8 +1,7 @@
-//! `capstan drain`: a node, or all nodes of a machine, are to lead nothing; waits until that is so, and says what it still
-//! waits for.
+//! `capstan drain`: fails over the primaries on a node or host, and reports progress until none is left.
 //!
-//! The mark stays on a node over its restarts until `--end`. A shard without another copy that could take over stays
-//! where it is: that is said, and the meta group goes on trying after this program has gone.
+//! A node stays drained across restarts until `--end`. A shard with no replica that could take over keeps its
+//! primary. The subcommand reports this, and the meta group keeps trying after the subcommand has exited.
 
 use crate::admin::client::{Client, connect};
 use crate::admin::view::View;
@@ -22,12 +21,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Serialize)]
 struct DrainReport {
-    /// False: this is what would be done.
+    /// `false` for a dry run.
     done: bool,
     nodes: Vec<String>,
-    /// Whether they are drained from now on; else they may lead again.
+    /// `true` if the nodes are drained, `false` if they may be promoted again.
     drained: bool,
-    /// The shards that they lead now.
+    /// The shards whose primary is currently one of the nodes.
     leads: Vec<u32>,
 }
 
@@ -43,7 +42,7 @@ pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
     if given.is_some() && nodes.len() > 1 {
         return Err(Ended::usage("--request-id applies to one node, but this host has several"));
     }
-    // All of them first: none is to hand over to another one of the same machine.
+    // Mark all nodes before waiting, so that none fails over to another node on the same host.
     for node in &nodes {
         let drain = v1::DrainVerb { node: node.0.to_vec().into(), end: args.end };
         change::ask(&mut client, given, Verb::Drain(drain)).await?;
@@ -55,7 +54,7 @@ pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
     Ok(answer(&view, &nodes, (true, !args.end), json))
 }
 
-/// Waits until none of them leads anything.
+/// Waits until none of `nodes` is a primary.
 async fn until_idle(client: &mut Client, nodes: &[NodeId], args: &DrainArgs) -> Result<(), Ended> {
     let clock = Env::real().clock;
     let until = clock.boot().after(Duration::from_secs(args.wait));
@@ -77,7 +76,7 @@ async fn until_idle(client: &mut Client, nodes: &[NodeId], args: &DrainArgs) -> 
     }
 }
 
-/// Who of them leads which shard.
+/// Returns each of `nodes` that is a primary, with its shard.
 fn led<'v>(view: &'v View, nodes: &'v [NodeId]) -> impl Iterator<Item = (NodeId, &'v ShardRow)> {
     nodes.iter().filter_map(|node| view.topology.led_by(*node).map(|shard| (*node, shard)))
 }
@@ -105,7 +104,7 @@ fn answer(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), json: bo
     Ended::Well
 }
 
-/// What a drained node's shard is waiting for, in words.
+/// Describes what the failover of a drained node's shard is waiting for.
 fn waits_for(view: &View, shard: &ShardRow) -> String {
     if let Some((attempt, candidate)) = shard.phase.planned() {
         return format!(

@@ -1,7 +1,8 @@
-//! `capstan failover`: hands a shard over to another replica, waits for the end, and says how long clients were held.
+//! `capstan failover`: promotes a replica of a shard, waits for the result, and reports how long clients were
+//! paused.
 //!
-//! The meta group decides and goes on deciding whether this program waits or not: what is printed is what the cluster
-//! state shows.
+//! The meta group carries out the failover whether or not this subcommand keeps waiting. The output only
+//! reflects the cluster state.
 
 use crate::admin::change::{Change, answer, author, in_words, propose, request_id, would};
 use crate::admin::client::{Client, connect};
@@ -18,9 +19,11 @@ use serde::Serialize;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The old primary tells how long it held its clients as soon as it has let them go.
+/// How long to wait for the old primary to report the length of its client pause, which it does as soon as
+/// the pause ends.
 const HOLD_TOLD_WITHIN: Duration = Duration::from_millis(1500);
-/// An attempt ends by itself before: a hold limit, or the lease and a grace period of a forced one.
+/// How long to wait for the attempt to end. It normally ends much sooner: within `hold-limit`, or within a
+/// lease and a grace period if forced.
 const END_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Serialize)]
@@ -31,13 +34,13 @@ struct FailoverReport {
     primary: String,
     primary_address: String,
     old_primary: String,
-    /// How long clients of the old primary were held, microseconds; none if it did not tell.
+    /// How long the old primary's clients were paused, or `None` if it did not report that.
     hold_us: Option<u64>,
-    /// From the answer to the request until the promotion was seen.
+    /// The time from the reply to the request until the promotion was observed.
     took_ms: u64,
 }
 
-/// What is looked for: the end of this attempt, begun in this epoch.
+/// The failover attempt being waited for. `epoch` and `old` are the shard's epoch and primary when it began.
 #[derive(Debug, Clone, Copy)]
 struct Wanted {
     shard: ShardId,
@@ -118,7 +121,8 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
-/// Who could take a shard over now. Which of several has most is known only when it is done.
+/// Describes, for a dry run, which nodes could be promoted now. Which of them has the most data is known only
+/// during the failover.
 fn foreseen(
     view: &View,
     shard: &ShardRow,
@@ -141,7 +145,7 @@ fn foreseen(
     }
 }
 
-/// Gives up the attempt that is under way.
+/// Cancels the attempt in progress.
 async fn end(
     client: &mut Client,
     shard: &ShardRow,
@@ -191,7 +195,7 @@ fn look(view: &View, wanted: Wanted) -> AttemptState {
     }
 }
 
-/// The newest event of the shard: it tells how the attempt ended.
+/// Describes the shard's newest history event, which records how the attempt ended.
 async fn last_words(client: &mut Client, view: &View, shard: ShardId) -> String {
     let request = v1::HistoryRequest {
         limit: 1,

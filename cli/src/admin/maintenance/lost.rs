@@ -1,6 +1,7 @@
-//! `capstan lost`: a node's machine is gone for good. Waits until no lease of it can be out, and says so.
+//! `capstan lost`: declares a node permanently lost, after waiting until it can no longer hold a lease.
 //!
-//! Whoever says it gives up the data that only this node had. The meta group refuses it for a node that is heard of.
+//! The operator thereby discards any data that only this node had. The meta group refuses the request while
+//! the node still sends heartbeats.
 
 use crate::admin::change::{answer, author, in_words, request_id, would};
 use crate::admin::client::connect;
@@ -14,9 +15,10 @@ use capstan_proto::rpc::v1::verb::Verb;
 use std::time::Duration;
 
 const ASK_EVERY: Duration = Duration::from_millis(250);
-/// What the meta group says while the node may still hold a lease.
+/// The meta group's rejection code while the node may still hold a lease.
 const MUST_WAIT: &str = "MUSTWAIT";
-/// A lease, the grace period of a meta leader that was elected meanwhile, and an election.
+/// Returns the longest wait: one lease, the grace period of a meta leader elected meanwhile, and time for an
+/// election.
 const fn wait_at_most(ttl_ms: u64) -> Duration {
     Duration::from_millis(ttl_ms * 2 + 10_000)
 }

@@ -1,4 +1,4 @@
-//! `capstan meta ...`: the servers of the meta group, shown, added, removed, replaced, moved, and which of them leads.
+//! `capstan meta ...`: lists, adds, removes, replaces and moves meta servers, and transfers leadership.
 
 use crate::admin::change::{author, request_id, would};
 use crate::admin::client::{connect, host_and_port};
@@ -10,9 +10,9 @@ use capstan_proto::rpc::v1::change_members_request::Change;
 use serde::Serialize;
 use std::time::Duration;
 
-/// How often a group is asked who leads it.
+/// How often to check for the new leader after a leadership transfer.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A server that was elected a moment ago hears from its quorum within this.
+/// Enough polls for a newly elected leader to reach its quorum.
 const LOOKS_MAX: u32 = 40;
 
 #[derive(Serialize)]
@@ -24,9 +24,9 @@ struct MemberEntry {
     leader: bool,
     reachable: bool,
     applied: u64,
-    /// Entries behind the leader.
+    /// The number of Raft log entries by which it trails the leader.
     lag: u64,
-    /// Milliseconds that its disk has not answered for.
+    /// How long its disk has been stalled.
     disk_hangs_ms: u64,
     software: String,
 }
@@ -60,7 +60,7 @@ pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
-/// Has another server lead, and shows the group under it.
+/// Transfers leadership to another meta server, then prints the members.
 pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
     let v1::MembersReply { leader: before, members, .. } = client.members().await?;
@@ -91,7 +91,7 @@ pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
-/// Tells the group where one of its servers listens now.
+/// Records a meta server's new address in the group.
 pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
     host_and_port(&args.address).map_err(Ended::usage)?;
     let mut client = connect(&args.ask)?;
@@ -113,7 +113,7 @@ pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
-/// What a change would make of these servers.
+/// Describes, for a dry run, what `change` would do to `members`.
 fn foreseen(change: &MembersChange, members: &[v1::Member]) -> Result<String, String> {
     let leaves = |id: &u64| match members.iter().find(|member| member.id == *id) {
         Some(member) => Ok(format!("meta server {id} at {} leaves the group", member.address)),

@@ -12,7 +12,7 @@ use capstan_proto::rpc::v1::finished_request::Outcome;
 
 pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-    // Whoever cannot be asked has not said no: 1 would mean that the request was refused.
+    // A failed lookup is not a refusal, so it must not exit with code 1.
     let unasked = |error: AskError| Ended::Badly {
         code: Code::Unknown,
         message: format!("the outcome of request {} cannot be looked up now: {error}", args.request_id),
@@ -37,7 +37,8 @@ pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
     }
 }
 
-/// What was done, for somebody who knows the id of a request only. A meta server of the first release does not tell.
+/// Summarizes what the request did, for an operator who knows only its id. Returns `None` if the reply has no
+/// outcome, as with meta servers of the first release.
 fn in_short(reply: &v1::ProposeReply) -> Option<String> {
     let told = reply.finished.as_ref()?.outcome.as_ref()?;
     Some(match told {

@@ -1,4 +1,5 @@
-//! `capstan settings`: the settings of the cluster, shown with their defaults, or changed on every node at once.
+//! `capstan settings`: shows the cluster-wide settings with their defaults, or changes one on all nodes at
+//! once.
 
 use crate::admin::change::{self, Change};
 use crate::admin::client::connect;
@@ -19,7 +20,7 @@ struct SettingEntry {
     default: String,
     /// `ms`, `s`, `bytes`, or empty.
     unit: &'static str,
-    /// Whether somebody set it.
+    /// Whether the value was set explicitly instead of being the default.
     set: bool,
     about: String,
 }
@@ -43,7 +44,7 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             } else if output::on_a_terminal() {
                 output::line(with_unit(&row.name, &row.value));
             } else {
-                // Scripts compute with this value.
+                // No unit, so that scripts can compute with the value.
                 output::line(&row.value);
             }
             Ok(Ended::Well)
@@ -78,7 +79,7 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
     }
 }
 
-/// One setting, of the cluster or as it holds for a shard.
+/// Returns the setting `name`, with the override of `shard` applied if it has one.
 fn row(view: &View, name: &str, shard: Option<&str>) -> Result<SettingEntry, String> {
     let found = rows(view).into_iter().find(|row| row.name == name);
     let row = found.ok_or_else(|| format!("the cluster has no setting '{name}'{}", suggestion(name)))?;
@@ -90,7 +91,7 @@ fn row(view: &View, name: &str, shard: Option<&str>) -> Result<SettingEntry, Str
     })
 }
 
-/// What sets `write-safety` for one shard, and the same in words.
+/// Returns the request that sets `write-safety` for one shard, and a description of it.
 fn of_shard(
     view: &View,
     shard: &str,
@@ -105,7 +106,8 @@ fn of_shard(
     Ok((v1::Setting { name: WriteSafety::setting_of(names::shard(view, shard)?), value }, said))
 }
 
-/// A setting and its value as the meta group would keep them, and a note if that is not what was asked for.
+/// Validates a setting. Returns its name and value as the meta group would store them, and a note if the
+/// value is clamped or has no effect.
 pub(crate) fn checked(name: &str, value: &str) -> Result<(&'static str, String, Option<String>), String> {
     let unknown =
         || format!("the cluster has no setting '{name}'{}: `capstan settings` shows them", suggestion(name));
@@ -130,7 +132,8 @@ fn no_effect(name: &str) -> Option<String> {
     Some(format!("{} has no effect in this version", row.name))
 }
 
-/// Every setting of the cluster; those that only a later version knows come last, as they are stored.
+/// Returns all cluster settings. Settings known only to a later version come last, with their raw stored
+/// values.
 fn rows(view: &View) -> Vec<SettingEntry> {
     let stored = &view.topology.settings;
     let mut all: Vec<SettingEntry> = CLUSTER_SETTINGS

@@ -1,6 +1,7 @@
-//! `capstan history`: what was decided, when, by whom and why; on what evidence, if that is asked for.
+//! `capstan history`: lists the meta group's decisions with their time, author, reason and, on request,
+//! evidence.
 //!
-//! People see names where the meta group keeps ids; programs get both as they are kept.
+//! Text output replaces ids with readable names. JSON has the events as they are stored.
 
 use super::loss::LossEntry;
 use crate::admin::client::{AskError, Client, connect};
@@ -13,11 +14,12 @@ use capstan_proto::rpc::v1;
 use serde::Serialize;
 use std::time::Duration;
 
-/// How often it is asked what is new.
+/// How often `--follow` polls for new events.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The columns; the last but one is as wide as most authors, so that later events stand below earlier ones.
+/// The table header. `WHO` is padded to fit most authors, so that rows printed later by `--follow` stay
+/// aligned.
 const HEADER: [&str; 4] = ["INDEX", "TIME", "WHO           ", "WHAT"];
-/// The kind of an author who is a person with the cluster secret.
+/// The author kind of a person who logged in with the cluster secret.
 const SECRET: &str = "secret";
 
 #[derive(Serialize)]
@@ -34,14 +36,14 @@ struct EventEntry {
     subject: String,
     why: String,
     evidence: String,
-    /// Of a promotion.
+    /// Present only for promotions.
     #[serde(skip_serializing_if = "Option::is_none")]
     loss: Option<LossEntry>,
 }
 
 pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-    // A server that was down a moment ago may not have caught up: with a quorum it is asked first.
+    // A server that has just restarted may be behind, so read linearizably if there is a quorum.
     let linearizable = client.members().await?.quorum;
     if !linearizable {
         crate::logging::error(
@@ -72,7 +74,8 @@ pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
-/// Prints events as they come, until it is stopped. While nobody can be asked it says so once, and waits.
+/// Prints new events until interrupted. While no meta server is reachable, it reports that once and keeps
+/// retrying.
 async fn follow(
     client: &mut Client,
     args: &HistoryArgs,
@@ -80,7 +83,7 @@ async fn follow(
     mut events: Vec<v1::HistoryEvent>,
 ) -> Result<Ended, Ended> {
     let (mut view, mut first, mut silent) = (View::default(), true, false);
-    // What one server has is enough: it is asked again in a moment.
+    // A stale read is fine here: the next poll picks up anything missed.
     (request.linearizable, request.limit) = (false, 0);
     loop {
         if let Some(last) = events.iter().filter_map(|event| event.version).map(|at| at.index).max() {
@@ -100,7 +103,7 @@ async fn follow(
                 silent = false;
                 reply.events
             }
-            // As after a revocation: waiting would not help.
+            // A refusal, such as after a revoked token, is permanent, so retrying would not help.
             Err(why @ AskError::Refused(_)) => return Err(why.into()),
             Err(why) => {
                 if !std::mem::replace(&mut silent, true) {
@@ -131,7 +134,8 @@ fn row(event: v1::HistoryEvent) -> EventEntry {
     }
 }
 
-/// How the author of an event had logged in, and its name. Servers have the secret too, and are told by their names.
+/// Returns how an event's author logged in, and the author's name. Servers use the secret too, and are
+/// recognized by their names.
 fn author(who: &str) -> (&'static str, &str) {
     let is_server =
         who == "planner" || ["node ", "supervisor of ", "meta "].iter().any(|it| who.starts_with(it));
@@ -162,7 +166,8 @@ pub(super) fn who_in_text(view: &View, event: &v1::HistoryEvent) -> String {
     }
 }
 
-/// Who decided it: a process that spoke of itself, or of its own worker, needs no name beside what is said of it.
+/// Formats an event's author. If that is the node that the event is about, or its supervisor, the node's name
+/// is not repeated.
 pub(super) fn who(view: &View, event: &v1::HistoryEvent) -> String {
     match event.who.strip_prefix("supervisor of ").unwrap_or(&event.who) {
         node if node.starts_with("node ") && event.subject.contains(node) => match node == event.who {

@@ -14,12 +14,12 @@ pub(super) struct LossEntry {
     until: Option<String>,
     until_ms: Option<u64>,
     after_position: Option<String>,
-    /// All of it in one line.
+    /// The fields above as one sentence.
     pub(super) summary: String,
 }
 
 impl LossEntry {
-    /// Nothing unless the event is a promotion.
+    /// Returns `None` unless the event is a promotion.
     pub(super) fn of(event: &v1::HistoryEvent) -> Option<Self> {
         Loss::of(event).map(Self::new)
     }

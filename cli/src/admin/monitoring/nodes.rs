@@ -1,4 +1,4 @@
-//! `capstan nodes`: every data node, its part, and what it last said to the meta leader.
+//! `capstan nodes`: lists every data node with its role and its latest report to the meta leader.
 
 use crate::admin::client::connect;
 use crate::admin::names;
@@ -18,13 +18,13 @@ struct NodeEntry {
     dead: bool,
     /// Whether it holds a complete copy of its shard.
     whole: bool,
-    /// It leads nothing, by an operator's wish.
+    /// Whether an operator has drained the node, which keeps it from being promoted.
     drained: bool,
-    /// Milliseconds since the leader heard of it; none: never under this leader.
+    /// The time since its last heartbeat, or `None` if the current meta leader has received none.
     heartbeat_age_ms: Option<u64>,
-    /// Milliseconds; 0: no lease.
+    /// The time left on its lease, or 0 if it has none.
     lease_left_ms: u64,
-    /// Why a primary gets no lease.
+    /// Why the meta leader refuses this primary a lease, if it does.
     refused_why: String,
     /// The version of the cluster state that it has reached.
     version: String,
@@ -32,9 +32,9 @@ struct NodeEntry {
     memory_bytes: u64,
     clients: u64,
     busy_command: String,
-    /// Milliseconds that it has been in it.
+    /// How long it has been executing `busy_command`.
     busy_ms: u64,
-    /// Milliseconds that its disk has not answered for.
+    /// How long its disk has been stalled.
     disk_hangs_ms: u64,
     software: String,
 }
@@ -83,7 +83,7 @@ fn rows(view: &View) -> Vec<NodeEntry> {
     nodes.into_iter().map(row).collect()
 }
 
-/// What is to be said of a node, the worst first.
+/// Returns the text of the STATE column. If several conditions apply, the most severe one is shown.
 fn state(row: &NodeEntry) -> String {
     match row {
         NodeEntry { dead: true, drained: true, .. } => "lost".to_owned(),
@@ -98,7 +98,7 @@ fn state(row: &NodeEntry) -> String {
         NodeEntry { refused_why, .. } if !refused_why.is_empty() => refused_why.clone(),
         NodeEntry { shard: Some(_), whole: false, .. } => "syncing".to_owned(),
         NodeEntry { drained: true, .. } => "drained".to_owned(),
-        // The lease of one that has handed over may still be counted.
+        // Match the role too: the meta leader may still count the lease of a former primary.
         NodeEntry { role: "primary", lease_left_ms: 1.., .. } => "serving".to_owned(),
         NodeEntry { role: "primary", .. } => "no lease".to_owned(),
         NodeEntry { shard: Some(_), .. } => "in sync".to_owned(),

@@ -1,4 +1,4 @@
-//! `capstan shards`: who serves what, in which epoch.
+//! `capstan shards`: lists every shard with its primary, replicas, epochs and slots.
 
 use crate::admin::client::connect;
 use crate::admin::view::{self, View};

@@ -1,4 +1,4 @@
-//! `capstan slots`: the owner of every slot, of one, or of a key's.
+//! `capstan slots`: shows the owners of all slots, of one slot, or of a key's slot.
 
 use crate::admin::client::connect;
 use crate::admin::view::View;
@@ -12,7 +12,7 @@ use serde::Serialize;
 struct SlotsEntry {
     first: u16,
     last: u16,
-    /// None: nobody owns them.
+    /// The owning shard, or `None` for unassigned slots.
     shard: Option<u32>,
     primary: Option<String>,
     address: Option<String>,

@@ -1,6 +1,6 @@
-//! `capstan status`: is the cluster well, and if not, what is wrong with it.
+//! `capstan status`: summarizes the cluster's health and lists its problems.
 //!
-//! What is wrong is judged in [`health`]; here it is counted and put into lines.
+//! [`health`] finds the problems. This module adds the counts and formats the report.
 
 use crate::admin::client::{Client, connect};
 use crate::admin::finding::Finding;
@@ -16,7 +16,7 @@ use capstan_proto::topology::NodeRow;
 use serde::{Serialize, Serializer};
 use std::time::Duration;
 
-/// The pause before a meta leader that is new is asked again.
+/// The delay before `--check` polls again while the meta leader is new.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
@@ -52,7 +52,8 @@ impl Nodes {
         }
     }
 
-    /// Replicas are not to look like nodes that do not serve.
+    /// Formats the counts. Serving is counted among primaries only, so that replicas do not look like failed
+    /// nodes.
     fn line(&self) -> String {
         let Self { total, primaries, serving, replicas, unassigned } = self;
         format!(
@@ -68,7 +69,7 @@ struct Slots {
     unassigned: usize,
 }
 
-/// What is printed; with `--json` exactly this.
+/// The status of the cluster. `--json` prints this struct.
 #[derive(Serialize)]
 pub(super) struct StatusReport {
     /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not served), or `asking`: the
@@ -84,7 +85,7 @@ pub(super) struct StatusReport {
     slots: Slots,
     migrations: Vec<MigrationProgress>,
     feature_level: levels::FeatureLevel,
-    /// `shards --json` has the facts for programs.
+    /// The strict-mode summary. Programs get these facts from `shards --json`.
     #[serde(skip)]
     safety: Option<String>,
     #[serde(serialize_with = "as_lines")]
@@ -100,7 +101,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
 
     let report = loop {
         let report = look(&mut client).await?;
-        // Whoever wants a yes or a no gets it a moment later.
+        // `--check` needs a definite answer, so poll until there is one.
         if report.state != ASKING || !args.check {
             break report;
         }
@@ -117,7 +118,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
-/// The cluster as it is now.
+/// Fetches the cluster's current status.
 pub(super) async fn look(client: &mut Client) -> Result<StatusReport, Ended> {
     let mut members = client.members().await?;
     client.confirm_lag(&mut members).await;

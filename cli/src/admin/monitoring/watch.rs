@@ -1,6 +1,8 @@
-//! `capstan status --watch`: the status for as long as somebody looks, in place on a terminal, else each change as it comes.
+//! `capstan status --watch`: redraws the status in place on a terminal, and otherwise prints each change as
+//! it happens.
 //!
-//! What counts as a change is pure: the state, the meta leader, and problems that come and go, whatever their words say of time.
+//! A change is a new state, a new meta leader, or a problem that appears or disappears. A problem whose text
+//! changes, such as a growing duration, is not a change.
 
 use super::status::{self, StatusReport};
 use crate::admin::client::connect;
@@ -10,9 +12,7 @@ use crate::output::{self, Ended};
 use capstan_proto::env::Env;
 use std::time::Duration;
 
-/// How often the cluster is looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// On a terminal: to its first line; forget what is right of here; forget what is below.
 const HOME: &str = "\x1b[H";
 const END_OF_LINE: &str = "\x1b[K";
 const BELOW: &str = "\x1b[J";
@@ -42,14 +42,14 @@ pub(super) async fn run(ask: Ask) -> Result<Ended, Ended> {
     }
 }
 
-/// A whole screen, drawn over the last one.
+/// Renders a screen that overwrites the previous one.
 fn in_place(time: &str, lines: &[String]) -> String {
     let lines = std::iter::once(time).chain(lines.iter().map(String::as_str));
     let drawn: String = lines.map(|line| format!("{line}{END_OF_LINE}\n")).collect();
     format!("{HOME}{drawn}{BELOW}")
 }
 
-/// What was seen at one look.
+/// The parts of a status report that are compared between polls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Seen {
     state: String,
@@ -67,7 +67,7 @@ impl Seen {
         Self { state: format!("unknown: {}", ended.why()), ..Self::default() }
     }
 
-    /// What is to be said, after what was said before.
+    /// Returns one line for each change since `before`.
     fn since(&self, before: &Self) -> Vec<String> {
         let mut said = Vec::new();
         if self.state != before.state {

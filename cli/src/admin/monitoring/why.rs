@@ -1,7 +1,8 @@
-//! `capstan why`: why a shard, a node or a slot is as it is. What it is comes from the cluster state, who decided it from the
-//! history; where that does not reach back far enough, this is said, and nothing is guessed.
+//! `capstan why`: explains the current state of a shard, a node or a slot. The facts come from the cluster
+//! state, and the decisions behind them from the history. If the history does not reach back far enough, the
+//! output says so instead of guessing.
 //!
-//! The history tells in sentences. [`Decision`] holds the beginnings of those that it looks for, and nobody else reads them.
+//! History events are plain sentences, which [`Decision`] recognizes by their wording.
 
 use super::history::{who, who_in_text};
 use super::loss::LossEntry;
@@ -18,7 +19,7 @@ use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
 
-/// What is asked about.
+/// The object to explain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Subject {
     Shard(ShardId),
@@ -26,25 +27,25 @@ enum Subject {
     Slot(Slot),
 }
 
-/// Something that is so because somebody decided it.
+/// A current fact that results from a decision recorded in the history. Shards are identified by number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Decision {
-    /// This node leads this shard, by its number, in this epoch.
+    /// The shard got its primary for this epoch.
     Leads {
         shard: u32,
         epoch: u64,
     },
-    /// This slot belongs to this shard, by its number.
+    /// The slot was assigned to the shard.
     Owns {
         shard: u32,
         slot: Slot,
     },
-    /// This node copies this shard: it joined as a replica, was moved, or another one took over from it.
+    /// The node became a replica of the shard: it joined as one, was moved, or another node was promoted.
     Copies {
         node: NodeId,
         shard: u32,
     },
-    /// This incarnation of a node.
+    /// The node registered this incarnation.
     Lives {
         node: NodeId,
         life: u64,
@@ -58,7 +59,7 @@ enum Decision {
 }
 
 impl Decision {
-    /// Whether this sentence of the history tells it.
+    /// Returns whether `what`, the text of a history event, records this decision.
     fn is_told_by(&self, what: &str) -> bool {
         let after = |text: &str| what.strip_prefix(text).map(str::to_owned);
         match self {
@@ -108,10 +109,10 @@ struct Because {
     what: String,
     why: String,
     evidence: String,
-    /// Of a promotion: whether acknowledged writes may have been lost.
+    /// For a promotion, whether acknowledged writes may have been lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     writes: Option<String>,
-    /// The same for programs.
+    /// The structured form of `writes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     loss: Option<LossEntry>,
     /// The stored event, from which the text output is made.
@@ -121,11 +122,11 @@ struct Because {
 
 #[derive(Serialize)]
 struct Explanation {
-    /// What it is now.
+    /// A description of the subject's current state.
     now: String,
     /// The newest decision first.
     because: Vec<Because>,
-    /// Decisions that the history has forgotten.
+    /// The number of decisions that are no longer in the history.
     forgotten: usize,
 }
 
@@ -169,7 +170,7 @@ fn slot_number(name: &str) -> Option<Slot> {
     name.parse().ok().and_then(Slot::new)
 }
 
-/// Resolves a name. A number is a shard, else a node's port, else a slot.
+/// Resolves `name`. A number is tried as a shard, then as a node's port, then as a slot.
 fn meant(view: &View, name: &str) -> Result<Subject, String> {
     let slot = slot_number(name);
     let is_port = |port| view.topology.nodes.values().any(|node| node.addresses.has_port(port));
@@ -194,7 +195,8 @@ fn meant(view: &View, name: &str) -> Result<Subject, String> {
     }
 }
 
-/// What it is now, which decisions made it so, and whose history tells them.
+/// Returns a description of the subject's current state, the decisions that led to it, and the subject whose
+/// history to search for them.
 fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subject>) {
     match subject {
         Subject::Slot(slot) => {
@@ -210,7 +212,8 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
                 None if is_open => "; it is open, and its keys may be on two shards",
                 None => "",
             };
-            // A migration stands in the history of the shard that gave.
+            // A migration is recorded under its source shard, so search the whole history, not only the
+            // owner's.
             (format!("slot {slot} belongs to {of}{meanwhile}"), vec![owns, leads], Some(subject))
         }
         Subject::Shard(id) => match view.topology.shards.get(&id) {
@@ -230,7 +233,7 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
     }
 }
 
-/// What is wrong with the disks of these nodes, each behind a semicolon.
+/// Formats the disk problems of `nodes`, each preceded by a semicolon.
 fn disks<'a>(view: &View, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     let findings = nodes.into_iter().filter_map(|id| health::of_disk(view, view.topology.nodes.get(id)?));
     findings.map(|finding| format!("; {}", finding.what)).collect()

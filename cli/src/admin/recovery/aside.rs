@@ -1,4 +1,5 @@
-//! `capstan aside list|export|delete`: the data that a node has set aside in its directory. It asks no server, and the node may run.
+//! `capstan aside list|export|delete`: manages the data that a node has set aside in its directory. It
+//! contacts no server, and is safe while the node runs.
 
 use crate::args::recovery::{AsideArgs, AsideCommand};
 use crate::output::{self, Ended};
@@ -40,7 +41,7 @@ fn open(dir: &Path) -> Result<(Directory, Vec<Entry>), Ended> {
     Ok((directory, all))
 }
 
-/// The entries with these names, or all.
+/// Opens the directory and returns the entries with these `names`, or all entries for `None`.
 fn chosen(dir: &Path, names: Option<&Vec<String>>) -> Result<(Directory, Vec<Entry>), Ended> {
     let (directory, mut all) = open(dir)?;
     if let Some(name) = names.into_iter().flatten().find(|name| all.iter().all(|entry| entry.name != **name))

@@ -1,4 +1,5 @@
-//! `capstan inspect PATH`: shows what a data node's directory holds, or a file. It asks no server.
+//! `capstan inspect PATH`: shows the contents of a data node's directory, or of one file. It contacts no
+//! server.
 
 use crate::args::recovery::InspectArgs;
 use crate::output::{self, Code, Ended};
@@ -42,7 +43,8 @@ pub(crate) fn run(InspectArgs { dir, json }: InspectArgs) -> Ended {
     }
 }
 
-/// Of these files, and of those in these directories.
+/// Returns the sizes in bytes of the files `names` under `dir`. A name that is a directory stands for the
+/// files in it.
 fn sizes<'a>(dir: &Path, names: impl Iterator<Item = &'a str>) -> BTreeMap<String, u64> {
     let within = |name: &str| match std::fs::read_dir(dir.join(name)) {
         Ok(all) => all.flatten().map(|entry| format!("{name}/{}", entry.file_name().display())).collect(),

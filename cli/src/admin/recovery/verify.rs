@@ -1,5 +1,5 @@
-//! `capstan verify`: each replica beside its primary, a few slots at a time, both at the same position of the log
-//! (`node/engine/src/backup/sums.rs`). A slot that could not be compared is never counted as the same.
+//! `capstan verify`: compares each replica with its primary, a few slots at a time and at the same log
+//! position (`node/engine/src/backup/sums.rs`). A slot that could not be compared never counts as identical.
 
 use crate::admin::client::connect_with_secret;
 use crate::admin::peer::{self, Peer, Request, Sum, owners, slots_of};
@@ -13,16 +13,17 @@ use capstan_proto::topology::ShardRow;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// A shard is gone through so often at most, for slots at which a replica has not waited.
+/// Maximum number of passes over a shard. Later passes retry slots for which the replica did not stop at the
+/// primary's position.
 const PASSES_MAX: usize = 3;
-/// People are told so many slots that differ.
+/// Maximum number of differing slots listed in text output.
 const NAMED_MAX: usize = 8;
 
 #[derive(Default, Serialize)]
 struct Compared {
     shard: u32,
     replica: String,
-    /// Of the slots that were compared, at the primary.
+    /// The number of keys that the primary has in the compared slots.
     keys: u64,
     different: BTreeSet<Slot>,
     not_compared: BTreeSet<Slot>,
@@ -37,7 +38,7 @@ impl Compared {
         }
     }
 
-    /// What is wrong.
+    /// Describes the problem, or returns `None` if all slots were compared and match.
     fn finding(&self) -> Option<String> {
         let count = |slots: &BTreeSet<Slot>| output::counted(slots.len() as u64, "slot");
         if !self.different.is_empty() {

@@ -1,5 +1,5 @@
-//! `capstan create`: a cluster from started data nodes. The decisions are [`Formation`]'s; here people are shown them and asked,
-//! and the requests are sent one after the other.
+//! `capstan create`: forms a cluster from running data nodes. [`Formation`] makes the decisions. This module
+//! shows them, asks for confirmation, and sends the requests one at a time.
 
 use crate::admin::client::{Client, connect};
 use crate::admin::formation::{Formation, Refusal};
@@ -21,28 +21,29 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// A migration that was undone is begun again so often, each time after a pause that is one second longer.
+/// Maximum retries of a migration that was rolled back. The delay before each retry is one second longer than
+/// the previous one.
 const RETRIES_MAX: u64 = 7;
 
 #[derive(Serialize)]
 struct Shard {
-    /// None: not founded yet.
+    /// `None` if the shard does not exist yet.
     number: Option<u32>,
     slots: [u16; 2],
     primary: String,
     replicas: Vec<String>,
-    /// Copies that are lost together, since they are on one machine.
+    /// Whether some of its nodes share a machine, and so would be lost together.
     same_machine: bool,
 }
 
 #[derive(Serialize)]
 struct Created {
-    /// False: this is what would be done.
+    /// `false` for a dry run.
     done: bool,
-    /// Requests that were sent; none if all was there already.
+    /// The number of requests sent, which is 0 if the cluster was already formed.
     steps: usize,
     shards: Vec<Shard>,
-    /// What becomes of the keys that nodes have.
+    /// Notes on what happens to keys that the nodes already have.
     notes: Vec<String>,
 }
 
@@ -74,7 +75,7 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
     Ok(end(&view, &plan, (true, steps), json))
 }
 
-/// Sends what is missing until all is there. How many requests that took.
+/// Sends the missing requests and waits until the cluster is formed. Returns the number of requests sent.
 async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Result<usize, Ended> {
     let clock = Env::real().clock;
     let (mut sent, mut sent_at, mut progress) = (0, clock.boot(), StatusLines::new(args.ask.json));
@@ -116,7 +117,8 @@ async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Resul
     }
 }
 
-/// Says why a migration was undone that began after this index. An error if an operator cancelled it, or it fails too often.
+/// Reports why migration `id`, started after history index `index`, was rolled back, and sleeps before the
+/// retry. Fails if an operator cancelled it or it has failed too often.
 async fn pause_after_undone(
     client: &mut Client,
     (id, index): (MigrationId, u64),
@@ -134,7 +136,7 @@ async fn pause_after_undone(
     Ok(())
 }
 
-/// The nodes that are meant, once all have registered: they may have been started a moment ago.
+/// Resolves the nodes named in `args`, waiting for them to register because they may have only just started.
 async fn registered(client: &mut Client, args: &CreateArgs) -> Result<(View, Vec<NodeId>), Ended> {
     let clock = Env::real().clock;
     let until = clock.boot().after(Duration::from_secs(args.ask.timeout));
@@ -163,7 +165,7 @@ fn shards(view: &View, plan: &[Part]) -> Vec<Shard> {
         let machines: BTreeSet<&str> = rows.iter().map(|row| plan::machine(row)).collect();
         let of_first = rows.first().and_then(|row| row.shard);
         let shard: Option<&ShardRow> = of_first.and_then(|id| view.topology.shards.get(&id));
-        // Another one may lead by now.
+        // The primary may have changed since the shard was created.
         let leads = shard.map(|shard| shard.primary).or(part.nodes.first().copied());
         let (primary, replicas): (Vec<&NodeRow>, Vec<&NodeRow>) =
             rows.iter().copied().partition(|row| Some(row.id) == leads);

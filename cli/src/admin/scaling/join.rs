@@ -1,4 +1,5 @@
-//! `capstan join` and `capstan add-slots`: the single requests that `create` and `add-node` are made of.
+//! `capstan join` and `capstan add-slots`: the individual requests on which `create` and `add-node` are
+//! built.
 
 use crate::admin::change::{Change, new_shard_id, propose, would};
 use crate::admin::client::connect;

@@ -38,7 +38,7 @@ pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
     }
 }
 
-/// Which migration such a name means.
+/// Resolves `SHARD.ATTEMPT` to a migration in progress.
 fn named(view: &View, text: &str) -> Result<MigrationId, String> {
     let bad = || format!("'{text}' is not a SHARD.ATTEMPT: see the first column of `capstan migrations`");
     let (shard, attempt) = text.split_once('.').ok_or_else(bad)?;

@@ -1,8 +1,9 @@
-//! `capstan move-slots`: slots go from shard to shard while clients use them.
+//! `capstan move-slots`: migrates slots between shards while clients use them.
 //!
-//! The cluster state has the migration from its begin to its end, whether this program waits or not. One that was undone has
-//! changed nothing; it is begun again, after a pause that grows, for as long as this program runs: who stops it stops the
-//! tries, and `capstan migrations --cancel` both those and the one that is under way.
+//! A migration is recorded in the cluster state and continues whether or not this subcommand waits. One that
+//! is rolled back has changed nothing, and is retried with backoff for as long as the subcommand runs.
+//! Stopping the subcommand ends only the retries, while `capstan migrations --cancel` also cancels the
+//! migration in progress.
 
 use crate::admin::change::{author, in_words, request_id};
 use crate::admin::client::{Client, connect};
@@ -25,14 +26,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The first pause after a migration was undone; doubled each time.
+/// The delay before the first retry of a migration that was rolled back. It doubles with each retry.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
-/// The longest.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The old owner tells how long it held its clients as soon as it has let them go.
+/// How long to wait for the old owner to report the length of its client pause, which it does as soon as the
+/// pause ends.
 const HOLD_TOLD_WITHIN: Duration = Duration::from_millis(1500);
 
-/// What is to move.
 struct SlotMove {
     from: ShardId,
     to: ShardId,
@@ -45,17 +45,17 @@ struct MoveReport {
     slots: Vec<[u16; 2]>,
     from: String,
     to: String,
-    /// How long clients of these slots were held, microseconds; none if the old owner did not tell.
+    /// How long clients of these slots were paused, or `None` if the old owner did not report that.
     hold_us: Option<u64>,
     took_ms: u64,
-    /// How often it was begun.
+    /// The number of attempts.
     tries: u32,
 }
 
 pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.request.ask)?;
     let view = View::now(&mut client).await?;
-    // `repair` may have brought reported keys home a moment ago.
+    // Wait for fresh reports: `repair` may have just moved these keys to their owner.
     let has_keys = Unexplained::all(&view).next().is_some();
     let view = if has_keys { unexplained::counted_in(&mut client, view).await? } else { view };
     let plan = plan(&view, &args)?;
@@ -125,7 +125,7 @@ fn tell(done: &MoveReport, json: bool) {
     output::line(format!("moved in {}{}", output::duration(done.took_ms), output::paused(done.hold_us)));
 }
 
-/// This program goes, the migration does not.
+/// Returns the result for Ctrl-C, which stops this subcommand but not the migration.
 fn left(called: &str) -> Ended {
     Ended::Badly {
         code: Code::Interrupted,
@@ -140,7 +140,7 @@ fn list(slots: &[SlotRange]) -> String {
     slots.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// Which slots move.
+/// Resolves the source, the target and the slots to move from `args`.
 fn plan(view: &View, args: &MoveSlotsArgs) -> Result<SlotMove, Ended> {
     let from = names::shard(view, &args.from).map_err(Ended::refused)?;
     let to = names::shard(view, &args.to).map_err(Ended::refused)?;
@@ -164,7 +164,7 @@ fn plan(view: &View, args: &MoveSlotsArgs) -> Result<SlotMove, Ended> {
     Ok(SlotMove { from, to, slots: SlotRange::of(&slots) })
 }
 
-/// The last slots of a shard.
+/// Returns the `count` highest slots of `shard`.
 fn last(topology: &Topology, shard: ShardId, count: u16) -> Result<BTreeSet<Slot>, String> {
     let owned: Vec<Slot> = Slot::all().filter(|slot| topology.owner(*slot) == Some(shard)).collect();
     match owned.len().checked_sub(usize::from(count)) {
@@ -188,7 +188,7 @@ async fn begin(client: &mut Client, plan: &SlotMove, request: RequestId) -> Resu
     begun.ok_or_else(|| Ended::refused("the meta group did not report which migration it started"))
 }
 
-/// Waits for the end of a migration, and says meanwhile how far it is. What the cluster is like then.
+/// Waits for a migration to end while showing its progress. Returns the first view without it.
 async fn over(client: &mut Client, id: MigrationId, json: bool) -> Result<View, Ended> {
     let mut meter = Meter::new("", 100, json);
     loop {
@@ -204,7 +204,7 @@ fn has_moved(topology: &Topology, plan: &SlotMove) -> bool {
     plan.slots.iter().flat_map(SlotRange::slots).all(|slot| topology.owner(slot) == Some(plan.to))
 }
 
-/// How long the old owner has held clients.
+/// Returns how long the old owner paused its clients, or `None` if it has not reported that by `until`.
 async fn hold(client: &mut Client, after: &View, id: MigrationId, until: Boot) -> Result<Option<u64>, Ended> {
     let Some(source) = after.topology.shards.get(&id.source).map(|shard| shard.primary) else {
         return Ok(None);

@@ -1,4 +1,5 @@
-//! `capstan add-node` and `capstan replicate`: nodes that join a shard, or move to another one, and get a copy of it.
+//! `capstan add-node` and `capstan replicate`: add a node to a shard or move it to another shard, and wait
+//! for its full sync.
 
 use crate::admin::client::{Client, connect};
 use crate::admin::plan::machine;
@@ -17,21 +18,22 @@ use std::time::Duration;
 
 #[derive(Serialize)]
 struct JoinReport<'a> {
-    /// False: this is what would be done.
+    /// `false` for a dry run.
     done: bool,
     node: &'a str,
-    /// None: a fresh one that has no number yet.
+    /// `None` for a new shard, which has no number yet.
     shard: Option<u32>,
     role: &'static str,
     said: &'a str,
 }
 
-/// What a node is to become.
+/// The role that a node is to get.
 struct Assignment {
     node: NodeId,
     address: String,
+    /// The id and number of the shard to replicate, or `None` to become the primary of a new shard.
     shard: Option<(ShardId, u32)>,
-    /// What becomes of the keys that it has.
+    /// A note on what happens to the keys that the node already has.
     note: Option<String>,
 }
 
@@ -70,7 +72,7 @@ pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
     let shard = match (&args.shard, args.new_shard, row.shard) {
         (Some(text), _, _) => Some(names::shard(&view, text).map_err(Ended::refused)?),
         (None, true, _) => None,
-        // Asked again after an interruption.
+        // The node has already joined: this is a rerun after an interruption.
         (None, false, Some(own)) => Some(own),
         (None, false, None) => Some(neediest(&view, row).ok_or_else(|| {
             Ended::refused("the cluster has no shard yet: `capstan create` forms a cluster, and --new-shard creates one shard")
@@ -132,7 +134,8 @@ async fn copied(client: &mut Client, part: &Assignment, seconds: u64, json: bool
     Ok(part.answer(true, json))
 }
 
-/// The shard that a further replica helps most: of those that have a copy the one with the fewest that live, of these one on other machines.
+/// Picks the shard that most needs another replica. It prefers shards that still have a copy, then those with
+/// the fewest running replicas, then those with no member on the machine of `node`.
 fn neediest(view: &View, node: &NodeRow) -> Option<ShardId> {
     let need = |shard: &&&ShardRow| {
         let members = [&shard.primary].into_iter().chain(&shard.replicas);
@@ -147,7 +150,7 @@ fn neediest(view: &View, node: &NodeRow) -> Option<ShardId> {
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Waits until a replica holds a complete copy of its shard; the copying goes on without this program.
+/// Waits up to `seconds` for a replica to be in sync. The sync continues even if this subcommand exits.
 async fn until_in_sync(client: &mut Client, node: NodeId, seconds: u64, json: bool) -> Result<(), Ended> {
     let clock = Env::real().clock;
     let until = clock.boot().after(Duration::from_secs(seconds));

@@ -1,9 +1,11 @@
-//! Members of a shard that keep a log on disk: what each has brought back from a restart, and who is waited for (rule `wait-for-holders`).
+//! Failover rules for members that keep a WAL: what each recovered after a restart, and which members a
+//! promotion waits for (rule `wait-for-holders`).
 //!
-//! Whoever is promoted replaces what the others have beyond it. A replica that has lived on, connected to its primary, lacks a
-//! short tail at most, and so does the last primary with an intact log: these two take over. Of any other member nobody knows
-//! how old its copy is, so every holder shows its position first, however long that takes. Only an operator ends that wait,
-//! with `lost` or by force.
+//! A promotion discards any data that other members have beyond the new primary's position. A replica that
+//! kept running and stayed connected to its primary lacks at most a short tail, and so does the last primary
+//! with an intact WAL, so either may take over. The age of any other member's copy is unknown, so every
+//! holder must report its position first, however long that takes. Only an operator can end that wait, with
+//! `capstan lost` or a forced failover.
 
 use super::candidates::{self, CandidatePosition};
 use super::{Said, View, validity};
@@ -17,55 +19,57 @@ use capstan_proto::settings::RESTART_WAIT;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
-/// What a node says of its log on disk.
+/// The state of a node's WAL, as reported in its heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Disk {
-    /// It still reads what it had: its position says nothing yet.
+    /// The node is still recovering its data, so its position is not meaningful yet.
     pub loading: bool,
-    /// The shard in whose log its position lies.
+    /// The shard whose log the node's position refers to.
     pub of: Option<ShardId>,
-    /// It has found all that its last life had acknowledged.
+    /// The node has recovered everything that its previous incarnation acknowledged.
     pub intact: bool,
-    /// It may lack more of that than a power cut takes.
+    /// The node may lack more acknowledged writes than a power failure could lose.
     pub stale: bool,
-    /// It acknowledges nothing before its first checkpoint is written.
+    /// The node acknowledges nothing until its first checkpoint is written.
     pub basing: bool,
-    /// As a replica it has had no link for longer than a failover takes.
+    /// The node is a replica whose link has been down for longer than a failover takes.
     pub astray: bool,
-    /// It takes no writes at present; or, while it is loading, cannot be read.
+    /// The disk currently rejects writes or, while `loading`, cannot be read.
     pub sick: bool,
-    /// It has kept writers waiting lately, while another answered.
+    /// Writers recently had to wait for this disk after a replica's disk had already fsynced their writes.
     pub was_outrun: bool,
 }
 
-/// How far a primary with a log on disk had come when it was last heard.
+/// The log progress that a primary with a WAL last reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Reached {
-    /// Its newest batch.
+    /// The position of the primary's newest batch.
     pub last: Position,
-    /// Who has come this far lacks no more than `failover-max-loss` of it.
+    /// A replica at or above this position lacks no more than `failover-max-loss` allows.
     pub near: Position,
 }
 
-/// Members that may have more than the best candidate, and for how long they are waited for.
+/// The members that may have more data than the best candidate, and how long to wait for them.
 #[derive(Debug)]
 pub(super) struct Wait<'a> {
     pub(super) members: Vec<&'a NodeRow>,
     pub(super) limit: Duration,
 }
 
-/// The primary and its replicas.
+/// Returns the shard's primary and replicas.
 pub(super) fn members<'a>(view: &View<'a>, shard: &ShardRow) -> Vec<&'a NodeRow> {
     [&shard.primary].into_iter().chain(&shard.replicas).filter_map(|id| view.topology.nodes.get(id)).collect()
 }
 
-/// How far the copy goes that a member has, though the state knows of none in this life.
+/// Returns the position of the copy that a member recovered from disk, if the cluster state does not record
+/// its current incarnation as in sync.
 pub(super) fn recovered(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<Position> {
     let said = shown(view, row).filter(|_| !row.whole)?;
     said.position.filter(|_| said.disk.is_some_and(|disk| disk.of == Some(shard.id)))
 }
 
-/// What lets such a copy be promoted. Older releases know one way only, and only while no whole copy lives.
+/// Returns the consent under which a recovered copy may be promoted, or `None` if it may not. Below feature
+/// level 5 only `NoCopyLeft` exists, which requires that no in-sync member is running.
 pub(super) fn consent(view: &View<'_>, shard: &ShardRow) -> Option<Consent> {
     if view.topology.level >= Level::FIFTH {
         return Some(Consent::Recovered);
@@ -73,17 +77,18 @@ pub(super) fn consent(view: &View<'_>, shard: &ShardRow) -> Option<Consent> {
     members(view, shard).iter().all(|row| row.dead || !row.whole).then_some(Consent::NoCopyLeft)
 }
 
-/// The last word of a living member that has read its disk.
+/// Returns the last heartbeat of a member that is not dead and has finished loading its data.
 pub(super) fn shown<'v>(view: &'v View<'_>, row: &NodeRow) -> Option<&'v Said> {
     view.present(row.id).filter(|said| !row.dead && said.disk.is_none_or(|disk| !disk.loading))
 }
 
-/// Members that may hold more than this, and have not said that they do not.
+/// Returns the members that may have more data than `best` and have not reported otherwise.
 pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosition) -> Vec<&'a NodeRow> {
     let may_have_more = |row: &&NodeRow| match shown(view, row) {
         _ if row.id == best.node || is_given_up(view.topology, row) => false,
         Some(_) if !row.whole => recovered(view, shard, row) > Some(best.position),
-        // A life that the state calls whole has gone on since, unless it has answered the question.
+        // An in-sync member may have advanced since its last heartbeat, unless that heartbeat answered the
+        // position query.
         Some(said) => {
             let answered = view.asked.get(&shard.id).is_some_and(|asked| said.number > asked.after);
             row.id == shard.primary || !answered
@@ -93,12 +98,13 @@ pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosi
     members(view, shard).into_iter().filter(may_have_more).collect()
 }
 
-/// What the state says. Until that is committed, as below the sixth level, the member's last word to this leader counts.
+/// Returns whether a member keeps a WAL, according to the cluster state. Until that is committed (below
+/// feature level 6 it never is), the member's last heartbeat to this leader counts.
 fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let has_said = |other: &NodeRow| view.said.get(&other.id).is_some_and(|said| said.disk.is_some());
     match (row.holding.log, view.said.get(&row.id)) {
         (_, Some(Said { disk: Some(_), .. })) | (DiskLog::Kept, _) => true,
-        // A cluster is below the fifth level in its first second too, with nodes that keep logs.
+        // A new cluster is also below feature level 5 during its first second, even if its nodes keep WALs.
         (DiskLog::Unknown, None) => {
             view.topology.level >= Level::FIFTH || members(view, shard).into_iter().any(has_said)
         }
@@ -106,25 +112,25 @@ fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     }
 }
 
-/// What the primary of the present epoch last told this leader.
+/// Returns the progress that the primary of the current epoch last reported to this leader.
 pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
     view.said.get(&shard.primary)?.reached.filter(|reached| reached.last.epoch == shard.epoch)
 }
 
-/// The primary's disk, if that is back with a log of the epoch that it led, and of all slots that came in it (rule `target-has-all-data`), and the best
-/// one has all of that.
+/// Returns the disk state of a restarted primary, if it recovered a log of its own epoch that covers all
+/// slots migrated to the shard (rule `target-has-all-data`), and `best` has all of that log.
 pub(super) fn of_primary(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<Disk> {
     let row = view.topology.nodes.get(&shard.primary)?;
     let position = recovered(view, shard, row)?;
     let mut disk = view.present(shard.primary)?.disk.filter(|disk| !disk.stale)?;
-    // An older copy of the whole directory looks intact to its node.
+    // A node cannot detect that its whole data directory was replaced with an older copy.
     disk.intact &= !row.holding.directory_replaced
         && reached(view, shard).is_none_or(|reached| position >= reached.last);
     (position.epoch == shard.epoch && Some(position) >= shard.floor && best.position >= position)
         .then_some(disk)
 }
 
-/// Who is waited for before the best of those that have answered takes over.
+/// Returns the members to wait for before promoting `best`, or `None` if no wait is needed.
 pub(super) fn wait<'a>(
     view: &View<'a>,
     shard: &ShardRow,
@@ -133,10 +139,10 @@ pub(super) fn wait<'a>(
 ) -> Option<Wait<'a>> {
     let row = view.topology.nodes.get(&best.node)?;
     let was_connected = row.whole && !row.holding.missed_writes && candidates::follows(view, shard, row.id);
-    // A leader that never heard the primary has only the replica's word.
+    // A leader that has had no heartbeat from the primary must rely on the replica's report.
     let astray = view.present(row.id)?.disk.is_some_and(|disk| disk.astray);
     let is_near = reached(view, shard).map_or(!astray, |reached| best.position >= reached.near);
-    // Below the fifth level no restarted member could take over while a whole replica lives.
+    // Below feature level 5, a restarted member cannot be promoted while an in-sync replica is running.
     if was_connected && is_near || row.whole && view.topology.level < Level::FIFTH {
         return None;
     }
@@ -147,7 +153,8 @@ pub(super) fn wait<'a>(
         || validity::limit(view.topology).is_none() && row.whole && candidates::follows(view, shard, row.id)
         || !view.rules.on(Rule::HoldersAreAwaited) && fence == Fence::ProvenDead && is_near;
     let limit = if of_primary(view, shard, best).is_some_and(|disk| disk.intact) {
-        // No disk has more that was acknowledged. A replica that has lived on gets the time of a lease to find this leader.
+        // No other disk has more acknowledged writes. A replica that kept running gets one lease duration to
+        // find this leader.
         members.retain(|member| member.whole && !member.dead);
         restart_wait(view).min(Duration::from_millis(view.topology.lease_ttl_ms()))
     } else if is_timed && !members.iter().any(|member| is_loading(view, shard, member)) {
@@ -158,7 +165,9 @@ pub(super) fn wait<'a>(
     (!members.is_empty()).then_some(Wait { members, limit })
 }
 
-/// An adoption gives the same primary a new epoch (rule `one-meta-group`). It is silent then only if the operator has left it out.
+/// Returns whether the replica followed the primary in the epoch before an adoption. An adoption gives the
+/// same primary a new epoch (rule `one-meta-group`), and that primary is then unreachable only if the
+/// operator left it out.
 fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let followed = view.present(row.id).and_then(|said| said.whole_of);
     row.whole
@@ -166,7 +175,8 @@ fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRo
         && followed.is_some_and(|(id, epoch)| id == shard.id && epoch.0.saturating_add(LEAP) == shard.epoch.0)
 }
 
-/// Who is back in time may read its disk to the end. A primary's registration comes before its first heartbeat.
+/// Returns whether a member is loading its data. A member that restarts in time is allowed to finish. A
+/// primary counts as loading from its registration, which precedes its first heartbeat.
 fn is_loading(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let is_reading = |said: &Said| {
         view.now.since(said.received) <= restart_wait(view)
@@ -182,7 +192,8 @@ pub(super) fn restart_wait(view: &View<'_>) -> Duration {
     Duration::from_millis(view.topology.setting_number(RESTART_WAIT))
 }
 
-/// What the promotion of the best one may cost, for the history; nothing where a replica has kept up.
+/// Describes for the history what promoting `best` may lose. Returns `None` for an in-sync replica that had
+/// no member to wait for.
 pub(super) fn loss(
     view: &View<'_>,
     shard: &ShardRow,

@@ -1,4 +1,4 @@
-//! The table of restarts in scenes.
+//! Tests of which member is promoted after restarts.
 
 use super::super::Decision;
 use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, life};
@@ -28,7 +28,7 @@ fn scene(replicas: &[NodeId]) -> Scene {
     scene
 }
 
-/// Batch 0: it has nothing.
+/// Delivers a heartbeat with this disk state and position. Batch 0 means that the node has no data.
 fn says(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
     let said = scene.hear(node);
     (said.disk, said.position) = (Some(disk), (batch > 0).then_some(at(4, batch)));
@@ -40,7 +40,8 @@ fn is_back(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
     says(scene, node, disk, batch);
 }
 
-/// The primary was heard at 100 and has died; its replica lives, and answers from there.
+/// A scene in which the primary died after reporting batch 100, and its replica has answered with batch
+/// `replica`.
 fn killed(replica: u64) -> Scene {
     let mut scene = scene(&[REPLICA]);
     let said = scene.hear(PRIMARY);
@@ -51,7 +52,7 @@ fn killed(replica: u64) -> Scene {
     scene
 }
 
-/// All have died, the meta leader too; this one is back, and has answered.
+/// A scene in which all servers died, including the meta leader, and only `node` has restarted and answered.
 fn first_back(node: NodeId, disk: Disk, batch: u64) -> Scene {
     let mut scene = scene(&[REPLICA]);
     [PRIMARY, REPLICA].into_iter().for_each(|node| scene.node(node).dead = true);
@@ -122,7 +123,8 @@ fn a_log_is_not_intact_in_another_directory_or_short_of_what_the_leader_has_hear
     assert_eq!(scene.plan(), []);
 }
 
-/// rule `wait-for-holders`: without the rule the wait for a primary's disk ends in the moment in which it is back.
+/// Without rule `wait-for-holders`, the wait for a primary's disk would end as soon as the primary registers
+/// again.
 #[test]
 fn a_restarted_replica_is_not_promoted_by_the_return_of_its_primary() {
     let mut scene = killed(90);

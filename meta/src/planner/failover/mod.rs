@@ -1,13 +1,19 @@
-//! A primary has ended: the living whole replica with the highest position takes its place.
+//! Automatic failover: replaces a failed primary with the running in-sync replica that has the highest
+//! position.
 //!
-//! The intuition: a lease that is over, or a proof of death, says that nobody serves; then granting is stopped, and only
-//! what the candidates report *after* that counts (rule `stop-granting-first`), so that nobody is chosen for what it had before the old primary's
-//! last batches reached the others. The wait is bounded: who does not answer is left out a moment after one that followed
-//! the primary has. Where none has, or the silent one was heard of further on, acknowledged writes are at stake: it, or a
-//! primary that is only cut off, has the time of another lease to come back. Then what is left takes over, and the history
-//! says what that may cost. It refuses to act while the primary is heard claiming its shard: it lacks no more than a quorum
-//! of the meta group. What disks add to all this is in [`super::disks`], and what strict mode changes
-//! in [`super::in_sync`].
+//! An expired lease or a proof of death shows that the primary no longer serves. The leader then stops
+//! granting leases, and only positions reported *after* that count (rule `stop-granting-first`). Otherwise a
+//! candidate could be chosen by a position from before the old primary's last batches arrived.
+//!
+//! The wait for answers is bounded. Once a candidate that followed the primary has answered, the others get
+//! only a short time. If no such candidate has answered, or an unreachable one last reported a higher
+//! position, acknowledged writes are at risk. The unreachable candidate, or a primary that is only
+//! partitioned, then gets one more lease duration to return. After that the best remaining candidate is
+//! promoted, and the history records the possible loss.
+//!
+//! No failover starts while the primary's heartbeats still claim its shard, because that primary only lacks a
+//! quorum of the meta group. [`super::disks`] adds the rules for WALs, and [`super::in_sync`] those of strict
+//! mode.
 
 use super::candidates::{self, CandidatePosition};
 use super::{Asked, Decision, Promotion, View, disks, holder, in_sync, last_heartbeat, validity};
@@ -18,14 +24,16 @@ use capstan_proto::ids::NodeId;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
-/// A candidate that has not answered within this is left out, if another has that followed the primary.
+/// How long to wait for the remaining candidates, if one that followed the primary has answered.
 pub const ANSWER_LIMIT: Duration = Duration::from_millis(300);
-/// Nobody answered within this: the holder may have its lease again if it comes back, then they are asked anew.
+/// How long to wait for any candidate to answer. After that the old primary may renew its lease if it
+/// returns, and otherwise the candidates are asked again.
 pub const ASK_LIMIT: Duration = Duration::from_millis(1500);
-/// A primary whose claim came within this is there: its next heartbeat is answered with a grant.
+/// A primary counts as alive if a heartbeat claimed its shard within this time. Its next heartbeat is
+/// answered with a grant.
 const HEARD: Duration = Duration::from_millis(1250);
 
-/// What to do about a shard's primary, if anything.
+/// Returns the next step of an automatic failover of `shard`, if one is due.
 #[must_use]
 pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let old = holder(shard);
@@ -80,14 +88,14 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     })))
 }
 
-/// What may be lost if the best of those that have answered takes over.
+/// The writes that may be lost by promoting the best candidate that has answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stake {
-    /// What was under way when the primary ended, at most.
+    /// At most the writes that were in flight when the primary failed.
     Little,
-    /// What a candidate has that was heard of further on, and is silent now.
+    /// The writes held only by an unreachable candidate that last reported a higher position.
     SilentOnes,
-    /// Everything since an old copy was taken: nobody has answered that followed the primary.
+    /// All writes since an outdated copy was taken, because the best candidate did not follow the primary.
     Epoch,
 }
 
@@ -118,12 +126,12 @@ fn stake(
     }
 }
 
-/// How long a better answer than the best one is waited for.
+/// Returns how long to wait for a better candidate to answer.
 fn patience(view: &View<'_>, (fence, stake): (Fence, Stake), all_answered: bool) -> Duration {
     match (stake, fence) {
         (Stake::Little, _) if all_answered => Duration::ZERO,
         (Stake::Little, _) => ANSWER_LIMIT,
-        // Nobody is left who could have more.
+        // No other node could have more data.
         (Stake::SilentOnes | Stake::Epoch, Fence::ProvenDead) if all_answered => Duration::ZERO,
         (Stake::SilentOnes | Stake::Epoch, _) => lease(view),
     }
@@ -133,29 +141,30 @@ fn lease(view: &View<'_>) -> Duration {
     Duration::from_millis(view.topology.lease_ttl_ms())
 }
 
-/// When an ask that is under way has to be looked at again.
+/// Returns the instants at which a pending position query must be checked again.
 pub(super) fn deadlines(view: &View<'_>, asked: &Asked) -> [Boot; 4] {
     [ANSWER_LIMIT, ASK_LIMIT, lease(view), disks::restart_wait(view)].map(|limit| asked.at.after(limit))
 }
 
-/// How it is known that the primary serves no more, if it is.
+/// Returns the proof that the primary no longer serves, or `None` if it may still serve.
 #[must_use]
 pub fn fence(view: &View<'_>, shard: &ShardRow) -> Option<Fence> {
     if ended(view, shard) {
         return Some(Fence::ProvenDead);
     }
-    // A fresh primary holds no lease because it has not learnt of its promotion: it gets the time of one.
+    // A newly promoted primary has no lease until it learns of its promotion, so it gets one lease duration.
     let away = view.over.contains(&shard.id) && !view.young.contains(&shard.id) && !claims(view, shard);
     away.then_some(Fence::LeaseOver)
 }
 
-/// The promoted life's end is proved, or a later life is registered, which is as good (rule `death-needs-proof`).
+/// Returns whether the promoted incarnation is proven dead. The registration of a later incarnation is also
+/// proof (rule `death-needs-proof`).
 pub(super) fn ended(view: &View<'_>, shard: &ShardRow) -> bool {
     let primary = view.topology.nodes.get(&shard.primary);
     primary.is_some_and(|row| row.dead || row.incarnation != shard.incarnation)
 }
 
-/// Whether the very life that was promoted was heard claiming this epoch a moment ago.
+/// Returns whether the promoted incarnation claimed the current epoch within `ALIVE_WINDOW`.
 pub(super) fn claims(view: &View<'_>, shard: &ShardRow) -> bool {
     let said = view.said.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
     said.is_some_and(|said| {
@@ -163,13 +172,14 @@ pub(super) fn claims(view: &View<'_>, shard: &ShardRow) -> bool {
     })
 }
 
-/// Whether that life has been heard within five heartbeats.
+/// Returns whether the promoted incarnation sent a heartbeat within the last five heartbeat intervals.
 pub(crate) fn is_heard(view: &View<'_>, shard: &ShardRow) -> bool {
     let said = view.said.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
     said.is_some_and(|said| view.now.since(said.received) < 2 * HEARD)
 }
 
-/// What candidates said after they were asked.
+/// Returns the positions that candidates reported after they were asked, omitting those below the shard's
+/// floor.
 fn answers(
     view: &View<'_>,
     shard: &ShardRow,
@@ -189,7 +199,8 @@ const fn why(fence: Fence) -> &'static str {
     }
 }
 
-/// Last heartbeat, witness, candidates and their positions, in words.
+/// Formats the evidence for the history: the last heartbeat, the source of the fence, and the candidates'
+/// positions.
 fn evidence(
     view: &View<'_>,
     old: Holder,

@@ -1,4 +1,4 @@
-//! Automatic failovers in scenes.
+//! Tests of automatic failover.
 
 use super::super::Decision;
 use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, life};
@@ -32,10 +32,10 @@ fn a_primary_that_still_claims_its_shard_lacks_only_a_quorum() {
     scene.over.insert(SHARD);
     scene.hear(PRIMARY);
     assert_eq!(scene.plan(), []);
-    // One that claims another epoch, or nothing, will not get a grant.
+    // A primary that claims another epoch, or none, will not get a grant.
     scene.hear(PRIMARY).claim = None;
     scene.ask();
-    // It is back before anybody answered: granting goes on.
+    // The primary returns before any candidate has answered, so granting resumes.
     scene.hear(PRIMARY);
     assert!(matches!(scene.plan()[..], [Decision::GiveUp(old)] if old.node == PRIMARY));
 }
@@ -58,7 +58,7 @@ fn the_end_of_a_process_needs_no_lease_to_be_over_and_its_witness_is_named() {
     let promotion = scene.promotion();
     assert_eq!(promotion.fence, Fence::ProvenDead);
     assert!(promotion.evidence.contains("confirmed by: its recorded exit"), "{}", promotion.evidence);
-    // The next life has registered: as good a proof.
+    // The registration of the next incarnation is also proof.
     scene.node(PRIMARY).dead = false;
     scene.node(PRIMARY).incarnation = life(2);
     scene.node(PRIMARY).whole = false;
@@ -78,7 +78,7 @@ fn the_highest_position_wins_and_only_what_was_said_after_the_question_counts() 
     assert_eq!(scene.promotion().candidate, OTHER);
     scene.hear(REPLICA).position = Some(at(4, 6));
     assert_eq!(scene.promotion().candidate, REPLICA);
-    // An epoch counts before any number of batches.
+    // A higher epoch outranks any batch number.
     scene.hear(OTHER).position = Some(at(5, 1));
     assert_eq!(scene.promotion().candidate, OTHER);
 }
@@ -128,7 +128,7 @@ fn a_drained_replica_takes_over_only_with_what_no_other_copy_has() {
     assert_eq!(scene.promotion().candidate, REPLICA);
 }
 
-/// OTHER was the primary of an earlier epoch: it is back, and has not caught up.
+/// Makes `OTHER` the primary of an earlier epoch that has returned and not yet caught up.
 fn old_copy(scene: &mut Scene) {
     let said = scene.hear(OTHER);
     (said.position, said.whole_of) = (Some(at(3, 900)), None);

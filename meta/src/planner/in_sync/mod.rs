@@ -1,8 +1,10 @@
-//! Who takes over a strict shard (I7), and the changes of its in-sync set that its primary asks for (rule `wait-before-proposing`).
+//! Strict mode: chooses the successor of a failed primary (I7), and passes on the primary's proposals to
+//! change the in-sync set (rule `wait-before-proposing`).
 //!
-//! Any member that is known to hold what it has acknowledged takes over at once, and nothing is lost. If there is none, as after
-//! a power loss without `appendfsync always`, every disk shows its position first, and the highest wins if it is a member's.
-//! No timer ends that wait.
+//! A member of the set that is known to have everything it acknowledged is promoted at once, and nothing is
+//! lost. There may be no such member, for example after a power failure without `appendfsync always`. Then
+//! every holder must first report its position, and the highest wins if it belongs to a member of the set.
+//! That wait has no timeout.
 
 use super::candidates::{self, CandidatePosition};
 use super::{Said, View, disks};
@@ -11,15 +13,15 @@ use capstan_proto::ids::Position;
 use capstan_proto::rules::{Break, Rule};
 use capstan_proto::topology::{NodeRow, ShardRow};
 
-/// Part of the reason that the history gives for the promotion of such a member.
+/// Appended to the reason in the history when a member that has every acknowledged write is promoted.
 pub const NOTHING_LOST: &str = "; a member of the in-sync set takes over";
 
-/// Whether promotions in this shard follow the strict rule.
+/// Returns whether promotions in `shard` follow the rules of strict mode.
 fn applies(view: &View<'_>, shard: &ShardRow) -> bool {
     view.topology.is_strict(shard) && view.rules.on(Rule::OnlyMembersArePromoted)
 }
 
-/// The best of the candidates that hold every acknowledged write of a strict shard.
+/// Returns the best candidate that has every acknowledged write of a strict shard.
 pub(super) fn successor(
     view: &View<'_>,
     shard: &ShardRow,
@@ -43,19 +45,22 @@ fn holds_all(view: &View<'_>, shard: &ShardRow, answer: CandidatePosition) -> bo
     else {
         return false;
     };
-    // Nothing is acknowledged while an ended incarnation is in the set, so a later one that has caught up has it all too.
-    // Without a position a replica has dropped its log, after a batch that it could not apply.
+    // No write is acknowledged while an exited incarnation is in the set, so a later incarnation that has
+    // caught up has every write too. A replica without a position has dropped its log after failing to apply
+    // a batch.
     if row.whole {
         return answer.position != Position::default();
     }
-    // An intact disk has what the previous incarnation acknowledged, and says nothing of earlier ones.
+    // An intact disk has the writes that the previous incarnation acknowledged, but proves nothing about
+    // earlier incarnations.
     let disk = view.present(row.id).and_then(|said| said.disk);
     member.counter.checked_add(1) == Some(row.incarnation.counter)
         && !row.holding.directory_replaced
         && disk.is_some_and(|disk| disk.intact && !disk.stale)
 }
 
-/// The candidate that has most. Of equals in a strict shard a member of the set, since another would wait for an operator.
+/// Returns the candidate with the highest position. In a strict shard a member of the in-sync set wins a tie,
+/// because any other node would need an operator's consent.
 pub(super) fn highest(
     view: &View<'_>,
     shard: &ShardRow,
@@ -70,14 +75,16 @@ pub(super) fn highest(
     candidates::highest_free(view, shard, &equals).or(Some(best))
 }
 
-/// Whether a candidate that may lack acknowledged writes has to wait for a member, or for an operator.
+/// Returns whether `best`, which may lack acknowledged writes, must wait for another member or for an
+/// operator.
 pub(super) fn must_wait(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> bool {
     applies(view, shard)
         && !(in_sync::may_succeed(view.topology, shard, best.node, view.rules)
             && disks::missing(view, shard, best).is_empty())
 }
 
-/// The set that a primary proposes, while it replaces the present one.
+/// Returns the update for the in-sync set that a primary proposes, if the proposal is based on the current
+/// epoch and revision.
 pub(super) fn proposal(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Body> {
     let shard = view.topology.led_by(row.id)?;
     let (epoch, set) = said.in_sync.clone()?;

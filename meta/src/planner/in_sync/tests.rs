@@ -1,4 +1,4 @@
-//! Who takes over a strict shard, as a table.
+//! Table-driven tests of which node is promoted in a strict shard.
 
 use super::super::Decision;
 use super::super::disks::Disk;
@@ -12,7 +12,7 @@ use capstan_proto::level::Level;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// What has become of a node, and how far its log goes.
+/// What happened to a node, and the last batch in its log.
 #[derive(Debug, Clone, Copy)]
 enum Fate {
     Running(u64),
@@ -46,7 +46,8 @@ fn meets(scene: &mut Scene, node: NodeId, fate: Fate) {
         (Some(Disk { of: Some(SHARD), intact, ..Disk::default() }), Some(at(4, batch)));
 }
 
-/// Who is promoted within a day, of the primary, the member [`REPLICA`] and the replica [`OTHER`] outside the set.
+/// Returns the node that is promoted within a day. The array describes the primary, [`REPLICA`] (in the
+/// in-sync set) and [`OTHER`] (outside it).
 fn successor(fates: [Fate; 3]) -> Option<NodeId> {
     let mut scene = Scene::new(&[REPLICA, OTHER]);
     scene.topology.level = Level::SIXTH;
@@ -75,14 +76,14 @@ fn a_strict_shard_promotes_a_member_that_has_everything_and_else_waits_for_every
         ([Crashed(9), Down, Down], Some(PRIMARY)),
         ([Crashed(9), Running(7), Running(7)], Some(PRIMARY)),
         ([LostPower(5), Running(7), Down], Some(REPLICA)),
-        // Its disk vouches only for its second life.
+        // The replica's disk only proves what its second incarnation acknowledged.
         ([Down, CrashedTwice(7), Down], None),
         ([Down, LostPower(7), Running(5)], None),
         ([LostPower(7), Down, Running(5)], None),
         ([LostPower(7), LostPower(8), Down], None),
         ([LostPower(7), LostPower(8), LostPower(5)], Some(REPLICA)),
         ([LostPower(7), LostPower(8), Running(8)], Some(REPLICA)),
-        // Promoting a member would erase what only the other has.
+        // Promoting a member of the set would erase data that only `OTHER` has.
         ([LostPower(7), LostPower(8), Running(9)], None),
         ([Down, Down, Running(9)], None),
         ([Lost, Down, Running(9)], None),

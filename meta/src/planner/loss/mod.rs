@@ -1,8 +1,9 @@
-//! Which acknowledged writes a promotion may cost. Pure.
+//! Determines which acknowledged writes a promotion may lose. Pure.
 //!
-//! The statement errs on one side only: a loss is ruled out where that is proved, and a range begins at an instant up to which
-//! the candidate is known to hold everything. It ends when the promotion is proposed, which is after the old primary has
-//! stopped (I4). It travels as a clause in the promotion's evidence, so every release stores it and `apply` knows nothing of it.
+//! The result is conservative: a loss is ruled out only with proof. The time range at risk begins at an
+//! instant up to which the candidate is known to have every write. It ends when the promotion is proposed,
+//! which is after the old primary has stopped (I4). The result is stored as a text clause in the promotion's
+//! evidence, so every release can store it and `apply` does not interpret it.
 
 use super::{View, candidates, disks, in_sync};
 use crate::state::{Consent, Fence, Promote};
@@ -12,53 +13,55 @@ use capstan_proto::rpc::v1;
 use capstan_proto::topology::ShardRow;
 use std::fmt;
 
-/// What the clause begins with. It stands before the planner's evidence, whose end may be cut off.
+/// The prefix of the clause. The clause precedes the planner's evidence, whose end may be truncated.
 const CLAUSE: &str = "writes at risk: ";
 
-/// What a promotion means for the writes that were acknowledged before it.
+/// The effect of a promotion on the writes that were acknowledged before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// The new primary has all of them.
+    /// The new primary has every acknowledged write.
     None,
-    /// It may lack some.
+    /// The new primary may lack some acknowledged writes.
     Possible {
-        /// It has those that were acknowledged before this. Without it any may be missing.
+        /// The new primary has all writes acknowledged before this time. If `None`, any write may be missing.
         from: Option<UnixMs>,
-        /// The old primary acknowledged nothing after this.
+        /// The old primary acknowledged no write after this time.
         until: UnixMs,
-        /// It has the log up to here.
+        /// The position up to which the new primary has the log.
         after: Option<Position>,
     },
-    /// It starts empty.
+    /// The new primary starts empty.
     All {
-        /// The old primary acknowledged nothing after this.
+        /// The old primary acknowledged no write after this time.
         until: UnixMs,
     },
 }
 
-/// A log that has reached `position` holds every write that was acknowledged before an instant.
+/// Relates a log position to a time: a log that has reached `position` has every write acknowledged before
+/// that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) position: Position,
-    /// The instant on the wall clock of the node that said so.
+    /// The time on the wall clock of the node that reported the mark.
     pub(crate) wall: UnixMs,
-    /// The same on the leader's clock; late by the heartbeat's time in transit.
+    /// The same time on the leader's clock. It is late by the heartbeat's transit time.
     pub(crate) at: Boot,
 }
 
-/// What the leader knows of times.
+/// The timing information that the leader has for assessing a loss.
 pub(crate) struct Times<'a> {
-    /// Its own wall clock.
+    /// The leader's wall clock.
     pub(crate) now: UnixMs,
-    /// The candidate's, if it tells it.
+    /// The candidate's wall clock, if it reports one.
     pub(crate) candidate_now: Option<UnixMs>,
-    /// Of the shard's primaries, and of the candidate.
+    /// The marks reported by the shard's primaries and by the candidate.
     pub(crate) marks: &'a [Mark],
-    /// When the promotion was proposed that began an epoch of the shard.
+    /// Returns when the promotion that began the given epoch was proposed.
     pub(crate) began: &'a dyn Fn(ShardEpoch) -> Option<UnixMs>,
 }
 
-/// What this promotion may cost. Of two wall clocks the one counts that makes the range wider.
+/// Returns the writes that `promote` may lose. Where two wall clocks disagree, uses the one that makes the
+/// range wider.
 pub(crate) fn judge(view: &View<'_>, shard: &ShardRow, promote: &Promote, times: &Times<'_>) -> Loss {
     if is_lossless(view, shard, promote) {
         return Loss::None;
@@ -68,7 +71,8 @@ pub(crate) fn judge(view: &View<'_>, shard: &ShardRow, promote: &Promote, times:
         return Loss::All { until };
     }
     let after = held(view, shard, promote);
-    // Below the floor it lacks slots that moved here, whose keys were written at any time (rule `target-has-all-data`).
+    // A candidate below the floor lacks migrated slots, whose keys may have been written at any time (rule
+    // `target-has-all-data`).
     let from = after.filter(|after| Some(*after) >= shard.floor).and_then(|after| {
         let ours = |at| UnixMs(times.now.0.saturating_sub(view.now.since(at).as_millis() as u64 + 1));
         let reached = times.marks.iter().filter(|mark| mark.position <= after);
@@ -77,7 +81,7 @@ pub(crate) fn judge(view: &View<'_>, shard: &ShardRow, promote: &Promote, times:
     Loss::Possible { from: from.map(|from| from.min(until)), until, after }
 }
 
-/// Whether it is proved that the candidate has every acknowledged write.
+/// Returns whether the candidate provably has every acknowledged write.
 fn is_lossless(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> bool {
     let best = candidates::CandidatePosition { node: promote.candidate, position: promote.position };
     match (&promote.consent, promote.fence) {
@@ -90,13 +94,14 @@ fn is_lossless(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> bool {
     }
 }
 
-/// How far the candidate's copy of this shard goes, by its own word: a forced hand-over names the old primary's position.
+/// Returns the position that the candidate itself reports for this shard. `promote.position` is not used,
+/// because in a forced handover it is the old primary's position.
 fn held(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> Option<Position> {
     let row = view.topology.nodes.get(&promote.candidate)?;
     if row.whole { view.present(row.id)?.position } else { disks::recovered(view, shard, row) }
 }
 
-/// The clause.
+/// Formats the clause that is stored in the promotion's evidence.
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(CLAUSE)?;
@@ -114,11 +119,11 @@ impl fmt::Display for Loss {
 }
 
 impl Loss {
-    /// What an event of the history says of it; nothing unless it is a promotion.
+    /// Parses the loss recorded in a history event, or returns `None` if the event is not a promotion.
     #[must_use]
     pub fn of(event: &v1::HistoryEvent) -> Option<Self> {
         event.what.starts_with("promoted ").then(|| {
-            // The last one: an operator's name comes before it.
+            // Use the last match, because the operator's name comes earlier and could contain the prefix.
             let clause = event.evidence.rsplit_once(CLAUSE).and_then(|(_, rest)| rest.split(';').next());
             clause.and_then(Self::read).unwrap_or_else(|| Self::without_clause(event))
         })
@@ -138,7 +143,8 @@ impl Loss {
         }
     }
 
-    /// A promotion by an older release, or of a restarted primary by force.
+    /// Infers the loss for a promotion that has no clause: one by an older release, or a forced promotion of
+    /// a restarted primary.
     fn without_clause(event: &v1::HistoryEvent) -> Self {
         let until = UnixMs(event.time_ms);
         if event.what.ends_with("data lost") {

@@ -1,4 +1,4 @@
-//! What is said of each kind of promotion, and that it reads back from the history.
+//! Tests the loss reported for each kind of promotion, and that it can be parsed back from the history.
 
 use super::super::disks::Disk;
 use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, at, life};
@@ -9,7 +9,7 @@ const NOW: u64 = 1_000_000;
 /// When epoch 4 began.
 const BEGAN: u64 = 5000;
 
-/// The replica has come to batch 80.
+/// A scene in which the replica has reached batch 80.
 fn scene() -> (Scene, Promote) {
     let mut scene = Scene::new(&[REPLICA]);
     scene.hear(REPLICA).position = Some(at(4, 80));
@@ -28,7 +28,8 @@ fn scene() -> (Scene, Promote) {
     (scene, promote)
 }
 
-/// With marks of batches, each so many milliseconds old, by nodes whose clocks are so far ahead of the leader's.
+/// Assesses the promotion. Each of `marks` is a batch and its age in milliseconds. The nodes' clocks are
+/// `ahead` milliseconds ahead of the leader's.
 fn judged(scene: &Scene, promote: &Promote, marks: &[(u64, u64)], ahead: i64) -> Loss {
     let theirs = NOW.saturating_add_signed(ahead);
     let mark = |&(batch, age): &(u64, u64)| Mark {

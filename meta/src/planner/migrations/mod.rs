@@ -1,9 +1,12 @@
-//! Migrations that can end: whoever serves the slots has let them go, and the target holds what was in them (rules `owner-stops-first`, `target-has-all-data`).
+//! Decides when a migration ends. It completes once the source has stopped serving the slots and the target
+//! has all their data (rules `owner-stops-first`, `target-has-all-data`).
 //!
-//! Level-triggered: nodes repeat what they have done until the state shows the end. A word counts only of the life that leads
-//! the shard, in the epoch that is in force; the commit names both epochs, so a promotion in between makes it void. Clients
-//! wait from the moment in which the slots were let go, so from then on there is a limit: what does not get there is undone by
-//! a commit, never by forgetting it (rule `commit-ends-attempt`).
+//! Level-triggered: nodes repeat their reports until the cluster state shows the end. A report counts only if
+//! it comes from the shard's current primary incarnation, in the current epoch. The commit names the epochs
+//! of both shards, so an intervening promotion invalidates it.
+//!
+//! Clients are paused from the moment the source stops serving, so a time limit applies from then on. A
+//! migration that exceeds it is aborted by a commit, never just dropped (rule `commit-ends-attempt`).
 
 use super::planned::hold_limit;
 use super::{Decision, View};
@@ -16,32 +19,32 @@ use capstan_proto::rules::Break;
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
-/// The owner waits for the end of a migration at most so much longer than clients do.
+/// How much longer than `hold-limit` a migration may keep its slots paused before it is aborted.
 const MARGIN: Duration = Duration::from_millis(500);
 
-/// What a target's primary says of what it copies.
+/// A target primary's report on a migration that it is importing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TakenIn {
-    /// Of which migration.
     pub id: MigrationId,
-    /// From the source in this epoch.
+    /// The epoch of the source primary that the data comes from.
     pub source: ShardEpoch,
-    /// From here on it holds everything, and so does whoever may follow it (rule `target-has-all-data`).
+    /// The log position from which the target, and every replica that could succeed it, has all the data
+    /// (rule `target-has-all-data`). `None` until then.
     pub whole_at: Option<Position>,
 }
 
-/// Since when this leader knows of a migration.
+/// When this leader first saw each stage of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MigrationTimes {
-    /// That it has begun.
+    /// When the leader first saw the migration.
     pub begun: Boot,
-    /// That its slots were let go.
+    /// When the leader first saw that the source had stopped serving the slots.
     pub let_go: Option<Boot>,
-    /// Its end was refused: it is not decided again before then.
+    /// The earliest time to retry after a proposal to end the migration was rejected.
     pub not_before: Boot,
 }
 
-/// The migrations that end now.
+/// Returns a decision for each migration that should end now.
 pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
     let paused = |migration: &&Migration| {
         view.migrations.get(&migration.id).is_some_and(|course| course.not_before > view.now)
@@ -54,7 +57,7 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
     ends.collect()
 }
 
-/// How a migration ends, if it does now; and why it came to nothing, if that is so.
+/// Returns how `migration` should end now, with the reason if it is aborted, or `None` if it continues.
 fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>)> {
     let source = view.topology.shards.get(&migration.id.source)?;
     let target = migration.target.and_then(|target| view.topology.shards.get(&target));
@@ -91,14 +94,16 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>
     }
 }
 
-/// Nobody is left who could let slots go, and nobody serves them: the end of the life that leads is on record (rule `death-needs-proof`).
+/// Returns whether every member of `shard`, including the promoted incarnation, is recorded as dead (rule
+/// `death-needs-proof`). Then no node serves the slots, and none can confirm that it has stopped.
 fn has_died_out(view: &View<'_>, shard: &ShardRow) -> bool {
     let dead = |node| view.topology.nodes.get(node).filter(|row| row.dead);
     dead(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation)
         && shard.replicas.iter().all(|node| dead(node).is_some())
 }
 
-/// How many keys were in the slots when the present primary of their owner let them go.
+/// Returns the number of keys in the slots when the source's current primary stopped serving them, or `None`
+/// if it has not reported stopping.
 #[must_use]
 pub fn let_go(view: &View<'_>, id: MigrationId) -> Option<u64> {
     let source = view.topology.shards.get(&id.source)?;
@@ -109,7 +114,7 @@ pub fn let_go(view: &View<'_>, id: MigrationId) -> Option<u64> {
     said.let_go.iter().find(|(let_go, _)| *let_go == id).map(|(_, keys)| *keys)
 }
 
-/// Whether the target has said anything of a migration.
+/// Returns whether the target has sent any report about migration `id`.
 fn has_reported(view: &View<'_>, target: Option<&ShardRow>, id: MigrationId) -> bool {
     let said = target.and_then(|target| view.said.get(&target.primary));
     said.is_some_and(|said| said.taken_in.iter().any(|taken| taken.id == id))
@@ -123,7 +128,7 @@ fn whole_at(view: &View<'_>, source: &ShardRow, target: &ShardRow, id: Migration
     said.taken_in.iter().find(|taken| taken.id == id && taken.source == source.epoch)?.whole_at
 }
 
-/// Clients of these slots have waited for too long.
+/// Returns an abort if `migration` has passed its deadline.
 fn overdue(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>)> {
     if view.now < deadline(view, migration)? {
         return None;
@@ -146,7 +151,7 @@ fn undone(migration: &Migration, why: String) -> (End, Option<Rejection>) {
     (End::Undone { why: why.clone() }, Some(Rejection::Undone { migration: migration.id, why }))
 }
 
-/// An end with what targets have counted of its migration, for the history.
+/// Adds the target's statistics (slots, keys, bytes and duration) to the evidence in `end`, for the history.
 pub(crate) fn counted<'a>(
     mut end: End,
     id: MigrationId,
@@ -164,11 +169,11 @@ pub(crate) fn counted<'a>(
     end
 }
 
-/// When a migration is undone unless it ends before.
+/// Returns the instant at which `migration` is aborted unless it has ended.
 pub(super) fn deadline(view: &View<'_>, migration: &Migration) -> Option<Boot> {
     let course = view.migrations.get(&migration.id)?;
     let since = match migration.way {
-        // Copying takes as long as it takes.
+        // The copy itself has no time limit.
         Way::Copied => course.let_go?,
         Way::Emptied | Way::Left => course.begun,
     };

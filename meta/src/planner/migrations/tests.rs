@@ -1,4 +1,4 @@
-//! When a migration ends, and on whose word.
+//! Tests of when a migration ends, and of which reports count.
 
 use super::super::scene::{OTHER, PRIMARY, SHARD, Scene, at, life};
 use super::*;
@@ -8,7 +8,7 @@ use capstan_proto::topology::{NodeRow, Row, SlotRun};
 
 const TARGET: ShardId = ShardId([8; 20]);
 
-/// Slots 5 to 9 of the shard are on their way to another one, which `OTHER` leads in epoch 3.
+/// A scene in which slots 5 to 9 are migrating to another shard, whose primary is `OTHER` in epoch 3.
 fn scene(way: Way) -> (Scene, MigrationId) {
     let mut scene = Scene::new(&[]);
     let node = NodeRow { id: OTHER, shard: Some(TARGET), ..scene.node(PRIMARY).clone() };
@@ -39,7 +39,7 @@ fn end(scene: &Scene) -> Option<End> {
     }
 }
 
-/// Heard with the lead that the state has for it.
+/// Delivers a heartbeat in which `node` claims the shard and epoch that the cluster state assigns to it.
 fn hear(scene: &mut Scene, node: capstan_proto::ids::NodeId) -> &mut super::super::Said {
     let claim = scene.topology.led_by(node).map(|shard| (shard.id, shard.epoch));
     let said = scene.hear(node);

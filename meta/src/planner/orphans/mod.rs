@@ -1,8 +1,10 @@
-//! Which primary has been without a living replica for a node timeout, and which replica goes to it. Pure.
+//! Replica migration: finds a primary that has had no reachable replica for a node timeout (an orphan), and
+//! picks a replica to move to it. Pure.
 //!
-//! Both shards must have been as they are for that long: so a replica that only restarts is not replaced, and an operator who
-//! is between two steps is not interfered with. Nothing goes back and forth, since whoever gives keeps a replica. Nobody waits
-//! for this by the millisecond: it is looked at every [`LOOK_EVERY`], apart from [`super::plan`], and one replica moves a look.
+//! Both shards must have been unchanged for that long, so a replica that merely restarts is not replaced, and
+//! an operator who is between two steps is not disturbed. Replicas do not move back and forth, because the
+//! donor shard always keeps one. The decision is not urgent: it runs every [`POLL_INTERVAL`], separately from
+//! [`super::plan`], and moves at most one replica per poll.
 
 use super::Said;
 use super::candidates::RECENT;
@@ -16,12 +18,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Two heartbeats: a replica that keeps up has said by now that it has what its primary had at the last look.
+/// Two heartbeat intervals. By then a replica that keeps up has reported the position that its primary had at
+/// the previous poll.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Between looks that lie further apart the leader was paused, and whoever was not heard may have spoken.
+/// A longer gap between polls means that the leader was stalled and may have missed heartbeats.
 const GAP: Duration = Duration::from_millis(2500);
 
-/// What is looked at.
+/// The input of one poll.
 #[derive(Clone, Copy)]
 pub(crate) struct Sight<'a> {
     pub(crate) topology: &'a Topology,
@@ -30,7 +33,7 @@ pub(crate) struct Sight<'a> {
 }
 
 impl Sight<'_> {
-    /// What the present life of a node has said lately.
+    /// Returns the last heartbeat of `node`, if it is recent and comes from the node's current incarnation.
     fn heard(&self, node: NodeId) -> Option<&Said> {
         let row = self.topology.nodes.get(&node).filter(|row| !row.dead)?;
         let lately =
@@ -38,23 +41,23 @@ impl Sight<'_> {
         self.said.get(&node).filter(lately)
     }
 
-    /// The same, unless it is about to stop.
+    /// Like `recent_heartbeat`, but returns `None` if the node is about to stop.
     fn staying(&self, node: NodeId) -> Option<&Said> {
         self.heard(node).filter(|said| !said.wants_handover)
     }
 }
 
-/// A shard at rest, as it has been at every look since some instant.
+/// A shard that has had no failover, slot migration or other change at any poll after `since`.
 struct Calm {
     shard: ShardRow,
-    /// None of its replicas is heard.
+    /// None of the shard's replicas has sent a recent heartbeat.
     alone: bool,
     since: Boot,
-    /// Where its primary stood at the look before the last, and at the last.
+    /// The primary's position at the last two polls, oldest first.
     stood: [Option<Position>; 2],
 }
 
-/// What one leader has seen of the shards.
+/// Tracks how long each shard has been stable, as observed by this leader.
 #[derive(Default)]
 pub(crate) struct Orphans {
     shards: BTreeMap<ShardId, Calm>,
@@ -62,7 +65,7 @@ pub(crate) struct Orphans {
 }
 
 impl Orphans {
-    /// Looks once more; the replica that should move now, if any.
+    /// Updates the observations and returns the replica that should move now, if any.
     pub(crate) fn look(&mut self, sight: Sight<'_>) -> Option<ReplicaMove> {
         let Sight { topology, now, .. } = sight;
         if topology.level < Level::FOURTH || !topology.setting_on(REPLICA_MIGRATION) {
@@ -72,7 +75,7 @@ impl Orphans {
         let timeout = Duration::from_millis(topology.lease_ttl_ms());
         let calm = || self.shards.values().filter(|calm| now.since(calm.since) >= timeout);
         let alone = || calm().filter(|calm| calm.alone && calm.shard.replicas.len() < REPLICAS_MAX);
-        // Nearly every look ends here, before the slots are read.
+        // Almost every poll returns here, before the slot table is read.
         alone().next().and(calm().find(|calm| calm.shard.replicas.len() > 1))?;
         let owners: BTreeSet<ShardId> = topology.runs().iter().filter_map(|run| run.owner).collect();
         let orphans = alone().filter(|calm| owners.contains(&calm.shard.id));
@@ -98,7 +101,7 @@ impl Orphans {
     }
 }
 
-/// What makes one replica a better gift than another, the weightiest first.
+/// The criteria for ranking the replicas that could move, most important first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Merit {
     outlives_the_orphans_machine: bool,
@@ -107,7 +110,7 @@ struct Merit {
     lowest_id: Reverse<NodeId>,
 }
 
-/// The best that a shard can spare for an orphan.
+/// Returns the best replica that `donor` can spare for `orphan`.
 fn offer(sight: Sight<'_>, donor: &Calm, orphan: &Calm) -> Option<(Merit, ReplicaMove)> {
     let (topology, from, to) = (sight.topology, &donor.shard, &orphan.shard);
     let needed = donor.stood[0].max(from.floor).unwrap_or_default();

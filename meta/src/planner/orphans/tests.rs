@@ -1,4 +1,4 @@
-//! When a replica goes to an orphan, and which.
+//! Tests of when a replica moves to an orphaned primary, and of which replica moves.
 
 use super::*;
 use crate::planner::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at};
@@ -15,7 +15,7 @@ fn slot_of(owner: Option<ShardId>) -> Row {
     Row::Slots(SlotRun { first: Slot::of_key(b"a"), last: Slot::of_key(b"a"), owner })
 }
 
-/// A shard with two replicas, and a second one whose replica is silent.
+/// A scene with one shard that has two replicas, and a second shard whose replica is unreachable.
 fn scene() -> Scene {
     let mut scene = Scene::new(&[REPLICA, OTHER]);
     let (node, shard) = (scene.node(PRIMARY).clone(), scene.shard().clone());
@@ -34,7 +34,8 @@ fn scene() -> Scene {
     scene
 }
 
-/// In which second who is moved, if this happens before each look.
+/// Polls once a second, calling `meanwhile` before each poll. Returns the second in which a replica moves,
+/// and that replica.
 fn moved(meanwhile: impl Fn(&mut Scene, u64)) -> Option<(u64, NodeId)> {
     let (mut scene, mut orphans) = (scene(), Orphans::default());
     (0..20).find_map(|second| {

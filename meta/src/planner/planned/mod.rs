@@ -1,11 +1,13 @@
-//! Planned failovers: begun where a node wants to lead no longer, ended by a hand-over or without one (rule `commit-ends-attempt`).
+//! Planned failovers: begins one when a primary should hand over, and ends it with a promotion or an abort
+//! (rule `commit-ends-attempt`).
 //!
-//! None is begun that would come to nothing: every client of the shard is held for it. So the candidate follows its primary,
-//! and the primary is in no long command, whose lane could not be sealed.
+//! An attempt pauses every client of the shard, so it begins only if it can succeed. The candidate must
+//! follow the primary, and the primary must not be running a long command, whose lane could not be sealed.
 //!
-//! The primary holds its clients and says when the candidate has everything; that word is the fence. An attempt that
-//! does not get there is ended by a commit, never by forgetting it. A forced one gives up what the candidate lacks, but
-//! waits for the primary's word, its lease's end or the proof of its death like any other (I4), and says how long.
+//! The primary pauses its clients and reports when the candidate has all its writes. That report is the
+//! fence. An attempt that fails is ended by a commit, never just dropped. A forced failover discards the
+//! writes that the candidate lacks, but it too waits for the primary's report, the expiry of its lease or
+//! proof of its death (I4). The history records how long it waited.
 
 use super::candidates;
 use super::failover::{self, ended};
@@ -18,16 +20,17 @@ use capstan_proto::timing::{busy_max, counted_by_leader};
 use capstan_proto::topology::{NodeRow, ShardPhase, ShardRow};
 use std::time::Duration;
 
-/// The primary stops holding by itself at the hold limit; the meta group gives up a little later.
+/// How much longer than `hold-limit` an attempt may run before the meta group aborts it.
 const MARGIN: Duration = Duration::from_millis(500);
 
-/// What to do about a shard's planned failover, or to begin one.
+/// Returns the decision that begins, advances or ends a planned failover of `shard`, if one is due.
 #[must_use]
 pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     match &shard.phase {
         ShardPhase::Steady => begin(view, shard),
         ShardPhase::Planned { attempt, candidate } => {
-            // A primary that has ended is failed over from, to whoever is best: that ends the attempt as well.
+            // If the primary has exited, automatic failover promotes the best candidate, which also ends the
+            // attempt.
             let due = (*attempt, *candidate);
             handed_over(view, shard, due, Consent::None)
                 .or_else(|| (!ended(view, shard)).then(|| end(view, shard, due)).flatten())
@@ -43,13 +46,14 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     }
 }
 
-/// Nodes that are drained, about to stop, or unable to write to their disk, hand over what they lead.
+/// Begins a planned failover if the primary is drained, is about to stop, or has a failed or stalled disk.
 fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let primary = view.topology.nodes.get(&shard.primary)?;
     if primary.dead || primary.incarnation != shard.incarnation {
         return None;
     }
-    // A primary that is silent beyond its lease hands nothing over, whatever its last heartbeat asked for.
+    // A primary that is unreachable after its lease expired cannot hand over, even if its last heartbeat
+    // asked to.
     if failover::fence(view, shard).is_some() && !failover::is_heard(view, shard) {
         return None;
     }
@@ -80,14 +84,15 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     Some(Decision::Attempt { shard: shard.id, body })
 }
 
-/// For how long the primary has been in a command that is too long for a hand-over, if it is in one.
+/// Returns how long the primary's current command has been running, if that is too long to begin a handover.
 #[must_use]
 pub fn long_command(view: &View<'_>, shard: &ShardRow) -> Option<Duration> {
     let busy = view.present(shard.primary)?.busy;
     (busy > busy_max(hold_limit(view))).then_some(busy)
 }
 
-/// The primary says that the candidate has everything, and that it executes nothing more under this attempt.
+/// Promotes the candidate once the primary reports, for this attempt, that it has stopped executing commands
+/// and that the candidate has all its writes.
 fn handed_over(
     view: &View<'_>,
     shard: &ShardRow,
@@ -97,13 +102,14 @@ fn handed_over(
     let said = view.said.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation)?;
     let (_, position) = said.handed_over.filter(|(attempt, _)| *attempt == due.0)?;
     if consent == Consent::None && !living(view, shard, due.1)?.whole {
-        // The candidate's next life is empty, and would be refused for ever: the attempt has to end.
+        // The candidate has restarted and is not in sync. Its promotion would always be rejected, so the
+        // attempt must be aborted.
         return None;
     }
     promote(view, shard, due, (Fence::HandedOver, position, consent))
 }
 
-/// Forced: the primary has ended, or its lease has.
+/// Promotes the candidate of a forced failover once the primary has exited or its lease has expired.
 fn fenced(view: &View<'_>, shard: &ShardRow, due: (AttemptId, NodeId), consent: Consent) -> Option<Decision> {
     let fence = match (ended(view, shard), view.over.contains(&shard.id)) {
         (true, _) => Fence::ProvenDead,
@@ -143,7 +149,7 @@ fn promote(
     })))
 }
 
-/// The attempt leads nowhere: its candidate fell away, or it lasts too long.
+/// Aborts the attempt if its candidate has exited or fallen out of sync, or if it has timed out.
 fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, NodeId)) -> Option<Decision> {
     let why = match living(view, shard, candidate) {
         None => "the candidate has exited".to_owned(),
@@ -161,7 +167,8 @@ fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, Node
     Some(Decision::Attempt { shard: shard.id, body: Body::EndAttempt { shard: shard.id, attempt, why } })
 }
 
-/// Its next life has begun, or it is copied anew. One that this leader has not heard yet may be well.
+/// Returns whether the candidate has restarted or is repeating a full sync. A candidate that has not yet sent
+/// this leader a heartbeat may still be in sync.
 fn fell_back(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     !row.whole || (view.present(row.id).is_some() && !candidates::follows(view, shard, row.id))
 }
@@ -171,7 +178,7 @@ fn living<'a>(view: &View<'a>, shard: &ShardRow, candidate: NodeId) -> Option<&'
     (!row.dead && shard.replicas.contains(&candidate)).then_some(row)
 }
 
-/// Since when this leader knows of the attempt.
+/// Returns when this leader first saw the shard's current attempt.
 fn since(view: &View<'_>, shard: &ShardRow) -> Boot {
     let under_way = shard.phase.planned().map(|(attempt, _)| attempt);
     let known = view.attempts.get(&shard.id).filter(|(attempt, _)| Some(*attempt) == under_way);
@@ -186,14 +193,15 @@ fn limit(view: &View<'_>, shard: &ShardRow) -> Duration {
     let hold = hold_limit(view) + MARGIN;
     match shard.phase {
         ShardPhase::Steady | ShardPhase::Planned { .. } => hold,
-        // Its lease runs out first, unless the leader changes meanwhile: then a grace period comes before.
+        // The primary's lease must expire first. If the meta leader changes meanwhile, a grace period
+        // precedes that.
         ShardPhase::Forced { .. } => {
             hold + counted_by_leader(Duration::from_millis(view.topology.lease_ttl_ms())) * 2
         }
     }
 }
 
-/// When the attempt under way has to be ended.
+/// Returns the instant at which the shard's current attempt times out.
 pub(super) fn deadline(view: &View<'_>, shard: &ShardRow) -> Option<Boot> {
     shard.phase.planned().map(|_| since(view, shard).after(limit(view, shard)))
 }

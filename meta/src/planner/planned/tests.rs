@@ -1,10 +1,10 @@
-//! Planned and forced failovers in scenes.
+//! Tests of planned and forced failovers.
 
 use super::super::Decision;
 use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, life};
 use super::*;
 
-/// An attempt to hand over to REPLICA is under way, all are heard.
+/// A scene in which a handover to `REPLICA` is in progress and every node has sent a heartbeat.
 fn under_way(phase: ShardPhase) -> Scene {
     let mut scene = Scene::new(&[REPLICA, OTHER]);
     scene.shard().phase = phase;
@@ -44,7 +44,7 @@ fn a_primary_that_is_drained_or_about_to_stop_hands_over_to_the_best_replica() {
     assert_eq!(scene.plan(), []);
     scene.topology.drained.insert(PRIMARY);
     assert_eq!(began(&scene), REPLICA);
-    // A replica that is silent for a while is not trusted with it.
+    // A replica without a recent heartbeat is not chosen.
     scene.pass(2000);
     assert_eq!(scene.plan(), []);
 }

@@ -1,7 +1,8 @@
-//! How this server reaches the others: one reconnecting channel a server, every call bounded.
+//! Connections to the other meta servers: one reconnecting channel per server, with a timeout on every call.
 //!
-//! Decides nothing about Raft. A server that cannot be reached is logged once when it goes and once when it is back;
-//! openraft's own line for every failed heartbeat is switched off ([`super::LOG_DIRECTIVE`]).
+//! This module makes no Raft decisions. It logs once when a server becomes unreachable and once when it is
+//! reachable again. openraft's own log line for every failed heartbeat is disabled
+//! ([`super::LOG_DIRECTIVE`]).
 
 mod transfer;
 
@@ -31,7 +32,8 @@ use tonic::{Code, Status};
 
 /// How long openraft waits before it tries an unreachable server again.
 const BACKOFF: Duration = Duration::from_millis(200);
-/// A question to a server outside of Raft (who is there, please campaign) is bounded by this.
+/// The timeout for requests that are not part of Raft, such as status queries and requests to start an
+/// election.
 pub(crate) const ASK_LIMIT: Duration = Duration::from_millis(1500);
 
 /// The channels to the other servers.
@@ -41,11 +43,11 @@ pub(crate) struct Links {
     secret: Secret,
     open: Arc<Mutex<BTreeMap<String, Arc<Peer>>>>,
     detours: Arc<Mutex<Detours>>,
-    /// Set when another member says that this server was removed from the group.
+    /// Set when another member reports that this server was removed from the group.
     removed: watch::Sender<bool>,
 }
 
-/// For a member's number and recorded address, the address where it answers instead.
+/// Maps a member's id and recorded address to the address at which it actually answers.
 type Detours = BTreeMap<(u64, String), String>;
 
 struct Peer {
@@ -53,7 +55,7 @@ struct Peer {
     reachable: AtomicBool,
 }
 
-/// The text of the answer to a member that was removed; its sender stops.
+/// The error message sent to a member that was removed. A server that receives it stops.
 pub(crate) const REMOVED: &str = "this server was removed from the group";
 
 impl Links {
@@ -61,7 +63,7 @@ impl Links {
         Self { env, secret, open: Arc::default(), detours: Arc::default(), removed: watch::channel(false).0 }
     }
 
-    /// Becomes true when another member says that this server was removed.
+    /// Returns a channel that becomes `true` when another member reports that this server was removed.
     pub(crate) fn removed(&self) -> watch::Receiver<bool> {
         self.removed.subscribe()
     }
@@ -81,12 +83,13 @@ impl Links {
         Ok(peer)
     }
 
-    /// Sends Raft's messages for these members, and no others, to another address than the recorded one.
+    /// Replaces all address overrides. Raft messages for the listed members go to the given address instead
+    /// of the recorded one.
     pub(crate) fn set_detours(&self, detours: Detours) {
         *self.detours.lock() = detours;
     }
 
-    /// Forgets the channels to addresses that nobody has any more.
+    /// Drops the channels to all addresses that are not in `addresses`.
     pub(crate) fn keep_only(&self, addresses: &[String]) {
         self.open.lock().retain(|address, _| addresses.contains(address));
     }
@@ -125,13 +128,13 @@ impl Links {
         }
     }
 
-    /// Asks who is at an address.
+    /// Queries the status of the server at `address`.
     pub(crate) async fn status(&self, address: &str) -> Result<v1::ServerStatus, Status> {
         let asked = wire::envelope(Kind::Status, bytes::Bytes::new());
         read_status(self.call(address, asked, ASK_LIMIT).await?)
     }
 
-    /// Offers a seat to the server at an address.
+    /// Invites the server at `address` to join the group under the id in the invitation.
     pub(crate) async fn invite(
         &self,
         address: &str,
@@ -141,12 +144,12 @@ impl Links {
         read_status(self.call(address, asked, ASK_LIMIT).await?)
     }
 
-    /// Asks a follower to campaign.
+    /// Asks a follower to start an election.
     pub(crate) async fn campaign(&self, ends: Ends, address: &str) -> Result<(), Status> {
         self.tell(Kind::Campaign, ends, address).await
     }
 
-    /// Has another server go on as the program that now lies at its path.
+    /// Asks another server to restart by executing the binary that is now at its path.
     pub(crate) async fn renew(&self, ends: Ends, address: &str) -> Result<(), Status> {
         self.tell(Kind::Renew, ends, address).await
     }
@@ -161,13 +164,13 @@ fn read_status(envelope: v1::Envelope) -> Result<v1::ServerStatus, Status> {
     v1::ServerStatus::decode(envelope.body).map_err(|why| Status::internal(format!("status: {why}")))
 }
 
-/// Makes openraft's links.
+/// Creates a `Link` for each of openraft's peers.
 pub(super) struct Factory {
     pub(super) links: Links,
     pub(super) me: End,
 }
 
-/// openraft's way to one other server.
+/// openraft's connection to one other server.
 pub(super) struct Link {
     links: Links,
     ends: Ends,
@@ -192,7 +195,8 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 type Failure<E> = RPCError<u64, MetaNode, RaftError<u64, E>>;
 
 impl Link {
-    /// Timeouts and refusals alike are "unreachable", so that openraft backs off.
+    /// Sends a Raft RPC. Timeouts and refusals are both reported as `Unreachable`, so that openraft backs
+    /// off.
     async fn call<Q, A, E>(&self, kind: Kind, asked: &Q, limit: Duration) -> Result<A, Failure<E>>
     where
         Q: Serialize,

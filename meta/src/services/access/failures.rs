@@ -1,26 +1,26 @@
-//! How long the answer to a failed login waits, by the rules of the client port. Pure.
+//! Computes the delay before replying to a failed login, with the same rules as the client port. Pure.
 
 use capstan_proto::env::Boot;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// So many failures of one address are answered at once.
+/// The number of failures per address that are answered without delay.
 const FREE: u32 = 5;
-/// Each further one waits this much longer, up to [`DELAY_MAX`].
+/// Each further failure adds this much delay, up to [`DELAY_MAX`].
 const DELAY_STEP: Duration = Duration::from_millis(20);
 const DELAY_MAX: Duration = Duration::from_millis(200);
-/// An address without a failure for this long starts anew.
+/// An address's count is reset after this long without a failure.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
-/// Addresses that are remembered. Any further one waits [`DELAY_MAX`].
+/// The maximum number of tracked addresses. Failures from any other address are delayed by [`DELAY_MAX`].
 const ADDRESSES_MAX: usize = 1024;
 
-/// The number of failures of each address, and the time of its last.
+/// For each address, the number of failed logins and the time of the last one.
 #[derive(Debug, Default)]
 pub(super) struct Failures(BTreeMap<IpAddr, (u32, Boot)>);
 
 impl Failures {
-    /// One more, and how long its answer waits.
+    /// Records a failed login, and returns how long to delay the reply.
     pub(super) fn add(&mut self, from: IpAddr, now: Boot) -> Duration {
         self.0.retain(|_, (_, last)| now.since(*last) < FORGET_AFTER);
         if self.0.len() >= ADDRESSES_MAX && !self.0.contains_key(&from) {

@@ -1,6 +1,8 @@
-//! The gate before all services: it finds out who calls, and lets a call through only if the table allows it.
+//! The access check in front of all services. It identifies the caller, and passes a call on only if the
+//! table allows it.
 //!
-//! It decides on the headers alone, so no byte of a stranger's request is decoded except for health and reflection.
+//! The check uses only the headers, so the body of an unauthenticated request is never decoded, except for
+//! health and reflection.
 
 use super::failures::Failures;
 use super::table::{self, Need};
@@ -24,32 +26,33 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-/// The largest message of a viewer, whose requests are a few numbers and ids.
+/// The maximum size in bytes of a viewer's request, which contains only a few numbers and ids.
 const VIEWER_MESSAGE_MAX: usize = 4 << 10;
-/// The largest message of an operator. A move of every second slot takes a third of it.
+/// The maximum size in bytes of an operator's request. Moving every second slot needs about a third of it.
 const OPERATOR_MESSAGE_MAX: usize = 1 << 20;
 
-/// All services of a meta server, behind the check.
+/// All services of a meta server, behind the access check.
 #[derive(Clone)]
 pub(crate) struct Gate {
-    /// The same services with three limits. The decoder must know the limit: it reserves the length that a message declares
-    /// before the bytes come.
+    /// The services are built once per role, each with its own message size limit. The decoder must enforce
+    /// the limit, because it allocates a message's declared length before the bytes arrive.
     for_viewers: Routes,
     for_operators: Routes,
     for_owners: Routes,
     guard: Arc<Guard>,
 }
 
-/// What the checks of all calls share.
+/// The state shared by the access checks of all calls.
 pub(super) struct Guard {
     pub(super) host: Arc<Host>,
     failures: Mutex<(Failures, Refusals)>,
     denials: Mutex<Refusals>,
 }
 
-/// What a guest has shown. A token decides alone, also beside a certificate.
+/// The credential presented by a caller without the cluster secret. A token takes precedence over a
+/// certificate.
 enum Shown<'a> {
-    /// `None` if the header holds no token.
+    /// `None` if the `authorization` header is not a well-formed bearer token.
     Token(Option<TokenHash>),
     Certificate(&'a str),
     Nothing,
@@ -91,7 +94,7 @@ impl<'a> Shown<'a> {
 }
 
 impl Guard {
-    /// Who calls, if they may.
+    /// Authenticates the caller, and checks that its role satisfies `need`.
     async fn check(
         self: &Arc<Self>,
         (need, what): (Need, &str),
@@ -104,7 +107,8 @@ impl Guard {
         if let Some(credential) = shown.find(&self.host).filter(is_enough) {
             return Ok(admin(credential));
         }
-        // This server may not have applied a new grant yet. The leader finds out, and a follower names it.
+        // This server may not have applied a newly granted credential yet. The leader catches up with a
+        // linearizable read, and a follower adds the leader's address to its error.
         let leader = match shown {
             Shown::Token(None) | Shown::Nothing => None,
             Shown::Token(Some(_)) | Shown::Certificate(_) => {
@@ -129,7 +133,7 @@ impl Guard {
         Err(status)
     }
 
-    /// Logs a failed login now and then, and delays its answer.
+    /// Logs a failed login (rate-limited), waits for the penalty delay, and returns `why`.
     async fn failed(&self, from: SocketAddr, why: Status) -> Status {
         let now = self.host.env.clock.boot();
         let (delay, told) = {
@@ -143,7 +147,7 @@ impl Guard {
         why
     }
 
-    /// Logs now and then that a role was not enough, and says what is.
+    /// Logs a denied request (rate-limited), and returns an error that names the required role.
     pub(super) fn deny(&self, admin: &Admin, need: Need, what: &str) -> Status {
         let Credential { identity, role, .. } = &admin.credential;
         let needed = match need {
@@ -159,7 +163,7 @@ impl Guard {
 }
 
 impl Gate {
-    /// `routes` gives the services for messages of up to so many bytes.
+    /// Creates the gate. `routes` builds the services for a given maximum request size in bytes.
     pub(crate) fn new(host: Arc<Host>, routes: impl Fn(usize) -> Routes) -> Self {
         Self {
             for_viewers: routes(VIEWER_MESSAGE_MAX),
@@ -192,7 +196,7 @@ impl Gate {
             request.extensions_mut().insert(Caller::Admin(Arc::new(admin)));
         }
         let Ok(response) = routes.call(request).await;
-        // The answer holds the place for as long as it streams.
+        // The response body holds the call's permit until it has finished streaming.
         Ok(response.map(|body| {
             Body::new(body.map_frame(move |frame| {
                 let _held = &place;

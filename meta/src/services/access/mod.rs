@@ -1,6 +1,8 @@
-//! Admin roles (decision 0056): [`gate`] checks each route by the [`table`], and the services ask here who their caller is.
+//! Admin roles. [`gate`] checks each route against the [`table`], and the services use this module to
+//! identify their caller (`docs/internals/decisions/0056-admin-roles.md`).
 //!
-//! The gate sees only headers, and a request's body may come much later. So a service checks again that the role still holds.
+//! The gate sees only the headers, and a request's body may arrive much later. So each service checks again
+//! that the caller still has the role.
 
 mod failures;
 mod gate;
@@ -19,36 +21,37 @@ use std::time::Duration;
 use table::{Asking, Need};
 use tonic::{Request, Status};
 
-/// How often an idle stream looks whether its credential was revoked.
+/// How often an idle stream checks whether its credential was revoked.
 const REVOKED_LOOK_EVERY: Duration = Duration::from_millis(200);
-/// The kind of login, and the author of a holder of the secret who names none.
+/// The login kind of a caller with the cluster secret. Also the default author of its changes.
 const SECRET: &str = "secret";
 
-/// Who has made a call.
+/// The authenticated caller of a request.
 #[derive(Clone)]
 pub(super) enum Caller {
-    /// A holder of the cluster secret: a server, or an owner.
+    /// A caller with the cluster secret: a server, or an administrator with the rights of an owner.
     Secret,
     Admin(Arc<Admin>),
 }
 
 /// A caller with a token or a certificate.
 pub(super) struct Admin {
-    /// As it was when the call began.
+    /// The credential as it was when the call began.
     credential: Credential,
     from: SocketAddr,
     guard: Arc<Guard>,
 }
 
 impl Caller {
-    /// The caller of a request, unless its credential has been revoked since the gate.
+    /// Returns the caller of `request`, or an error if its credential was revoked after it passed the gate.
     pub(super) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let caller = request.extensions().get::<Self>().cloned();
         let caller = caller.ok_or_else(|| Status::unauthenticated("this call needs a login"))?;
         caller.is_valid().map(|()| caller)
     }
 
-    /// Whether the credential is still what it was, as far as this server has applied the log.
+    /// Checks that the credential has not been revoked or changed, according to the state applied on this
+    /// server.
     pub(super) fn is_valid(&self) -> Result<(), Status> {
         let Self::Admin(admin) = self else { return Ok(()) };
         let identity = &admin.credential.identity;
@@ -58,7 +61,8 @@ impl Caller {
         }
     }
 
-    /// Returns when it no longer is.
+    /// Waits until the credential is revoked or changed, and returns the error for the caller. Never returns
+    /// for the cluster secret.
     pub(super) async fn revoked(&self) -> Status {
         while let Self::Admin(_) = self {
             match self.is_valid() {
@@ -76,17 +80,18 @@ impl Caller {
         }
     }
 
-    /// Only owners see ACL users, whose rules contain password hashes.
+    /// Returns whether the caller may see `row`. Only owners see ACL users, whose rules contain password
+    /// hashes.
     pub(super) fn may_see(&self, row: &Row) -> bool {
         self.is_owner() || !matches!(row, Row::User(_))
     }
 
-    /// Removes what [`Caller::may_see`] forbids from the rows of an answer.
+    /// Removes the rows that [`Caller::may_see`] forbids from a reply.
     pub(super) fn conceal(&self, rows: &mut Vec<v1::Row>) {
         rows.retain(|row| self.is_owner() || !matches!(row.row, Some(v1::row::Row::User(_))));
     }
 
-    /// The answer to WhoAmI.
+    /// Returns the reply to WhoAmI.
     pub(super) fn shown(&self) -> v1::Credential {
         match self {
             Self::Secret => {
@@ -97,7 +102,8 @@ impl Caller {
     }
 }
 
-/// The author of a holder of the secret is whom it names, but never a token or a certificate.
+/// Returns the author to record for a caller with the cluster secret. The caller may claim any name, but one
+/// that looks like a token or certificate gets a prefix.
 fn author_with_secret(claimed: String) -> String {
     match Kind::of_author(&claimed) {
         Some(_) => format!("{SECRET}:{claimed}"),
@@ -106,13 +112,14 @@ fn author_with_secret(claimed: String) -> String {
     }
 }
 
-/// The message of a request for a change, with its true author, if the caller's role allows it.
+/// Checks that the caller's role allows the requested change, and returns the message with its author set
+/// from the login.
 pub(super) async fn admit<T: Asking>(request: Request<T>) -> Result<T, Status> {
     let (caller, mut message) = (Caller::of(&request)?, request.into_inner());
     let author = match &caller {
         Caller::Secret => author_with_secret(std::mem::take(message.author())),
         Caller::Admin(admin) => {
-            // A new leader may not yet have applied a revocation that its predecessor has answered.
+            // A new leader may not yet have applied a revocation that its predecessor has acknowledged.
             admin.guard.host.in_group()?.raft.read_index().await.map_err(read_status)?;
             caller.is_valid()?;
             let (least, what) = message.needs();

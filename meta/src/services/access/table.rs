@@ -1,16 +1,18 @@
-//! Who may call what: the one table of routes, and of the verbs inside them. Pure. What it does not name needs the cluster secret.
+//! The table of the roles required for each gRPC route and each admin command. Pure. A route that is not
+//! listed requires the cluster secret.
 
 use capstan_proto::access::Role::{self, Operator, Owner, Viewer};
 use capstan_proto::migration::{Migration, Way};
 use capstan_proto::rpc::v1::{self, asked::Ask, change_members_request::Change, verb::Verb};
 use capstan_proto::settings;
 
-/// The least that a caller must have.
+/// The minimum authorization that a caller must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     Nothing,
     Role(Role),
-    /// What servers say to each other. Whoever could say it could forge any state, so no token or certificate is enough.
+    /// For calls between servers. They could be used to forge any state, so no token or certificate is
+    /// sufficient.
     Secret,
 }
 
@@ -26,7 +28,7 @@ const ROUTES: &[(&str, Need)] = &[
     ("/capstan.v1.Admin/Members", Need::Role(Viewer)),
     ("/capstan.v1.Admin/Outcome", Need::Role(Viewer)),
     ("/capstan.v1.Watch/Watch", Need::Role(Viewer)),
-    // Their requests may need more: see `Asking`.
+    // Individual requests on these routes may require a higher role: see `ChangeRequest`.
     ("/capstan.v1.Admin/Propose", Need::Role(Operator)),
     ("/capstan.v1.Admin/ChangeMembers", Need::Role(Operator)),
     ("/capstan.v1.Admin/Renew", Need::Role(Operator)),
@@ -37,7 +39,8 @@ const ROUTES: &[(&str, Need)] = &[
     ("/capstan.v1.Raft/Call", Need::Secret),
 ];
 
-/// The settings that an operator may change. The others decide how much a failure loses, or how long history and logs are kept.
+/// The settings that an operator may change. The others control how much data a failure can lose, or how long
+/// history and logs are kept.
 const OPERATOR_SETTINGS: [&str; 6] = [
     settings::HOLD_LIMIT,
     settings::MIGRATION_BARRIER,
@@ -47,7 +50,7 @@ const OPERATOR_SETTINGS: [&str; 6] = [
     settings::UNFINISHED_CREATE,
 ];
 
-/// What a route needs, and its name for messages. A path that is not in the table is never repeated.
+/// Returns the requirement of a route, and its name for messages. An unknown path is never echoed.
 pub(super) fn route(path: &str) -> (Need, &'static str) {
     let found = ROUTES.iter().find(|(route, _)| *route == path);
     found.map_or((Need::Secret, "an unknown route"), |(route, need)| (*need, route.trim_start_matches('/')))
@@ -55,9 +58,9 @@ pub(super) fn route(path: &str) -> (Need, &'static str) {
 
 /// A request that changes something.
 pub(in crate::services) trait Asking {
-    /// Its least role, and what it asks for in words.
+    /// Returns the minimum role for this request, and a description of the operation.
     fn needs(&self) -> (Role, &'static str);
-    /// Whom it names as its author.
+    /// Returns the request's author field.
     fn author(&mut self) -> &mut String;
 }
 
@@ -151,7 +154,7 @@ mod tests {
 
     #[test]
     fn of_all_verbs_an_operator_has_only_those_that_lose_no_data() {
-        // An empty message under each field number is each kind of verb, and one that is not known.
+        // An empty message under each field number yields every kind of admin command, plus an unknown one.
         let empty = |field: u32| {
             let mut bytes = Vec::new();
             prost::encoding::bytes::encode(field, &Vec::<u8>::new(), &mut bytes);

@@ -1,8 +1,9 @@
-//! The Admin service: what people and their scripts ask of the group.
+//! The Admin service, which handles requests from administrators and their scripts.
 //!
-//! A change carries a request id of its sender and is done once, however often it is sent. A server that does not lead
-//! names the one that does. An unknown outcome is said to be unknown ([`tonic::Code::Unknown`]); the same request id
-//! asks again. Reads that must not be stale are confirmed by a quorum first.
+//! Each change carries a request id chosen by its sender, and is applied once however often it is sent. A
+//! server that is not the leader redirects to the leader. An unknown outcome is reported as
+//! [`tonic::Code::Unknown`], and the sender retries with the same request id. Reads that must not be stale
+//! are first confirmed by a quorum.
 
 use super::access::{self, Caller};
 use super::settled::settled;
@@ -25,14 +26,14 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
-/// Events in one answer.
+/// The maximum number of history events in one reply.
 const EVENTS_MAX: usize = 10_000;
 
 pub(crate) struct AdminService {
     host: Arc<Host>,
-    /// Held by the one change of the members that is under way.
+    /// Held during a membership change, so that only one runs at a time.
     changing: Mutex<()>,
-    /// Held by the one question about the past that is being answered.
+    /// Held during a query for a past state, so that only one runs at a time.
     looking_back: Mutex<()>,
     interregnum: parking_lot::Mutex<Interregnum>,
 }
@@ -47,7 +48,8 @@ impl AdminService {
         }
     }
 
-    /// A restore is proposed once no lease of the lost group can be out (rule `one-meta-group`).
+    /// Prepares a restore. It is rejected with MUSTWAIT while a lease of the lost meta group may still be
+    /// valid (rule `one-meta-group`).
     fn restore(&self, raft: &MetaRaft, asked: v1::Restoration) -> Result<Judged, Status> {
         raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()))?;
         let (env, leases_ms) = (&self.host.env, asked.leases_ms);
@@ -70,7 +72,7 @@ fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
     RequestId::from_slice(bytes).map_err(bad)
 }
 
-/// The command that a verb asks for, whatever the leader knows beside the state.
+/// Converts an admin command to a log command. Fails for commands that depend on the leader's own knowledge.
 fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
     let verb = verb.verb.ok_or_else(|| bad("this version does not know the requested operation"))?;
     Ok(match verb {
@@ -145,10 +147,12 @@ fn wish(failover: &v1::FailoverVerb, who: &str) -> Result<FailoverWish, Status> 
     })
 }
 
-/// What is to be proposed for a verb, or why nothing is.
+/// The commands to propose, with the id of the leader that decided on them if they depend on it, or the
+/// reason for rejecting the request.
 pub(super) type Judged = Result<(Option<LeaderId>, Begun), Rejection>;
 
-/// A failover is begun by the leader on what it knows of the replicas; it must have seen all that is committed.
+/// Validates an admin command and prepares its proposal. A failover depends on the leader's knowledge of the
+/// replicas, so the leader first applies everything that is committed.
 async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Status> {
     let Some(v1::verb::Verb::Failover(failover)) = &verb.verb else {
         let body = body(verb, who)?;
@@ -179,11 +183,12 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
     }
 }
 
-/// The answer to a request that needs no proposal.
+/// Returns the reply to a request that needs no proposal, or `None` if it needs one.
 async fn known(seated: &Seated, verb: &v1::Verb, id: &RequestId) -> Result<Option<v1::ProposeReply>, Status> {
     let raft = &seated.raft;
-    // What these need is decided anew each time, so their bodies differ: a request that is known is only answered. Any
-    // other goes the whole way, where the same id with another body is refused.
+    // These commands are decided afresh on each try, so their bodies can differ, and a known request id is
+    // answered from its remembered outcome. All other commands go through the log, which rejects a known id
+    // with a different body.
     let decided_anew = matches!(verb.verb, Some(v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_)));
     if let Some(known) = raft.state().outcome_of(id).filter(|_| decided_anew) {
         let ours = raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()));
@@ -193,13 +198,13 @@ async fn known(seated: &Seated, verb: &v1::Verb, id: &RequestId) -> Result<Optio
     layout::known(seated, verb).await
 }
 
-/// What became of the command that the sender's request id stands for: the last one of its entry.
+/// Returns the outcome of the sender's own command, which is the last one in its log entry.
 pub(super) fn last_of(raft: &MetaRaft, outcome: Outcome) -> Result<Outcome, Status> {
     match outcome {
         Outcome::Done { done: Done::Batch(mut outcomes), version } => {
             Ok(outcomes.pop().unwrap_or(Outcome::Done { version, done: Done::Updated }))
         }
-        // Nothing was done, and nothing remembered: the next leader decides anew.
+        // Nothing was applied or remembered, so the next leader can decide again.
         Outcome::Rejected(Rejection::ForeignLeader { .. }) => {
             Err(redirect::not_leader(raft.leader_address().as_deref()))
         }
@@ -224,7 +229,7 @@ pub(super) fn reply(outcome: &Outcome, repeated: bool, now: Version) -> v1::Prop
     v1::ProposeReply { repeated, finished: Some(outcome.into()), ..first_release }
 }
 
-/// What the first release reads of what was done.
+/// Returns the `note` and `attempt` reply fields, which clients of the first release read.
 fn note_and_attempt(done: &Done) -> (String, u64) {
     match done {
         Done::SettingStored { value, clamped_from: Some(asked) } => {
@@ -262,7 +267,7 @@ pub(super) fn event(event: &Event) -> v1::HistoryEvent {
     }
 }
 
-/// The events that were asked for, oldest first.
+/// Returns the requested history events, oldest first.
 fn history(seated: &Seated, request: &v1::HistoryRequest) -> v1::HistoryReply {
     let state = seated.raft.state();
     let limit = match request.limit as usize {
@@ -330,7 +335,7 @@ impl v1::admin_server::Admin for AdminService {
         if let Some(known) = known(seated, &verb, &id).await? {
             return Ok(Response::new(known));
         }
-        // What a node's clients ask for is answered as they know it: when it is done.
+        // A command from a node's client is answered as Redis answers it: only after it has taken effect.
         let asked = match &verb.verb {
             Some(v1::verb::Verb::Asked(asked)) => Some(read_asked(asked.clone()).map_err(bad)?.1),
             Some(_) | None => None,
@@ -363,7 +368,8 @@ impl v1::admin_server::Admin for AdminService {
         let spread = users::Spread::of(&body);
         let command = match leader {
             None => command(id, None, body),
-            // One entry, which another leader's log refuses as a whole: nothing of it is remembered under the request id.
+            // Wrap the commands in one batch. If another leader's log entry carries it, the whole batch is
+            // rejected and nothing is remembered under the request id.
             Some(_) => {
                 let first = first.map(|first| command(fresh(), leader, first));
                 let all = first.into_iter().chain([command(id, leader, body)]).collect();
@@ -419,7 +425,7 @@ impl v1::admin_server::Admin for AdminService {
         if asked.linearizable {
             raft.read_index().await.map_err(read_status)?;
         }
-        // The way back may be megabytes long, and no heartbeat is to wait behind it.
+        // Rebuilding a past state may process megabytes, which must not delay heartbeats.
         let _alone = self.looking_back.lock().await;
         let state = raft.state();
         let answer = tokio::task::spawn_blocking(move || past::answer(&state, asked.at)).await;

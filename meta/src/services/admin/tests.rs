@@ -1,4 +1,4 @@
-//! Tests of the answers of the Admin service.
+//! Tests of the Admin service's replies.
 
 use super::*;
 use capstan_proto::rpc::v1::finished_request::Outcome as Wire;

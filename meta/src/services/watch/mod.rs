@@ -1,8 +1,10 @@
-//! The Watch service: the rows of the cluster state, first what the watcher lacks, then every change.
+//! The Watch service. It streams the rows of the cluster state: first those that the watcher lacks, then
+//! every change.
 //!
-//! Any member serves it. A watcher that is slower than the changes, or whose server got a snapshot, is sent away with
-//! `data_loss` and starts again from the version it has. Nothing is buffered without a bound. A watcher that cannot read
-//! all that this cluster writes is refused. Where many nodes watch, changes travel together: see `pace`.
+//! Any member can serve a watch. If the watcher cannot keep up, or its server installs a snapshot, the stream
+//! ends with `data_loss` and the watcher restarts from the version that it has. All buffers are bounded. A
+//! watcher that cannot read the cluster's feature level is refused. With many watchers, changes are sent in
+//! groups: see `pace`.
 
 mod pace;
 
@@ -23,17 +25,17 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Watchers at a time: every data node has one, and some people do.
+/// The maximum number of concurrent watchers with the cluster secret: one per data node, plus tools.
 const WATCHERS_MAX: usize = 8192;
-/// Watchers without the cluster secret have places of their own, so that they cannot keep a node from watching.
+/// Watchers without the cluster secret have a separate limit, so that they cannot lock out data nodes.
 const GUEST_WATCHERS_MAX: usize = 512;
-/// Events on their way to one watcher.
+/// The maximum number of events queued for one watcher.
 const ON_THE_WAY: usize = 16;
-/// An event takes in no further change beyond so many rows.
+/// No further change is added to an event once it has this many rows.
 const GATHERED_ROWS_MAX: usize = 4096;
-/// A watcher that takes nothing for so long is sent away.
+/// A watcher that accepts no event for this long is disconnected.
 const SLOW_LIMIT: Duration = Duration::from_secs(20);
-/// How long a server that is behind its watcher tries to catch up.
+/// How long a server that is behind its watcher waits to catch up.
 const BEHIND_LIMIT: Duration = Duration::from_secs(3);
 const BEHIND_LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -92,21 +94,22 @@ impl v1::watch_server::Watch for WatchService {
     }
 }
 
-/// Who watches, from where on, and what it can read.
+/// One watch stream: its caller, its starting version, and the feature level that it can read.
 struct Watcher {
     caller: Caller,
     raft: MetaRaft,
-    /// None for a tool: it gets every change on its own.
+    /// The watching data node, or `None` for a tool, which gets each change as a separate event.
     node: Option<NodeId>,
-    /// Those that are taken are the watchers of this server.
+    /// The server's watcher permits. The number in use is the number of watchers with the cluster secret.
     places: Arc<Semaphore>,
     from: Option<Version>,
     reads: Level,
 }
 
 impl Watcher {
-    /// The level in force. A watcher that reads less gets nothing more: it would skip what it must obey, and confirm a
-    /// version that it has not understood (rule `check-under-lane-lock`).
+    /// Returns the current feature level, or an error if the watcher cannot read it. Such a watcher would
+    /// skip rows that it must obey, and confirm a version that it has not understood (rule
+    /// `check-under-lane-lock`).
     fn level(&self) -> Result<Level, Status> {
         let level = self.raft.level();
         match level.refuses(self.reads) {
@@ -117,13 +120,13 @@ impl Watcher {
         }
     }
 
-    /// Changes that follow each other, as one event.
+    /// Sends consecutive changes as one event.
     async fn send(&self, events: &Events, changes: &[Change], whole: bool) -> Result<(), Status> {
-        // Asked after the changes were applied, so nothing that follows a revocation is sent.
+        // Checked after the changes were applied, so that no change after a revocation is sent.
         self.caller.is_valid()?;
         let rows = changes.iter().flat_map(|change| change.rows.iter().zip(change.encoded()));
         let event = v1::WatchEvent {
-            // Asked after the changes were applied, so it is their own level or a later one.
+            // Read after the changes were applied, so this is their feature level or a later one.
             needs: self.level()?.0,
             version: changes.last().map(|last| (&last.version).into()),
             whole,
@@ -132,7 +135,7 @@ impl Watcher {
         send(events, event).await
     }
 
-    /// What the next event is made of: one change at least.
+    /// Waits for the changes that make up the next event. Returns at least one.
     async fn next(&self, live: &mut broadcast::Receiver<Change>) -> Result<Vec<Change>, RecvError> {
         let mut changes = Vec::new();
         if let Some((node, rest)) = self.node.zip(pace::rest(WATCHERS_MAX - self.places.available_permits()))
@@ -147,7 +150,8 @@ impl Watcher {
     }
 }
 
-/// The changes that come while a watcher rests, up to the first that is urgent.
+/// Collects the changes that arrive during the delay `rest`. Returns early on an urgent change or at the row
+/// limit.
 async fn gather(
     live: &mut broadcast::Receiver<Change>,
     interest: &Interest,
@@ -185,7 +189,7 @@ async fn send(events: &Events, event: v1::WatchEvent) -> Result<(), Status> {
     }
 }
 
-/// Serves one watcher until it ends; the status says why.
+/// Serves one watcher until its stream ends, and returns the reason.
 async fn serve(watcher: &Watcher, events: &Events, _place: OwnedSemaphorePermit) -> Option<Status> {
     tokio::select! {
         biased;

@@ -1,41 +1,45 @@
-//! Which changes a data node hears of at once, and which may wait for others to come along. Pure.
+//! Decides which changes are sent to a data node at once, and which may be delayed and grouped. Pure.
 //!
-//! When hundreds of nodes die, each death is a change for every node that lives. So a server with many watchers lets each of
-//! them rest after an event, and sends what has happened meanwhile as one. No failover, hand-over or grant waits for that:
-//! what concerns a node's own shard ends its rest. Safety rests on none of it (rule `grant-waits-for-version`).
+//! When hundreds of nodes die, each death is a change that every remaining node must receive. So a server
+//! with many watchers delays each watcher's next event, and sends the changes of that period together. A
+//! change that concerns the node's own shard ends the delay, so no failover, handover or grant waits for it.
+//! Safety does not depend on the pacing (rule `grant-waits-for-version`).
 
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::{Migration, MigrationId};
 use capstan_proto::topology::{Row, Topology};
 use std::time::Duration;
 
-/// So many watchers get every change on its own.
+/// With up to this many watchers, events are not delayed.
 const FEW: usize = 32;
-/// What each further one adds to the rest of all: a server sends some 3,000 events a second that nobody waits for.
+/// The delay added for each further watcher. It limits a server to about 3,000 non-urgent events per second.
 const REST_PER_WATCHER: Duration = Duration::from_micros(300);
-/// However many there are.
+/// The maximum delay, regardless of the number of watchers.
 const REST_MAX: Duration = Duration::from_millis(125);
-/// More rows than a few failovers or migrations have: where so many come within one rest, more will follow.
+/// More rows than this within one delay indicate a burst that will continue. A few failovers or migrations
+/// change fewer rows.
 const STORM_ROWS: usize = 12;
-/// Rests in a row then: half of the second after which a node takes its server for one that lags.
+/// The maximum number of consecutive delays during a burst. They total at most half of the one second after
+/// which a node considers its server to be lagging.
 const STORM_RESTS: u32 = 4;
 
-/// How long each of so many watchers rests after an event, if at all.
+/// Returns the delay after each event for a server with `watchers` watchers, or `None` for no delay.
 pub(super) fn rest(watchers: usize) -> Option<Duration> {
     (watchers > FEW).then(|| REST_PER_WATCHER.saturating_mul((watchers - FEW) as u32).min(REST_MAX))
 }
 
-/// Whether a watcher for which so many rows have come within so many rests takes another.
+/// Returns whether to delay once more, after `rows` rows have arrived within `rests` delays.
 pub(super) const fn rests_on(rows: usize, rests: u32) -> bool {
     rows > STORM_ROWS && rests < STORM_RESTS
 }
 
-/// What a node takes part in.
+/// The shard and migrations that a node takes part in.
 #[derive(Debug)]
 pub(super) struct Interest {
     node: NodeId,
     shard: Option<ShardId>,
-    /// Migrations to its shard: their ends name the source only.
+    /// The migrations to the node's shard. They are listed because the row that ends a migration names only
+    /// its source.
     arriving: Vec<MigrationId>,
 }
 
@@ -47,7 +51,7 @@ impl Interest {
         Self { node, shard, arriving }
     }
 
-    /// Whether somebody may be waiting for the node to hear of a row.
+    /// Returns whether a client or another server may be waiting for the node to receive `row`.
     pub(super) fn is_urgent(&self, row: &Row) -> bool {
         let own = |shard: ShardId| self.shard == Some(shard);
         match row {
@@ -55,7 +59,7 @@ impl Interest {
             Row::NodeGone(node) | Row::Drain { node, .. } | Row::Staged { node, .. } => *node == self.node,
             Row::Shard(shard) => own(shard.id),
             Row::ShardGone(shard) | Row::Open { shard, .. } | Row::SlotVersion { shard, .. } => own(*shard),
-            // Slots leave a shard by the end of a migration.
+            // Only the new owner is checked. The old owner is woken by the row that ends the migration.
             Row::Slots(run) => run.owner.is_some_and(own),
             Row::Migration(migration) => own(migration.id.source) || migration.target.is_some_and(own),
             Row::MigrationGone(id) => own(id.source) || self.arriving.contains(id),

@@ -1,4 +1,5 @@
-//! What is asked of a node, as the message in which it travels: from the node to the group, and in the log.
+//! Converts a `ClusterRequest` to and from protobuf, the format used from node to meta group and in the Raft
+//! log.
 
 use super::{Ask, Side};
 use bytes::Bytes;
@@ -24,7 +25,7 @@ fn slot(number: u32) -> Result<Slot, BadMessage> {
     slot.ok_or_else(|| BadMessage::Field { field: "slot", why: format!("{number} is not a valid slot") })
 }
 
-/// For this node.
+/// Encodes a request that a client sent to `node`.
 pub(in crate::state) fn write(node: NodeId, ask: &Ask) -> v1::Asked {
     let ask = match ask {
         Ask::AddSlots { ranges, new_shard } => {
@@ -56,7 +57,7 @@ pub(in crate::state) fn write(node: NodeId, ask: &Ask) -> v1::Asked {
     v1::Asked { node: out(&node.0), ask: Some(ask) }
 }
 
-/// Who was asked, and for what.
+/// Decodes a request, and returns it with the node that received it.
 pub(crate) fn read(asked: v1::Asked) -> Result<(NodeId, Ask), BadMessage> {
     let ask = match asked.ask.ok_or(BadMessage::Missing("a request that this version knows"))? {
         Wire::AddSlots(v1::AddedSlots { runs, new_shard }) => {

@@ -1,9 +1,11 @@
-//! What clients ask a node to change in its cluster, in the way that Redis knows: slots, marks, epochs, MEET, FORGET, RESET.
+//! Validates the CLUSTER subcommands that a client sends to a node to change slots, open slots, config epochs
+//! and membership (MEET, FORGET, RESET).
 //!
-//! Judges only. The node that was asked is part of the question, since these verbs speak of "me". What Redis keeps in each
-//! node and lets the others find out, is one record here: so a slot has one owner whatever is asked of whom (I2), and a node
-//! that no shard has taken in stages what it is told, and brings that along when it joins. Nothing is taken from a shard that
-//! serves it by one of these commands: they begin a migration, whose end waits for the owner (rule `owner-stops-first`).
+//! Each request names the node that received it, because these commands refer to "this node". Redis keeps
+//! this state in every node and spreads it by gossip. Here it is a single record, so a slot has one owner
+//! whichever node is asked (I2). A node without a shard stages its slots and config epoch until it joins. No
+//! command takes a served slot from its shard directly: it begins a migration, which ends only after the
+//! owner has stopped serving (rule `owner-stops-first`).
 
 mod message;
 
@@ -26,70 +28,67 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, SlotRun};
 use std::collections::BTreeSet;
 
-/// What a client asks of the node that it speaks to.
+/// A change that a client has requested from the node to which it is connected ("this node" below).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ask {
-    /// These slots, which nobody owns, are yours.
+    /// CLUSTER ADDSLOTS: assigns unowned slots to this node's shard.
     AddSlots {
-        /// Each named once.
+        /// The slots, each listed once.
         ranges: Vec<SlotRange>,
-        /// The id of the node's shard, if it has none yet: drawn at random by the proposer.
+        /// The id for the node's shard if it has none yet. The proposer generates it randomly.
         new_shard: ShardId,
     },
-    /// These slots of yours are nobody's.
+    /// CLUSTER DELSLOTS: makes slots of this node's shard unowned.
     DelSlots {
-        /// Each named once.
+        /// The slots, each listed once.
         ranges: Vec<SlotRange>,
     },
-    /// Clients are to see this epoch of yours once you join.
+    /// CLUSTER SET-CONFIG-EPOCH: sets the config epoch with which this node will join.
     SetConfigEpoch {
-        /// Which.
         epoch: ConfigEpoch,
     },
-    /// Clients are to see a higher epoch of yours than of anybody else.
+    /// CLUSTER BUMPEPOCH: gives this node's shard the highest config epoch in the cluster.
     BumpEpoch,
-    /// You and this node belong to one cluster.
+    /// CLUSTER MEET: puts this node and `peer` in the same cluster.
     Meet {
-        /// The other.
         peer: NodeId,
-        /// The ids of their shards, if they have none yet: drawn at random by the proposer.
+        /// The ids for the shards of this node and of `peer`, if they have none yet. The proposer generates
+        /// them randomly.
         new_shards: [ShardId; 2],
     },
-    /// This node does not belong to the cluster any more.
+    /// CLUSTER FORGET: removes `node` from its shard.
     Forget {
-        /// Which.
         node: NodeId,
     },
-    /// You do not.
+    /// CLUSTER RESET: removes this node from its shard.
     Reset,
-    /// This slot is open at your side from now on, or not any more.
+    /// CLUSTER SETSLOT MIGRATING, IMPORTING or STABLE: opens or closes a slot at this node's shard.
     Open {
-        /// Which.
         slot: Slot,
-        /// To whom.
+        /// The direction and the other primary, or `None` to close the slot.
         side: Option<Side>,
     },
-    /// You have keys in these slots of other shards: each is open at your side, as if it came from its owner.
+    /// This node has keys in slots of other shards. Marks each of those slots as IMPORTING from its owner.
     Keep {
-        /// Each named once.
+        /// The slots, each listed once.
         ranges: Vec<SlotRange>,
     },
-    /// This slot belongs to the shard that a node leads.
+    /// CLUSTER SETSLOT NODE: assigns a slot to a shard.
     Own {
-        /// Which.
         slot: Slot,
-        /// Its owner from now on.
+        /// The primary of the slot's new shard.
         owner: NodeId,
     },
 }
 
 impl Ask {
-    /// From which feature level on it can be read.
+    /// Returns the lowest feature level that can read this request.
     pub(super) const fn level(&self) -> Level {
         if matches!(self, Self::Keep { .. }) { Level::FIFTH } else { Level::THIRD }
     }
 
-    /// Whether slots that were to leave their owner are where they should be.
+    /// Returns whether the slots that this request moves have reached their destination. Always `true` for
+    /// requests that move no slots.
     #[must_use]
     pub fn is_so(&self, state: &State) -> bool {
         let topology = state.topology();
@@ -112,22 +111,22 @@ impl Ask {
     }
 }
 
-/// To which side a slot is open, as clients name it: by the primary there.
+/// The direction of an open slot. The other shard is named by its primary, as clients name it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// It leaves for there.
+    /// The slot's keys are moving to another shard.
     Migrating {
-        /// Who leads the next owner.
+        /// The primary of the future owner.
         to: NodeId,
     },
-    /// It comes from there.
+    /// The slot's keys are arriving from another shard.
     Importing {
-        /// Who leads the present owner.
+        /// The primary of the current owner.
         from: NodeId,
     },
 }
 
-/// Judges what was asked of a node.
+/// Validates a request that a client sent to `node`.
 pub(super) fn judge(state: &State, node: NodeId, ask: &Ask, planted: Planted) -> Result<Change, Rejection> {
     let asked = state.living(node)?;
     match ask {
@@ -146,7 +145,7 @@ pub(super) fn judge(state: &State, node: NodeId, ask: &Ask, planted: Planted) ->
     }
 }
 
-/// The shard that a node leads.
+/// Returns the shard whose primary is `node`.
 fn led(state: &State, node: NodeId) -> Result<&ShardRow, Rejection> {
     state.node(node)?;
     state.topology.led_by(node).ok_or(Rejection::NotPrimary { node })
@@ -165,7 +164,7 @@ fn add_slots(
     let named = slots::unowned(state, ranges, planted)?;
     let slots = named.len() as u32;
     if state.topology.shards.is_empty() {
-        // The first slots found the cluster.
+        // Assigning the first slots creates the cluster's first shard.
         let founded = joining::found_shard(state, asked, new_shard)?;
         let given = SlotRange::of(&named).into_iter();
         let given = given.map(|run| SlotRun { first: run.first, last: run.last, owner: Some(new_shard) });
@@ -247,7 +246,7 @@ fn bump_epoch(state: &State, asked: &NodeRow) -> Result<Change, Rejection> {
     Ok(Change::told(done, rows, EventText::plain(told, subject)))
 }
 
-/// SETSLOT MIGRATING, IMPORTING and STABLE.
+/// Handles SETSLOT MIGRATING, IMPORTING and STABLE.
 fn open(state: &State, asked: &NodeRow, slot: Slot, side: Option<Side>) -> Result<Change, Rejection> {
     let here = led(state, asked.id)?;
     let owner = state.topology.owner(slot);
@@ -287,7 +286,8 @@ fn open(state: &State, asked: &NodeRow, slot: Slot, side: Option<Side>) -> Resul
     Ok(Change::told(Done::Updated, vec![Row::Open { slot, shard: here.id, mark }], told))
 }
 
-/// SETSLOT IMPORTING for thousands of slots at once. Those are passed over for which that would be refused, or is done.
+/// Performs SETSLOT IMPORTING for many slots at once. Skips slots for which that would be rejected, and slots
+/// that are already open here.
 fn keep(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Change, Rejection> {
     let (here, topology) = (led(state, asked.id)?, &state.topology);
     let opened = |slot| {
@@ -307,7 +307,8 @@ fn keep(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Change, 
     Ok(Change::told(Done::Updated, rows, EventText::plain(what, Subject::shard(here.id, &[asked.id]))))
 }
 
-/// SETSLOT NODE. Who owns a slot gives it up first, if its keys have left; whoever is told afterwards finds it done.
+/// Handles SETSLOT NODE. If another shard owns the slot, begins a migration that completes only if no keys
+/// are left there. Repeating the command on other nodes finds the change already made.
 fn own(
     state: &State,
     asked: &NodeRow,

@@ -1,7 +1,7 @@
-//! Which shard a node belongs to: it founds one, becomes a replica, or meets a cluster with all that it was told to bring
-//! along.
+//! Validates adding a node to a shard: as the primary of a new shard, as a replica, or through CLUSTER MEET
+//! with its staged slots.
 //!
-//! Judges only. Config epochs are handed out once (rule `shard-epoch-only`).
+//! No two shards get the same config epoch (rule `shard-epoch-only`).
 
 use super::super::change::{Change, EventText};
 use super::super::command::JoinRole;
@@ -32,7 +32,7 @@ pub(in crate::state) fn join(state: &State, node: NodeId, role: JoinRole) -> Res
     }
 }
 
-/// The node leads a new shard, and brings along what it was told to.
+/// Creates a shard with `node` as its primary, and with the node's staged slots and config epoch.
 pub(in crate::state) fn found_shard(state: &State, node: &NodeRow, id: ShardId) -> Result<Change, Rejection> {
     let topology = &state.topology;
     if topology.shards.contains_key(&id) {
@@ -44,7 +44,7 @@ pub(in crate::state) fn found_shard(state: &State, node: &NodeRow, id: ShardId) 
     let Some(group) = topology.group else { return Err(Rejection::NotFounded) };
     let number = state.shards_founded.saturating_add(1);
     let staged = topology.staged.get(&node.id);
-    // rule `shard-epoch-only`: an epoch that it was given before counts if nobody else has it.
+    // Use the staged config epoch only if no other shard has it (rule `shard-epoch-only`).
     let given = staged.map(|staged| staged.config_epoch).filter(|epoch| *epoch != ConfigEpoch::default());
     let free = |epoch: &ConfigEpoch| topology.shards.values().all(|shard| shard.config_epoch != *epoch);
     let config_epoch = given.filter(free).unwrap_or_else(|| topology.config_epoch.next());
@@ -83,7 +83,7 @@ pub(in crate::state) fn found_shard(state: &State, node: &NodeRow, id: ShardId) 
     Ok(Change { founds: 1, ..Change::told(done, rows, EventText::plain(told, subject)) })
 }
 
-/// The rows that make a node a replica of a shard, and the shard's new row.
+/// Returns the rows that make `node` a replica of shard `id`, and the shard's new row.
 fn attach(state: &State, node: &NodeRow, id: ShardId) -> Result<(Vec<Row>, ShardRow), Rejection> {
     let mut shard = state.shard(id)?.clone();
     if shard.replicas.len() >= REPLICAS_MAX {
@@ -99,7 +99,8 @@ fn attach(state: &State, node: &NodeRow, id: ShardId) -> Result<(Vec<Row>, Shard
     Ok((rows, shard))
 }
 
-/// Makes a node a replica of a shard. The primary of one that somebody counts on would first have to be revoked (rule `owner-stops-first`).
+/// Makes `node` a replica of `shard`. The primary of a shard that is still needed is rejected, because it
+/// would first have to stop serving (rule `owner-stops-first`).
 pub(in crate::state) fn replicate(state: &State, node: NodeId, shard: ShardId) -> Result<Change, Rejection> {
     let row = state.living(node)?;
     state.shard(shard)?;
@@ -123,7 +124,8 @@ pub(in crate::state) fn replicate(state: &State, node: NodeId, shard: ShardId) -
     Ok(Change::told(Done::Replicating, rows, EventText::plain(told, subject)))
 }
 
-/// MEET: whichever of the two is outside joins, and leads a shard of its own.
+/// Handles CLUSTER MEET. Each of the two nodes that has no shard joins as the primary of a new one. If
+/// neither has a shard, the cluster must be empty.
 pub(in crate::state) fn meet(
     state: &State,
     asked: &NodeRow,

@@ -1,7 +1,8 @@
-//! A node leaves its shard: to be forgotten, to be reset, or for another shard.
+//! Validates removing a node from its shard: for CLUSTER FORGET, CLUSTER RESET, or a move to another shard.
 //!
-//! Judges only. A replica leaves unless it has the last copy; a primary only if nobody counts on it any more: a shard without slots and without
-//! replicas ends with its primary's leaving. It serves nothing, so nothing has to be revoked (rule `owner-stops-first`).
+//! A replica may leave unless it has the last copy. A primary may leave only a shard without slots and
+//! replicas, which is then removed. Such a shard serves nothing, so no node has to stop serving first (rule
+//! `owner-stops-first`).
 
 use super::super::State;
 use super::super::change::{Change, EventText};
@@ -16,7 +17,7 @@ use capstan_proto::migration::{Mark, Staged};
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, Row, ShardRow};
 
-/// FORGET and RESET: whoever has no shard is forgotten already, and brings nothing along any more.
+/// Handles FORGET and RESET. For a node without a shard, this only clears its staged slots and epoch.
 pub(in crate::state) fn judge(state: &State, node: &NodeRow, why: &str) -> Result<Change, Rejection> {
     let id = node.id;
     let Some(old) = node.shard else {
@@ -36,12 +37,12 @@ pub(in crate::state) fn judge(state: &State, node: &NodeRow, why: &str) -> Resul
     Ok(Change::told(Done::Updated, rows, told))
 }
 
-/// What becomes of the shard that a node leaves.
+/// Returns the rows that update or remove the shard `old` when `node` leaves it.
 pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<Row>, Rejection> {
     let (id, shard) = (node.id, old.id);
     if old.primary == id {
         return match needed(state, old) {
-            // The first releases know no shard that ends.
+            // Releases below feature level 3 cannot remove a shard.
             _ if state.topology.level < Level::THIRD => Err(Rejection::IsPrimary { node: id, shard }),
             Some(why) => Err(Rejection::Needed { node: id, shard, why: why.to_owned() }),
             None => Ok(migrations::marks_to(state, shard).chain([Row::ShardGone(shard)]).collect()),
@@ -52,7 +53,7 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     {
         return Err(Rejection::AttemptUnderWay { shard, attempt });
     }
-    // Whoever asked may not have known yet that the primary has ended.
+    // The sender may not have known that the primary has exited.
     if state.node(old.primary).is_ok_and(|row| row.dead || row.incarnation != old.incarnation) {
         if state.topology.level >= Level::SIXTH {
             holders::may_leave_unserved(&state.topology, old, node, |_| true)?;
@@ -65,14 +66,15 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     Ok(vec![Row::Shard(ShardRow { replicas, safety, ..old.clone() })])
 }
 
-/// How the releases of the fourth and fifth level judge who has the last copy; at those levels all must judge alike (I1).
+/// Returns whether `node` has the last copy, by the rule of feature levels 4 and 5. At those levels all
+/// releases must decide alike (I1).
 fn is_the_only_heir(state: &State, node: NodeId, shard: &ShardRow) -> bool {
     let replicas = shard.replicas.iter().filter_map(|id| state.topology.nodes.get(id));
     let heirs = replicas.filter(|row| row.whole && !row.dead);
     heirs.map(|row| row.id).eq([node]) && !state.topology.runs_of(shard.id).is_empty()
 }
 
-/// Who counts on a shard.
+/// Returns why `shard` cannot be removed, or `None` if it can.
 fn needed(state: &State, shard: &ShardRow) -> Option<&'static str> {
     let topology = &state.topology;
     let concerned = |migration: &capstan_proto::migration::Migration| {

@@ -1,7 +1,8 @@
-//! Who is there: founding, lives of nodes (rule `death-needs-proof`), what they say of themselves. Shards are joined in [`joining`], and left in
-//! [`leaving`].
+//! Validates the founding of the group, and the registration, death, eviction and updates of nodes (rule
+//! `death-needs-proof`). [`joining`] adds nodes to shards, and [`leaving`] removes them.
 //!
-//! Judges only. It never makes a primary of a node that has a shard: that is [`super::failover`]'s, under a new epoch.
+//! This module never makes a member of a shard its primary. Only [`super::failover`] does that, under a new
+//! epoch.
 
 pub(super) mod joining;
 pub(super) mod leaving;
@@ -33,7 +34,7 @@ impl State {
         self.topology.shards.get(&shard).ok_or(Rejection::UnknownShard { shard })
     }
 
-    /// The node, if its present life is not proved to have ended.
+    /// Returns the row of `node`, or a rejection if the node is unknown or recorded as dead.
     pub(super) fn living(&self, node: NodeId) -> Result<&NodeRow, Rejection> {
         let row = self.node(node)?;
         match row.dead {
@@ -56,14 +57,16 @@ pub(super) fn found(state: &State, group: GroupId) -> Result<Change, Rejection> 
 }
 
 impl Register {
-    /// Whether it knows the life in this row; or, in a restored state, a later one that only the lost group knew (rule `one-meta-group`).
+    /// Returns whether this registration names the incarnation in `row` as its predecessor. In a restored
+    /// state it may also name a later incarnation that only the lost group knew (rule `one-meta-group`).
     pub(crate) fn follows(&self, row: &NodeRow, version: Version) -> bool {
         let is_unseen = |last: Incarnation| version.generation > 0 && last.counter > row.incarnation.counter;
         self.last.is_some_and(|last| last == row.incarnation || is_unseen(last))
     }
 }
 
-/// rule `death-needs-proof`: a compare-and-set on the last life, which must be shown to have ended; idempotent by token.
+/// Validates a registration. It is a compare-and-set on the last incarnation, which must be proven to have
+/// stopped, and is idempotent by token (rule `death-needs-proof`).
 pub(super) fn register(
     state: &State,
     register: &Register,
@@ -88,7 +91,7 @@ pub(super) fn register(
             let given = last.map_or_else(|| "none".to_owned(), |last| last.to_string());
             return Err(Rejection::StaleIncarnation { node: *node, given, current: row.incarnation });
         }
-        // From the second level on nodes can be evicted, and come back.
+        // From feature level 2 on, a node can be evicted and later register again.
         (None, Some(given)) if state.topology.level < Level::SECOND => {
             return Err(Rejection::NeverRegistered { node: *node, given });
         }
@@ -107,7 +110,8 @@ pub(super) fn register(
         addresses: addresses.clone(),
         shard,
         dead: false,
-        // A new life holds nothing until it says so, or is promoted (rule `validate-promotion`).
+        // A new incarnation is not in sync until it reports a complete copy or is promoted (rule
+        // `validate-promotion`).
         whole: false,
         software: software.clone(),
         holding: holding_after_restart(state, register),
@@ -116,8 +120,9 @@ pub(super) fn register(
     Ok(registered(state, row, evidence))
 }
 
-/// rule `wait-for-holders`: a restart leaves a holder a holder. Another lock file means another directory, whose log may be an older copy that
-/// looks intact. Only inodes are compared, since a reboot can renumber devices.
+/// Returns the holder status of a restarted member, which remains a holder (rule `wait-for-holders`). A
+/// different lock file means a different data directory, whose WAL may be an older copy that looks intact.
+/// Only inodes are compared, because a reboot can renumber devices.
 fn holding_after_restart(state: &State, register: &Register) -> Holding {
     let member = state.topology.nodes.get(&register.node).filter(|row| row.shard.is_some());
     let Some(row) = member.filter(|_| state.topology.level >= Level::SIXTH) else {
@@ -127,7 +132,8 @@ fn holding_after_restart(state: &State, register: &Register) -> Holding {
     Holding { directory_replaced, missed_writes: false, ..row.holding }
 }
 
-/// The new life's row, and the end of a failover to the one before it.
+/// Builds the change that stores the new incarnation's row, and aborts any failover to the previous
+/// incarnation.
 fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
     let (node, incarnation) = (row.id, row.incarnation);
     let subject = Subject { shard: row.shard, nodes: vec![node] };
@@ -148,7 +154,8 @@ fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
     Change::told(Done::Registered { incarnation }, rows, told)
 }
 
-/// What shows that the life in `row` has ended, for the history; else `MustWait`.
+/// Returns the proof that the incarnation in `row` has stopped, as text for the history, or `MustWait` if
+/// there is none yet.
 fn proof_of_end(
     row: &NodeRow,
     register: &Register,
@@ -176,8 +183,9 @@ fn proof_of_end(
     }
 }
 
-/// rule `death-needs-proof`: a supervisor saw this very life end; or an operator says that it is lost, and the leader that this names has counted
-/// its lease as over. Any other life of the node is left alone.
+/// Marks the incarnation with `token` as dead (rule `death-needs-proof`). Either its supervisor saw it exit,
+/// or an operator declared it lost and `leader` saw its lease expire. No other incarnation of the node is
+/// affected.
 pub(super) fn dead(
     state: &State,
     (node, token): (NodeId, SpawnToken),
@@ -220,7 +228,8 @@ pub(super) fn dead(
     Ok(Change::told(done, vec![Row::Node(fresh)], told))
 }
 
-/// Only a node without a shard, in the very life that was silent: whatever it still holds, nobody counts on it.
+/// Removes a node that has no shard and is still in `incarnation`. The cluster does not depend on any data of
+/// such a node.
 pub(super) fn evict(
     state: &State,
     node: NodeId,
@@ -272,7 +281,7 @@ pub(super) fn update(
                 return Err(Rejection::StaleEpoch { shard: stale.0, expected: stale.1, current: stale.2 });
             }
             if current.primary == node {
-                // A primary is whole by its promotion, and by nothing that it says.
+                // A primary is marked as in sync only by its promotion, never by its own report.
                 return Err(Rejection::IsPrimary { node, shard: *shard });
             }
             let told = format!("node {node} holds a complete copy of shard {}", current.number);
@@ -319,7 +328,8 @@ fn check_addresses(addresses: &Addresses) -> Result<(), Rejection> {
     }
 }
 
-/// A host as it may stand in `CLUSTER NODES`, whose fields are cut at spaces, commas and `@`.
+/// Checks that a host is safe to print in `CLUSTER NODES`, whose fields are separated by spaces, commas and
+/// `@`.
 fn host(field: &str, text: &str) -> Result<(), Rejection> {
     within(field, text, HOST_MAX)?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".:-_%".contains(&byte);

@@ -1,4 +1,4 @@
-//! Admin credentials: what is granted and refused, and that snapshots keep them.
+//! Admin credentials: which grants are accepted, and that snapshots preserve them.
 
 use super::builders::Bench;
 use crate::state::access::CREDENTIALS_MAX;

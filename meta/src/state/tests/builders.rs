@@ -1,4 +1,4 @@
-//! Short names for the values that tests are made of.
+//! Fixtures and short constructors for the state machine tests.
 
 use crate::state::{
     Applied, Body, Command, Consent, Done, Fence, JoinRole, Outcome, Promote, Register, Rejection, State,
@@ -80,21 +80,22 @@ pub(super) fn promotion(state: &State, of: ShardId, candidate: NodeId) -> Promot
     }
 }
 
-/// A state under one leader, with log indexes and request ids counted on.
+/// A state under a single leader, which assigns consecutive log indexes and request ids.
 pub(super) struct Bench {
     pub(super) state: State,
     pub(super) index: u64,
 }
 
 impl Bench {
-    /// A founded group.
+    /// Returns a founded group without nodes.
     pub(super) fn founded() -> Self {
         let mut bench = Self { state: State::default(), index: 0 };
         bench.done(Body::Found { group: GroupId([7; 16]) });
         bench
     }
 
-    /// A founded group, shard 1 with primary 1 and replicas 2 and 3 (2 is whole), shard 2 with primary 4, and node 5.
+    /// Returns a cluster: shard 1 with primary 1 and replicas 2 (in sync) and 3, shard 2 with primary 4, and
+    /// unassigned node 5.
     pub(super) fn cluster() -> Self {
         let mut bench = Self::founded();
         for n in 1..=5 {
@@ -111,7 +112,7 @@ impl Bench {
         bench
     }
 
-    /// Everybody reads everything.
+    /// Raises the feature level.
     pub(super) fn raised(&mut self) {
         self.done(Body::Raise { level: Level::NEWEST, evidence: "3 meta servers".into() });
     }
@@ -142,7 +143,7 @@ impl Bench {
         self.state.apply(self.index, LEADER, command)
     }
 
-    /// Applies a body under the leader that it names, with a fresh request id.
+    /// Applies `body` as a command of the current leader, with a fresh request id.
     pub(super) fn tell(&mut self, body: Body) -> Outcome {
         let command = self.command(Some(LEADER), body);
         self.apply(&command).outcome

@@ -1,4 +1,4 @@
-//! Random commands, built from a state as a proposer may have seen it: the present one, or one long gone.
+//! Generates random commands from the state that a proposer saw, which may be current or stale.
 
 use super::builders::{LEADER, OTHER, addresses, node, place, request, shard, token};
 use crate::state::{
@@ -22,7 +22,7 @@ use rand::{Rng, SeedableRng};
 const NODES: u8 = 8;
 const SHARDS: u8 = 4;
 
-/// A stream of commands that a seed decides.
+/// A deterministic stream of commands, derived from a seed.
 pub(super) struct Generator {
     pub(super) rng: SmallRng,
     requests: u64,
@@ -35,7 +35,7 @@ impl Generator {
         Self { rng: SmallRng::seed_from_u64(seed), requests: 0, tokens: 0, now: 1_700_000_000_000 }
     }
 
-    /// A command with a fresh request id, as somebody would send it who saw `seen`.
+    /// Returns a command with a fresh request id, from a proposer that saw the state `seen`.
     pub(super) fn command(&mut self, seen: &State) -> Command {
         let body = match self.rng.gen_range(0..12) {
             0 => {
@@ -55,11 +55,11 @@ impl Generator {
         let moves = seen.topology().level >= Level::THIRD && self.rng.gen_ratio(1, 4);
         let body = if moves { self.moving(seen) } else { self.body(seen) };
         let command = self.wrap(body);
-        // What moves slots has no other form than that of the log.
+        // Commands that move slots exist only in their Raft log form.
         if moves { command.for_log(Level::NEWEST).expect("a form") } else { command }
     }
 
-    /// What moves slots, one way or the other.
+    /// Returns a command related to moving slots.
     fn moving(&mut self, seen: &State) -> Body {
         let topology = seen.topology();
         let migrations: Vec<&Migration> = topology.migrations.values().collect();
@@ -113,7 +113,7 @@ impl Generator {
 
     fn wrap(&mut self, body: Body) -> Command {
         self.requests += 1;
-        // Leaders' clocks differ: time mostly goes on, and sometimes jumps back.
+        // Leaders' clocks differ: time mostly advances, but sometimes jumps back.
         self.now += self.rng.gen_range(0..500);
         let back = if self.rng.gen_ratio(1, 20) { 60_000 } else { 0 };
         let leader = match self.rng.gen_range(0..20) {
@@ -186,7 +186,8 @@ impl Generator {
         Body::Dead { node, token: known.unwrap_or(token(self.tokens)) }
     }
 
-    /// A strict primary proposes some of its replicas, or now and then any nodes.
+    /// Returns a proposal of the in-sync set by a strict primary: some of its replicas, or occasionally
+    /// arbitrary nodes.
     fn in_sync(&mut self, seen: &State) -> Option<Body> {
         let topology = seen.topology();
         let strict: Vec<_> = topology.shards.values().filter(|row| topology.is_strict(row)).collect();
@@ -201,7 +202,7 @@ impl Generator {
         Some(Body::Update { node: row.primary, incarnation: row.incarnation, what })
     }
 
-    /// What strict mode adds: a proposal, or a change of mode for one shard or for all.
+    /// Returns a command for strict mode: a proposal, or a change of mode for one shard or for all.
     fn strict(&mut self, seen: &State) -> Body {
         self.in_sync(seen).filter(|_| self.rng.gen_ratio(3, 4)).unwrap_or_else(|| {
             let of_shard = WriteSafety::setting_of(self.shard());
@@ -240,7 +241,7 @@ impl Generator {
     fn add_slots(&mut self, seen: &State) -> Body {
         let ranges = (0..self.rng.gen_range(1..4)).map(|_| {
             let from = self.rng.gen_range(0..SLOTS);
-            // Mostly the first run without an owner from there, sometimes whatever is there.
+            // Usually pick the next unowned range, but sometimes any slots.
             let free =
                 (from..SLOTS).filter_map(Slot::new).find(|slot| seen.topology().owner(*slot).is_none());
             let first = match (free, self.rng.gen_ratio(4, 5)) {

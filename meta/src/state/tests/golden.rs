@@ -1,5 +1,5 @@
-//! The bytes of snapshots and of log entries: what a release has written must be readable for ever, and be written the
-//! same for as long as that release may take part.
+//! Golden files for snapshots and log entries. Whatever a release wrote must stay readable, and must be
+//! written identically for as long as that release may be in the cluster.
 
 use super::builders::{Bench, addresses, node, register, request};
 use crate::state::{BadSnapshot, Body, Command, NodeUpdate, SNAPSHOT_FORMAT, State};
@@ -7,7 +7,7 @@ use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
 
-/// Each with the level that it was written at.
+/// The golden snapshots, each with the feature level at which it was written.
 const SNAPSHOTS: [(&str, Level); 4] = [
     ("snapshot-v1.hex", Level::FIRST),
     ("snapshot-v2.hex", Level::SECOND),
@@ -33,7 +33,7 @@ fn at(level: Level) -> State {
     }
     if level >= Level::FOURTH {
         let migrates = super::replicas::migrates(&mut bench);
-        // As the log has it: the digest of its request pins these bytes, too.
+        // Use the Raft log form, so that the request's digest pins those bytes too.
         let written = bench.command(None, migrates).for_log(level).expect("it has a form");
         bench.done(written.body);
     }
@@ -78,7 +78,7 @@ fn commands_with_addresses_have_the_very_bytes_that_each_release_reads() {
         let bytes = codec::encode(1, &written).expect("plain data");
         assert_eq!(hex(&bytes), golden(name), "the log of level {level} changed");
         assert_eq!(codec::decode::<[Command; 2]>(1, &bytes), Ok(written.clone()));
-        // Whatever the form, the same is done.
+        // Every encoding has the same effect.
         let mut state = bench.state.clone();
         for (command, (_, body)) in written.iter().zip(&bodies) {
             let plain = bench.command(None, body.clone());
@@ -95,13 +95,14 @@ fn a_damaged_snapshot_is_refused_and_never_a_panic() {
         let state = at(level);
         let bytes = state.encode().expect("plain data");
         for len in 0..bytes.len() {
-            // Cut behind a field, a message is shorter and whole.
+            // A message that is cut at a field boundary may still be valid.
             assert_ne!(State::decode(&bytes[..len]), Ok(state.clone()), "cut at {len}");
         }
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 0xff;
-            // Damage can hit a text and leave a state: then it must be a well-formed one, with bytes of its own.
+            // Damage inside a string can leave a decodable state. That state must be well formed and
+            // encodable.
             if let Ok(state) = State::decode(&damaged) {
                 assert!(state.encode().is_ok());
             }

@@ -1,4 +1,5 @@
-//! Strict mode in `apply`: its feature level, proposals of the in-sync set, and who may be promoted.
+//! Strict mode in `apply`: its feature level, proposals of the in-sync set, and which replicas may be
+//! promoted.
 
 use super::builders::{Bench, node, promotion, shard};
 use crate::state::{Body, Consent, NodeUpdate, Promote, Rejection};
@@ -21,7 +22,7 @@ fn in_sync(bench: &Bench) -> &InSyncSet {
     &bench.state.topology().shards[&shard(1)].safety.in_sync
 }
 
-/// What a node proposes now for shard 1.
+/// Returns a proposal by node `by` of `members` as the in-sync set of shard 1.
 fn proposal(bench: &Bench, by: u8, members: &[u8]) -> Body {
     let members = members.iter().map(|n| Member { node: node(*n), incarnation: bench.life(*n) }).collect();
     let set = InSyncSet { revision: in_sync(bench).revision, members };

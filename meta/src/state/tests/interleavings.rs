@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 const SEEDS: u64 = 60;
 const COMMANDS: u64 = 400;
-/// How many finished requests these states remember, so that some are forgotten.
+/// The number of finished requests that the states keep. It is small so that some are evicted.
 const REMEMBERED: u32 = 64;
-/// A command is mostly sent again soon after its first time.
+/// Most retries repeat one of this many most recent commands.
 const LATELY: usize = 12;
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ impl Tally {
 struct Memory(VecDeque<(Command, Outcome)>);
 
 impl Memory {
-    /// Whether the request was known; an error if its answer is not the one that it must get.
+    /// Returns whether the request was already known, or an error if `outcome` is not the expected one.
     fn recall(&mut self, command: &Command, outcome: &Outcome, level: Level) -> Result<bool, String> {
         let Some((first, answer)) = self.0.iter().find(|(first, _)| first.request == command.request) else {
             if level >= Level::SECOND && matches!(outcome, Outcome::Rejected(Rejection::ForeignLeader { .. }))
@@ -57,7 +57,7 @@ impl Memory {
             false => Outcome::Rejected(Rejection::RequestIdReused),
         };
         let same = match (outcome, &expected) {
-            // From the second level on a refusal is remembered in words.
+            // From level 2 on, a rejection is stored as text.
             (Outcome::Rejected(said), Outcome::Rejected(known)) => said.in_words() == known.in_words(),
             (said, known) => said == known,
         };
@@ -68,14 +68,14 @@ impl Memory {
     }
 }
 
-/// One run: the state, what a watcher made of its rows, and everything needed to replay it.
+/// One run: the state, a watcher's topology built from the changed rows, and everything needed for a replay.
 struct Run {
     switches: Switches,
     generator: Generator,
     raises: bool,
     state: State,
     watcher: Topology,
-    /// States that were true once: what a stale proposer still believes.
+    /// Earlier states, from which stale commands are generated.
     seen: Vec<State>,
     log: Vec<(u64, Command)>,
     memory: Memory,
@@ -126,7 +126,7 @@ impl Run {
         Ok(self.tally)
     }
 
-    /// A fresh command, a stale one, one that was sent before, or another one under a known id.
+    /// Returns a fresh command, a stale one, a duplicate, or a different command under a used request id.
     fn draw(&mut self) -> Command {
         if self.log.is_empty() {
             let group = capstan_proto::ids::GroupId([1; 16]);
@@ -136,7 +136,7 @@ impl Run {
                 ..self.generator.command(&self.state)
             };
         }
-        // In every other run the level is raised half way.
+        // Every other run raises the feature level halfway through.
         if self.raises && self.log.len() as u64 == COMMANDS / 2 {
             let body = Body::Raise { level: Level::NEWEST, evidence: "all".into() };
             let raise = Command { body, leader: None, ..self.generator.command(&self.state) };
@@ -181,9 +181,10 @@ impl Run {
         }
     }
 
-    /// `rows` are exactly what changed: a watcher that takes them over holds the same topology, and none is idle.
+    /// Checks that `rows` are exactly the changes: a watcher that applies them has the same topology, and no
+    /// row is redundant.
     fn check_rows(&mut self, before: &State, command: &Command, applied: &Applied) -> Result<(), String> {
-        // In a batch a later command may put back what an earlier one changed.
+        // In a batch, a later command may revert an earlier one's change.
         let single = !matches!(command.body, Body::Batch(_));
         for row in &applied.rows {
             let was = self.watcher.clone();
@@ -202,13 +203,14 @@ impl Run {
         }
     }
 
-    /// rule `grant-waits-for-version`: whatever a primary may serve differs from before has the new version, which its next grant will name.
+    /// Checks that a change to what a primary may serve advances the version that its next grant names (rule
+    /// `grant-waits-for-version`).
     fn check_touched(&self, before: &State, applied: &Applied) -> Result<(), String> {
         let (old, new) = (before.topology(), self.state.topology());
         if old.version == new.version {
             return Ok(());
         }
-        // Reading off all runs takes long, and most commands leave the slots alone.
+        // Comparing all slot ranges is slow, and most commands change no slots.
         let slots = applied.rows.iter().any(|row| matches!(row, Row::Slots(_)));
         let runs = if slots { [old.runs(), new.runs()] } else { Default::default() };
         let owned = |at: usize, id| runs[at].iter().filter(move |run| run.owner == Some(id));
@@ -227,7 +229,8 @@ impl Run {
         }
     }
 
-    /// What is sent again is answered again, not done again; the same id with another body is refused.
+    /// Checks that a duplicate is answered but not executed again, and that a reused id with another body is
+    /// rejected.
     fn check_memory(&mut self, before: &State, command: &Command, applied: &Applied) -> Result<(), String> {
         let level = self.state.topology().level;
         let Body::Batch(members) = &command.body else {
@@ -247,7 +250,7 @@ impl Run {
         }
     }
 
-    /// What was true once is shown as it was.
+    /// Checks that queries for past versions return the topology as it was then.
     fn look_back(&self) -> Result<(), String> {
         let mut kept = self.seen.iter().map(State::topology).filter(|then| then.level >= Level::FOURTH);
         match kept.find(|then| self.state.topology_at(then.version).as_ref() != Ok(*then)) {
@@ -256,7 +259,7 @@ impl Run {
         }
     }
 
-    /// I1: the log from empty, and from any snapshot, yields the same bytes.
+    /// Checks that replaying the log, from the start or from any snapshot, yields the same bytes (I1).
     fn replay(&self) -> Result<(), String> {
         let encode = |state: &State| state.encode_with(self.switches).map_err(|e| e.to_string());
         let last = encode(&self.state)?;
@@ -275,7 +278,7 @@ impl Run {
     }
 }
 
-/// Everything of a state but its finished requests.
+/// Returns `state` without its finished requests.
 fn unrequested(state: &State) -> State {
     let mut state = state.clone();
     state.requests = crate::state::requests::Requests::new(1);
@@ -321,7 +324,7 @@ mod nets {
     use crate::state::{Bug, Planted};
     use capstan_proto::rules::{Rule, Rules};
 
-    /// The first seed that finds it, and what it says.
+    /// Returns the first seed that fails with `switches`, and its error message.
     fn found_by(switches: Switches) -> Option<(u64, String)> {
         (1..=SEEDS).find_map(|seed| Run::new(seed, switches).go().err().map(|why| (seed, why)))
     }
@@ -367,7 +370,7 @@ fn the_leader_of_a_batch_stands_for_all_of_it_and_each_member_for_itself() {
     assert!(matches!(outcomes[1], Outcome::Rejected(Rejection::ForeignLeader { .. })));
     assert!(matches!(outcomes[2], Outcome::Rejected(Rejection::BadBatch { .. })));
     assert_eq!(bench.state.topology().setting("hold-limit"), Some("500"));
-    // Sent again alone, the member is answered as it was in the batch.
+    // When it is retried alone, the command gets the same answer as in the batch.
     let again = bench.apply(&ours);
     assert!(again.repeated && again.rows.is_empty() && again.outcome == outcomes[0]);
     let foreign = bench.command(Some(OTHER), Body::Batch(vec![ours]));

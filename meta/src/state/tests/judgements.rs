@@ -1,4 +1,4 @@
-//! Promotions, attempts, slots, settings, request ids: what is accepted, what is refused, and in which words.
+//! Validation of promotions, attempts, slots, settings and request ids, and the messages of rejections.
 
 use super::builders::{Bench, LEADER, OTHER, node, promotion, range, register, request, shard};
 use crate::state::{Body, Command, Consent, Done, Fence, JoinRole, NODES_MAX, Outcome, Rejection, State};
@@ -170,7 +170,7 @@ fn a_lowered_ttl_stays_in_force_for_one_old_ttl_whatever_the_clocks_say() {
     );
     assert_eq!(bench.state.lease_ttl_max_ms(after(20_200)), 3000);
 
-    // A leader whose clock is behind lowers again: the earlier lowering is not forgotten.
+    // A leader whose clock is behind lowers the TTL again. The earlier lowering stays in force.
     bench.done(set("4000"));
     let behind = Command { at: UnixMs(5), ..bench.command(None, set("3000")) };
     bench.apply(&behind);

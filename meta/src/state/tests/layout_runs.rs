@@ -1,4 +1,5 @@
-//! The planner's steps against the real state: from any layout to any other, also when layouts and failovers interrupt them.
+//! Runs the layout planner against the real state machine: from any layout to any other, also when new
+//! layouts and failovers interrupt a plan.
 
 use super::builders::{Bench, node, promotion, range, register};
 use crate::planner::layout::{Facts, next};
@@ -12,11 +13,11 @@ use std::collections::BTreeSet;
 
 const NODES: u8 = 6;
 const QUARTER: u16 = 4096;
-/// No plan for so few nodes needs more looks.
+/// An upper bound on the planner passes that a plan for this few nodes needs.
 const LOOKS_MAX: usize = 60;
 
-/// One to three shards. The first nodes of a random order lead them, the others follow one or none, and each quarter of the slots
-/// goes to any.
+/// Generates a layout of one to three shards. The first nodes of a random order are the primaries, the others
+/// are replicas or unassigned, and each quarter of the slots goes to a random shard.
 fn layout() -> impl Strategy<Value = Layout> {
     let order = Just(Vec::from_iter(1..=NODES)).prop_shuffle();
     (order, 1..=3usize, any::<[u8; NODES as usize]>(), any::<[u8; 4]>()).prop_map(
@@ -42,7 +43,7 @@ fn commit(bench: &mut Bench, body: Body) {
     invariants::check(&before, &bench.state).expect("a valid step");
 }
 
-/// What the nodes do between two looks: copies, migrations and planned failovers finish.
+/// Simulates the nodes between two planner passes: full syncs, migrations and planned failovers finish.
 fn nodes_work(bench: &mut Bench) {
     let topology = bench.state.topology().clone();
     for (id, migration) in &topology.migrations {
@@ -68,7 +69,7 @@ fn nodes_work(bench: &mut Bench) {
     }
 }
 
-/// The leader looks once, with fresh heartbeats of all nodes. Returns whether the plan is done.
+/// Runs one planner pass with fresh heartbeats from all nodes. Returns whether the plan is done.
 fn look(bench: &mut Bench) -> bool {
     let topology = bench.state.topology().clone();
     let plan = topology.layout.clone().expect("a plan");

@@ -1,4 +1,4 @@
-//! Declared layouts: what the first commit does, and that nothing else is taken from a shard by it.
+//! Declared layouts: what the first commit changes, and that it takes nothing from a shard.
 
 use super::builders::{Bench, node, promotion, range, shard};
 use crate::state::{Body, End, LayoutChange, Request, invariants};
@@ -6,7 +6,8 @@ use capstan_proto::layout::{Layout, LayoutPlan, LayoutShard, Progress};
 use capstan_proto::migration::Way;
 use std::sync::Arc;
 
-/// Each shard by its nodes, the primary first, and the last of its slots, which follow those of the shard before.
+/// Declares a layout. Each shard is given as its nodes (primary first) and its last slot; its slots follow
+/// those of the previous shard.
 fn declare(shards: &[(&[u8], u16)]) -> Body {
     let mut first = 0;
     let shard = |&(nodes, last): &(&[u8], u16)| LayoutShard {
@@ -18,7 +19,7 @@ fn declare(shards: &[(&[u8], u16)]) -> Body {
     Body::Layout(LayoutChange::Declare(Layout::new(shards.iter().map(shard).collect()).expect("valid")))
 }
 
-/// Slots 4096 to 8191 are to go from shard 1 to shard 2.
+/// Returns a layout that moves slots 4096 to 8191 from shard 1 to shard 2.
 pub(super) fn moves_a_range(bench: &mut Bench) -> Body {
     bench.raised();
     declare(&[(&[1, 2, 3], 4095), (&[4], 16383)])

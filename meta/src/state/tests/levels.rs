@@ -1,4 +1,4 @@
-//! The feature level: what is written below it, what it changes, and who is turned away.
+//! Feature levels: what may be written at each level, what raising it changes, and which nodes are rejected.
 
 use super::builders::{Bench, LEADER, OTHER, node, place, register, shard};
 use crate::state::{Body, Command, Event, Message, Outcome, Rejection};
@@ -39,7 +39,7 @@ fn a_command_of_a_later_level_is_an_error_where_the_log_is_read_and_never_judged
     let bytes = codec::encode(1, &(Level(Level::NEWEST.0 + 1), vec![0u8; 4])).expect("plain data");
     let error = codec::decode::<Message>(1, &bytes).expect_err("a later release wrote it");
     assert!(error.to_string().contains("upgrade it"), "{error}");
-    // Of our own level, but of no kind that we know.
+    // A supported level, but an unknown kind of command.
     let bytes = codec::encode(1, &(Level::NEWEST, vec![0xfa, 0x7f, 0x00])).expect("plain data");
     assert!(codec::decode::<Message>(1, &bytes).is_err());
 }
@@ -59,7 +59,7 @@ fn from_the_second_level_on_a_decision_under_a_lost_leadership_can_be_asked_for_
     }
 }
 
-/// I1: a server of the first release counts events, and has to forget the same ones.
+/// The first release limits the history by count, and all servers must discard the same events (I1).
 #[test]
 fn the_history_is_bounded_in_bytes_from_the_second_level_on() {
     let mut bench = Bench::cluster();
@@ -86,7 +86,8 @@ fn an_evicted_node_comes_back_as_a_newcomer_and_a_member_is_never_evicted() {
     assert_eq!(bench.life(5).counter, life.counter + 1);
 }
 
-/// rule `grant-waits-for-version`: a holder must have seen what concerns its shard, and nothing else.
+/// A lease holder must have seen the changes that affect its shard, but no others (rule
+/// `grant-waits-for-version`).
 #[test]
 fn a_change_concerns_the_shards_whose_primaries_may_serve_something_else_afterwards() {
     let mut bench = Bench::cluster();
@@ -101,7 +102,7 @@ fn a_change_concerns_the_shards_whose_primaries_may_serve_something_else_afterwa
     bench.done(Body::Register(register(1, 11, Some(bench.life(1)))));
     assert_eq!(touched(&bench), [bench.state.version(), before[1]], "the new life of a primary");
 
-    // Slots that move concern who gives them as well as who gets them, whatever command moves them one day.
+    // Moving slots affects both the source and the target shard, whichever command moves them.
     let slot = |n| Slot::new(n).expect("a slot");
     let run = |owner: Option<ShardId>| Row::Slots(SlotRun { first: slot(8000), last: slot(9000), owner });
     let concerned = |row: &Row| crate::state::touched::concerned(bench.state.topology(), row);

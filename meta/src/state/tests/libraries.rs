@@ -1,4 +1,5 @@
-//! Libraries of functions in the state: their rows, their level, and their way through snapshots, the past and a restore.
+//! Function libraries in the cluster state: their rows, their feature level, snapshots, past versions and
+//! restores.
 
 use super::builders::Bench;
 use super::restores::loses_its_group;
@@ -20,7 +21,7 @@ fn raise(bench: &mut Bench) {
     bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
 }
 
-/// The rows that a command changes, in the form that it has in the log.
+/// Applies `body` in its Raft log form and returns the changed rows.
 fn rows(bench: &mut Bench, body: Body) -> Vec<Row> {
     let command = bench.command(None, body).for_log(Level::SIXTH).expect("its level");
     bench.apply(&command).rows

@@ -1,4 +1,4 @@
-//! rule `death-needs-proof`: whose life ends whose, and how a node comes back.
+//! Incarnations: what proves that one has exited, and how a node registers again (rule `death-needs-proof`).
 
 use super::builders::{Bench, LEADER, node, place, register, shard, token};
 use crate::state::{
@@ -82,7 +82,8 @@ fn a_registration_delayed_past_the_next_life_is_refused_and_proves_nobody_dead()
     bench.done(Body::Join { node: node(5), role: JoinRole::Replica { shard: shard(2) } });
     bench.whole(5);
 
-    // All from the very folder, whose lock proves an end only to the life that follows the present one.
+    // All come from the same directory, but its lock proves an exit only for the direct successor of the
+    // current incarnation.
     let over = |incarnation| Some(LeaseOver { incarnation, evidence: "silent for 6 s".into() });
     let delayed = [
         register(4, 4, None),
@@ -95,7 +96,7 @@ fn a_registration_delayed_past_the_next_life_is_refused_and_proves_nobody_dead()
     for registration in delayed {
         let why = bench.refused(Body::Register(registration.clone()));
         assert!(matches!(why, Rejection::StaleIncarnation { .. }), "{why}");
-        // The comparison with the present life stands in the way even where nothing has to be proved.
+        // The check against the current incarnation rejects it even where no proof is needed.
         let command = bench.command(Some(LEADER), Body::Register(registration));
         let outcome = bench.state.clone().apply_with(switches, bench.index, LEADER, &command).outcome;
         assert!(matches!(outcome, Outcome::Rejected(Rejection::StaleIncarnation { .. })), "{outcome:?}");

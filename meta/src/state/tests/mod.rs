@@ -1,4 +1,5 @@
-//! Tests of the whole state machine: random interleavings, replays, planted bugs, the rules one by one, golden bytes.
+//! Tests of the whole state machine: random interleavings, replays, injected bugs, individual rules and
+//! golden files.
 
 mod access;
 mod builders;

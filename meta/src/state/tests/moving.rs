@@ -1,4 +1,5 @@
-//! Slots that move, and what clients ask of nodes: each judgement, and what stands in the way of the late and the stale.
+//! Slot migrations and the CLUSTER commands that clients send to nodes: their validation, and the rejection
+//! of late and stale ones.
 
 use super::builders::{Bench, node, range, register, shard};
 use crate::state::{Ask, Body, Done, End, JoinRole, Noted, Rejection, Request, Side};
@@ -11,7 +12,7 @@ fn slot(n: u16) -> Slot {
     Slot::new(n).expect("below 16384")
 }
 
-/// Shard 1 gives these slots to shard 2.
+/// Returns the command that begins a migration of `slots` from shard 1 to shard 2.
 pub(super) fn begins(slots: SlotRange) -> Body {
     let request = Request { source: shard(1), target: Some(shard(2)), slots: vec![slots], way: Way::Copied };
     Body::BeginMigration { request, why: "asked for".into() }
@@ -25,7 +26,7 @@ fn floor(batch: u64) -> Position {
     Position { epoch: ShardEpoch(1), batch: BatchNumber(batch) }
 }
 
-/// It ends under the epochs that are in force.
+/// Returns the command that completes a migration under the current epochs.
 pub(super) fn arrives(bench: &Bench, attempt: u64) -> Body {
     let (source, target) = (bench.epoch(1), Some(bench.epoch(2)));
     let end = End::Arrived { source, target, floor: Some(floor(7)), evidence: "level".into() };
@@ -36,7 +37,8 @@ fn asks(n: u8, ask: Ask) -> Body {
     Body::Asked { node: node(n), ask }
 }
 
-/// Some slots are on their way, one is open on both sides, and a node without a shard will bring some along.
+/// Sets up a running migration, a slot that is open on both sides, and slots claimed by a node without a
+/// shard.
 pub(super) fn everything_moves(bench: &mut Bench) {
     bench.done(begins(range(0, 99)));
     let open = |side| Ask::Open { slot: slot(777), side: Some(side) };
@@ -46,7 +48,7 @@ pub(super) fn everything_moves(bench: &mut Bench) {
     bench.done(asks(5, Ask::SetConfigEpoch { epoch: ConfigEpoch(77) }));
 }
 
-/// [`Bench::cluster`] at a level that knows slots on their way.
+/// Returns [`Bench::cluster`] at a feature level that supports migrations.
 fn cluster() -> Bench {
     let mut bench = Bench::cluster();
     bench.raised();
@@ -72,7 +74,8 @@ fn slots_have_their_old_owner_until_a_migration_has_arrived_and_then_all_at_once
     );
 }
 
-/// rules `owner-stops-first`, `target-has-all-data`: whoever has stopped, and whoever holds everything, did so in an epoch that is over.
+/// The source's stop and the target's complete copy were confirmed in an epoch that has since ended (rules
+/// `owner-stops-first`, `target-has-all-data`).
 #[test]
 fn a_promotion_on_either_side_makes_the_end_of_a_migration_void() {
     for promoted in [1, 2] {
@@ -115,7 +118,7 @@ fn the_redis_way_opens_a_slot_on_both_sides_and_closes_it_when_it_has_its_next_o
     let why = bench.refused(begins(range(0, 99)));
     assert!(matches!(why, Rejection::SlotOpen { .. }), "{why}");
     let own = |n| asks(n, Ask::Own { slot: slot(7), owner: node(4) });
-    // The target is told first, then the source, then all others.
+    // SETSLOT NODE goes to the target first, then to the source, then to all other nodes.
     assert_eq!(bench.done(own(4)), Done::MigrationBegun { migration: id(1) });
     assert_eq!(bench.done(own(1)), Done::MigrationBegun { migration: id(1) }, "the same one");
     let end = arrives(&bench, 1);
@@ -125,7 +128,7 @@ fn the_redis_way_opens_a_slot_on_both_sides_and_closes_it_when_it_has_its_next_o
     assert_eq!(bench.done(own(1)), Done::Updated);
 }
 
-/// The moves by which shards 1 and 2 have released and acquired a slot.
+/// Returns the moves at which shards 1 and 2 released and acquired slot `n`.
 fn versions(bench: &Bench, n: u16) -> [(u32, u32); 2] {
     let of = |at| bench.state.topology().slot_versions.of(shard(at)).of(slot(n));
     [1, 2].map(of).map(|version| (version.released, version.acquired))
@@ -159,7 +162,7 @@ fn a_slot_is_released_when_it_has_arrived_elsewhere_or_its_copy_is_undone_and_by
     assert_eq!(versions(&bench, 300), [(0, 0); 2], "DELSLOTS leaves the keys");
 }
 
-/// At this level, with slot 7 of shard 1 open at a third shard.
+/// Returns a cluster at `level` in which slot 7 of shard 1 is open at a third shard.
 fn open_at_a_third_shard(level: Level) -> Bench {
     let mut bench = Bench::cluster();
     bench.done(Body::Raise { level, evidence: String::new() });
@@ -215,7 +218,7 @@ fn who_is_asked_for_what_it_cannot_do_says_so_as_redis_does() {
     assert_eq!(told(1, twice), "Slot 9001 specified multiple times");
 }
 
-/// What `redis-cli --cluster create` does with five nodes that were just started.
+/// Follows the steps of `redis-cli --cluster create` on five new nodes.
 #[test]
 fn nodes_that_are_given_slots_one_by_one_and_then_meet_become_one_cluster() {
     let mut bench = Bench::founded();
@@ -283,7 +286,7 @@ fn the_last_copy_of_a_shard_does_not_leave_on_a_word_from_before_its_primary_die
     bench.done(Body::Dead { node: node(1), token: bench.life(1).token });
     let why = bench.refused(asks(4, Ask::Forget { node: node(2) }));
     assert_eq!(why.code(), "COPYLEFT", "{why}");
-    // It has no complete copy, and the other replica is about to take over.
+    // Node 3 has no complete copy, and the other replica is about to take over.
     bench.done(asks(4, Ask::Forget { node: node(3) }));
     bench.done(Body::Dead { node: node(2), token: bench.life(2).token });
     let why = bench.refused(asks(4, Ask::Forget { node: node(2) }));

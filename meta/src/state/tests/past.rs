@@ -1,4 +1,4 @@
-//! How far back the topology can be shown. That it is shown as it was, the random interleavings see to.
+//! How far back past topologies can be queried. The random interleavings check that they are correct.
 
 use super::builders::{Bench, node};
 use crate::state::{Body, Draining, NotKept, State};

@@ -1,4 +1,4 @@
-//! Forced failovers, drained nodes and notes, judged one by one.
+//! Validation of forced failovers, drained nodes and notes in the history.
 
 use super::builders::{Bench, node, promotion, register, shard};
 use crate::state::{Body, Consent, Done, Draining, Fence, Noted, Promote, Rejection, State};
@@ -84,13 +84,13 @@ fn a_promotion_that_names_an_attempt_is_refused_once_that_was_ended() {
     }
 }
 
-/// An operator consents to the loss of what a replica lacks, not to that of everything.
+/// An operator consents to losing the writes that a replica lacks, not to losing all data.
 #[test]
 fn a_candidate_that_restarts_ends_its_attempt_and_is_not_promoted_empty() {
     for (begin, level, ends) in [
         (forced as fn(&Bench, u8) -> Body, Level::THIRD, true),
         (planned, Level::THIRD, true),
-        // As the older release judges, which reads the same log.
+        // At this level the outcome must match the older release, which applies the same log.
         (forced, Level::SECOND, false),
     ] {
         let mut bench = Bench::cluster();
@@ -163,7 +163,7 @@ fn a_note_stands_in_the_history_once_and_changes_nothing_else() {
     assert!(last_event(&bench).contains("for 1234 us in attempt 4"));
 }
 
-/// A primary repeats its news for weeks, and each new meta leader hears them for the first time.
+/// A primary repeats its reports for weeks, and they are new to every new meta leader.
 #[test]
 fn a_note_that_the_history_has_forgotten_is_not_written_again() {
     let mut bench = Bench::cluster();

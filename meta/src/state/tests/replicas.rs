@@ -1,11 +1,11 @@
-//! A replica migrates only if all that the decision rested on still holds.
+//! A replica migrates only if everything that the decision was based on still holds.
 
 use super::builders::{Bench, node, promotion, range, register, shard, token};
 use crate::state::{Body, Draining, JoinRole, Outcome, Rejection, ReplicaMove};
 use capstan_proto::ids::AttemptId;
 use capstan_proto::level::Level;
 
-/// Node 3 has its copy of shard 1, and is to go to shard 2.
+/// Marks node 3 as in sync with shard 1, and returns the command that moves it to shard 2.
 pub(super) fn migrates(bench: &mut Bench) -> Body {
     bench.done(Body::Raise { level: Level::FOURTH, evidence: "3 meta servers".into() });
     bench.whole(3);

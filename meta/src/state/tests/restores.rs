@@ -1,4 +1,4 @@
-//! A fresh group in the place of a lost one, with rule `one-meta-group` and without.
+//! Restoring a lost meta group into a fresh one, with and without rule `one-meta-group`.
 
 use super::builders::{Bench, LEADER, node, promotion, range, register, shard, token};
 use crate::group_fencing::{Interregnum, answers};
@@ -14,7 +14,8 @@ use std::time::Duration;
 
 const WITHOUT: Rules = Rules::ALL.without(Rule::LostGroupIsFenced);
 
-/// The bench is a fresh group, number 8, afterwards; what restores the one that it was.
+/// Replaces the state of `bench` with that of a fresh group (id 8), and returns the command that restores the
+/// previous state.
 pub(super) fn loses_its_group(bench: &mut Bench) -> Body {
     let last = std::mem::take(&mut bench.state).topology().clone();
     bench.done(Body::Found { group: GroupId([8; 16]) });
@@ -38,7 +39,7 @@ fn a_restore_keeps_nodes_and_slots_undoes_what_was_under_way_and_begins_a_genera
         Request { source: shard(1), target: Some(shard(2)), slots: vec![range(0, 9)], way: Way::Copied };
     bench.done(Body::BeginMigration { request, why: why() });
     let lost = bench.state.topology().clone();
-    // In one entry with what follows it.
+    // The restore shares a log entry with the next command.
     let both = [loses_its_group(&mut bench), Body::Register(register(6, 6, None))];
     let both = both.map(|body| bench.command(None, body).for_log(Level::FIFTH).expect("its level"));
     let before = bench.state.clone();

@@ -1,4 +1,5 @@
-//! What a node tells `capstan adopt` of itself: what it knows, and what it holds (rule `one-meta-group`).
+//! A node's report to `capstan adopt`: the cluster state that it knows and the data that it holds (rule
+//! `one-meta-group`).
 
 use super::Refusal;
 use super::wire::Reply;
@@ -14,37 +15,39 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
-/// With the versions of the slots, which exist from feature level 6 on.
+/// The format that includes slot versions, which exist from feature level 6 on.
 const FORMAT_WITH_VERSIONS: u8 = 2;
 
-/// A node's account of itself.
+/// A node's report about itself, for `capstan adopt`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Account {
-    /// Who has adopted it last.
+    /// The meta group that last adopted the node.
     pub adopter: Option<GroupId>,
-    /// Whose the newest cluster state is that it knows.
+    /// The meta group of the newest cluster state that the node knows.
     pub group: Option<GroupId>,
-    /// And which.
+    /// The version of that state.
     pub version: Version,
-    /// That state is from the group itself. One from its disk may be older than what its last life has acted on.
+    /// Whether the current incarnation received that state from the meta group. A state loaded from disk may
+    /// be older than what the previous incarnation acted on.
     pub has_lived_on: bool,
-    /// Whether it may serve.
+    /// Whether the node holds a lease.
     pub has_lease: bool,
-    /// For how long anybody's lease may still last.
+    /// How much longer a lease of any node may last, in milliseconds.
     pub leases_ms: u64,
-    /// Whose log it has.
+    /// The shard whose log the node has.
     pub shard: Option<ShardId>,
-    /// Where that ends.
+    /// The last position of that log.
     pub position: Position,
-    /// The slots in which it has keys.
+    /// The slots in which the node has keys.
     pub filled: Vec<SlotRange>,
-    /// The releases and acquisitions of slots that its data has recorded (rule `free-on-release`).
+    /// The releases and acquisitions of slots that are recorded in the node's data (rule `free-on-release`).
     #[serde(skip)]
     pub versions: Vec<(SlotRange, SlotVersion)>,
 }
 
 impl Account {
-    /// Out of a reply, with the node's state if that is news.
+    /// Decodes the report in `reply`, and the node's cluster state if that was newer than the CLI's. Returns
+    /// `None` if the reply is malformed.
     #[must_use]
     pub fn read(reply: &Reply) -> Option<(Self, Option<Topology>)> {
         let with_versions = codec::decode::<(Self, Option<Vec<u8>>, _)>(FORMAT_WITH_VERSIONS, &reply.load);
@@ -57,7 +60,7 @@ impl Account {
     }
 }
 
-/// For a verb that knows this version. Blocks.
+/// Builds the node's report. It includes the cluster state if that is newer than `known`. Blocking.
 pub(super) fn give(core: &Backups, known: Version) -> Result<Reply, Refusal> {
     let (view, allegiance) = (core.engine.view_snapshot(), &core.engine.allegiance);
     let seen = allegiance.seen.get().map(|seen| Arc::clone(&seen.borrow()));

@@ -1,8 +1,10 @@
-//! A primary's part of a backup: the effects that a migration of all its slots would send (rule `marker-begins-copy`), up to the cut.
+//! A primary's part of a backup: the effects that a migration of all its slots would send (rule
+//! `marker-begins-copy`), up to the cut.
 //!
-//! For the cut it holds all its lanes, notes where its log ends, and waits for the verb's word, which comes when all primaries have
-//! done so: there was an instant at which every shard held just that. A hold ends by itself when its time is over or the verb is
-//! gone, and then does not count.
+//! For the cut, the primary locks all its lanes, records the end of its log, and waits for the CLI to resume
+//! it. The CLI does so when all primaries have paused, so there was an instant at which every shard held
+//! exactly the exported data. If the pause times out or the CLI disconnects, the pause ends by itself and the
+//! cut is invalid.
 
 use super::wire::Reply;
 use super::{Refusal, STEP_BYTES, STEP_TIME, has_lease};
@@ -19,9 +21,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// No hold lasts longer, whatever is asked for.
+/// The longest pause, whatever the CLI requests.
 const HOLD_MAX: Duration = Duration::from_secs(1);
-/// The log is read in portions of this size.
+/// The number of bytes read from the log at a time.
 const PORTION: usize = 256 * 1024;
 
 pub(super) struct Giving<'a> {
@@ -32,16 +34,16 @@ pub(super) struct Giving<'a> {
     lane: usize,
     place: Place,
     relay: Relay,
-    /// Everything up to here was given.
+    /// The log has been exported up to this position.
     position: Position,
-    /// Of the last hold.
+    /// The log position at the last pause.
     cut: Option<Position>,
-    /// What ends a hold, and whether it has lasted until then.
+    /// During a pause: the sender that ends it, and the task that returns whether it lasted until then.
     hold: Option<(mpsc::Sender<()>, JoinHandle<bool>)>,
 }
 
 impl<'a> Giving<'a> {
-    /// A log is being kept.
+    /// Starts an export of `slots`. The caller must have made the node keep a log (`count_readers`).
     pub(super) fn begin(core: &'a Arc<Backups>, slots: SlotSet) -> Result<Self, Refusal> {
         let (copy, slots, epoch) = (core.engine.env.random.u64(), Arc::new(slots), core.engine.log.leads());
         has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
@@ -56,7 +58,8 @@ impl<'a> Giving<'a> {
         self.lane == self.core.engine.lanes.count()
     }
 
-    /// The next effects.
+    /// Returns the next effects. The reply's `done` is set when the export has caught up with the log, or
+    /// with the cut.
     pub(super) async fn next(&mut self) -> Result<Reply, Refusal> {
         let (log, clock) = (&self.core.engine.log, &self.core.engine.env.clock);
         let (end, until) = (self.cut.unwrap_or_else(|| log.last()), clock.boot().after(STEP_TIME));
@@ -80,7 +83,7 @@ impl<'a> Giving<'a> {
 
     async fn follow(&mut self, load: &mut Vec<u8>) -> Result<(), Refusal> {
         let (log, position, cut) = (&self.core.engine.log, self.position, self.cut);
-        // If nothing comes the step is over.
+        // If no batch arrives in time, the step ends.
         let _ =
             tokio::time::timeout(STEP_TIME, log.until(|log| (log.last() != position).then_some(()))).await;
         let frames = log.read_after(position, PORTION)?;
@@ -91,7 +94,7 @@ impl<'a> Giving<'a> {
         Ok(())
     }
 
-    /// Returns once nothing is executed any more.
+    /// Pauses the node for the cut, for at most `limit`. Returns once no command is executing.
     pub(super) async fn hold(&mut self, limit: Duration) -> Result<Reply, Refusal> {
         (self.is_copied() && self.hold.is_none()).then_some(()).ok_or(Refusal::OutOfPlace)?;
         let (core, slots, epoch) = (Arc::clone(self.core), Arc::clone(&self.slots), self.epoch);
@@ -108,18 +111,20 @@ impl<'a> Giving<'a> {
         Ok(Reply { keys, position, ..Reply::default() })
     }
 
-    /// Ends the hold, and says whether it has lasted until now.
+    /// Ends the pause, and returns whether it lasted until now.
     pub(super) async fn go(&mut self) -> Result<bool, Refusal> {
         let (go, lasted) = self.hold.take().ok_or(Refusal::OutOfPlace)?;
         Ok(go.send(()).is_ok() && lasted.await.unwrap_or(false))
     }
 }
 
-/// How many keys these slots have, if all of each is here and no other is served.
+/// Counts the keys in `slots`. Fails unless the node has all keys of each of them, and neither serves nor
+/// imports any other slot.
 fn keys_of(all: &[Held<'_>], slots: &SlotSet) -> Result<u64, Refusal> {
     let keys = all.iter().flat_map(|lane| lane.slots()).map(|(slot, table)| match slots.has(slot) {
         true if table.access() == Access::Mine => Ok(table.len() as u64),
-        // The log behind the cut would lack the beginning of what comes here.
+        // This slot is being imported, and the log after the cut would lack the keys that have already
+        // arrived.
         false if table.access() == Access::Staged && !table.is_empty() => Err(Refusal::Slot(slot)),
         false if !table.access().is_served() => Ok(0),
         true | false => Err(Refusal::Slot(slot)),

@@ -1,13 +1,15 @@
-//! What `capstan backup` and `capstan verify` ask of a node on its peer port (decision 0024).
+//! The node's side of backup, restore, `capstan verify` and `capstan adopt`, served on the peer port
+//! (`docs/internals/decisions/0024-a-backup-is-one-instant.md`).
 //!
-//! The verb asks and the node answers, one bounded step at a time (`wire.rs`), so nothing queues on either side. All that a verb
-//! has begun belongs to its connection (`session.rs`), and ends with it.
+//! The CLI sends requests and the node answers, one bounded step at a time (`wire.rs`), so nothing queues on
+//! either side. All work in progress belongs to the CLI's connection (`session.rs`) and ends with it.
 //!
-//! * `export.rs`: a copy of the slots, the log behind it, and the cut.
-//! * `restoring.rs`: a backup grows in a shadow, and then enters the slots as writes.
-//! * `stamps.rs`: which batch was when, for a restore to a time. The log for that is in `persistence/retention.rs`.
-//! * `sums.rs`: checksums of slots, which a replica takes at the position of its primary's.
-//! * `account.rs`: what `capstan adopt` has to know.
+//! * `export.rs`: copies the slots, then the log, up to the cut that all shards share.
+//! * `restoring.rs`: loads a backup into a shadow, then writes it into the slots.
+//! * `stamps.rs`: timestamps in the log, for a point-in-time restore. `persistence/retention.rs` retains that
+//!   log.
+//! * `sums.rs`: checksums of slots, which a replica computes at the same log position as its primary.
+//! * `account.rs`: the node's report for `capstan adopt`.
 
 pub mod account;
 mod export;
@@ -27,12 +29,12 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A step is answered once it has dealt with so many bytes.
+/// A step ends, and is answered, once it has processed this many bytes.
 const STEP_BYTES: usize = 4 << 20;
-/// Or after so long: the other shards wait for their next one.
+/// A step also ends after this time, because the other shards are waiting for their next step.
 const STEP_TIME: Duration = Duration::from_millis(50);
 
-/// Why a node does not do what it is asked.
+/// The reason why the node refuses a request.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error("it is still loading its data")]
@@ -72,7 +74,7 @@ enum Refusal {
     Written(Slot),
 }
 
-/// Makes a call that may wait for lanes, or hold one for long.
+/// Runs `call` off the I/O workers, because it may wait for lanes or hold one for a long time.
 async fn aside<T: Send + 'static>(
     core: &Arc<Backups>,
     call: impl FnOnce(&Backups) -> Result<T, Refusal> + Send + 'static,
@@ -85,18 +87,19 @@ fn has_lease(core: &Backups) -> bool {
     core.engine.serving.covers(core.engine.now())
 }
 
-/// All of a slot whose lane is held is here, and nobody else serves it (rule `check-under-lane-lock`).
+/// Checks, under the lane lock, that this node has a lease and serves all keys of `slot` (rule
+/// `check-under-lane-lock`).
 fn serves(core: &Backups, lane: &Lane, slot: Slot) -> Result<(), Refusal> {
     has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
     (lane.slot(slot).access() == Access::Mine).then_some(()).ok_or(Refusal::Slot(slot))
 }
 
-/// What the sessions of backups and restores share.
+/// The state shared by backup and restore sessions.
 #[allow(missing_debug_implementations)]
 pub struct Backups {
     pub(crate) engine: Arc<Engine>,
     pub(crate) disk: Arc<crate::persistence::Persistence>,
-    /// Held by the one backup that is being restored.
+    /// Held during a restore, so that only one runs at a time.
     pub(crate) restoring: Arc<tokio::sync::Mutex<()>>,
 }
 

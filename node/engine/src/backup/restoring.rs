@@ -1,10 +1,14 @@
-//! A primary's part of a restore. A backup's effects pass through states that never were, and through expiries that are long
-//! over: so they are applied in a shadow, where nobody looks and nothing expires. Until all of it is there nothing has changed.
+//! A primary's part of a restore.
 //!
-//! Then its keys enter their slots, each one whole, as writes that replicas and the disk get like any other. The shadow is freed
-//! key by key.
+//! Replaying a backup's effects passes through states that never existed and expiry times that are long past.
+//! They are therefore applied to a shadow, which clients cannot see and in which nothing expires. The node's
+//! data does not change until the shadow is complete.
 //!
-//! `engine/memory.rs` admits the backup while the shadow grows, and holds eviction back while the keys enter their slots.
+//! The keys are then written into their slots, each atomically, as ordinary writes that reach the replicas
+//! and the WAL. The shadow is freed key by key.
+//!
+//! `engine/memory/mod.rs` admits the backup while the shadow grows, and holds eviction back while the keys
+//! are written.
 
 use super::sums::PAUSE_MAX;
 use super::wire::{Present, Reply};
@@ -24,30 +28,31 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
-/// A lane is let go behind the key that passes so many bytes.
+/// The lane is released after the key that reaches this many bytes.
 const HOLD_BYTES: usize = 64 * 1024;
 
 pub(super) struct Restoring {
     lead: Lead,
     slots: SlotSet,
     shadow: Shadow,
-    /// Slots that are still to be put, the next one last, and the next bucket of that.
+    /// The slots that remain to be written, with the next one last. `bucket` is the next bucket of that slot.
     left: Vec<Slot>,
     bucket: usize,
     put: u64,
-    /// From here on the log holds them.
+    /// The log position that includes all keys written so far.
     position: Position,
-    /// The size of the largest string or element that was taken.
+    /// The size of the largest string or element that was received.
     largest_write_bytes: usize,
     /// Set by the first put.
     placing: Option<Placing>,
-    /// Two restores at once would leave some slots of each. Dropped last, when the shadow and `placing` are gone.
+    /// Excludes a second restore, which would leave a mix of both backups. Dropped last, after the shadow and
+    /// `placing`.
     _alone: OwnedMutexGuard<()>,
 }
 
 impl Restoring {
     pub(super) async fn begin(core: &Backups, slots: SlotSet) -> Result<Self, Refusal> {
-        // The verb before may have ended a moment ago.
+        // Wait briefly: the previous restore may have only just disconnected.
         let turn = tokio::time::timeout(PAUSE_MAX, Arc::clone(&core.restoring).lock_owned());
         let _alone = turn.await.map_err(|_| Refusal::Restoring)?;
         let view = core.engine.view();
@@ -68,7 +73,7 @@ impl Restoring {
         })
     }
 
-    /// Applies effects to the shadow. Takes long: not for I/O workers.
+    /// Applies effects to the shadow. Slow, so do not call it on an I/O worker.
     pub(super) fn take(mut self, core: &Backups, mut load: &[u8]) -> Result<Self, Refusal> {
         while !load.is_empty() {
             let (effect, rest) = codec::decode(load)?;
@@ -84,7 +89,7 @@ impl Restoring {
         Ok(self)
     }
 
-    /// Refuses a shadow that has outgrown the room for a backup.
+    /// Fails if the shadow has outgrown the memory available for a backup.
     fn admit(&mut self, core: &Backups) -> Result<(), Refusal> {
         let incoming = Incoming::Backup { largest_write_bytes: self.largest_write_bytes };
         let Some((limit, room)) = core.engine.memory.limit().zip(core.engine.memory.room_for(incoming))
@@ -105,7 +110,7 @@ impl Restoring {
         self.left.iter().map(|slot| bytes_of_keys(self.shadow.lane(*slot).slot(*slot))).sum()
     }
 
-    /// How many keys the shadow has.
+    /// Returns the number of keys in the shadow.
     pub(super) fn keys(&mut self) -> u64 {
         self.left.iter().map(|slot| self.shadow.lane(*slot).slot(*slot).len() as u64).sum()
     }
@@ -116,8 +121,8 @@ impl Restoring {
         Reply { done, keys: self.put, position: self.position, load, ..Reply::default() }
     }
 
-    /// Puts the slots that shrink ahead of those that grow. The data is then never larger than both the old keys and the
-    /// backup, wherever the restore is interrupted. Blocks.
+    /// Orders the slots that shrink before those that grow. Wherever the restore is interrupted, the data
+    /// then never exceeds the larger of the old keys and the backup. Blocking.
     fn order_slots(&mut self, core: &Backups) {
         self.left.sort_by_cached_key(|slot| {
             let present = bytes_of_keys(core.engine.lanes.lock(core.engine.lanes.of(*slot)).slot(*slot));
@@ -125,7 +130,8 @@ impl Restoring {
         });
     }
 
-    /// Puts the next keys into their slots; returns when the disk has them, and every replica that may be promoted.
+    /// Writes the next keys into their slots. Returns when the disk and every replica that may be promoted
+    /// have them.
     pub(super) async fn put(mut self, core: &Arc<Backups>, present: Present) -> Result<Self, Refusal> {
         let putting = aside(core, move |core| {
             if self.placing.is_none() {
@@ -152,7 +158,7 @@ impl Restoring {
         }
     }
 
-    /// One hold's worth of a slot; says how many bytes that were.
+    /// Writes as many keys of `slot` as fit into one hold of the lane lock, and returns their size in bytes.
     fn put_some(&mut self, core: &Backups, slot: Slot, present: Present) -> Result<usize, Refusal> {
         let clear = Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) };
         // Declared before the lane, so that the shadow's entries are freed after the lane is released.
@@ -160,7 +166,8 @@ impl Restoring {
         let mut lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
         serves(core, &lane, slot)?;
         if lane.is_stale() {
-            // The lease may know of what the lane does not: taken again, it does.
+            // The lease may reflect a change that the lane has not applied yet. The lane applies it when it
+            // is next locked.
             return Ok(0);
         }
         if self.bucket == 0 && !lane.slot(slot).is_empty() {
@@ -213,7 +220,7 @@ fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
     }
 }
 
-/// Says what will happen to a node that the restore has left above `maxmemory`.
+/// Returns a warning about the consequences if the restore has left the node above `maxmemory`.
 fn excess_warning(core: &Backups) -> Option<String> {
     let memory = &core.engine.memory;
     let limit = memory.limit()?;

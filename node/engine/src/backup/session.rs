@@ -1,4 +1,5 @@
-//! A verb's connection: each request is answered before the next is read, and a refusal ends it.
+//! One connection from the CLI. Each request is answered before the next is read, and a refusal closes the
+//! connection.
 
 use super::export::Giving;
 use super::restoring::Restoring;
@@ -16,7 +17,7 @@ use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, BufStream};
 
-/// What a verb has begun.
+/// The work in progress on one connection.
 struct Session<'a> {
     core: &'a Arc<Backups>,
     keeps_log: bool,
@@ -26,16 +27,16 @@ struct Session<'a> {
     cursor: Cursor,
 }
 
-/// Serves a verb to its end.
+/// Serves the connection until it ends, and returns the reason.
 pub(crate) async fn serve(core: &Arc<Backups>, stream: Stream) -> io::Error {
     let (keeps_log, giving, restoring, pause, cursor) = Default::default();
     let mut session = Session { core, keeps_log, giving, restoring, pause, cursor };
     let Err(ended) = session.talk(Link(BufStream::new(stream))).await;
     let keeps_log = session.keeps_log;
-    // First: it may hold the lanes.
+    // Drop the session first, because it may hold the lanes.
     drop(session);
     if keeps_log {
-        // Fails only where the node ends.
+        // This fails only if the node is shutting down.
         let _ = count_readers(core, -1).await;
     }
     ended
@@ -85,7 +86,7 @@ impl Session<'_> {
                     }
                 }
             };
-            // Replicas or a disk may be waited for without end: not longer than the verb is there.
+            // A put may wait indefinitely for replicas or the disk, so cancel it when the CLI disconnects.
             let may_hang = matches!(request, Request::Put(_));
             let reply = tokio::select! {
                 biased;

@@ -1,7 +1,8 @@
-//! Which batch was when: while `log-retention` is set, a primary says so in its own log (decision 0025).
+//! Timestamps in the replication log. While `log-retention` is set, a primary records which position it had
+//! reached at which time (`docs/internals/decisions/0025-the-log-tells-the-time.md`).
 //!
-//! A stamp is the key of a marker that belongs to no copy. So it changes nothing, reaches every replica and every disk, and is
-//! given up with the tail that it stands in.
+//! A stamp is stored as the key of a marker effect that belongs to no copy. It therefore changes no data,
+//! reaches every replica and WAL, and is discarded if the log tail that contains it is.
 
 use crate::engine::Engine;
 use crate::log::{Frame, FrameError, Kind};
@@ -24,40 +25,40 @@ use tokio::sync::watch::Receiver;
 
 const FORMAT: u8 = 1;
 const MARKER: Change<'static> = Change::Key(KeyChange::Marker { copy: 0, piece: 0 });
-/// A log that grows is stamped so often.
+/// The interval between stamps while the log grows.
 const EVERY: Duration = Duration::from_millis(100);
-/// And one that does not: else nobody could tell it from one whose end is missing.
+/// The interval between stamps in an idle log. Without them, an idle log would look like a truncated one.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
 
-/// What was so at one moment.
+/// The state of a shard at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stamp {
-    /// On the primary's clock.
+    /// The time on the primary's clock.
     pub time: UnixMs,
-    /// Where the log ended within that millisecond. The stamp itself comes later.
+    /// The end of the log during that millisecond. The stamp itself is in a later batch.
     pub position: Position,
-    /// The cluster state in force.
+    /// The version of the cluster state in force.
     pub version: Version,
-    /// The shard had every key of these.
+    /// The slots of which the shard had all keys.
     pub slots: Vec<SlotRange>,
-    /// It had no slot, nor a part of one.
+    /// Whether the shard had no slot, not even part of one.
     pub is_bare: bool,
-    /// About how many keys it had.
+    /// The approximate number of keys in the shard.
     pub keys: u64,
 }
 
-/// What a frame tells somebody who follows slots through time.
+/// One record of a frame, as a point-in-time restore needs it.
 #[derive(Debug)]
 pub enum LogRecord<'a> {
-    /// The time.
+    /// A timestamp.
     Stamp(Stamp),
-    /// The effect that empties a slot.
+    /// An encoded effect that clears the slot.
     Emptied(Slot, &'a [u8]),
-    /// Any other.
+    /// Any other encoded effect on the slot.
     Changed(Slot, &'a [u8]),
 }
 
-/// Shows all that a frame tells.
+/// Calls `each` for every record in `frame`.
 pub fn each_record(frame: &Frame, each: &mut dyn FnMut(LogRecord<'_>)) -> Result<(), FrameError> {
     let (clear, mut flushed, mut rest) = (Change::Key(KeyChange::Clear), Vec::new(), frame.body());
     if frame.kind() == Kind::NodeWide {
@@ -86,7 +87,8 @@ pub fn each_record(frame: &Frame, each: &mut dyn FnMut(LogRecord<'_>)) -> Result
     Ok(())
 }
 
-/// The last stamp: when, under which state, and how many bytes the log has taken if nothing has come but that.
+/// The previous stamp: its time, its version of the cluster state, and the total bytes logged if nothing has
+/// followed it.
 #[derive(Clone, Copy, Default)]
 struct Last {
     at: Boot,
@@ -94,7 +96,7 @@ struct Last {
     grown: u64,
 }
 
-/// Stamps while this node leads and the setting says so. Runs until the life ends.
+/// Writes stamps while this node is a primary and `log-retention` is set. Runs until the node stops.
 pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Receiver<Duty>) {
     let mut last = Last::default();
     loop {
@@ -102,7 +104,7 @@ pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Recei
             let Ok(()) = in_force.changed().await else { return };
             continue;
         }
-        // No lane is ever taken on the control path's own thread.
+        // Spawn a task, because the control thread must never lock a lane.
         let of = Arc::clone(&core);
         let stamping = core.spawn(async move { stamp(&of, last) });
         last = stamping.await.ok().flatten().unwrap_or(last);
@@ -110,10 +112,10 @@ pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Recei
     }
 }
 
-/// Nothing if none is due, or none can be made at this moment.
+/// Writes a stamp. Returns `None` if none is due, or none can be written at this moment.
 fn stamp(core: &Engine, last: Last) -> Option<Last> {
     let (clock, view) = (&core.env.clock, core.view_snapshot());
-    // Under an attempt the log may have its last batch already (rule `commit-ends-attempt`).
+    // During a planned failover, the log may already have its final batch (rule `commit-ends-attempt`).
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase.planned().is_none())?;
     let version = view.topology().version;
     let is_idle = (core.log.grown().1, version) == (last.grown, last.version);
@@ -130,13 +132,14 @@ fn stamp(core: &Engine, last: Last) -> Option<Last> {
         (Effect { slot: lane.slot_at(0)?.0, db: 0, key: &key, change: MARKER }, Vec::new());
     lane.apply(&effect);
     drop(lane);
-    // No reply is to wait for it.
+    // No reply should wait for this batch.
     take_logged();
     effects::encode(&effect, &mut bytes);
     Some(Last { at, version, grown: grown + (HEAD + bytes.len()) as u64 })
 }
 
-/// A stamp's slots, and whether it is bare. The keys of a slot that is open anywhere may be in two places. Pure.
+/// Returns the `slots` and `is_bare` fields of a stamp. Slots that are open at any shard are excluded,
+/// because their keys may be in two places.
 fn standing(topology: &Topology, shard: ShardId) -> (Vec<SlotRange>, bool) {
     let mut slots = Vec::from_iter(
         topology.runs_of(shard).iter().map(|run| SlotRange { first: run.first, last: run.last }),

@@ -1,7 +1,8 @@
-//! Checksums of slots at equal positions, while writes go on.
+//! Checksums of slots, taken at the same log position on a primary and its replicas while writes continue.
 //!
-//! The replicas pause, so they are not ahead of what comes next: their primary sums some slots of one lane up, and says behind which
-//! batch. They go on to just that batch, and do the same. Nothing is put into the log, and the primary waits for nobody.
+//! First the replicas pause, so that they cannot get ahead. The primary then checksums some slots of one lane
+//! and reports its log position. The replicas advance to exactly that position and checksum the same slots.
+//! Nothing is written to the log, and the primary never waits for a replica.
 
 use super::wire::{Reply, Sum};
 use super::{Refusal, aside, has_lease};
@@ -15,20 +16,20 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A replica goes on by itself after so long.
+/// A paused replica resumes by itself after this time.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// It has so long to reach a position.
+/// The time that a replica has to reach a position.
 const REACH_MAX: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// A lane is let go behind the slot that passes so many bytes.
+/// The lane is released after the slot that reaches this many bytes.
 const HOLD_BYTES: usize = 256 * 1024;
 
-/// While it is held, a replica's data is what its log says.
+/// While this guard is held, a replica applies no batch, so its data matches its log position.
 pub(super) type Pause<'a> = tokio::sync::MutexGuard<'a, ()>;
-/// A lane, and a place among its slots.
+/// A lane number, and an index into that lane's slots.
 pub(super) type Cursor = (usize, usize);
 
-/// A primary's next sums. Blocks.
+/// Computes a primary's next checksums, and returns them with the cursor to continue from. Blocking.
 pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, Cursor), Refusal> {
     (number < core.engine.lanes.count()).then_some(()).ok_or(Refusal::OutOfPlace)?;
     let lane = core.engine.lanes.lock_long(number);
@@ -41,7 +42,7 @@ pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, C
         }
         at += 1;
     }
-    // The lane holds no part of a batch that is still open.
+    // Seal the open batch, so that the position covers every change in the lane.
     while core.engine.log.drain() == Drained::Taken {
         std::thread::yield_now();
     }
@@ -51,7 +52,8 @@ pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, C
     Ok((Reply { done, position: core.engine.log.last(), sums, ..Reply::default() }, cursor))
 }
 
-/// A replica's sums at a position; none if it is past that, or does not get there.
+/// Computes a replica's checksums of `slots` at `position`. The reply has none if the replica is past that
+/// position or does not reach it in time.
 pub(super) async fn at<'a>(
     core: &'a Arc<Backups>,
     mut pause: Option<Pause<'a>>,
@@ -61,7 +63,8 @@ pub(super) async fn at<'a>(
     let until = core.engine.now().after(REACH_MAX);
     while pause.is_none() || core.engine.log.last() < position && core.engine.now() < until {
         let before = core.engine.log.last();
-        // In line again before it lets go: the lock is fair, so one batch comes in between at most.
+        // Queue for the lock again before releasing it. The lock is fair, so at most one batch is applied in
+        // between.
         let again = tokio::task::unconstrained(core.disk.between_batches());
         let (again, ()) = tokio::join!(biased; again, async move { drop(pause) });
         pause = Some(again);
@@ -73,7 +76,7 @@ pub(super) async fn at<'a>(
     let summing = aside(core, move |core| {
         let sum = |slot| {
             let lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
-            // Under the lock: a whole copy comes in without regard to a pause.
+            // Check under the lane lock, because a full sync ignores the pause.
             (core.engine.log.last() == position).then(|| of_slot(slot, lane.slot(slot)))
         };
         let sums: Option<Vec<Sum>> = slots.into_iter().map(sum).collect();
@@ -87,7 +90,7 @@ pub(super) fn of_slot(slot: Slot, table: &SlotTable) -> Sum {
     Sum { slot, keys: table.len() as u64, checksum: in_any_order(table.entries().map(of_entry)) }
 }
 
-/// The same however the value lies in memory.
+/// Returns a checksum of `entry` that does not depend on its encoding in memory.
 fn of_entry(entry: &Entry) -> u64 {
     let value = match Value::of(entry) {
         Value::Text(text) => in_order([text]),
@@ -111,7 +114,7 @@ fn of_entry(entry: &Entry) -> u64 {
                 in_any_order(array.iter().map(|(index, value)| in_order([&index.to_le_bytes()[..], value])));
             in_order([&elements.to_le_bytes()[..], &array.cursor().to_le_bytes()])
         }
-        // There are two zeros, whose sum is one of them.
+        // Adding 0.0 normalizes -0.0 to 0.0.
         Value::Zset(zset) => in_any_order(
             zset.iter().map(|(member, score)| in_order([member, &(score.value() + 0.0).to_le_bytes()])),
         ),
@@ -125,7 +128,8 @@ fn in_order<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> u64 {
     texts.into_iter().fold(1, add)
 }
 
-/// A CRC is linear: unmixed, two values that have changed places might cancel out.
+/// Combines checksums regardless of their order. Each is mixed first: a CRC is linear, so two swapped values
+/// could otherwise cancel out.
 fn in_any_order(sums: impl Iterator<Item = u64>) -> u64 {
     let mixed = sums.map(|sum| sum.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     mixed.fold(0, |all, sum| all.wrapping_add(sum ^ (sum >> 32)))

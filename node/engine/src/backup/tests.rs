@@ -1,4 +1,5 @@
-//! What real clusters do not show on demand: a verb that falls silent, a slot that leaves, data that differs.
+//! Cases that are hard to produce on a real cluster: a CLI that stops responding, a slot that moves away,
+//! data that differs.
 
 use super::export::Giving;
 use super::*;
@@ -14,7 +15,7 @@ use capstan_proto::env::{Env, UnixMs};
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::rules::Rules;
 
-/// Without replicas and without a disk.
+/// Returns a primary without replicas or a disk.
 fn primary() -> Arc<Services> {
     let core = Services::bare(Env::real(), Config::default());
     core.engine.log.open_epoch(ShardEpoch(1));

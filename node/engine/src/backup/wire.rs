@@ -1,7 +1,8 @@
-//! What a verb and a node say to each other, and the verb's end of their connection.
+//! The protocol that admin subcommands (backup, restore, verify, adopt) speak on a node's peer port.
 //!
-//! Behind the first message of the peer protocol all is blocks: length u64, CRC32C u32, bytes. A request or a reply is two of
-//! them: its fields, and its load. A backup's files are made of the same blocks. A length is believed only as far as bytes come (I12).
+//! After the first message of the peer protocol, the connection carries only blocks: length (u64), CRC32C
+//! (u32), bytes. A request or a reply is two blocks: its encoded fields and its payload. Backup files consist
+//! of the same blocks. A length is not trusted: the buffer grows only as bytes arrive (I12).
 
 use crate::replication::wire::Message;
 use crate::store::codec as effects;
@@ -18,102 +19,105 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufStream};
 
-/// The version byte of the fields.
+/// The format version of the encoded fields.
 const FORMAT: u8 = 1;
-/// Either side gives the other up after so long.
+/// Time limit for sending or receiving one message.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
-/// What a length alone makes us reserve.
+/// Maximum bytes allocated for a block before its data arrives. Also the size limit of the fields block.
 const RESERVE_MAX: u64 = 8 << 20;
 
-/// What a verb asks.
+/// A request from an admin subcommand to a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Begins a copy of these slots, which are all that the node serves.
+    /// Starts copying these slots, which must be all the slots that the node serves.
     Copy(Vec<SlotRange>),
-    /// The next effects of the copy; behind a [`Self::Hold`], none from after it.
+    /// Fetches the next effects of the copy. After a [`Self::Hold`], the copy ends at the position of that
+    /// pause.
     Next,
-    /// Executes nothing until [`Self::Go`], but for so long at most.
+    /// Pauses all commands until [`Self::Go`], but for at most this duration.
     Hold(Duration),
-    /// Goes on.
+    /// Ends the pause.
     Go,
-    /// Begins a restore of these slots.
+    /// Starts a restore of these slots.
     Restore(Vec<SlotRange>),
-    /// The load is the next effects of the backup.
+    /// Delivers the next effects of the backup, in the payload.
     Take,
-    /// Moves the next keys received by `Take` into their slots. The final reply's `load` is a warning for the operator, or empty.
+    /// Moves the next keys received by `Take` into their slots. The final reply's payload is a warning for
+    /// the operator, or empty.
     Put(Present),
-    /// A member syncs its log up to this position, if it has come so far.
+    /// Waits briefly for the node's WAL to be fsynced up to this position.
     Sync(Position),
-    /// The primary of this shard says where its epochs began, and what time it is.
+    /// Asks the primary of this shard for the start of each epoch, and for its wall-clock time.
     Epochs(ShardId),
-    /// Frames of this shard's log on disk, from this position on. The reply's batch is the next at which a segment begins, or 0.
+    /// Reads frames of this shard's WAL, starting at this position. The batch number in the reply is the
+    /// start of the next segment, or 0.
     Log(ShardId, Position),
-    /// A replica applies nothing until the next request, for a moment at most.
+    /// Makes a replica stop applying batches until the next request, or until a short timeout.
     Pause,
-    /// A primary sums its next slots up.
+    /// Asks a primary for the checksums of its next slots.
     Sum,
-    /// A replica goes on to this position, and sums these slots up.
+    /// Lets a replica advance to this position, and asks for its checksums of these slots.
     SumAt(Position, Vec<Slot>),
-    /// Its [account](super::account::Account), with its cluster state if that is newer than this.
+    /// Asks for the node's [report for adoption](super::account::Account), with its cluster state if that is
+    /// newer than this version.
     Account(Version),
-    /// Obeys this meta group from now on, at `HOST:PORT,...` (rule `one-meta-group`).
+    /// Binds the node to this meta group, whose servers are given as `HOST:PORT,...` (rule `one-meta-group`).
     Obey(GroupId, String),
 }
 
-/// What becomes of keys that a restore meets.
+/// What a restore does with existing keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Present {
-    /// They end it.
+    /// A conflict with existing keys aborts the restore.
     Kept,
-    /// They are removed.
+    /// Existing keys are deleted.
     Replaced,
 }
 
-/// What a node says first.
+/// The first message that a node sends on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
-    /// Who it is.
     pub node: NodeId,
-    /// Whom it obeys.
+    /// The meta group that the node belongs to.
     pub group: Option<GroupId>,
-    /// Whose log it has.
+    /// The shard that the node's log belongs to.
     pub shard: Option<ShardId>,
-    /// How many keys it has.
+    /// The number of keys on the node.
     pub keys: u64,
 }
 
-/// What a step has come to.
+/// The reply to a [`Request`]. Each request uses only some of the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reply {
-    /// The copy is level, the hold has lasted, all is put, the last slot is summed up, the position was met.
+    /// Whether the request reached its goal: the copy has caught up, the pause did not time out, all keys are
+    /// restored, the last slot is checksummed, or the position was reached.
     pub done: bool,
-    /// Keys so far; of a hold, all that there are.
+    /// The number of keys processed so far. For `Hold`, the total number of keys.
     pub keys: u64,
-    /// Of a hold, of sums, and of what was put.
+    /// The log position of the pause, of the checksums, or of the restored keys.
     pub position: Position,
-    /// What slots hold.
+    /// Checksums of slots.
     pub sums: Vec<Sum>,
-    /// The first batch of each.
+    /// The position of the first batch of each epoch.
     pub epochs: Vec<Position>,
-    /// Beside them, the node's clock.
+    /// The node's wall-clock time, sent with `epochs`.
     pub time: UnixMs,
-    /// Travels in a block of its own.
+    /// Bulk data, sent in a separate block.
     #[serde(skip)]
     pub load: Vec<u8>,
 }
 
-/// What a slot holds.
+/// The key count and checksum of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sum {
-    /// Which.
     pub slot: Slot,
-    /// So many keys.
+    /// The number of keys.
     pub keys: u64,
-    /// Over their names, values and expiries.
+    /// Covers the names, values and expiry times of the keys.
     pub checksum: u64,
 }
 
-/// Writes a block, and says its checksum.
+/// Writes a block and returns its checksum.
 pub async fn write_block(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<u32> {
     let sum = crc32c::crc32c(bytes);
     to.write_u64_le(bytes.len() as u64).await?;
@@ -121,21 +125,21 @@ pub async fn write_block(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io
     to.write_all(bytes).await.map(|()| sum)
 }
 
-/// Reads a block of so many bytes at most, and says its checksum.
+/// Reads a block of at most `bytes_max` bytes. Returns its contents and checksum.
 pub async fn read_block(from: &mut (impl AsyncRead + Unpin), most: u64) -> io::Result<(Vec<u8>, u32)> {
     let (length, sum) = (from.read_u64_le().await?, from.read_u32_le().await?);
     if length > most {
-        return Err(io::Error::other("a block is longer than it can be"));
+        return Err(io::Error::other("block exceeds the maximum length"));
     }
     let mut bytes = Vec::with_capacity(length.min(RESERVE_MAX) as usize);
     if from.take(length).read_to_end(&mut bytes).await? as u64 != length {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let fits = crc32c::crc32c(&bytes) == sum;
-    fits.then_some((bytes, sum)).ok_or_else(|| io::Error::other("a checksum does not fit"))
+    fits.then_some((bytes, sum)).ok_or_else(|| io::Error::other("checksum mismatch in a block"))
 }
 
-/// Shows each effect of a load with its slot.
+/// Calls `each` with the slot and the encoded bytes of every effect in `payload`.
 pub fn each_effect(mut load: &[u8], each: &mut dyn FnMut(Slot, &[u8])) -> io::Result<()> {
     while !load.is_empty() {
         let (effect, rest) = effects::decode(load).map_err(io::Error::other)?;
@@ -145,7 +149,7 @@ pub fn each_effect(mut load: &[u8], each: &mut dyn FnMut(Slot, &[u8])) -> io::Re
     Ok(())
 }
 
-/// The frames of a load, as far as they are sound.
+/// Iterates over the frames in a payload, stopping at the first invalid one.
 pub fn frames(load: Vec<u8>) -> impl Iterator<Item = Frame> {
     let mut load = bytes::Bytes::from(load);
     std::iter::from_fn(move || {
@@ -159,7 +163,7 @@ pub fn frames(load: Vec<u8>) -> impl Iterator<Item = Frame> {
 pub struct Link(pub(super) BufStream<Stream>);
 
 impl Link {
-    /// Dials a peer port.
+    /// Connects to a node's peer port and reads its greeting.
     pub async fn open(env: &Env, secret: &Secret, address: &str) -> io::Result<(Self, Greeting)> {
         let mut link = Self(BufStream::new(transport::dial(env, Service::Peer, secret, address).await?));
         link.0.write_all(&Message::Verb.to_bytes().map_err(io::Error::other)?).await?;
@@ -168,12 +172,13 @@ impl Link {
         Ok((link, greeting.map_err(io::Error::other)?))
     }
 
-    /// Asks, and does not wait for the reply.
+    /// Sends a request without waiting for the reply.
     pub async fn ask(&mut self, request: &Request, load: &[u8]) -> io::Result<()> {
         self.send(request, load).await
     }
 
-    /// The next reply; a refusal is an error, and the node's last word.
+    /// Receives the next reply. If the node refused the request, returns an error; the node then closes the
+    /// connection.
     pub async fn reply(&mut self) -> io::Result<Reply> {
         let (reply, load) = self.receive::<Result<Reply, String>>().await?;
         Ok(Reply { load, ..reply.map_err(io::Error::other)? })

@@ -1,4 +1,5 @@
-//! The admin port: a second RESP port, which alone takes Dragonfly's cluster commands. The rules of the client port hold for it too.
+//! The admin port: a second RESP port, and the only one that accepts Dragonfly's cluster commands. The rules
+//! of the client port apply to it too.
 
 use super::{Config, Key, Needed, PEER_PORT_OFFSET};
 
@@ -19,13 +20,15 @@ impl Config {
         }
     }
 
-    /// Whether a RESP port speaks TLS. The admin port does on a node without a plain port, or it would be a way around TLS.
+    /// Returns whether a RESP port uses TLS. The admin port does if the node has no plain-text port, since it
+    /// would otherwise bypass TLS.
     #[must_use]
     pub fn speaks_tls_on(&self, port: u16) -> bool {
         Some(port) == self.tls_port() || Some(port) == self.admin_port() && !self.has_plain_port()
     }
 
-    /// Connections are told apart by their port, so the admin port is none of the node's other ports.
+    /// Checks that the admin port differs from the client and peer ports, because connections are
+    /// distinguished by their port.
     pub(super) fn check_admin_port(&self) -> Result<(), String> {
         let (admin, port) = (self.number(Key::AdminPort), self.number(Key::Port));
         let is_peer_port = self.in_cluster() && port != 0 && admin == port + i64::from(PEER_PORT_OFFSET);

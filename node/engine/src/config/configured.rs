@@ -7,15 +7,15 @@ use capstan_proto::settings::ClusterSetting;
 /// A value from the file, the environment or a flag.
 pub(super) struct Configured {
     pub(super) source: Source,
-    /// Where it stands, for messages.
+    /// Where the value was set, for error messages.
     pub(super) place: String,
-    /// In canonical form.
+    /// The value in canonical form.
     pub(super) value: String,
-    /// What was given, if it was below the minimum.
+    /// The configured value, if it was raised to the setting's minimum.
     pub(super) raised_from: Option<String>,
 }
 
-/// The value may be a password.
+/// Omits the value, which may be a password.
 impl std::fmt::Debug for Configured {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Configured").field("source", &self.source).finish_non_exhaustive()
@@ -58,7 +58,8 @@ impl Config {
         outdated.map(|(key, _)| key.row()).collect()
     }
 
-    /// Why this value of a setting changes nothing on this node; `None` if it is obeyed, or is what happens anyway.
+    /// Returns why this value has no effect on this node, or `None` if the value takes effect or is the
+    /// default.
     fn why_unused(&self, row: &Row, value: &str) -> Option<&'static str> {
         if row.key == Key::Databases {
             return (self.in_cluster() && value != "1").then_some("a cluster has one database");
@@ -76,7 +77,7 @@ impl Config {
         }
     }
 
-    /// Warns if a value that is being set changes nothing.
+    /// Logs a warning if `value` has no effect on this node.
     pub fn warn_if_unused(&self, row: &Row, value: &str) {
         if let Some(why) = self.why_unused(row, value) {
             tracing::warn!("{} has no effect: {why}", row.name);
@@ -90,7 +91,8 @@ impl Config {
         rows.filter_map(|(row, value)| Some((row.name, self.why_unused(row, value)?))).collect()
     }
 
-    /// Warns of the configured values that are not used as given. Called once, by the process that serves.
+    /// Logs warnings about configured values that are ignored or adjusted. Called once, by the worker
+    /// process.
     pub fn log_warnings(&self) {
         for warning in super::origin::warnings(self) {
             tracing::warn!("{warning}");

@@ -1,8 +1,10 @@
-//! `maxclients` against the limit on open files: idle clients must not take the descriptors that the log and peers need.
+//! Keeps `maxclients` within the limit on open files, so that idle clients cannot use up the file descriptors
+//! that the WAL and peers need.
 
 use super::{Config, Key, Value};
 
-/// Kept for the log, checkpoints, peers, the meta group and the runtime; half of a limit that is lower than twice this.
+/// File descriptors reserved for the WAL, checkpoints, peers, the meta group and the runtime. At most half of
+/// the limit is reserved.
 const RESERVED: u64 = 256;
 
 /// How many clients fit into a limit on open files.
@@ -11,7 +13,7 @@ fn clients_max(descriptors: usize) -> u64 {
     descriptors - RESERVED.min(descriptors / 2)
 }
 
-/// Why CONFIG SET may not allow so many clients, in Redis' words.
+/// Rejects a `maxclients` value that exceeds the limit on open files, with Redis' error message.
 pub(super) fn check(value: &Value, descriptors: usize) -> Result<(), String> {
     let most = clients_max(descriptors);
     match value {
@@ -23,7 +25,7 @@ pub(super) fn check(value: &Value, descriptors: usize) -> Result<(), String> {
 }
 
 impl Config {
-    /// Lowers `maxclients` to what a starting process can have open.
+    /// Lowers `maxclients` at startup to fit the limit on open files.
     pub fn fit_maxclients(&self, descriptors: usize) {
         let (wanted, most) = (self.size(Key::Maxclients), clients_max(descriptors));
         if wanted > most {

@@ -1,4 +1,5 @@
-//! The settings of dumps. `save` has pairs of seconds and changes. A dump is due when both of one pair are reached.
+//! The settings for RDB dumps. `save` holds pairs of seconds and changes. A dump is due when both numbers of
+//! one pair are reached.
 
 use super::units::Unit;
 use super::{Config, Key, Value};
@@ -52,13 +53,14 @@ impl Config {
     }
 }
 
-/// Reads the setting.
+/// Parses a `save` value and returns its canonical form.
 pub(crate) fn read(text: &str) -> Result<String, String> {
     let pairs = pairs(text).ok_or("Invalid save parameters")?;
     Ok(pairs.as_flattened().iter().map(u64::to_string).collect::<Vec<_>>().join(" "))
 }
 
-/// Whether the setting asks for a dump, so long and so many changes after the last one.
+/// Returns whether the `save` rules in `text` call for a dump, given the time and the number of changes since
+/// the last one.
 pub(crate) fn are_reached(text: &str, since: Duration, changed: u64) -> bool {
     pairs(text)
         .into_iter()
@@ -69,12 +71,12 @@ pub(crate) fn are_reached(text: &str, since: Duration, changed: u64) -> bool {
 /// The names of the other files in a data directory, up to the first dot.
 const RESERVED_STEMS: &str = "adoption appendonly appendonlydir aside capstan cluster-state data functions identity lock reached secret users";
 
-/// Reads `dbfilename`. A dump must not overwrite another file of the data directory.
+/// Validates `dbfilename`. A dump must not overwrite another file in the data directory.
 pub(crate) fn dump_name(text: &str) -> Result<String, String> {
     let (stem, ending) =
         (text.split('.').next().unwrap_or(text), text.rsplit_once('.').map_or("", |it| it.1));
     let is_reserved = RESERVED_STEMS.split(' ').any(|it| it == stem) && !matches!(ending, "rdb" | "db");
-    // A dump has these endings while it is written, and after it was set aside.
+    // A dump gets these extensions while it is being written, and after it was set aside.
     let is_derived =
         ending == "part" || matches!(ending.split_once('-'), Some(("kept" | "read" | "unread", _)));
     if !is_name(text) {
@@ -87,7 +89,7 @@ pub(crate) fn dump_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Whether it leads out of no folder.
+/// Returns whether `text` is a plain file name, which cannot escape its directory.
 pub(crate) fn is_name(text: &str) -> bool {
     !matches!(text, "" | "." | "..") && !text.contains(|letter: char| letter == '/' || letter.is_control())
 }

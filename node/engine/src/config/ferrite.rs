@@ -1,13 +1,15 @@
-//! Ferrite's TOML: which setting each key of its tables stands for.
+//! Translates the tables of Ferrite's TOML configuration into Capstan's settings.
 //!
-//! Pure. A key without a setting is ignored with a warning, unless a node without it would protect less than the file asks for.
+//! Pure. A key without a matching setting is ignored with a warning, unless ignoring it would drop a
+//! protection that the file asks for.
 
 use super::file::{Contents, Entry, FileError};
 use super::toml::Pair;
 use super::{foreign, rows};
 use std::net::IpAddr;
 
-/// The keys that have a setting of another name. Any other key of `[server]` and `[cluster]` is looked up by its own.
+/// Ferrite's keys and the differently named settings that they map to. Other keys of `[server]` and
+/// `[cluster]` are looked up by their own name.
 const KEYS: [(&str, &str); 21] = [
     ("server.max_connections", "maxclients"),
     ("server.acl_file", "aclfile"),
@@ -32,7 +34,7 @@ const KEYS: [(&str, &str); 21] = [
     ("tls.require_client_cert", "tls-auth-clients"),
 ];
 
-/// Ferrite's words for values: the setting, its word, and ours.
+/// Values that are spelled differently: (setting, Ferrite's value, Capstan's value).
 const WORDS: [(&str, &str, &str); 8] = [
     ("appendfsync", "everysecond", "everysec"),
     ("maxmemory-policy", "no-eviction", "noeviction"),
@@ -44,7 +46,7 @@ const WORDS: [(&str, &str, &str); 8] = [
     ("log-format", "pretty", "text"),
 ];
 
-/// Why a key has no effect, where an operator would want to know.
+/// Ignored keys, each with the reason that the warning gives.
 const REASONS: [(&str, &str); 7] = [
     ("cluster.bus_port_offset", foreign::PEER_PORT),
     ("cluster.config_file", foreign::CLUSTER_STATE),
@@ -58,7 +60,8 @@ const REASONS: [(&str, &str); 7] = [
 /// The tables that are always read.
 const TABLES: [&str; 7] =
     ["server", "cluster", "storage", "persistence", "replication", "logging", "metrics"];
-/// The tables that are read only with `enabled = true`, and why the node does not start then.
+/// The tables that are read only with `enabled = true`. If a reason is given, enabling the table is a startup
+/// error.
 const OPTIONAL: [(&str, Option<&str>); 5] = [
     ("tls", None),
     ("cloud", None),
@@ -77,12 +80,14 @@ pub(super) struct Table {
     pub(super) pairs: Vec<Pair>,
 }
 
-/// Whether the value of this key is that of its setting, so that a rewrite can replace it.
+/// Returns whether the key's value maps directly to its setting, so that CONFIG REWRITE can replace it in
+/// place.
 pub(super) fn is_verbatim(written: &str) -> bool {
     ![NODE_ADDR, TLS_ENABLED, CHECKPOINTS].contains(&written)
 }
 
-/// Adds what the tables say. Values that are only implied come first, so that any key overrides them.
+/// Adds the entries of `tables` to `contents`. Implied values come first, so that any explicit key overrides
+/// them.
 pub(super) fn translate(tables: &[Table], contents: &mut Contents) -> Result<(), FileError> {
     let find = |written: &str| tables.iter().flat_map(|it| &it.pairs).find(|pair| pair.written == written);
     let mut implied = match find(NODE_ADDR) {
@@ -119,7 +124,7 @@ pub(super) fn translate(tables: &[Table], contents: &mut Contents) -> Result<(),
     Ok(())
 }
 
-/// Whether a table's keys count.
+/// Returns whether a table is enabled. Fails for an unknown or unsupported table that would be in use.
 fn is_on(Table { header, pairs }: &Table) -> Result<bool, FileError> {
     let name = header.key.as_str();
     let enabled = match pairs.iter().find(|pair| pair.key == "enabled").map(|pair| (pair, pair.text())) {
@@ -165,7 +170,8 @@ fn in_our_words(entry: Entry) -> Entry {
     }
 }
 
-/// `node_addr` is where others reach the node. Its port is also the one to listen on, unless `[server]` has one.
+/// Translates `node_addr`, the address at which others reach the node. Its port is also the listen port,
+/// unless `[server]` sets one.
 fn announced(address: &Pair, port: Option<&Pair>) -> Result<Vec<Entry>, FileError> {
     if address.text() == Some("") {
         return Ok(Vec::new());

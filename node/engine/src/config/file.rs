@@ -1,4 +1,4 @@
-//! A configuration file in any of its formats: what it says, and its text with some settings changed.
+//! Parses and rewrites a configuration file in any supported format.
 //!
 //! Pure. The caller reads the file, follows its `include` lines, and writes it back.
 
@@ -21,12 +21,12 @@ pub enum Format {
     Redis,
 }
 
-/// A line of a file.
+/// A location in a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// The file, as messages name it.
+    /// The file name as shown in messages.
     pub file: String,
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
 }
 
@@ -37,20 +37,18 @@ impl fmt::Display for Place {
 }
 
 impl Place {
-    /// An error at this line.
+    /// Creates an error at this location.
     #[must_use]
     pub fn error(&self, why: impl ToString) -> FileError {
         FileError { place: self.clone(), why: why.to_string() }
     }
 }
 
-/// A file that cannot be used. The text never quotes a value, which may be a password.
+/// An error in a configuration file. The message never quotes a value, which may be a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {why}")]
 pub struct FileError {
-    /// Where.
     pub place: Place,
-    /// What is wrong there.
     pub why: String,
 }
 
@@ -59,36 +57,35 @@ pub struct FileError {
 pub struct Entry {
     /// The name of the setting, in lower case.
     pub name: String,
-    /// What the file calls it.
+    /// The name as written in the file.
     pub written: String,
-    /// Its value, unquoted.
+    /// The value, without quotes.
     pub value: String,
-    /// Where it stands.
     pub place: Place,
 }
 
 impl Entry {
-    /// An error in this entry.
+    /// Creates an error about this entry.
     #[must_use]
     pub fn error(&self, why: impl fmt::Display) -> FileError {
         self.place.error(format!("'{}': {why}", self.written))
     }
 }
 
-/// What a file says.
+/// A parsed configuration file.
 #[derive(Clone, Default)]
 pub struct Contents {
-    /// The file, as messages name it.
+    /// The file name as shown in messages.
     pub name: String,
-    /// Its format.
     pub format: Format,
-    /// Its entries in order, `include` lines too.
+    /// The entries in file order, including `include` lines.
     pub entries: Vec<Entry>,
     /// Ferrite's keys that no setting corresponds to, each with the reason, if there is a particular one.
     pub ignored: Vec<(String, &'static str)>,
 }
 
-/// Reads a file. Its first line that is not a comment decides the format, because a TOML file may have any name.
+/// Parses a configuration file. Unless the name ends in `.toml`, the first line that is not a comment
+/// determines the format, because a TOML file may have any name.
 pub fn parse(path: &Path, bytes: &[u8]) -> Result<Contents, FileError> {
     let file = path.display().to_string();
     let is_named = |extension: &str| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension));
@@ -100,20 +97,19 @@ pub fn parse(path: &Path, bytes: &[u8]) -> Result<Contents, FileError> {
     if is_toml { parse_toml(&file, bytes) } else { parse_directives(&file, bytes) }
 }
 
-/// Reads a TOML file.
 pub(super) fn parse_toml(file: &str, bytes: &[u8]) -> Result<Contents, FileError> {
     check_encoding(file, bytes)?;
     toml::parse(file, bytes)
 }
 
-/// Reads a redis.conf, or a file that one includes.
+/// Parses a redis.conf, or a file included by one.
 pub fn parse_directives(file: &str, bytes: &[u8]) -> Result<Contents, FileError> {
     check_encoding(file, bytes)?;
     let entries = redis_conf::parse(file, bytes)?;
     Ok(Contents { name: file.to_owned(), format: Format::Redis, entries, ignored: Vec::new() })
 }
 
-/// `[table]`, or one word and `=`.
+/// Returns whether the line starts with `[`, or with a single word followed by `=`.
 fn looks_like_toml(line: &[u8]) -> bool {
     let is_key = |key: &[u8]| !key.trim_ascii().iter().any(u8::is_ascii_whitespace);
     line.starts_with(b"[") || line.iter().position(|byte| *byte == b'=').is_some_and(|at| is_key(&line[..at]))
@@ -125,13 +121,14 @@ fn check_encoding(file: &str, bytes: &[u8]) -> Result<(), FileError> {
     Err(place.error("the file has a zero byte, as UTF-16 text does: save it as UTF-8"))
 }
 
-/// The number of the line that has this offset.
+/// Returns the number of the line that contains byte `offset`, starting at 1.
 pub(super) fn line_of(bytes: &[u8], offset: usize) -> usize {
     1 + bytes.iter().take(offset).filter(|byte| **byte == b'\n').count()
 }
 
 impl Config {
-    /// The bytes of the node's file with these settings changed. Its format, comments and line endings stay.
+    /// Returns the contents `old` of the node's file with `settings` changed. Preserves the format, comments
+    /// and line endings.
     pub fn rewritten(&self, old: &[u8], settings: &[(&'static Row, String)]) -> Result<Vec<u8>, String> {
         let origin = self.book.lock().origin.clone();
         let changes_list = settings.iter().any(|(row, _)| lists::is_list(row.name));

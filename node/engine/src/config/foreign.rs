@@ -1,6 +1,7 @@
-//! The directives of Redis and Valkey that are not settings here, and what a node does when it is given one.
+//! The directives of Redis and Valkey that are not Capstan settings, and how a node handles them.
 //!
-//! A row of the table of settings wins over these lists, so a directive that becomes a setting needs no change here.
+//! The settings table takes precedence over these lists, so a directive that becomes a setting needs no
+//! change here.
 
 use super::rows;
 
@@ -10,19 +11,21 @@ pub(super) const CLUSTER_STATE: &str = "the meta group keeps the cluster state";
 const CLUSTER_SECRET: &str = "nodes authenticate each other with the cluster secret (secret-file)";
 pub(super) const PROMOTION: &str = "any replica may be promoted, unless `capstan drain` has excluded it";
 
-/// What leaving a directive out means.
+/// The consequence of ignoring a directive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Omission {
     /// The node starts and warns. The reason is empty if the directive only tunes Redis' internals.
     Harmless(&'static str),
-    /// The node would protect less than the file asks for, or serve other data: it does not start.
+    /// Ignoring the directive would drop a protection or change which data is served, so the node does not
+    /// start.
     Unsafe(&'static str),
 }
 
 use Omission::{Harmless, Unsafe};
 
-/// Each list has `name=value` for a name that CONFIG GET shows, and `name` for any other. The value is Redis 7.2's default,
-/// unless that would promise a protection that a node does not give.
+/// The directives, grouped by consequence. An item is `name=value` if CONFIG GET shows it, and `name`
+/// otherwise. The value is Redis 7.2's default, unless that would promise a protection that Capstan does not
+/// provide.
 const GROUPS: &[(Omission, &str)] = &[
     (
         Unsafe("the command would stay available. Remove the line, and deny the command with an ACL rule"),
@@ -103,7 +106,8 @@ const INTERNALS: &str = "\
     slave-lazy-flush=no, slave-serve-stale-data=yes, socket-mark-id=0, \
     stream-node-max-bytes=4096, stream-node-max-entries=100, syslog-facility=local0, syslog-ident=redis, unixsocketperm=0";
 
-/// Of older releases of Redis, of Redis up to 8.8 and of Valkey up to 9.1, and those that CONFIG GET * hides.
+/// Directives of older Redis releases, of Redis up to 8.8 and of Valkey up to 9.1, and those that
+/// `CONFIG GET *` hides.
 const OTHER_VERSIONS: &str = "\
     active-defrag-cycle-us, aof-load-corrupt-tail-max-size, aof-rewrite-cpulist, array-slice-size, array-sparse-kmax, \
     array-sparse-kmin, availability-zone, bgsave-cpulist, bio-cpulist, cluster-blacklist-ttl, \
@@ -119,18 +123,18 @@ const OTHER_VERSIONS: &str = "\
     slowlog-entry-max-string-len, stream-idmp-duration, stream-idmp-maxsize, unixsocketgroup, use-exit-on-panic, \
     vset-force-single-threaded-execution, watchdog-period";
 
-/// A directive that is not a setting here.
+/// A Redis or Valkey directive that is not a Capstan setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Directive {
-    /// Its name.
     pub name: &'static str,
-    /// What CONFIG GET shows, if it knows the name.
+    /// The default value that CONFIG GET shows, or `None` if CONFIG GET omits the directive.
     pub shown: Option<&'static str>,
     omission: Omission,
 }
 
 impl Directive {
-    /// What it means to leave the directive out if it has this value. Redis' default asks for nothing.
+    /// Returns the consequence of ignoring the directive with this value. Ignoring Redis' default is always
+    /// harmless.
     #[must_use]
     pub fn omission(&self, value: &str) -> Omission {
         let is_off = match self.name {
@@ -145,7 +149,8 @@ impl Directive {
         self.shown.is_some_and(|shown| shown.eq_ignore_ascii_case(value))
     }
 
-    /// Why CONFIG SET refuses this value. It takes the default, and any value of a directive that only tunes Redis.
+    /// Returns why CONFIG SET rejects `value`, or `None` if it is accepted. CONFIG SET accepts the default,
+    /// and any well-formed value of a tuning directive or of replication credentials.
     pub(super) fn refusal(&self, value: &str) -> Option<String> {
         match self.omission {
             _ if self.is_default(value) => None,
@@ -165,14 +170,14 @@ fn listed() -> impl Iterator<Item = Directive> {
     })
 }
 
-/// All that have no row.
+/// Returns all listed directives that are not in the settings table.
 pub fn all() -> impl Iterator<Item = Directive> {
     static ALL: std::sync::LazyLock<Vec<Directive>> =
         std::sync::LazyLock::new(|| listed().filter(|it| rows::find(it.name).is_none()).collect());
     ALL.iter().copied()
 }
 
-/// The one with this name, in any case of letters.
+/// Finds a directive by name, ignoring case.
 #[must_use]
 pub fn find(name: &str) -> Option<Directive> {
     all().find(|directive| directive.name.eq_ignore_ascii_case(name))

@@ -2,11 +2,11 @@
 
 use super::{Key, Kind, Row, Scope, When};
 
-/// A greater maximum is only the limit of the number's type.
+/// The largest maximum that is shown. A larger one is just the limit of the integer type.
 const MAX_SHOWN: i64 = i32::MAX as i64 - 1;
 
 impl Row {
-    /// The placeholder for its value: its choices or its unit.
+    /// Returns the placeholder for the setting's value in `--help`: its choices or its unit.
     #[must_use]
     pub fn value_name(&self) -> String {
         let unit = match self.unit {
@@ -37,7 +37,7 @@ impl Row {
         }
     }
 
-    /// The values that it takes, in words.
+    /// Describes the accepted values.
     #[must_use]
     pub fn values(&self) -> String {
         let range = |min: i64, max: i64, unit: &str| {
@@ -62,7 +62,7 @@ impl Row {
         }
     }
 
-    /// The help of its flag.
+    /// Returns the help text of the setting's flag.
     #[must_use]
     pub fn help(&self) -> String {
         let mut help = self.about.to_owned();

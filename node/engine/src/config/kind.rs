@@ -1,77 +1,69 @@
-//! The kinds of settings: how a text becomes a value and a value a text, with the messages of Redis.
+//! The value types of settings: parsing and formatting, with Redis' error messages.
 //!
-//! Pure. Whether a change is allowed at this moment is [`super::Config`]'s business.
+//! Pure. [`super::Config`] decides whether a change is allowed in the node's current state.
 
 use super::memory;
 use super::output_limits::OutputLimits;
 use capstan_proto::settings::Form;
 
-/// What values a setting takes.
+/// The type and valid range of a setting's value.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
     /// `yes` or `no`.
     YesNo,
-    /// A number within bounds.
+    /// An integer in the inclusive range from `min` to `max`.
     Int {
-        /// The least.
         min: i64,
-        /// The greatest.
         max: i64,
     },
-    /// A power of two.
+    /// A power of two up to `max`.
     PowerOfTwo {
-        /// The greatest.
         max: i64,
     },
-    /// A number that is raised to a floor, and says so.
+    /// An integer from 0 to `max`. A value below `floor` is raised to `floor`, with a warning.
     Floored {
-        /// Less becomes this.
         floor: i64,
-        /// The greatest.
         max: i64,
     },
-    /// Bytes, with a unit.
+    /// A size from `min` to `max` bytes, optionally written with a unit.
     Memory {
-        /// The least.
         min: i64,
-        /// The greatest.
         max: i64,
     },
     /// One of several words.
     Choice {
-        /// The words that Redis knows.
+        /// All values that Redis knows.
         all: &'static [&'static str],
-        /// The words that are taken.
+        /// The values that Capstan accepts.
         taken: &'static [&'static str],
-        /// Why the others are not.
+        /// The error message for the other values.
         why: &'static str,
     },
     /// Any text.
     Text,
-    /// Any text that no log shows.
+    /// Any text, hidden from logs.
     Secret,
-    /// A text that this function takes, in the form that it gives it.
+    /// Text that this function validates and converts to canonical form.
     Checked(fn(&str) -> Result<String, String>),
     /// `client-output-buffer-limit`.
     OutputLimits,
-    /// Its default for ever, for this reason.
+    /// Cannot be changed from its default. Holds the reason.
     Fixed(&'static str),
 }
 
-/// A value that was read.
+/// A parsed value of a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
-    /// A number, a truth value (0, 1) or the index of a choice.
+    /// An integer, a boolean (0 or 1) or the index of a choice.
     Number(i64),
-    /// A text.
     Text(String),
 }
 
-/// Redis' longest announced host name.
+/// An announced host name must be shorter than this, as in Redis.
 const HOSTNAME_MAX: usize = 256;
 
 impl Kind {
-    /// The kind of a setting that the cluster decides.
+    /// Returns the kind of a cluster-wide setting.
     #[must_use]
     pub const fn of(form: Form) -> Self {
         match form {
@@ -83,8 +75,8 @@ impl Kind {
         }
     }
 
-    /// Reads a value; the error is what CONFIG SET says after the dash. [`Kind::OutputLimits`] is read on its own
-    /// here; CONFIG SET lays it over the limits in force.
+    /// Parses a value. The error is the reason in CONFIG SET's error reply. For [`Kind::OutputLimits`],
+    /// classes missing from `text` get no limit here, whereas CONFIG SET keeps their current limits.
     pub fn read(&self, text: &str) -> Result<Value, String> {
         match *self {
             Self::YesNo => match text.to_ascii_lowercase().as_str() {
@@ -118,12 +110,12 @@ impl Kind {
                 .changed(text)
                 .map(|limits| Value::Text(limits.to_string()))
                 .map_err(Into::into),
-            // What is allowed here is compared with the row's default by the caller.
+            // The caller compares the value with the row's default.
             Self::Fixed(_) => Ok(Value::Text(text.into())),
         }
     }
 
-    /// A value as CONFIG GET shows it.
+    /// Formats a value as CONFIG GET shows it.
     #[must_use]
     pub fn show(&self, value: &Value) -> String {
         match (self, value) {
@@ -163,7 +155,7 @@ fn between(number: i64, min: i64, max: i64) -> Result<Value, String> {
     Err(format!("argument must be between {min} and {max} inclusive"))
 }
 
-/// A text that fits one line of a file and one word of a reply.
+/// Accepts text without line breaks or zero bytes, so that it fits on one line of a file or reply.
 fn one_line(text: &str) -> Result<Value, String> {
     if text.bytes().any(|b| matches!(b, b'\r' | b'\n' | 0)) {
         return Err("argument must not contain line breaks or zero bytes".into());

@@ -1,4 +1,5 @@
-//! The settings that take several words, and those whose repeated lines add up. Of any other setting the last line wins.
+//! The settings that take several words, and those whose repeated lines accumulate. For any other setting the
+//! last line wins.
 
 use super::{Config, Kind, Row, Value};
 
@@ -33,7 +34,7 @@ pub fn takes_several_words(name: &str) -> bool {
 }
 
 impl Config {
-    /// Reads a configured value. `earlier` is what the same source has said of this setting so far.
+    /// Parses a configured value. `earlier` is the value that the same source has given this setting so far.
     pub(super) fn read_after(&self, row: &Row, earlier: Option<&str>, text: &str) -> Result<Value, String> {
         if is_list(row.name) && matches!(row.kind, Kind::Secret | Kind::Text) {
             text.lines().try_for_each(|line| row.kind.read(line).map(drop))?;

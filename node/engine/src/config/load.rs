@@ -1,7 +1,8 @@
-//! Puts the settings of a starting node together: file, then environment, then flags; the later wins.
+//! Loads a node's settings at startup from the file, the environment and the flags. Later sources take
+//! precedence.
 //!
-//! Pure: whoever starts the node hands in what was read. Every wrong value is an error that names where it stands; a
-//! name that neither Capstan nor Redis has is refused too, since a mistyped limit must not pass in silence.
+//! Pure: the caller supplies the inputs. An invalid value is an error that names its location. So is a name
+//! that neither Capstan nor Redis knows, because a mistyped limit must not go unnoticed.
 
 use super::configured::Configured;
 use super::file::{self, Contents, Format};
@@ -28,30 +29,29 @@ pub enum LoadError {
     /// The file cannot be used.
     #[error(transparent)]
     File(#[from] file::FileError),
-    /// A name that no setting has.
+    /// An unknown setting name.
     #[error("{place}: there is no such setting{}", .closest.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default())]
     Unknown {
-        /// Where it stands.
+        /// Where the name appears.
         place: String,
-        /// The setting that it may mean.
+        /// A similar name to suggest.
         closest: Option<&'static str>,
     },
-    /// A value that its setting cannot have.
+    /// An invalid value.
     #[error("{place}: {why}")]
     Value {
-        /// Where it stands.
+        /// Where the value appears.
         place: String,
-        /// What is wrong with it.
         why: String,
     },
-    /// Open to others without a password.
+    /// The node would listen on this non-loopback address without a password.
     #[error(
         "bind: without a password the node listens on loopback addresses only, and '{0}' is not one: set requirepass, or bind 127.0.0.1 (in admin-bind too)"
     )]
     Exposed(String),
 }
 
-/// As [`load_from`], with the text of a TOML file.
+/// Like [`load_from`], but takes the text of a TOML file.
 pub fn load(
     file: Option<&str>,
     variable: impl Fn(&str) -> Option<String>,
@@ -62,7 +62,8 @@ pub fn load(
     load_from(&contents.unwrap_or_default(), Path::new("."), variable, flags)
 }
 
-/// The settings of the three sources over the defaults. `variable` asks the environment; `flags` are names and values.
+/// Applies the file, the environment and the flags over the defaults. `variable` looks up an environment
+/// variable, and `flags` are name-value pairs.
 pub fn load_from(
     file: &Contents,
     working_dir: &Path,
@@ -94,7 +95,7 @@ pub fn load_from(
     if file.format != Format::Toml {
         origin::take_defaults(&config, file.format, working_dir);
     }
-    // A node of a cluster keeps its data unless it is told not to; one that is alone does as Redis does.
+    // A cluster node has a WAL by default. A standalone node has none by default, like Redis.
     if config.in_cluster() && !config.text(Key::Dir).is_empty() {
         config.preset(Key::Appendonly, "yes");
     }
@@ -127,7 +128,8 @@ fn set(config: &Config, (source, place): (Source, String), name: &str, text: &st
     Ok(())
 }
 
-/// Deals with a name that has no row.
+/// Handles a name that is not in the settings table: ignores a harmless Redis directive, and rejects anything
+/// else.
 fn leave_out(config: &Config, place: String, name: &str, text: &str) -> Result<(), LoadError> {
     let Some(directive) = foreign::find(name) else {
         let known = ROWS.iter().flat_map(Row::names).chain(foreign::all().map(|directive| directive.name));
@@ -148,7 +150,7 @@ fn leave_out(config: &Config, place: String, name: &str, text: &str) -> Result<(
     Ok(())
 }
 
-/// What no single value shows.
+/// Checks the constraints that involve several settings.
 fn check(config: &Config) -> Result<(), LoadError> {
     let logs = config.check_now(Key::Appendonly, &super::Value::Number(config.number(Key::Appendonly)));
     logs.map_err(|why| LoadError::Value { place: "appendonly".into(), why })?;
@@ -178,7 +180,8 @@ fn check(config: &Config) -> Result<(), LoadError> {
     Ok(())
 }
 
-/// The file that a node reads and CONFIG REWRITE writes: the one that is named, else `capstan.toml` in its folder.
+/// Returns the path of the configuration file: `named` if given, otherwise `capstan.toml` in the data
+/// directory.
 #[must_use]
 pub fn file_of(named: Option<&Path>, dir: Option<&Path>) -> Option<std::path::PathBuf> {
     named.map(Path::to_owned).or_else(|| dir.map(|dir| dir.join("capstan.toml")))

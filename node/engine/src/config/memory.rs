@@ -30,7 +30,8 @@ const POLICIES: [(Scope, Order); POLICY_NAMES.len() - 1] = [
     (Scope::AllKeys, Order::Lrm),
 ];
 
-/// As in Redis, a lower `maxmemory-clients` counts as this, so that the setting can still be corrected.
+/// The lowest effective `maxmemory-clients`, in bytes. As in Redis, a lower value is raised so that a client
+/// can still correct the setting.
 const CLIENTS_LIMIT_MIN: u64 = 128 * 1024;
 
 /// The eviction policy in force; `None` for `noeviction`.
@@ -40,7 +41,7 @@ pub fn policy(config: &Config) -> Option<Policy> {
     POLICIES.get(config.size(Key::MaxmemoryPolicy) as usize).map(|&(scope, order)| Policy { scope, order })
 }
 
-/// Checks a value of `maxmemory-clients`, and gives it the form that CONFIG GET shows.
+/// Validates a value of `maxmemory-clients` and returns it as CONFIG GET shows it.
 pub(super) fn bytes_or_percent(text: &str) -> Result<String, String> {
     const WRONG: &str = "argument must be a memory or percent value";
     let Some(digits) = text.strip_suffix('%') else { return Ok(read(text).ok_or(WRONG)?.to_string()) };
@@ -62,13 +63,13 @@ pub fn clients_limit(config: &Config) -> Option<usize> {
     usize::try_from(bytes.max(CLIENTS_LIMIT_MIN)).ok().filter(|_| bytes > 0)
 }
 
-/// Bytes, or nothing if the text is no amount of memory or more than 2^63 - 1 bytes.
+/// Parses a memory size into bytes. Returns `None` if `text` is malformed or exceeds 2^63 - 1 bytes.
 #[must_use]
 pub(crate) fn read(text: &str) -> Option<i64> {
     Unit::Bytes.parse(text).ok().filter(|_| !text.starts_with('+'))?.try_into().ok()
 }
 
-/// Bytes as INFO's `_human` fields show them (`1.50M`).
+/// Formats a size like INFO's `_human` fields (`1.50M`).
 #[must_use]
 pub fn human(bytes: u64) -> String {
     let scaled = |shift: u32| bytes as f64 / (1u64 << shift) as f64;

@@ -1,8 +1,8 @@
-//! The settings in force: read by everybody, changed by CONFIG SET and, for the cluster's settings, by the meta group.
+//! The node's current settings. CONFIG SET changes them, and the meta group changes the cluster-wide ones.
 //!
-//! Decides whether a change is allowed and makes it; the rows say what there is. Reading a number is one atomic load,
-//! so the hot path may ask at every command. Refuses to touch files and sockets: [`mod@file`] says what a file should
-//! contain, the shells read and write it.
+//! This module validates and applies changes; [`rows`] defines the settings. Reading a number is one atomic
+//! load, so the hot path may read settings for every command. The module does no I/O: [`mod@file`] parses and
+//! rewrites the contents of a file, and its callers read and write the file.
 
 mod admin_port;
 mod configured;
@@ -48,47 +48,45 @@ pub enum SetError {
     /// No such setting.
     #[error("ERR Unknown option or number of arguments for CONFIG SET - '{0}'")]
     Unknown(String),
-    /// The named setting cannot have the value, or not now.
+    /// The setting cannot take the value, at least in the node's current state.
     #[error("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")]
     Refused {
-        /// Which.
+        /// The name of the setting.
         name: String,
-        /// Why, as Redis words it where Redis has such a case.
+        /// The reason, in Redis' wording where Redis has the same error.
         why: String,
     },
 }
 
-/// A change that was found to be allowed.
+/// A validated change of one setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Of which setting.
     pub key: Key,
-    /// To what.
     pub value: Value,
-    /// What was asked for, if the value had to be raised to a floor.
+    /// The requested value, if it was raised to the setting's minimum.
     pub raised_from: Option<String>,
 }
 
-/// One setting's value: a number, or a text for the kinds that have one.
+/// The value of one setting. Its kind determines which field is used.
 struct Cell {
     number: AtomicI64,
     text: ArcSwap<String>,
 }
 
-/// What only one change at a time may touch.
+/// Bookkeeping about where settings came from and which have changed. Its lock also serializes CONFIG SET.
 #[derive(Debug, Default)]
 struct Book {
     /// Where CONFIG REWRITE writes.
     file: Option<PathBuf>,
-    /// The format of the file, and what was left out of the configuration.
+    /// The format of the file, and the directives that were ignored.
     origin: origin::Origin,
-    /// Changed while running and not in the file.
+    /// Settings that were changed at runtime and not yet written to the file.
     unsaved: BTreeSet<Key>,
-    /// The cluster's settings have been taken over once.
+    /// Whether the cluster-wide settings have been applied at least once.
     follows_cluster: bool,
     /// The values that CONFIG SET has given to directives without effect.
     ignored_values: BTreeMap<String, String>,
-    /// What the node was started with.
+    /// The values that the node was started with.
     configured: BTreeMap<Key, configured::Configured>,
 }
 
@@ -110,7 +108,7 @@ impl Default for Config {
             changes: watch::Sender::new(0),
         };
         for row in ROWS {
-            // The rows' own test proves that every default can be read.
+            // A test in `rows` checks that every default parses.
             if let Ok(value) = row.kind.read(row.default) {
                 config.store(row.key, value);
             }
@@ -139,27 +137,27 @@ impl std::fmt::Debug for Config {
 }
 
 impl Config {
-    /// A number, a truth value (0, 1) or the index of a choice.
+    /// Returns a numeric setting, a boolean (0 or 1) or the index of a choice.
     #[inline]
     #[must_use]
     pub fn number(&self, key: Key) -> i64 {
         self.cells[key as usize].number.load(Relaxed)
     }
 
-    /// A number that its kind keeps from being negative.
+    /// Returns a numeric setting that cannot be negative.
     #[inline]
     #[must_use]
     pub fn size(&self, key: Key) -> u64 {
         self.number(key).unsigned_abs()
     }
 
-    /// A text.
+    /// Returns a text setting.
     #[must_use]
     pub fn text(&self, key: Key) -> Arc<String> {
         self.cells[key as usize].text.load_full()
     }
 
-    /// The limits of what may wait for a client.
+    /// Returns the current `client-output-buffer-limit`.
     #[must_use]
     pub fn output_limits(&self) -> OutputLimits {
         **self.limits.load()
@@ -171,19 +169,19 @@ impl Config {
         !self.cells[Key::Meta as usize].text.load().is_empty()
     }
 
-    /// How many databases SELECT reaches.
+    /// Returns the number of databases that SELECT accepts.
     #[must_use]
     pub fn databases(&self) -> u64 {
         if self.in_cluster() { 1 } else { self.size(Key::Databases) }
     }
 
-    /// Tells of changes: whoever holds the receiver looks again when the count grows.
+    /// Subscribes to changes. The watched counter grows whenever settings change.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// A setting as CONFIG GET shows it.
+    /// Returns the value of a setting as CONFIG GET shows it.
     #[must_use]
     pub fn shown(&self, key: Key) -> String {
         if key == Key::Databases {
@@ -203,7 +201,8 @@ impl Config {
         }
     }
 
-    /// The settings whose name or alias matches one of the patterns, each name once.
+    /// Returns the name and value of each setting whose name or alias matches one of `patterns`. No name is
+    /// listed twice.
     #[must_use]
     pub fn matching<'p>(
         &self,
@@ -217,7 +216,7 @@ impl Config {
         own.map(|(name, key)| (name, self.shown(key))).chain(foreign).collect()
     }
 
-    /// Checks all changes of one CONFIG SET: either all are allowed, or the first reason why not.
+    /// Validates the pairs of one CONFIG SET. Returns all the changes, or the first error.
     pub fn plan(&self, pairs: &[(&[u8], &[u8])]) -> Result<Vec<Change>, SetError> {
         let mut rows = Vec::with_capacity(pairs.len());
         for pair @ (name, text) in pairs {
@@ -276,7 +275,7 @@ impl Config {
         }
     }
 
-    /// What the state of the node forbids, though the value as such is fine.
+    /// Rejects a value that is valid in itself but not allowed in the node's current state.
     fn check_now(&self, key: Key, value: &Value) -> Result<(), String> {
         if key == Key::Requirepass && *value == Value::Text(String::new()) && !self.listens_on_loopback_only()
         {
@@ -297,7 +296,7 @@ impl Config {
         self.bind_addresses().iter().chain(&self.admin_addresses()).all(|(address, _)| is_loopback(address))
     }
 
-    /// The addresses to listen on, and whether each must be there.
+    /// Returns the addresses to listen on, and whether each is required.
     #[must_use]
     pub fn bind_addresses(&self) -> Vec<(String, Needed)> {
         self.addresses_of(Key::Bind)
@@ -312,7 +311,7 @@ impl Config {
         text.split_ascii_whitespace().map(one).collect()
     }
 
-    /// Makes changes that [`Self::plan`] allowed, and says so in the log.
+    /// Applies and logs the changes that [`Self::plan`] returned.
     pub fn apply(&self, changes: Vec<Change>) {
         let mut book = self.book.lock();
         for change in changes {
@@ -334,10 +333,11 @@ impl Config {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// Takes over the cluster's settings as the meta group has them: what is not in there is at its default. A value
-    /// that this version does not understand keeps the one in force.
+    /// Applies the cluster-wide settings from the meta group. A setting that is missing from `settings`
+    /// returns to its default. If this version cannot parse a value, the setting keeps its current value.
     pub fn follow_cluster(&self, settings: &BTreeMap<String, String>) {
-        // The first state is the cached one, or none: replacing the configured values with it is no change to report.
+        // The first call applies the cached state (or an empty one) over the configured values. That is not
+        // logged as a change.
         let is_logged = std::mem::replace(&mut self.book.lock().follows_cluster, true);
         let mut changed = false;
         for row in ROWS.iter().filter(|row| row.scope == Scope::Cluster && row.when == When::Running) {
@@ -399,19 +399,20 @@ impl Config {
         }
     }
 
-    /// Where CONFIG REWRITE writes, if the node has a file.
+    /// Returns the file that CONFIG REWRITE writes, if the node has one.
     #[must_use]
     pub fn file(&self) -> Option<PathBuf> {
         self.book.lock().file.clone()
     }
 
-    /// Names the file that CONFIG REWRITE writes.
+    /// Sets the file that CONFIG REWRITE writes.
     pub fn set_file(&self, path: &Path) {
         self.book.lock().file = Some(path.to_owned());
     }
 
-    /// The settings that were changed while running and stand in no file: names and canonical values. In a cluster
-    /// the meta group keeps the cluster-wide ones: they count only if the file has another value for them.
+    /// Returns the settings that CONFIG REWRITE must write, with their canonical values: those changed at
+    /// runtime. In a cluster the meta group stores the cluster-wide settings, so they are included only if
+    /// the file has a different value for them.
     #[must_use]
     pub fn unsaved(&self) -> Vec<(&'static Row, String)> {
         let kept_elsewhere = |row: &Row| self.in_cluster() && row.scope == Scope::Cluster;
@@ -420,7 +421,8 @@ impl Config {
         rows.chain(self.outdated_in_file()).map(|row| (row, self.shown(row.key))).collect()
     }
 
-    /// These values are in the file now; what changed meanwhile stays unsaved.
+    /// Records that these values were written to the file. A setting that has changed again since stays
+    /// unsaved.
     pub fn saved(&self, written: &[(&'static Row, String)]) {
         let mut book = self.book.lock();
         for (row, value) in written {
@@ -436,16 +438,16 @@ impl Config {
     }
 }
 
-/// Whether the node can do without an address to listen on.
+/// Whether a listen address is required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needed {
-    /// It does not start without it.
+    /// The node does not start unless it can bind the address.
     Always,
-    /// It listens there if the machine has it.
+    /// The address is skipped if the host does not have it.
     IfThere,
 }
 
-/// Whether an address is one of this machine's own. A name is not asked for: only `localhost` counts.
+/// Returns whether `address` is a loopback address. Host names are not resolved: only `localhost` counts.
 #[must_use]
 pub fn is_loopback(address: &str) -> bool {
     let bare = address.trim_start_matches('[').trim_end_matches(']');

@@ -3,9 +3,10 @@
 /// Whether a node belongs to a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// No meta group: this node owns every slot and answers cluster clients as a cluster of one.
+    /// Standalone: the node has no meta group, owns every slot, and looks like a one-node cluster to cluster
+    /// clients.
     Emulated,
-    /// The meta group says who owns what.
+    /// The node belongs to a meta group, which assigns the slots.
     Cluster,
 }
 
@@ -18,5 +19,5 @@ impl super::Config {
     }
 }
 
-/// Peers connect to the client port plus this.
+/// The peer port is the client port plus this offset.
 pub const PEER_PORT_OFFSET: u16 = 10_000;

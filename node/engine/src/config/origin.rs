@@ -1,4 +1,5 @@
-//! What follows from a configuration that was written for another server: its defaults, its mode, and what is left out.
+//! Handles configurations written for Redis or Ferrite: their defaults, their cluster mode, and warnings
+//! about ignored directives.
 
 use super::dumps::REDIS_SAVE;
 use super::file::{Contents, Format, Place};
@@ -7,7 +8,8 @@ use super::{Config, Key, ROWS, Value, lists};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// When Ferrite writes a checkpoint by default. Without its AOF, a file relies on that to keep its data.
+/// Ferrite's default checkpoint schedule. A Ferrite configuration without an AOF relies on it for
+/// persistence.
 const FERRITE_SAVE: &str = "300 1";
 
 const NO_META_GROUP: &str = "the configuration enables a cluster but names no meta group, so this node runs alone and owns \
@@ -19,9 +21,9 @@ pub(super) struct Origin {
     pub(super) format: Format,
     /// The names that have no effect, each with the reason if there is a particular one.
     pub(super) ignored: BTreeMap<String, &'static str>,
-    /// A line of a list that stands in an included file, which a rewrite cannot change.
+    /// The location of a list entry (a `user` line) in an included file, which CONFIG REWRITE cannot change.
     pub(super) included_list: Option<Place>,
-    /// The `shutdown-on-*` directives that ask for a dump, and where they stand.
+    /// The `shutdown-on-*` directives that ask for a dump, each with its location.
     pub(super) dumps_at_exit: BTreeMap<&'static str, String>,
     /// The configuration or a CONFIG SET has given `save` a value, so no default applies.
     pub(super) save_is_explicit: bool,
@@ -42,7 +44,7 @@ impl Origin {
     }
 }
 
-/// Applies the defaults that the file's own server has, where they differ from Capstan's.
+/// Applies the defaults of the server that the file was written for, where they differ from Capstan's.
 pub(super) fn take_defaults(config: &Config, format: Format, working_dir: &Path) {
     let absolute = |base: &Path, key: Key| {
         let path: PathBuf = base.join(&*config.text(key)).components().collect();
@@ -53,7 +55,8 @@ pub(super) fn take_defaults(config: &Config, format: Format, working_dir: &Path)
     if !config.in_cluster() && config.shown(Key::ClusterMode) == "auto" {
         config.preset(Key::ClusterEnabled, "no");
     }
-    // Redis changes into `dir`, so the paths in its file start there. Ferrite does not.
+    // Redis changes its working directory to `dir`, so paths in its file are relative to `dir`. Ferrite does
+    // not.
     let base = if format == Format::Redis { dir.as_path() } else { working_dir };
     if format == Format::Redis {
         config.preset(Key::Save, REDIS_SAVE);
@@ -73,7 +76,7 @@ pub(super) fn take_defaults(config: &Config, format: Format, working_dir: &Path)
     }
 }
 
-/// Refuses settings that contradict each other about the kind of node.
+/// Rejects contradictory settings, such as a standalone mode together with a meta group.
 pub(super) fn check(config: &Config) -> Result<(), LoadError> {
     let refuse = |key: Key, why: &str| {
         let place = config.book.lock().configured.get(&key).map(|it| it.place.clone());
@@ -105,7 +108,7 @@ pub(super) fn check(config: &Config) -> Result<(), LoadError> {
     }
 }
 
-/// What an operator should know at the start. Each ignored name is in one line.
+/// Returns the startup warnings about the configuration. Each ignored name appears in exactly one warning.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let origin = config.book.lock().origin.clone();
     let (others, explained): (Vec<_>, Vec<_>) = origin.ignored.iter().partition(|(_, why)| why.is_empty());

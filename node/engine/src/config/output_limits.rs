@@ -1,40 +1,41 @@
-//! `client-output-buffer-limit`: how many bytes of replies may wait for a client before it is cut off (I12).
+//! `client-output-buffer-limit`: how many bytes of replies may be pending before a client is disconnected
+//! (I12).
 //!
-//! Three classes of clients with a hard limit, and a soft limit that may be exceeded for some seconds. Pure; the
-//! connection asks [`Limit::judge`] whenever bytes are left over after a write.
+//! Each of three client classes has a hard limit, and a soft limit that may be exceeded for some seconds.
+//! Pure; the connection calls [`Limit::check`] whenever a write leaves bytes unsent.
 
 use super::memory;
 use super::units::Unit;
 use capstan_proto::env::Boot;
 use std::time::Duration;
 
-/// The classes, in the order and with the words of CONFIG GET.
+/// The class names, as CONFIG GET spells and orders them.
 const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 
-/// The limit of one class; 0 stands for none.
+/// The limits of one client class, in bytes. 0 means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Limit {
-    /// Above this the client is cut off at once.
+    /// A client that reaches this size is disconnected immediately.
     pub hard: u64,
-    /// Above this it is cut off when it stays so…
+    /// A client that stays at or above this size for longer than `soft_seconds` is disconnected.
     pub soft: u64,
-    /// … for so many seconds.
     pub soft_seconds: u32,
 }
 
-/// What to do with a client.
+/// The result of checking a client against its limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Below its limits.
+    /// Below both limits.
     Fine,
-    /// Above the soft limit since then; ask again.
+    /// At or above the soft limit since this time. The caller must check again later.
     Above(Boot),
-    /// To be cut off.
+    /// The client must be disconnected.
     Over,
 }
 
 impl Limit {
-    /// Judges so many waiting bytes. `since`: when the soft limit was first seen exceeded, as the last verdict said.
+    /// Checks `waiting` pending bytes against the limits. `since` is the time at which the soft limit was
+    /// first exceeded, from the previous verdict.
     #[must_use]
     pub fn judge(&self, waiting: u64, since: Option<Boot>, now: Boot) -> Verdict {
         if self.hard != 0 && waiting >= self.hard {
@@ -56,14 +57,13 @@ impl Limit {
 pub struct OutputLimits {
     /// Ordinary clients.
     pub normal: Limit,
-    /// Replicas.
     pub replica: Limit,
-    /// Clients that subscribe.
+    /// Pub/sub subscribers.
     pub pubsub: Limit,
 }
 
 impl OutputLimits {
-    /// These limits with the classes changed that a text names (`normal 0 0 0 pubsub 32mb 8mb 60`).
+    /// Returns these limits, updated for the classes that `text` names (`normal 0 0 0 pubsub 32mb 8mb 60`).
     pub fn changed(mut self, text: &str) -> Result<Self, &'static str> {
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         if words.is_empty() || !words.len().is_multiple_of(4) {

@@ -1,6 +1,6 @@
 //! The value of `latency-tracking-info-percentiles`: numbers from 0 to 100, separated by single spaces. Pure.
 
-/// INFO prints each percentile for every command.
+/// Maximum number of percentiles. It is limited because INFO prints each one for every command.
 const COUNT_MAX: usize = 100;
 
 /// Checks a value and returns it as CONFIG GET shows it: with at most six decimals.

@@ -7,10 +7,10 @@ use super::{Key, Row, lists, rows};
 use crate::resp::inline;
 use std::fmt::Write;
 
-/// The directive that reads other files at its place.
+/// The directive that includes other files.
 pub const INCLUDE: &str = "include";
 
-/// The lines with their endings: LF, CRLF or CR.
+/// Splits bytes into lines, keeping their endings (LF, CRLF or CR).
 fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let end = match memchr::memchr2(b'\r', b'\n', rest) {
@@ -22,7 +22,8 @@ fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// A line without the blanks around it, unless it is empty or a comment. Concatenated files have a BOM in the middle.
+/// Returns the trimmed line, or `None` if it is empty or a comment. Strips a BOM from any line, because files
+/// may have been concatenated.
 fn statement(line: &[u8]) -> Option<&[u8]> {
     let line = line.strip_prefix(BOM).unwrap_or(line).trim_ascii();
     line.first().is_some_and(|first| *first != b'#').then_some(line)
@@ -57,7 +58,7 @@ pub(super) fn parse(file: &str, bytes: &[u8]) -> Result<Vec<Entry>, FileError> {
 
 fn entry(place: Place, name: &str, arguments: &[String]) -> Result<Entry, FileError> {
     let name = name.to_ascii_lowercase();
-    // Only the part before the odd character is shown: `requirepass=secret` is one word.
+    // Show only the part up to the invalid character: `requirepass=secret` is a single word.
     let is_odd = |letter: char| !letter.is_ascii_alphanumeric() && !"-_.".contains(letter);
     if let Some((at, odd)) = name.char_indices().find(|(_, letter)| is_odd(*letter)) {
         let (before, odd) = (&name[..at], odd.escape_default());
@@ -67,11 +68,11 @@ fn entry(place: Place, name: &str, arguments: &[String]) -> Result<Entry, FileEr
         true => Vec::from_iter(arguments.iter().map(|word| quoted(word))).join(" "),
         false => arguments.join(" "),
     };
-    // Valkey has more names for its plain log.
+    // Valkey has other names for the plain-text log format.
     let is_plain_log = name == "log-format" && ["legacy", "logfmt"].contains(&&*value.to_ascii_lowercase());
     let value = if is_plain_log { "text".to_owned() } else { value };
     let entry = Entry { written: name.clone(), name, value, place };
-    // A rule of a user may begin with '#'.
+    // An ACL rule may begin with '#'.
     let has_comment = !lists::is_list(&entry.name) && arguments.iter().skip(1).any(|it| it.starts_with('#'));
     let takes_one = entry.name == INCLUDE
         || rows::find(&entry.name).is_some_and(|row| !lists::takes_several_words(row.name));
@@ -84,7 +85,7 @@ fn entry(place: Place, name: &str, arguments: &[String]) -> Result<Entry, FileEr
     }
 }
 
-/// A word as a directive's argument: in double quotes if it needs them.
+/// Formats `word` as a directive's argument, in double quotes if necessary.
 fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_graphic() && !"\"'\\".contains(letter);
     // A file that begins with `name =value` would be read as TOML.
@@ -103,7 +104,7 @@ fn quoted(word: &str) -> String {
     text + "\""
 }
 
-/// The arguments of the directives that give a setting this value, one text a line.
+/// Returns the arguments of the directives that give a setting this value, one string per line.
 fn directives(row: &Row, value: &str) -> Vec<String> {
     if lists::is_list(row.name) {
         return value.lines().map(str::to_owned).collect();
@@ -119,9 +120,9 @@ fn directives(row: &Row, value: &str) -> Vec<String> {
 
 /// A line of a file that is being rewritten.
 struct Line {
-    /// Of its directive, in lower case; empty if it has none.
+    /// The name of the line's directive in lower case, or empty if it has none.
     name: String,
-    /// With its ending.
+    /// The raw line, including its ending.
     bytes: Vec<u8>,
 }
 
@@ -131,7 +132,8 @@ impl Line {
         Self { name: name.unwrap_or_default().to_ascii_lowercase(), bytes: bytes.to_vec() }
     }
 
-    /// The indentation, the name as it is spelled, and the blanks after it.
+    /// Returns the part before the arguments: the indentation, the name as spelled, and the whitespace after
+    /// it.
     fn head(&self) -> Option<&[u8]> {
         let text = self.bytes.trim_ascii_end();
         let statement = text.trim_ascii_start();
@@ -140,8 +142,8 @@ impl Line {
     }
 }
 
-/// The file with these settings changed. A setting takes the place of its last line. It goes to the end if it has no line,
-/// or if an `include` follows that could override it.
+/// Returns the file with `settings` changed. A setting replaces its last line. It is appended instead if it
+/// has no line, or if a later `include` could override it.
 pub(super) fn rewritten(old: &[u8], settings: &[(&'static Row, String)]) -> Vec<u8> {
     let (bom, body) = old.split_at(if old.starts_with(BOM) { BOM.len() } else { 0 });
     let ending: &[u8] = match lines(body).next().unwrap_or_default() {

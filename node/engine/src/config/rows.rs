@@ -1,9 +1,9 @@
-//! The settings: one row each. Flags, environment variables, the configuration file, CONFIG and the documentation derive from
-//! these rows; nothing about a setting stands anywhere else. What the cluster decides has its row in
-//! `capstan_proto::settings`, where the meta group reads it too, and is only named here.
+//! The settings table, with one row per setting. Flags, environment variables, the configuration file, CONFIG
+//! and the documentation all derive from these rows. Cluster-wide settings are defined in
+//! `capstan_proto::settings`, which the meta group also uses, and are only listed here.
 //!
-//! A name that Redis has is here only if its value is true of Capstan: `daemonize` says `no` and cannot be switched
-//! on, because the process stays in the foreground. Redis' other names are in [`super::foreign`].
+//! A Redis setting has a row only if its value is true of Capstan: `daemonize` is `no` and cannot be enabled,
+//! because the process stays in the foreground. Redis' other settings are in [`super::foreign`].
 
 use super::dumps;
 use super::dumps::dump_name;
@@ -12,12 +12,12 @@ use super::memory::{POLICY_NAMES, bytes_or_percent};
 use crate::store::lanes::LANES_MAX;
 use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting};
 
-/// Who decides a setting.
+/// Whether a setting is per node or cluster-wide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// Each node for itself.
+    /// Each node has its own value.
     Node,
-    /// The cluster: in a cluster a change is a proposal to the meta group, and holds on every node.
+    /// In a cluster, a change is proposed to the meta group and applies to every node.
     Cluster,
 }
 
@@ -30,26 +30,22 @@ pub enum When {
     Start,
 }
 
-/// A setting.
+/// The definition of a setting.
 #[derive(Debug)]
 pub struct Row {
-    /// Which one.
     pub key: Key,
-    /// Its name, everywhere.
+    /// The name used by flags, the configuration file and CONFIG.
     pub name: &'static str,
-    /// An older name that still works, or nothing.
+    /// An alternative name, or empty.
     pub alias: &'static str,
-    /// What values it takes.
     pub kind: Kind,
-    /// Its value if nobody sets it.
     pub default: &'static str,
-    /// What a number counts, unless it is an amount of memory: `us`, `ms`, `s`, `min`, `bytes`, `percent`, or nothing.
+    /// The unit of a numeric value: `us`, `ms`, `s`, `min`, `bytes`, `percent`, or empty. `Kind::Memory`
+    /// implies bytes.
     pub unit: &'static str,
-    /// Who decides it.
     pub scope: Scope,
-    /// When it can change.
     pub when: When,
-    /// What it is, for `--help` and the documentation.
+    /// The description for `--help` and the documentation.
     pub about: &'static str,
 }
 
@@ -58,7 +54,7 @@ macro_rules! rows {
         of the node { $($key:ident $name:literal $(| $alias:literal)? : $kind:expr, $default:literal $(in $unit:literal)?, $scope:ident, $when:ident, $about:literal;)* }
         of the cluster { $($shared:ident $shared_name:literal $(| $shared_alias:literal)?;)* }
     ) => {
-        /// A setting's place in the table.
+        /// Identifies a setting. The discriminant is its index in the table.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Key {
             $(#[doc = $about] $key,)*
@@ -83,7 +79,7 @@ macro_rules! rows {
     };
 }
 
-/// The row of a setting that the cluster decides.
+/// Builds the row of a cluster-wide setting.
 const fn of_cluster(key: Key, setting: ClusterSetting, alias: &'static str) -> Row {
     Row {
         key,
@@ -98,7 +94,7 @@ const fn of_cluster(key: Key, setting: ClusterSetting, alias: &'static str) -> R
     }
 }
 
-/// Looks a setting up while this is compiled: a name that the meta group does not know does not build.
+/// Looks up a cluster-wide setting at compile time, so that a name unknown to the meta group fails the build.
 const fn setting(all: &[ClusterSetting], name: &str) -> ClusterSetting {
     let mut at = 0;
     while !is_same(all[at].name.as_bytes(), name.as_bytes()) {
@@ -119,7 +115,7 @@ const INT_MAX: i64 = i32::MAX as i64;
 const PORT: Kind = Kind::Int { min: 0, max: 65535 };
 const SECONDS: Kind = Kind::Int { min: 0, max: INT_MAX };
 const MIB: i64 = 1 << 20;
-/// Elements or bytes up to which Redis packs a collection.
+/// A non-negative integer, such as a number of elements or bytes.
 const SIZE: Kind = Kind::Int { min: 0, max: i64::MAX };
 const ENDPOINTS: Kind = Kind::Choice {
     all: &["ip", "hostname", "unknown-endpoint"],
@@ -137,34 +133,34 @@ rows! {
         Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one, or with tls-port turns plain text off. In a cluster at most 55535, because the peer port is port + 10000";
         Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "Addresses to listen on, separated by spaces; one with a leading '-' is skipped if the host does not have it";
         ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node listens on loopback only";
-        AdminPort "admin-port": PORT, "0", Node, Start, "Second RESP port, which alone takes DFLYCLUSTER and REPLICAOF; 0 means none";
+        AdminPort "admin-port": PORT, "0", Node, Start, "Second RESP port, the only one that accepts DFLYCLUSTER and REPLICAOF; 0 means none";
         AdminBind "admin-bind": Kind::Text, "", Node, Start, "Addresses that the admin port listens on; empty means those of bind";
-        TcpBacklog "tcp-backlog": Kind::Int { min: 1, max: INT_MAX }, "511", Node, Start, "Length of the queue of connections that wait to be accepted";
+        TcpBacklog "tcp-backlog": Kind::Int { min: 1, max: INT_MAX }, "511", Node, Start, "Length of the queue of connections waiting to be accepted";
         Dir "dir": Kind::Text, "", Node, Start, "Data directory; without one the node stores nothing, not even its id";
         Meta "meta": Kind::Text, "", Node, Start, "Meta servers as HOST:PORT,...; without them the node is standalone and owns all slots";
         Lanes "lanes": Kind::PowerOfTwo { max: LANES_MAX as i64 }, "64", Node, Start, "Number of separately locked partitions of the slots";
         WorkerThreads "worker-threads": Kind::Int { min: 0, max: 1024 }, "0", Node, Start, "Threads that serve clients; 0 means one less than the available cores, and at least one";
         Timeout "timeout": SECONDS, "0" in "s", Node, Running, "Idle time after which a client is disconnected; 0 disables it";
         TcpKeepalive "tcp-keepalive": SECONDS, "300" in "s", Node, Running, "Interval of TCP keepalive probes; 0 disables them";
-        Maxclients "maxclients": Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", Node, Running, "Most clients that may be connected; lowered at startup to fit the limit on open files";
+        Maxclients "maxclients": Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", Node, Running, "Maximum number of connected clients; lowered at startup to fit the limit on open files";
         Maxmemory "maxmemory": Kind::Memory { min: 0, max: i64::MAX }, "0", Node, Running, "Size of the data above which keys are evicted or writes are refused; 0 means no limit";
         MaxmemoryPolicy "maxmemory-policy": one_of(POLICY_NAMES), "noeviction", Node, Running, "Which keys are evicted at maxmemory; noeviction refuses writes instead";
-        MaxmemorySamples "maxmemory-samples": Kind::Int { min: 1, max: 64 }, "5", Node, Running, "Keys that are examined for each evicted key; more is more exact and costs more CPU";
-        MaxmemoryEvictionTenacity "maxmemory-eviction-tenacity": Kind::Int { min: 0, max: 100 }, "10", Node, Running, "How long a worker evicts at a stretch: 10 means 0.5 ms, and 37 or more the maximum of 20 ms";
+        MaxmemorySamples "maxmemory-samples": Kind::Int { min: 1, max: 64 }, "5", Node, Running, "Number of keys sampled for each eviction; higher values are more accurate and use more CPU";
+        MaxmemoryEvictionTenacity "maxmemory-eviction-tenacity": Kind::Int { min: 0, max: 100 }, "10", Node, Running, "Time limit of one eviction pass: 10 means 0.5 ms, and 37 or more means the maximum of 20 ms";
         MaxmemoryClients "maxmemory-clients": Kind::Checked(bytes_or_percent), "0", Node, Running, "Size of all clients' buffers, in bytes or as a percentage of maxmemory such as 10%, above which the largest are disconnected; 0 means no limit";
         LfuLogFactor "lfu-log-factor": Kind::Int { min: 0, max: INT_MAX }, "10", Node, Running, "How slowly a key's LFU counter rises; 0 counts every access";
         LfuDecayTime "lfu-decay-time": Kind::Int { min: 0, max: INT_MAX }, "1" in "min", Node, Running, "Time in which a key's LFU counter falls by one; 0 means never";
         LazyfreeLazyEviction "lazyfree-lazy-eviction": Kind::Fixed("large evicted values are always freed in the background"), "yes", Node, Running, "Large evicted values are always freed in the background";
-        ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Pending replies at which a client is disconnected: class, hard limit, soft limit, seconds over the soft limit";
+        ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Size of pending replies at which a client is disconnected: class, hard limit, soft limit, seconds over the soft limit";
         ClientQueryBufferLimit "client-query-buffer-limit": Kind::Memory { min: MIB, max: i64::MAX }, "1073741824", Node, Running, "Size of an incomplete request at which a client is disconnected";
-        ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "Largest argument and largest string value";
-        ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Recent writes kept in memory for the partial sync of replicas";
+        ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "Maximum size of an argument and of a string value";
+        ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Size of the in-memory backlog of recent writes, used for partial syncs of replicas";
         Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
         Aclfile "aclfile": Kind::Text, "", Node, Start, "File with ACL users, read at startup and by ACL LOAD; a relative path starts at the data directory";
-        User "user": Kind::Secret, "", Node, Start, "An ACL user: its name and its rules; one entry for each user. A cluster takes them only if it has never had users";
-        AclPubsubDefault "acl-pubsub-default": one_of(&["resetchannels", "allchannels"]), "resetchannels", Node, Running, "Channels of an ACL user or selector that is created through this node";
-        AcllogMaxLen "acllog-max-len": SIZE, "128", Node, Running, "Entries that ACL LOG keeps";
-        AuthTimeout "auth-timeout": SECONDS, "30" in "s", Node, Running, "Time after which a client that must log in and has not is disconnected; 0 disables it";
+        User "user": Kind::Secret, "", Node, Start, "Name and rules of an ACL user, one entry per user. A cluster applies these entries only if it has never had users";
+        AclPubsubDefault "acl-pubsub-default": one_of(&["resetchannels", "allchannels"]), "resetchannels", Node, Running, "Default channel permissions of an ACL user or selector created through this node";
+        AcllogMaxLen "acllog-max-len": SIZE, "128", Node, Running, "Maximum number of entries in ACL LOG";
+        AuthTimeout "auth-timeout": SECONDS, "30" in "s", Node, Running, "Time that a client has to authenticate, if required, before it is disconnected; 0 disables it";
         Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Number of databases of a standalone node; a cluster always has one";
         ClusterEnabled "cluster-enabled": Kind::YesNo, "yes", Node, Start, "Whether the node answers CLUSTER commands; with no, a standalone node presents itself as a plain Redis. With a redis.conf or Ferrite's TOML and no meta group the default is no";
         ClusterMode "cluster-mode": one_of(&["auto", "emulated", "yes"]), "auto", Node, Start, "Dragonfly's flag: emulated is a standalone node that answers CLUSTER commands, yes expects a meta group, and auto follows meta";
@@ -186,18 +182,18 @@ rows! {
         AutoAofRewriteMinSize "auto-aof-rewrite-min-size": Kind::Memory { min: 0, max: i64::MAX }, "67108864", Node, Running, "Size of checkpoint and WAL below which no checkpoint is written automatically";
         DiskPatience "disk-failover-timeout" | "disk-patience": Kind::Int { min: 0, max: INT_MAX }, "500" in "ms", Node, Running, "How long writes wait for a primary's stalled disk before a replica with a healthy disk takes over; 0 waits until disk-timeout";
         DiskTimeout "disk-timeout": Kind::Int { min: 100, max: INT_MAX }, "5000" in "ms", Node, Running, "Time after which a stalled disk counts as failed";
-        Recover "recover": one_of(&["strict", "truncate-tail"]), "strict", Node, Start, "What startup does with a corrupt WAL: refuse to start, or discard everything from the corruption on";
+        Recover "recover": one_of(&["strict", "truncate-tail"]), "strict", Node, Start, "How to handle a corrupt WAL at startup: refuse to start, or truncate the WAL at the corruption";
         SetAside "set-aside": Kind::YesNo, "yes", Node, Running, "Save keys that may exist nowhere else to aside/ in the data directory before they are replaced or dropped";
-        SetAsideLimit "set-aside-limit": Kind::Memory { min: 0, max: i64::MAX }, "17179869184", Node, Running, "Most data that may be set aside; a node that needs more waits for an operator";
+        SetAsideLimit "set-aside-limit": Kind::Memory { min: 0, max: i64::MAX }, "17179869184", Node, Running, "Maximum size of set-aside data; a node that needs more waits for an operator";
         SetAsideTailAge "set-aside-tail-age": Kind::Int { min: 0, max: INT_MAX }, "604800" in "s", Node, Running, "Age at which writes lost in a failover are deleted from aside/; 0 keeps them";
-        Loglevel "loglevel": one_of(&["debug", "verbose", "notice", "warning", "nothing"]), "notice", Node, Running, "How much the server log shows";
+        Loglevel "loglevel": one_of(&["debug", "verbose", "notice", "warning", "nothing"]), "notice", Node, Running, "Verbosity of the server log";
         LogFormat "log-format": one_of(&["text", "json"]), "text", Node, Start, "Format of the server log, which goes to standard error";
         SecretFile "secret-file": Kind::Text, "", Node, Start, "File with the cluster secret";
         TlsPort "tls-port": PORT, "0", Node, Start, "Client port for TLS; 0 means none";
-        TlsCluster "tls-cluster": one_of(capstan_io::tls::ClusterMode::WORDS), "no", Node, Start, "Mutual TLS on the peer port, to the meta group and for MIGRATE; optional also speaks plain text, for a rolling switch";
+        TlsCluster "tls-cluster": one_of(capstan_io::tls::ClusterMode::WORDS), "no", Node, Start, "Mutual TLS on the peer port, to the meta group and for MIGRATE; optional also allows plain text, for a rolling switch";
         TlsReplication "tls-replication": Kind::YesNo, "no", Node, Start, "Replication must be encrypted; in a cluster this needs tls-cluster, which encrypts it anyway";
         TlsCertFile "tls-cert-file": Kind::Text, "", Node, Running, "Certificate chain of this node, in PEM format";
-        TlsKeyFile "tls-key-file": Kind::Text, "", Node, Running, "Private key of that certificate, in PEM format and not encrypted";
+        TlsKeyFile "tls-key-file": Kind::Text, "", Node, Running, "Private key of tls-cert-file, in PEM format and not encrypted";
         TlsKeyFilePass "tls-key-file-pass": Kind::Secret, "", Node, Running, "Has no effect, since encrypted keys are not supported";
         TlsClientCertFile "tls-client-cert-file": Kind::Text, "", Node, Running, "Certificate chain for connections to other servers; empty means tls-cert-file";
         TlsClientKeyFile "tls-client-key-file": Kind::Text, "", Node, Running, "Private key of tls-client-cert-file";
@@ -205,43 +201,43 @@ rows! {
         TlsCaCertFile "tls-ca-cert-file": Kind::Text, "", Node, Running, "The CAs that are trusted to sign certificates of clients and servers, in PEM format";
         TlsCaCertDir "tls-ca-cert-dir": Kind::Text, "", Node, Running, "Directory with further trusted CAs";
         TlsAuthClients "tls-auth-clients": one_of(&["no", "yes", "optional"]), "yes", Node, Running, "Whether clients of the TLS port must present a certificate";
-        TlsAuthClientsUser "tls-auth-clients-user": one_of(&["off", "CN"]), "off", Node, Running, "CN logs a TLS client in as the user that its certificate's common name names";
+        TlsAuthClientsUser "tls-auth-clients-user": one_of(&["off", "CN"]), "off", Node, Running, "With CN, a TLS client is logged in as the user whose name is its certificate's common name";
         TlsPeerName "tls-peer-name": Kind::Text, "", Node, Running, "Name that the certificates of other servers and of admin subcommands must be valid for; empty accepts any";
         TlsProtocols "tls-protocols": Kind::Text, "", Node, Running, "Allowed versions out of TLSv1.2 and TLSv1.3; empty means both";
         TlsCiphers "tls-ciphers": Kind::Text, "", Node, Running, "Allowed cipher suites of TLS 1.2, by OpenSSL's names; empty means all with ECDHE and AES-GCM or ChaCha20";
         TlsCiphersuites "tls-ciphersuites": Kind::Text, "", Node, Running, "Allowed cipher suites of TLS 1.3; empty means all three";
-        TlsPreferServerCiphers "tls-prefer-server-ciphers": Kind::YesNo, "no", Node, Running, "The node's order of cipher suites counts, not the client's";
+        TlsPreferServerCiphers "tls-prefer-server-ciphers": Kind::YesNo, "no", Node, Running, "Prefer the node's order of cipher suites to the client's";
         TlsDhParamsFile "tls-dh-params-file": Kind::Text, "", Node, Running, "Has no effect, since key exchange always uses elliptic curves";
         TlsSessionCaching "tls-session-caching": Kind::YesNo, "yes", Node, Running, "Clients may resume TLS sessions";
-        TlsSessionCacheSize "tls-session-cache-size": Kind::Int { min: 0, max: INT_MAX }, "20480", Node, Running, "TLS sessions that are kept, 262144 at most; 0 means that many";
+        TlsSessionCacheSize "tls-session-cache-size": Kind::Int { min: 0, max: INT_MAX }, "20480", Node, Running, "Number of cached TLS sessions, 262144 at most; 0 means that maximum";
         TlsSessionCacheTimeout "tls-session-cache-timeout": SECONDS, "300" in "s", Node, Running, "How long a TLS session can be resumed";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
         AnnouncedRedisVersion "announced-redis-version": one_of(&[crate::REDIS_VERSION, "7.4.0"]), "7.2.4", Node, Running, "Redis version that HELLO and INFO report; it changes no command. Client-side caching in redis-py needs 7.4.0";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
         BusyReplyThreshold "busy-reply-threshold" | "lua-time-limit": SIZE, "5000" in "ms", Node, Running, "Run time of a script after which commands that wait for it get the error BUSY; 0 lets them wait";
         NotifyKeyspaceEvents "notify-keyspace-events": Kind::Checked(super::kind::event_classes), "", Node, Running, "Classes of keyspace events that this node publishes, as letters; empty for none";
-        TrackingTableMaxKeys "tracking-table-max-keys": SIZE, "1000000", Node, Running, "Keys that this node remembers for client-side caches before it invalidates some; 0 for no limit";
-        SlowlogLogSlowerThan "slowlog-log-slower-than" | "commandlog-execution-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000" in "us", Node, Running, "Duration from which a command enters the slow log; -1 disables it";
+        TrackingTableMaxKeys "tracking-table-max-keys": SIZE, "1000000", Node, Running, "Maximum number of keys tracked for client-side caches, beyond which some are invalidated; 0 means no limit";
+        SlowlogLogSlowerThan "slowlog-log-slower-than" | "commandlog-execution-slower-than": Kind::Int { min: -1, max: i64::MAX }, "10000" in "us", Node, Running, "Minimum execution time for a command to enter the slow log; -1 disables it";
         SlowlogMaxLen "slowlog-max-len" | "commandlog-slow-execution-max-len": SIZE, "128", Node, Running, "Number of entries in the slow log";
-        CommandlogRequestLargerThan "commandlog-request-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Size of its arguments from which a command enters the log of large requests; -1 disables it";
+        CommandlogRequestLargerThan "commandlog-request-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Minimum size of a command's arguments for it to enter the log of large requests; -1 disables it";
         CommandlogLargeRequestMaxLen "commandlog-large-request-max-len": SIZE, "128", Node, Running, "Number of entries in the log of large requests";
-        CommandlogReplyLargerThan "commandlog-reply-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Size of its reply from which a command enters the log of large replies; -1 disables it";
+        CommandlogReplyLargerThan "commandlog-reply-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Minimum size of a command's reply for it to enter the log of large replies; -1 disables it";
         CommandlogLargeReplyMaxLen "commandlog-large-reply-max-len": SIZE, "128", Node, Running, "Number of entries in the log of large replies";
-        LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Duration from which LATENCY records an event; 0 disables it";
+        LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Minimum duration of an event that LATENCY records; 0 disables it";
         MetricsPort "metrics-port": PORT, "0", Node, Start, "HTTP port of /metrics, /healthz and /readyz; 0 disables them";
         MetricsTls "metrics-tls": one_of(&["no", "yes", "mutual"]), "no", Node, Start, "TLS on the metrics port; mutual also requires a client certificate";
-        MetricsBind "metrics-bind": Kind::Text, "", Node, Start, "Addresses of the metrics port, which asks for no password; empty means those of bind";
+        MetricsBind "metrics-bind": Kind::Text, "", Node, Start, "Addresses of the metrics port, which requires no password; empty means those of bind";
         LatencyTracking "latency-tracking": Kind::YesNo, "no", Node, Running, "Whether every command is timed for `INFO latencystats` and LATENCY HISTOGRAM";
         LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Checked(super::percentiles::check), "50 99 99.9", Node, Running, "Percentiles that `INFO latencystats` shows";
-        HashMaxListpackEntries "hash-max-listpack-entries" | "hash-max-ziplist-entries": SIZE, "512", Node, Running, "Fields up to which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
-        HashMaxListpackValue "hash-max-listpack-value" | "hash-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a field or value up to which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
-        SetMaxIntsetEntries "set-max-intset-entries": SIZE, "512", Node, Running, "Members up to which OBJECT ENCODING reports a set of integers as an intset; storage is not affected";
-        SetMaxListpackEntries "set-max-listpack-entries": SIZE, "128", Node, Running, "Members up to which OBJECT ENCODING reports a set as a listpack; storage is not affected";
-        SetMaxListpackValue "set-max-listpack-value": SIZE, "64" in "bytes", Node, Running, "Bytes of a member up to which OBJECT ENCODING reports a set as a listpack; storage is not affected";
-        ZsetMaxListpackEntries "zset-max-listpack-entries" | "zset-max-ziplist-entries": SIZE, "128", Node, Running, "Members up to which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
-        ZsetMaxListpackValue "zset-max-listpack-value" | "zset-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Bytes of a member up to which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
-        HllSparseMaxBytes "hll-sparse-max-bytes": Kind::Memory { min: 0, max: i64::MAX }, "3000", Node, Running, "Bytes up to which a HyperLogLog keeps the sparse encoding";
-        ListMaxListpackSize "list-max-listpack-size" | "list-max-ziplist-size": Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "-2", Node, Running, "Elements, or as -1 to -5 a size from 4 to 64 KiB, up to which OBJECT ENCODING reports a list as a listpack; storage is not affected";
+        HashMaxListpackEntries "hash-max-listpack-entries" | "hash-max-ziplist-entries": SIZE, "512", Node, Running, "Maximum number of fields for which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
+        HashMaxListpackValue "hash-max-listpack-value" | "hash-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Maximum field or value size for which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
+        SetMaxIntsetEntries "set-max-intset-entries": SIZE, "512", Node, Running, "Maximum number of members for which OBJECT ENCODING reports a set of integers as an intset; storage is not affected";
+        SetMaxListpackEntries "set-max-listpack-entries": SIZE, "128", Node, Running, "Maximum number of members for which OBJECT ENCODING reports a set as a listpack; storage is not affected";
+        SetMaxListpackValue "set-max-listpack-value": SIZE, "64" in "bytes", Node, Running, "Maximum member size for which OBJECT ENCODING reports a set as a listpack; storage is not affected";
+        ZsetMaxListpackEntries "zset-max-listpack-entries" | "zset-max-ziplist-entries": SIZE, "128", Node, Running, "Maximum number of members for which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
+        ZsetMaxListpackValue "zset-max-listpack-value" | "zset-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Maximum member size for which OBJECT ENCODING reports a sorted set as a listpack; storage is not affected";
+        HllSparseMaxBytes "hll-sparse-max-bytes": Kind::Memory { min: 0, max: i64::MAX }, "3000", Node, Running, "Maximum size of a HyperLogLog in the sparse encoding";
+        ListMaxListpackSize "list-max-listpack-size" | "list-max-ziplist-size": Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "-2", Node, Running, "Maximum number of elements (or with -1 to -5, a size of 4 to 64 KiB) for which OBJECT ENCODING reports a list as a listpack; storage is not affected";
         ListCompressDepth "list-compress-depth": Kind::Fixed("lists are not compressed"), "0", Node, Running, "Lists are not compressed";
     }
     of the cluster {
@@ -269,8 +265,9 @@ rows! {
 }
 
 impl Key {
-    /// Whether nothing obeys it on a node that is alone. Redis has the other settings of the cluster too, and its tools set
-    /// them on any node.
+    /// Returns whether the setting is rejected on a standalone node, where it has no effect. The other
+    /// cluster-wide settings are accepted there, because Redis has them too and its tools set them on any
+    /// node.
     #[must_use]
     pub const fn needs_cluster(self) -> bool {
         matches!(
@@ -288,26 +285,25 @@ impl Key {
         )
     }
 
-    /// Its row.
     #[must_use]
     pub fn row(self) -> &'static Row {
         &ROWS[self as usize]
     }
 }
 
-/// The row with this name or alias, in any case of letters.
+/// Finds a row by name or alias, ignoring case.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Row> {
     ROWS.iter().find(|row| row.names().any(|own| own.eq_ignore_ascii_case(name)))
 }
 
 impl Row {
-    /// Its name, and its alias if it has one.
+    /// Returns the name, and the alias if there is one.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         [self.name, self.alias].into_iter().filter(|name| !name.is_empty())
     }
 
-    /// The environment variable that sets it.
+    /// Returns the name of the setting's environment variable.
     #[must_use]
     pub fn variable(&self) -> String {
         variable(self.name)
@@ -362,7 +358,8 @@ mod tests {
         }
     }
 
-    /// Values at and beyond the bounds of a setting of the cluster, in the form in which it is kept, and others.
+    /// Returns test values for a cluster-wide setting: canonical values at and beyond its bounds, and other
+    /// inputs.
     fn values(form: Form) -> (Vec<String>, Vec<&'static str>) {
         let numbers = |all: &[i128]| all.iter().map(ToString::to_string).collect();
         match form {
@@ -383,7 +380,8 @@ mod tests {
         }
     }
 
-    /// What a client sets here is checked here and again by the meta group, and comes back as text.
+    /// A value from a client is validated by the node, validated again by the meta group, and returns as
+    /// text.
     #[test]
     fn a_setting_of_the_cluster_is_the_same_to_a_node_and_to_the_meta_group() {
         for row in ROWS {
@@ -393,7 +391,7 @@ mod tests {
             };
             assert_eq!(row.scope, Scope::Cluster, "the meta group decides {}", row.name);
             if row.key == Key::Databases {
-                // A node alone has more of them, and in a cluster the number cannot change.
+                // A standalone node has more databases, and in a cluster the number is fixed.
                 assert_eq!((row.when, shared.form), (When::Start, Form::Number { min: 1, max: 1 }));
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Changes of settings: what is allowed, and what follows.
+//! Tests of validating and applying changes to settings.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The `tls-*` settings as a whole: what they ask to be loaded, and which combinations are refused. Pure.
+//! The `tls-*` settings taken together: which credentials to load, and which combinations are invalid. Pure.
 
 use super::{Change, Config, Key, PEER_PORT_OFFSET};
 use capstan_io::tls::{ClientAuth, ClusterMode, Settings};
@@ -12,7 +12,8 @@ impl Config {
         u16::try_from(self.number(Key::TlsPort)).ok().filter(|port| *port != 0)
     }
 
-    /// Whether clients may connect without TLS. Beside a TLS port, `port 0` means no plain port instead of any.
+    /// Returns whether clients may connect without TLS. If a TLS port is set, `port 0` disables the plain
+    /// port instead of picking a free one.
     #[must_use]
     pub fn has_plain_port(&self) -> bool {
         self.number(Key::Port) != 0 || self.tls_port().is_none()
@@ -24,7 +25,7 @@ impl Config {
         ClusterMode::named(&self.shown(Key::TlsCluster))
     }
 
-    /// What the credentials are loaded from once these changes are made. `None` if nothing uses TLS.
+    /// Returns the TLS settings as they will be after `changes`, or `None` if nothing uses TLS.
     #[must_use]
     pub fn tls_settings(&self, changes: &[Change]) -> Option<Settings> {
         let text = |key: Key| match changes.iter().find(|change| change.key == key) {
@@ -63,7 +64,8 @@ impl Config {
         })
     }
 
-    /// The setting that contradicts the others, and why.
+    /// Checks that the TLS settings are consistent. The error is the name of the offending setting and the
+    /// reason.
     pub(super) fn check_tls(&self) -> Result<(), (&'static str, String)> {
         if self.in_cluster() && self.number(Key::TlsReplication) != 0 && self.tls_cluster() == ClusterMode::No
         {

@@ -6,18 +6,19 @@ use super::file::{BOM, Contents, Entry, FileError, Format, Place, line_of};
 use super::{Row, ferrite, lists, rows};
 use toml_edit::{Document, DocumentMut, Formatted, Item, TableLike, Value};
 
-/// A key and its value: one text, those of an array, or `None` for what no setting takes.
+/// A TOML key and its value. `texts` has one string for a scalar and one per element for an array, and is
+/// `None` for an unsupported type.
 pub(super) struct Pair {
-    /// In lower case.
+    /// The key in lower case.
     pub(super) key: String,
-    /// With the name of its table.
+    /// The key with its table prefix, such as `server.port`.
     pub(super) written: String,
     pub(super) texts: Option<Vec<String>>,
     pub(super) place: Place,
 }
 
 impl Pair {
-    /// Its value, if it is a single one.
+    /// Returns the value if it is a single string.
     pub(super) fn text(&self) -> Option<&str> {
         match self.texts.as_deref()? {
             [text] => Some(text.as_str()),
@@ -25,13 +26,14 @@ impl Pair {
         }
     }
 
-    /// An entry at its place.
+    /// Creates an entry at this pair's location.
     pub(super) fn entry(&self, name: &str, value: &str) -> Entry {
         let (written, place) = (self.written.clone(), self.place.clone());
         Entry { name: name.to_owned(), written, value: value.to_owned(), place }
     }
 
-    /// Its value as that of a setting. An array is joined, or stands for repeated lines.
+    /// Converts the pair to entries for the setting `name`. Depending on the setting, an array is joined into
+    /// one entry or gives one entry per element.
     pub(super) fn entries(&self, name: &str) -> Result<Vec<Entry>, FileError> {
         let not_plain =
             || self.place.error(format!("'{}' must be a string, an integer or a boolean", self.written));
@@ -53,7 +55,7 @@ fn document<'t>(file: &str, bytes: &'t [u8]) -> Result<Document<&'t str>, FileEr
     let text = std::str::from_utf8(bytes).map_err(|error| {
         place(error.valid_up_to()).error("the line is not UTF-8 text: save the file as UTF-8")
     })?;
-    // The error's own text quotes the line, which may have a password.
+    // The error's `Display` output quotes the line, which may contain a password.
     Document::parse(text).map_err(|error| {
         let why = error.message().trim().replace('\n', "; ");
         place(error.span().map_or(0, |span| span.start))
@@ -61,7 +63,7 @@ fn document<'t>(file: &str, bytes: &'t [u8]) -> Result<Document<&'t str>, FileEr
     })
 }
 
-/// What a file says.
+/// Parses a TOML configuration file.
 pub(super) fn parse(file: &str, bytes: &[u8]) -> Result<Contents, FileError> {
     let document = document(file, bytes)?;
     let pair = |table: &dyn TableLike, prefix: &str, (key, item): (&str, &Item)| {
@@ -103,7 +105,7 @@ fn texts(item: &Item) -> Option<Vec<String>> {
     }
 }
 
-/// The file with these settings changed. A setting that it lacks is added to the top level.
+/// Returns the file with `settings` changed. A setting that is not in the file is added at the top level.
 pub(super) fn rewritten(
     file: &str,
     old: &[u8],
@@ -115,7 +117,7 @@ pub(super) fn rewritten(
     }
     let mut document = document(file, old)?.into_mut();
     for (row, text) in settings {
-        // The file may have it under its alias, or in a table. Of several the last one counts.
+        // The file may have the setting under its alias, or in a table. The last occurrence wins.
         let is_own = |entry: &&Entry| {
             rows::find(&entry.name).is_some_and(|other| other.key == row.key)
                 && ferrite::is_verbatim(&entry.written)
@@ -123,7 +125,7 @@ pub(super) fn rewritten(
         let written = entries.iter().rfind(is_own).map_or(row.name, |entry| entry.written.as_str());
         match value_at(&mut document, written) {
             Some(old) => {
-                // The spaces and the comment around a value belong to it.
+                // Keep the whitespace and comment around the value.
                 let decor = old.decor().clone();
                 *old = if old.is_bool() { Value::from(text == "yes") } else { value(row, text) };
                 *old.decor_mut() = decor;
@@ -138,7 +140,7 @@ pub(super) fn rewritten(
     Ok([if old.starts_with(BOM) { BOM } else { &[] }, text.as_bytes()].concat())
 }
 
-/// The value of `key` or `table.key`, in any case of letters.
+/// Finds the value of `key` or `table.key`, ignoring case.
 fn value_at<'d>(document: &'d mut DocumentMut, path: &str) -> Option<&'d mut Value> {
     let mut item = document.as_item_mut();
     for name in path.split('.') {

@@ -38,7 +38,7 @@ const REDIS_SIZES: &[(&str, u64)] = &[
 /// Most digits after the decimal point. With the largest suffix, the fraction still fits 128 bits.
 const DECIMALS_MAX: usize = 18;
 
-/// What a bare number counts in a setting or a flag.
+/// The unit of a number without a suffix in a setting or flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     /// `us`
@@ -58,10 +58,10 @@ pub enum Unit {
 /// Why a text is not a duration or a size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnitError {
-    /// It is not a number with a known suffix.
+    /// The text is not a number with a known suffix.
     #[error("must be a number of {}, or have a unit as in {}", .0.plural(), .0.examples())]
     Malformed(Unit),
-    /// It would have to be rounded.
+    /// The value would have to be rounded.
     #[error("must be a whole number of {}", .0.plural())]
     NotWhole(Unit),
     /// The result does not fit a signed 64-bit integer.
@@ -180,7 +180,7 @@ fn split_where(text: &str, starts_second_part: fn(char) -> bool) -> (&str, &str)
 }
 
 impl Row {
-    /// Returns what a bare number counts, if the setting is a duration or a size.
+    /// Returns the unit of a number without a suffix, if the setting is a duration or a size.
     #[must_use]
     pub fn base_unit(&self) -> Option<Unit> {
         match self.unit {

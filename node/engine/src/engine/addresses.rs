@@ -1,7 +1,7 @@
-//! How this node says it can be reached: what its settings announce, else what it is bound to, and for a wildcard the
-//! address from which it reaches the meta group.
+//! The addresses that this node announces: the `cluster-announce-*` settings if set, otherwise the bound
+//! address. For a wildcard, it is the source address of connections to the meta group.
 //!
-//! It decides nothing else, and looks at the settings each time, so that a change of them is seen.
+//! The settings are read on every call, so changes take effect immediately.
 
 use crate::config::Key;
 use crate::config::PEER_PORT_OFFSET;
@@ -13,21 +13,22 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// A name server is waited for so long.
+/// Time limit for resolving a meta server's name.
 const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 
-/// What a node has found out about its host.
+/// The local addresses that a node has discovered.
 #[derive(Debug, Default)]
 pub struct Local {
-    /// Where its client port is bound.
+    /// The addresses that the client port is bound to.
     pub bound: OnceLock<Vec<IpAddr>>,
-    /// The one of its addresses that connections to the meta group come from.
+    /// The source address of connections to the meta group.
     route: Mutex<Option<IpAddr>>,
-    /// The warning that this address is loopback.
+    /// Set once the warning that `route` is a loopback address has been logged.
     warning: OnceLock<()>,
 }
 
-/// The addresses of this node now. The address is empty while nothing says it: clients then keep the host they used.
+/// Returns the addresses that this node currently announces. The IP is empty while it is unknown; clients
+/// then keep using the host that they connected to.
 #[must_use]
 pub fn announced(core: &Engine) -> Addresses {
     let config = &core.config;
@@ -69,7 +70,8 @@ pub fn announced(core: &Engine) -> Addresses {
     }
 }
 
-/// Where the client port is bound; for a node that has not recorded that, the numeric addresses of `bind`.
+/// Returns the addresses that the client port is bound to. If they were not recorded, returns the numeric
+/// addresses in `bind`.
 pub(crate) fn bound(core: &Engine) -> Vec<IpAddr> {
     let numeric = |(name, _): (String, _)| match name.trim_matches(['[', ']']) {
         "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
@@ -80,7 +82,8 @@ pub(crate) fn bound(core: &Engine) -> Vec<IpAddr> {
     core.local.bound.get().cloned().unwrap_or_else(named)
 }
 
-/// The address that others can dial. A node whose meta group is beyond loopback has its peers there too.
+/// Chooses the address to announce. If the meta group is not on loopback, peers are assumed not to be either,
+/// so a non-loopback address is preferred.
 fn choose(bound: &[IpAddr], route: Option<IpAddr>) -> Option<IpAddr> {
     let named = || bound.iter().copied().filter(|ip| !ip.is_unspecified());
     let by_wildcard = route.filter(|route| is_in_wildcard(bound, *route));
@@ -93,10 +96,11 @@ fn is_in_wildcard(bound: &[IpAddr], ip: IpAddr) -> bool {
     bound.iter().any(|any| any.is_unspecified() && any.is_ipv4() == ip.is_ipv4())
 }
 
-/// Finds out from which address this node reaches the meta group, unless that is known or of no use. `meta` is tried first.
+/// Discovers this node's source address towards the meta group, unless it is already known or the node
+/// listens on loopback only. The server `meta` is tried first.
 ///
-/// Loopback counts only until a better address is found: many systems resolve their own host name to loopback, and the names
-/// of the other meta servers may not resolve yet.
+/// A loopback result is used only until a better address is found: many systems resolve their own host name
+/// to loopback, and the names of the other meta servers may not resolve yet.
 pub async fn learn(core: &Engine, meta: &str) {
     let (net, bound) = (&core.env.net, bound(core));
     let is_known = core.local.route.lock().is_some_and(|route| !route.is_loopback());

@@ -1,30 +1,32 @@
-//! Replies leave together: a worker executes what all its ready connections have sent, then writes their replies, then
-//! sleeps.
+//! Batches reply writes: a worker executes the commands of all its ready connections, then writes their
+//! replies, then sleeps.
 //!
-//! The intuition: a reply that is written at once wakes its client, whose next command arrives alone and wakes the worker
-//! for itself; written together, the replies bring the next commands together, and both sides sleep once for many. Redis
-//! does the same before it sleeps (`handleClientsWithPendingWrites`). A reply waits in its connection's
-//! [`Outbox`], which looks at the lease when it leaves (rule `reply-under-lease`), until its worker parks, or until so many wait that the first
-//! should not wait longer. Only threads whose runtime calls [`depart`] before it parks them
-//! gather replies; on all others they are written at once. It decides nothing about what may leave.
+//! A reply that is written immediately wakes its client, whose next command arrives alone and wakes the
+//! worker again. When replies are written together, the next commands arrive together, and both sides sleep
+//! less often. Redis does the same before it sleeps (`handleClientsWithPendingWrites`).
+//!
+//! A reply waits in its connection's [`Outbox`] until the worker parks or too many outboxes are waiting. The
+//! outbox checks the lease when the reply is sent (rule `reply-under-lease`); this module only affects
+//! timing. Only threads whose runtime calls [`flush_gathered`] before parking gather replies. Other threads
+//! write them immediately.
 
 use super::outbox::Outbox;
 use crate::engine::Engine;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-/// So many replies wait at most.
+/// A thread flushes once this many outboxes have gathered replies.
 const TOGETHER: usize = 32;
-/// Longer ones are written at once: their copies would cost more than is saved.
+/// Longer replies are written immediately, because copying them would cost more than gathering saves.
 const LONGEST: usize = 4096;
-/// A worker writes the pushes of so many outboxes itself. More are left to the fan-out task.
+/// Maximum number of outboxes whose pushes a worker writes itself. Others are left to the fan-out task.
 const PUSHED_TO: usize = 8;
 
 #[derive(Default)]
 struct Gathered {
-    /// This thread's runtime calls [`depart`].
+    /// Whether this thread's runtime calls [`flush_gathered`].
     on: bool,
-    /// It may have stopped being a worker: see [`suspend`].
+    /// Whether the thread may have stopped being a worker; see [`suspend`].
     is_suspended: bool,
     core: Option<Arc<Engine>>,
     outboxes: Vec<Arc<Outbox>>,
@@ -33,35 +35,37 @@ struct Gathered {
 
 thread_local! {
     static GATHERED: RefCell<Gathered> = RefCell::default();
-    /// Inside [`gathering_pushes`].
+    /// True while inside [`gathering_pushes`].
     static GATHERS_PUSHES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// For the workers of a runtime that calls [`depart`] whenever such a thread is about to park.
+/// Enables gathering on this thread. Its runtime must call [`flush_gathered`] whenever the thread is about to
+/// park.
 pub fn gather_on_this_thread() {
     GATHERED.with_borrow_mut(|gathered| gathered.on = true);
 }
 
-/// This thread hands its worker over, and will not park as one: it writes what it has gathered, and gathers no more.
+/// Flushes and stops gathering. Called when this thread hands its worker role to another thread, and so will
+/// not park as a worker.
 pub fn suspend() {
     GATHERED.with_borrow_mut(|gathered| gathered.is_suspended = true);
     depart();
 }
 
-/// This thread is a worker, whether or not it was suspended before.
+/// Undoes [`suspend`], if it was called: this thread is a worker.
 #[inline]
 pub fn resume() {
     GATHERED.with_borrow_mut(|gathered| gathered.is_suspended = false);
 }
 
-/// Whether a reply of this length may wait for others on this thread.
+/// Returns whether a reply of `len` bytes may be gathered on this thread.
 #[inline]
 #[must_use]
 pub fn gathers(len: usize) -> bool {
     len <= LONGEST && GATHERED.with_borrow(|gathered| gathered.on && !gathered.is_suspended)
 }
 
-/// The replies of an outbox wait for this thread to park.
+/// Defers writing the replies of `outbox` until this thread parks or has gathered too many.
 pub fn enlist(core: &Arc<Engine>, outbox: &Arc<Outbox>) {
     let (full, stranger) = GATHERED.with_borrow_mut(|gathered| {
         let stranger = gathered.core.as_ref().is_some_and(|of| !Arc::ptr_eq(of, core));
@@ -79,8 +83,9 @@ pub fn enlist(core: &Arc<Engine>, outbox: &Arc<Outbox>) {
     }
 }
 
-/// Runs a step of an async task, whose pushes may wait for this worker to park. Any other push is left to the fan-out task:
-/// a runtime starts its blocking threads as it does its workers, but they never park.
+/// Runs a step of an async task, and lets its pushes wait until this worker parks. All other pushes go to the
+/// fan-out task, because the runtime initializes its blocking threads like workers, but those threads never
+/// park.
 #[inline]
 pub fn gathering_pushes<T>(step: impl FnOnce() -> T) -> T {
     GATHERS_PUSHES.set(true);
@@ -89,7 +94,8 @@ pub fn gathering_pushes<T>(step: impl FnOnce() -> T) -> T {
     result
 }
 
-/// The pushes of an outbox wait for this thread to park, if it gathers and has room. Says whether they do.
+/// Defers the pushes of `outbox` until this thread parks. Returns `false` if the thread is not gathering
+/// pushes or has reached its limit.
 pub(super) fn enlist_pushes(core: &Arc<Engine>, outbox: &Arc<Outbox>) -> bool {
     let enlisted = GATHERED.try_with(|gathered| {
         let mut gathered = gathered.borrow_mut();
@@ -106,9 +112,9 @@ pub(super) fn enlist_pushes(core: &Arc<Engine>, outbox: &Arc<Outbox>) -> bool {
     enlisted.unwrap_or(false)
 }
 
-/// Writes what has been gathered on this thread.
+/// Writes the pushes and replies gathered on this thread.
 pub fn depart() {
-    // Nothing is borrowed while replies are written: buffers and wakers may lead anywhere.
+    // Release the thread-local borrow before writing, because buffers and wakers may re-enter this module.
     let Ok((core, mut outboxes, mut pushed_to)) = GATHERED.try_with(|gathered| {
         let mut gathered = gathered.borrow_mut();
         (
@@ -120,7 +126,7 @@ pub fn depart() {
         return;
     };
     let Some(core) = core else { return };
-    // Pushes first: an invalidation is on its way before its writer is answered.
+    // Write pushes first, so that an invalidation is sent before the reply to the write that caused it.
     pushed_to.drain(..).for_each(|outbox| outbox.write_pushes(&core));
     let sent = core.log.leaves_up_to();
     outboxes.drain(..).for_each(|outbox| outbox.release(&core, sent));

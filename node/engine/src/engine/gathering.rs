@@ -1,9 +1,11 @@
-//! A slot whose keys a tool brings together while no mark says so: whoever asks for one that is not here waits.
+//! Protects a slot while an external tool gathers its keys on one node without a MIGRATING or IMPORTING mark.
+//! Commands for a key that is not on this node wait.
 //!
-//! `redis-cli --cluster fix` ends a half-done move by closing the slot, or by taking it, and only then fetches the keys that
-//! are elsewhere. In between its owner would call them missing, and a write would make a second key of the same name. So the
-//! verbs with which that begins leave the slot open on this node: for as long as their connection stays with this slot, and keys
-//! move within each `hold-limit`. Nothing of it is in the cluster state: a primary that follows knows nothing of it.
+//! `redis-cli --cluster fix` finishes an interrupted move by closing or claiming the slot, and only then
+//! fetches the keys from other nodes. In between, the owner would report those keys as missing, and a write
+//! would create a duplicate key. So the commands that start this sequence keep the slot open on this node,
+//! for as long as their connection keeps working on that slot and a key moves within each `hold-limit`. This
+//! state is not in the cluster state, so it is lost in a failover.
 
 use crate::engine::Engine;
 use crate::store::Access;
@@ -18,19 +20,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// No client waits longer, however many keys there are: from then on it is told to try again.
+/// Maximum time that clients wait, however many keys remain. After that they are told to retry.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The slots that are being gathered on a node: one for a connection at most.
+/// The slots whose keys are being gathered on this node, at most one per connection.
 #[derive(Debug, Default)]
 pub struct Gatherings {
-    /// By number: the slot, and whether a key has come or left since the last look.
+    /// By gathering number: the slot, and whether a key has moved since the last check.
     slots: Mutex<BTreeMap<u64, (Slot, bool)>>,
     begun: AtomicU64,
 }
 
 impl Gatherings {
-    /// A key of this slot comes from another node, or leaves for one.
+    /// Records that a key of `slot` has moved to or from another node.
     pub fn gets_on(&self, slot: Slot) {
         for (gathered, moved) in self.slots.lock().values_mut() {
             *moved |= *gathered == slot;
@@ -41,7 +43,8 @@ impl Gatherings {
         self.slots.lock().get_mut(&number).is_some_and(|(_, moved)| std::mem::take(moved))
     }
 
-    /// Opens them in a table of what this node may do: to wait for keys, or to send them to their owner.
+    /// Marks the gathered slots as open in `table`: `Migrating` if this node owns the slot, and `Importing`
+    /// if another shard does.
     pub fn open(&self, view: &View, table: &mut [Access]) {
         for (slot, _) in self.slots.lock().values() {
             match table.get_mut(slot.index()) {
@@ -53,16 +56,15 @@ impl Gatherings {
     }
 }
 
-/// A connection's part in it: it is over when this is dropped.
+/// A connection's guard for one gathering, which ends when the guard is dropped.
 #[derive(Debug)]
 pub struct Gathering {
-    /// The slot whose keys are brought together.
     pub slot: Slot,
     _goes_on: oneshot::Sender<()>,
 }
 
 impl Gathering {
-    /// In force when this returns. Nothing on a node without a cluster.
+    /// Starts a gathering, which is in effect when this returns. It has no effect on a standalone node.
     pub fn begin(core: &Arc<Engine>, slot: Slot) -> Self {
         let shared = Arc::clone(core);
         let number = core.gatherings.begun.fetch_add(1, Ordering::Relaxed);
@@ -87,7 +89,7 @@ impl Gathering {
     }
 }
 
-/// Returns when no key has come or left for one `hold-limit`.
+/// Completes when no key has moved for one `hold-limit`.
 async fn stands_still(core: &Engine, number: u64) {
     loop {
         let limit = core.topology().setting_number(HOLD_LIMIT);

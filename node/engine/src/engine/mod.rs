@@ -43,71 +43,70 @@ use stats::Stats;
 use std::sync::{Arc, OnceLock};
 use stopping::Stopping;
 
-/// Data, log, lease and view. Knows nothing of files, peers, the meta group or commands.
+/// The node's data, log, lease and view of the cluster. It does not depend on the layers for files, peers,
+/// the meta group or commands.
 #[allow(missing_debug_implementations)]
 pub struct Engine {
-    /// Clocks, chance, disk, net.
+    /// Clock, randomness, disk and network.
     pub env: Env,
-    /// Alone or in a cluster.
+    /// Standalone or cluster.
     pub mode: Mode,
-    /// The settings.
     pub config: Arc<Config>,
-    /// The data.
     pub lanes: Arc<Lanes>,
-    /// What of the data counts against `maxmemory`, and what else is admitted.
+    /// Accounts for memory against `maxmemory`, and admits incoming data.
     pub memory: Arc<MemoryBudget>,
-    /// The libraries of functions in force.
+    /// The loaded function libraries.
     pub libraries: LibraryStore,
-    /// The scripts that EVALSHA finds.
+    /// The script cache for EVALSHA.
     pub scripts: ScriptCache,
-    /// What they have changed, as numbered batches.
+    /// The replication log: changes to the data, as numbered batches.
     pub log: Arc<Log>,
-    /// Replies that wait for the log.
+    /// Outboxes whose replies wait for a batch.
     pub releases: Releases,
     /// Clients with pushes to be written.
     pub fan_out: outbox::FanOut,
-    /// The lease.
+    /// The primary's lease.
     pub serving: Serving,
     /// The newest cluster state that this node knows.
     topology: ArcSwap<Topology>,
-    /// The same as this node sees it, with the answers for clients; replaced by `install`.
+    /// The cluster state from this node's perspective, with the replies for clients. `install` replaces it.
     view: ArcSwap<View>,
     /// Wakes one task after the view has been replaced.
     view_changed: tokio::sync::Notify,
-    /// Clients that a planned failover holds.
+    /// The clients that are paused for a planned failover or a migration.
     pub hold: Hold,
-    /// Slots that leave it.
+    /// Slots that this node is handing to another shard.
     pub slot_handoff: SlotHandoff,
-    /// Slots whose keys a tool brings together.
+    /// Slots whose keys an external tool is consolidating on one node.
     pub gatherings: Gatherings,
-    /// What it has seen move from and to its shard.
+    /// The migrations to and from its shard that this node has observed.
     moves: Mutex<Moves>,
-    /// Whom it obeys.
+    /// The meta group that this node belongs to.
     pub allegiance: Allegiance,
-    /// What the meta group is told in heartbeats.
+    /// The state that heartbeats report to the meta group.
     pub report: Arc<Report>,
-    /// Counters.
     pub stats: Stats,
-    /// Whether the node is on its way out.
+    /// The shutdown state.
     pub stopping: Stopping,
-    /// When this life began.
+    /// When this incarnation started.
     started: Boot,
-    /// Drawn anew for each life: `run_id` of INFO.
+    /// INFO's `run_id`, random for each incarnation.
     run_id: String,
-    /// Who this node is, once that is known.
+    /// The node's id, once it is known.
     id: OnceLock<NodeId>,
-    /// The port that clients reach, once it is bound.
+    /// The client port, once it is bound.
     port: OnceLock<u16>,
-    /// The port that peers reach, once it is bound.
+    /// The peer port, once it is bound.
     peer_port: OnceLock<u16>,
-    /// The addresses that a node of a cluster listens on, and the one that it reaches the meta group from.
+    /// The addresses that a cluster node listens on, and its source address towards the meta group.
     pub local: addresses::Local,
     runtime: OnceLock<tokio::runtime::Handle>,
     log_of: Mutex<Option<ShardId>>,
 }
 
 impl Engine {
-    /// An engine without data. Emulated: it serves every slot for ever; else nothing until access and a lease come.
+    /// Creates an empty engine. A standalone node serves every slot indefinitely. A cluster node serves
+    /// nothing until it has slots and a lease.
     #[must_use]
     pub fn new(env: Env, config: Config, stats: Stats) -> Arc<Self> {
         let mode = if config.in_cluster() { Mode::Cluster } else { Mode::Emulated };
@@ -165,7 +164,8 @@ impl Engine {
         })
     }
 
-    /// What this node is, by the newest cluster state it knows. A node without a shard would be a primary.
+    /// Returns this node's role in the newest cluster state that it knows. A node without a shard counts as a
+    /// primary.
     #[must_use]
     pub fn role(&self) -> Role {
         let topology = self.topology.load();
@@ -180,12 +180,11 @@ impl Engine {
         }
     }
 
-    /// Whether there is any data here.
     pub fn has_keys(&self) -> bool {
         self.lanes.by_database().iter().any(|database| database.keys > 0)
     }
 
-    /// Starts a task on the workers: data is never applied on the control path's own thread.
+    /// Spawns a task on the worker runtime, so that data is never applied on the control thread.
     pub fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
@@ -198,12 +197,13 @@ impl Engine {
         }
     }
 
-    /// This node's log is that of a shard from now on. Says whether it was another's: then its positions mean nothing.
+    /// Records that this node's log belongs to `shard`. Returns `true` if it belonged to another shard, in
+    /// which case its positions are meaningless.
     pub fn log_is_of(&self, shard: ShardId) -> bool {
         self.log_of.lock().replace(shard).is_some_and(|before| before != shard)
     }
 
-    /// Whose log this node's is, or was last.
+    /// Returns the shard that this node's log belongs to, or last belonged to.
     #[must_use]
     pub fn log_of(&self) -> Option<ShardId> {
         *self.log_of.lock()
@@ -211,8 +211,9 @@ impl Engine {
 }
 
 impl Engine {
-    /// Replaces what this node knows of its cluster, then what its lanes may serve. When this returns, whoever takes a lane
-    /// goes by it; a command that has its lane since before may still be running (rule `check-under-lane-lock`: `Lanes::settle_access`).
+    /// Replaces the node's view of the cluster, and then the access of its slots. Any command that locks a
+    /// lane after this returns sees the new access. A command that already held its lane may still be
+    /// running; `Lanes::settle_access` waits for those (rule `check-under-lane-lock`).
     pub fn install(&self, view: View) {
         self.tell_clients(view);
         match self.mode {
@@ -223,15 +224,16 @@ impl Engine {
         }
     }
 
-    /// The first half of that: enough for a view by which lanes may serve what they did before.
+    /// Replaces the view without updating slot access. That is sufficient if the new view leaves access
+    /// unchanged.
     pub fn tell_clients(&self, view: View) {
         self.replace_topology(view.topology().clone());
         self.replace_view(Arc::new(view.after(&self.view.load())));
         self.view_changed.notify_one();
     }
 
-    /// The view that clients are answered from. A node without a meta group is as it announces itself at this moment:
-    /// its port is known only once it is bound, and its settings can change.
+    /// Returns the view for answering clients. On a standalone node, first refreshes the node's own addresses
+    /// in it, because its port is known only once bound and its settings can change.
     #[must_use]
     pub fn view_now(&self) -> Arc<View> {
         let view = self.view.load_full();

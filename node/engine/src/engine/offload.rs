@@ -1,25 +1,25 @@
-//! Where calls that block are made: on threads, or inline in a simulation.
+//! Runs blocking calls on separate threads, or inline in a simulation.
 
 use capstan_proto::env::Env;
 use tokio::task::JoinHandle;
 
-/// Where calls that block (disk, lane locks) are made.
+/// Where blocking calls (disk I/O, lane locks) run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Offload {
-    /// On tokio's threads for blocking calls.
+    /// On tokio's blocking thread pool.
     Threads,
-    /// Here and now: in a simulation, where nothing blocks and threads would make runs differ.
+    /// On the calling thread. Used in a simulation, where nothing blocks and threads would break determinism.
     Inline,
 }
 
 impl Offload {
-    /// As the disk seam wants it.
+    /// Returns the mode that the disk of `env` requires.
     #[must_use]
     pub fn of(env: &Env) -> Self {
         if env.disk.inline() { Self::Inline } else { Self::Threads }
     }
 
-    /// Makes a call that may block. `None` if it panicked or the runtime is ending.
+    /// Runs a blocking call. Returns `None` if it panicked or the runtime is shutting down.
     pub async fn run<T: Send + 'static>(self, call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         match self {
             Self::Threads => tokio::task::spawn_blocking(call).await.ok(),
@@ -27,7 +27,7 @@ impl Offload {
         }
     }
 
-    /// Makes a call that may block and that nobody waits for, once the one `before` it has ended.
+    /// Starts a blocking call in the background, once the task `before` has finished.
     pub fn start(
         self,
         before: Option<JoinHandle<()>>,
@@ -36,7 +36,7 @@ impl Offload {
         match self {
             Self::Threads => Some(tokio::spawn(async move {
                 if let Some(before) = before {
-                    // An error means that the runtime is ending.
+                    // An error means that the runtime is shutting down.
                     let _ = before.await;
                 }
                 let _ = tokio::task::spawn_blocking(call).await;

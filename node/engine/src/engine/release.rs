@@ -1,9 +1,13 @@
-//! Replies that wait until their batch was sent to the replicas.
+//! Holds replies back until their batch has been sent to the replicas.
 //!
-//! A connection whose commands were logged goes on reading while its replies wait in its [`Outbox`], which stands in the node's one
-//! queue. Whoever advances the gate (the batcher) takes out those whose batch has passed and has them write to their
-//! sockets: that is cheaper than waking the connections. While nobody hears this primary (`log/contact.rs`) the gate is shut (rule `isolation-withholds-replies`).
-//! In strict mode it also waits for the in-sync set (`log/in_sync.rs`), and a replica's acknowledgement opens it.
+//! A connection keeps reading while the replies to its logged commands wait in its [`Outbox`], which is in
+//! the node's single release queue. The task that advances the gate (the newest batch whose replies may be
+//! sent), usually the batcher, dequeues the outboxes whose batch has passed and writes to their sockets. That
+//! is cheaper than waking the connections.
+//!
+//! The gate is closed while the primary is isolated (`log/contact.rs`, rule `isolation-withholds-replies`).
+//! In strict mode it also waits for the in-sync set (`log/in_sync/mod.rs`), and replicas' acknowledgements
+//! advance it.
 
 use super::flush;
 use super::outbox::Outbox;
@@ -13,33 +17,33 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-/// So many outboxes are taken from the queue at a time.
+/// Maximum number of outboxes dequeued under one lock acquisition.
 const TAKEN: usize = 256;
 
-/// Which outboxes wait for which batch, in the order of their coming.
+/// The release queue: outboxes with the batch that each waits for, in arrival order.
 #[derive(Debug, Default)]
 pub struct Releases {
     waiting: Mutex<VecDeque<(u64, Arc<Outbox>)>>,
-    /// How many threads have taken outboxes from the queue, and are not done with them.
+    /// The number of threads that have dequeued outboxes and not finished writing them.
     releasing: AtomicUsize,
 }
 
 impl Releases {
-    /// Whether nothing waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.waiting.lock().is_empty()
     }
 
-    /// An outbox was given replies that depend on this batch: they leave at once, or when it was sent. `is_new`: the outbox does
-    /// not stand here yet for a batch that is as new.
+    /// Releases the replies of `outbox` now if `batch` has passed the gate, and otherwise queues the outbox.
+    /// `is_new` means that it is not yet queued for this or a newer batch.
     pub(super) fn enlist(&self, core: &Engine, outbox: &Arc<Outbox>, batch: u64, is_new: bool) {
         let up_to;
         {
             let mut waiting = self.waiting.lock();
             up_to = core.log.leaves_up_to();
             if batch > up_to {
-                // Of a batch that was sent: its earlier place in the queue may be gone, and nobody hears this primary now.
+                // If the batch was sent but the gate is closed, the outbox's earlier queue entry may already
+                // be gone.
                 if is_new || core.log.is_sent(batch) {
                     waiting.push_back((batch, outbox.clone()));
                 }
@@ -49,7 +53,7 @@ impl Releases {
         outbox.release(core, up_to);
     }
 
-    /// Everything up to this batch was sent: replies that waited for it leave, if anybody hears this primary.
+    /// Sends the replies that wait for batches up to `batch`, as far as the gate allows.
     pub fn release(&self, core: &Engine, batch: u64) {
         let batch = batch.min(core.log.leaves_up_to());
         let mut taken = Vec::new();
@@ -69,7 +73,8 @@ impl Releases {
         }
     }
 
-    /// Lets every reply go that may leave, and returns when those that another thread has taken have left too.
+    /// Sends every reply that may be sent, and waits until other threads have written the outboxes that they
+    /// dequeued.
     pub async fn release_all(&self, core: &Engine) {
         self.release(core, core.log.sent());
         while self.releasing.load(SeqCst) > 0 {
@@ -77,32 +82,35 @@ impl Releases {
         }
     }
 
-    /// The disk is sick: whoever waits for it is closed, since his commands have run and may not last (rule `reply-under-lease`).
+    /// Closes the connections whose replies wait for the WAL. Called when the disk has failed: their commands
+    /// have run but may not be durable (rule `reply-under-lease`).
     pub(crate) fn abandon(&self, core: &Engine) {
         self.release(core, core.log.sent());
         let gate = core.log.journal().gate();
         self.waiting.lock().retain(|(batch, outbox)| (*batch > gate).then(|| outbox.abandon(core)).is_none());
     }
 
-    /// The epoch or the lease has ended: whoever waits for replies of it is closed without them (rule `reply-under-lease`).
+    /// Closes the connections that have pending replies from an epoch or lease that has ended (rule
+    /// `reply-under-lease`).
     pub fn sweep(&self, core: &Engine) {
-        // Whoever is closed has no place here any more: it would keep the socket open.
+        // Remove closed outboxes from the queue, which would otherwise keep their sockets open.
         self.waiting.lock().retain(|(_, outbox)| !outbox.sweep(core));
     }
 }
 
-/// Drains whenever something was recorded, and lets the replies go that waited for it. Runs until it is dropped.
+/// The batcher task: seals a batch whenever effects were recorded, and releases the replies that waited for
+/// it. Runs until dropped.
 pub async fn run_batcher(core: Arc<Engine>) {
     let tagging = core.lanes.tagging().clone();
     loop {
         tagging.scheduled().await;
-        // What is ready to run records into the same batch.
+        // Let other ready tasks add their effects to the same batch.
         tokio::task::yield_now().await;
         tagging.unschedule();
         core.log.drain();
         core.log.journal().flush(flush::depart);
         core.releases.release(&core, core.log.sent());
-        // This worker does not rest as long as batches follow each other: others of it were answered meanwhile.
+        // This worker does not park while batches keep coming, so flush the replies that it has gathered.
         flush::depart();
     }
 }

@@ -1,11 +1,13 @@
-//! Slots that this primary is to give up: it stops serving them, tells the meta group so, and serves them again only when it
-//! has seen committed that they stay (rules `owner-stops-first`, `commit-ends-attempt`).
+//! Hands slots over to another shard. The primary pauses the slots, confirms that to the meta group, and
+//! serves them again only after it sees a commit that leaves them here (rules `owner-stops-first`,
+//! `commit-ends-attempt`).
 //!
-//! The intuition: whoever may serve the slots next waits for a word of this node, so that word must be true for ever. It is
-//! given once every lane was taken since the slots were held, and what it rests on ends by a newer cluster state alone. A
-//! migration whose slots are copied first is held when its target has all but the last (`migration/source.rs`); the others
-//! from the moment in which this node hears of them. The target holds its own clients meanwhile: they may know of the new
-//! owner before it does.
+//! The next owner relies on that confirmation, so it must never become false. It is sent only after every
+//! affected lane has been locked once since the pause began, and only a newer cluster state ends the pause.
+//!
+//! A migration that copies its slots pauses them when the target has nearly caught up
+//! (`migration/source.rs`). Other migrations pause them as soon as this node sees the migration. The target
+//! also pauses its own clients of these slots, because they may learn of the new owner before it does.
 
 use crate::engine::Engine;
 use crate::store::{Access, Lane};
@@ -25,21 +27,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What is held, and on whose word. One for a node.
+/// The node's record of slots that are paused for a handoff.
 #[derive(Debug, Default)]
 pub struct SlotHandoff(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Migrations whose targets have everything but the last, and the epoch under which that is so: nobody else's word
-    /// counts in the next.
+    /// Copying migrations whose target has nearly caught up, each with the shard and epoch in which the pause
+    /// was requested. A request is void in any other epoch.
     asked: BTreeMap<MigrationId, Lead>,
-    /// What whoever takes a lane from now on finds held.
+    /// The migrations whose slots are paused for any command that locks a lane from now on, with this node's
+    /// shard and epoch. `None` if this node is not a primary.
     in_force: Option<(Lead, Vec<Migration>)>,
 }
 
 impl State {
-    /// The migrations whose slots this node holds as the primary of their owner.
+    /// Returns the migrations whose slots this node must pause as the source's primary.
     fn held<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Migration> {
         let due = move |migration: &&Migration| {
             let source = view.topology().shards.get(&migration.id.source).filter(|shard| view.leads(shard));
@@ -52,7 +55,7 @@ impl State {
 }
 
 impl SlotHandoff {
-    /// Whether the slots of a copied migration are held under this epoch.
+    /// Returns whether the slots of the copying migration `id` are paused in the epoch of `lead`.
     #[must_use]
     pub(crate) fn has(&self, id: MigrationId, lead: Lead) -> bool {
         self.0.lock().asked.get(&id) == Some(&lead)
@@ -60,7 +63,8 @@ impl SlotHandoff {
 }
 
 impl Engine {
-    /// Whoever takes a lane from now on goes by the newest view, and by what is being let go.
+    /// Recomputes slot access from the current view and the paused slots. It applies to every later lock of a
+    /// lane.
     pub(super) fn put_access_in_force(&self) {
         let mut state = self.slot_handoff.0.lock();
         let view = self.view_snapshot();
@@ -78,12 +82,14 @@ impl Engine {
         state.in_force = lead.map(|shard| (Lead { shard: shard.id, epoch: shard.epoch }, held));
     }
 
-    /// The target of a migration has everything but the last: whoever takes a lane from now on finds its slots held. They
-    /// are let go once each of their lanes was taken: [`has_let_go`]. False: those of another one are held, or the
-    /// migration is over. A heartbeat tells of one hold, so they come one after the other.
+    /// Pauses the slots of a migration whose target has nearly caught up. The caller must then lock each of
+    /// their lanes once and call [`confirm_stopped`].
+    ///
+    /// Returns `false` if the migration is over or another one is paused. A heartbeat reports only one pause,
+    /// so migrations take turns.
     pub(crate) fn hold_for(&self, migration: &Migration, lead: Lead) -> bool {
         let mut state = self.slot_handoff.0.lock();
-        // Under the lock that `end` takes: what it has cleared away does not come back.
+        // Check under the lock that `end` takes, so that a pause that `end` has cleared is not restored.
         if state.asked.values().any(|of| *of == lead)
             || !self.topology().migrations.contains_key(&migration.id)
         {
@@ -96,7 +102,8 @@ impl Engine {
         true
     }
 
-    /// Everything of a migration has come here: clients of its slots wait for its end, unless that has come, too.
+    /// Makes clients of the slots wait for the end of the migration, unless it has already ended. Called on
+    /// the target once all data has arrived.
     pub(crate) fn expect_arrival_of(&self, migration: &Migration) {
         let _as_in_hold_for = self.slot_handoff.0.lock();
         if self.topology().migrations.contains_key(&migration.id) {
@@ -104,7 +111,7 @@ impl Engine {
         }
     }
 
-    /// A migration is about to end: clients of its slots wait for that.
+    /// Makes clients of the migration's slots wait until it ends.
     pub(crate) fn expect_end_of(&self, migration: &Migration) {
         let limit = limit(&self.topology());
         let (now, slots) = (self.env.clock.boot(), Arc::from(&migration.slots[..]));
@@ -116,7 +123,8 @@ fn limit(topology: &Topology) -> Duration {
     Duration::from_millis(topology.setting_number(HOLD_LIMIT))
 }
 
-/// Before a state is in force: clients wait for the end of what it begins, at its owner and where it is to be.
+/// Pauses clients for the non-copying migrations in `topology` whose source or target this node leads. Called
+/// before that state takes effect.
 pub fn begin(core: &Engine, topology: &Topology, me: NodeId) {
     let led = topology.led_by(me).map(|shard| shard.id);
     let concerned = |migration: &&Migration| {
@@ -126,7 +134,7 @@ pub fn begin(core: &Engine, topology: &Topology, me: NodeId) {
     topology.migrations.values().filter(concerned).for_each(|migration| core.expect_end_of(migration));
 }
 
-/// Once a state is in force: whoever waited for the end of what is over looks again.
+/// Resumes the clients of migrations that have ended. Called after `topology` has taken effect.
 pub fn end(core: &Engine, topology: &Topology) {
     let over = |id: &MigrationId| !topology.migrations.contains_key(id);
     let mut state = core.slot_handoff.0.lock();
@@ -146,29 +154,31 @@ pub fn end(core: &Engine, topology: &Topology) {
     state.asked.retain(|id, _| !over(id));
 }
 
-/// Takes every lane once, so that nothing runs any more that was let in before, and tells what was let go. Blocks.
+/// Locks every lane once, so that all previously admitted commands have finished, and then reports the paused
+/// slots as stopped. Blocking.
 pub fn settle(core: &Engine) {
     let held = core.slot_handoff.0.lock().in_force.clone();
     core.lanes.settle_access();
     let Some((lead, held)) = held else {
-        // A newer state may have come into force meanwhile, and its word been given.
+        // A newer state may have taken effect meanwhile, and its confirmation must not be cleared.
         let state = core.slot_handoff.0.lock();
         if state.in_force.is_none() {
             core.report.set_let_go(None);
         }
         return;
     };
-    // How many keys are copied matters to nobody, and counting them takes long.
+    // Skip copying migrations: their key counts are not needed, and counting is slow.
     let counted = held.iter().filter(|migration| migration.way != Way::Copied);
     tell(core, lead, counted.map(|migration| (migration.id, keys(core, migration))).collect());
 }
 
-/// Every lane of a copied migration's slots was taken since they are held under this epoch.
+/// Reports that a copying migration's slots are no longer served. The caller has locked each of their lanes
+/// since the pause began. `let_go` is the migration and its key count.
 pub(crate) fn has_let_go(core: &Engine, lead: Lead, let_go: (MigrationId, u64)) {
     tell(core, lead, vec![let_go]);
 }
 
-/// The slots of a copied migration were never held under this epoch: nobody has to wait for its end.
+/// Cancels a pause that never took effect in the epoch of `lead`, and resumes its clients.
 pub(crate) fn keeps(core: &Engine, lead: Lead, id: MigrationId) {
     let mut state = core.slot_handoff.0.lock();
     if state.asked.get(&id) == Some(&lead) {
@@ -177,7 +187,8 @@ pub(crate) fn keeps(core: &Engine, lead: Lead, id: MigrationId) {
     }
 }
 
-/// Tells what was let go, beside what was told before and is still held.
+/// Adds migrations and their key counts to the heartbeat's report of stopped slots, and removes those that
+/// are no longer paused.
 fn tell(core: &Engine, lead: Lead, let_go: Vec<(MigrationId, u64)>) {
     let state = core.slot_handoff.0.lock();
     let Some((present, held)) = &state.in_force else { return core.report.set_let_go(None) };
@@ -189,7 +200,7 @@ fn tell(core: &Engine, lead: Lead, let_go: Vec<(MigrationId, u64)>) {
     core.report.set_let_go((!told.is_empty()).then(|| (*present, told.into_iter().collect())));
 }
 
-/// What is left in the slots of a migration. What has expired does not count: nobody sees it any more.
+/// Counts the unexpired keys in the slots of a migration.
 fn keys(core: &Engine, migration: &Migration) -> u64 {
     let now = core.env.clock.wall();
     let live = |slot: Slot| {
@@ -200,8 +211,9 @@ fn keys(core: &Engine, migration: &Migration) -> u64 {
     migration.slots.iter().flat_map(SlotRange::slots).map(live).sum()
 }
 
-/// The versions that this node brings its slots to. None unless it may write to its shard's log: during a planned failover that
-/// log may have its last batch already (rule `commit-ends-attempt`).
+/// Returns the slot versions that this node should bring its data to, or `None` if it must not write to its
+/// shard's log. During a planned failover the log may already have its final batch (rule
+/// `commit-ends-attempt`).
 fn wanted_versions(core: &Engine, view: &View) -> Option<ShardVersions> {
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase == ShardPhase::Steady)?;
     let topology = view.topology();

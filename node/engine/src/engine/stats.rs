@@ -6,28 +6,28 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One batch in so many is timed.
+/// One in this many batches of commands is timed.
 pub const SAMPLE_EVERY: u32 = 16;
 
-/// What is known about one command.
+/// The counters of one command.
 #[derive(Debug, Default)]
 pub struct CommandStats {
     writes: bool,
-    /// How often it ran, within EXEC too.
+    /// The number of calls, including those inside EXEC.
     pub calls: AtomicU64,
-    /// Nanoseconds, estimated from samples.
+    /// Total run time in nanoseconds, estimated from samples.
     pub nanos: AtomicU64,
     /// Refused before it ran (arity, auth, OOM, redirect).
     pub rejected: AtomicU64,
-    /// Ran and answered an error.
+    /// Calls that ran and returned an error.
     pub failed: AtomicU64,
 }
 
-/// All counters.
+/// The node's command and connection counters.
 #[derive(Debug)]
 pub struct Stats {
     commands: Box<[CommandStats]>,
-    /// Commands dealt with: those that were queued or refused too, and not those that EXEC ran.
+    /// Commands processed. Includes queued and rejected commands, but not those that EXEC ran.
     pub processed: AtomicU64,
     /// Connections accepted.
     pub connections: AtomicU64,
@@ -46,7 +46,7 @@ thread_local! {
 }
 
 impl Stats {
-    /// All zero. `writes` says of each command, in the order of their ids, whether it writes.
+    /// Creates zeroed counters. `writes` yields, for each command in id order, whether it is a write.
     #[must_use]
     pub fn new(writes: impl IntoIterator<Item = bool>) -> Self {
         let commands =
@@ -68,13 +68,13 @@ impl Stats {
         &self.commands[id]
     }
 
-    /// How many commands have run.
+    /// Returns the total number of command calls.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.commands.iter().map(|command| command.calls.load(Ordering::Relaxed)).sum()
     }
 
-    /// How many of them were writes.
+    /// Returns the total number of calls of write commands.
     pub(crate) fn write_calls(&self) -> u64 {
         self.commands.iter().filter(|it| it.writes).map(|it| it.calls.load(Ordering::Relaxed)).sum()
     }
@@ -90,7 +90,7 @@ impl Stats {
         })
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the counters for CONFIG RESETSTAT.
     pub fn reset(&self) {
         for command in &self.commands {
             for counter in [&command.calls, &command.nanos, &command.rejected, &command.failed] {

@@ -1,20 +1,20 @@
-//! The node's way out: who wants it to end says so here, who has something to finish waits for it here.
+//! The node's shutdown state. Any task can request a shutdown here, or wait for one.
 //!
-//! It decides the order: a primary may be asked to hand its slots over first; then it ends. No step is taken back: SHUTDOWN
-//! ABORT finds nothing to abort. How long a hand-over may take, and what it is, others know (`control/graceful_shutdown.rs`).
+//! A primary may be asked to hand its slots over before it exits. Stages only advance, so SHUTDOWN ABORT has
+//! nothing to abort. The handover itself and its time limit are in `control/graceful_shutdown.rs`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How far the node is on its way out.
+/// How far the shutdown has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
-    /// It is not.
+    /// No shutdown was requested.
     Running,
-    /// It serves, and ends when somebody else serves in its place, or cannot.
+    /// The node keeps serving until another node has taken over, or the handover has failed.
     HandingOver,
-    /// It ends.
+    /// The node is exiting.
     Ending,
 }
 
@@ -23,11 +23,11 @@ pub(crate) enum Stage {
 pub enum Hurry {
     /// Replicas may catch up first.
     No,
-    /// Nothing is waited for.
+    /// The node exits without a handover.
     Yes,
 }
 
-/// Whether the node is ending.
+/// The shutdown stage, and the reason for the shutdown.
 #[derive(Debug)]
 pub struct Stopping {
     stage: watch::Sender<Stage>,
@@ -48,36 +48,36 @@ impl Default for Stopping {
 }
 
 impl Stopping {
-    /// The node is to end now. Again: nothing happens.
+    /// Requests an immediate shutdown. Idempotent.
     pub fn begin(&self) {
         self.raise(Stage::Ending);
     }
 
-    /// The node is to end when it has handed over what it leads.
+    /// Requests a shutdown after the node has handed over its role as primary.
     pub fn hand_over_first(&self) {
         self.raise(Stage::HandingOver);
     }
 
-    /// The supervisor has ended: nobody will prove this life's end, so it ends in order while it can.
+    /// Records that the supervisor has exited, and starts an orderly shutdown, because no process could
+    /// report this worker's exit any more.
     pub fn orphan(&self) {
         self.orphaned.store(true, Ordering::Relaxed);
         self.hand_over_first();
     }
 
-    /// An operator wants this node to run the program that now lies at its path: it hands over, and its supervisor goes on as
-    /// that one.
+    /// Requests a restart for an operator: the node hands over, and its supervisor then executes the binary
+    /// that is now at its path.
     pub fn renew(&self) {
         self.renewed.store(true, Ordering::Relaxed);
         self.hand_over_first();
     }
 
-    /// Whether an operator wants that.
     #[must_use]
     pub fn is_renewed(&self) -> bool {
         self.renewed.load(Ordering::Relaxed)
     }
 
-    /// A client said SHUTDOWN: the node is to end, and none is to follow it. In a hurry nothing is handed over.
+    /// Handles SHUTDOWN: the node exits and is not restarted.
     pub fn shut_down(&self, hurry: Hurry) {
         self.shut_down.store(true, Ordering::Relaxed);
         match hurry {
@@ -86,13 +86,13 @@ impl Stopping {
         }
     }
 
-    /// Whether a client said SHUTDOWN.
+    /// Returns whether a client sent SHUTDOWN.
     #[must_use]
     pub fn is_shut_down(&self) -> bool {
         self.shut_down.load(Ordering::Relaxed)
     }
 
-    /// Whether the supervisor has ended.
+    /// Returns whether the supervisor has exited.
     #[must_use]
     pub fn is_orphaned(&self) -> bool {
         self.orphaned.load(Ordering::Relaxed)
@@ -108,31 +108,31 @@ impl Stopping {
         });
     }
 
-    /// Whether it is to end, at once or after a handover.
+    /// Returns whether a shutdown was requested, with or without a handover.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
         *self.stage.borrow() >= Stage::HandingOver
     }
 
-    /// Whether it is ending.
+    /// Returns whether the node is exiting.
     #[must_use]
     pub fn has_begun(&self) -> bool {
         *self.stage.borrow() == Stage::Ending
     }
 
-    /// Returns when the node is to end at once.
+    /// Waits until the node is exiting.
     pub async fn begun(&self) {
         self.reached(Stage::Ending).await;
     }
 
-    /// Returns when the node is to end, at once or after a hand-over.
+    /// Waits until a shutdown is requested, with or without a handover.
     pub async fn wanted(&self) {
         self.reached(Stage::HandingOver).await;
     }
 
     async fn reached(&self, wanted: Stage) {
         let mut receiver = self.stage.subscribe();
-        // The sender lives as long as `self`: an error cannot happen while this is awaited.
+        // This cannot fail, because `self` owns the sender.
         let _ = receiver.wait_for(|stage| *stage >= wanted).await;
     }
 }

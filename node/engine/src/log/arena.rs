@@ -1,51 +1,53 @@
-//! Memory for frames: segments that are written once and used again when all their frames are gone.
+//! An arena for frames. Segments are filled once, and reused when all their frames have been dropped.
 //!
-//! Touching fresh memory costs more than copying into it, so what the in-memory log has let go of is
-//! taken again, oldest first, and what is kept for that is bounded in bytes. A frame lies within one segment; a longer one
-//! gets a larger segment.
+//! Touching fresh memory costs more than copying into it, so segments that the ring has released are reused,
+//! oldest first. The memory kept for reuse is bounded. A frame is contiguous within one segment, and a long
+//! frame gets a larger segment.
 
 use crate::store::frame::HEAD;
 use bytes::BytesMut;
 use std::collections::VecDeque;
 
-/// The size of a segment.
+/// The minimum size of a segment.
 pub(crate) const SEGMENT: usize = 1 << 20;
 
-/// What is kept beyond the log's own budget: the segment that is written next, and one that replicas are still being sent.
+/// Memory kept beyond the log's budget: the next segment to be written, and one that is still being sent to
+/// replicas.
 const SPARE: usize = 2 * SEGMENT;
 
-/// Memory that is written from its beginning to its end.
+/// A block of memory that is filled from start to end.
 #[derive(Debug, Default)]
 struct Segment {
-    /// What is left of it behind the last frame.
+    /// The unused part after the last frame.
     rest: BytesMut,
-    /// How much it was when it was new.
+    /// The full size in bytes.
     size: usize,
 }
 
-/// Where the next frame is written.
+/// Allocates and assembles frames.
 #[derive(Debug, Default)]
 pub(crate) struct Arena {
-    /// The frame that is being written, and the room behind it.
+    /// The frame being written, and the free space after it.
     open: BytesMut,
-    /// The size of the segment that it lies in.
+    /// The size of the segment that contains `open`.
     open_size: usize,
-    /// The others, oldest first: empty handles that can be reclaimed once their frames are gone.
+    /// The filled segments, oldest first. Each is an empty handle that can be reclaimed once its frames are
+    /// dropped.
     full: VecDeque<Segment>,
-    /// What they occupy.
+    /// The total size of `full`.
     full_bytes: usize,
-    /// What the log may occupy.
+    /// The size limit of the log, in bytes.
     budget: usize,
 }
 
 impl Arena {
-    /// For a log of this many bytes.
+    /// Creates an arena for a log of `budget` bytes.
     #[must_use]
     pub(crate) fn new(budget: usize) -> Self {
         Self { budget, ..Self::default() }
     }
 
-    /// The log has another budget from now on. Memory that it does not need any more is given back.
+    /// Changes the budget, and frees memory that is no longer needed.
     pub(crate) fn set_budget(&mut self, budget: usize) {
         self.budget = budget;
         if self.open.is_empty() && self.open_size > budget.saturating_add(SPARE) {
@@ -54,25 +56,25 @@ impl Arena {
         self.trim();
     }
 
-    /// Begins a frame: its header's bytes are there, to be filled in.
+    /// Starts a frame, reserving space for its header.
     pub(crate) fn begin(&mut self) {
         self.make_room(HEAD);
         self.open.resize(HEAD, 0);
     }
 
-    /// Adds to the body of the frame that was begun.
+    /// Appends to the body of the current frame.
     pub(crate) fn extend(&mut self, bytes: &[u8]) {
         self.make_room(bytes.len());
         self.open.extend_from_slice(bytes);
     }
 
-    /// Ends the frame.
+    /// Returns the bytes of the current frame.
     #[must_use]
     pub(crate) fn finish(&mut self) -> BytesMut {
         self.open.split()
     }
 
-    /// Drops the frame that was begun.
+    /// Discards the current frame.
     pub(crate) fn abandon(&mut self) {
         self.open.clear();
     }
@@ -82,9 +84,10 @@ impl Arena {
         if self.open.capacity() - begun >= more {
             return;
         }
-        // Sizes double: a frame that grows is moved a few times only, and what it leaves fits the next one that grows.
+        // Sizes are powers of two, so a growing frame moves only a few times, and the segments that it
+        // vacates can be reused.
         let size = (begun + more).next_power_of_two().max(SEGMENT);
-        // What was begun moves: a frame never crosses a segment.
+        // Move the partial frame, because a frame never spans segments.
         let mut fresh = self.segment(size);
         fresh.extend_from_slice(&self.open);
         self.open.clear();
@@ -97,7 +100,7 @@ impl Arena {
         }
     }
 
-    /// A segment of this size: the oldest whose frames are gone, or a new one.
+    /// Returns a segment of `size` bytes: the oldest whose frames were all dropped, or a new one.
     fn segment(&mut self, size: usize) -> BytesMut {
         let is_free = |there: &mut Segment| there.size == size && there.rest.try_reclaim(size);
         let free = self.full.iter_mut().position(is_free).and_then(|at| self.full.remove(at));
@@ -110,8 +113,8 @@ impl Arena {
         }
     }
 
-    /// Lets the oldest go while more is kept than the log may occupy. What somebody still reads is freed when they are
-    /// done.
+    /// Releases the oldest segments while the total exceeds the budget. A segment that is still being read is
+    /// freed when its last frame is dropped.
     fn trim(&mut self) {
         while self.full_bytes > self.budget.saturating_add(SPARE)
             && let Some(oldest) = self.full.pop_front()

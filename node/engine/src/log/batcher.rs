@@ -1,9 +1,10 @@
-//! The batcher: closes the open batch, drains the lanes that have something in it, seals it, hands it on.
+//! The batcher closes the open batch, drains the lanes that have effects in it, seals the frame and publishes
+//! it.
 //!
-//! One task per node, woken by the first lane that becomes dirty; it lets the connections that are ready run once
-//! (`yield_now`), so that a batch holds what all of them did, like Redis' beforeSleep. What a lane has recorded lies beside
-//! its lock: the drain waits for nobody, whatever a long command does meanwhile. The order of raising and taking, and why
-//! tags are exact, stand in `store/log.rs`.
+//! There is one task per node, woken by the first lane that becomes dirty. It lets the ready connections run
+//! once (`yield_now`), so that one batch holds all their writes, like Redis' `beforeSleep`. A lane's recorded
+//! effects are stored outside its lock, so a drain never waits for a long command. `store/log.rs` explains
+//! the order of operations that makes batch tags exact.
 
 use super::arena::Arena;
 use super::follower::{Pushed, Slot};
@@ -15,22 +16,22 @@ use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-/// What the drain remembers between two visits.
+/// The batcher's state between drains.
 pub(super) struct Drain {
-    /// The epoch of what is sealed.
+    /// The epoch of the frames being sealed.
     pub(super) epoch: ShardEpoch,
     /// The number of the next frame.
     pub(super) next: u64,
-    /// Data has changed without a log since the last frame.
+    /// Whether data has changed without being logged since the last frame.
     pub(super) has_gap: bool,
     /// Whether other nodes read the log.
     pub(super) wanted: Wanted,
-    /// How many backups do.
+    /// The number of backups that read the log.
     pub(super) readers: usize,
-    /// `next` is closed and being drained; else the arena is empty.
+    /// Whether batch `next` is closed and being drained. If not, the arena has no open frame.
     begun: bool,
     entries: u32,
-    /// Bytes of it: more than fit into a frame are counted only.
+    /// The size of the batch's body in bytes. Bytes beyond the frame limit are counted but not stored.
     body: usize,
     arena: Arena,
     targets: Vec<Arc<Slot>>,
@@ -71,8 +72,8 @@ impl Drain {
         }
     }
 
-    /// The batch as a frame, if it is not longer than a frame can be. A number was given away for it: an empty batch is
-    /// a frame too.
+    /// Seals the batch as a frame, unless it is too long. An empty batch also becomes a frame, because its
+    /// number was already assigned.
     fn finish(&mut self) -> Finished {
         self.begun = false;
         let position = Position { epoch: self.epoch, batch: BatchNumber(self.next) };
@@ -89,24 +90,24 @@ enum Finished {
     TooLong(Position),
 }
 
-/// How far a drain came.
+/// The outcome of [`Log::drain`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drained {
-    /// Everything that was recorded before is in the log.
+    /// All effects recorded before the call are in the log.
     All,
-    /// Somebody else is draining, who will schedule the batcher again.
+    /// Another thread is draining, and will schedule the batcher again.
     Taken,
 }
 
 impl Log {
-    /// Drains until nothing waits. Never blocks for more than a worker's copy of what it has changed.
+    /// Seals batches until no effects are pending. Blocks at most while a worker copies its effects.
     pub fn drain(&self) -> Drained {
         let Some(mut drain) = self.drain.try_lock() else { return Drained::Taken };
         loop {
             self.seal_closed(&mut drain);
             let next = drain.next;
             if self.lanes.tagging().open() != next {
-                // A change of the whole node came in between: its batches are closed now.
+                // A node-wide change intervened, and has closed more batches.
                 continue;
             }
             match self.lanes.tagging().close(next) {
@@ -117,13 +118,13 @@ impl Log {
         }
     }
 
-    /// The newest batch that was sent, if there is more to do.
+    /// Returns the newest sent batch if there is pending work, or `None` if the batcher is idle.
     #[must_use]
     pub fn work(&self) -> Option<u64> {
         (self.lanes.tagging().has_work() || self.journal.holds_a_worker()).then(|| self.sent.load(SeqCst))
     }
 
-    /// Takes what these lanes have of the batch that was just closed.
+    /// Collects the effects that `lanes` have recorded for the batch that was just closed.
     fn visit(&self, drain: &mut Drain, mut lanes: LaneBits) {
         drain.begin();
         while let Some(lane) = lanes.first() {
@@ -134,7 +135,7 @@ impl Log {
         }
     }
 
-    /// Ends the batch that was drained, and those that a change of the whole node has closed.
+    /// Seals the batch that was drained, and any batches that a node-wide change has closed.
     fn seal_closed(&self, drain: &mut Drain) {
         loop {
             let number = drain.next;
@@ -143,7 +144,7 @@ impl Log {
                     drain.begin();
                     drain.add(pending.entries, &pending.bytes);
                 }
-                // It stands alone under its number: nothing of a batch can have been begun.
+                // A node-wide change has a batch number of its own, so no frame can be open.
                 Some(Part::NodeWide(record)) => {
                     let position = Position { epoch: drain.epoch, batch: BatchNumber(number) };
                     self.publish(drain, Frame::node_wide(position, record));
@@ -158,26 +159,26 @@ impl Log {
         match drain.finish() {
             Finished::Frame(frame) => self.publish(drain, frame),
             Finished::TooLong(position) => {
-                tracing::warn!(%position, "a batch is longer than a frame can be: replicas are copied anew");
+                tracing::warn!(%position, "a batch exceeds the maximum frame size: replicas need a full sync");
                 self.skip(drain, position);
             }
         }
     }
 
-    /// Makes a change that needs every lane, with everything that was recorded sealed before it. Blocks: not for I/O
-    /// workers.
+    /// Locks every lane, seals all recorded effects, and then runs `change`. Blocking; not for I/O workers.
     pub(super) fn settled(&self, change: impl FnOnce(&mut Drain)) {
-        // The lanes first: the batcher goes on while they are waited for.
+        // Lock the lanes first, so that the batcher can run while this waits for them.
         let mut all = self.lanes.lock_all();
         let mut drain = self.drain.lock();
         self.settle(&mut drain, &mut all);
         change(&mut drain);
         drop((all, drain));
-        // The batcher may have come by meanwhile and found the drain taken; and replies may leave.
+        // The batcher may have found the drain locked meanwhile, and replies may be ready to send.
         self.lanes.tagging().schedule();
     }
 
-    /// Takes every lane, and says where the log ends with all that they hold. Blocks: not for I/O workers.
+    /// Locks every lane and seals all recorded effects. Returns the locks and the end of the log. Blocking;
+    /// not for I/O workers.
     pub(crate) fn stand_still(&self) -> (Vec<Held<'_>>, Position) {
         let mut all = self.lanes.lock_all();
         self.settle(&mut self.drain.lock(), &mut all);
@@ -185,22 +186,23 @@ impl Log {
         (all, self.last())
     }
 
-    /// Everything that was recorded becomes frames. The caller holds every lane, so nothing more can be.
+    /// Seals all recorded effects into frames. The caller holds every lane, so no more can be recorded.
     fn settle(&self, drain: &mut Drain, all: &mut [Held<'_>]) {
         self.lanes.close_batch(all);
         self.seal_closed(drain);
         self.go_on(drain);
     }
 
-    /// Whatever this node was meanwhile, its log goes on where it ends: a replica's was received, or copied. Nothing is being
-    /// recorded.
+    /// Continues batch numbering from the end of the ring, which may have advanced or been reset while this
+    /// node was a replica. No effects may be recorded concurrently.
     pub(super) fn go_on(&self, drain: &mut Drain) {
         drain.next = self.shared.lock().ring.last().batch.0 + 1;
         self.lanes.tagging().set_open(drain.next);
         self.sent.store(drain.next - 1, SeqCst);
     }
 
-    /// The log gets a new end: everybody who takes frames directly is sent it, the others are told.
+    /// Appends a frame to the ring and the WAL, sends it to the streaming followers, and wakes the sessions
+    /// of the others.
     pub(super) fn publish(&self, drain: &mut Drain, frame: Frame) {
         let (number, mut has_woken) = (frame.number(), false);
         let mut targets = std::mem::take(&mut drain.targets);
@@ -208,8 +210,9 @@ impl Log {
             let mut shared = self.shared.lock();
             let Shared { ring, followers, .. } = &mut *shared;
             if let Err(error) = ring.append(frame.clone()) {
-                // Cannot be: numbers are given here. Whoever follows must not go on from a hole.
-                tracing::error!(%error, "the log's own frame does not follow");
+                // Should be unreachable, since numbers are assigned here. Record a gap, so that no follower
+                // continues across it.
+                tracing::error!(%error, "a locally sealed frame is out of sequence");
                 ring.skip_to(frame.position());
                 self.journal.break_off(frame.position());
             } else {
@@ -217,7 +220,7 @@ impl Log {
             }
             targets.extend(followers.iter().cloned());
         }
-        // The order in which a follower gets frames is kept by the drain's lock, not by that of the log.
+        // The drain's lock, not the ring's, keeps the frames to each follower in order.
         for slot in targets.drain(..) {
             match slot.push(&frame) {
                 Pushed::Taken => {}
@@ -233,12 +236,13 @@ impl Log {
         self.sent.store(number, SeqCst);
         self.progress.notify_waiters();
         if has_woken && self.journal.is_on() {
-            // This worker writes next. Were a session caught with it, no hand-over could end.
+            // This worker writes the WAL next, which may hang. A session stuck behind it would block any
+            // handover.
             share_woken();
         }
     }
 
-    /// A number without a frame: whoever is not past it needs a copy.
+    /// Advances the log to `position` without a frame. Any follower before that position needs a full sync.
     pub(super) fn skip(&self, drain: &mut Drain, position: Position) {
         let mut shared = self.shared.lock();
         shared.ring.skip_to(position);
@@ -251,7 +255,8 @@ impl Log {
     }
 }
 
-/// The task that a worker has woken last waits where no other can take it (Tokio's LIFO slot): an empty one takes that place.
+/// Moves the most recently woken task out of tokio's LIFO slot, where other workers cannot steal it, by
+/// spawning an empty task.
 pub(crate) fn share_woken() {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         runtime.spawn(async {});

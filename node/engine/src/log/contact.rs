@@ -1,12 +1,16 @@
-//! Whether anybody hears this primary (rule `isolation-withholds-replies`).
+//! Detects that a primary is isolated (rule `isolation-withholds-replies`).
 //!
-//! What a primary acknowledges while it is cut from its replicas and from the meta group is lost with its lease. So the
-//! replies of writes wait when neither has answered for [`SILENCE`], until one of them does or the lease is over; either of
-//! the two alone is enough to go on. Silence is a question without an answer: the oldest batch that no replica has answered.
-//! A replica that has nothing to answer is not silent, and a batch that nobody is there to answer is a question too, unless
-//! all replicas are on record as ended: then nobody can take over, and nothing is lost with the lease. The
-//! meta group has answered when a leader with a quorum has granted the lease, and its word is as old as the heartbeat that it
-//! answers. It is judged with each batch, before replies of it can leave: so a process that was paused judges first.
+//! Writes that a primary acknowledges while cut off from both its replicas and the meta group are lost when
+//! its lease expires. So replies to writes are withheld when neither has responded for [`ISOLATION_TIMEOUT`],
+//! until one of them responds or the lease expires.
+//!
+//! Replicas count as unresponsive only while a batch is unacknowledged, so an idle primary is never isolated.
+//! That includes a batch for which no replica is connected, unless all replicas are recorded as stopped: then
+//! none can take over, and nothing is lost. The meta group responds by granting the lease, and a grant is
+//! dated to when its heartbeat was sent.
+//!
+//! Isolation is evaluated for each batch before its replies can be sent, so a process that was suspended
+//! checks before it replies.
 
 use super::{Log, Wanted};
 use capstan_proto::env::Boot;
@@ -15,28 +19,28 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-/// Replies of writes wait when nobody has answered for so long.
+/// Replies to writes are withheld when neither a replica nor the meta group has responded for this long.
 pub const SILENCE: Duration = Duration::from_millis(300);
 
-/// Whether a replica could be promoted in the place of this primary, as far as it knows.
+/// Whether any replica could be promoted in place of this primary, as far as the primary knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Heirs {
-    /// One could.
+    /// At least one replica could be promoted.
     #[default]
     Living,
-    /// All are on record as ended. Their next lives begin empty, and have to be copied to from here.
+    /// All replicas are recorded as stopped. Their next incarnations must first sync from this primary.
     AllEnded,
 }
 
-/// What was asked and answered. Pure.
+/// When the replicas and the meta group last responded. Pure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Talk {
-    /// The shard has replicas, and this node leads it.
+    /// Whether this node is the primary of a shard with replicas.
     matters: bool,
     heirs: Heirs,
-    /// The oldest batch without an answer, and since when a replica owes one.
+    /// The oldest unacknowledged batch, and since when no replica has responded.
     question: Option<(u64, Boot)>,
-    /// When the newest heartbeat was sent that was answered with a grant.
+    /// The send time of the newest heartbeat that was answered with a grant.
     granted: Boot,
 }
 
@@ -48,7 +52,7 @@ impl Talk {
     }
 
     fn answer(&mut self, batch: u64, now: Boot) {
-        // One that has not come so far yet speaks all the same: it is being copied, or has much to do.
+        // An acknowledgement of an older batch also shows contact: the replica may be syncing, or busy.
         self.question = self.question.filter(|(asked, _)| *asked > batch).map(|(asked, _)| (asked, now));
     }
 
@@ -61,7 +65,7 @@ impl Talk {
     }
 }
 
-/// The contact of a node to the others, as its replies depend on it.
+/// Tracks whether this primary is isolated.
 #[derive(Debug)]
 pub struct Contact {
     rules: Rules,
@@ -74,20 +78,20 @@ impl Contact {
         Self { rules, talk: Mutex::default(), lost: AtomicBool::new(false) }
     }
 
-    /// Whether the replies of writes wait. One load.
+    /// Returns whether the primary is isolated, so that replies to writes must wait. Costs one atomic load.
     #[inline]
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.lost.load(SeqCst)
     }
 
-    /// How long no replica has answered a question that is open.
+    /// Returns how long an unacknowledged batch has gone without a response from any replica.
     #[must_use]
     pub fn replicas_silent_for(&self, now: Boot) -> Duration {
         self.talk.lock().replicas_silent_for(now)
     }
 
-    /// Notes what was said, and judges. Whether replies may leave that have waited.
+    /// Applies `change` and re-evaluates isolation. Returns `true` if isolation has just ended.
     fn note(&self, now: Boot, said: impl FnOnce(&mut Talk)) -> bool {
         let mut talk = self.talk.lock();
         said(&mut talk);
@@ -99,42 +103,41 @@ impl Contact {
         drop(talk);
         match lost {
             true => tracing::warn!("neither a replica nor the meta group answers: replies of writes wait"),
-            false => tracing::info!("somebody answers again, or has no reason to: replies of writes leave"),
+            false => tracing::info!("no longer isolated: replies of writes resume"),
         }
         !lost
     }
 }
 
 impl Log {
-    /// Whether anybody hears this primary.
     #[must_use]
     pub const fn contact(&self) -> &Contact {
         &self.contact
     }
 
-    /// A batch is about to count as sent.
+    /// Records that `batch` is about to count as sent, and awaits an acknowledgement.
     pub(super) fn asks(&self, batch: u64) {
         let now = self.clock.boot();
         self.note(now, |talk| talk.ask(batch, now));
     }
 
-    /// A replica has everything up to this batch.
+    /// Records that a replica has acknowledged all batches up to `batch`.
     pub(super) fn is_answered(&self, batch: u64, now: Boot) {
         self.note(now, |talk| talk.answer(batch, now));
     }
 
-    /// The meta group has granted the lease in answer to a heartbeat that was sent then.
+    /// Records a lease grant in response to the heartbeat that was sent at `sent`.
     pub fn is_granted(&self, sent: Boot) {
         self.note(self.clock.boot(), |talk| talk.granted = talk.granted.max(sent));
     }
 
-    /// Whether there are replicas that could be silent.
+    /// Enables or disables isolation detection, depending on whether the shard has replicas.
     pub(super) fn may_be_left_alone(&self, wanted: Wanted) {
         let matters = wanted == Wanted::Yes;
         self.note(self.clock.boot(), |talk| *talk = Talk { matters, question: None, ..*talk });
     }
 
-    /// Who could take over, by the newest state.
+    /// Records whether any replica could take over, according to the newest cluster state.
     pub fn set_heirs(&self, heirs: Heirs) {
         self.note(self.clock.boot(), |talk| {
             if talk.heirs != heirs {
@@ -145,7 +148,7 @@ impl Log {
 
     fn note(&self, now: Boot, said: impl FnOnce(&mut Talk)) {
         if self.contact.note(now, said) {
-            // The batcher writes what has waited.
+            // The batcher sends the withheld replies.
             self.lanes.tagging().schedule();
         }
     }
@@ -159,7 +162,7 @@ mod tests {
         Boot(ms * 1_000_000)
     }
 
-    /// A primary with replicas whose last heartbeat that was granted left at 1000 ms.
+    /// A primary with replicas, whose last granted heartbeat was sent at 1000 ms.
     fn talk() -> Talk {
         Talk { matters: true, granted: ms(1000), ..Talk::default() }
     }

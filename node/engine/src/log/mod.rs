@@ -1,13 +1,17 @@
-//! A shard's log on this node: numbered batches in memory, made here by a primary or received by a replica.
+//! The shard's replication log on this node: numbered batches in memory, produced by a primary or received by
+//! a replica.
 //!
-//! 1. Lanes record effects, tagged with the open batch (`store/log.rs`).
+//! 1. Lanes record effects, tagged with the number of the open batch (`store/log.rs`).
 //! 2. [`batcher`] closes the batch, drains the lanes and seals a [`frame`].
-//! 3. The frame goes to the [`ring`], the [`Journal`] and every [`follower`] that is level; then replies that wait for it may leave
-//!    (`engine/release.rs`).
+//! 3. The frame goes to the [`ring`], the [`Wal`] and every [`follower`] that has caught up. Then the replies
+//!    that wait for it may be sent (`engine/release.rs`).
 //!
-//! A replica's log comes from its primary ([`Log::append_received`]); when it is promoted it goes on where that ended,
-//! with a batch that opens its epoch (rule `batch-opens-epoch`). Invariant: while a log is wanted, or a replica follows, [`Log::last`]
-//! names everything that this node's data holds; a node that has served without a log says so by beginning anew.
+//! A replica's log comes from its primary ([`Log::append_received`]). When the replica is promoted, it
+//! continues that log with a batch that opens its epoch (rule `batch-opens-epoch`).
+//!
+//! Invariant: while effects are recorded, or the node follows a primary, [`Log::last`] covers all of the
+//! node's data. A node that has served without recording marks that with a gap in its log, or by resetting
+//! its position.
 
 pub(crate) mod arena;
 pub mod batcher;
@@ -40,22 +44,22 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use tokio::sync::Notify;
 use wal::Journal;
 
-/// Whether effects are recorded.
+/// Whether other nodes need this primary's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Wanted {
-    /// Nobody would read it: nothing is logged, unless for the disk.
+    /// No other node reads the log. Effects are recorded only if the WAL or a backup needs them.
     No,
     /// This node is the primary of a shard with a replica.
     Yes,
 }
 
-/// The log in memory and who follows it; one short lock.
+/// The ring and its followers, under one briefly held lock.
 struct Shared {
     ring: Ring,
     followers: Vec<Arc<Slot>>,
-    /// The ring's budget while somebody may read it, and while nobody does.
+    /// The ring's size limit in bytes: (while it may have readers, while it has none).
     budgets: (usize, usize),
-    /// This node makes the log, and only its disk gets it.
+    /// Whether this node produces the log and only its WAL consumes it.
     is_unread: bool,
 }
 
@@ -74,23 +78,23 @@ pub struct Log {
     clock: Arc<dyn Clock>,
     rules: Rules,
     drain: Mutex<Drain>,
-    /// Taken after the drain's lock if both are.
+    /// Lock order: `drain` before `shared`.
     shared: Mutex<Shared>,
-    /// The newest batch whose bytes were handed to every replica that takes them.
+    /// The newest batch that was handed to every streaming replica.
     sent: AtomicU64,
-    /// The epoch under which this node makes the log; 0: it does not.
+    /// The epoch in which this node is the primary, or 0 if it is not.
     leads: AtomicU64,
-    /// A follower came, went, or acknowledged something.
+    /// Notified when the log advances, or a follower connects, disconnects or acknowledges.
     progress: Notify,
     required: required::Cells,
     contact: Contact,
     in_sync: in_sync::InSync,
-    /// Reported of each change of the ring, under its lock.
+    /// Receives each change to the ring, under the ring's lock.
     journal: Journal,
 }
 
 impl Log {
-    /// An empty log over these lanes, of at most `budget` bytes.
+    /// Creates an empty log over `lanes` that keeps at most `budget` bytes.
     #[must_use]
     pub fn new(lanes: Arc<Lanes>, clock: Arc<dyn Clock>, rules: Rules, budget: usize) -> Self {
         Self {
@@ -114,19 +118,19 @@ impl Log {
         }
     }
 
-    /// The same log on disk.
     #[inline]
     #[must_use]
     pub const fn journal(&self) -> &Journal {
         &self.journal
     }
 
-    /// The log is what was recovered.
+    /// Replaces the ring with the one recovered from disk.
     pub(crate) fn restore(&self, ring: Ring) {
         self.shared.lock().ring = ring;
     }
 
-    /// The journal is switched on or off behind the last batch; whoever makes the log records effects accordingly. Blocks.
+    /// Calls `switch` with the last position to turn the WAL on or off there. A primary or standalone node
+    /// then starts or stops recording effects accordingly. Blocking.
     pub(crate) fn switch_disk(&self, mode: Mode, switch: impl FnOnce(Position)) {
         self.settled(|drain| {
             let shared = self.shared.lock();
@@ -138,80 +142,84 @@ impl Log {
         });
     }
 
-    /// The newest batch of this node's own log.
+    /// Returns the position of the newest batch.
     #[must_use]
     pub fn last(&self) -> Position {
         self.shared.lock().ring.last()
     }
 
-    /// The same, and how many bytes the log has taken up to there.
+    /// Returns the position of the newest batch, and the total bytes ever appended.
     pub fn grown(&self) -> (Position, u64) {
         let shared = self.shared.lock();
         (shared.ring.last(), shared.ring.grown)
     }
 
-    /// Every epoch that the log holds or has passed, oldest first; bounded.
+    /// Returns the start of each epoch that the log remembers, oldest first.
     #[must_use]
     pub fn epochs(&self) -> Vec<EpochStart> {
         self.shared.lock().ring.starts()
     }
 
-    /// The epoch under which this node makes the log; 0: it does not.
+    /// Returns the epoch in which this node is the primary, or 0 if it is not.
     #[must_use]
     pub fn leads(&self) -> ShardEpoch {
         ShardEpoch(self.leads.load(SeqCst))
     }
 
-    /// Whether what this node once wrote there is in the log. It is not if the next primary had not got it: then its number
-    /// stands for something else by now.
+    /// Returns whether the batch that this node once wrote at `position` is still part of the log. It is not
+    /// if the next primary never received it, and reused its number.
     #[must_use]
     pub fn holds(&self, position: Position) -> bool {
         position.epoch == self.leads() || self.shared.lock().ring.agrees(position)
     }
 
-    /// Whether a replica whose log ends at `position` goes on from there ([`Ring::continues`], rule `rewind-diverged-log`).
+    /// Returns whether a replica whose log ends at `position` can continue from there ([`Ring::continues`],
+    /// rule `rewind-diverged-log`).
     #[must_use]
     pub fn continues(&self, position: Position) -> bool {
         self.shared.lock().ring.continues(position, self.rules)
     }
 
-    /// The frames behind a position, oldest first: up to `bytes_max` bytes, one at least if there is one.
+    /// Returns the frames after `position`, oldest first, up to `bytes_max` bytes. The first frame is
+    /// returned whatever its size.
     pub fn read_after(&self, position: Position, bytes_max: usize) -> Result<Vec<Frame>, Gone> {
         self.shared.lock().ring.read_after(position, bytes_max)
     }
 
-    /// The number of the oldest frame that is held, and the bytes of all: for INFO.
+    /// Returns the number of the oldest frame in the backlog, and the backlog's size in bytes.
     #[must_use]
     pub fn held(&self) -> (u64, usize) {
         let shared = self.shared.lock();
         (shared.ring.first(), shared.ring.bytes())
     }
 
-    /// A replica received the next batch: number = previous + 1, epoch not older (I5). Its bytes are kept unchanged.
+    /// Appends a frame that a replica has received, unchanged. It must have the next number, and no older
+    /// epoch (I5).
     pub fn append_received(&self, frame: &Frame) -> Result<(), NotNext> {
         let mut shared = self.shared.lock();
         shared.ring.append(frame.clone()).map(|()| self.journal.push(frame))
     }
 
-    /// A replica was copied whole: its log begins behind `at`.
+    /// Resets the log to start after `at`, following a full sync.
     pub fn start_over(&self, at: Position, epochs: Vec<EpochStart>) {
         let mut shared = self.shared.lock();
         shared.ring.start_over(at, epochs);
         self.journal.break_off(at);
     }
 
-    /// This many bytes are kept from now on (`repl-backlog-size`).
+    /// Sets the size of the backlog in bytes (`repl-backlog-size`).
     pub fn set_budget(&self, budget: usize) {
         self.set_budgets(budget, budget);
     }
 
-    /// The same, with a smaller budget for a log that only the disk gets: no replica, migration or backup reads it.
+    /// Like [`Self::set_budget`], with a smaller size `unread` for times when no replica, migration or backup
+    /// reads the log.
     pub fn set_budgets(&self, budget: usize, unread: usize) {
         let mut shared = self.shared.lock();
         shared.budgets = (budget, unread.min(budget));
         let budget = shared.apply_budget();
         drop(shared);
-        // While somebody drains the memory is in use: the next call comes soon.
+        // If a drain is running, skip the arena; the next call will update it.
         if let Some(mut drain) = self.drain.try_lock() {
             drain.set_budget(budget);
         }
@@ -223,8 +231,9 @@ impl Log {
         shared.apply_budget();
     }
 
-    /// A new primary opens its epoch with a batch before it serves ([`ring::opening`], rule `batch-opens-epoch`). Waits for no lane: until now
-    /// this node was no primary, or it has stepped down, so nothing is recorded anywhere, and a long read may go on.
+    /// Opens a new primary's epoch with a batch, before it serves ([`ring::opening`], rule
+    /// `batch-opens-epoch`). Locks no lane: the node was not a primary until now, so no lane has recorded
+    /// effects, and a long read may continue.
     pub fn open_epoch(&self, epoch: ShardEpoch) {
         let mut drain = self.drain.lock();
         drain.epoch = epoch;
@@ -238,20 +247,22 @@ impl Log {
         self.lanes.tagging().schedule();
     }
 
-    /// Whether a new primary records effects: each lane learns of it before anything is written there, and none is waited
-    /// for. Comes behind [`Self::open_epoch`], and before the node serves.
+    /// Sets whether a new primary records effects. Each lane sees the change before its next write, so this
+    /// waits for no lane. Call it after [`Self::open_epoch`] and before the node serves.
     pub fn begin(&self, wanted: Wanted) {
         self.want(&mut self.drain.lock(), wanted);
         self.may_be_left_alone(wanted);
     }
 
-    /// Whether a primary that serves records effects from now on. Blocks until no lane is held: not for I/O workers.
+    /// Sets whether a serving primary records effects. Blocks until all lanes are free, so I/O workers must
+    /// not call it.
     pub fn set_wanted(&self, wanted: Wanted) {
         self.settled(|drain| self.want(drain, wanted));
         self.may_be_left_alone(wanted);
     }
 
-    /// A backup begins or ends to read the log, which is kept for it if for nobody else. Blocks: not for I/O workers.
+    /// Adjusts the number of backups that read the log by `more`. Effects are recorded while there is any.
+    /// Blocking; not for I/O workers.
     pub(crate) fn count_readers(&self, more: isize) {
         self.settled(|drain| {
             drain.readers = drain.readers.saturating_add_signed(more);
@@ -263,7 +274,8 @@ impl Log {
         });
     }
 
-    /// A log that goes on after a time without one has a gap, which sends every replica to a whole copy.
+    /// Starts or stops recording effects. Resuming after a period without recording leaves a gap in the log,
+    /// which forces a full sync of every replica.
     fn want(&self, drain: &mut Drain, wanted: Wanted) {
         drain.wanted = wanted;
         self.set_unread(wanted == Wanted::No && drain.readers == 0);
@@ -277,8 +289,9 @@ impl Log {
         self.lanes.put_wanted_in_force(wanted);
     }
 
-    /// This node is no primary any more: nothing is recorded, nobody follows it, and its log ends with what its data
-    /// holds. Without a log the data has no position: it begins anew. Blocks: not for I/O workers.
+    /// Ends this node's role as primary: seals the recorded effects, stops recording and disconnects the
+    /// followers. If the node has served without recording, its data has no position, and the log is reset.
+    /// Blocking; not for I/O workers.
     pub fn step_down(&self) {
         self.settled(|drain| {
             self.lanes.put_wanted_in_force(false);
@@ -294,33 +307,36 @@ impl Log {
         self.progress.notify_waiters();
     }
 
-    /// Everything that was recorded so far is sealed; says where the log ends then. Blocks: not for I/O workers.
+    /// Seals all recorded effects and returns the end of the log. Blocking; not for I/O workers.
     #[must_use]
     pub fn seal(&self) -> Position {
         self.settled(|_| ());
         self.last()
     }
 
-    /// Whether everything up to this batch was handed to the replicas that take it: the gate of asynchronous replies.
+    /// Returns whether all batches up to `batch` were handed to the streaming replicas. Replies wait for this
+    /// in asynchronous mode.
     #[inline]
     #[must_use]
     pub fn is_sent(&self, batch: u64) -> bool {
         batch <= self.sent.load(SeqCst)
     }
 
-    /// Up to which batch replies may leave now: what was sent, is on disk and, in strict mode, at the in-sync set; or only those of no batch while nobody hears this primary.
+    /// Returns the newest batch whose replies may be sent. It must have been sent to the replicas, have
+    /// passed the WAL's gate and, in strict mode, be acknowledged by the in-sync set. Returns 0 while the
+    /// primary is isolated.
     #[inline]
     #[must_use]
     pub fn leaves_up_to(&self) -> u64 {
         if self.contact.is_lost() { 0 } else { self.sent().min(self.journal.gate()).min(self.in_sync.gate()) }
     }
 
-    /// Registers a replica for direct sends. It gets nothing from the batcher before [`Follower::level_from`]. Dropped,
-    /// it is gone.
+    /// Registers a replica. The batcher sends it nothing before [`Follower::start_streaming`]. Dropping the
+    /// result unregisters it.
     pub fn follow(self: &Arc<Self>, who: NodeId, incarnation: Incarnation, out: FollowerOut) -> Follower {
         let slot = Arc::new(Slot::new(who, incarnation, out));
         let mut shared = self.shared.lock();
-        // One that came back before its old connection was given up counts once.
+        // A replica that reconnects before its old connection has closed must count only once.
         shared.followers.extract_if(.., |earlier| earlier.is_of(who)).for_each(|earlier| earlier.end());
         shared.followers.push(slot.clone());
         drop(shared);

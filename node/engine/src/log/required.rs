@@ -1,7 +1,8 @@
-//! How many replicas must be there for a primary to take writes: `min-replicas-to-write`, `min-replicas-max-lag`.
+//! The replicas that a primary needs in order to accept writes: `min-replicas-to-write` and
+//! `min-replicas-max-lag`.
 //!
-//! A replica counts if it has acknowledged something and its last word is not older than the lag that is allowed. As in
-//! Redis either setting at 0 switches the check off; then it costs one load.
+//! A replica counts if it has acknowledged a batch, and its last acknowledgement is within the allowed lag.
+//! As in Redis, setting either to 0 disables the check, which then costs one atomic load.
 
 use super::Log;
 use super::follower::FollowerStatus;
@@ -11,12 +12,12 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// What is asked of the replicas.
+/// The values of `min-replicas-to-write` and `min-replicas-max-lag`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Required {
-    /// So many must be there.
+    /// The minimum number of replicas.
     pub replicas: u64,
-    /// And heard of within this.
+    /// The maximum age of a replica's last acknowledgement.
     pub lag_max: Duration,
 }
 
@@ -42,7 +43,7 @@ pub(super) struct Cells {
 }
 
 impl Log {
-    /// Puts the current `min-replicas-to-write` and `min-replicas-max-lag` in force.
+    /// Applies the current `min-replicas-to-write` and `min-replicas-max-lag`.
     pub fn follow_required(&self, config: &Config) {
         let _copying = self.required.copying.lock();
         self.set_required(Required {
@@ -51,14 +52,14 @@ impl Log {
         });
     }
 
-    /// So many replicas must be there from now on.
+    /// Sets the replicas that writes require.
     pub fn set_required(&self, required: Required) {
         let replicas = if required.is_off() { 0 } else { required.replicas };
         self.required.lag_max_ms.store(required.lag_max.as_millis() as u64, Relaxed);
         self.required.replicas.store(replicas, Relaxed);
     }
 
-    /// Whether fewer replicas are there than writes need, by these settings or by `min-in-sync`.
+    /// Returns whether there are too few replicas to accept writes, by these settings or by `min-in-sync`.
     #[inline]
     #[must_use]
     pub fn lacks_replicas(&self) -> bool {

@@ -1,59 +1,63 @@
-//! The in-memory log: the newest frames within a budget of bytes, and the starts of the epochs that the log has passed.
+//! The backlog: the newest frames of the log within a byte budget, and the first batch of each epoch.
 //!
-//! It decides which positions are a prefix of this log (I6) and which frame may follow (I5): number = previous + 1, epoch
-//! not below the previous one. The intuition: a position names everything before it, so a log that has begun epoch e at
-//! number f holds the position (e, n) exactly if f <= n and n lies before the next epoch's start. Pure: its caller locks it.
+//! The ring decides which positions are a prefix of this log (I6), and which frame may come next (I5): it
+//! must have the next number, and no older epoch. A position identifies everything before it. So if epoch e
+//! began at batch f, the log contains position (e, n) exactly if f <= n and n is before the start of the next
+//! epoch. Pure; the caller provides the locking.
 
 use crate::store::frame::Frame;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::rules::{Rule, Rules};
 use std::collections::VecDeque;
 
-/// So many epoch starts are remembered; a position in an older epoch is no prefix that can be shown.
+/// The number of epoch starts that are remembered. A position in an older epoch cannot be proven to be a
+/// prefix.
 pub const EPOCHS_MAX: usize = 64;
 
 /// Where an epoch began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpochStart {
-    /// The epoch.
     pub epoch: ShardEpoch,
     /// The number of its first batch.
     pub first: BatchNumber,
 }
 
-/// The log does not hold what follows a position any more, or that position is not its prefix.
+/// Why the frames after a position cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Gone {
-    /// Too far back: copy everything.
-    #[error("the log begins behind {0}")]
+    /// The backlog no longer holds the frames after this position, so a full sync is needed.
+    #[error("the backlog no longer reaches back to {0}")]
     TooOld(Position),
-    /// Another history (I6).
-    #[error("{0} is no prefix of this log")]
+    /// The position belongs to a log that has diverged from this one (I6).
+    #[error("{0} is not a prefix of this log")]
     Diverged(Position),
 }
 
-/// A frame that cannot follow.
+/// The error for a frame that is out of sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{got} cannot follow {last}")]
 pub struct NotNext {
-    /// The newest that is there.
+    /// The end of the log.
     pub last: Position,
-    /// What came.
+    /// The position of the rejected frame.
     pub got: Position,
 }
 
-/// The batch with which a new primary opens its epoch, even an empty one, before it serves (rule `batch-opens-epoch`): from then on its position is
-/// above everything that the epochs before it have made. `next` is the number that its log goes on with.
+/// Returns the position of the batch with which a new primary opens its epoch before it serves (rule
+/// `batch-opens-epoch`). The batch may be empty; it puts the primary's position above any position of earlier
+/// epochs. `next` is the next batch number.
 #[must_use]
 pub const fn opening(epoch: ShardEpoch, next: BatchNumber, rules: Rules) -> Option<Position> {
     if rules.on(Rule::EpochOpensWithBatch) { Some(Position { epoch, batch: next }) } else { None }
 }
 
-/// The newest part of a log.
+/// The newest frames of a log.
 ///
 /// # Invariants
-/// - `frames` are numbered without a gap and end at `last`; `first` is the number that the oldest has or the next will.
-/// - `starts` has growing epochs and non-decreasing numbers, and its last epoch is that of `last` unless it is empty.
+/// - `frames` are numbered consecutively and end at `last`. `first` is the number of the oldest frame, or of
+///   the next frame if there is none.
+/// - `starts` has increasing epochs and non-decreasing numbers. Unless it is empty, its last epoch is that of
+///   `last`.
 #[derive(Debug)]
 pub struct Ring {
     frames: VecDeque<Frame>,
@@ -62,12 +66,12 @@ pub struct Ring {
     starts: VecDeque<EpochStart>,
     bytes: usize,
     budget: usize,
-    /// Bytes of all frames that were ever added.
+    /// Total bytes of all frames ever appended.
     pub(super) grown: u64,
 }
 
 impl Ring {
-    /// An empty log that has not begun.
+    /// Creates an empty log that keeps at most `budget` bytes.
     #[must_use]
     pub fn new(budget: usize) -> Self {
         Self {
@@ -81,31 +85,31 @@ impl Ring {
         }
     }
 
-    /// The newest batch; (0, 0) before the first.
+    /// Returns the position of the newest batch, or (0, 0) before the first.
     #[must_use]
     pub const fn last(&self) -> Position {
         self.last
     }
 
-    /// What the frames that are held occupy.
+    /// Returns the total size of the retained frames.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The number from which on frames are held.
+    /// Returns the number of the oldest retained frame, or of the next frame if there is none.
     #[must_use]
     pub const fn first(&self) -> u64 {
         self.first
     }
 
-    /// Every epoch that the log has begun, oldest first.
+    /// Returns the start of each remembered epoch, oldest first.
     #[must_use]
     pub fn starts(&self) -> Vec<EpochStart> {
         self.starts.iter().copied().collect()
     }
 
-    /// From now on this many bytes are kept.
+    /// Sets how many bytes of frames are retained.
     pub fn set_budget(&mut self, budget: usize) {
         self.budget = budget;
         self.trim();
@@ -122,19 +126,21 @@ impl Ring {
             return false;
         };
         let begun = self.starts.get(at).is_some_and(|start| start.first <= number);
-        // The numbers of an epoch end before the next one's begin.
+        // An epoch's batch numbers end where the next epoch's begin.
         let ended = self.starts.get(at + 1).map_or(number > self.last.batch, |next| number >= next.first);
         begun && !ended
     }
 
-    /// Whether a replica whose log ends at `position` goes on from there: its log is a prefix of this one (rule `rewind-diverged-log`). A log that has
-    /// not begun never is: the data that goes with it may be anything.
+    /// Returns whether a replica whose log ends at `position` can continue from there, which requires its log
+    /// to be a prefix of this one (rule `rewind-diverged-log`). An empty log never qualifies, because the
+    /// replica's data could be anything.
     #[must_use]
     pub fn continues(&self, position: Position, rules: Rules) -> bool {
         position != Position::default() && (self.agrees(position) || !rules.on(Rule::TailIsNotContinued))
     }
 
-    /// The frames behind a position, oldest first: up to `bytes_max` bytes, but one at least if there is one.
+    /// Returns the frames after `position`, oldest first, up to `bytes_max` bytes. The first frame is
+    /// returned whatever its size.
     pub fn read_after(&self, position: Position, bytes_max: usize) -> Result<Vec<Frame>, Gone> {
         if !self.agrees(position) {
             return Err(Gone::Diverged(position));
@@ -151,7 +157,7 @@ impl Ring {
         Ok(wanted.take_while(fits).cloned().collect())
     }
 
-    /// Adds the next frame; its bytes stay as they are.
+    /// Appends the next frame, unchanged.
     pub fn append(&mut self, frame: Frame) -> Result<(), NotNext> {
         let (last, got) = (self.last, frame.position());
         if got.batch.0 != last.batch.0.saturating_add(1) || got.epoch < last.epoch {
@@ -165,7 +171,8 @@ impl Ring {
         Ok(())
     }
 
-    /// The log goes on at `position`, and what led there is not in it: whoever is not there yet needs a copy.
+    /// Advances the log to `position` and drops all frames. A reader at an earlier position needs a full
+    /// sync.
     pub fn skip_to(&mut self, position: Position) {
         self.frames.clear();
         self.bytes = 0;
@@ -173,7 +180,7 @@ impl Ring {
         self.reach(position);
     }
 
-    /// Everything is forgotten; the log begins behind `at`, and has passed these epochs.
+    /// Resets the log to start after `at`, with `epochs` as its past epochs.
     pub fn start_over(&mut self, at: Position, epochs: Vec<EpochStart>) {
         self.frames.clear();
         self.bytes = 0;
@@ -201,7 +208,8 @@ impl Ring {
         }
     }
 
-    /// The newest frame stays whatever its size: replicas that are level have not got it yet.
+    /// Drops the oldest frames that exceed the budget. The newest frame stays whatever its size, because
+    /// streaming replicas have not received it yet.
     fn trim(&mut self) {
         while self.bytes > self.budget && self.frames.len() > 1 {
             if let Some(gone) = self.frames.pop_front() {
@@ -253,7 +261,8 @@ mod tests {
         for good in [(0, 0), (1, 1), (1, 2), (4, 3), (4, 5)] {
             assert!(ring.agrees(at(good.0, good.1)), "{good:?}");
         }
-        // (1, 3) is a tail that the primary of epoch 4 has never seen; (4, 6) is ahead; epoch 2 never was here.
+        // (1, 3) is a tail that the primary of epoch 4 never saw; (4, 6) is ahead; epoch 2 is not in this
+        // log.
         for diverged in [(1, 3), (4, 2), (4, 6), (2, 2), (5, 6)] {
             assert!(!ring.agrees(at(diverged.0, diverged.1)), "{diverged:?}");
             let gone = Gone::Diverged(at(diverged.0, diverged.1));
@@ -314,7 +323,7 @@ mod tests {
     }
 
     proptest! {
-        /// Two logs that share a history up to a fork: the longest common prefix is what both agree on (I6).
+        /// Two logs that are identical up to a fork agree on exactly their longest common prefix (I6).
         #[test]
         fn a_replica_continues_exactly_if_its_log_is_a_prefix(
             shared in 0u64..20, ours in 0u64..20, theirs in 0u64..20, epochs in proptest::collection::vec(1u64..4, 60)
@@ -326,7 +335,7 @@ mod tests {
                 mine.append(frame(epoch, batch, 1)).expect("in order");
                 other.append(frame(epoch, batch, 1)).expect("in order");
             }
-            // After a fork each epoch has one primary: the two never use the same one again.
+            // Each epoch has one primary, so after the fork the two logs never share an epoch.
             (0..ours).for_each(|i| mine.append(frame(epoch + 1, shared + 1 + i, 1)).expect("in order"));
             (0..theirs).for_each(|i| other.append(frame(epoch + 2, shared + 1 + i, 1)).expect("in order"));
             for batch in 1..=shared + theirs {

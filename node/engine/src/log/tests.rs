@@ -1,4 +1,4 @@
-//! The log against the rules that it lives by: exact tags, prefixes, one history, positions that only grow.
+//! Tests of the log's invariants: exact batch tags, prefixes, a single history, and monotonic positions.
 
 use super::*;
 use crate::store::log::{Order, take_logged};
@@ -26,7 +26,7 @@ pub(super) fn primary(lanes: usize) -> (Arc<Lanes>, Arc<Log>) {
     (lanes, log)
 }
 
-/// Writes a key as a command would; says which batch it belongs to.
+/// Writes a key as a command would, and returns its batch number.
 pub(super) fn write(lanes: &Lanes, key: &[u8], value: &[u8]) -> u64 {
     let slot = HashSlot::of_key(key);
     take_logged();
@@ -49,7 +49,7 @@ fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, Vec<u8>> {
     content
 }
 
-/// What a replica makes of frames.
+/// Applies frames as a replica would, and returns the resulting data.
 fn replay(frames: &[Frame]) -> Lanes {
     let copy = Lanes::new(16, 1, 3);
     for frame in frames {
@@ -67,7 +67,7 @@ fn replay(frames: &[Frame]) -> Lanes {
     copy
 }
 
-/// A thread's own random numbers: which lanes meet is all that matters.
+/// A simple per-thread random generator, used only to vary which lanes contend.
 fn next(seed: &mut u64) -> u64 {
     *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     *seed >> 33
@@ -82,14 +82,14 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// One write: when it began and ended on a clock that all threads share, and its tag.
+/// One write: its start and end on a clock shared by all threads, and its batch tag.
 struct Write {
     began: u64,
     ended: u64,
     tag: u64,
 }
 
-/// Writers on all lanes while this thread drains; what they wrote, by key.
+/// Runs writers on all lanes while this thread drains. Returns their writes by key.
 fn race(lanes: &Lanes, log: &Log, writers: u64, each: u64) -> BTreeMap<Vec<u8>, Write> {
     let (clock, left) = (AtomicU64::new(0), AtomicU64::new(writers));
     let stop = AtomicBool::new(false);
@@ -109,7 +109,8 @@ fn race(lanes: &Lanes, log: &Log, writers: u64, each: u64) -> BTreeMap<Vec<u8>, 
                         let began = clock.fetch_add(1, SeqCst);
                         let tag = write(lanes, &key, b"v");
                         done.push((key, Write { began, ended: clock.fetch_add(1, SeqCst), tag }));
-                        // However the threads are scheduled, batches end in the middle of what each of them does.
+                        // Ensure that batches end in the middle of each writer's work, however the threads
+                        // are scheduled.
                         while i % 200 == 199 && log.lanes.tagging().open() == tag && !stop.load(Relaxed) {
                             thread::yield_now();
                         }
@@ -143,7 +144,7 @@ fn each_batch_holds_exactly_what_was_tagged_for_it_and_is_a_prefix_of_what_was_e
         for (key, write) in &writes {
             assert_eq!(logged.get(key), Some(&write.tag), "{}", key.escape_ascii());
         }
-        // Whoever began after another had ended is in the same batch or a later one.
+        // A write that began after another ended is in the same batch or a later one.
         let mut ends: Vec<_> = writes.values().map(|write| (write.ended, write.tag)).collect();
         let mut begins: Vec<_> = writes.values().map(|write| (write.began, write.tag)).collect();
         ends.sort_unstable();
@@ -190,7 +191,7 @@ fn a_replay_of_the_log_is_the_data_also_when_the_whole_node_was_flushed_in_the_m
                         let key = (next(&mut seed) % 300).to_string();
                         write(lanes, key.as_bytes(), &i.to_le_bytes());
                         if i % 500 == 250 {
-                            // Twice in a row, with writes between: numbers are given to both.
+                            // Flush twice with writes in between: both flushes get batch numbers.
                             lanes.apply_node_wide(NodeWide::FlushAll);
                             write(lanes, b"between", b"");
                             lanes.apply_node_wide(NodeWide::FlushDb(0));
@@ -259,7 +260,7 @@ fn a_long_command_that_has_written_holds_back_no_batch_of_other_lanes() {
     take_logged();
     drop(long);
     assert_eq!(take_logged(), batch + 1);
-    // A change of the whole node is the newest of every lane.
+    // A node-wide change becomes the newest batch of every lane.
     lanes.apply_node_wide(NodeWide::FlushAll);
     assert!((0..4).all(|lane| lanes.lock(lane).gathered().newest() == batch + 2));
     log.drain();
@@ -285,7 +286,8 @@ fn a_value_of_many_megabytes_is_a_batch_like_any_other() {
     assert_eq!(content(&replay(&frames(&log))), content(&lanes));
 }
 
-/// rule `batch-opens-epoch` Without the batch that opens an epoch, the longer tail of the primary before outranks the new primary's log.
+/// Rule `batch-opens-epoch`: without the opening batch, the old primary's longer tail would outrank the new
+/// primary's log.
 #[test]
 fn a_new_primary_stands_above_every_tail_of_the_epochs_before_it_because_it_opens_its_epoch_with_a_batch() {
     let above = |rules: Rules| {
@@ -370,7 +372,7 @@ fn a_time_without_a_log_sends_every_replica_of_before_to_a_copy() {
     assert_eq!(log.read_after(log.last(), 1), Ok(vec![]), "a copy that begins now goes on from here");
     write(&lanes, b"b", b"1");
     log.drain();
-    // And a primary that has served without a log has no position as a replica.
+    // A primary that has served without a log has no position when it becomes a replica.
     log.set_wanted(Wanted::No);
     log.step_down();
     assert_eq!(log.last(), Position::default());
@@ -393,7 +395,7 @@ fn a_log_that_is_wanted_no_more_has_no_work_left() {
 fn a_write_behind_a_change_of_the_whole_node_is_not_forgotten_by_a_drainer_that_was_closing_a_batch() {
     let (lanes, log) = primary(4);
     let first = write(&lanes, b"a", b"1");
-    // The drainer raises the number, and is preempted before it takes the bits.
+    // The drainer increments the batch number, and is preempted before it takes the dirty bits.
     lanes.tagging().set_open(first + 1);
     lanes.apply_node_wide(NodeWide::FlushAll);
     let last = write(&lanes, b"a", b"2");

@@ -1,14 +1,15 @@
-//! Whether a node that dials for slots gets them, and from where. Pure.
+//! Decides whether the source accepts a target's request for slots. Pure.
 //!
-//! Only the primary of the target of a migration that this node knows of, while this node leads the slots' owner, and both
-//! know the same epochs of both shards. One that knows less than we do, or more, asks again in a moment.
+//! The requester must be the primary of the target of a known migration, this node must be the primary of the
+//! source, and both must agree on the epochs of both shards. A target with an older or newer cluster state is
+//! refused, and retries shortly.
 
 use crate::replication::wire::migration::{Refusal, Wish};
 use crate::view::View;
 use crate::view::lease::Lead;
 use capstan_proto::migration::{Migration, Way};
 
-/// Judges a target's first words. What it is sent is what this node makes as this lead.
+/// Validates a target's request. Returns the shard and epoch in which this node serves it, and the migration.
 pub(super) fn judge(wish: &Wish, view: &View) -> Result<(Lead, Migration), Refusal> {
     let topology = view.topology();
     if topology.group != Some(wish.group) {

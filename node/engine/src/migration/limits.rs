@@ -1,17 +1,18 @@
-//! What the migrations of a node share: so many turns at a time, so many bytes a second, and the room that is left.
+//! Limits shared by a node's migrations: how many run at once, their copy rate, and the memory reserved for
+//! them.
 //!
-//! Giving and taking are counted apart, and nobody waits for one turn while having another: two shards that give to each other
-//! cannot hold each other up.
+//! Outgoing and incoming migrations are counted separately, and a node never waits for one permit while it
+//! holds another. So two shards that migrate to each other cannot deadlock.
 
 use capstan_proto::env::Boot;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A throttle makes up for so much time that was not used: timers are not exact.
+/// The most unused time that the throttle carries over as credit, to compensate for imprecise timers.
 const SAVED_MAX: Duration = Duration::from_millis(20);
 
-/// One for a node.
+/// The migration limits of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Limits {
     pub(super) giving: Turns,
@@ -19,7 +20,7 @@ pub(crate) struct Limits {
     pub(super) throttle: Mutex<Throttle>,
 }
 
-/// Migrations that are being copied in one direction.
+/// Counts the migrations that are copying in one direction.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     used: Mutex<Used>,
@@ -29,18 +30,18 @@ pub(super) struct Turns {
 #[derive(Debug, Default)]
 struct Used {
     turns: u64,
-    /// Bytes that they will still bring.
+    /// Bytes reserved for data that has not arrived yet.
     promised: u64,
 }
 
-/// One of them, until it is dropped.
+/// The right to run one migration, released on drop.
 pub(super) struct Turn<'a> {
     of: &'a Turns,
     promised: u64,
 }
 
 impl Turns {
-    /// A turn, if fewer than so many are taken.
+    /// Returns a permit if fewer than `limit` are in use.
     pub(super) fn take(&self, most: u64) -> Option<Turn<'_>> {
         let mut used = self.used.lock();
         (used.turns < most).then(|| {
@@ -49,14 +50,15 @@ impl Turns {
         })
     }
 
-    /// Returns when one has ended, to whoever has waited longest.
+    /// Waits until a permit is released. The longest waiter is woken first.
     pub(crate) async fn ended(&self) {
         self.ended.notified().await;
     }
 }
 
 impl Turn<'_> {
-    /// Sets so many bytes of what is free aside, if the others leave them; else says how many they do.
+    /// Reserves `bytes` out of `free`, less the existing reservations. If they do not fit, the error is the
+    /// number of bytes available.
     pub(super) fn promise(&mut self, bytes: u64, free: u64) -> Result<(), u64> {
         let mut used = self.of.used.lock();
         let left = free.saturating_sub(used.promised);
@@ -84,7 +86,7 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// Bytes that were copied ahead of their time. Pure.
+/// A rate limiter that tracks how many bytes were copied ahead of schedule. Pure.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     ahead: f64,
@@ -92,7 +94,8 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// So many more were copied. How long nothing should be, at so many bytes a second; 0 is no limit.
+    /// Records `bytes` as copied and returns how long to pause to stay under `rate` (bytes per second, 0 for
+    /// no limit).
     pub(super) fn spent(&mut self, bytes: usize, rate: u64, now: Boot) -> Duration {
         let passed = now.since(std::mem::replace(&mut self.at, now)).as_secs_f64();
         if rate == 0 {

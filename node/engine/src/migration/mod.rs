@@ -1,15 +1,20 @@
-//! Slots move from shard to shard while clients use them: the way of the data.
+//! The data path of slot migration, which moves slots between shards while clients use them.
 //!
-//! 1. The cluster state has a migration whose target this node leads: it begins to import when its turn comes (`limits.rs`,
-//!    [`Imports`], `target.rs`).
-//! 2. The primary of the slots' owner judges who asks (`admission.rs`), copies the slots piece by piece and follows with what is
-//!    written to them (`source.rs`, `relay.rs`); writers that are faster than that are slowed down (`pressure.rs`).
-//! 3. Once little is missing it lets the slots go (`engine/slot_handoff.rs`), sends the rest and an end mark.
-//! 4. The target says that it holds everything, and so does whoever may follow it (`replica_acks.rs`, rule `target-has-all-data`).
-//! 5. The meta group commits the end: the slots have another owner, all at once. The same commit releases them at the
-//!    source, which frees its keys (`release.rs`). Keys that no release covers are kept and reported (`control/unexplained.rs`).
+//! 1. When the cluster state has a migration whose target this node leads, the node starts importing as soon
+//!    as its limits allow (`limits.rs`, [`Imports`], `target.rs`).
+//! 2. The source's primary validates the request (`admission.rs`), copies the slots piece by piece, and
+//!    relays new writes to them (`source.rs`, `relay.rs`). Writers that outrun the copy are slowed down
+//!    (`pressure.rs`).
+//! 3. When little is left, the source pauses the slots (`engine/slot_handoff.rs`), and sends the rest and an
+//!    end marker.
+//! 4. The target reports completion once it and every replica that could succeed it have all the data
+//!    (`replica_acks.rs`, rule `target-has-all-data`).
+//! 5. The meta group changes the owner of all the slots in one commit. The same commit releases them at the
+//!    source, which frees its keys (`release.rs`). Keys that no release covers are kept and reported
+//!    (`control/unexplained.rs`).
 //!
-//! Nothing in here decides who owns a slot. Whatever breaks begins anew, for as long as the cluster state has the migration.
+//! Nothing in this module decides who owns a slot. After any failure the copy restarts, for as long as the
+//! cluster state has the migration.
 
 mod admission;
 pub(crate) mod limits;
@@ -27,18 +32,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
-/// Between two pieces the clients of this worker have their turn, and are answered: it may not rest for long.
+/// Yields between two pieces of a copy, so that this worker's clients can run. Also flushes their replies,
+/// since the worker may not park for a long time.
 pub(crate) async fn give_way() {
-    // The first time the worker only learns who is ready.
+    // The first yield only lets the runtime find out which connections are ready.
     for _ in 0..2 {
         tokio::task::yield_now().await;
         flush::depart();
     }
-    // So has whoever waits for this core: left to itself the scheduler would let milliseconds pass.
+    // Yield the CPU core too. Otherwise the OS scheduler would keep other threads waiting for milliseconds.
     std::thread::yield_now();
 }
 
-/// An import that is stopped with its place in the list.
+/// A running import task, which is aborted when dropped.
 struct Import(JoinHandle<()>);
 
 impl Drop for Import {
@@ -47,12 +53,12 @@ impl Drop for Import {
     }
 }
 
-/// What is being imported, and as which lead.
+/// The running imports, by migration and by the shard and epoch in which this node is the target's primary.
 #[derive(Default)]
 pub struct Imports(BTreeMap<(MigrationId, Lead), Import>);
 
 impl Imports {
-    /// Begins what the newest state has, and stops what it has no more.
+    /// Starts the imports that the newest cluster state calls for, and stops all others.
     pub fn follow(&mut self, core: &Arc<Migrations>, lead: Option<Lead>) {
         let topology = core.engine.topology();
         let wanted = |migration: &&Migration| {
@@ -72,12 +78,12 @@ impl Imports {
     }
 }
 
-/// What the migrations from and to this node share.
+/// The state shared by all migrations to and from this node.
 #[allow(missing_debug_implementations)]
 pub struct Migrations {
     pub(crate) engine: Arc<Engine>,
     pub(crate) replication: Arc<crate::replication::Replication>,
-    /// Slows down the writers of slots that leave, where they write too fast.
+    /// Slows down writers that outrun the copy of outgoing slots.
     pub pressure: pressure::Pressure,
     pub(crate) limits: limits::Limits,
 }

@@ -1,13 +1,15 @@
-//! Writers of slots that move are slowed down a little while they write faster than the slots can be copied.
+//! Slows down writers of migrating slots while they write faster than the slots can be copied.
 //!
-//! The intuition: a copy that follows a log gets to its end only if it follows faster than others write. So the source works in
-//! rounds: it sends what was written since the last one began, and waits until the target has it for good. While rounds get
-//! shorter all is well. If they do not, writes to these slots, and to no others, get a price in time that rises and rises.
-//! All writers pay it in one line, each by waiting for its replies: so it bounds what is written, however many connections and
-//! however long pipelines there are. A transaction pays as it is queued.
+//! A copy that follows the log finishes only if it is faster than the writers. So the source works in rounds:
+//! it sends what was written since the previous round began, and waits until the target has stored it safely.
+//! If rounds stop getting shorter, each write to these slots is charged a delay (its *price*), which keeps
+//! rising.
 //!
-//! A round that is short enough is the last: what is left then can
-//! be sent while clients wait. What counts as short grows with the number of rounds, so there always is a last one.
+//! All writers share one queue of delays, and pay by waiting for their replies. That bounds the write rate
+//! for any number of connections and any pipeline depth. A transaction pays as its commands are queued.
+//!
+//! A sufficiently short round is the last: the remainder is sent while clients are paused. The threshold
+//! grows with the number of rounds, so the migration always finishes.
 
 use crate::key::KeyAt;
 use crate::resp::args::Args;
@@ -20,31 +22,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The shortest round after which clients may wait for the rest.
+/// The initial threshold: after a round this short, clients may be paused for the remainder.
 const SHORT: Duration = Duration::from_millis(2);
-/// A round of fewer bytes was not made long by writers.
+/// A round with fewer bytes was not prolonged by writers, so it does not raise the price.
 const FEW_BYTES: u64 = 16 * 1024;
-/// The first price of a write, which leaves 250,000 a second; doubled each time.
+/// The initial delay per write, which allows 250,000 writes per second. It doubles with each increase.
 const PRICE_FIRST: Duration = Duration::from_micros(4);
-/// The highest: a thousand a second.
+/// The maximum delay per write, which allows 1,000 writes per second.
 pub(super) const PRICE_MAX: Duration = Duration::from_millis(1);
-/// Each so many bytes of a command count as one more write.
+/// A command counts as one more write for each multiple of this size.
 const WRITE_BYTES: usize = 256;
-/// No timer is shorter: less is paid with the next write.
+/// The timer resolution. A shorter delay is carried over to the next write.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// No reply waits for longer.
+/// The longest delay of any reply.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// What follows from a round.
+/// What to do after a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// The rest is sent while clients wait.
+    /// Pause the clients and send the remainder.
     Level,
-    /// Another round, with this price of a write.
+    /// Run another round, with this delay per write.
     Again(Duration),
 }
 
-/// The rounds so far. Pure.
+/// The state of the catch-up rounds. Pure.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     count: u32,
@@ -53,13 +55,13 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// Another round has taken so long, for so many bytes.
+    /// Records a round that sent `bytes` in the time `took`, and decides what comes next.
     pub(super) fn took(&mut self, took: Duration, bytes: u64) -> Verdict {
-        // 13 ms are enough after ten rounds, 37 after twenty, a second after eighty.
+        // The threshold is 13 ms after ten rounds, 37 ms after twenty, and one second after eighty.
         if took <= SHORT + Duration::from_millis(1) * (self.count + self.count.saturating_pow(3) / 512) {
             return Verdict::Level;
         }
-        // A third shorter each time is good progress.
+        // A round that is a third shorter than the last is good progress.
         if bytes >= FEW_BYTES && self.last.is_some_and(|last| took * 3 > last * 2) {
             self.price = (self.price * 2).clamp(PRICE_FIRST, PRICE_MAX);
         }
@@ -67,31 +69,31 @@ impl Rounds {
         Verdict::Again(self.price)
     }
 
-    /// What a write costs at present.
+    /// Returns the current delay per write.
     pub(super) const fn price(&self) -> Duration {
         self.price
     }
 }
 
-/// Whose replies wait, and for how long: one for a node.
+/// The write delays of all outgoing migrations of a node.
 #[derive(Debug, Default)]
 pub struct Pressure {
-    /// Some do. Hardly ever changes, and is all that is looked at otherwise.
+    /// Whether any migration is slowing writers. It rarely changes, and is all that the fast path reads.
     on: AtomicBool,
     slowed: Mutex<BTreeMap<MigrationId, Slowed>>,
 }
 
-/// The line in which the writers of some slots pay.
+/// The shared queue of delays for the writers of one migration's slots.
 #[derive(Debug)]
 struct Slowed {
     slots: Arc<SlotSet>,
     price: Duration,
-    /// What was written so far is paid for then.
+    /// The time at which all delays charged so far have elapsed.
     paid: Boot,
 }
 
 impl Slowed {
-    /// How long the replies of so many more writes wait.
+    /// Charges `writes` more writes, and returns how long their replies must wait.
     fn charge(&mut self, writes: usize, now: Boot) -> Duration {
         let cost = self.price.saturating_mul(u32::try_from(writes).unwrap_or(u32::MAX));
         let pause = (self.paid.since(now) + cost).min(PAUSE_MAX);
@@ -101,7 +103,7 @@ impl Slowed {
 }
 
 impl Pressure {
-    /// A write to the slots of a migration has this price from now on.
+    /// Sets the delay per write for the slots of a migration. Zero removes it.
     pub fn set(&self, id: MigrationId, slots: &Arc<SlotSet>, price: Duration) {
         let mut slowed = self.slowed.lock();
         let paid = slowed.remove(&id).map(|before| before.paid).unwrap_or_default();
@@ -111,7 +113,7 @@ impl Pressure {
         self.on.store(!slowed.is_empty(), Relaxed);
     }
 
-    /// How long the replies of these commands wait.
+    /// Charges these write commands, and returns how long their replies must wait.
     #[inline]
     #[must_use]
     pub fn on<'c>(&self, writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>, now: Boot) -> Duration {
@@ -122,7 +124,7 @@ impl Pressure {
     fn longest<'c>(&self, writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>, now: Boot) -> Duration {
         let mut slowed = self.slowed.lock();
         let pauses = writes.filter_map(|(keys, args)| {
-            // In a cluster all its keys are in one slot.
+            // In a cluster, all keys of a command are in one slot.
             let slot = keys.first()?.slot;
             let line = slowed.values_mut().find(|line| line.slots.has(slot))?;
             Some(line.charge(1 + args.from(1).map(<[u8]>::len).sum::<usize>() / WRITE_BYTES, now))

@@ -1,9 +1,9 @@
-//! What another shard is sent of this one's log: the effects of some slots, and each piece of their copy at the place of its
-//! marker (rule `marker-begins-copy`). Pure: frames in, bytes out.
+//! Filters the log for a migration or backup: outputs the effects on the selected slots, with each piece of
+//! their copy inserted at its marker (rule `marker-begins-copy`). Pure: frames in, bytes out.
 //!
-//! Whoever applies the bytes in their order has, behind each of them, what the slots held at that point of the log. A slot
-//! begins by being emptied; what the log says of it before is in its pieces already, and is left out. So are the versions
-//! of slots: each shard has its own.
+//! A receiver that applies the output in order always has what the slots held at that point of the log. Each
+//! slot starts with an effect that clears it. Earlier effects on the slot are omitted, because its pieces
+//! already include them. Slot versions are omitted too, since each shard has its own.
 
 use crate::log::FrameError;
 use crate::store::effect::{KeyChange, NodeWide};
@@ -14,50 +14,51 @@ use crate::store::{Change, Effect, codec};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
-/// The number of a marker that stands for no piece: the lane executes nothing more on these slots.
+/// The piece number of a lane's final marker, which has no piece: the lane runs no more commands on these
+/// slots.
 pub(super) const LAST: u64 = u64::MAX;
 
-/// A copy on its way.
+/// The state of one copy in progress.
 #[derive(Debug)]
 pub(crate) struct Relay {
     copy: u64,
     slots: Arc<SlotSet>,
     begun: SlotSet,
-    /// A piece that was taken, and whose marker is still to come by.
+    /// A piece that was taken, and whose marker has not appeared in the log yet.
     waiting: Option<Taken>,
-    /// Keys that pieces have brought.
+    /// The number of keys in the pieces so far.
     keys: u64,
-    /// Lanes that have ended.
+    /// The number of lanes whose final marker has appeared.
     ended: usize,
 }
 
 impl Relay {
-    /// Nothing was taken yet.
+    /// Creates a relay for the copy with id `copy`.
     pub(crate) fn new(copy: u64, slots: Arc<SlotSet>) -> Self {
         Self { copy, slots, begun: SlotSet::default(), waiting: None, keys: 0, ended: 0 }
     }
 
-    /// A piece was taken, and marked.
+    /// Holds a piece until its marker appears in the log.
     pub(crate) fn wait_for(&mut self, taken: Taken) {
         self.waiting = Some(taken);
     }
 
-    /// Whether the marker of the last piece is still to come by.
+    /// Returns whether a piece is still waiting for its marker.
     pub(crate) const fn is_waiting(&self) -> bool {
         self.waiting.is_some()
     }
 
-    /// Keys that pieces have brought, those of slots that began again included.
+    /// Returns the number of keys in the pieces so far, counting again those of slots whose copy restarted.
     pub(crate) const fn keys(&self) -> u64 {
         self.keys
     }
 
-    /// How many lanes have come to their last marker.
+    /// Returns the number of lanes whose final marker has appeared.
     pub(crate) const fn ended(&self) -> usize {
         self.ended
     }
 
-    /// Adds what the next frame of the log means to the target.
+    /// Processes the next frame of the log, and appends the effects for the receiver to `out`.
     pub(crate) fn frame(&mut self, frame: &Frame, out: &mut Vec<u8>) -> Result<(), FrameError> {
         match frame.kind() {
             Kind::EpochOpened => {}
@@ -109,7 +110,7 @@ impl Relay {
     }
 }
 
-/// The slot is empty from here on.
+/// Appends an effect that clears `slot`.
 fn clear(slot: Slot, out: &mut Vec<u8>) {
     codec::encode(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) }, out);
 }

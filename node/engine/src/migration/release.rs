@@ -1,9 +1,11 @@
-//! Keys are freed only on a committed release of their slot (rule `free-on-release`).
+//! Frees keys only after a committed release of their slot (rule `free-on-release`).
 //!
-//! The cluster state and the data each have a version for every slot. A primary compares them whenever it takes a lane under a new
-//! state (`store/access_table.rs`), before any command runs there, and logs the result for its replicas and its disk.
+//! The cluster state and the data each have a version for every slot. A primary compares them whenever it
+//! first locks a lane under a new state (`store/access_table.rs`), before any command runs there, and logs
+//! the result for its replicas and its WAL.
 //!
-//! Below feature level 6 the state records no releases. A node then frees the slots of the copied migrations that it has seen end.
+//! Below feature level 6 the state records no releases. A node then frees the slots of the copying migrations
+//! that it has seen end.
 
 use crate::engine::Engine;
 use crate::replication::snapshot::hold;
@@ -18,29 +20,32 @@ use capstan_proto::topology::Topology;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Whether the newest state releases what a slot holds, and its lane does not know that yet.
+/// Returns whether the newest cluster state releases the slot's keys, but its lane has not freed them yet.
 pub fn is_due(core: &Engine, shard: ShardId, slot: Slot, table: &SlotTable) -> bool {
     core.env.rules.on(Rule::KeysGoByRelease)
         && table.version.is_released_by(core.topology().slot_versions.of(shard).of(slot))
 }
 
-/// Whether a shard has a reason to hold keys in a slot.
+/// Returns whether `shard` has a reason to hold keys in `slot`: it owns the slot, has it open, or is the
+/// target of its migration.
 pub fn is_explained(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
     topology.owner(slot) == Some(shard)
         || topology.open.contains_key(&(slot, shard))
         || topology.migration_of(slot).is_some_and(|migration| migration.target == Some(shard))
 }
 
-/// The slots that this node has seen being copied from or to its shard below feature level 6. Pure.
+/// The slots that this node has seen being copied to or from its shard below feature level 6, where releases
+/// are not recorded. Pure.
 #[derive(Debug, Default)]
 pub struct Unrecorded {
-    /// The shard, and the generation of its meta group: an adoption undoes migrations that may have ended.
+    /// The shard, and the generation of its meta group. An adoption may undo migrations that had ended, so it
+    /// resets the set.
     of: Option<(ShardId, u64)>,
     slots: BTreeSet<Slot>,
 }
 
 impl Unrecorded {
-    /// Takes note of a state.
+    /// Updates the set from a new cluster state.
     pub fn follow(&mut self, topology: &Topology, shard: Option<ShardId>) {
         let of = shard.map(|shard| (shard, topology.version.generation));
         if self.of != of {
@@ -54,28 +59,30 @@ impl Unrecorded {
         self.slots.extend(ours.flat_map(|it| it.slots.iter().flat_map(SlotRange::slots)));
     }
 
-    /// Those whose migration has ended with the slot at another shard.
+    /// Returns the slots whose migration has ended without leaving them at `shard`.
     pub fn ended(&self, topology: &Topology, shard: ShardId) -> BTreeSet<Slot> {
         self.slots.iter().copied().filter(|slot| !is_explained(topology, shard, *slot)).collect()
     }
 
-    /// These slots are empty now.
+    /// Records that `slots` were freed.
     pub fn freed(&mut self, topology: &Topology, shard: ShardId, slots: &BTreeSet<Slot>) {
         self.slots.retain(|slot| !slots.contains(slot) || is_explained(topology, shard, *slot));
     }
 }
 
-/// Empties slots of [`Unrecorded`], one at a time; nothing if it has to be tried again.
+/// Frees slots from [`Unrecorded`], one at a time. Returns `None` if it must be retried.
 pub async fn free(core: Arc<Engine>, lead: Lead, slots: BTreeSet<Slot>) -> Option<()> {
     for slot in slots {
         hold(&core.lanes, core.lanes.of(slot), |lane| empty(&core, lead, lane, slot)).await?;
     }
-    // The next start would not know that a move had left these keys.
+    // Request an fsync, because after a restart the node would not know that a migration had left these keys
+    // behind.
     core.log.journal().urge(core.lanes.tagging().newest());
     Some(())
 }
 
-/// Empties a slot unless its keys have a reason by now; nothing if this node may not write at present.
+/// Empties a slot, unless the shard has a reason for its keys by now. Returns `None` if this node may not
+/// write at present.
 fn empty(core: &Engine, lead: Lead, lane: &mut Lane, slot: Slot) -> Option<()> {
     if lane.slot(slot).is_empty() || is_explained(&core.topology(), lead.shard, slot) {
         return Some(());
@@ -94,7 +101,8 @@ mod tests {
     use capstan_proto::migration::{Migration, MigrationId};
     use capstan_proto::topology::{Row, SlotRun};
 
-    /// Whether the first shard frees a slot that has left it this way, for the shards of these nodes in turn; 0: none.
+    /// Returns whether the first shard frees a slot that left it by `way`, and was then owned by the shards
+    /// of the nodes `owners` in turn (0 for no owner).
     fn is_freed_after(level: Level, way: Way, owners: &[u8]) -> bool {
         let (mut topology, mut seen, slot) = (cluster(), Unrecorded::default(), slot(200));
         topology.level = level;

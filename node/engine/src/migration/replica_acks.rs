@@ -1,8 +1,13 @@
-//! Who may be promoted in the place of a primary that takes slots in, and whether they hold them (rule `target-has-all-data`).
+//! Waits until every replica that could succeed an importing primary has the imported data (rule
+//! `target-has-all-data`).
 //!
-//! A replica that is whole may lead at any time, and one whose copy has ended may be on record as whole before this node hears of
-//! it. One that is still copied to will be whole only of a later position, and the floor that the migration leaves sees to the rest.
-//! So it does for one whose disk is sick: its memory counts, and what its next life finds on that disk lies below the floor.
+//! An in-sync replica may be promoted at any time. A replica whose full sync has finished may be recorded as
+//! in sync before this node learns of it, so it is waited for too. A replica that is still in a full sync can
+//! only become in sync at a later position, which the shard's floor (the minimum position for promotion)
+//! enforces.
+//!
+//! For a replica with a failed disk, the data in its memory counts. If it restarts, its disk is below the
+//! floor, so it is not promoted.
 
 use crate::engine::Engine;
 use crate::log::Log;
@@ -12,23 +17,24 @@ use capstan_proto::rules::Rule;
 use capstan_proto::topology::Topology;
 use std::time::Duration;
 
-/// The cluster state may have fewer of them by now.
+/// How often to re-read the cluster state, which may have fewer replicas to wait for.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The position from which on the log holds an import, once every heir has it. `batch` is the newest with any of the import; 0 if
-/// no log was kept then, and who came later has it by his copy.
+/// Waits until an import is durable here and present on every promotable replica, and returns the position
+/// from which the log contains it. `batch` is the newest batch of the import, or 0 if no log was kept;
+/// replicas that joined later then got the data by full sync.
 pub(crate) async fn floor(core: &Engine, lead: Lead, batch: u64) -> Position {
     let floor = match batch {
         0 => core.log.last(),
         _ => Position { epoch: lead.epoch, batch: BatchNumber(batch) },
     };
-    // The source is about to free what may be the only copy on a disk.
+    // The source is about to free what may be the only copy on any disk.
     core.log.journal().until_durable(floor.batch.0).await;
     have(core, lead.shard, floor.batch.0).await;
     floor
 }
 
-/// Returns when this batch is held by every replica of this node's shard that may be promoted.
+/// Waits until every promotable replica of `shard` has `batch`.
 pub(super) async fn have(core: &Engine, shard: ShardId, batch: u64) {
     if batch == 0 || !core.env.rules.on(Rule::TargetIsWhole) {
         return;
@@ -51,7 +57,7 @@ fn all_have(log: &Log, topology: &Topology, shard: ShardId, batch: u64) -> Optio
         }
     };
     let replicas = topology.shards.get(&shard).map(|shard| &shard.replicas[..]).unwrap_or_default();
-    // A strict shard takes slots as it takes writes.
+    // A strict shard applies the same conditions to imports as to writes.
     let in_sync = log.in_sync();
     let is_safe = !in_sync.is_strict() || !in_sync.refuses_writes() && in_sync.gate() >= batch;
     (log.is_sent(batch) && is_safe && replicas.iter().all(has)).then_some(())
@@ -66,7 +72,7 @@ mod tests {
     use capstan_proto::env::Env;
     use std::sync::Arc;
 
-    /// Node 1 has imported without a log. Now it keeps one, and node 4 follows.
+    /// Node 1 has imported without a log. Now it keeps one, and node 4 replicates it.
     async fn floor_waits_for_the_replica(topology: Topology) {
         let core = crate::services::Services::bare(Env::real(), Config::default());
         let shard = topology.led_by(node(1)).expect("it leads");

@@ -1,9 +1,11 @@
-//! The owner's side of a migration: copies the slots under way, follows with what is written to them, and lets them go when
-//! the target is nearly level.
+//! The source side of a migration: copies the slots while serving them, relays new writes to them, and stops
+//! serving them when the target has nearly caught up.
 //!
-//! Four things go on at once, and the end of one is the end of the session: listening, scripts, giving, signs of life. The memory that
-//! a target can cost is a window of effects. Once the slots were let go only the cluster state says who serves them (rule `commit-ends-attempt`): no
-//! error in here gives them back, and no other connection gets them for the same attempt.
+//! A session runs four loops concurrently, and ends when any of them does: reading acknowledgements, sending
+//! scripts, sending data, and sending keepalives. A target costs at most one window of effects in memory.
+//! Once the source has stopped serving the slots, only the cluster state decides who serves them (rule
+//! `commit-ends-attempt`). No error here resumes them, and no other connection can fetch them in the same
+//! attempt.
 
 use super::pressure::{PRICE_MAX, Rounds, Verdict};
 use super::relay::{LAST, Relay};
@@ -35,17 +37,17 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::sync::Notify;
 
-/// A target that knows more than this node is refused only if this node has not heard of it within this.
+/// How long to wait for a newer cluster state before refusing a target, which may be ahead of this node.
 const NEWS_LIMIT: Duration = Duration::from_millis(500);
-/// How often is looked whether something has come about.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// A copy that is throttled follows the log this often.
+/// How often a throttled copy relays new writes from the log.
 const FOLLOW_EVERY: Duration = Duration::from_millis(10);
-/// A target that lives and confirms nothing for so long is given up: it has a turn, and writers pay for it.
+/// A connected target that confirms nothing for this long is dropped, because it holds a permit and slows
+/// down writers.
 const STALL_MAX: Duration = Duration::from_secs(10);
-/// The log is read in portions of this size.
+/// Bytes of the log read at a time.
 const PORTION: usize = 256 * 1024;
-/// Effects are sent when there are so many bytes of them.
+/// Effects are sent once this many bytes have accumulated.
 const PART: usize = 64 * 1024;
 
 /// Why a session ended.
@@ -61,7 +63,7 @@ pub(crate) enum SourceError {
     Stalled,
     #[error(transparent)]
     Wire(#[from] WireError),
-    #[error("a message that has no place here")]
+    #[error("unexpected message")]
     OutOfPlace,
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
@@ -73,7 +75,7 @@ pub(crate) enum SourceError {
     Over,
 }
 
-/// Serves a target to its end.
+/// Serves one target's connection, and returns why it ended.
 pub(crate) async fn serve(
     core: &Arc<Migrations>,
     read: ReadHalf<Stream>,
@@ -104,7 +106,7 @@ pub(crate) async fn serve(
         ended = session.show_life() => ended,
     };
     core.pressure.set(id, &session.slots, Duration::ZERO);
-    // An older target hangs up when it has everything.
+    // Below feature level 4, a target closes the connection once it has everything, so that is not a failure.
     if session.has_let_go.load(Relaxed)
         && core.engine.slot_handoff.has(id, lead)
         && core.engine.topology().level >= Level::FOURTH
@@ -116,7 +118,7 @@ pub(crate) async fn serve(
     ended
 }
 
-/// Judges a target by the newest state, and waits for that for a moment.
+/// Validates a target's request, waiting briefly for a newer cluster state before refusing it.
 async fn judge(core: &Migrations, wish: &Wish) -> Result<(Lead, Migration), Refusal> {
     let until = core.engine.now().after(NEWS_LIMIT);
     loop {
@@ -130,7 +132,7 @@ async fn judge(core: &Migrations, wish: &Wish) -> Result<(Lead, Migration), Refu
     }
 }
 
-/// Says why it gets nothing.
+/// Sends a refusal to the target.
 pub(crate) async fn refuse(out: &FollowerOut, refusal: Refusal) -> SourceError {
     let told = async {
         let refused = Message::Moving(Moving::Refused(refusal)).to_bytes()?;
@@ -143,7 +145,7 @@ pub(crate) async fn refuse(out: &FollowerOut, refusal: Refusal) -> SourceError {
     }
 }
 
-/// These loops end by an error only.
+/// The result of a loop that ends only with an error.
 type Endless = Result<Infallible, SourceError>;
 
 struct Session<'a> {
@@ -152,20 +154,20 @@ struct Session<'a> {
     lead: Lead,
     migration: Migration,
     slots: Arc<SlotSet>,
-    /// Those of the slots.
+    /// The lanes that contain `slots`.
     lanes: BTreeSet<usize>,
     out: FollowerOut,
-    /// Bytes of effects that the target has for good.
+    /// Bytes of effects that the target has confirmed as safely stored.
     taken: AtomicU64,
     heard: Notify,
-    /// The slots are held for this very connection.
+    /// Whether this session has paused the slots.
     has_let_go: AtomicBool,
 }
 
-/// How far it is.
+/// The progress of sending.
 struct SendProgress {
     relay: Relay,
-    /// Everything up to here is in what was sent, or in `ready`.
+    /// The log is processed up to this position: its effects were sent, or are in `ready`.
     position: Position,
     /// Effects that are still to be sent.
     ready: Vec<u8>,
@@ -194,7 +196,7 @@ impl Session<'_> {
         }
     }
 
-    /// Shows that it lives, for as long as there is a reason to.
+    /// Sends keepalives for as long as the migration and both primaries are unchanged.
     async fn show_life(&self) -> Endless {
         loop {
             tokio::time::sleep(ECHO_EVERY).await;
@@ -210,7 +212,7 @@ impl Session<'_> {
         Ok(self.out.send(Message::Moving(message).to_bytes()?).await?)
     }
 
-    /// Everything, from the first key to the end mark.
+    /// Sends all data, from the first key to the end marker.
     async fn give(&self) -> Endless {
         self.until_logged().await;
         let (mut keys, mut bytes) = (0, 0);
@@ -238,7 +240,8 @@ impl Session<'_> {
         std::future::pending().await
     }
 
-    /// A primary without replicas keeps no log, until it has heard of the migration.
+    /// Waits until effects are being recorded. A primary without replicas keeps no log until it learns of the
+    /// migration.
     async fn until_logged(&self) {
         while !hold(&self.core.engine.lanes, 0, |lane| lane.gathered().is_wanted()).await {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -262,8 +265,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Waits for as long as `migration-rate` asks after a piece of so many bytes. What clients write does not count, and is
-    /// sent on meanwhile: or a low rate would make a migration endless.
+    /// Waits as long as `migration-rate` requires after a piece of `bytes`. Clients' writes do not count, and
+    /// are relayed meanwhile; otherwise a migration with a low rate would never finish.
     async fn throttle(&self, course: &mut SendProgress, mut bytes: usize) -> Result<(), SourceError> {
         loop {
             let (rate, now) =
@@ -277,13 +280,13 @@ impl Session<'_> {
         }
     }
 
-    /// Sends on what the log has by now.
+    /// Relays the log up to its current end.
     async fn catch_up(&self, course: &mut SendProgress) -> Result<(), SourceError> {
         let end = self.core.engine.log.last();
         self.follow(course, |course| course.position >= end).await
     }
 
-    /// Sends on what the log says, until it has said enough.
+    /// Relays the log until `enough` returns `true`.
     async fn follow(
         &self,
         course: &mut SendProgress,
@@ -312,7 +315,7 @@ impl Session<'_> {
         self.send(course).await
     }
 
-    /// Sends what is ready, and waits while more than a window is under way.
+    /// Sends the buffered effects, and waits while more than one window is unconfirmed.
     async fn send(&self, course: &mut SendProgress) -> Result<(), SourceError> {
         if course.ready.is_empty() {
             return Ok(());
@@ -338,7 +341,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Slows writers down as the last round says, and as much as possible if this session is about to fall out of the log.
+    /// Sets the write delay from the last round, or to the maximum if this session is about to fall out of
+    /// the backlog.
     fn press(&self, course: &mut SendProgress) {
         let log = &self.core.engine.log;
         let ((first, bytes), last) = (log.held(), log.last().batch.0);
@@ -351,7 +355,7 @@ impl Session<'_> {
         }
     }
 
-    /// Follows until what is missing can be sent while clients wait, and has them wait.
+    /// Relays in rounds until the remainder is small enough, and then pauses the slots.
     async fn get_level(&self, course: &mut SendProgress) -> Result<(), SourceError> {
         let clock = &self.core.engine.env.clock;
         loop {
@@ -370,12 +374,13 @@ impl Session<'_> {
         }
     }
 
-    /// Stops serving the slots, and sends the last of them.
+    /// Stops serving the slots, and sends their last effects and the end marker.
     async fn let_go(&self, copy: u64, course: &mut SendProgress) -> Result<(), SourceError> {
         self.has_let_go.store(true, Relaxed);
-        // Who is sent on at the end has paid enough.
+        // Stop delaying writers: they are paused now, and will be redirected.
         course.rounds = Rounds::default();
-        // Whatever becomes of this session: who ends a hold must hear of it.
+        // Run this in its own task: the meta group must get the confirmation to end the pause, even if this
+        // session fails.
         let (core, lanes, slots) = (Arc::clone(self.core), self.lanes.clone(), Arc::clone(&self.slots));
         let settling = settle(core, (self.lead, self.migration.id), lanes, slots, copy);
         let settled = self.core.engine.spawn(settling).await;
@@ -387,8 +392,8 @@ impl Session<'_> {
     }
 }
 
-/// Takes each lane of held slots once, marks that as the last of their copy, and tells that they are let go. False: they are not,
-/// since this node's role has changed a moment ago.
+/// Locks each lane of the paused slots once, logs its final marker, and confirms that the slots are no longer
+/// served. Returns `false` if they are still served, because this node's role has just changed.
 async fn settle(
     core: Arc<Migrations>,
     (lead, id): (Lead, MigrationId),

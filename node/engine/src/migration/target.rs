@@ -1,10 +1,12 @@
-//! The other side of a migration: the primary of the shard that is to own the slots takes in what their owner sends.
+//! The target side of a migration: the primary of the receiving shard imports what the source sends.
 //!
-//! What comes is applied to this shard's own tables, as effects like any other: so it is in the log and at the replicas, and
-//! nobody sees it while the slots are staged ([`Access::Staged`]). A connection that breaks, a promotion on either side, or a
-//! change of the whole node begins the import anew, and each slot begins by being emptied. The target is whole when
-//! everything up to the source's end mark is held by every replica that may be promoted (rule `target-has-all-data`); then clients who know of the
-//! new owner before this node does already wait for it.
+//! Incoming data is applied to this shard's tables as ordinary effects, so it reaches the log and the
+//! replicas. Clients cannot see it while the slots are staged ([`Access::Staged`]). A broken connection, a
+//! promotion on either side, or a node-wide change restarts the import, and each slot is cleared first.
+//!
+//! The import is complete when every promotable replica has everything up to the source's end marker (rule
+//! `target-has-all-data`). By then, clients that learn of the new owner before this node does are already
+//! being paused.
 
 use super::limits::Turn;
 use super::{give_way, release, replica_acks};
@@ -35,16 +37,15 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 
-/// The first pause after an import broke; doubled each time.
+/// The first delay before retrying a failed import. It doubles with each failure.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
-/// The longest.
 const BACK_OFF_MAX: Duration = Duration::from_secs(2);
-/// The source hears so often how far this is, whatever comes.
+/// The longest interval between progress reports to the source.
 const SAY_EVERY: Duration = Duration::from_millis(100);
-/// Who waits for a turn asks again after so long at the latest.
+/// The longest interval between attempts to get a permit.
 const TURN_EVERY: Duration = Duration::from_millis(250);
 
-/// Why an import broke.
+/// Why an import failed.
 #[derive(Debug, thiserror::Error)]
 enum TargetError {
     #[error(transparent)]
@@ -57,7 +58,7 @@ enum TargetError {
     Wire(#[from] WireError),
     #[error(transparent)]
     Entry(#[from] DecodeError),
-    #[error("a message that has no place here")]
+    #[error("unexpected message")]
     OutOfPlace,
     #[error("the source refuses: {0}")]
     Refused(Refusal),
@@ -73,7 +74,7 @@ enum TargetError {
     OtherSource,
 }
 
-/// Imports until it is stopped.
+/// Runs the import, retrying after failures, until the task is aborted.
 pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead) {
     let mut pause = BACK_OFF_FIRST;
     loop {
@@ -100,7 +101,7 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
     }
 }
 
-/// Returns when those follow who must have what comes: until then another try would only cost the source.
+/// Waits until the promotable replicas have caught up. Retrying earlier would only put load on the source.
 async fn until_followed(core: &Migrations, migration: &Migration, lead: Lead) {
     let batch = core.engine.log.last().batch.0;
     while tokio::time::timeout(ECHO_EVERY, replica_acks::have(&core.engine, lead.shard, batch)).await.is_err()
@@ -114,7 +115,7 @@ async fn until_followed(core: &Migrations, migration: &Migration, lead: Lead) {
     }
 }
 
-/// Waits until this node takes of fewer migrations than it may.
+/// Waits for a permit under `migrations-per-node`.
 async fn turn<'c>(core: &'c Migrations, migration: &Migration, lead: Lead) -> Turn<'c> {
     let turns = &core.limits.taking;
     loop {
@@ -127,7 +128,7 @@ async fn turn<'c>(core: &'c Migrations, migration: &Migration, lead: Lead) -> Tu
     }
 }
 
-/// These end by an error only.
+/// The result of a loop that ends only with an error.
 type Endless = Result<Infallible, TargetError>;
 
 async fn import(
@@ -160,7 +161,8 @@ async fn import(
         ended = &mut acknowledging => return ended,
     };
     tracing::info!(migration = core.engine.topology().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
-    // The link stays, since the source takes its end for a failure. Here it is none any more.
+    // Keep the connection open, because the source treats its end as a failure. On this side, losing it no
+    // longer matters.
     tokio::select! {
         biased;
         ended = import.stays_whole() => ended,
@@ -168,7 +170,7 @@ async fn import(
     }
 }
 
-/// A connection to the slots' owner, which has been told what is wanted.
+/// Connects to the source's primary and sends the request for the slots.
 async fn dial(
     core: &Migrations,
     migration: &Migration,
@@ -195,14 +197,14 @@ async fn dial(
     Ok((stream, wish))
 }
 
-/// How far it is.
+/// The progress of an import.
 #[derive(Debug, Default)]
 struct ReceiveProgress {
     /// Bytes of effects that were applied here.
     applied: u64,
-    /// The newest batch of this shard's log that holds any of them; 0: it keeps none.
+    /// The newest batch of this shard's log that contains imported effects, or 0 if it keeps no log.
     batch: u64,
-    /// Bytes that everybody has for good.
+    /// Bytes that are durable here and present on every promotable replica.
     held: u64,
 }
 
@@ -211,7 +213,7 @@ struct Import<'a> {
     migration: &'a Migration,
     lead: Lead,
     wish: Wish,
-    /// How often the whole node had been changed when it began, by lane.
+    /// Each lane's count of node-wide changes when the import began.
     swept: Vec<u32>,
     slots: SlotSet,
     course: Mutex<ReceiveProgress>,
@@ -219,7 +221,8 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Applies what comes, up to the source's end mark, and waits until everybody has it. Says from which position on.
+    /// Applies incoming effects up to the source's end marker, and waits until the promotable replicas have
+    /// them. Returns the position from which the log contains the import.
     async fn take_in(&self, mut read: ReadHalf<Stream>, mut turn: Turn<'_>) -> Result<Position, TargetError> {
         let mut inbox = Inbox::new(Side::Target);
         let mut told = TakenIn { source: self.wish.source_epoch, ..TakenIn::default() };
@@ -268,7 +271,7 @@ impl Import<'_> {
         }
     }
 
-    /// Reserves `bytes` for the slots, if they fit beside what other migrations will still bring.
+    /// Reserves `bytes` for the slots, if they fit beside the reservations of other migrations.
     async fn admit(&self, bytes: u64, turn: &mut Turn<'_>) -> Result<(), TargetError> {
         let (lanes, memory) = (&self.core.engine.lanes, &self.core.engine.memory);
         if memory.limit().is_none() {
@@ -296,7 +299,9 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Whether this node still leads as it did, and the slot is still staged and not about to be freed (rule `free-on-release`). Asked under the lane's lock (rule `check-under-lane-lock`).
+    /// Returns whether the import may still write to `slot`: this node holds the lease of the same epoch, no
+    /// node-wide change has occurred, and the slot is staged and not about to be freed (rule
+    /// `free-on-release`). Called under the lane lock (rule `check-under-lane-lock`).
     fn may_change(&self, lane: &Lane, slot: Slot) -> bool {
         let serving = &self.core.engine.serving;
         let now = serving.now(&*self.core.engine.env.clock);
@@ -307,7 +312,7 @@ impl Import<'_> {
             && self.swept.get(lane.number()) == Some(&lane.swept())
     }
 
-    /// Tells the source up to where everybody has what it has sent.
+    /// Keeps reporting to the source how many bytes are safely stored.
     async fn acknowledge(&self, mut write: WriteHalf<Stream>) -> Endless {
         loop {
             let (applied, batch, held) = {
@@ -318,7 +323,8 @@ impl Import<'_> {
                 if applied == held {
                     self.news.notified().await;
                 } else {
-                    // This disk too: what it is behind would else be synced while clients are held.
+                    // Wait for this node's disk too. Otherwise its backlog would be fsynced while clients are
+                    // paused.
                     self.core.engine.log.journal().until_durable(batch).await;
                     replica_acks::have(&self.core.engine, self.lead.shard, batch).await;
                     self.course.lock().held = applied;
@@ -331,7 +337,7 @@ impl Import<'_> {
         }
     }
 
-    /// The source has sent everything, and serves the slots no more.
+    /// Handles the end marker: the source has sent everything and no longer serves the slots.
     async fn end(&self, bytes: u64, told: TakenIn) -> Result<Position, TargetError> {
         self.core.engine.expect_arrival_of(self.migration);
         let (applied, batch) = {
@@ -342,7 +348,7 @@ impl Import<'_> {
             return Err(TargetError::OutOfPlace);
         }
         for slot in self.slots.slots() {
-            // Whoever changes the whole node from now on waits for the end of the migration.
+            // From now on, a node-wide change waits for the end of the migration.
             let lane = self.core.engine.lanes.of(slot);
             let is_whole = hold(&self.core.engine.lanes, lane, |lane| self.may_change(lane, slot));
             if !is_whole.await {
@@ -355,8 +361,8 @@ impl Import<'_> {
         Ok(position)
     }
 
-    /// Returns when the source has another primary, whose word on what the slots hold is another. The end of the migration
-    /// stops the import.
+    /// Fails when the source gets a new primary, whose data for the slots may differ. If the migration ends
+    /// first, the import task is aborted.
     async fn stays_whole(&self) -> Endless {
         loop {
             tokio::time::sleep(SAY_EVERY).await;

@@ -1,8 +1,10 @@
-//! A checkpoint: the slot stream of all lanes in a file, taken between clients' commands with a megabyte of memory.
+//! Writes a checkpoint: the slot stream of all lanes in one file. It is taken between clients' commands, with
+//! about a megabyte of memory.
 //!
-//! A replica cannot put markers into its shard's log, so each piece bears its own (rule `marker-begins-copy`): it is taken while its lane holds exactly
-//! the batches up to some number, and is a frame with that number. Recovery applies it right behind that batch. A slot begins
-//! with the effect that empties it.
+//! A replica cannot put markers into its shard's log, so each piece carries its own position (rule
+//! `marker-begins-copy`). A piece is taken while its lane holds exactly the batches up to some number, and is
+//! stored as a frame with that number. Recovery applies it right after that batch. Each slot starts with an
+//! effect that clears it.
 
 use super::Persistence;
 use crate::engine::flush;
@@ -27,35 +29,36 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Pieces are written when they are so many bytes.
+/// Pieces are written once this many bytes have accumulated.
 const WRITE_BYTES: u64 = 1 << 20;
-/// And synced after so many: the log's own syncs would wait behind more.
+/// The file is fsynced after this many bytes, which bounds how long the WAL's fsyncs wait behind it.
 const SYNC_BYTES: u64 = 8 << 20;
-/// While clients are served it works for so long, and rests for so long.
+/// While clients are active, the checkpoint alternates between working for `WORK_SLICE` and sleeping for
+/// `REST_SLICE`.
 const WORK: Duration = Duration::from_micros(500);
 const REST: Duration = Duration::from_millis(1);
-/// So many segments are kept to be used again.
+/// Maximum number of obsolete segments kept for reuse.
 const SPARES_MAX: usize = 16;
 
-/// Why a checkpoint came to nothing.
+/// Why a checkpoint was not completed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unfinished {
-    #[error("its history has ended, or the node")]
+    #[error("its WAL stream has ended, or the node is stopping")]
     Overtaken,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Writes a checkpoint, puts it in force, and removes what is needless then. One at a time.
+/// Writes a checkpoint, commits its manifest, and deletes obsolete files. Only one call may run at a time.
 pub(super) async fn write(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, Unfinished> {
     let written = attempt(core, folder).await;
     if matches!(written, Err(Unfinished::Io(_))) {
-        // The next try of a first checkpoint needs none of the log so far.
+        // If this was the stream's first checkpoint, the retry needs none of the WAL written so far.
         core.engine.log.journal().change(|State { ledger, .. }| {
             ledger.durable().is_none().then(|| ledger.break_off(ledger.history.last))
         });
     }
-    // A disk that may be full gets all the room back.
+    // After a failure the disk may be full, so keep no spare segments.
     let spares_max = if written.is_ok() { SPARES_MAX } else { 0 };
     let (of, folder) = (Arc::clone(core), folder.clone());
     if let Err(error) = core.engine.env.on_disk(move |_| sweep(&of, &folder, spares_max)).await {
@@ -79,7 +82,7 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
             history.grown,
         ))
     });
-    // The log may have been switched off while the file was made.
+    // The WAL may have been disabled while the file was being created.
     let (stream, shard, from, needless) = start.ok_or(Unfinished::Overtaken)?;
     let epochs = core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
     let (to, began) = (from.batch.0, core.engine.wall_time());
@@ -89,14 +92,14 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
     writing.copy().await?;
     let Writing { file, manifest, .. } = writing;
     call(core, move || file.sync()).await?;
-    // The pieces are a state that ever was only together with the log up to the last of them.
+    // The pieces form a consistent state only together with the WAL up to the last piece.
     journal.urge(manifest.to);
     let logged = journal.until(|journal| {
         let state = journal.state.lock();
         match (&state.ledger.history, &state.writing.failure) {
             (history, _) if history.stream != stream => Some(Err(Unfinished::Overtaken)),
             (history, _) if history.synced >= manifest.to || !Care::AwaitLog.is_taken() => Some(Ok(())),
-            // This very file may have taken the room that the log needs.
+            // Give up, because the checkpoint itself may have taken the space that the WAL needs.
             (_, failure) => failure.clone().map(|why| Err(io::Error::other(why).into())),
         }
     });
@@ -116,12 +119,12 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
         state.ledger.commit(stream, manifest.to, needless);
         state.basing.failure.take_if(|_| state.ledger.footing == Footing::Based);
     });
-    // The batcher lets replies go that have waited for this.
+    // The batcher releases the replies that waited for the checkpoint.
     core.engine.lanes.tagging().schedule();
     Ok(manifest)
 }
 
-/// A call of the disk, which is watched.
+/// Runs a disk call, recording its start time so that a stalled disk is detected.
 async fn call<T: Send + 'static>(
     core: &Persistence,
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -133,7 +136,8 @@ async fn call<T: Send + 'static>(
     done
 }
 
-/// Removes what is needless, but for segments that are kept, or worth being used again. Blocks.
+/// Deletes obsolete files, except for segments under retention and up to `spares_max` segments for reuse.
+/// Blocking.
 pub(super) fn sweep(core: &Persistence, folder: &Folder, spares_max: usize) -> io::Result<()> {
     let state = &core.engine.log.journal().state;
     let mut needless = folder.needless(|| state.lock().ledger.history.stream)?;
@@ -154,14 +158,15 @@ struct Writing<'a> {
     manifest: Manifest,
     waiting: Vec<Bytes>,
     written: u64,
-    /// When it last did, and what clients had had executed by then.
+    /// The start of the current work slice, and the count of processed commands at that time.
     rested: (Boot, u64),
 }
 
-/// A lane's next piece if it has one, and behind which batch of which history.
+/// A lane's next piece (if any), the WAL stream, and the position at which it was taken.
 type Piece = (Option<Taken>, u64, Position);
 
-/// Nothing if the lane holds a part of a batch that somebody else is sealing at this moment.
+/// Takes a lane's next piece. Returns `None` if the lane has effects in a batch that another thread is
+/// sealing right now.
 fn take(core: &Persistence, lane: &mut Lane, place: &mut Place, budget: Budget) -> Option<Piece> {
     if lane.gathered().newest() > core.engine.log.last().batch.0 {
         let drained = core.engine.log.drain();
@@ -186,7 +191,7 @@ impl Writing<'_> {
                 return Err(Unfinished::Overtaken);
             }
             let Some(taken) = taken else { continue };
-            // Lanes take turns, so that all cores have work when this is read; a large slot is ended first.
+            // Rotate between lanes, so that recovery can use all cores. A large slot is finished first.
             lanes.insert(if taken.begins.is_empty() { 0 } else { lanes.len() }, (lane, place));
             self.add(&taken, at)?;
             if self.manifest.tally.bytes >= self.written + WRITE_BYTES {
@@ -225,7 +230,8 @@ impl Writing<'_> {
 
     fn add(&mut self, taken: &Taken, at: Position) -> io::Result<()> {
         let mut bytes = vec![0; HEAD];
-        // Before the first batch of the log every slot is empty anyway.
+        // A slot need not be cleared at the checkpoint's starting position, where recovery finds it empty
+        // anyway.
         for &slot in taken.begins.iter().filter(|_| at != self.manifest.from) {
             codec::encode(
                 &Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) },
@@ -261,7 +267,8 @@ impl Writing<'_> {
         .await
     }
 
-    /// Others on this worker have their turn; clients get most of the processor too, unless their replies wait for this.
+    /// Yields to other tasks. Also sleeps to leave most of the CPU to active clients, unless their replies
+    /// wait for this checkpoint.
     async fn rest(&mut self) {
         tokio::task::yield_now().await;
         flush::depart();

@@ -1,7 +1,8 @@
-//! The node's data as one file that Redis reads, made piece by piece: for SAVE and for SYNC.
+//! Encodes the node's data piece by piece as an RDB file, for SAVE and SYNC.
 //!
-//! Each slot is copied while its lane is held, so it is in the file as it was at one moment, transactions whole; slots are of
-//! different moments. No more is in memory than a piece, the copy of one slot, and on a node alone what is frozen.
+//! Each slot is copied under its lane lock, so it appears as it was at one instant, with no partial
+//! transactions. Different slots are from different instants. Memory use is one piece, the copy of one slot
+//! and, on a standalone node, the keys that `frozen.rs` preserves.
 
 use super::frozen::Frozen;
 use super::{Persistence, versions};
@@ -18,49 +19,51 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The fact by which a file of ours is known.
+/// The auxiliary field that marks a file as written by Capstan.
 pub(super) const OURS: &str = "capstan-ver";
-/// Where the log in its folder ended when it was begun, and where it was about to.
+/// The auxiliary field that records where the WAL ended when the dump began, and the end that it was about to
+/// reach.
 pub(super) const BEHIND: &str = "capstan-log";
-/// A piece has so many bytes, or those of one slot more.
+/// The target size of a piece. A piece may exceed it by one slot.
 const PIECE_BYTES: usize = 256 * 1024;
-/// So many bytes are synced at a time: the log's own syncs wait behind no more.
+/// The file is fsynced after this many bytes, which bounds how long the WAL's fsyncs wait behind it.
 const UNSYNCED_MAX: usize = 4 << 20;
-/// A file begins again when the whole node has changed under it (FLUSHALL, SWAPDB, a full copy), but no more often.
+/// Maximum attempts at a dump. It restarts after a node-wide change (FLUSHALL, SWAPDB or a full sync).
 const BEGINNINGS_MAX: usize = 8;
 
-/// Of when the slots in a file are.
+/// Whether all slots in a dump are from the same instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// Clients go on meanwhile.
+    /// Each slot is from its own instant, and clients keep running.
     EachItsOwn,
-    /// Every lane is held until the file is written.
+    /// Every lane stays locked until the file is written.
     One,
 }
 
-/// A file in the making.
+/// A dump in progress.
 #[derive(Debug)]
 pub struct Dump {
-    /// Nothing when the end was written.
+    /// The RDB encoder, or `None` after the last piece.
     writing: Option<Writing>,
     lane: usize,
-    /// Counted among the lane's slots.
+    /// The index of the next slot within the lane.
     slot: usize,
     keys: u64,
     frozen: Arc<Frozen>,
-    /// The versions of the slots as the header states them, if it does.
+    /// The slot versions recorded in the header, if any.
     versions: Option<ShardVersions>,
-    /// A slot was released and filled again since: the next start would free its keys.
+    /// Whether a slot was released and refilled since the header was written. Loading this dump would wrongly
+    /// free its keys.
     is_outdated: bool,
 }
 
 impl Dump {
-    /// A dump without the facts of this node, as SYNC sends it.
+    /// Starts a dump without this node's WAL position and slot versions, as SYNC sends it.
     pub fn new(now: UnixMs) -> Self {
         Self::with(now, &[(versions::FIELD, versions::NONE)], Arc::default())
     }
 
-    /// The one for a node's own folder. Blocks.
+    /// Starts a dump for the node's own data directory. Blocking.
     fn of(core: &Persistence) -> Self {
         let ends = super::log_ends(core).join(" ");
         let own = versions::shard(&core.engine).map(|shard| (shard, versions::stored(&core.engine.lanes)));
@@ -72,7 +75,7 @@ impl Dump {
         Self { versions: own.map(|(_, all)| all), ..dump }.with_libraries(&core.engine.libraries.load())
     }
 
-    /// Adds libraries of functions, before the first piece is taken.
+    /// Adds function libraries. Must be called before the first piece is taken.
     #[must_use]
     pub fn with_libraries(mut self, libraries: &Libraries) -> Self {
         if let Some(writing) = &mut self.writing {
@@ -81,7 +84,7 @@ impl Dump {
         self
     }
 
-    /// Leaves all keys out, before the first piece is taken.
+    /// Omits all keys. Must be called before the first piece is taken.
     #[must_use]
     pub const fn without_keys(mut self) -> Self {
         self.lane = usize::MAX;
@@ -105,7 +108,7 @@ impl Dump {
         self.writing.is_none()
     }
 
-    /// The next piece; the caller holds every lane or none. Blocks.
+    /// Returns the next piece. `held` contains either every lane or none. Blocking.
     pub fn piece(&mut self, lanes: &Lanes, held: &[Held<'_>]) -> Vec<u8> {
         let Some(mut writing) = self.writing.take() else { return Vec::new() };
         while writing.size() < PIECE_BYTES {
@@ -120,11 +123,12 @@ impl Dump {
         self.writing.insert(writing).take()
     }
 
-    /// A copy of the lane's next slot that holds something; if there is none, the next lane has its turn.
+    /// Copies the lane's next non-empty slot. If there is none, advances to the next lane and returns no
+    /// entries.
     fn copy(&mut self, lane: &Lane) -> Vec<Entry> {
         while let Some((slot, table)) = lane.slot_at(self.slot) {
             self.slot += 1;
-            // What another shard still serves is in that one's file.
+            // Skip staged slots: another shard still serves them, and includes them in its own dump.
             let entries = (table.access() != Access::Staged).then(|| self.frozen.take(lane, slot));
             if let Some(entries) = entries.filter(|entries| !entries.is_empty()) {
                 self.is_outdated |=
@@ -137,7 +141,8 @@ impl Dump {
     }
 }
 
-/// Replaces a file in one step: the old one stays unless the new one is whole and synced. `so_far` hears of the keys. Blocks.
+/// Writes a dump and atomically replaces `path` once it is complete and fsynced. `on_progress` is called with
+/// the number of keys so far. Blocking.
 pub(super) fn write(core: &Persistence, path: &Path, moment: Moment, so_far: impl Fn(u64)) -> io::Result<()> {
     let part = path.with_added_extension("part");
     let swept = || core.engine.lanes.lock(0).swept();
@@ -172,11 +177,12 @@ pub(super) fn write(core: &Persistence, path: &Path, moment: Moment, so_far: imp
             .sync_data()?;
         rename(&part, path)
     };
-    // On a full disk the log needs the room. What cannot be removed is overwritten the next time.
+    // Delete the partial file, because on a full disk the WAL needs the space. If that fails, the next dump
+    // overwrites it.
     write().inspect_err(|_| drop(std::fs::remove_file(&part)))
 }
 
-/// Renames a file for good.
+/// Renames a file and fsyncs its directory.
 pub(super) fn rename(from: &std::path::Path, to: &std::path::Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
     to.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())

@@ -1,7 +1,8 @@
-//! Keys as they were before a command changed several at once, kept for the dump that a node alone is writing.
+//! Preserves the old values of keys that a multi-key write changes while a standalone node writes a dump.
 //!
-//! A dump takes slot after slot, and RENAME could take a key from one that is still to come to one that is written. So whatever
-//! writes to several keys first leaves a copy of those that the dump has not come to: the file has none of its changes.
+//! A dump copies one slot after another, so RENAME could move a key from a slot not yet copied into one
+//! already copied. A multi-key write therefore first saves a copy of its keys that the dump has not reached.
+//! The dump then contains none of that command's changes.
 
 use crate::key::Key;
 use crate::store::{Entry, Lane, Lanes, Locked, Patience};
@@ -10,27 +11,28 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-/// An I/O worker copies no more for one command.
+/// Maximum bytes that an I/O worker copies for one command.
 const WORKER_BYTES: usize = 128 * 1024;
-/// What a name costs beside its bytes.
+/// The memory overhead of each preserved key name.
 const NAME_BYTES: usize = 96;
-/// Names are kept within so many bytes, and what the data occupies. Values are kept once, at worst all of them.
+/// Preserved key names may use this many bytes plus the size of the data. Values need no limit: each is
+/// preserved at most once.
 const NAMES_BYTES: usize = 256 << 20;
 
-/// The order in which a dump takes slots: by lane.
+/// A lane number and slot. A dump copies slots in this order.
 type Place = (usize, Slot);
-/// What each name stood for, in all databases.
+/// The preserved entries of each key name, across all databases.
 type Names = BTreeMap<Box<[u8]>, Vec<Entry>>;
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// The dump has all up to here.
+    /// The last slot that the dump has copied.
     taken: Option<Place>,
     slots: BTreeMap<Place, Names>,
     bytes: usize,
 }
 
-/// For one dump at a time.
+/// The keys preserved for the running dump. There is one dump at a time.
 #[derive(Debug, Default)]
 pub struct Frozen {
     is_wanted: AtomicBool,
@@ -43,13 +45,15 @@ impl Frozen {
         self.is_wanted.store(true, SeqCst);
     }
 
-    /// Says whether all was kept that had to be.
+    /// Stops preserving keys. Returns `false` if the memory limit was hit, so that some keys were not
+    /// preserved.
     pub(super) fn end(&self) -> bool {
         let _freed_without_the_lock = self.kept.lock().take();
         self.is_wanted.swap(false, SeqCst)
     }
 
-    /// These keys, whose lanes are held, are about to be changed as one. Nothing: that is no work for an I/O worker.
+    /// Preserves `keys`, whose lanes are locked, before one command changes them. Returns `None` if the copy
+    /// is too large for an I/O worker.
     #[inline]
     pub fn keep<'k>(
         &self,
@@ -88,7 +92,7 @@ impl Frozen {
         Some(())
     }
 
-    /// A copy of the next slot, as the dump is to have it.
+    /// Copies a slot for the dump, with preserved entries in place of the current ones.
     pub(crate) fn take(&self, lane: &Lane, slot: Slot) -> Vec<Entry> {
         let take = |kept: &mut Kept| {
             let names = kept.slots.remove(kept.taken.insert((lane.number(), slot)))?;

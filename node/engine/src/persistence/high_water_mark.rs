@@ -1,7 +1,8 @@
-//! What tells the next life that the log has been longer than it finds it. No reply waits for any of it.
+//! Lets the next incarnation detect that the WAL used to be longer than it is now. No reply waits for this.
 //!
-//! The mark is synced once a second, so a power cut leaves none that is older. And since an older copy of the whole log brings its
-//! own mark along, a file beside the folder names a position that was durable. It is never synced: an older one is true as well.
+//! The sync mark is fsynced once a second, so after a power failure it is at most that old. An older copy of
+//! the whole WAL directory would bring its own mark along, so the file `reached`, outside that directory,
+//! also records a durable position. That file is never fsynced, because an older position is still true.
 
 use crate::engine::Engine;
 use crate::log::wal::folder::Folder;
@@ -15,15 +16,16 @@ use std::time::Duration;
 const EVERY: Duration = Duration::from_secs(1);
 const NAME: &str = "reached";
 
-/// Whose log has been durable how far.
+/// A shard, and the position up to which its WAL has been durable.
 type Reached = (Option<ShardId>, Position);
 
-/// How far the log of this shard has been, if that is known. Blocks.
+/// Returns the highest recorded durable position of the WAL of `shard`, if known. Blocking.
 pub(super) fn reached(folder: &Folder, shard: Option<ShardId>) -> Option<Position> {
     record(folder, 0, shard)
 }
 
-/// The same, if the node had no key at that position: then a second record repeats the first. Blocks.
+/// Like [`reached`], but only if the node had no keys at that position, which a second, identical record
+/// indicates. Blocking.
 pub(super) fn was_empty(folder: &Folder, shard: ShardId) -> Option<Position> {
     reached(folder, Some(shard)).filter(|first| record(folder, PADDED as u64, Some(shard)) == Some(*first))
 }
@@ -41,15 +43,15 @@ fn durable(core: &Engine) -> Option<(u64, Reached)> {
         (ledger.history.stream, ledger.shard, BatchNumber(ledger.durable()?))
     };
     let epoch = core.log.epochs().iter().rfind(|start| start.first <= batch).map(|start| start.epoch);
-    // Else those were the epochs of another history.
+    // If the stream has changed meanwhile, the epochs belong to another one.
     (state.lock().ledger.history.stream == stream)
         .then(|| (stream, (shard, Position { epoch: epoch.unwrap_or_default(), batch })))
 }
 
-/// Puts down how far the log is durable now.
+/// Fsyncs the sync mark, and records the current durable position.
 pub(super) async fn attest(core: &Engine, folder: &Folder) -> io::Result<()> {
     let (Some((_, reached)), folder) = (durable(core), folder.clone()) else { return Ok(()) };
-    // A simulated node has no folder on this machine.
+    // A simulated node has no directory on the real file system.
     let is_real = !core.env.disk.inline();
     let is_empty = !core.has_keys() && core.log.last() == reached.1;
     let attest = move || {
@@ -67,7 +69,8 @@ pub(super) async fn attest(core: &Engine, folder: &Folder) -> io::Result<()> {
     core.env.on_disk(move |_| attest()).await
 }
 
-/// Does so whenever that has changed. Whether the disk is sick the log's own calls tell.
+/// Records the durable position whenever it has changed. Errors are ignored, because the WAL's own I/O
+/// detects a failed disk.
 pub(super) async fn run(core: &Engine, folder: &Folder) -> Infallible {
     let mut attested = None;
     loop {

@@ -1,9 +1,10 @@
-//! Who this node is, across its lives: its id, the group it obeys, its last incarnation, and the last cluster state.
+//! The state that a node keeps across incarnations: its id, its meta group, its last incarnation, and the
+//! last cluster state.
 //!
-//! It decides what is kept in the data folder and in which form: a version byte, the value, a checksum over both; each
-//! file is replaced in one step. An identity that is damaged is an error that names it, never a guess (I11); the cluster
-//! state is only a copy, and does without. What is read
-//! here says whom to ask and who the node was; nothing is served on the strength of it.
+//! Each file in the data directory holds a version byte, the value, and a checksum of both, and is replaced
+//! atomically. A damaged identity is an error that names the file; the node never guesses (I11). The cluster
+//! state is only a cache, and is ignored if damaged. These files determine who the node is and which meta
+//! group it contacts, but never give it the right to serve.
 
 use crate::engine::allegiance::Adoption;
 use crate::view::saved::{self, Saved};
@@ -18,33 +19,35 @@ use std::sync::Arc;
 
 /// The format of `identity` and `adoption`.
 const FORMAT: u8 = 1;
-/// Lives that may have been registered without the node learning of it; the oldest are forgotten first.
+/// Maximum number of unconfirmed registration attempts that are remembered. The oldest are dropped first.
 const ATTEMPTS_MAX: usize = 64;
 const IDENTITY: &str = "identity";
 const ADOPTION: &str = "adoption";
 const CLUSTER_STATE: &str = "cluster-state";
 
-/// What a node remembers of itself.
+/// A node's persistent identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The 40 digits that clients know it by.
+    /// The node id, which clients see as 40 hex digits.
     pub node: NodeId,
-    /// The meta group that has registered it last: the only one that it obeys, unless another adopts it (rule `one-meta-group`).
+    /// The meta group that last registered the node. The node accepts no other, unless another group adopts
+    /// it (rule `one-meta-group`).
     pub group: Option<GroupId>,
-    /// Its last life that it knows was registered.
+    /// The last incarnation that is known to have been registered.
     pub last: Option<Incarnation>,
-    /// Lives since then that asked to be registered: an answer may have been lost with the life.
+    /// The tokens of later incarnations that tried to register. Any of them may have succeeded without
+    /// receiving the reply.
     pub attempts: Vec<SpawnToken>,
 }
 
 impl Identity {
-    /// A node that has never lived.
+    /// Creates the identity of a node that has never registered.
     #[must_use]
     pub const fn new(node: NodeId) -> Self {
         Self { node, group: None, last: None, attempts: Vec::new() }
     }
 
-    /// A life is about to ask to be registered.
+    /// Records that the incarnation with `token` is about to register.
     pub fn attempt(&mut self, token: SpawnToken) {
         if self.attempts.contains(&token) {
             return;
@@ -55,8 +58,8 @@ impl Identity {
         self.attempts.push(token);
     }
 
-    /// The meta group says which life is registered. Returns whether it was one of this folder's: then the next life
-    /// follows it.
+    /// Handles the meta group's report of the registered incarnation. Returns whether it was started from
+    /// this data directory, in which case the next incarnation succeeds it.
     pub fn learn(&mut self, registered: Incarnation) -> bool {
         let ours = self.attempts.contains(&registered.token);
         if ours {
@@ -65,7 +68,7 @@ impl Identity {
         ours
     }
 
-    /// This life is registered: attempts before it are settled.
+    /// Records that `incarnation` is registered, and clears the earlier attempts.
     pub fn registered(&mut self, group: GroupId, incarnation: Incarnation) {
         self.group = Some(group);
         self.last = Some(incarnation);
@@ -73,35 +76,34 @@ impl Identity {
     }
 }
 
-/// Why a data folder cannot be used.
+/// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// Another process has it.
+    /// Another process has locked the directory.
     #[error(
         "the data directory {0} is in use by another process: stop that one first, or give this node its own --dir"
     )]
     InUse(PathBuf),
-    /// A file does not hold what was written to it.
+    /// A file is corrupt.
     #[error("{path} is damaged ({why}): {remedy}")]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// How that was seen.
+        /// How the corruption was detected.
         why: String,
-        /// What to do about it.
+        /// Advice for the operator.
         remedy: &'static str,
     },
-    /// The disk said no.
+    /// An I/O error.
     #[error("{path}: {error}")]
     Io {
-        /// Which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
         error: io::Error,
     },
 }
 
-/// A node's data folder, locked for as long as this value lives. Without a folder nothing outlives the process.
+/// A node's data directory, locked until this value is dropped. If the node has no directory, nothing is
+/// stored.
 #[derive(Clone)]
 pub struct Folder {
     env: Env,
@@ -116,7 +118,7 @@ impl std::fmt::Debug for Folder {
 }
 
 impl Folder {
-    /// Locks a data folder; an empty name is none. Blocks.
+    /// Locks the data directory `dir`. An empty string means that there is none. Blocking.
     pub fn open(env: &Env, dir: &str) -> Result<Self, FolderError> {
         if dir.is_empty() {
             return Ok(Self { env: env.clone(), dir: None, lock: None });
@@ -129,12 +131,12 @@ impl Folder {
         Ok(Self { env: env.clone(), dir: Some(dir), lock: Some(lock) })
     }
 
-    /// For who only reads.
+    /// Opens a data directory for reading, without locking it.
     pub fn unlocked(env: &Env, dir: &Path) -> Self {
         Self { env: env.clone(), dir: Some(dir.to_owned()), lock: None }
     }
 
-    /// Who the node was, if it was anybody. Blocks.
+    /// Reads the identity file, or returns `None` in a new data directory. Blocking.
     pub(crate) fn kept_identity(&self) -> Result<Option<Identity>, FolderError> {
         self.read(
             IDENTITY,
@@ -142,7 +144,8 @@ impl Folder {
         )
     }
 
-    /// Who the node was; drawn anew in an empty folder, and then kept before it is used. Blocks.
+    /// Returns the node's identity. In a new data directory, generates a random one and stores it first.
+    /// Blocking.
     pub fn identity(&self) -> Result<Identity, FolderError> {
         if let Some(identity) = self.kept_identity()? {
             return Ok(identity);
@@ -154,12 +157,12 @@ impl Folder {
         Ok(identity)
     }
 
-    /// Replaces what the node remembers of itself. Blocks.
+    /// Replaces the identity file. Blocking.
     pub fn keep_identity(&self, identity: &Identity) -> Result<(), FolderError> {
         self.write(IDENTITY, || codec::encode(FORMAT, identity))
     }
 
-    /// Who has adopted the node, if anybody has. Blocks.
+    /// Reads the adoption record, or returns `None` if the node was never adopted. Blocking.
     pub fn adoption(&self) -> Result<Option<Adoption>, FolderError> {
         self.read(
             ADOPTION,
@@ -167,13 +170,13 @@ impl Folder {
         )
     }
 
-    /// Replaces that. Blocks.
+    /// Replaces the adoption record. Blocking.
     pub fn keep_adoption(&self, adoption: &Adoption) -> Result<(), FolderError> {
         self.write(ADOPTION, || codec::encode(FORMAT, adoption))
     }
 
-    /// The last cluster state that the node saw. A copy for a quick start only: one that is damaged, or of a form that
-    /// this program does not know, is none. Blocks.
+    /// Reads the cached cluster state, which only speeds up startup. Returns `None` if it is missing, damaged
+    /// or in an unknown format. Blocking.
     pub fn cluster_state(&self) -> Result<Option<Saved>, FolderError> {
         let Some((path, bytes)) = self.bytes(CLUSTER_STATE)? else { return Ok(None) };
         let saved = checked(&bytes).and_then(|body| saved::read(body).map_err(|why| why.to_string()));
@@ -183,17 +186,19 @@ impl Folder {
         Ok(saved.ok())
     }
 
-    /// Replaces the last cluster state. Blocks.
+    /// Replaces the cached cluster state. Blocking.
     pub fn keep_cluster_state(&self, topology: &Topology) -> Result<(), FolderError> {
         if let Some(dir) = self.dir.as_ref().filter(|_| topology.users.iter().next().is_some()) {
-            // An earlier release has created it with a wider mode, and it gets password hashes now.
+            // The file is about to hold password hashes, and an earlier release may have created it with
+            // wider permissions.
             let path = dir.join(CLUSTER_STATE);
             self.env.disk.restrict(&path).map_err(|error| FolderError::Io { path, error })?;
         }
         self.write(CLUSTER_STATE, || saved::write(topology))
     }
 
-    /// Where this life runs, as far as the machine tells (rule `death-needs-proof`). Blocks.
+    /// Returns the machine, boot, PID namespace and directory of this process, as far as they are known (rule
+    /// `death-needs-proof`). Blocking.
     #[must_use]
     pub fn place(&self) -> ProcessPlace {
         use std::os::unix::fs::MetadataExt;
@@ -202,11 +207,11 @@ impl Folder {
             Ok(None) | Err(_) => String::new(),
         };
         let boot = text("/proc/sys/kernel/random/boot_id");
-        // Many container images have no machine id. A boot id names one running kernel just as well.
+        // Many container images have no machine id. A boot id identifies one running kernel just as well.
         let machine =
             Some(text("/etc/machine-id")).filter(|id| !id.is_empty()).unwrap_or_else(|| boot.clone());
         ProcessPlace {
-            // Without a folder there is no lock, so nothing is proved by being in the same place.
+            // Without a data directory there is no lock, so running in the same place proves nothing.
             machine: if self.lock.is_some() { machine } else { String::new() },
             boot,
             pid_namespace: std::fs::metadata("/proc/self/ns/pid").map(|meta| meta.ino()).unwrap_or_default(),
@@ -233,7 +238,7 @@ impl Folder {
         }
     }
 
-    /// Version byte and value, then the CRC-32C of both.
+    /// Atomically replaces a file with the encoded value (including its version byte) and a CRC-32C.
     fn write(
         &self,
         name: &str,
@@ -243,14 +248,15 @@ impl Folder {
         let failed = |error| FolderError::Io { path: path.clone(), error };
         let mut bytes = value().map_err(|error| failed(io::Error::other(error)))?;
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-        // No life begins without a word in its identity, and one on a full disk can still serve reads.
+        // Every incarnation must update the identity to start. `exchange` lets it do so on a full disk, where
+        // it can still serve reads.
         let disk = &self.env.disk;
         if name == IDENTITY { disk.exchange(&path, &bytes) } else { disk.replace(&path, &bytes) }
             .map_err(failed)
     }
 }
 
-/// What stands before a checksum that matches.
+/// Verifies the trailing checksum, and returns the bytes before it.
 fn checked(bytes: &[u8]) -> Result<&[u8], String> {
     let Some((body, sum)) = bytes.split_last_chunk::<4>() else {
         return Err(format!("it has only {} bytes", bytes.len()));

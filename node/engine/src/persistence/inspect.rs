@@ -1,5 +1,7 @@
-//! What a node's folder holds, and what is wrong with it. Everything is read as a start reads it; nothing is locked, changed, or
-//! kept in memory. Blocks.
+//! `capstan inspect`: reports the contents of a data directory and any damage.
+//!
+//! Files are read in the same way as at startup, but nothing is locked, changed or kept in memory. All of
+//! this blocks on disk I/O.
 
 use super::identity::Folder;
 use super::import::sources::{self, Checked};
@@ -11,30 +13,29 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// How something is.
+/// The condition of an inspected file or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// As it was written.
+    /// Intact.
     Sound,
-    /// It keeps no node from starting, and is worth a look.
+    /// Does not prevent a start, but deserves an operator's attention.
     Note,
-    /// No node starts that needs it.
+    /// A node that needs this file cannot start.
     Damaged,
 }
 
-/// One thing that was found.
+/// One result of an inspection.
 #[derive(Debug, Serialize)]
 pub struct Finding {
-    /// A file or folder within the node's.
+    /// The name of a file or subdirectory in the data directory.
     pub about: String,
-    /// How it is.
     pub verdict: Verdict,
-    /// What it holds, or where it is damaged and what can be done.
+    /// A description of the contents, or of the damage and its remedy.
     pub text: String,
 }
 
-/// Looks at a folder. Nothing is found in one that is no node's.
+/// Inspects a data directory. Returns no findings if `dir` has no files of a node.
 fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
     let mut all = Vec::new();
     let mut say =
@@ -46,7 +47,7 @@ fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
             say("identity", Verdict::Sound, format!("node {}, {place}", it.node));
         }
         Ok(None) if dir.join("data").exists() => {
-            say("identity", Verdict::Note, "missing: the next start is that of a new node".into())
+            say("identity", Verdict::Note, "missing: the node will start as a new node".into())
         }
         Ok(None) => {}
         Err(why) => say("identity", Verdict::Damaged, why.to_string()),
@@ -62,7 +63,7 @@ fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
         }
         Ok(None) if !dir.join("cluster-state").exists() => {}
         Ok(None) | Err(_) => {
-            say("cluster-state", Verdict::Note, "it cannot be read, and is fetched anew".into())
+            say("cluster-state", Verdict::Note, "it cannot be read, and will be fetched again".into())
         }
     }
     let read = env.disk.read(&dir.join(libraries::NAME)).map_err(|error| error.to_string());
@@ -76,7 +77,8 @@ fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
     Ok(all)
 }
 
-/// Looks at a node's folder, at something within one, or at a file or folder of Redis. Says in which folder the findings are.
+/// Inspects a data directory, an entry in one, or a Redis file or directory. Returns the findings and the
+/// directory to which their names are relative.
 pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
     let (is_folder, path) = (path.metadata()?.is_dir(), std::path::absolute(path)?);
     let above = path.parent().unwrap_or(&path);
@@ -85,7 +87,7 @@ pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
     let part = |dir: &Path, about: &str| {
         Ok((dir.to_owned(), folder(env, dir)?.into_iter().filter(|it| it.about == about).collect()))
     };
-    // The files of a log, and those that a manifest of Redis lists, mean something only together.
+    // The files of a WAL, and the files in a Redis manifest, can only be checked together.
     match &*name {
         "data" if within.iter().any(|name| persistence::is_own_name(name)) => part(above, "data"),
         _ if is_folder && !within.iter().any(|name| name.ends_with(".manifest")) => {

@@ -16,18 +16,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The name of the file.
 pub(super) const NAME: &str = "functions";
 /// Imported libraries that the cluster has refused, as a payload for FUNCTION RESTORE.
 const REFUSED: &str = "functions.refused";
-/// The libraries that a node of a cluster has imported from files which it reads at every start.
+/// Records the libraries that a cluster node has imported from files that it reads at every start.
 const IMPORTED: &str = "functions.imported";
 
 #[derive(Debug)]
 pub(super) struct LibraryFile {
-    /// What the file holds; nothing if that is not known. The lock is held during a change.
+    /// The contents of the file, or `None` if they are unknown. The lock is held during a change.
     holds: Mutex<Option<Libraries>>,
-    /// The next write may drop libraries that no client has deleted.
+    /// The next write may drop libraries that no client has deleted, so it must set them aside first.
     is_displaced: AtomicBool,
 }
 
@@ -37,10 +36,10 @@ impl Default for LibraryFile {
     }
 }
 
-/// Why the libraries of a standalone node have not changed.
+/// Why a change to the libraries of a standalone node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// The rules forbid the change.
+    /// The change conflicts with the rules for libraries.
     #[error(transparent)]
     Conflict(#[from] Conflict),
     /// The file could not be replaced.
@@ -48,7 +47,7 @@ pub enum ChangeError {
     Disk(#[from] io::Error),
 }
 
-/// A simulated node has no directory on this machine.
+/// Returns the path of the file, or `None` if the node has no data directory or is simulated.
 fn path(core: &Persistence) -> Option<PathBuf> {
     let dir = core.engine.config.text(Key::Dir);
     (!dir.is_empty() && !core.engine.env.disk.inline()).then(|| Path::new(&*dir).join(NAME))
@@ -58,14 +57,14 @@ fn is_used(core: &Persistence) -> bool {
     core.engine.mode == Mode::Cluster || maintenance::is_wanted(core)
 }
 
-/// What such a file holds, or what to do about it.
+/// Decodes the file. The error text includes advice for the operator.
 pub(super) fn parse(bytes: &[u8]) -> Result<Libraries, String> {
     library::decode(bytes).map_err(|why| {
         format!("cannot read the {why}. Put a copy in its place, or remove it and load the libraries again")
     })
 }
 
-/// Reads the file at the node's start. Blocks.
+/// Reads the file at startup. Blocking.
 pub(super) fn open(core: &Persistence) -> Result<(), DiskError> {
     let Some(path) = path(core) else { return Ok(()) };
     let read = core.engine.env.disk.read(&path).map_err(|error| error.to_string());
@@ -90,14 +89,14 @@ fn write(core: &Persistence, kept: &mut Option<Libraries>, libraries: &Libraries
     if kept.as_ref() == Some(libraries) {
         return Ok(());
     }
-    // A failure may come after the rename.
+    // The contents are unknown if the write fails, because it may fail after the rename.
     *kept = None;
     core.engine.env.disk.replace(&path, &library::encode(libraries))?;
     *kept = Some(libraries.clone());
     Ok(())
 }
 
-/// Keeps the old libraries that are not among the new ones, as a payload for FUNCTION RESTORE.
+/// Saves the libraries in `old` that `new` lacks to a separate file, as a payload for FUNCTION RESTORE.
 fn set_aside(core: &Persistence, path: &Path, old: &Libraries, new: &Libraries) -> io::Result<()> {
     let dropped = Vec::from_iter(old.iter().filter(|library| new.get(&library.name) != Some(*library)));
     if !dropped.is_empty() {
@@ -115,7 +114,7 @@ fn set_aside(core: &Persistence, path: &Path, old: &Libraries, new: &Libraries) 
     Ok(())
 }
 
-/// Changes the libraries of a standalone node. Blocks.
+/// Changes the libraries of a standalone node. Blocking.
 pub fn change(core: &Persistence, change: &LibraryChange) -> Result<(), ChangeError> {
     let mut kept = core.library_file.holds.lock();
     let next = core.engine.libraries.load().after(change, Scope::Standalone)?;
@@ -124,7 +123,8 @@ pub fn change(core: &Persistence, change: &LibraryChange) -> Result<(), ChangeEr
     Ok(())
 }
 
-/// Brings the file of a standalone node up to date: the WAL may have been off during a change. Blocks.
+/// Brings the file of a standalone node up to date, because the WAL may have been off during a change.
+/// Blocking.
 pub(super) fn sync(core: &Persistence) -> io::Result<()> {
     let mut kept = core.library_file.holds.lock();
     match core.engine.mode {
@@ -133,7 +133,8 @@ pub(super) fn sync(core: &Persistence) -> io::Result<()> {
     }
 }
 
-/// Takes the libraries of the files that have filled the node. Blocks.
+/// Installs the libraries `found` in the imported `source`. A cluster node queues them for the meta group
+/// instead. Blocking.
 pub fn imported(core: &Persistence, found: &Libraries, source: &Source) -> Result<(), Refusal> {
     let load = |policy| LibraryChange::Load { libraries: found.iter().cloned().collect(), policy };
     let taken = match core.engine.mode {
@@ -147,12 +148,14 @@ pub fn imported(core: &Persistence, found: &Libraries, source: &Source) -> Resul
     taken.map_err(|why| Refusal::Libraries(source.path().to_owned(), why))
 }
 
-/// Where a node without a WAL, which reads the same files at every start, notes their libraries.
+/// Returns the path of the file in which a node without a WAL, which reads the same files at every start,
+/// records the libraries that it has imported.
 fn imported_path(core: &Persistence) -> Option<PathBuf> {
     path(core).map(|path| path.with_file_name(IMPORTED))
 }
 
-/// Whether this member's cluster has seen these libraries before. One that was deleted since must not come back.
+/// Returns whether this node has already offered the libraries `found` to its cluster. Offering them again
+/// would bring back libraries that were deleted since.
 fn were_offered(core: &Persistence, found: &Libraries, source: &Source) -> bool {
     let topology = core.engine.topology();
     let is_member = |me: &&_| topology.nodes.get(*me).is_some_and(|row| row.shard.is_some());
@@ -170,7 +173,7 @@ fn were_offered(core: &Persistence, found: &Libraries, source: &Source) -> bool 
     is_noted
 }
 
-/// Adds libraries to those that wait for the cluster.
+/// Adds libraries to the pending ones, which are to be offered to the cluster.
 fn offer(core: &Persistence, found: &Libraries, load: &LibraryChange) -> Result<(), ChangeError> {
     let mut kept = core.library_file.holds.lock();
     let next = kept.clone().unwrap_or_default().after(load, Scope::Standalone)?;
@@ -181,13 +184,14 @@ fn offer(core: &Persistence, found: &Libraries, load: &LibraryChange) -> Result<
     Ok(())
 }
 
-/// The imported libraries that the cluster state does not have yet. Blocks.
+/// Returns the imported libraries that the cluster state does not have yet. Blocking.
 #[must_use]
 pub fn pending(core: &Persistence) -> Libraries {
     core.library_file.holds.lock().clone().unwrap_or_default()
 }
 
-/// The cluster has judged all pending libraries. Keeps those that it has refused, and says where. Blocks.
+/// Clears the pending libraries once the cluster has accepted or refused each. Saves the `refused` ones, if
+/// any, and returns the path of that file. Blocking.
 pub fn handed_over(core: &Persistence, refused: &Libraries) -> io::Result<Option<PathBuf>> {
     let aside = path(core).filter(|_| !refused.is_empty()).map(|path| path.with_file_name(REFUSED));
     if let Some(aside) = &aside {

@@ -1,4 +1,5 @@
-//! What goes on beside the log while a node runs: settings are obeyed, checkpoints begun, the disk's health judged; and its end.
+//! Background work for the WAL: applies settings, schedules checkpoints, monitors the disk's health, and
+//! syncs the data at shutdown.
 
 use super::checkpoint::{self, Unfinished};
 use super::stall_detector::{StallDetector, Verdict, Wait};
@@ -18,32 +19,36 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often everything is looked at.
+/// Interval between checks of the settings, the disk's health and the need for a checkpoint.
 const TICK: Duration = Duration::from_millis(100);
-/// And whether the files are still there.
+/// Interval between checks that the WAL's files still exist.
 const CALL_EVERY: Duration = Duration::from_secs(1);
-/// With so many bytes waiting for the disk, writers are slowed down.
+/// Writers are slowed down while more than this many bytes are queued for the disk.
 const BEHIND: usize = 64 << 20;
-/// So many are kept for a disk that is sick.
+/// Maximum bytes queued for a failed disk. Beyond it the queue is dropped, and a new checkpoint is needed.
 const KEPT_MAX: usize = 256 << 20;
-/// A log of this age gets a checkpoint, however short it is: what was deleted leaves the disk some day.
+/// A WAL with any writes gets a checkpoint this long after the last one, so that deleted data eventually
+/// leaves the disk.
 const AGE_MAX: Duration = Duration::from_secs(6 * 3600);
-/// Between two checkpoints that nobody waits for lies so many times what the first one took.
+/// The pause before an automatic checkpoint, as a multiple of the duration of the previous one.
 const LEISURE: u32 = 4;
-/// But no more than this, and nothing once the log is twice as long as the checkpoint and as so many bytes.
+/// Upper limit of that pause. It is skipped once the WAL exceeds twice the largest of the last checkpoint's
+/// size, `auto-aof-rewrite-min-size` and `SKIP_PAUSE_BYTES`.
 const REST_MAX: Duration = Duration::from_secs(60);
 const LEISURE_BYTES: u64 = 128 << 20;
-/// A node that stops writes a checkpoint if its log is longer than this, and than the last one.
+/// A node writes a checkpoint at shutdown if its WAL is larger than both this and the last checkpoint.
 const WORTH_AT_THE_END: u64 = 16 << 20;
-/// It tries so often to get its data to the disk. Switching the log off and on again ends three histories.
+/// Maximum attempts to make the data durable at shutdown. Switching the WAL off and on again ends three WAL
+/// histories, each of which can cost an attempt.
 const TRIES_AT_THE_END: usize = 8;
 
-/// `appendonly`.
+/// Returns whether the settings ask for a WAL: `appendonly yes` and a data directory.
 pub(super) fn is_wanted(core: &Persistence) -> bool {
     core.engine.config.number(Key::Appendonly) != 0 && !core.engine.config.text(Key::Dir).is_empty()
 }
 
-/// The settings hold from the next reply on; the log is switched on or off in a moment.
+/// Applies the WAL settings. The fsync and write policies apply from the next reply on. A change of
+/// `appendonly` follows shortly, in the background.
 pub fn obey(core: &Persistence) {
     let journal = core.engine.log.journal();
     journal.change(|state| {
@@ -57,14 +62,15 @@ pub fn obey(core: &Persistence) {
     journal.alarm.send_replace(());
 }
 
-/// Switches the log on disk on or off, behind the last batch. Blocks.
+/// Switches the WAL on or off between two batches. `change` receives the position of the last batch.
+/// Blocking.
 pub(super) fn switch(core: &Persistence, change: impl FnOnce(&mut Ledger, Position)) {
     core.engine.log.switch_disk(core.engine.mode, |last| {
         core.engine.log.journal().change(|state| change(&mut state.ledger, last))
     });
 }
 
-/// Ends the threads, however the task ends.
+/// Stops the disk threads when the maintenance task ends, even if it is aborted.
 struct Tended(Arc<Persistence>);
 
 impl Drop for Tended {
@@ -91,21 +97,21 @@ pub(super) fn start(core: &Arc<Persistence>, folder: Folder) {
 /// The state of the disk after [`close`].
 #[derive(Debug, Default)]
 pub struct Closed {
-    /// A call may still change the directory.
+    /// A disk operation may still be running and change the directory.
     pub is_busy: bool,
-    /// Why the disk lacks some of the data.
+    /// Why the disk lacks some of the data, if it does.
     failure: Option<String>,
 }
 
 impl Closed {
-    /// An error if the disk failed to take all data.
+    /// Returns an error if not all data could be written to disk.
     pub fn result(self) -> Result<(), String> {
         let Some(why) = self.failure else { return Ok(()) };
         Err(format!("its disk may lack the last writes ({why}). Check the disk, and the warnings in the log"))
     }
 }
 
-/// The node has served its last client: everything is synced, if the disk does that in time.
+/// Syncs all data at shutdown, after the last client has been served. Gives up if the disk takes too long.
 pub async fn close(core: &Persistence) -> Closed {
     let Some(mut task) = core.tending.lock().take() else { return Closed::default() };
     let journal = core.engine.log.journal();
@@ -115,7 +121,7 @@ pub async fn close(core: &Persistence) -> Closed {
     journal.change(|state| state.ledger.policy = Policy::Always);
     journal.alarm.send_replace(());
     if journal.sickness().is_none() || journal.durable().is_none() {
-        // A first checkpoint may be the only copy: it has all the time that it needs, as long as it gets on.
+        // A first checkpoint may be the only copy, so wait for it as long as it makes progress.
         let mut copied = None;
         while tokio::time::timeout(GRACE, &mut task).await.is_err() && journal.durable().is_none() {
             let now = core.checkpoints.lock().under_way.map(|progress| progress.moved);
@@ -128,7 +134,7 @@ pub async fn close(core: &Persistence) -> Closed {
     task.abort();
     if (journal.is_on() || is_wanted(core)) && journal.durable() < Some(core.engine.log.last().batch.0) {
         tracing::warn!(synced = journal.durable(), last = %core.engine.log.last(), "the disk does not hold everything");
-        // A replica in a full sync has nothing on its disk either, but that is no failure.
+        // A replica in a full sync has nothing on its disk either, but that is not a failure.
         closed.failure = match journal.sickness() {
             None if core.checkpoints.lock().failures > 0 => Some("no checkpoint could be written".into()),
             None if closed.is_busy => Some("the last sync or checkpoint did not end in time".into()),
@@ -140,11 +146,12 @@ pub async fn close(core: &Persistence) -> Closed {
 
 fn perform(core: &Persistence, job: Job) {
     core.engine.log.journal().perform(job);
-    // From here, which is cheaper than waking a worker for it.
+    // Release the replies on this thread, which is cheaper than waking a worker.
     core.engine.releases.release(&core.engine, core.engine.log.sent());
 }
 
-/// Has the jobs done from the first one on: by two threads, or here for a disk that never waits.
+/// Runs the WAL's disk jobs once the WAL is switched on: on two threads, or in this task if the disk is
+/// simulated and never blocks.
 async fn work(core: &Arc<Persistence>) -> Infallible {
     let journal = core.engine.log.journal();
     journal.until(|journal| journal.is_on().then_some(())).await;
@@ -160,7 +167,7 @@ async fn work(core: &Arc<Persistence>) -> Infallible {
     };
     for _ in 0..2 {
         while let Err(error) = thread(Arc::clone(core)) {
-            tracing::error!(%error, "no thread for the log on disk: writes may wait for one");
+            tracing::error!(%error, "cannot start a WAL thread: writes may wait until it starts");
             tokio::time::sleep(10 * TICK).await;
         }
     }
@@ -168,21 +175,22 @@ async fn work(core: &Arc<Persistence>) -> Infallible {
     if let Err(error) =
         std::thread::Builder::new().name("stand-in".into()).spawn(move || watchdog::watch(&of.engine))
     {
-        tracing::error!(%error, "no thread watches the workers: a file system that freezes may hold one");
+        tracing::error!(%error, "cannot start the watchdog thread: a frozen file system may block a worker");
     }
     std::future::pending().await
 }
 
-/// Waits for an alarm or, while there is a log, for the next tick.
+/// Waits for an alarm or, while the WAL is on, for the next tick.
 async fn next_look(core: &Persistence, alarm: &mut watch::Receiver<()>) {
-    // The sender lives in `core`.
+    // `core` owns the sender, so the channel cannot close.
     match core.engine.log.journal().is_on() {
         true => _ = tokio::time::timeout(TICK, alarm.changed()).await,
         false => _ = alarm.changed().await,
     }
 }
 
-/// Why nothing can be acknowledged. Calls are timed from `awake` on: a process that was paused has no slow disk. Pure.
+/// Returns why the disk counts as failed, if it does: an operation has failed or has run for `limit`. Time
+/// before `awake` is not counted, so that a suspended process does not blame its disk.
 fn sickness(state: &State, limit: Duration, awake: Boot, now: Boot) -> Option<String> {
     let works: &[_] = match state.ledger.footing {
         Footing::Off | Footing::Joining => &[],
@@ -194,7 +202,8 @@ fn sickness(state: &State, limit: Duration, awake: Boot, now: Boot) -> Option<St
     failure.or_else(|| hangs.then(|| format!("the disk has not answered for {} ms", limit.as_millis())))
 }
 
-/// Compares a primary's disk with those of its replicas.
+/// Checks whether a primary's disk is stalled while the disks of its replicas make progress, and records
+/// those replicas.
 fn compare(core: &Persistence, detector: &mut StallDetector, now: Boot) {
     let (journal, sent) = (core.engine.log.journal(), core.engine.log.sent());
     let wait = {
@@ -220,14 +229,14 @@ fn compare(core: &Persistence, detector: &mut StallDetector, now: Boot) {
     };
     if by != journal.outrun().0 {
         if !by.is_empty() {
-            tracing::warn!("writers wait for this disk, and a replica's answers: it is asked to take over");
+            tracing::warn!("writers wait for this disk while a replica's disk responds: asking the replica to take over");
         }
         journal.change(|state| (state.outrun_by, state.outrun_at) = (by, Some(now)));
         journal.health.send_modify(|_| ());
     }
 }
 
-/// Obeys `appendonly`, and tells everybody how the disk is.
+/// Switches the WAL on or off according to `appendonly`, and publishes the disk's health.
 async fn look_after(core: &Arc<Persistence>) -> Infallible {
     let (journal, mut alarm) = (core.engine.log.journal(), core.engine.log.journal().alarm.subscribe());
     let (mut awake, mut looked, mut detector, mut was_shut) =
@@ -237,7 +246,8 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
             let (of, footing) =
                 (Arc::clone(core), if journal.is_on() { Footing::Off } else { Footing::Joining });
             if footing == Footing::Off && journal.sickness().is_none() {
-                // The files are about to grow stale: first they stop saying that they hold everything.
+                // The files are about to become stale, so first remove their claim to hold every acknowledged
+                // write.
                 journal.change(|state| state.ledger.withdraw_promise());
                 let said =
                     journal.until(|journal| (!journal.state.lock().ledger.owes_promise()).then_some(()));
@@ -254,7 +264,8 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
         }
         let (sick, fails, queued) = {
             let mut state = journal.state.lock();
-            // Batches are made, and this task is not caught either: the lease need not be given up.
+            // The watchdog has replaced the stuck worker and this task still runs, so the node need not give
+            // up its lease.
             state.worker_is_writing &= state.stood_in != state.writing.since;
             (
                 sickness(&state, limit, awake, now),
@@ -273,14 +284,15 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
                 Some(why) => {
                     tracing::error!(why, "the log cannot be written: writes are refused until it can")
                 }
-                None => tracing::info!("writes are taken again"),
+                None => tracing::info!("writes are accepted again"),
             }
             journal.health.send_replace(sick.clone());
         }
         if sick.is_some() {
             core.engine.releases.abandon(&core.engine);
         }
-        // This wakes the threads too, for what a link had brought before it broke. No call of the disk is made here.
+        // `change` also wakes the disk threads, for frames that a replication link delivered before it broke.
+        // No disk I/O happens here.
         if is_stuck || queued > 0 {
             journal.change(|State { ledger, .. }| {
                 (is_stuck && queued > KEPT_MAX).then(|| ledger.break_off(ledger.history.last))
@@ -291,7 +303,7 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
     }
 }
 
-/// Whether a checkpoint is to begin. Pure.
+/// Returns whether a checkpoint should start now.
 fn is_due(ledger: &Ledger, last: &Checkpoints, (percentage, size_min): (u64, u64), now: Boot) -> bool {
     let (rested, took, grown) = (now.since(last.ended), last.took.unwrap_or_default(), ledger.history.grown);
     let is_long = percentage > 0
@@ -300,7 +312,8 @@ fn is_due(ledger: &Ledger, last: &Checkpoints, (percentage, size_min): (u64, u64
     let is_old = percentage > 0 && grown > 0 && rested >= AGE_MAX;
     let rest = match last.failures {
         0 if grown / 2 > last.bytes.max(size_min).max(LEISURE_BYTES) => Duration::ZERO,
-        // Each try on a disk that is nearly full takes the log's room for a moment.
+        // Back off after failures: on a nearly full disk, each attempt briefly takes the space that the WAL
+        // needs.
         failures => (LEISURE * took).max(TICK) * (1 << failures.min(10)),
     };
     match ledger.footing {
@@ -310,7 +323,7 @@ fn is_due(ledger: &Ledger, last: &Checkpoints, (percentage, size_min): (u64, u64
     }
 }
 
-/// Writes checkpoints when they are due, until the node ends.
+/// Writes checkpoints when they are due. At shutdown, makes all data durable and returns.
 async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
     let (journal, mut alarm) = (core.engine.log.journal(), core.engine.log.journal().alarm.subscribe());
     let check_files = || {
@@ -336,13 +349,15 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
     }
     check_files().await;
     make_durable(core, folder).await;
-    // What it said before is true as well.
+    // A failure is harmless, because the previous high-water mark is still valid.
     let _ = high_water_mark::attest(&core.engine, folder).await;
 }
 
-/// Gets all data of a node that stops to the disk: by a sync, and by a checkpoint if there is none or the log is long.
+/// Makes all data durable at shutdown: with an fsync, and with a checkpoint if there is none or the WAL is
+/// long.
 ///
-/// The history may end at any step, because a switch of the log is still under way or a sync fails. Then memory has the only copy.
+/// The WAL history may end at any step, because the WAL is still being switched or an fsync fails. Memory
+/// then has the only copy, so this retries.
 pub(super) async fn make_durable(core: &Arc<Persistence>, folder: &Folder) {
     let journal = core.engine.log.journal();
     for _ in 0..TRIES_AT_THE_END {
@@ -358,12 +373,12 @@ pub(super) async fn make_durable(core: &Arc<Persistence>, folder: &Folder) {
     }
 }
 
-/// Returns at once if the log is not wanted.
+/// Waits until the WAL is on. Returns at once if no WAL is configured.
 async fn until_switched_on(core: &Persistence) {
     core.engine.log.journal().until(|journal| (journal.is_on() || !is_wanted(core)).then_some(())).await;
 }
 
-/// Writes a checkpoint, and records how that went. False: the disk has failed.
+/// Writes a checkpoint and records the outcome. Returns `false` after an I/O error.
 async fn one(core: &Arc<Persistence>, folder: &Folder) -> bool {
     let (began, keys) = (core.engine.now(), core.engine.lanes.by_database().iter().map(|it| it.keys).sum());
     core.checkpoints.lock().under_way = Some(Progress::new(keys, began));

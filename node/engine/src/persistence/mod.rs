@@ -1,17 +1,22 @@
-//! A node's data on disk: a checkpoint, and the log behind it (I11).
+//! A node's data on disk: a checkpoint, and the WAL after it (I11).
 //!
-//! 1. Each frame that enters the log in memory enters the [`Journal`](crate::log::wal::Journal) too, which writes and syncs it (`log/wal/segments.rs`). What
-//!    may be acknowledged by then, and what is due next, `log/wal/watermarks.rs` decides.
-//! 2. `checkpoint.rs` copies the lanes piece by piece. Its manifest takes the place of the last one, and what only that one
-//!    needed goes (`log/wal/folder.rs`). `maintenance.rs` says when, and whether the disk is sick; `stall_detector.rs`, whether a replica should take over before that.
-//! 3. `start.rs` has `recovery.rs` merge both, and all cores apply them.
-//! 4. `log/wal/file_check.rs` notices files that go under a running node, `high_water_mark.rs` a log that has grown shorter between two lives.
-//! 5. [`aside`] keeps what may exist nowhere else before it is replaced; `stamp.rs` tells whether a dump is newer than the log.
-//! 6. [`saving`] and [`dump`] write RDB files. [`import`] decides which files of Redis a start reads.
-//! 7. [`libraries`] keeps libraries of functions in a file of their own.
+//! 1. Each frame that enters the in-memory log also goes to the [`Wal`](crate::log::wal::Wal), which writes
+//!    and fsyncs it (`log/wal/segments.rs`). `log/wal/watermarks.rs` decides what may be acknowledged, and
+//!    which I/O is due next.
+//! 2. `checkpoint.rs` copies the lanes piece by piece. Its manifest replaces the previous one, and obsolete
+//!    files are deleted (`log/wal/dir.rs`). `maintenance.rs` decides when to write a checkpoint, and whether
+//!    the disk has failed. `stall_detector.rs` decides whether a replica should take over before that.
+//! 3. At startup, `start.rs` has `recovery.rs` merge the checkpoint and the WAL, and all cores apply them.
+//! 4. `log/wal/file_check.rs` detects files that vanish while the node runs. `high_water_mark.rs` detects a
+//!    WAL that has become shorter between two incarnations.
+//! 5. [`aside`] saves data that may exist nowhere else before it is replaced. `stamp.rs` determines whether a
+//!    dump is newer than the WAL.
+//! 6. [`saving`] and [`dump`] write RDB files. [`import`] decides which Redis files are read at startup.
+//! 7. [`libraries`] stores function libraries in a separate file.
 //!
-//! A *history* is a log without a gap, known by its stream id. When the data changes in a way that the log does not tell, another
-//! begins; the disk holds the old one until the first manifest of the new one is in place.
+//! A *WAL stream* is a log without a gap, identified by its stream id. When the data changes in a way that
+//! the log does not record, a new stream begins. The old one stays on disk until the first manifest of the
+//! new one is in place.
 
 pub mod aside;
 mod checkpoint;
@@ -45,14 +50,14 @@ pub use start::{has_data, start};
 pub use status::rewrite;
 pub use status::{Persistence, facts, refusal};
 
-/// Whether a file of `data/` is called so.
+/// Returns whether `name` is the name of a WAL, checkpoint, manifest or sync mark file in `data/`.
 pub(crate) fn is_own_name(name: &str) -> bool {
     format::Name::parse(name).is_some()
 }
 
 /// What persistence needs from the layers above it.
 pub trait Frontend: Send + Sync {
-    /// Fills an empty node from files of Redis, whose commands only the command table can run. Blocks.
+    /// Loads Redis files into an empty node. Only the command table can run their commands. Blocking.
     fn import(&self, source: &import::sources::Source) -> Result<(), import::Refusal>;
     /// Whether a client is connected.
     fn has_clients(&self) -> bool;

@@ -1,6 +1,7 @@
-//! A shard's data without the file `identity` keeps a node of a cluster from starting.
+//! Prevents a cluster node from starting if its directory has a shard's data but no `identity` file.
 //!
-//! With a fresh identity the node would belong to no shard, and the shard would wait in vain for the member that has its data.
+//! With a new identity the node would belong to no shard, and the shard would wait forever for the member
+//! that has its data.
 
 use super::{Persistence, identity};
 use crate::config::Key;
@@ -11,10 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// The error is logged again after so many looks: once a minute.
+/// The error is logged once per this many polls, which is once a minute.
 const SAY_EVERY: u64 = 240;
 
-/// The shard whose data lies in a directory that has no identity. What cannot be read is left to the start to report. Blocks.
+/// Returns the shard whose data is in the directory, if the identity file is missing. Read errors give
+/// `None`, because startup reports them later. Blocking.
 fn ownerless(core: &Persistence) -> Option<ShardId> {
     let (folder, dir) =
         (Folder::of(&core.engine.env, &core.engine.config)?, core.engine.config.text(Key::Dir));

@@ -1,4 +1,5 @@
-//! The frames of a file, one after the other, each checked. No length is believed that the file does not have (I12). Blocks.
+//! Reads and validates the frames of a WAL segment or checkpoint in order. A frame length is checked against
+//! the file size before it is used (I12). All of this blocks on disk I/O.
 
 use crate::log::Frame;
 use crate::log::wal::error::{Damage, DiskError};
@@ -11,7 +12,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// So much is read at a time.
+/// Size of one read, unless a frame needs more.
 const READ: usize = 1 << 20;
 
 pub(super) struct Reader {
@@ -19,9 +20,9 @@ pub(super) struct Reader {
     name: Name,
     path: PathBuf,
     len: u64,
-    /// Where the frame begins that was asked for last.
+    /// File offset of the frame that was requested last.
     at: u64,
-    /// Where the next one does, and what was read from there on.
+    /// File offset of the next frame. `ahead` buffers the bytes from there on.
     next: u64,
     ahead: Bytes,
 }
@@ -32,30 +33,31 @@ impl Reader {
         Self::at(folder, folder.path(name), name, len)
     }
 
-    /// A file that was written under this name, whatever it is called now.
+    /// Opens the file at `path`, which was written as `name` and may have been renamed since.
     pub(super) fn at(folder: &Folder, path: PathBuf, name: Name, len: u64) -> Result<Self, DiskError> {
         let file = folder.files.read(&path).map_err(|error| DiskError::Io { path: path.clone(), error })?;
         let mut reader = Self { file, name, path, len, at: 0, next: 0, ahead: Bytes::new() };
         reader.fill(HEADER)?;
         if !reader.ahead.starts_with(&name.header()) {
-            return Err(reader.damage("its header is not that of this file").into());
+            return Err(reader.damage("the header does not match the file's name").into());
         }
         reader.ahead.advance(HEADER);
         reader.next = HEADER as u64;
         Ok(reader)
     }
 
-    /// What is wrong with the frame that was asked for last.
+    /// Returns a damage report for the frame that was requested last.
     pub(crate) fn damage(&self, why: impl ToString) -> Damage {
         Damage { path: self.path.clone(), offset: self.at, why: why.to_string() }
     }
 
-    /// Where the last frame lies; the header counts as a part of the first.
+    /// Returns the file name and byte range of the last frame. The range of the first frame includes the file
+    /// header.
     pub(super) const fn place(&self) -> (Name, Range<u64>) {
         (self.name, if self.at == HEADER as u64 { 0 } else { self.at }..self.next)
     }
 
-    /// Nothing at the end of the file, or of what was written to it.
+    /// Returns the next frame, or `None` at the end of the file or of its written part.
     pub(crate) fn next(&mut self) -> Result<Option<Frame>, DiskError> {
         self.at = self.next;
         self.fill(HEAD)?;
@@ -71,7 +73,7 @@ impl Reader {
         Ok(Some(Frame::parse(self.ahead.split_to(len)).map_err(|error| self.damage(error))?))
     }
 
-    /// So many bytes are at hand, or all that are left.
+    /// Buffers at least `wanted` bytes, or the rest of the file if that is shorter.
     fn fill(&mut self, wanted: usize) -> Result<(), DiskError> {
         if self.ahead.len() < wanted {
             let mut bytes = vec![0; (self.len - self.next).min(wanted.max(READ) as u64) as usize];

@@ -1,7 +1,9 @@
-//! What the files hold: pieces and batches in the order in which they happened, and a judgement of where they end. Blocks.
+//! Reads a checkpoint and the WAL, merges their pieces and batches in the original order, and decides where
+//! the log ends. All of this blocks on disk I/O.
 //!
-//! The log ends at the first batch that is not there, whatever lies behind it. If that one was never synced, a crash explains it.
-//! If manifest or mark know better it is damage (I11), and only an operator's word gives up what follows.
+//! The log ends at the first missing batch, even if later batches exist. If that batch was never synced, a
+//! crash explains the gap. If the manifest or the sync mark shows that it was synced, the gap is damage
+//! (I11), and only an operator can agree to discard the rest.
 
 use super::high_water_mark;
 use super::reading::Reader;
@@ -21,58 +23,60 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-/// `recover`.
+/// The value of `--recover`: whether recovery may discard a damaged end of the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consent {
     Strict,
     TruncateTail,
 }
 
-/// What was on disk.
+/// A summary of the data that recovery found on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
-    /// Whose log it is; nothing if it was written outside a shard.
+    /// The shard that the WAL belongs to, or `None` if it was written outside a shard.
     pub shard: Option<ShardId>,
-    /// Its last batch.
+    /// The position of the last batch.
     pub position: Position,
-    /// How many keys there are; where the files are only verified, about how many the checkpoint has.
+    /// The number of keys. If the files were only verified, the approximate number in the checkpoint.
     pub keys: u64,
-    /// Nothing is missing that was acknowledged by the life which last wrote to these files.
+    /// The files hold every write acknowledged by the incarnation that last wrote to them.
     pub complete: bool,
-    /// More may be missing than a power cut takes: the log was switched off, cut where it had been synced, or is an older copy.
+    /// More may be missing than a power failure explains: the WAL was switched off, was truncated within its
+    /// synced part, or is an older copy.
     pub stale: bool,
-    /// Where the log was cut, if it did not just end.
+    /// The damage at which the WAL was truncated, or `None` if it ended cleanly.
     pub cut: Option<Damage>,
-    /// Where the checkpoint began.
+    /// The position at which the checkpoint began.
     pub checkpoint: Position,
-    /// Batches behind that.
+    /// The number of batches after `checkpoint`.
     pub batches: u64,
-    /// Of both.
+    /// The total size of the checkpoint and those batches.
     pub bytes: u64,
 }
 
 impl Recovered {
-    /// Whether the data is that of its shard at its position.
+    /// Returns whether the data is a complete copy of its shard as of `position`.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.shard.is_some() && self.position != Position::default()
     }
 }
 
-/// Reads everything in the folder of a node as a start would, and changes nothing. `None`: it holds no data.
+/// Checks the checkpoint and WAL in the data directory `dir` as a start would, without changing them. Returns
+/// `None` if there is no data.
 pub fn verify(dir: &Path) -> Result<Option<Recovered>, DiskError> {
     let Some(found) = Found::in_folder(&Folder::within(Arc::new(RealFiles), dir))? else { return Ok(None) };
     let check = |frame: &Frame| replay::check(frame).map_err(|why| found.unfit(why));
     found.read(Consent::Strict, &mut found.ring(0), check).map(Some)
 }
 
-/// A folder with a manifest.
+/// The checkpoint and WAL files in a directory that has a manifest.
 pub(super) struct Found {
     folder: Folder,
     listing: Listing,
     pub(crate) manifest: Manifest,
     mark: Option<Mark>,
-    /// What was read, and is not known to be synced.
+    /// The byte ranges that were read but are not known to be synced.
     unsure: RefCell<BTreeMap<Name, Range<u64>>>,
     /// The segments that were read.
     pub(crate) needed: RefCell<NeededFiles>,
@@ -90,7 +94,7 @@ impl Found {
         let mark = folder.read(&listing, Name::Mark)?.and_then(|bytes| Mark::parse(&bytes));
         if mark.is_none() {
             let path = folder.path(Name::Mark);
-            tracing::warn!(path = %path.display(), "missing or damaged: nobody can tell whether the log has lost its end");
+            tracing::warn!(path = %path.display(), "missing or damaged: cannot verify that the end of the log is intact");
         }
         let mark = mark.filter(|mark| mark.stream == manifest.stream);
         Ok(Some(Self {
@@ -111,23 +115,23 @@ impl Found {
         Name::Segment { stream: self.manifest.stream, first }
     }
 
-    /// The segments that begin behind a batch.
+    /// Returns the names and sizes of the segments that begin after `batch`.
     fn segments_behind(&self, batch: u64) -> impl Iterator<Item = (&Name, &u64)> {
         self.listing.range(self.segment(batch.saturating_add(1))..=self.segment(u64::MAX))
     }
 
-    /// About how much there is to read.
+    /// Returns the approximate number of bytes to read.
     pub(crate) fn bytes(&self) -> u64 {
         let log = self.segments_behind(self.manifest.from.batch.0).map(|(_, len)| *len);
         log.fold(self.manifest.tally.bytes, u64::saturating_add)
     }
 
-    /// How far the log is known to be synced.
+    /// Returns the last batch that is known to be synced.
     pub(crate) fn synced(&self) -> u64 {
         self.mark.as_ref().map_or(0, |mark| mark.batch).max(self.manifest.to)
     }
 
-    /// The last batch by the newest segment alone.
+    /// Returns the number of the last batch, reading only the newest segment.
     pub(super) fn last(&self) -> u64 {
         let from = self.manifest.from.batch.0;
         let Some((&name, _)) = self.segments_behind(from).last() else { return from };
@@ -136,7 +140,7 @@ impl Found {
         last.map_or(self.manifest.first_of(name).map_or(from, |first| first - 1), |frame| frame.number())
     }
 
-    /// A log in memory that ends where the checkpoint begins.
+    /// Returns an in-memory log that ends where the checkpoint begins.
     pub(super) fn ring(&self, budget: usize) -> Ring {
         let mut ring = Ring::new(budget);
         if self.recall(&mut ring).is_none() {
@@ -145,7 +149,8 @@ impl Found {
         ring
     }
 
-    /// The batches before the checkpoint, which one can do without.
+    /// Fills `ring` with the batches just before the checkpoint. Returns `None` if they are unavailable,
+    /// which is harmless.
     fn recall(&self, ring: &mut Ring) -> Option<()> {
         let (name, starts) = (self.manifest.recent(self.listing.keys().copied())?, self.manifest.starts());
         let batch = BatchNumber(self.manifest.first_of(name)?.checked_sub(1)?);
@@ -158,7 +163,7 @@ impl Found {
         Some(())
     }
 
-    /// Shows pieces and batches in their order; the batches go into the ring too.
+    /// Calls `each` for every checkpoint piece and batch in order, and appends the batches to `ring`.
     pub(crate) fn read(
         &self,
         consent: Consent,
@@ -189,14 +194,14 @@ impl Found {
         cut.iter().try_for_each(|damage| self.judge(damage, position.batch.0, consent))?;
         if tally != self.manifest.tally {
             let why =
-                format!("its {} pieces are not the manifest's {}", tally.pieces, self.manifest.tally.pieces);
+                format!("its {} pieces do not match the {} in the manifest", tally.pieces, self.manifest.tally.pieces);
             return Err(pieces.damage(why).into());
         }
         let boot = self.folder.files.boot(&self.folder.dir);
         let vouched = self.mark.as_ref().is_some_and(|mark| mark.vouches(boot.as_ref()));
         let reached = high_water_mark::reached(&self.folder, shard).filter(|reached| *reached > position);
         if let Some(reached) = reached {
-            tracing::warn!(%position, %reached, "the log here has been longer: it was cut, or is an older copy");
+            tracing::warn!(%position, %reached, "the log is shorter than it once was: it was cut, or is an older copy");
         }
         let was_longer = reached.is_some() || position.batch.0 < self.synced();
         let complete = vouched && !was_longer;
@@ -208,7 +213,8 @@ impl Found {
     fn next_batch(&self, segment: &mut Option<Reader>, ring: &mut Ring) -> Result<Option<Frame>, DiskError> {
         let last = ring.last().batch.0;
         let name = self.segment(last.saturating_add(1));
-        // Each life begins a segment of its own: what the one before holds from there on was given up.
+        // Each incarnation starts a new segment, which supersedes any batches that the previous segment has
+        // from that number on.
         let begins = self.listing.contains_key(&name);
         if begins {
             *segment = Some(Reader::open(&self.folder, &self.listing, name)?);
@@ -228,12 +234,12 @@ impl Found {
             return Ok(None);
         }
         Err(DiskError::from(match segment {
-            Some(reader) => reader.damage(format!("the log goes on neither here nor in {name}")),
+            Some(reader) => reader.damage(format!("the next batch is neither here nor in {name}")),
             None => self.folder.damage(name, "the file is missing"),
         }))
     }
 
-    /// Whether the log may end with this batch.
+    /// Returns an error unless the WAL may be truncated after batch `last`.
     fn judge(&self, damage: &Damage, last: u64, consent: Consent) -> Result<(), DiskError> {
         if last < self.manifest.to {
             return Err(damage.clone().into());
@@ -249,7 +255,7 @@ impl Found {
         Err(DiskError::Damaged { damage: damage.clone(), remedy })
     }
 
-    /// Makes the files say for good that the log ends with this batch, so that it can go on from there.
+    /// Durably truncates the WAL after batch `last`, so that new batches can follow it.
     pub(super) fn end_at(&self, last: u64) -> io::Result<()> {
         let (folder, files, is_loss) = (&self.folder, &self.folder.files, last < self.synced());
         for (name, part) in self.unsure.take().into_iter().filter(|_| Care::SyncInherited.is_taken()) {
@@ -262,7 +268,8 @@ impl Found {
         if is_loss { self.promise_nothing(last) } else { Ok(()) }
     }
 
-    /// The files are synced up to this batch, and may lack what was acknowledged behind it.
+    /// Writes a sync mark stating that the files are synced up to `batch` and may lack acknowledged writes
+    /// after it.
     pub(super) fn promise_nothing(&self, batch: u64) -> io::Result<()> {
         let mark = Mark { stream: self.manifest.stream, batch, promise: Promise::Nothing, boot: None };
         let file = self.folder.files.write(&self.folder.path(Name::Mark))?;

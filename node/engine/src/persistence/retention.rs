@@ -1,8 +1,9 @@
-//! Segments that no recovery needs any more, kept for a restore to a time (`log-retention`, decision 0025).
+//! Retains WAL segments that recovery no longer needs, for point-in-time restore (`log-retention`,
+//! `docs/internals/decisions/0025-the-log-tells-the-time.md`).
 //!
-//! An empty file, its *label*, says whose log a stream is. A segment of a stream with a label is renamed where another would be
-//! removed: so a start, which knows no setting of the cluster yet, throws nothing away. Nothing else depends on these files, and
-//! they are the first to give way.
+//! An empty *label* file records the shard that a WAL stream belongs to. Segments of a labelled stream are
+//! renamed instead of removed, so a starting node, which does not know the cluster's settings yet, discards
+//! nothing. Nothing else depends on retained segments, and they are deleted first when space runs short.
 
 use super::Persistence;
 use super::reading::Reader;
@@ -20,13 +21,14 @@ use std::time::Duration;
 use tokio::sync::watch::Receiver;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Nothing is kept at the cost of so many free bytes: what log and checkpoint write between two looks at 1 GB/s.
+/// Retained segments are deleted to keep this much disk space free. It is what the WAL and a checkpoint write
+/// between two checks at 1 GB/s.
 const ROOM_MIN: u64 = 1 << 30;
 
-/// Those that go first come first.
+/// A WAL segment. Retained segments sort in the order in which they are deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Segment {
-    /// From when on it is only kept; nothing while the node needs it.
+    /// When recovery stopped needing the segment, or `None` if it is still needed.
     since: Option<UnixMs>,
     first: u64,
     stream: u64,
@@ -57,9 +59,9 @@ fn label(folder: &Folder, (stream, shard): (u64, ShardId)) -> PathBuf {
     folder.dir.join(format!("stream-{stream:016x}-{shard}"))
 }
 
-/// All segments in their order, and all labels. Blocks.
+/// Returns all segments, sorted, and the shard of each labelled stream. Blocking.
 fn list(core: &Persistence, folder: &Folder) -> io::Result<(Vec<Segment>, BTreeMap<u64, ShardId>)> {
-    // A file that is renamed meanwhile might show under neither name.
+    // A file that is renamed during the listing might appear under neither name.
     let _alone = core.keeping.lock();
     let files = folder.files.list(&folder.dir)?;
     let mut segments = Vec::from_iter(files.iter().filter_map(|(name, len)| Segment::parse(name, *len)));
@@ -71,7 +73,8 @@ fn list(core: &Persistence, folder: &Folder) -> io::Result<(Vec<Segment>, BTreeM
     Ok((segments, labels.collect()))
 }
 
-/// Takes out of what is needless all that it keeps. Blocks.
+/// Retains the segments in `obsolete` that belong to a labelled stream, and removes them from that list.
+/// Blocking.
 pub(super) fn take(core: &Persistence, folder: &Folder, needless: &mut Listing) -> io::Result<()> {
     let ((mut segments, labels), since) = (list(core, folder)?, Some(core.engine.wall_time()));
     segments.retain(|it| {
@@ -89,7 +92,7 @@ pub(super) fn take(core: &Persistence, folder: &Folder, needless: &mut Listing) 
 
 #[derive(Debug, Clone, Copy)]
 struct Limits {
-    /// 0: nothing is kept.
+    /// How long segments are retained. 0 disables retention.
     age_ms: u64,
     bytes: u64,
 }
@@ -99,7 +102,7 @@ impl Limits {
         segment.since.is_some_and(|since| now.0.saturating_sub(since.0) >= self.age_ms)
     }
 
-    /// What goes, where so many bytes are free. Pure.
+    /// Returns the segments to delete, given `free_bytes` of free disk space.
     fn surplus(self, segments: &[Segment], room: u64, now: UnixMs) -> Vec<Segment> {
         let kept = segments.iter().copied().filter(|segment| segment.since.is_some());
         let bytes = kept.clone().map(|segment| segment.len).fold(0, u64::saturating_add);
@@ -113,7 +116,7 @@ impl Limits {
     }
 }
 
-/// Removes what is beyond the limits, and labels the stream that is being written. Blocks.
+/// Deletes the segments beyond the limits, and labels the stream that is being written. Blocking.
 fn tend(core: &Persistence, limits: Limits) -> io::Result<()> {
     let Some(folder) = Folder::of(&core.engine.env, &core.engine.config) else { return Ok(()) };
     let (journal, files, now, is_on) =
@@ -124,12 +127,12 @@ fn tend(core: &Persistence, limits: Limits) -> io::Result<()> {
     };
     let (segments, labels) = list(core, &folder)?;
     let surplus = limits.surplus(&segments, files.room(&folder.dir).unwrap_or(u64::MAX), now);
-    // One that cannot be removed keeps nothing else from being done.
+    // A segment that cannot be removed must not stop the other steps, so errors are returned at the end.
     let removed = Vec::from_iter(surplus.iter().map(|segment| files.remove(&segment.path(&folder))));
     if surplus.last().is_some_and(|segment| !limits.is_over(segment, now)) {
         tracing::warn!(
             segments = surplus.len(),
-            "kept log goes before its time: log-retention-size is reached, or the disk is nearly full"
+            "retained log segments are deleted early: log-retention-size is reached, or the disk is nearly full"
         );
     }
     if let Some(own) = own.filter(|(stream, _)| !labels.contains_key(stream)) {
@@ -141,7 +144,8 @@ fn tend(core: &Persistence, limits: Limits) -> io::Result<()> {
     removed.into_iter().collect()
 }
 
-/// Obeys the settings until the life ends. While nothing is to be kept, the folder is looked at once.
+/// Enforces the retention settings for as long as this incarnation runs. While retention is off, the
+/// directory is cleaned up only once.
 pub async fn run(
     core: Arc<Persistence>,
     mut in_force: Receiver<Version>,
@@ -152,7 +156,7 @@ pub async fn run(
     loop {
         let topology = core.engine.topology_snapshot();
         let [seconds, bytes] = [LOG_RETENTION, LOG_RETENTION_SIZE].map(|name| topology.setting_number(name));
-        // A state that does not know this life may be older than the settings.
+        // A cluster state that does not have this incarnation yet may have outdated settings.
         let is_fresh = topology.nodes.get(&node).is_some_and(|row| row.incarnation == incarnation);
         if !is_fresh || seconds == 0 && is_clean {
             let Ok(()) = in_force.changed().await else { return };
@@ -168,17 +172,17 @@ pub async fn run(
         }
         (is_clean, has_failed) = (tended.is_ok() && seconds == 0, tended.is_err());
         if !is_clean {
-            // A new stream raises an alarm, and so does a write that fails.
+            // A new stream or a failed write raises the alarm.
             let _ = tokio::time::timeout(LOOK_EVERY, alarm.changed()).await;
         }
     }
 }
 
-/// The frames of a shard's log from a position to the end of their segment, as far as they are sound; none if it is not here.
-/// Beside them the next batch with which a segment begins. Blocks.
+/// Returns the valid frames of `shard`'s log from `from` to the end of that segment (empty if this node does
+/// not have them), and the first batch of the next segment. Blocking.
 pub(crate) fn read(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(Vec<u8>, Option<u64>)> {
     let found = look(core, shard, from)?;
-    // The segment may have got its other name just then.
+    // Retry once, because the segment may just have been renamed.
     if found.0.is_empty() { look(core, shard, from) } else { Ok(found) }
 }
 
@@ -191,7 +195,7 @@ fn look(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(Vec<u
     segments.sort_by_key(|segment| segment.first);
     let (before, behind) =
         segments.split_at(segments.partition_point(|segment| segment.first <= from.batch.0));
-    // Of each stream the last.
+    // The last such segment of each stream.
     let mut lasts = BTreeMap::new();
     lasts.extend(before.iter().map(|segment| (segment.stream, segment)));
     let mut lasts = Vec::from_iter(lasts.into_values());

@@ -1,8 +1,9 @@
-//! Who has a dump written, and how that went: SAVE and BGSAVE, `save`, the node's end. One is written at a time.
+//! Schedules dumps and records their outcome: SAVE, BGSAVE, the `save` setting and shutdown. Only one dump is
+//! written at a time.
 //!
-//! Changes are counted by what is counted anyway, so that no command pays for it: calls of commands that write, or the
-//! batches of the log where those are more. No dump is written before the node has read its folder: it would replace a
-//! whole one by a part.
+//! Changes are derived from existing counters, so commands pay nothing extra: the number of write commands,
+//! or of batches if that is larger. No dump is written before the node has loaded its data, because a partial
+//! dump would replace a complete one.
 
 use super::Persistence;
 use super::dump::{self, Moment};
@@ -17,43 +18,40 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// `save` tries again so long after a failure.
+/// Delay before `save` retries after a failure.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// A node ends without its last dump if that does not get on for so long.
+/// A node exits without its final dump if the dump makes no progress for this long.
 const STILL_MAX: Duration = Duration::from_secs(60);
 
 /// Why no dump was written.
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
-    /// There is no place for it.
     #[error("SAVE is not possible: this node has no data directory. Start it with --dir")]
     NoFolder,
-    /// It is too early.
     #[error("SAVE is not possible: this node has not read its data yet")]
     Loading,
-    /// Another one is being written.
+    /// Another dump is being written.
     #[error("Background save already in progress")]
     Busy,
-    /// The disk said no.
-    #[error("{0} could not be written, and is as it was: {1}")]
+    #[error("{0} could not be written, and is unchanged: {1}")]
     Disk(PathBuf, io::Error),
 }
 
-/// Whether a node that ends writes a dump.
+/// Whether a node writes a dump at shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum AtTheEnd {
-    /// If `save` is not empty.
+    /// Only if the `save` setting is not empty.
     #[default]
     AsSet,
     /// SHUTDOWN SAVE
     Save,
-    /// SHUTDOWN has written one: only if that lacks something.
+    /// SHUTDOWN has already written a dump. Write another only if data has changed since.
     IfChanged,
     /// SHUTDOWN NOSAVE
     NoSave,
 }
 
-/// A node's dumps.
+/// The state of a node's dumps.
 #[derive(Debug, Default)]
 pub struct Saves {
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -64,17 +62,17 @@ pub struct Saves {
 
 #[derive(Debug, Default)]
 struct Book {
-    /// When the last dump was whole, or else when the folder was read.
+    /// When the last dump completed or, before the first, when the data was loaded. `None` while loading.
     saved: Option<(Boot, UnixMs)>,
     failed: Option<Boot>,
     took: Option<Duration>,
     count: u64,
     under_way: Option<Progress>,
-    /// Those that no dump has.
+    /// The number of changes that are not in a dump yet.
     changes: u64,
-    /// The calls, and the end of the log, up to which they are counted.
+    /// The count of write commands and the log position up to which `changes` is current.
     counted: (u64, Position),
-    /// FLUSHALL was said since the last dump began.
+    /// FLUSHALL has run since the last dump began.
     is_flushed: bool,
     at_the_end: AtTheEnd,
 }
@@ -97,7 +95,7 @@ impl Book {
     }
 }
 
-/// The right to write the next dump.
+/// The exclusive right to write the next dump.
 pub struct Turn {
     core: Arc<Persistence>,
     path: PathBuf,
@@ -105,12 +103,12 @@ pub struct Turn {
 }
 
 impl Turn {
-    /// At once, or not at all.
+    /// Returns the permit, or fails at once if a dump is being written.
     pub fn now(core: &Persistence) -> Result<Self, SaveError> {
         Self::with(core, core.saves.turn.clone().try_lock_owned().map_err(|_| SaveError::Busy)?)
     }
 
-    /// Behind the dump that is being written.
+    /// Waits for any running dump to finish, and returns the permit.
     pub async fn next(core: &Persistence) -> Result<Self, SaveError> {
         Self::with(core, core.saves.turn.clone().lock_owned().await)
     }
@@ -124,12 +122,12 @@ impl Turn {
         Ok(Self { core: shared, path, _alone: alone })
     }
 
-    /// Writes it while clients go on. How it went is in the log and in INFO.
+    /// Writes the dump in the background. The outcome is logged and shown in INFO.
     pub fn in_background(self) {
         tokio::task::spawn_blocking(|| self.write(Moment::EachItsOwn));
     }
 
-    /// Writes it, whether or not anybody waits for the outcome.
+    /// Starts to write the dump. Writing continues even if the returned future is dropped.
     pub fn save(self, moment: Moment) -> impl Future<Output = Result<(), SaveError>> {
         let path = self.path.clone();
         let written = tokio::task::spawn_blocking(move || self.write(moment));
@@ -144,7 +142,7 @@ impl Turn {
         let so_far = |keys| book.lock().under_way.iter_mut().for_each(|progress| progress.keys = keys);
         let written = dump::write(&core, &path, moment, so_far);
         let (mut book, now) = (book.lock(), clock.boot());
-        // Whoever sees that it has ended can have the next one.
+        // Unlock first, so that a client that sees the dump as finished can start the next one.
         drop(alone);
         book.is_flushed |= was_flushed && written.is_err();
         let keys = book.under_way.take().map(|progress| progress.keys);
@@ -159,20 +157,21 @@ impl Turn {
     }
 }
 
-/// Where the dump lies. Clients can change neither of the two settings.
+/// Returns the path of the dump, or `None` without a data directory. Clients can change neither `dir` nor
+/// `dbfilename`.
 pub(super) fn path(core: &Persistence) -> Option<PathBuf> {
     let dir = core.engine.config.text(Key::Dir);
     (!dir.is_empty()).then(|| Path::new(&*dir).join(&*core.engine.config.text(Key::Dbfilename)))
 }
 
-/// The folder was read: what the node holds counts as saved.
+/// Enables dumps once the data has been loaded. The loaded data counts as saved.
 pub(super) fn allow(core: &Persistence) {
     let mut book = core.saves.book.lock();
     book.changes(core);
     (book.saved, book.changes) = (Some((core.engine.now(), core.engine.wall_time())), 0);
 }
 
-/// Resets the statistics, and loses no change over it.
+/// Resets the node's statistics without losing the count of unsaved changes.
 pub fn reset_stats(core: &Persistence) {
     let mut book = core.saves.book.lock();
     book.changes(core);
@@ -180,12 +179,13 @@ pub fn reset_stats(core: &Persistence) {
     book.counted.0 = 0;
 }
 
-/// FLUSHALL: with `save`, no later start is to bring the keys back.
+/// Records a FLUSHALL. If `save` is set, this makes a dump due, so that a restart does not bring the keys
+/// back.
 pub fn flushed(core: &Persistence) {
     core.saves.book.lock().is_flushed = true;
 }
 
-/// Begins a dump if `save` asks for one.
+/// Starts a background dump if the `save` setting calls for one.
 pub fn when_due(core: &Persistence) {
     let (points, now) = (core.engine.config.text(Key::Save), core.engine.now());
     let is_due = !points.is_empty() && {
@@ -202,7 +202,7 @@ pub fn when_due(core: &Persistence) {
 }
 
 impl AtTheEnd {
-    /// Whether that means a dump here and now.
+    /// Returns whether a shutdown with this choice would write a dump now.
     pub fn saves(self, core: &Persistence) -> bool {
         match self {
             Self::AsSet => {
@@ -216,13 +216,13 @@ impl AtTheEnd {
         }
     }
 
-    /// So the node will end.
+    /// Records this choice for the coming shutdown.
     pub fn choose(self, core: &Persistence) {
         core.saves.book.lock().at_the_end = self;
     }
 }
 
-/// The last client has left: writes the last dump, if one is wanted.
+/// Writes the final dump, if one is wanted. Call this after the last client has disconnected.
 pub async fn at_the_end(core: &Persistence) -> Result<(), SaveError> {
     let wanted = core.saves.book.lock().at_the_end;
     if !wanted.saves(core) {
@@ -242,13 +242,14 @@ pub async fn at_the_end(core: &Persistence) -> Result<(), SaveError> {
     }
 }
 
-/// LASTSAVE, in seconds: before the first dump, when the node started.
+/// Returns the reply to LASTSAVE: the Unix time in seconds of the last dump, or of the node's start if there
+/// has been none.
 pub fn last(core: &Persistence) -> u64 {
     let saved = core.saves.book.lock().saved;
     saved.map_or_else(|| core.engine.wall_time(), |(_, at)| at).0 / 1000
 }
 
-/// For INFO.
+/// Returns the INFO fields about dumps.
 pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
     let (last, now) = (last(core), core.engine.now());
     let mut book = core.saves.book.lock();

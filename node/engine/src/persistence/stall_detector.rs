@@ -1,44 +1,46 @@
-//! Whether a primary's disk is outrun: writers have waited for it for `disk-patience`, and a replica has long synced what they
-//! wait for. Pure.
+//! Detects a primary whose disk has stalled: writers have waited for it for `disk-patience`, while a replica
+//! has long since synced the batch that they wait for. No I/O.
 //!
-//! The intuition: time alone cannot tell a disk that hangs from a hiccup of a storage that all share, and a hand-over helps only
-//! against the first. Nor does a replica's write to its page cache prove anything. So replicas are asked to sync, and must stay
-//! ahead for a while: when a common hiccup ends, one of the disks is first.
+//! Elapsed time alone cannot distinguish a hung disk from a brief stall of storage that all nodes share, and
+//! a failover helps only with the former. A replica's write to its page cache proves nothing either. So
+//! replicas are asked to fsync, and must stay ahead for a while, because one disk is always first to recover
+//! from a shared stall.
 
 use capstan_proto::env::Boot;
 use capstan_proto::ids::NodeId;
 use std::time::Duration;
 
-/// A replica is ahead at so many looks in a row, and for a third of the patience.
+/// A replica must be ahead in this many consecutive checks, and for a third of `disk-patience`.
 const LOOKS: u32 = 3;
 
-/// What the writers of a primary wait for.
+/// The disk operation for which a primary's writers are waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Wait {
-    /// The oldest batch that may not be acknowledged.
+    /// The oldest batch that cannot be acknowledged yet.
     pub(crate) batch: u64,
-    /// When the call of the disk began that keeps it.
+    /// When the operation that blocks `batch` began.
     pub(crate) since: Boot,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Open,
-    /// Replicas are to sync now.
+    /// Ask the replicas to fsync now.
     Urge,
     OutrunBy(Vec<NodeId>),
 }
 
-/// What the last looks have seen.
+/// The observations of the previous checks.
 #[derive(Debug, Default)]
 pub(super) struct StallDetector {
     wait: Option<Wait>,
-    /// Since when a replica is ahead, and at how many looks.
+    /// Since when a replica has been ahead, and in how many checks.
     ahead: Option<(Boot, u32)>,
 }
 
 impl StallDetector {
-    /// `ahead`: the replicas that have synced the batch.
+    /// Records one check and returns what to do. `ahead` lists the replicas that have synced the awaited
+    /// batch.
     pub(super) fn look(
         &mut self,
         wait: Option<Wait>,
@@ -68,7 +70,8 @@ impl StallDetector {
 mod tests {
     use super::*;
 
-    /// At which look, one in 100 ms, a disk is outrun whose calls each last for so many, if a replica is ahead from that one on.
+    /// Returns the check (one per 100 ms) at which the disk is reported as outrun. Each disk operation lasts
+    /// `call` checks, and a replica is ahead from check `ahead_from` on.
     fn outrun_at(call: u64, ahead_from: u64, patience_ms: u64) -> Option<u64> {
         let (mut detector, at) = (StallDetector::default(), |look| Boot(look * 100_000_000));
         (0..40).find(|look| {

@@ -1,14 +1,14 @@
-//! What a dump says of the WAL beside it, and what a later start concludes from that. Blocks.
+//! The *stamp* in a dump, which records the state of the WAL so that a later start can tell which of the two
+//! is newer. Reading the WAL's end blocks on disk I/O.
 //!
-//! The stamp is a list of words, and a reader skips those that it does not know:
+//! The stamp is a list of words, and a reader skips words that it does not know:
 //!
-//! | word | meaning |
-//! |---|---|
-//! | `STREAM-BATCH` | where the WAL on disk ended; a second one, while the WAL is on, where it was about to end |
-//! | `node=ID` | who wrote the dump |
-//! | `ahead` | the data began as that of the WAL on disk, which has not taken the writes since |
-//! | `at=SHARD:EPOCH:BATCH` | the dump has the shard's log up to here at least |
-//! | `last` | the primary of that epoch wrote it at its stop: the epoch has no later write |
+//! * `STREAM-BATCH`: where the WAL on disk ended. While the WAL is on, a second one gives where it was about
+//!   to end.
+//! * `node=ID`: the node that wrote the dump.
+//! * `ahead`: the data started from the WAL on disk, but later writes did not go to that WAL.
+//! * `at=SHARD:EPOCH:BATCH`: the dump contains the shard's log at least up to this position.
+//! * `last`: the primary of that epoch wrote the dump at shutdown, so the epoch has no later write.
 
 use super::Persistence;
 use super::aside::{self, Origin};
@@ -17,7 +17,7 @@ use crate::log::wal::folder::Folder;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A stream, and its last batch.
+/// The end of a WAL: its stream id and last batch.
 type End = (u64, u64);
 
 fn end_on_disk(core: &Persistence) -> Option<End> {
@@ -29,23 +29,25 @@ fn word((stream, batch): End) -> String {
     format!("{stream:016x}-{batch}")
 }
 
-/// Where the WAL in the node's directory ends, as a word that is the same only if nothing was logged in between.
+/// Returns the end of the WAL on disk as a stamp word. Two results are equal only if nothing was logged in
+/// between.
 pub(crate) fn log_end(core: &Persistence) -> Option<String> {
     end_on_disk(core).map(word)
 }
 
-/// The stamp of a dump that begins now.
+/// Returns the words of the stamp for a dump that starts now.
 pub(crate) fn log_ends(core: &Persistence) -> Vec<String> {
     let (on_disk, journal) = (end_on_disk(core), core.engine.log.journal());
     let next = journal.is_on().then(|| {
         let last = core.engine.log.seal().batch.0;
-        // A log that a power cut has left shorter would not be known again.
+        // Sync now: if a power failure shortened the WAL, it would no longer match the stamp.
         journal.urge(last);
         (journal.state.lock().ledger.history.stream, last)
     });
     let mut words = Vec::from_iter(on_disk.into_iter().chain(next).map(word));
     words.extend(core.engine.id().map(|node| format!("node={node}")));
-    // While the WAL is on, writers wait for a new stream, unless it was switched on a moment ago.
+    // While the WAL is on, writers wait for a new stream's first checkpoint, unless the WAL has just been
+    // switched on.
     let is_left_behind = next.is_none() || journal.durable().is_none() && journal.gate() != 0;
     if on_disk.is_some() && is_left_behind && !core.ignores_log.load(Relaxed) {
         words.push("ahead".into());
@@ -65,17 +67,17 @@ pub(crate) fn log_ends(core: &Persistence) -> Vec<String> {
 /// How a dump compares with the WAL on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Age {
-    /// The dump has all that the WAL has, and later writes.
+    /// The dump has everything in the WAL, and later writes.
     Newer,
     /// Both have the same acknowledged writes.
     Same,
-    /// The WAL has all that the dump has, or what became of it.
+    /// The WAL has everything in the dump, or newer versions of it.
     Older,
     /// Either may have keys that the other lacks.
     Unrelated,
 }
 
-/// The stamp of a dump that lies in the directory.
+/// The stamp read from a dump in the data directory.
 #[derive(Debug, Default)]
 pub(crate) struct Stamp(String);
 
@@ -92,7 +94,7 @@ impl Stamp {
         self.has(&format!("node={node}"))
     }
 
-    /// Whose log the dump has, and how far.
+    /// Returns the shard and log position that the dump contains.
     pub(crate) fn origin(&self) -> Option<Origin> {
         let mut parts = self.0.split(' ').find_map(|word| word.strip_prefix("at="))?.split(':');
         let (shard, epoch, batch) =
@@ -106,7 +108,7 @@ impl Stamp {
         end_on_disk(core).map_or(Age::Unrelated, |end| self.age_beside(end, is_own))
     }
 
-    /// Pure.
+    /// Compares the dump with a WAL that has the given end. `is_own` is whether this node wrote the dump.
     fn age_beside(&self, (stream, batch): End, is_own: bool) -> Age {
         let end = |word: &str| {
             let (stream, batch) = word.split_once('-')?;

@@ -1,10 +1,10 @@
-//! Whether the data in a directory may be served by a standalone server.
+//! Checks whether a standalone server may serve the data in a directory.
 
 use crate::log::wal::folder::Folder;
 use capstan_proto::env::Env;
 use std::path::Path;
 
-/// Whether the directory is known to hold no WAL of a shard. Blocks.
+/// Returns `true` if `dir` is known not to hold a shard's WAL. Blocking.
 pub fn is_of_no_shard(env: &Env, dir: &Path) -> bool {
     let Some(folder) = env.disk.files().map(|files| Folder::within(files, dir)) else { return false };
     let manifest = folder.list().and_then(|listing| folder.manifest(&listing));

@@ -1,6 +1,7 @@
-//! From the files of the last life to a node that logs: one thread reads and checks, all cores apply.
+//! Startup: loads the files of the previous incarnation and switches the WAL on. One thread reads and
+//! validates, and all cores apply.
 //!
-//! The data grows in a shadow, so a start that is refused has shown nothing to anybody; nor has it changed a file.
+//! The data is built in a shadow, so a refused start has exposed no data to clients and has changed no file.
 
 use super::aside::Origin;
 use super::import::{self, Brought, LogEnd, Own};
@@ -20,16 +21,18 @@ use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
-/// Frames are handed to the threads in parcels of so many bytes, of which so many wait at most.
+/// Frames go to the apply threads in chunks of this size. At most `QUEUED_CHUNKS_MAX` chunks are queued per
+/// thread.
 const PARCEL: usize = 512 * 1024;
 const PARCELS_MAX: usize = 32;
-/// Each thread decodes everything: more of them would do little else.
+/// Maximum number of apply threads. Each decodes every frame, so more threads would mostly repeat that work.
 const THREADS_MAX: usize = 16;
-/// An import counts as so many batches: more than a replica can have got that were never written here (I6).
+/// An import advances the log position by this many batches. That is more than a replica can have received
+/// beyond this node's WAL (I6).
 const IMPORT_BATCHES: u64 = 1_000_000_000;
 
-/// Loads what the last life has left, and has everything logged from now on if the settings say so. The node's folder is locked,
-/// and nothing is served yet.
+/// Loads the data of the previous incarnation, and starts the WAL if it is configured. The data directory
+/// must be locked, and no command is served yet.
 pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
     if let Some(folder) = Folder::of(&core.engine.env, &core.engine.config) {
         let (of, at) = (Arc::clone(core), folder.clone());
@@ -46,20 +49,23 @@ pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Whether an earlier life has left a log here. Blocks.
+/// Returns whether an earlier incarnation has left a WAL in the data directory. Blocking.
 #[must_use]
 pub fn has_data(core: &Persistence) -> bool {
     let listing = Folder::of(&core.engine.env, &core.engine.config).and_then(|folder| folder.list().ok());
     listing.is_some_and(|listing| listing.contains_key(&Name::Manifest))
 }
 
-/// The shard and the epoch that this node led, by the cluster state that it has saved.
+/// Returns the shard and epoch of which this node was the primary, according to its saved cluster state.
 fn led(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
     core.engine.topology().led_by(*core.engine.id()?).map(|shard| (shard.id, shard.epoch))
 }
 
-/// Where files that were read count as the last write of the epoch that this node led: no other copy of that epoch has more.
-/// That is known of a dump that it wrote at its stop, and of files of Redis in a shard that was empty.
+/// Returns the position that the imported data follows, if the import can count as the last write of the
+/// epoch that this node led.
+///
+/// That requires that no other copy of the epoch has more data. It is known for a dump that the node wrote at
+/// shutdown, and for Redis files in a shard that was empty.
 fn import_follows(
     core: &Persistence,
     folder: &Folder,
@@ -76,14 +82,15 @@ fn import_follows(
     origin.filter(|(of, position)| (*of, position.epoch) == (shard, epoch))
 }
 
-/// A full sync need not set aside what a dump has of the primary's own log. A node that is alone changes that data at once.
+/// Records the dump's log position, so that a full sync need not set aside data that is part of the primary's
+/// log. Not on a standalone node, which changes the data at once.
 fn remember_origin(core: &Persistence, brought: &Brought) {
     let origin = brought.stamp.as_ref().and_then(Stamp::origin);
     core.aside.remember(origin.filter(|_| core.engine.mode == Mode::Cluster));
 }
 
-/// A primary without a log has read the dump that it wrote at its stop. Its replicas' copies of that epoch are part of it, and
-/// need not be set aside.
+/// Continues the epoch after a primary without a WAL has loaded the dump that it wrote at shutdown. The
+/// replicas' copies of that epoch are contained in the dump, so they need not be set aside.
 fn continue_epoch(core: &Persistence, brought: &Brought) {
     let last = brought.stamp.as_ref().filter(|stamp| stamp.has("last")).and_then(Stamp::origin);
     let Some((shard, mut position)) =
@@ -97,7 +104,8 @@ fn continue_epoch(core: &Persistence, brought: &Brought) {
     core.engine.log_is_of(shard);
 }
 
-/// Files have filled the node in the place of this log. Unless they follow a position they have none, and any copy comes first.
+/// Assigns a log position to imported data that replaces the recovered `log`. If the import follows no known
+/// position, it gets none, and every other copy is preferred to it.
 fn place_import(core: &Persistence, folder: &Folder, brought: &Brought, log: Option<Recovered>) {
     let Some((shard, mut position)) = import_follows(core, folder, brought, log.as_ref()) else {
         if led(core).is_some() {
@@ -110,7 +118,8 @@ fn place_import(core: &Persistence, folder: &Folder, brought: &Brought, log: Opt
         return core.engine.log.start_over(Position::default(), Vec::new());
     };
     position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
-    // Without a log there are no earlier epochs: a replica that has keys after all finds no prefix, and sets them aside.
+    // Without a WAL, no earlier epochs are known. A replica that does have keys finds no common prefix, and
+    // sets them aside.
     core.engine.log.start_over(position, core.engine.log.epochs());
     core.engine.log.journal().belongs_to(shard);
     core.engine.log_is_of(shard);
@@ -128,7 +137,7 @@ fn place_import(core: &Persistence, folder: &Folder, brought: &Brought, log: Opt
     core.has_recovered(recovered, 0);
 }
 
-/// Blocks.
+/// Recovers the WAL, imports other files if needed, and prepares the WAL for new batches. Blocking.
 pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskError> {
     let journal = core.engine.log.journal();
     journal.prepare(folder, core.engine.env.random.u64());
@@ -157,7 +166,8 @@ pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskE
         return Ok(brought);
     };
     let end = recovered.position.batch.0;
-    // The doubt outlasts this life, whose witness will know no better than the files.
+    // Record staleness on disk. It outlasts this incarnation, and the next one can learn of it only from the
+    // files.
     let ended =
         found.end_at(end).and_then(|()| if recovered.stale { found.promise_nothing(end) } else { Ok(()) });
     maintenance::switch(core, |ledger, last| {
@@ -167,12 +177,12 @@ pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskE
         ledger.history.needed.base(&found.manifest);
     });
     if let Err(error) = &ended {
-        tracing::warn!(%error, "the log cannot go on where it ends: a checkpoint comes first");
+        tracing::warn!(%error, "cannot append to the recovered log: writing a checkpoint first");
         journal.change(|state| state.ledger.give_up(found.synced()));
     }
     match recovered.shard {
         Some(shard) if core.engine.mode == Mode::Cluster => _ = core.engine.log_is_of(shard),
-        // What was counted elsewhere means nothing here.
+        // Positions from standalone mode are meaningless in a cluster, and the reverse.
         shard
             if shard.is_some()
                 || core.engine.mode == Mode::Cluster && recovered.position != Position::default() =>
@@ -183,13 +193,13 @@ pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskE
         }
         Some(_) | None => {}
     }
-    // What cannot be removed now is after the next checkpoint.
+    // Files that cannot be removed now are removed after the next checkpoint.
     let _ = checkpoint::sweep(core, folder, 0);
     core.has_recovered(recovered, found.manifest.tally.bytes);
     Ok(brought)
 }
 
-/// Fills the lanes. Says from which history, if that is to go on.
+/// Loads the checkpoint and WAL into the lanes. Returns `None` if there are none, or if the WAL is off.
 fn load(core: &Persistence, folder: &Folder) -> Result<Option<(Found, Recovered)>, DiskError> {
     if !maintenance::is_wanted(core) {
         if has_data(core) {
@@ -248,7 +258,7 @@ fn replay(
             let taken = queues.iter().all(|queue| queue.send(Arc::clone(&parcel)).is_ok());
             (taken && !core.engine.stopping.has_begun())
                 .then_some(())
-                .ok_or_else(|| found.unfit("the node stops"))
+                .ok_or_else(|| found.unfit("the node is shutting down"))
         };
         let (mut parcel, mut bytes) = (Vec::new(), 0);
         let read = found.read(consent, ring, |frame| {
@@ -258,12 +268,12 @@ fn replay(
                 return Ok(());
             }
             core.loaded(bytes as u64);
-            // A large parcel takes the places of several.
+            // A large chunk is followed by empty ones, so that it takes several places in the queue.
             (0..(std::mem::take(&mut bytes) / PARCEL).min(PARCELS_MAX))
                 .try_for_each(|_| hand_out(std::mem::take(&mut parcel)))
         });
         let read = read.and_then(move |recovered| hand_out(parcel).map(|()| recovered));
-        // A thread that has given up knows better why.
+        // Prefer a failed apply thread's error, which has the real cause.
         for thread in threads {
             thread.join().map_err(|_| found.unfit("a thread has failed"))?.map_err(|why| found.unfit(why))?;
         }

@@ -1,4 +1,5 @@
-//! What clients notice of the disk: LOADING, MISCONF, writers that are slowed down, and the figures of INFO.
+//! The `Persistence` handle, and the disk state that clients see: LOADING, MISCONF, throttled writers and the
+//! fields of INFO.
 
 use super::aside::Aside;
 use super::dump::Moment;
@@ -17,15 +18,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// A line about progress is logged this often.
+/// Interval between progress messages in the log.
 const SAY_EVERY: Duration = Duration::from_secs(2);
-/// Clients are left waiting for so long at a start, rather than be told that the node loads.
+/// At startup, clients wait up to this long for loading to finish before they get LOADING errors.
 const QUICK_LOAD: Duration = Duration::from_millis(200);
-/// Writers rest for so long after each turn while the disk is far behind.
+/// How long writers pause after each turn while the disk is far behind.
 const PAUSE: Duration = Duration::from_millis(50);
 
 bitflags::bitflags! {
-    /// Why commands do not simply run.
+    /// Flags for the conditions under which commands are refused or slowed down.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(super) struct Trouble: u8 {
         const LOADING = 1;
@@ -41,7 +42,7 @@ enum Phase {
     Open,
 }
 
-/// How far something long is.
+/// The progress of loading (in bytes) or of a checkpoint (in keys).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Progress {
     began: Boot,
@@ -60,7 +61,7 @@ impl Progress {
         format!("{:.2}", (100.0 * self.done as f64 / self.all.max(1) as f64).min(100.0))
     }
 
-    /// At the pace so far.
+    /// Estimates the remaining time from the average rate so far.
     fn seconds_left(&self, now: Boot) -> u64 {
         let left = self.all.saturating_sub(self.done) as f64;
         if self.done == 0 {
@@ -79,17 +80,17 @@ impl Progress {
     }
 }
 
-/// What is known of checkpoints.
+/// The state and statistics of checkpoints.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Checkpoints {
     pub(super) is_asked_for: bool,
     pub(super) under_way: Option<Progress>,
     pub(super) count: u64,
-    /// In a row.
+    /// The number of consecutive failures.
     pub(super) failures: u32,
-    /// Of the one in force.
+    /// The size of the current checkpoint.
     pub(crate) bytes: u64,
-    /// Of the last try.
+    /// The duration of the last attempt.
     pub(super) took: Option<Duration>,
     pub(super) ended: Boot,
 }
@@ -101,33 +102,34 @@ pub struct Persistence {
     pub engine: Arc<Engine>,
     pub(super) me: Weak<Self>,
     pub(super) frontend: Weak<dyn Frontend>,
-    /// Asks the replicas to sync at once.
+    /// Asks the replicas to fsync immediately.
     pub(super) urge_replicas: fn(&Engine),
-    /// Its RDB dumps.
+    /// The state of RDB dumps.
     pub saves: Saves,
     pub(super) library_file: super::libraries::LibraryFile,
-    /// Files of Redis that get another name once a checkpoint is in force.
+    /// Redis files to rename once a checkpoint holds their data.
     pub(super) unrenamed: Mutex<super::import::Renames>,
     clock: Arc<dyn Clock>,
     troubles: AtomicU8,
     phase: watch::Sender<Phase>,
     loading: Mutex<Option<Progress>>,
     recovered: OnceLock<Recovered>,
-    /// Why loading was given up.
+    /// Why loading failed, if it did.
     pub unreadable: OnceLock<String>,
     pub(super) checkpoints: Mutex<Checkpoints>,
     batches: tokio::sync::Mutex<()>,
-    /// Held by whoever lists or renames what `retention.rs` keeps; never by a worker.
+    /// Held while listing or renaming the segments that `retention.rs` manages. I/O workers never take it.
     pub(super) keeping: Mutex<()>,
-    /// The node ends, and `maintenance.rs` has not come to that yet.
+    /// Shutdown was requested, and the checkpoint loop in `maintenance.rs` has not noticed yet.
     pub(super) is_to_close: AtomicBool,
-    /// There is no log, and a dump is being written in the place of a checkpoint.
+    /// The number of running dumps that BGREWRITEAOF started instead of a checkpoint, because there is no
+    /// WAL.
     dumps: AtomicU8,
-    /// The node has started without the log that lies in its folder.
+    /// The node started without loading the WAL in its data directory.
     pub(super) has_unread: AtomicBool,
-    /// And without a dump that has the data of that log.
+    /// The node loaded neither that WAL nor a dump that contains its data.
     pub(crate) ignores_log: AtomicBool,
-    /// The data that it sets aside.
+    /// The state of set-aside data.
     pub aside: Aside,
     pub(super) tending: Mutex<Option<JoinHandle<()>>>,
 }
@@ -165,13 +167,13 @@ impl Persistence {
         })
     }
 
-    /// Whether a command has anything to ask about the disk. One load.
+    /// Returns whether the node is loading, or its disk has failed or is behind. Costs one atomic load.
     #[inline]
     pub fn is_troubled(&self) -> bool {
         self.troubles.load(Relaxed) != 0
     }
 
-    /// A new log would take the place of one that nobody has read.
+    /// Returns whether switching the WAL on would replace a WAL that was never loaded.
     pub fn would_replace_unread(&self) -> bool {
         self.has_unread.load(Relaxed)
     }
@@ -187,30 +189,30 @@ impl Persistence {
         };
     }
 
-    /// Whether data is being loaded.
     #[must_use]
     pub fn is_loading(&self) -> bool {
         self.has(Trouble::LOADING)
     }
 
-    /// Whether writes are refused.
+    /// Returns whether writes are refused because the disk has failed.
     pub fn is_sick(&self) -> bool {
         self.has(Trouble::SICK)
     }
 
-    /// How long a client rests that has written, or the link of a replica.
+    /// Returns how long a writing client or a replica's link should pause. Zero unless the disk is far
+    /// behind.
     pub fn pause(&self) -> Duration {
         if self.has(Trouble::BEHIND) { PAUSE } else { Duration::ZERO }
     }
 
-    /// So many bytes are about to be loaded.
+    /// Marks the node as loading, with `bytes` to load in total.
     pub fn begin_loading(&self, bytes: u64) {
         *self.loading.lock() = Some(Progress::new(bytes, self.clock.boot()));
         self.set(Trouble::LOADING, true);
         self.phase.send_replace(Phase::Loading);
     }
 
-    /// So many more of them are.
+    /// Records that `bytes` more have been loaded.
     pub fn loaded(&self, bytes: u64) {
         self.loading.lock().iter_mut().for_each(|it| it.add(bytes, self.clock.boot(), "loading"));
     }
@@ -225,7 +227,7 @@ impl Persistence {
         self.checkpoints.lock().bytes = checkpoint_bytes;
     }
 
-    /// What this life has found on disk.
+    /// Returns what this incarnation recovered from disk.
     #[must_use]
     pub fn recovered(&self) -> Option<&Recovered> {
         self.recovered.get()
@@ -237,23 +239,24 @@ impl Persistence {
         self.phase.send_replace(Phase::Open);
     }
 
-    /// Whether everything is loaded that there was.
+    /// Returns whether loading has finished.
     #[must_use]
     pub fn is_open(&self) -> bool {
         *self.phase.borrow() == Phase::Open
     }
 
-    /// Returns when it is.
+    /// Waits until loading has finished.
     pub async fn until_open(&self) {
         self.reached(Phase::Open).await;
     }
 
     async fn reached(&self, wanted: Phase) {
-        // The sender lives as long as `self`.
+        // `self` owns the sender, so the channel cannot close.
         let _ = self.phase.subscribe().wait_for(|phase| *phase >= wanted).await;
     }
 
-    /// Returns when clients are let in. A node that is alone would serve them before it knows that there is something to load.
+    /// Waits until clients may be accepted. A standalone node first finds out whether there is data to load,
+    /// because it would otherwise serve them from an empty store.
     pub async fn until_presentable(&self, mode: Mode) {
         if mode == Mode::Emulated {
             self.reached(Phase::Loading).await;
@@ -261,7 +264,8 @@ impl Persistence {
         let _ = tokio::time::timeout(QUICK_LOAD, self.until_open()).await;
     }
 
-    /// Held by a replica from appending a batch until it is applied, and by a checkpoint while it takes a piece.
+    /// Takes the lock that keeps checkpoint pieces between batches. A replica holds it from appending a batch
+    /// until that is applied, and a checkpoint holds it while it takes a piece.
     pub async fn between_batches(&self) -> tokio::sync::MutexGuard<'_, ()> {
         match self.batches.try_lock() {
             Ok(between) => between,
@@ -269,14 +273,15 @@ impl Persistence {
         }
     }
 
-    /// Has a checkpoint written; false if one is under way.
+    /// Requests a checkpoint. Returns `false` if one is already running or requested.
     fn ask_for_checkpoint(&self) -> bool {
         let mut checkpoints = self.checkpoints.lock();
         checkpoints.under_way.is_none() && !std::mem::replace(&mut checkpoints.is_asked_for, true)
     }
 }
 
-/// BGREWRITEAOF. As in Redis a node without a log leaves what a start with one would read: here that is a dump.
+/// Implements BGREWRITEAOF. As in Redis, a node without a WAL writes files that a start with `appendonly yes`
+/// would load, which here is a dump.
 pub fn rewrite(core: &Persistence) -> Result<(), Error> {
     let disk = core;
     if maintenance::is_wanted(core) {
@@ -301,7 +306,8 @@ pub fn rewrite(core: &Persistence) -> Result<(), Error> {
     Ok(())
 }
 
-/// Why a command with these keys is refused. Who is to be sent to another node is not.
+/// Returns LOADING or MISCONF if the state of the disk forbids a command with these `keys`. A command that
+/// will be redirected does not get MISCONF.
 #[cold]
 pub fn refusal(
     core: &Persistence,
@@ -321,7 +327,8 @@ pub fn refusal(
     }
 }
 
-/// The fields of INFO. Redis' append-only file is log and checkpoint together, and its rewrite is a checkpoint.
+/// Returns the persistence fields of INFO. Redis' append-only file corresponds to WAL plus checkpoint, and
+/// its rewrite to a checkpoint.
 pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
     let (journal, now, mut facts) = (core.engine.log.journal(), core.engine.now(), Vec::new());
     let mut say = |name, value: &dyn ToString| facts.push((name, value.to_string()));

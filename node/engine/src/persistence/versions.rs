@@ -1,7 +1,8 @@
-//! The versions of the slots in a dump (rule `free-on-release`), as a field in its header that Redis ignores.
+//! Stores slot versions (rule `free-on-release`) in a header field of a dump, which Redis ignores.
 //!
-//! The field is a shard's id followed by `FIRST-LAST:RELEASED:ACQUIRED` for each run of slots that has moved. It is `none` in a dump
-//! that is no shard's own. Only the same shard goes by the versions: for anybody else the keys are imported.
+//! The field is a shard id followed by `FIRST-LAST:RELEASED:ACQUIRED` for each range of slots that has moved.
+//! It is `none` in a dump that does not belong to a shard. Only the same shard uses the versions. Any other
+//! node treats the keys as imported.
 
 use super::import::sources::{Source, long_fact};
 use crate::config::Mode;
@@ -10,17 +11,17 @@ use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{ShardVersions, SlotVersion};
 
-/// The name of the field.
+/// The name of the header field.
 pub(super) const FIELD: &str = "capstan-slots";
-/// Its value in a dump that is no shard's own.
+/// The field's value in a dump that does not belong to a shard.
 pub(super) const NONE: &str = "none";
 
-/// This node's shard, by the newest cluster state that it knows.
+/// Returns this node's shard according to its newest cluster state.
 pub(super) fn shard(core: &Engine) -> Option<ShardId> {
     core.topology().nodes.get(core.id()?)?.shard.filter(|_| core.mode == Mode::Cluster)
 }
 
-/// The value of the field. Pure.
+/// Formats the value of the field.
 pub(super) fn write(shard: ShardId, versions: &ShardVersions) -> String {
     let runs =
         versions.runs().iter().map(|(SlotRange { first, last }, SlotVersion { released, acquired })| {
@@ -29,10 +30,11 @@ pub(super) fn write(shard: ShardId, versions: &ShardVersions) -> String {
     shard.to_string() + &runs.collect::<String>()
 }
 
-/// The versions in a field, unless it is another shard's or cannot be read. Pure.
+/// Parses the field. Returns `None` if it is malformed or does not belong to `shard`.
 fn read(field: &[u8], shard: Option<ShardId>) -> Option<ShardVersions> {
     let mut words = std::str::from_utf8(field).ok()?.split(' ');
-    // A node that has lost its copy of the cluster state has not changed its shard by that.
+    // Accept any shard if `shard` is `None`: a node that has lost its copy of the cluster state is still in
+    // the same shard.
     words.next().filter(|of| *of != NONE && shard.is_none_or(|shard| shard.to_string() == *of))?;
     let run = |word: &str| {
         let mut numbers = word.split(['-', ':']).map(|number| number.parse::<u32>().ok());
@@ -43,16 +45,17 @@ fn read(field: &[u8], shard: Option<ShardId>) -> Option<ShardVersions> {
     words.map(run).collect()
 }
 
-/// Gives the keys that were just read from a file their versions. Blocks.
+/// Sets the slot versions of the keys that were just loaded from `source`. Blocking.
 pub fn assign(core: &Engine, source: &Source) {
     let versions = match source {
-        // A release that does not write the field has written the dump before any slot was released.
+        // A dump without the field is from an older software version, and predates any release of a slot.
         Source::OurDump(path) => {
             long_fact(path, FIELD).map_or(Some(ShardVersions::default()), |field| read(&field, shard(core)))
         }
         Source::Appended(_) | Source::Dump(_) => None,
     };
-    // A standalone node keeps the versions of a shard's dump, in case it returns to that shard. It writes no others.
+    // A standalone node keeps the versions from a shard's dump, in case it returns to that shard. It sets no
+    // other versions.
     if core.mode != Mode::Cluster && versions.is_none() {
         return;
     }
@@ -67,7 +70,7 @@ pub fn assign(core: &Engine, source: &Source) {
     }
 }
 
-/// The versions that the data has. Blocks.
+/// Returns the slot versions currently stored in `lanes`. Blocking.
 pub(crate) fn stored(lanes: &crate::store::Lanes) -> ShardVersions {
     let mut all = Vec::new();
     for lane in (0..lanes.count()).map(|lane| lanes.lock(lane)) {

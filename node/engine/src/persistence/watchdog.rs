@@ -1,9 +1,12 @@
-//! A worker that a file system has caught in a write is stood in for.
+//! Replaces an I/O worker that is stuck in a write to the WAL.
 //!
-//! Nothing tells beforehand that a write to the page cache will not return (`fsfreeze`, NFS), and nothing calls it back. Caught with
-//! the worker is the batcher, and nobody may be left who looks for events. So a thread watches, and starts another batcher: the worker
-//! that wakes for it takes over the tasks of the caught one, all but those that it was just about to run. A node with one worker has
-//! a second for that, asleep within a task. Once woken it stays: it could not go back to sleep without taking tasks along.
+//! A write to the page cache can hang without warning (`fsfreeze`, NFS) and cannot be cancelled. The batcher
+//! is stuck along with the worker, and possibly no worker is left to poll for events. So a watchdog thread
+//! starts another batcher. The worker that wakes up for it takes over the stuck worker's tasks, except those
+//! that the stuck worker was about to run.
+//!
+//! A node with one worker has a spare for this purpose, which sleeps inside a task. Once woken, the spare
+//! stays awake, because it could not go back to sleep without blocking other tasks.
 
 use crate::engine::Engine;
 use crate::engine::run_batcher;
@@ -13,29 +16,30 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// A write that so many looks have seen has caught its worker. They are counted: a process that was paused has no slow disk.
+/// A worker is stuck once this many checks have seen the same write. Checks are counted instead of time, so
+/// that a suspended process does not blame its disk.
 const LOOKS: u32 = 3;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// The spare worker sleeps as long as this is there.
+/// The spare worker sleeps until this sender is dropped.
 static SPARE: Mutex<Option<mpsc::SyncSender<()>>> = Mutex::new(None);
 
-/// Puts one worker of a runtime to sleep that has two, and no task yet. Blocks.
+/// Puts one worker to sleep as the spare. `runtime` must have two workers and no tasks yet. Blocking.
 pub fn keep_spare(runtime: &Handle) {
     let (spare, asleep) = mpsc::sync_channel(0);
     runtime.spawn(async move { asleep.into_iter().count() });
-    // Returns when the worker has taken it.
+    // Returns once the worker has received the message.
     let _ = spare.send(());
     *SPARE.lock() = Some(spare);
 }
 
-/// How many workers are awake.
+/// Returns the number of workers, not counting a sleeping spare.
 pub fn workers() -> usize {
     let all = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
     (all - usize::from(SPARE.lock().is_some())).max(1)
 }
 
-/// Blocks until the node has ended.
+/// Runs the watchdog. Blocks until the node shuts down.
 pub(super) fn watch(core: &Arc<Engine>) {
     let (mut seen, mut looks) = (None, 0);
     loop {
@@ -46,14 +50,14 @@ pub(super) fn watch(core: &Arc<Engine>) {
         };
         looks = if std::mem::replace(&mut seen, write) == write { LOOKS.min(looks) + 1 } else { 1 };
         if let Some(began) = write.filter(|_| looks == LOOKS) {
-            tracing::warn!("a worker is caught in a write to the log: another takes its place");
+            tracing::warn!("a worker is stuck in a write to the log: another takes its place");
             SPARE.lock().take();
             core.spawn(stand_in(Arc::clone(core), began));
         }
     }
 }
 
-/// Makes batches for as long as the write lasts that began then.
+/// Runs a replacement batcher until the write that started at `began` returns.
 async fn stand_in(core: Arc<Engine>, began: Boot) {
     let (journal, tagging) = (core.log.journal(), core.lanes.tagging());
     journal.state.lock().stood_in = Some(began);
@@ -62,7 +66,7 @@ async fn stand_in(core: Arc<Engine>, began: Boot) {
         () = journal.until(|journal| (journal.state.lock().writing.since != Some(began)).then_some(())) => {}
         () = tokio::task::unconstrained(run_batcher(Arc::clone(&core))) => {}
     }
-    // A call may have come that this batcher has taken, and not answered.
+    // This batcher may have consumed a wake-up without handling it.
     tagging.unschedule();
     tagging.schedule();
 }
@@ -78,7 +82,7 @@ mod tests {
             let (runs, has_run) = mpsc::sync_channel(1);
             tokio::spawn(async move { runs.send(()) });
             share_woken();
-            // As the watching thread does.
+            // Do what the watchdog thread does.
             let runtime = Handle::current();
             std::thread::spawn(move || drop(runtime.spawn(async {})));
             has_run.recv_timeout(Duration::from_secs(60))

@@ -1,14 +1,14 @@
-//! Whether a node that dials is served as a replica, and from where. Pure.
+//! Decides whether a connecting node is accepted as a replica. No I/O.
 //!
-//! Only a replica of the shard that this node leads, in its present life, by a node that leads it in the newest epoch
-//! that either of both knows (I5). One that knows less than we do, or more, asks again in a moment.
+//! The node must be a replica of this primary's shard, in its current incarnation, and both must agree on the
+//! shard's epoch (I5). A replica with an older or newer epoch is refused and retries shortly.
 
 use super::wire::{Hello, Refusal};
 use crate::view::View;
 use crate::view::lease::Lead;
 use capstan_proto::ids::{Incarnation, NodeId, ShardId};
 
-/// Judges a replica's first words. What it may be sent is what this node makes as this lead.
+/// Checks a replica's hello. Returns the shard and epoch in which this node may serve it as the primary.
 pub(crate) fn judge(hello: &Hello, view: &View) -> Result<Lead, Refusal> {
     if view.topology().group != Some(hello.group) {
         return Err(Refusal::OtherGroup);
@@ -24,7 +24,7 @@ pub(crate) fn judge(hello: &Hello, view: &View) -> Result<Lead, Refusal> {
     }
 }
 
-/// Whether a replica has heard of a promotion that this node has not heard of.
+/// Returns whether the replica knows of a promotion that this node has not seen yet.
 #[must_use]
 pub(crate) fn is_ahead(hello: &Hello, view: &View) -> bool {
     let topology = view.topology();
@@ -32,7 +32,7 @@ pub(crate) fn is_ahead(hello: &Hello, view: &View) -> bool {
         && topology.shards.get(&hello.shard).is_none_or(|shard| shard.epoch < hello.epoch)
 }
 
-/// Whether a session may go on: everything that it was judged by still holds.
+/// Returns whether a session that was admitted under `lead` would still be admitted in `view`.
 #[must_use]
 pub(crate) fn still_holds(hello: &Hello, lead: Lead, view: &View) -> bool {
     judge(hello, view) == Ok(lead)

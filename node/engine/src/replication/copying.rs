@@ -1,8 +1,10 @@
-//! A whole copy on its way into a shadow (rule `marker-begins-copy`), beside the old data, which goes on answering.
+//! The replica's side of a full sync (rule `marker-begins-copy`). The copy is built in a shadow while the old
+//! data continues to serve reads.
 //!
-//! A piece waits until its marker comes by in the log. The copy is complete when the primary has said how many pieces
-//! there are and every one of them is in. The frames that came meanwhile are kept, the newest within [`RECENT_MAX`]: they
-//! become this node's own log, so that other replicas can go on from here after a promotion.
+//! A piece is buffered until its marker arrives in the log. The copy is complete when the primary has sent
+//! the number of pieces and all have been applied. The newest frames received meanwhile are kept, up to
+//! [`RECENT_BYTES_MAX`]. They become this node's log, so that other replicas can continue from it after a
+//! promotion.
 
 use super::WINDOW;
 use super::receiver::LinkError;
@@ -18,12 +20,12 @@ use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Bytes of frames that are kept for this node's own log.
+/// Maximum bytes of frames that are kept for this node's own log.
 const RECENT_MAX: usize = 8 << 20;
-/// A line about progress is logged this often.
+/// Interval between progress messages in the log.
 const SAY_EVERY: Duration = Duration::from_secs(2);
 
-/// The copy.
+/// A full sync that is being received.
 pub(crate) struct Copying {
     copy: u64,
     shadow: Shadow,
@@ -32,7 +34,7 @@ pub(crate) struct Copying {
     taken_in: u64,
     pieces: Option<u64>,
     position: Position,
-    /// The log of this node will begin behind this.
+    /// The position just before the first frame in `recent`.
     kept_behind: Position,
     starts: Vec<EpochStart>,
     recent: VecDeque<Frame>,
@@ -72,12 +74,12 @@ impl Copying {
         self.progress
     }
 
-    /// A piece came: it waits for its marker.
+    /// Buffers a piece until its marker arrives.
     pub(super) fn piece(&mut self, piece: Piece) -> Result<(), LinkError> {
         if piece.copy != self.copy || piece.number < self.taken_in {
             return Err(LinkError::OutOfPlace("a piece of another copy"));
         }
-        // The primary keeps a window; one piece may be larger than that by itself.
+        // The primary stays within the window, except that the last piece may exceed it.
         if self.waiting_bytes > WINDOW {
             return Err(LinkError::OutOfPlace("more pieces than the window takes"));
         }
@@ -88,7 +90,7 @@ impl Copying {
         }
     }
 
-    /// The primary says how many pieces there are.
+    /// Records the total number of pieces, which the primary sends at the end.
     pub(super) fn ends_after(&mut self, copy: u64, pieces: u64) -> Result<(), LinkError> {
         if copy != self.copy {
             return Err(LinkError::OutOfPlace("the end of another copy"));
@@ -97,7 +99,7 @@ impl Copying {
         Ok(())
     }
 
-    /// The next frame of the log.
+    /// Applies the next frame of the log to the shadow.
     pub(super) fn frame(&mut self, frame: Frame) -> Result<(), LinkError> {
         let (last, got) = (self.position, frame.position());
         if got.batch != last.batch.next() || got.epoch < last.epoch {
@@ -154,13 +156,13 @@ impl Copying {
         }
     }
 
-    /// Whether everything is in.
+    /// Returns whether all pieces have been applied.
     pub(super) fn is_complete(&self) -> bool {
         self.pieces == Some(self.taken_in) && self.waiting.is_empty()
     }
 
-    /// Puts the copy in the place of the data, and the log that goes with it in the place of the log, behind one barrier.
-    /// Blocks.
+    /// Replaces the node's data and log with the copy, atomically for all lanes. Returns the new log
+    /// position. Blocking.
     pub(super) fn swap(self, lanes: &Lanes, log: &Log, now: Boot) -> Result<Position, LinkError> {
         if !self.shadow.has_every_slot() {
             return Err(LinkError::OutOfPlace("the end of a copy that lacks slots"));
@@ -177,7 +179,7 @@ impl Copying {
         Ok(position)
     }
 
-    /// Logs how far it has come, now and then.
+    /// Logs the progress, at most once per `PROGRESS_LOG_INTERVAL`.
     pub(super) fn say(&mut self, now: Boot) {
         if now.since(self.said) < SAY_EVERY {
             return;
@@ -199,7 +201,7 @@ fn size(piece: &Piece) -> u64 {
     (piece.effects.len() + 2 * piece.begins.len()) as u64
 }
 
-/// At the pace so far.
+/// Estimates the remaining time from the average rate so far.
 fn seconds_left(done: u64, all: u64, seconds: f64) -> f64 {
     if done == 0 { f64::INFINITY } else { all.saturating_sub(done) as f64 * seconds / done as f64 }
 }

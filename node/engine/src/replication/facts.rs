@@ -1,4 +1,5 @@
-//! What INFO and ROLE say about replication: offsets are batch numbers, the replication id is that of the shard.
+//! The replication state that INFO and ROLE report. Offsets are batch numbers, and the replication id is the
+//! shard's id.
 
 use super::status::{CopyProgress, Serving};
 use crate::config::Key;
@@ -7,58 +8,57 @@ use crate::view::role::Role;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// A replica that follows this node.
+/// A replica that is connected to this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FollowerFacts {
-    /// Its address.
     pub ip: String,
-    /// Its client port.
+    /// The replica's client port.
     pub port: u16,
-    /// A whole copy is on its way to it.
+    /// A full sync of the replica is running.
     pub copying: bool,
-    /// The newest batch that it has acknowledged.
+    /// The newest batch that the replica has acknowledged.
     pub offset: u64,
-    /// Since its last acknowledgement.
+    /// Time since the replica's last acknowledgement.
     pub silent: Duration,
 }
 
-/// Replication at one instant.
+/// A snapshot of this node's replication state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplicationFacts {
-    /// What this node is.
     pub role: Role,
-    /// The same for all nodes of a shard.
+    /// The replication id, which is the same for all nodes of a shard.
     pub id: String,
     /// The newest batch of this node's own log.
     pub offset: u64,
-    /// Its shard is strict.
+    /// The shard is in strict mode.
     pub is_strict: bool,
-    /// As a strict primary: the replicas in the in-sync set, and the newest batch that all of them have acknowledged.
+    /// On a strict primary: the size of the in-sync set, and the newest batch that all its members have
+    /// acknowledged.
     pub in_sync: Option<(usize, u64)>,
-    /// The oldest batch that is held in memory, and what is held occupies.
+    /// The oldest batch in the backlog, and the backlog's size in bytes.
     pub held: (u64, u64),
-    /// What may be held.
+    /// The backlog's limit in bytes (`repl-backlog-size`).
     pub backlog_size: u64,
-    /// Who follows, in the order of their ids.
+    /// The connected replicas, ordered by node id.
     pub followers: Vec<FollowerFacts>,
-    /// As a replica: the link works, and reads are served. Whoever waits for the one relies on the other.
+    /// On a replica: the link is up and reads are served. Clients that wait for the first rely on the second.
     pub link_up: bool,
-    /// As a replica: a whole copy is being taken in.
+    /// On a replica: the progress of a running full sync.
     pub copying: Option<CopyProgress>,
-    /// As a replica: since something came last.
+    /// On a replica: time since data last arrived from the primary.
     pub silent: Option<Duration>,
-    /// As a replica: since the link broke.
+    /// On a replica: time since the link went down.
     pub down: Option<Duration>,
-    /// As a replica: it has every write that was acknowledged longer ago than this.
+    /// On a replica: an upper bound for its lag. It has every write that was acknowledged longer ago than
+    /// this.
     pub lag: Option<Duration>,
-    /// As a replica: `replica-max-lag` forbids reads.
+    /// On a replica: reads are refused because of `replica-max-lag`.
     pub is_too_stale: bool,
-    /// Whole copies made, replicas that went on, and those that could not.
+    /// The numbers of full syncs, accepted partial syncs (including rewinds), and refused partial syncs.
     pub resumptions: (u64, u64, u64),
 }
 
 impl ReplicationFacts {
-    /// Collects them.
     #[must_use]
     pub fn collect(core: &Replication) -> Self {
         let now = core.engine.now();
@@ -97,7 +97,7 @@ impl ReplicationFacts {
         }
     }
 
-    /// What ROLE calls the state of a replica's link.
+    /// Returns the state of a replica's link as ROLE names it.
     #[must_use]
     pub const fn link_state(&self) -> &'static str {
         match (self.copying, self.link_up) {

@@ -1,7 +1,9 @@
-//! A primary's side of a rewind (rule `rewind-diverged-log`): where a replica's log parts from its own, and the keys that the replica's tail has touched.
+//! The primary's side of a rewind (rule `rewind-diverged-log`): finds where a replica's log diverges, and
+//! sends the keys that the replica's tail has touched.
 //!
-//! Keys are taken as the pieces of a copy are, each marked in the log under the hold of its lane (rule `marker-begins-copy`). All pieces leave first;
-//! the log follows from the fork on. What is too large for a short hold ends the session, and the replica asks for everything.
+//! The keys are sent in pieces as in a full sync, each marked in the log under its lane lock (rule
+//! `marker-begins-copy`). All pieces are sent first, followed by the log from the fork on. A value that is
+//! too large to copy in one short lock hold ends the session, and the replica then requests a full sync.
 
 use super::LINK_TIMEOUT;
 use super::session::{Session, SessionError};
@@ -21,20 +23,22 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, ReadHalf};
 
-/// A value that occupies more is not taken in one hold: a millisecond or two of small elements.
+/// The largest value that a rewind copies under one lock hold. With small elements this takes a millisecond
+/// or two.
 const VALUE_MAX: usize = 1 << 20;
 
-/// A key, and where it lies.
+/// A key with its slot and database.
 type Name = (Slot, u8, Bytes);
 
 /// A rewind that a replica has agreed to.
 pub(super) struct Rewind {
     fork: Fork,
-    /// By lane.
+    /// The requested keys, indexed by lane.
     keys: Vec<Vec<Name>>,
 }
 
-/// The last position that two logs share (I6), each given by the starts of its epochs and its last batch.
+/// Returns the last position that two logs share (I6). Each log is given as the starts of its epochs and its
+/// last batch.
 pub(super) fn shared(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<Position> {
     let end = |(starts, last): (&[Start], u64), epoch| {
         let at = starts.iter().position(|start| start.0 == epoch)?;
@@ -46,7 +50,8 @@ pub(super) fn shared(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<P
     })
 }
 
-/// Where a replica's log parts from this one, if it does, and this one still holds what follows.
+/// Returns the point where the replica's log diverges from this node's, if it does and the backlog still has
+/// everything after that point.
 fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
     let theirs = hello.position.filter(|_| core.engine.topology().level >= Level::FIFTH)?;
     let starts: Vec<Start> =
@@ -60,7 +65,8 @@ fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
     })
 }
 
-/// Tells a replica with a tail where that begins, and hears what it wants.
+/// Offers a rewind to a replica whose log has diverged, and waits for its list of keys. Returns `None` if
+/// there is nothing to offer or the replica asks for a full sync.
 pub(super) async fn offer(
     core: &Replication,
     hello: &Hello,
@@ -98,7 +104,7 @@ fn by_lane(lanes: &Lanes, touched: &Bytes) -> Option<Vec<Vec<Name>>> {
 }
 
 impl Session<'_> {
-    /// Sends the keys as they are now; says behind which position the log is to follow.
+    /// Sends the current values of the requested keys. Returns the position after which the log must be sent.
     pub(super) async fn rewind(&self, Rewind { fork, keys }: Rewind) -> Result<Position, SessionError> {
         let (copy, mut number) = (fork.copy, 0);
         let mut pace = Taking::new(&self.core.engine, copy, Which::All);
@@ -120,7 +126,8 @@ impl Session<'_> {
     }
 }
 
-/// One hold's worth of these keys: each is deleted, and built anew if it is here.
+/// Pops as many `keys` as one lock hold allows, and encodes for each a deletion followed by its current
+/// value, if any. Returns `None` if a value is too large.
 fn take(lane: &mut Lane, keys: &mut Vec<Name>, mark: (u64, u64)) -> Option<Bytes> {
     let mut effects = Vec::new();
     for _ in 0..Budget::OF_A_HOLD.steps {

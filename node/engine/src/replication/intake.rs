@@ -1,9 +1,9 @@
-//! What a replica does with what its primary sends: keep it, apply it, say how far it came.
+//! Processes what a replica receives from its primary: logs it, applies it, and computes the acknowledgement.
 //!
-//! A frame is appended to this node's own log, which demands the next number and no older epoch (I6), and then applied;
-//! during a copy it goes to the shadow instead (`copying.rs`). A frame of another epoch than the one that this link was
-//! opened under is refused (I5). An entry that cannot be applied makes the data a prefix of nothing: it is complete no
-//! more, and the next link asks for a whole copy.
+//! A frame is appended to this node's log, which requires the next batch number and no older epoch (I6), and
+//! is then applied. During a full sync it goes to the shadow instead (`copying.rs`). A frame from a newer
+//! epoch than the link's is refused (I5). If an entry cannot be applied, the data no longer matches any log
+//! position, and the next link asks for a full sync.
 
 use super::copying::Copying;
 use super::receiver::{LinkError, Target};
@@ -18,27 +18,28 @@ use crate::view::report::WholeOf;
 use capstan_proto::ids::Position;
 use std::sync::Arc;
 
-/// What the link is in.
+/// The phase of the link.
 enum State {
     /// The primary has not answered yet.
     Asked,
-    /// Frames are appended and applied; behind `level` the data is complete for this epoch, if that is not said yet.
+    /// Frames are appended and applied. The replica is in sync for this epoch once it reaches `synced_at`,
+    /// which is `None` after that has been reported.
     Following { level: Option<Position> },
-    /// They go to a shadow.
+    /// A full sync is running, and frames go to its shadow.
     Copying(Box<Copying>),
-    /// They wait until the keys of a tail have come.
+    /// Frames are buffered until the keys of the rewind have arrived.
     Rewinding(Box<Rewinding>),
 }
 
-/// One link's incoming side.
+/// The receiving side of one link.
 pub(super) struct Intake<'a> {
     core: &'a Arc<Replication>,
     target: Target,
     state: State,
     copied: u64,
-    /// The primary has asked for an acknowledgement.
+    /// The primary has requested an acknowledgement.
     asked: bool,
-    /// What goes before that.
+    /// A message to send before the next acknowledgement.
     reply: Option<Message>,
 }
 
@@ -47,13 +48,15 @@ impl<'a> Intake<'a> {
         Self { core, target, state: State::Asked, copied: 0, asked: false, reply: None }
     }
 
-    /// How far this replica has come: batches count only where they are applied to data that is in force, and on disk.
+    /// Returns the acknowledgement to send. A batch counts only if it is applied to the live data and the WAL
+    /// allows acknowledging it.
     pub(super) fn ack(&self) -> Ack {
         let number = self.applied().min(self.core.engine.log.journal().gate());
         Ack { number, clock_ms: super::status::clock_ms(&self.core.engine), copied: self.copied }
     }
 
-    /// The same, on disk or not.
+    /// Returns the last batch applied to the live data, regardless of the WAL. It is 0 unless the link is
+    /// following the log.
     pub(super) fn applied(&self) -> u64 {
         match &self.state {
             State::Following { .. } => self.core.engine.log.last().batch.0,
@@ -61,17 +64,17 @@ impl<'a> Intake<'a> {
         }
     }
 
-    /// Whether the primary has asked for an acknowledgement since this was last called.
+    /// Returns whether the primary has requested an acknowledgement since the last call.
     pub(super) const fn take_ask(&mut self) -> bool {
         std::mem::replace(&mut self.asked, false)
     }
 
-    /// What the primary waits for beside acknowledgements.
+    /// Takes the pending reply to a rewind offer, if there is one.
     pub(super) const fn take_reply(&mut self) -> Option<Message> {
         self.reply.take()
     }
 
-    /// Takes in one thing that came.
+    /// Processes one message or frame.
     pub(super) async fn take(&mut self, received: Received) -> Result<(), LinkError> {
         match received {
             Received::Message(part @ (Message::Piece(_) | Message::CopyEnd { .. }))
@@ -128,7 +131,7 @@ impl<'a> Intake<'a> {
                 self.reach();
             }
             Answer::Copy { copy, from, starts, keys } => {
-                // The old data goes on answering here; it is not what its primary has.
+                // The old data is still served here, but it does not match the primary's.
                 self.core.engine.report.set_whole_of(None);
                 replaced::before_full_sync(self.core, self.target.shard, (&starts, from)).await?;
                 let now = self.core.engine.now();
@@ -143,7 +146,8 @@ impl<'a> Intake<'a> {
         Ok(())
     }
 
-    /// Asks for the keys of this node's tail; or for a whole copy, which another answer begins.
+    /// Answers a rewind offer: requests the keys of this node's tail, or else a full sync, which the primary
+    /// starts with another answer.
     async fn forked(&mut self, fork: Fork) -> Result<(), LinkError> {
         replaced::on_a_link(self.core, Loss::After(fork.at)).await?;
         let core = Arc::clone(self.core);
@@ -155,7 +159,7 @@ impl<'a> Intake<'a> {
         Ok(())
     }
 
-    /// Keeps what came for a rewind, and puts all of it in force once nothing is missing.
+    /// Buffers a message or frame of a rewind, and applies the rewind once it is complete.
     async fn rewind(&mut self, received: Received) -> Result<(), LinkError> {
         let State::Rewinding(mut rewinding) = std::mem::replace(&mut self.state, State::Asked) else {
             return Ok(());
@@ -179,7 +183,7 @@ impl<'a> Intake<'a> {
         match &mut self.state {
             State::Copying(copying) => Ok(copying),
             State::Asked | State::Following { .. } | State::Rewinding(_) => {
-                Err(LinkError::OutOfPlace("a part of no copy"))
+                Err(LinkError::OutOfPlace("a full sync message"))
             }
         }
     }
@@ -227,7 +231,8 @@ impl<'a> Intake<'a> {
         }
     }
 
-    /// A batch that is in the log could not be applied as a whole: the data is no longer what the log says.
+    /// Discards the log position after a logged batch could not be applied completely, because the data no
+    /// longer matches the log. Returns `error`.
     fn distrust(&self, error: LinkError) -> LinkError {
         tracing::error!(%error, "a batch cannot be applied: this replica needs a full sync");
         self.core.disk.aside.remember(aside::origin(&self.core.disk));
@@ -237,7 +242,7 @@ impl<'a> Intake<'a> {
         error
     }
 
-    /// Says once that the data is complete for this epoch, when that is so.
+    /// Reports, once per link, that the replica is in sync for this epoch.
     fn reach(&mut self) {
         if let State::Following { level } = &mut self.state
             && level.is_some_and(|level| self.core.engine.log.last() >= level)
@@ -249,7 +254,7 @@ impl<'a> Intake<'a> {
         }
     }
 
-    /// Swaps the copy in, if it is complete.
+    /// Swaps in the data of the full sync, if it is complete.
     async fn complete(&mut self) -> Result<(), LinkError> {
         if !matches!(&self.state, State::Copying(copying) if copying.is_complete()) {
             return Ok(());

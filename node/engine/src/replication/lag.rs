@@ -1,8 +1,10 @@
-//! How stale a replica is, measured on its own clock alone: `replica-max-lag`, and the range that a failover may lose.
+//! Measures a replica's lag using only its own clock. Used for `replica-max-lag`, and for the range of writes
+//! that a failover may lose.
 //!
-//! A replica sends its clock with each acknowledgement. The primary echoes a clock that it has heard while its lease is valid,
-//! behind every batch that it had sent by then. So a replica that takes in the echo of `t` has applied every write that was
-//! acknowledged before its own `t`. An echo is answered with an acknowledgement, which keeps this going on an idle shard.
+//! A replica sends its clock with each acknowledgement. While its lease is valid, the primary echoes a
+//! received clock value, after all batches that it had sent by then. So a replica that receives the echo of
+//! `t` has applied every write that was acknowledged before `t` on its own clock. An echo is answered with an
+//! acknowledgement, which keeps the cycle going on an idle shard.
 
 use super::ECHO_EVERY;
 use crate::config::Key;
@@ -15,14 +17,15 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// An idle replica lags by one to two pauses between echoes. The rest of its bound is for the network and for applying.
+/// Echoes per `replica-max-lag`. An idle replica lags by one to two echo intervals, which leaves the rest of
+/// the bound for the network and for applying.
 const ECHOES_PER_BOUND: u64 = 4;
-/// The shortest pause between echoes, whatever a replica asks for.
+/// The shortest interval between echoes that a replica can request.
 const PAUSE_MIN_MS: u64 = 2;
-/// The pause unless a replica asks for another.
+/// The interval between echoes unless a replica requests a shorter one.
 pub(super) const PAUSE_USUAL_MS: u64 = ECHO_EVERY.as_millis() as u64;
 
-/// How often a primary echoes to one replica.
+/// The timer for a primary's echoes to one replica.
 #[derive(Debug)]
 pub(super) struct Pace {
     pause_ms: AtomicU64,
@@ -36,33 +39,33 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// The replica has asked for this pause.
+    /// Sets the interval that the replica has requested, clamped to the allowed range.
     pub(super) fn set(&self, pause_ms: u64) {
         self.pause_ms.store(pause_ms.clamp(PAUSE_MIN_MS, PAUSE_USUAL_MS), SeqCst);
         self.changed.notify_one();
     }
 
-    /// Returns when the next echo is due.
+    /// Waits until the next echo is due.
     pub(super) async fn due(&self) {
         let pause = Duration::from_millis(self.pause_ms.load(SeqCst));
         let _ = tokio::time::timeout(pause, self.changed.notified()).await;
     }
 }
 
-/// A replica's clock, and the newest batch that was sent when the primary had heard it.
+/// A replica's clock in milliseconds, and the newest batch that the primary had sent when it read that value.
 type Heard = (u64, u64);
 
-/// What a primary echoes to one replica.
+/// Chooses the clock values that a primary echoes to one replica.
 #[derive(Debug, Default)]
 pub(super) struct Echoes {
-    /// It waits until a replica that is catching up was sent its batch.
+    /// A sample whose batch has not been sent to the replica yet, because the replica is catching up.
     waiting: Option<Heard>,
 }
 
 impl Echoes {
-    /// The clock to echo now; 0 if there is none.
+    /// Returns the clock value to echo now, or 0 if there is none.
     pub(super) fn next(&mut self, core: &Engine, follower: &Follower) -> u64 {
-        // In this order: lease and log are looked at after the replica's clock has shown this.
+        // The order matters: lease and log must be read after the replica's clock had this value.
         let clock_ms = follower.clock_ms();
         let heard = core.serving.covers(core.env.clock.boot()).then(|| (clock_ms, core.log.sent()));
         self.choose(heard, follower.queued_up_to().0)
@@ -77,24 +80,25 @@ impl Echoes {
 }
 
 impl Replication {
-    /// Below the sixth level a primary may be of a release whose echoes overtake batches, and which cannot be asked for more.
+    /// Returns whether echoes can be used to measure lag. Below feature level 6 the primary may run a version
+    /// whose echoes overtake batches and whose echo interval is fixed.
     fn trusts_echoes(&self) -> bool {
         self.engine.lanes.tagging().level() >= Level::SIXTH
     }
 
-    /// An echo has come, and everything before it is applied to the data that is in force.
+    /// Records an echo. Everything received before it must have been applied to the live data.
     pub(super) fn echoed(&self, clock_ms: u64) {
         if self.trusts_echoes() && clock_ms <= super::status::clock_ms(&self.engine) {
             self.echoed_ms.fetch_max(clock_ms, SeqCst);
         }
     }
 
-    /// The data is no longer what the echoes spoke of.
+    /// Makes the lag unknown, because earlier echoes no longer describe the data.
     pub(super) fn forget_echoes(&self) {
         self.echoed_ms.store(0, SeqCst);
     }
 
-    /// The pause between echoes that this replica's bound needs.
+    /// Returns the echo interval that this replica's `replica-max-lag` requires.
     pub(super) fn wanted_pause_ms(&self) -> u64 {
         match self.engine.config.size(Key::ReplicaMaxLag) {
             bound @ 1.. if self.trusts_echoes() => (bound / ECHOES_PER_BOUND).min(PAUSE_USUAL_MS),
@@ -102,14 +106,15 @@ impl Replication {
         }
     }
 
-    /// This replica has every write that was acknowledged longer ago than this; nothing if that is not known.
+    /// Returns an upper bound for the lag, or `None` if it is unknown. This replica has every write that was
+    /// acknowledged longer ago than that.
     #[must_use]
     pub fn lag(&self, now: Boot) -> Option<Duration> {
         let echoed_ms = Some(self.echoed_ms.load(SeqCst)).filter(|ms| *ms != 0)?;
         Some(now.since(Boot(echoed_ms * 1_000_000)))
     }
 
-    /// Whether `replica-max-lag` forbids reads. One load while it is off.
+    /// Returns whether `replica-max-lag` forbids reads. Costs one atomic load while the setting is off.
     #[inline]
     #[must_use]
     pub fn is_too_stale(&self, now: Boot) -> bool {
@@ -117,8 +122,10 @@ impl Replication {
         bound != 0 && self.lag(now).is_none_or(|lag| lag > Duration::from_millis(bound))
     }
 
-    /// For the heartbeat, before its position is read: this node's log holds every write that was acknowledged so many
-    /// milliseconds ago. A primary knows that only under its lease, and while it logs.
+    /// Returns the lag for the heartbeat: this node's log has every write that was acknowledged at least this
+    /// many milliseconds ago. Call it before reading the position.
+    ///
+    /// A primary reports 0 while it holds its lease and logs its writes, and `None` otherwise.
     #[must_use]
     pub fn log_lag_ms(&self, now: Boot) -> Option<u64> {
         if self.engine.log.leads().0 == 0 {

@@ -1,14 +1,18 @@
-//! How a shard's replicas get its data: the peer port, the sessions of a primary, the receiver of a replica.
+//! Replication within a shard: the peer protocol, the primary's sessions and the replica's receiver.
 //!
-//! 1. The replica dials the primary of the newest epoch it knows (`receiver.rs`, I5) and says how far its log goes.
-//! 2. The primary judges who asks (`admission.rs`), then goes on from that position or copies everything (`session.rs`,
-//!    `source.rs`, rule `marker-begins-copy`). Where the two logs part, it sends the keys that the replica's tail has touched (`fork.rs`, `rewinding.rs`, rule `rewind-diverged-log`).
-//! 3. The replica keeps and applies what comes (`intake.rs`, `apply.rs`), a copy in a shadow (`copying.rs`).
-//!    What the primary may lack of the old data is set aside first (`replaced.rs`, rule `set-aside-only-copy`).
-//! 4. It acknowledges at most once a millisecond, or at once when asked; the log of the primary counts (`log/follower.rs`).
+//! 1. The replica connects to the primary of the newest epoch that it knows (`receiver.rs`, I5) and sends its
+//!    log position.
+//! 2. The primary checks the replica (`admission.rs`), and then continues from that position or runs a full
+//!    sync (`session.rs`, `source.rs`, rule `marker-begins-copy`). If the logs have diverged, it sends the
+//!    keys that the replica's tail has touched (`fork.rs`, `rewinding.rs`, rule `rewind-diverged-log`).
+//! 3. The replica logs and applies what it receives (`intake.rs`, `apply/`). A full sync goes into a shadow
+//!    (`copying.rs`). Old data that the primary may lack is set aside first (`replaced.rs`, rule
+//!    `set-aside-only-copy`).
+//! 4. The replica acknowledges at most once a millisecond, or immediately on request. The primary's log
+//!    tracks the acknowledgements (`log/follower/`).
 //!
-//! Nothing in here decides who is primary: roles come from the cluster state, and `view/role.rs` starts and stops the
-//! receiver with them.
+//! This module does not decide which node is the primary. Roles come from the cluster state, and
+//! `view/role.rs` decides when the receiver starts and stops.
 
 pub(crate) mod admission;
 pub(crate) mod apply;
@@ -33,13 +37,13 @@ pub use status::Replication;
 
 use std::time::Duration;
 
-/// A link on which nothing came for so long is dead.
+/// A link counts as dead if nothing is received for this long.
 pub const LINK_TIMEOUT: Duration = Duration::from_secs(5);
-/// A primary sends a sign of life this often, which its replica answers.
+/// Default interval between a primary's echoes, which its replica answers. They also serve as keepalives.
 pub const ECHO_EVERY: Duration = Duration::from_millis(500);
-/// Several of them fit into the time after which a link is dead.
+/// Several echoes must fit into the link timeout.
 const _: () = assert!(LINK_TIMEOUT.as_millis() > 4 * ECHO_EVERY.as_millis());
-/// Bytes of pieces of a copy that are under way: sent, and not taken in yet.
+/// Maximum bytes of pieces that have been sent and that the receiver has not applied yet.
 pub const WINDOW: u64 = 4 << 20;
 
 /// Returns the message that makes a replica fsync what it has applied, or `None` below the feature level that has it.
@@ -49,7 +53,7 @@ pub fn fsync_request(core: &crate::engine::Engine) -> Option<bytes::Bytes> {
     wire::Message::Urge.to_bytes().ok().filter(|_| is_known)
 }
 
-/// Has the replicas sync what they were sent, whatever their policy.
+/// Asks the replicas to fsync what they have received, regardless of their `appendfsync` policy.
 pub(crate) fn urge_replicas(core: &crate::engine::Engine) {
     if let Some(request) = fsync_request(core) {
         core.log.ask_all(&request);

@@ -1,28 +1,30 @@
-//! When a replica lets its socket fill instead of waking up for every batch. Pure.
+//! Decides when a replica lets its socket fill up instead of waking for every batch. No I/O.
 //!
-//! The intuition is that of a network card's interrupts: a primary whose clients send one command at a time makes a batch
-//! for a few of them, and a wake-up for each batch costs more than what is in it. Once small reads have followed each
-//! other quickly for a while, the replica sleeps a millisecond between two of them. What waits meanwhile lies in its own
-//! socket, where a dead primary leaves it, and a promotion reads it first. Whoever waits for acknowledgements must not
-//! wait for that: after the last question there is no pause for a second.
+//! This works like interrupt moderation in a network card. If clients send one command at a time, batches are
+//! tiny, and a wake-up per batch costs more than applying it. After a run of small reads in quick succession,
+//! the replica sleeps for a millisecond between reads. The data waits in the replica's own socket, so it
+//! survives the primary's failure, and a promotion reads it first.
+//!
+//! Clients that wait for acknowledgements must not be delayed, so there are no pauses for a second after an
+//! acknowledgement was requested.
 
 use capstan_proto::env::Boot;
 use std::time::Duration;
 
-/// A read of more than this is worth its wake-up.
+/// A read larger than this is worth its wake-up.
 const SMALL: usize = 2048;
-/// Reads follow each other quickly when they are no further apart: then a pause brings several at once.
+/// Reads count as quick if they are at most this far apart, so that a pause would combine several.
 const QUICK: Duration = PAUSE;
-/// So many quick small reads come before the first pause.
+/// The number of consecutive quick, small reads before the first pause.
 const IN_A_ROW: u32 = 16;
-/// How long a question for an acknowledgement forbids pauses.
+/// How long pauses are disabled after a request for an acknowledgement.
 const ATTENTIVE: Duration = Duration::from_secs(1);
-/// How long a pause is.
+/// The length of a pause.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
-/// A read after a pause goes on with pauses if it brings anything within this time after the last one.
+/// Replaces `QUICK_READ_GAP` once pauses have begun.
 const PAUSED_QUICK: Duration = Duration::from_millis(5);
 
-/// What a link's reads have been like.
+/// The recent read pattern of a link.
 #[derive(Debug, Default)]
 pub(super) struct Moderation {
     in_a_row: u32,
@@ -31,14 +33,15 @@ pub(super) struct Moderation {
 }
 
 impl Moderation {
-    /// A read has brought so many bytes, perhaps with a question for an acknowledgement. Whether to pause before the next.
+    /// Records a read of `bytes`, and returns whether to pause before the next one. `asked` is whether an
+    /// acknowledgement was requested.
     pub(super) fn pauses_after(&mut self, now: Boot, bytes: usize, asked: bool) -> bool {
         if asked {
             self.asked = Some(now);
         }
         let paused = self.in_a_row >= IN_A_ROW;
         let since = self.last.replace(now).map(|last| now.since(last));
-        // After a pause a read brings what came meanwhile.
+        // A read after a pause includes everything that arrived meanwhile, so the limits are wider.
         let (quick, small) = if paused { (PAUSED_QUICK, 16 * SMALL) } else { (QUICK, SMALL) };
         let goes_on = bytes <= small && since.is_some_and(|since| since <= quick);
         let attentive = self.asked.is_some_and(|asked| now.since(asked) < ATTENTIVE);
@@ -53,7 +56,8 @@ mod tests {
 
     const US: u64 = 1_000;
 
-    /// Reads of so many bytes, so many microseconds apart; whether each pauses.
+    /// Simulates `count` reads of `bytes`, `apart` microseconds apart. Returns whether each is followed by a
+    /// pause.
     fn reads(moderation: &mut Moderation, at: &mut u64, count: u32, bytes: usize, apart: u64) -> Vec<bool> {
         let read = |_| {
             *at += apart * US;
@@ -66,7 +70,7 @@ mod tests {
     fn quick_small_reads_pause_after_a_while_and_go_on_pausing() {
         let (mut moderation, mut at) = (Moderation::default(), 0);
         assert_eq!(reads(&mut moderation, &mut at, 17, 100, 50).iter().filter(|pauses| **pauses).count(), 1);
-        // What came during a pause is more, and later.
+        // Reads after a pause are larger and further apart.
         assert!(reads(&mut moderation, &mut at, 100, 4000, 1500).iter().all(|pauses| *pauses));
         assert_eq!(reads(&mut moderation, &mut at, 1, 100, 6000), [false], "the primary has less to do");
     }

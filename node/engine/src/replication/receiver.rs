@@ -1,8 +1,11 @@
-//! A replica's link to its primary: dialled again and again, until the role of this node changes (I5).
+//! A replica's link to its primary. It reconnects until the node's role changes (I5).
 //!
-//! It lives for one (shard, primary, epoch): a newer state of the cluster means another receiver. [`Receiver::stop_and_join`]
-//! returns when everything that had come is in the log and applied, and nothing more will be: what a killed primary has
-//! left in the socket is read to its end. It acknowledges what it has applied now and then, and at once when asked or in a strict shard. Whatever breaks the link is said once and tried again after a pause.
+//! A receiver serves one combination of shard, primary and epoch, and is replaced when that changes.
+//! [`Receiver::stop_and_join`] returns once everything received is logged and applied, including what a
+//! killed primary left in the socket.
+//!
+//! Applied batches are acknowledged periodically, and immediately on request or in strict mode. A link error
+//! is logged once and retried with backoff.
 
 use super::apply::Unfinished;
 use super::intake::Intake;
@@ -31,78 +34,73 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// The first pause after a link broke; doubled each time.
+/// The first delay before reconnecting. It doubles with each failure.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
-/// The longest.
+/// The longest delay before reconnecting.
 const BACK_OFF_MAX: Duration = Duration::from_secs(1);
-/// A replica that stops reads on for as long as something comes within this.
+/// A stopping receiver keeps reading until no data arrives for this long.
 const DRAIN_PAUSE: Duration = Duration::from_millis(5);
-/// But not longer than this altogether: a promotion waits for it.
+/// Limit on the total time for that draining, because a promotion waits for it.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
-/// Acknowledgements that nobody has asked for are this far apart: each costs both sides a system call and a wake-up.
+/// Minimum interval between unrequested acknowledgements. Each costs both sides a system call and a wake-up.
 const ACK_PAUSE: Duration = Duration::from_millis(1);
-/// After so much work without a rest the clients of this worker have their turn.
+/// After this much uninterrupted work, the receiver yields to the clients of its worker.
 const WORK_MAX: Duration = Duration::from_millis(1);
-/// An acknowledgement that the socket does not take within this is given up, and all later ones.
+/// If an acknowledgement cannot be written within this time, the link sends no more acknowledgements.
 const ACK_LIMIT: Duration = Duration::from_secs(2);
 
-/// Whom a receiver follows.
+/// The primary that a receiver follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
-    /// The shard.
     pub shard: ShardId,
-    /// Its primary.
     pub primary: NodeId,
-    /// Since which promotion.
+    /// The epoch in which `primary` leads the shard.
     pub epoch: ShardEpoch,
 }
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// No connection, or it broke.
+    /// Connecting failed, or the connection broke.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The primary ended it.
     #[error("the primary closed the connection")]
     Closed,
-    /// Nothing came.
-    #[error("nothing heard for {} s", LINK_TIMEOUT.as_secs())]
+    #[error("nothing received for {} s", LINK_TIMEOUT.as_secs())]
     Silent,
-    /// It serves us not.
+    /// The primary refused this replica.
     #[error("refused: {0}")]
     Refused(Refusal),
-    /// What came is no message.
+    /// A malformed message.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// A frame that is none.
+    /// A malformed frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// A frame that cannot follow (I6).
+    /// A frame that does not continue the log (I6).
     #[error(transparent)]
     NotNext(NotNext),
-    /// A batch that could not be applied as a whole.
+    /// A batch could not be applied completely.
     #[error(transparent)]
     Unfinished(Unfinished),
-    /// An entry of a copy that this program does not know.
+    /// An entry of a full sync or rewind cannot be decoded.
     #[error(transparent)]
     Entry(DecodeError),
-    /// Something that has no place here.
-    #[error("{0} came out of place")]
+    /// A message or frame that the protocol does not allow at this point.
+    #[error("protocol violation: {0} was not expected")]
     OutOfPlace(&'static str),
-    /// The next link asks for a whole copy.
+    /// The rewind failed. The next link asks for a full sync.
     #[error("this replica cannot be rewound by keys: {0}")]
     NoRewind(&'static str),
-    /// A batch of an epoch that this link is not for (I5).
+    /// A batch from a newer epoch than the link's (I5).
     #[error("{0} is of a newer epoch than this link")]
     NewerEpoch(Position),
-    /// This node does not know yet who it is, or how its primary is reached.
+    /// This node does not know its own identity or its primary's address yet.
     #[error("this node does not know how to reach its primary")]
     Unknown,
-    /// It is dialled again when that is done.
+    /// The receiver reconnects once the data has been set aside.
     #[error("data that the primary may lack is being set aside")]
     SettingAside,
-    /// The process is ending.
     #[error("the node is stopping")]
     Stopping,
 }
@@ -116,7 +114,7 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Follows the primary of an epoch of a shard from now on.
+    /// Starts to follow `primary`, which leads `shard` in `epoch`.
     #[must_use]
     pub fn start(core: &Arc<Replication>, shard: ShardId, primary: NodeId, epoch: ShardEpoch) -> Self {
         let target = Target { shard, primary, epoch };
@@ -135,13 +133,13 @@ impl Receiver {
         Self { target, stop, task }
     }
 
-    /// Whom it follows.
     #[must_use]
     pub const fn target(&self) -> Target {
         self.target
     }
 
-    /// Ends it. When this returns, everything that had come is in the log and applied, and nothing more will be.
+    /// Stops the receiver. When this returns, everything received is logged and applied, and nothing more
+    /// will be.
     pub async fn stop_and_join(self) {
         self.stop.send_replace(true);
         if let Err(error) = self.task.await
@@ -179,13 +177,14 @@ async fn run(core: Arc<Replication>, target: Target, mut stop: watch::Receiver<b
     core.disk.aside.abandon();
 }
 
-/// Returns when the receiver is to end.
+/// Waits until the receiver is asked to stop.
 async fn told(stop: &mut watch::Receiver<bool>) {
-    // An error means that nobody is left who could say so.
+    // An error means that the sender was dropped, which also counts as a stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// Where the primary's peer port is. A node that announces no address listens on loopback only.
+/// Returns the address of the primary's peer port. A node that announces no IP address listens on loopback
+/// only.
 pub(crate) fn address(core: &Replication, primary: NodeId) -> Option<String> {
     address_in(&core.engine.topology(), primary)
 }
@@ -211,7 +210,8 @@ fn hello(core: &Replication, target: Target) -> Option<Hello> {
     })
 }
 
-/// One link, until it breaks; `Ok` when it was told to stop, and everything that had come is applied.
+/// Connects and runs one link until it breaks. Returns `Ok` if it was asked to stop, once everything received
+/// is applied.
 async fn follow(
     core: &Arc<Replication>,
     target: Target,
@@ -235,29 +235,29 @@ async fn follow(
     Link::new(core, target, stream).run(stop).await
 }
 
-/// What may be acknowledged, and what is synced.
+/// Returns the last batch that the WAL allows to be acknowledged, and the last batch that is synced.
 fn on_disk(journal: &Journal) -> (u64, Option<u64>) {
     (journal.gate(), journal.durable())
 }
 
-/// An open link.
+/// An open connection to the primary.
 pub(super) struct Link<'a> {
     core: &'a Arc<Replication>,
     read: ReadHalf<capstan_proto::env::Stream>,
-    /// Gone once an acknowledgement could not be sent: what still comes is read to its end all the same.
+    /// `None` once an acknowledgement could not be sent. Incoming data is still read to its end.
     acks: Option<WriteHalf<capstan_proto::env::Stream>>,
     inbox: Inbox,
     intake: Intake<'a>,
     moderation: Moderation,
-    /// Something came that is not acknowledged.
+    /// Data has arrived that is not acknowledged yet.
     owes: bool,
     last_ack: Boot,
-    /// How far the disk was then, and what the primary was told is synced.
+    /// The result of `on_disk` at the last acknowledgement.
     on_disk: (u64, Option<u64>),
     told_synced: u64,
-    /// The pause between echoes that the primary was asked for.
+    /// The echo interval last requested from the primary.
     told_pause_ms: u64,
-    /// Since when it works without a rest.
+    /// When this task last yielded or waited.
     works_since: Boot,
 }
 
@@ -322,7 +322,7 @@ impl<'a> Link<'a> {
         }
     }
 
-    /// Reads what has come. While nothing has, this task rests.
+    /// Reads from the socket, and resets `busy_since` if it had to wait.
     async fn read(&mut self) -> io::Result<usize> {
         let mut reading = std::pin::pin!(self.read.read_buf(self.inbox.room()));
         let mut rested = false;
@@ -338,7 +338,7 @@ impl<'a> Link<'a> {
         read
     }
 
-    /// Everything that is complete in what was read. Clients have their turn in between.
+    /// Processes all complete messages and frames in the inbox, and yields to clients in between.
     async fn take_in(&mut self) -> Result<(), LinkError> {
         let clock = &self.core.engine.env.clock;
         let mut now = clock.boot();
@@ -350,14 +350,15 @@ impl<'a> Link<'a> {
             now = clock.boot();
             if now.since(self.works_since) >= WORK_MAX {
                 tokio::task::yield_now().await;
-                // What clients were answered leaves when a worker rests, and this one may not for as long as more comes.
+                // Pending client replies are sent when a worker goes idle, and this one may stay busy as long
+                // as data arrives.
                 flush::depart();
                 self.works_since = clock.boot();
             }
         }
         self.core.engine.log.journal().flush(flush::depart);
         if !self.core.disk.pause().is_zero() {
-            // Its disk is far behind: the rest waits in the primary's log.
+            // The disk is far behind, so let further batches wait in the primary's backlog.
             tokio::time::sleep(self.core.disk.pause()).await;
         }
         self.core.with_link(|link| link.last_io = Some(now));
@@ -379,7 +380,8 @@ impl<'a> Link<'a> {
             ack = [ack, Message::Holds(self.intake.applied()).to_bytes()?].concat().into();
         }
         let pause_ms = self.core.wanted_pause_ms();
-        // Not before an answer has settled: a primary that offers a rewind expects nothing but its keys.
+        // Only once the link follows the log: a primary that offers a rewind expects nothing but the list of
+        // keys.
         if pause_ms != self.told_pause_ms && self.intake.applied() != 0 {
             self.told_pause_ms = pause_ms;
             ack = [ack, Message::EchoEvery(pause_ms).to_bytes()?].concat().into();
@@ -391,23 +393,23 @@ impl<'a> Link<'a> {
             acks.flush().await
         };
         if !matches!(tokio::time::timeout(ACK_LIMIT, sending).await, Ok(Ok(()))) {
-            // Closing now would throw away what the primary has sent before it went.
+            // Keep reading. Closing now would discard what the primary sent before it failed.
             self.acks = None;
         }
         Ok(())
     }
 
-    /// Reported to stop: what has come already, or comes at once, is taken in.
+    /// Before stopping, processes the data that has already arrived or arrives without delay.
     async fn drain(&mut self) -> Result<(), LinkError> {
         let until = clock_ms(&self.core.engine) + DRAIN_MAX.as_millis() as u64;
         while status::clock_ms(&self.core.engine) < until {
             let Ok(Ok(1..)) = tokio::time::timeout(DRAIN_PAUSE, self.read()).await else { break };
             if let Err(error) = self.take_in().await {
-                tracing::warn!(%error, "the last that came of the old primary ends here");
+                tracing::warn!(%error, "cannot process the remaining data from the old primary");
                 break;
             }
         }
-        // The primary may still count what came last.
+        // The primary may still be waiting for this acknowledgement.
         self.acknowledge().await
     }
 }

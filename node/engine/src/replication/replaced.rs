@@ -1,7 +1,9 @@
-//! Decides what a node would lose when its data is replaced or dropped, and has that set aside first (rule `set-aside-only-copy`).
+//! Determines what a node would lose when its data is replaced or dropped, and sets that aside first (rule
+//! `set-aside-only-copy`).
 //!
-//! Nothing is lost if the node's log is a prefix of the log of a primary that answers (I6). That is the case for a replica that
-//! lags, and for one that is taken out of a shard that lives on. In every other case keys may exist nowhere else.
+//! Nothing is lost if the node's log is a prefix of the log of a primary that responds (I6). That holds for a
+//! lagging replica, and for a replica that is removed from a shard that continues to run. In every other
+//! case, some keys may exist nowhere else.
 
 use super::receiver::{self, LinkError};
 use super::wire::{Answer, Hello, Inbox, Message, Received, Refusal, Side, Start};
@@ -20,19 +22,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// An open link waits so long for data to be set aside, and a promotion waits for the link. After that it is dialled again.
+/// How long an open link waits for data to be set aside before it disconnects and retries. Short, because a
+/// promotion waits for the link.
 const LINK_WAITS: Duration = Duration::from_millis(500);
-/// The primary of a former shard has so long to answer.
+/// Timeout for probing the primary of a former shard.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// Before a former shard's keys are set aside, its primary is asked so often, with this pause.
+/// How many times a former shard's primary is probed before the keys are set aside.
 const ASKS_MAX: usize = 4;
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 const _: () = assert!(LINK_WAITS.as_millis() + ANSWER_LIMIT.as_millis() < LINK_TIMEOUT.as_millis());
 
-/// A log, by the starts of its epochs and its last position.
+/// A log, described by the starts of its epochs and its last position.
 type History<'a> = (&'a [Start], Position);
 
-/// What of our log the other one lacks. Pure.
+/// Returns the part of `ours` that the other log lacks, or `None` if `ours` is a prefix of it.
 fn lacked(ours: History<'_>, (starts, last): History<'_>) -> Option<Loss> {
     let start = |&(epoch, first): &Start| EpochStart { epoch: ShardEpoch(epoch), first: BatchNumber(first) };
     let mut theirs = Ring::new(0);
@@ -41,7 +44,7 @@ fn lacked(ours: History<'_>, (starts, last): History<'_>) -> Option<Loss> {
     (!theirs.agrees(ours.1)).then(|| fork.map_or(Loss::All(Reason::Replaced), Loss::After))
 }
 
-/// A full sync from the primary of a shard is about to begin.
+/// Sets aside whatever a full sync from the primary of `shard`, whose log is `theirs`, would destroy.
 pub(super) async fn before_full_sync(
     core: &Arc<Replication>,
     shard: ShardId,
@@ -62,14 +65,16 @@ pub(super) async fn before_full_sync(
     }
 }
 
-/// Has a loss set aside while a primary waits for an answer.
+/// Sets `loss` aside while the primary waits for a reply. Fails if that does not finish within
+/// `SET_ASIDE_WAIT`.
 pub(super) async fn on_a_link(core: &Arc<Replication>, loss: Loss) -> Result<(), LinkError> {
     aside::begin(&core.disk, loss);
     let is_passed = tokio::time::timeout(LINK_WAITS, core.disk.aside.until_passed()).await;
     if is_passed == Ok(true) { Ok(()) } else { Err(LinkError::SettingAside) }
 }
 
-/// The node has left its shard. Returns when it may do this with its data, however long that takes.
+/// Called when the node has left its shard. If its data is to be dropped, waits without a time limit until
+/// that is safe.
 pub async fn before_leaving(core: &Arc<Replication>, topology: &Topology, data: Data) {
     match data {
         Data::Kept => {}
@@ -80,7 +85,7 @@ pub async fn before_leaving(core: &Arc<Replication>, topology: &Topology, data: 
 
 async fn before_dropping(core: &Arc<Replication>, topology: &Topology) {
     if let Some(origin) = aside::origin(&core.disk) {
-        // A successor may not have heard of its promotion yet, or be slow for a moment.
+        // Retry, because a successor may not know of its promotion yet, or may be briefly slow.
         for _ in 0..ASKS_MAX {
             if !core.engine.has_keys() || is_held_by_primary(core, topology, origin).await {
                 return;
@@ -95,15 +100,16 @@ async fn before_dropping(core: &Arc<Replication>, topology: &Topology) {
     }
 }
 
-/// Whether the primary that made the log up to this position still leads that epoch. The cluster state alone does not tell: it
-/// names a primary whose machine is gone until somebody replaces it.
+/// Asks the primary that wrote the log up to `last` whether it still leads that epoch. The cluster state is
+/// not enough, because it names a failed primary until that is replaced.
 async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, last): Origin) -> bool {
-    // A primary that is removed may leave before it has a batch of its successor.
+    // A removed primary may leave before it has received a batch from its successor.
     let successor = core.handed_over.lock().filter(|(position, _)| *position == last);
     let epoch = successor.map_or(last.epoch, |(_, epoch)| epoch);
     let ask = async {
         let primary = topology.shards.get(&shard).filter(|row| row.epoch == epoch)?.primary;
-        // No incarnation has this number, so no session begins. A primary looks at it after shard and epoch.
+        // No incarnation has this number, so no session starts. The primary checks it after shard and epoch,
+        // so `NoReplica` confirms both.
         let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
         let (group, node) = (topology.group?, *core.engine.id().filter(|node| **node != primary)?);
         let hello = Hello { group, shard, node, incarnation, epoch, position: None, starts: Vec::new() };

@@ -1,9 +1,12 @@
-//! A replica with a tail that its primary never had is rewound by keys (rule `rewind-diverged-log`).
+//! The replica's side of a rewind: repairs the keys touched by a tail that its primary never had (rule
+//! `rewind-diverged-log`).
 //!
-//! The intuition: all keys but those that the tail has touched are as they were at the fork, so the primary's log fits them.
-//! The others are wrong until the marker of their piece comes by, which states them whole. A wrong value that is renamed
-//! meanwhile makes another key wrong. Nothing changes before no wrong key is left; then all is applied behind one barrier.
-//! It is tried once: whatever goes amiss, the old data stays, and the next link asks for a whole copy.
+//! Keys that the tail did not touch are as they were at the fork, so the primary's log applies to them. A
+//! touched key is *wrong* until the marker of its piece arrives, because the piece has its complete value.
+//! Renaming a wrong key meanwhile makes the destination wrong. Nothing is applied until no wrong key is left,
+//! and then everything is applied with all lanes locked.
+//!
+//! A rewind is attempted once. If it fails, the old data stays and the next link asks for a full sync.
 
 use super::receiver::LinkError;
 use super::wire::{Fork, Message, Received, TOUCHED_MAX};
@@ -16,13 +19,14 @@ use capstan_proto::ids::Position;
 use capstan_proto::rules::Rule;
 use std::collections::BTreeSet;
 
-/// Bytes of pieces and frames that may wait: twice the log that a primary keeps unless it is told otherwise.
+/// Maximum bytes of buffered pieces and frames: twice the default size of the backlog.
 const WAITING_MAX: usize = 128 << 20;
 
-/// A rewind under way.
+/// A rewind in progress.
 pub(crate) struct Rewinding {
     fork: Fork,
-    /// Databases and keys whose value would not be the primary's, were all applied that has come.
+    /// The keys, with their databases, that would differ from the primary's if everything received so far
+    /// were applied.
     wrong: BTreeSet<(u8, Vec<u8>)>,
     pieces: Vec<Bytes>,
     has_all_pieces: bool,
@@ -32,7 +36,9 @@ pub(crate) struct Rewinding {
 }
 
 impl Rewinding {
-    /// Begins, and says which keys to ask for; nothing if this node's log cannot tell them. Reads the tail: not for I/O workers.
+    /// Starts a rewind, and returns it with the encoded keys to request. Returns `None` if a rewind was
+    /// already tried at this position, or the log cannot provide the keys. This reads the whole tail, so do
+    /// not call it on an I/O worker.
     pub(super) fn begin(core: &Replication, fork: Fork) -> Option<(Self, Bytes)> {
         let last = core.engine.log.last();
         if std::mem::replace(&mut *core.tried_rewind.lock(), last) == last {
@@ -44,7 +50,8 @@ impl Rewinding {
             for effect in effects_of(frame).ok()? {
                 let effect = effect.ok()?;
                 let other = match effect.change {
-                    // The primary logs the same version itself, and a slot that was freed for it is the next case.
+                    // The primary logs the same version itself. A slot that was freed because of it appears
+                    // as `Clear` below.
                     Change::Key(KeyChange::Marker { .. } | KeyChange::Version(_)) => continue,
                     Change::Key(KeyChange::Clear) => return None,
                     Change::Key(KeyChange::Rename { to }) => Some(to),
@@ -65,7 +72,7 @@ impl Rewinding {
                 (asked.len() <= TOUCHED_MAX).then_some(())?;
             }
         }
-        tracing::warn!(after = %fork.at, up_to = %last, keys = wrong.len(), "writes that the primary never had are given up");
+        tracing::warn!(after = %fork.at, up_to = %last, keys = wrong.len(), "discarding writes that the primary never had");
         let (pieces, frames) = (Vec::new(), Vec::new());
         Some((
             Self { fork, wrong, pieces, has_all_pieces: false, markers: 0, frames, bytes: 0 },
@@ -73,7 +80,7 @@ impl Rewinding {
         ))
     }
 
-    /// The next piece, their end, or the next frame.
+    /// Buffers the next piece, the end of the pieces, or the next frame.
     pub(super) fn take(&mut self, received: Received) -> Result<(), LinkError> {
         let next = (self.fork.copy, self.pieces.len() as u64);
         match received {
@@ -116,7 +123,7 @@ impl Rewinding {
         Ok(())
     }
 
-    /// The piece whose marker this is, if it is one of this rewind.
+    /// Returns the piece that `effect` marks, if it is a marker of this rewind.
     fn marked_by(&self, effect: &Effect<'_>) -> Result<Option<Bytes>, LinkError> {
         let Change::Key(KeyChange::Marker { copy, piece }) = effect.change else { return Ok(None) };
         let piece = self.pieces.get(piece as usize).cloned();
@@ -125,7 +132,7 @@ impl Rewinding {
             .transpose()
     }
 
-    /// Whether everything is in.
+    /// Returns whether all pieces and their markers have arrived. Fails if wrong keys remain at that point.
     pub(super) fn is_complete(&self) -> Result<bool, LinkError> {
         match self.has_all_pieces && self.markers == self.pieces.len() {
             true if !self.wrong.is_empty() => Err(LinkError::NoRewind("a key of its tail was renamed")),
@@ -133,7 +140,8 @@ impl Rewinding {
         }
     }
 
-    /// Makes data and log the primary's, behind one barrier; says from where on they are complete for its epoch. Blocks.
+    /// Applies the rewind to data and log with all lanes locked. Returns the position from which the replica
+    /// is in sync for the primary's epoch. Blocking.
     pub(super) fn swap(self, lanes: &Lanes, log: &Log) -> Result<Position, LinkError> {
         let mut all = lanes.lock_all();
         let mut apply = |effect: Effect<'_>| all[lanes.of(effect.slot)].apply(&effect);
@@ -153,7 +161,7 @@ impl Rewinding {
     }
 }
 
-/// A change of the whole node has none, and names no keys.
+/// Returns the effects in `frame`. Fails for a node-wide change, which names no keys.
 fn effects_of(frame: &Frame) -> Result<impl Iterator<Item = Result<Effect<'_>, LinkError>>, LinkError> {
     match frame.kind() {
         Kind::Effects | Kind::EpochOpened => Ok(frame.entries().map(|effect| Ok(effect?))),

@@ -1,6 +1,8 @@
-//! The script cache on the peer port: a primary sends it to its replicas and to the target of a migration, from level 6 on.
+//! Replicates the script cache over the peer port. From feature level 6, a primary sends it to its replicas
+//! and to the target of a migration.
 //!
-//! Scripts travel beside the log, and no reply waits for them. A script that is lost costs a client one NOSCRIPT error.
+//! Scripts are sent outside the log, and no reply waits for them. A lost script costs a client one NOSCRIPT
+//! error.
 
 use super::ECHO_EVERY;
 use super::wire::{Message, WireError};
@@ -13,31 +15,32 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
-/// The kind of the message.
+/// The message kind on the wire.
 pub(super) const KIND: u16 = 56;
-/// The longest message: more than any script that compiles.
+/// Maximum message length in bytes, which exceeds any script that compiles.
 pub(super) const LENGTH_MAX: usize = 32 << 20;
-/// The sender pauses after so many scripts of EVAL: an application that pastes values into its scripts makes no end of them.
+/// The sender pauses after this many EVAL scripts. An application that embeds values in its scripts creates
+/// an endless stream of them.
 const EVALUATED_BURST: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
-/// A target is sent scripts of at most so many bytes, because every migration sends them anew.
+/// Maximum bytes of scripts sent to a migration target, because every migration sends them again.
 const TARGET_BYTES_MAX: usize = 16 << 20;
 
 const FLUSH: u8 = 0;
 const LOADED: u8 = 1;
 const EVALUATED: u8 = 2;
 
-/// A change of the sender's cache.
+/// A change to the sender's script cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ScriptUpdate {
     /// SCRIPT FLUSH.
     Flush,
-    /// A script, with its name and its source.
+    /// A new script: how it was added, its SHA-1 and its source.
     Add(Origin, Sha, Bytes),
 }
 
 impl ScriptUpdate {
-    /// `what u8`, and for a script `SHA-1 | CRC32C of the source u32 | source`.
+    /// Encodes the update: a `u8` tag, followed for a script by `SHA-1 | CRC32C of the source u32 | source`.
     pub(super) fn put(&self, out: &mut BytesMut) {
         let Self::Add(origin, sha, body) = self else { return out.put_u8(FLUSH) };
         out.put_u8(match origin {
@@ -64,22 +67,22 @@ impl ScriptUpdate {
         if crc32c::crc32c(&body) == sum { Ok(Self::Add(origin, sha, body)) } else { Err(WireError::Sum) }
     }
 
-    /// Makes the same change here.
+    /// Applies the update to this node's cache.
     pub(crate) fn apply(&self, core: &Engine) {
         match self {
             Self::Flush => core.scripts.flush(),
-            // With a full cache a client gets NOSCRIPT, and then the reason from SCRIPT LOAD.
+            // If the cache is full, a client gets NOSCRIPT and then learns the reason from SCRIPT LOAD.
             Self::Add(origin, sha, body) => drop(core.scripts.insert(*sha, body, *origin)),
         }
     }
 }
 
-/// Who is sent the cache.
+/// The kind of peer that receives the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Recipient {
-    /// It mirrors the cache.
+    /// A replica, which mirrors the cache.
     Replica,
-    /// The primary of another shard: a flush here does not concern its own scripts.
+    /// The target of a migration. It is the primary of another shard, so flushes are not sent to it.
     Target,
 }
 
@@ -107,7 +110,7 @@ pub(crate) async fn send<E: From<io::Error>>(
                 ScriptUpdate::Add(origin, script.sha, Bytes::copy_from_slice(&script.body))
             }
         };
-        // An older peer would end the link over a message that it does not know.
+        // An older peer would close the link on an unknown message.
         while core.topology().level < Level::SIXTH {
             tokio::time::sleep(ECHO_EVERY).await;
         }

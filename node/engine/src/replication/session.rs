@@ -1,9 +1,9 @@
-//! A primary's session with one replica: judge it, go on from its position or copy everything, then leave new frames to
-//! the batcher (`log/follower.rs`) and count what the replica acknowledges.
+//! A primary's session with one replica. It admits the replica, runs a partial sync, rewind or full sync,
+//! then leaves new frames to the batcher (`log/follower/`) and tracks acknowledgements.
 //!
-//! Four things go on at once, and the end of one is the end of the session: listening, sending, signs of life, scripts. The
-//! memory that a replica can cost is what its socket's queue holds (`QUEUE_MAX`); one that cannot keep up reads from the
-//! log, and one that falls out of the log is copied anew.
+//! Four loops run concurrently: receiving, sending, echoes and scripts. The session ends when any of them
+//! does. A replica costs at most the memory of its socket's queue (`QUEUE_MAX`). A replica that cannot keep
+//! up is served from the backlog, and one that falls out of the backlog needs a full sync.
 
 use super::fork::{self, Rewind};
 use super::lag::{Echoes, Pace};
@@ -27,14 +27,14 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::sync::{Notify, SemaphorePermit};
 
-/// A peer that has authenticated says who it is within this.
+/// An authenticated peer must send its hello within this time.
 pub(crate) const HELLO_LIMIT: Duration = Duration::from_secs(5);
-/// A replica that knows a newer epoch than this node is refused only if this node has not heard of it within this: a
-/// refusal costs the replica a pause, and the clients that its old role still holds.
+/// How long to wait for a newer cluster state before refusing a replica that knows a newer epoch. A refusal
+/// makes the replica back off, which also delays the clients that its old role has paused.
 const NEWS_LIMIT: Duration = Duration::from_millis(500);
-/// How often is looked whether the news has come.
+/// Interval between checks for that newer state.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// Frames are read from the log in portions of this size while a replica catches up.
+/// Bytes of frames that are read from the backlog at a time while a replica catches up.
 pub(super) const PORTION: usize = 1 << 20;
 
 /// Why a session ended.
@@ -44,7 +44,7 @@ pub(crate) enum SessionError {
     Io(#[from] io::Error),
     #[error("the replica closed the connection")]
     Closed,
-    #[error("nothing heard for {} s", LINK_TIMEOUT.as_secs())]
+    #[error("nothing received for {} s", LINK_TIMEOUT.as_secs())]
     Silent,
     #[error("no hello in time")]
     NoHello,
@@ -62,7 +62,7 @@ pub(crate) enum SessionError {
     Ended,
 }
 
-/// Serves a replica that has said hello, to the end of its connection.
+/// Serves a replica that has sent its hello, until the connection ends.
 pub(crate) async fn serve(
     core: &Arc<Replication>,
     (mut read, out, mut inbox): (ReadHalf<Stream>, FollowerOut, Inbox),
@@ -104,7 +104,8 @@ pub(crate) async fn serve(
     ended
 }
 
-/// Judges a replica by the newest state, and waits for that for a moment if the replica has seen a newer one.
+/// Checks a replica against the current view. If the replica knows a newer epoch, waits briefly for the view
+/// to catch up.
 async fn judge(core: &Replication, hello: &Hello) -> (Arc<View>, Result<Lead, Refusal>) {
     let until = core.engine.now().after(NEWS_LIMIT);
     loop {
@@ -117,7 +118,7 @@ async fn judge(core: &Replication, hello: &Hello) -> (Arc<View>, Result<Lead, Re
     }
 }
 
-/// These loops end by an error only.
+/// The result of a loop that ends only with an error.
 type Endless = Result<Infallible, SessionError>;
 
 async fn refuse(out: &FollowerOut, refusal: Refusal) -> SessionError {
@@ -137,20 +138,20 @@ pub(super) struct Session<'a> {
     lead: Lead,
     pub(super) out: FollowerOut,
     pub(super) follower: Follower,
-    /// Bytes of pieces that the replica has taken in.
+    /// Bytes of pieces that the replica has applied.
     pub(super) copied: AtomicU64,
-    /// It has acknowledged something.
+    /// Notified on each acknowledgement.
     pub(super) heard: Notify,
     pace: Pace,
 }
 
 impl Session<'_> {
-    /// The replica as logs name it.
+    /// Returns the replica's name for log messages.
     pub(super) fn name(&self) -> String {
         self.core.engine.topology().node_name(self.hello.node)
     }
 
-    /// Counts acknowledgements, for as long as the replica is one (I5).
+    /// Processes acknowledgements for as long as the peer is still a valid replica (I5).
     async fn listen(&self, mut read: ReadHalf<Stream>, mut inbox: Inbox, mut view: Arc<View>) -> Endless {
         loop {
             let mut newest = None;
@@ -190,7 +191,7 @@ impl Session<'_> {
     fn count(&self, ack: Ack) {
         let (log, member) =
             (&self.core.engine.log, Member { node: self.hello.node, incarnation: self.hello.incarnation });
-        // First, so that a hand-over that the follower wakes finds the replies gone.
+        // Release replies first, so that they are gone when `acked` wakes a planned failover.
         if log.count_in_sync(self.lead.epoch, member, ack.number) {
             self.core.engine.releases.release(&self.core.engine, log.sent());
         }
@@ -199,7 +200,7 @@ impl Session<'_> {
         self.heard.notify_one();
     }
 
-    /// Sends everything, for ever.
+    /// Brings the replica up to date and then streams the log, until an error occurs.
     async fn send(&self, rewind: Option<Rewind>) -> Endless {
         let mut position = match rewind.ok_or_else(|| self.resumable()) {
             Ok(rewind) => {
@@ -233,14 +234,15 @@ impl Session<'_> {
             if self.follower.has_ended() {
                 return Err(SessionError::Ended);
             }
-            // It has fallen behind what may wait for its socket: what is queued leaves, then the log is read again.
+            // The replica's socket queue is full. Flush it, then catch up from the backlog.
             self.out.flush().await?;
             let batch = self.follower.queued_up_to();
             position = Position { epoch: self.lead.epoch, batch };
         }
     }
 
-    /// From where the replica can go on: its log is a prefix of this one, which still holds what follows (I6, rule `rewind-diverged-log`).
+    /// Returns the position for a partial sync, if the replica's log is a prefix of this node's and the
+    /// backlog has the rest (I6, rule `rewind-diverged-log`).
     fn resumable(&self) -> Option<Position> {
         let (log, position) = (&self.core.engine.log, self.hello.position?);
         if log.continues(position) && log.read_after(position, 0).is_ok() {
@@ -256,7 +258,7 @@ impl Session<'_> {
         None
     }
 
-    /// Sends what the log holds behind a position, and says how far that was.
+    /// Sends all frames after `position`, and returns the position of the last one.
     pub(super) async fn catch_up(&self, mut position: Position) -> Result<Position, SessionError> {
         loop {
             if self.follower.has_ended() {
@@ -273,7 +275,8 @@ impl Session<'_> {
         }
     }
 
-    /// Gives the replica its clock back under a valid lease, and shows it that the link lives.
+    /// Sends periodic echoes. They keep the link alive and, while the lease is valid, return the replica's
+    /// clock.
     async fn show_life(&self) -> Endless {
         let mut echoes = Echoes::default();
         loop {

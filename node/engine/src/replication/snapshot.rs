@@ -1,5 +1,6 @@
-//! Pieces of a copy, each taken and marked in the log under one hold of its lane (rule `marker-begins-copy`), at a pace that leaves clients the
-//! processor: what a copy to a replica and one to another shard have in common.
+//! Takes the pieces of a copy, for full syncs and slot migrations. Each piece is taken and marked in the log
+//! under one hold of its lane lock (rule `marker-begins-copy`). The copy is paced to leave CPU time for
+//! clients.
 
 use crate::engine::Engine;
 use crate::engine::offload::Offload;
@@ -14,20 +15,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// A copy works so long before it rests.
+/// How long a copy works before it pauses.
 const WORK: Duration = Duration::from_millis(1);
-/// And rests no longer than this, whatever it waited for.
+/// The longest pause, even if the work before it took long.
 const REST_MAX: Duration = Duration::from_millis(4);
 
-/// A copy and one of its pieces.
+/// The id of a copy and the number of one of its pieces.
 type Mark = (u64, u64);
 
-/// Which slots are copied.
+/// The slots to copy.
 #[derive(Debug, Clone)]
 pub(crate) enum Which {
-    /// Every slot.
     All,
-    /// These.
     Some(Arc<SlotSet>),
 }
 
@@ -47,25 +46,25 @@ impl Which {
     }
 }
 
-/// A copy that is being taken.
+/// Takes the pieces of one copy, and paces the work.
 pub(crate) struct Taking<'a> {
     core: &'a Arc<Engine>,
     copy: u64,
     which: Which,
-    /// Since when it has worked without a rest.
+    /// When the current stretch of work began.
     since: Boot,
-    /// What clients had had executed by then.
+    /// The number of commands that the node had processed at `since`.
     processed: u64,
 }
 
 impl<'a> Taking<'a> {
-    /// Takes the first piece next.
     #[must_use]
     pub(crate) fn new(core: &'a Arc<Engine>, copy: u64, which: Which) -> Self {
         Self { core, copy, which, since: core.env.clock.boot(), processed: 0 }
     }
 
-    /// Takes a lane's next piece, which has this number, and marks it under the same hold.
+    /// Takes the next piece of `lane` and logs its marker, numbered `piece`, under the same lock hold.
+    /// Returns `None` when the lane is finished.
     pub(crate) async fn next(&self, lane: usize, place: &mut Place, piece: u64) -> Option<Taken> {
         let mark = (self.copy, piece);
         let under_hold = self.core.env.rules.on(Rule::MarkerBeginsCopy);
@@ -83,7 +82,8 @@ impl<'a> Taking<'a> {
         Some(taken)
     }
 
-    /// As [`Self::next`], where something comes that never rests: off the workers, and others wait for their turn.
+    /// Like [`Self::next`], for a value that cannot be copied in parts. Runs off the I/O workers with a long
+    /// hold of the lane.
     async fn next_long(&self, number: usize, place: &mut Place, mark: Option<Mark>) -> Option<Taken> {
         let (lanes, which, mut there) = (Arc::clone(&self.core.lanes), self.which.clone(), place.clone());
         let taking = Offload::of(&self.core.env).run(move || {
@@ -103,8 +103,8 @@ impl<'a> Taking<'a> {
         taken
     }
 
-    /// Leaves the processor to others for twice as long as it was used, if clients are served meanwhile: a copy that takes
-    /// all of it is over sooner, and clients wait behind it.
+    /// Pauses for twice the time worked, up to `REST_MAX`, if clients ran commands meanwhile. An unpaced copy
+    /// would finish sooner, but would delay clients.
     pub(crate) async fn rest(&mut self) {
         let (clock, stats) = (&self.core.env.clock, &self.core.stats);
         let worked = clock.boot().since(self.since);
@@ -118,7 +118,7 @@ impl<'a> Taking<'a> {
     }
 }
 
-/// Holds a lane for a moment, once no long command does.
+/// Runs `act` under the lock of lane `number`, after waiting for any long command that holds it.
 pub async fn hold<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut Lane) -> T) -> T {
     loop {
         let busy = match lanes.enter(number) {
@@ -129,7 +129,8 @@ pub async fn hold<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut Lane) -
     }
 }
 
-/// Takes a piece, and marks it if it is one.
+/// Takes the next piece and logs its marker. No marker is logged if the piece needs a long hold and was not
+/// taken.
 fn take_marked(
     lane: &mut Lane,
     place: &mut Place,
@@ -144,9 +145,9 @@ fn take_marked(
     Some(taken)
 }
 
-/// Notes in the log that this piece was taken.
+/// Logs the marker that records where a piece was taken.
 pub(crate) fn put_mark(lane: &mut Lane, (copy, piece): Mark) {
-    // Any slot of the lane will do: a piece belongs to its lane.
+    // Any slot of the lane will do, because a piece belongs to its lane.
     let slot = lane.slot_at(0).map_or_else(|| Slot::of_key(b""), |(slot, _)| slot);
     lane.mark(slot, copy, piece);
 }

@@ -1,9 +1,10 @@
-//! A primary copies everything to a replica, piece by piece, under way (rule `marker-begins-copy`): between two pieces the lanes are free.
+//! The primary's side of a full sync (rule `marker-begins-copy`). It copies piece by piece, and the lanes are
+//! unlocked between pieces.
 //!
-//! Each piece is taken, and marked in the log, under one hold of its lane (`snapshot.rs`); it leaves before any
-//! frame that can hold its marker, because this session alone sends on the connection until the copy ends. What has been
-//! sent and is not taken in yet stays within [`WINDOW`], so neither side's memory grows with the data. A replica that is
-//! too slow for the log falls out of it, and starts over.
+//! Each piece is taken and marked in the log under one hold of its lane lock (`snapshot.rs`). It is sent
+//! before any frame that can contain its marker, because only this session sends frames on the connection
+//! until the copy ends. Unapplied pieces are limited to [`COPY_WINDOW_BYTES`], so memory use on both sides is
+//! independent of the data size. A replica that is too slow falls out of the backlog and starts over.
 
 use super::WINDOW;
 use super::session::{Session, SessionError};
@@ -15,10 +16,10 @@ use capstan_proto::ids::Position;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// A line about progress is logged this often.
+/// Interval between progress messages in the log.
 const SAY_EVERY: Duration = Duration::from_secs(2);
 
-/// How far a copy is.
+/// The progress of a full sync.
 struct Progress {
     copy: u64,
     position: Position,
@@ -31,7 +32,7 @@ struct Progress {
 }
 
 impl Session<'_> {
-    /// Copies everything; says up to where the log was sent meanwhile.
+    /// Runs a full sync. Returns the position up to which the log was sent meanwhile.
     pub(super) async fn copy(&self) -> Result<Position, SessionError> {
         let (log, lanes) = (&self.core.engine.log, &self.core.engine.lanes);
         let now = self.core.engine.now();
@@ -79,12 +80,12 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Sends the log as far as it is, and waits while more than a window of pieces is under way.
+    /// Sends the new frames of the log, and waits while more than a window of pieces is in flight.
     async fn keep_window(&self, progress: &mut Progress) -> Result<(), SessionError> {
         loop {
             progress.position = self.catch_up(progress.position).await?;
             if progress.bytes - self.copied.load(Relaxed).min(progress.bytes) <= WINDOW {
-                // Others on this worker have their turn between two pieces.
+                // Let other tasks on this worker run between two pieces.
                 tokio::task::yield_now().await;
                 return Ok(());
             }

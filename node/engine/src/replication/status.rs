@@ -1,4 +1,4 @@
-//! How replication stands on this node: what INFO, ROLE and the heartbeat say of it. It decides nothing.
+//! The `Replication` handle, with the status that INFO, ROLE and heartbeats report. It makes no decisions.
 
 use super::receiver::LinkError;
 use crate::engine::Engine;
@@ -11,40 +11,40 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// How the link of a replica to its primary stands.
+/// The status of a replica's link to its primary.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Link {
-    /// Frames come, or could.
+    /// The primary has accepted the link.
     pub up: bool,
-    /// A whole copy is being taken in.
+    /// The progress of a running full sync.
     pub copying: Option<CopyProgress>,
-    /// When something came last.
+    /// When data last arrived.
     pub last_io: Option<Boot>,
-    /// Since when it has been down.
+    /// When the link went down.
     pub down_since: Option<Boot>,
 }
 
-/// How far a copy has come.
+/// The progress of an incoming full sync.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CopyProgress {
-    /// Keys so far.
+    /// Keys received so far.
     pub keys: u64,
-    /// About how many there will be.
+    /// The approximate total number of keys.
     pub keys_expected: u64,
-    /// Bytes of pieces so far.
+    /// Bytes of pieces applied so far.
     pub bytes: u64,
 }
 
-/// What a primary does for a follower.
+/// What a primary is sending to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Serving {
-    /// It copies everything.
+    /// A full sync.
     Copying,
-    /// It sends the log.
+    /// The log.
     Following,
 }
 
-/// Everything about replication that outlives a connection.
+/// The replication state that outlasts a single connection.
 #[allow(missing_debug_implementations)]
 pub struct Replication {
     /// The data, the log and the view.
@@ -53,19 +53,21 @@ pub struct Replication {
     secret: OnceLock<Secret>,
     link: Mutex<Link>,
     served: Mutex<BTreeMap<NodeId, Serving>>,
-    /// Where this node's log ended when it last tried to be rewound.
+    /// This node's log position at its last attempt to rewind.
     pub(super) tried_rewind: Mutex<Position>,
-    /// Where its log ended when it last handed its shard over, and the epoch of the successor, who had all of it.
+    /// This node's log position when it last handed over its shard, and the epoch of the successor, which had
+    /// the whole log.
     pub(super) handed_over: Mutex<Option<(Position, ShardEpoch)>>,
-    /// When the receiver began to apply what it is applying now, on the boot clock; 0 if it applies nothing.
+    /// When the receiver began to apply the current frame or message, on the boot clock. 0 while it is idle.
     pub(super) applying_since: AtomicU64,
-    /// The newest of this node's own clocks that a primary has echoed, in milliseconds; 0 if none has (`lag.rs`).
+    /// The newest value of this node's clock that a primary has echoed, in milliseconds. 0 if there is none
+    /// (`lag.rs`).
     pub(super) echoed_ms: AtomicU64,
-    /// Whole copies begun as a primary.
+    /// The number of full syncs started as a primary.
     pub copies: AtomicU64,
-    /// Replicas that went on from their position.
+    /// The number of partial syncs and rewinds served as a primary.
     pub continued: AtomicU64,
-    /// Replicas that had a position from which they could not go on.
+    /// The number of replicas whose position did not allow a partial sync.
     pub refused_positions: AtomicU64,
 }
 
@@ -87,35 +89,36 @@ impl Replication {
         }
     }
 
-    /// What dialling a peer takes: the cluster's secret, and the workers on which data is applied. Set once; without it
-    /// there is no secret, and the workers are those of the caller.
+    /// Sets the cluster secret for connecting to peers, and records the current runtime as the one that
+    /// applies data. Until this is called there is no secret, and tasks run on the caller's runtime.
     pub fn prepare(&self, secret: Secret) {
-        // A second call on one core comes from a second server in one process (tests): the first stays.
+        // Only tests with two servers in one process call this twice. The first value stays.
         let _ = self.secret.set(secret);
         if let Ok(handle) = tokio::runtime::Handle::try_current() {
             self.engine.set_runtime(handle);
         }
     }
 
-    /// Since when a replica has been applying one frame or message of its primary. That takes long if a lane is held.
+    /// Returns when the replica began to apply the current frame or message, or `None` if it is idle.
+    /// Applying takes long if a lane is held.
     #[must_use]
     pub fn applying_since(&self) -> Option<Boot> {
         Some(Boot(self.applying_since.load(Relaxed))).filter(|since| since.0 != 0)
     }
 
-    /// The cluster's secret.
+    /// Returns the cluster secret.
     #[must_use]
     pub fn secret(&self) -> Secret {
         self.secret.get().cloned().unwrap_or_default()
     }
 
-    /// The link of a replica.
+    /// Returns the status of the link to the primary.
     #[must_use]
     pub fn link(&self) -> Link {
         self.link.lock().clone()
     }
 
-    /// Changes the state of the link.
+    /// Runs `change` on the link status, under its lock.
     pub fn with_link<T>(&self, change: impl FnOnce(&mut Link) -> T) -> T {
         change(&mut self.link.lock())
     }
@@ -126,7 +129,7 @@ impl Replication {
         *link = Link { down_since: since, last_io: link.last_io, ..Link::default() };
     }
 
-    /// The replicas that are served.
+    /// Returns the phase of each replica's session.
     #[must_use]
     pub fn served(&self) -> BTreeMap<NodeId, Serving> {
         self.served.lock().clone()
@@ -145,13 +148,13 @@ impl Replication {
     }
 }
 
-/// This node's own clock, as it travels in acknowledgements.
+/// Returns this node's boot clock in milliseconds, as sent in acknowledgements.
 #[must_use]
 pub(crate) fn clock_ms(core: &Engine) -> u64 {
     core.env.clock.boot().0 / 1_000_000
 }
 
-/// Why a link is down, said once per reason.
+/// Logs why the link is down, unless the reason equals `last_error`.
 pub(super) fn say_once(said: &mut String, error: &LinkError, address: &str) {
     let reason = error.to_string();
     if *said != reason {

@@ -1,7 +1,8 @@
-//! The script cache: the source of each script by its SHA-1.
+//! The script cache: the source of each script, keyed by its SHA-1.
 //!
-//! Scripts of SCRIPT LOAD stay until SCRIPT FLUSH. Those that only EVAL has brought are evicted, least recently used first.
-//! Every addition has a number, so that a peer is sent what it lacks without a queue ([`ScriptCache::next_update`]).
+//! Scripts added by SCRIPT LOAD stay until SCRIPT FLUSH. Scripts added only by EVAL are evicted, least
+//! recently used first. Additions are numbered, so that a peer can be sent what it lacks without a queue
+//! ([`ScriptCache::next_update`]).
 
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
@@ -10,22 +11,22 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use tokio::sync::watch;
 
-/// So many scripts of EVAL are kept, as in Redis 7.4.
+/// Maximum number of EVAL scripts, as in Redis 7.4.
 const EVALUATED_MAX: usize = 500;
-/// What the scripts of EVAL may take together.
+/// Maximum total size of the EVAL scripts.
 const EVALUATED_BYTES_MAX: usize = 64 << 20;
-/// What the scripts of SCRIPT LOAD may take together.
+/// Maximum total size of the scripts added by SCRIPT LOAD.
 const LOADED_BYTES_MAX: usize = 512 << 20;
-/// What a script takes beside its source, roughly.
+/// Approximate bytes that a script occupies in addition to its source.
 const OVERHEAD: usize = 160;
 
 /// The SHA-1 of a script's source.
 pub type Sha = [u8; 20];
 
-/// Which command has brought a script.
+/// The command that added a script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// SCRIPT LOAD: it is never evicted.
+    /// SCRIPT LOAD. The script is never evicted.
     Loaded,
     /// EVAL.
     Evaluated,
@@ -36,28 +37,28 @@ pub enum Origin {
 #[error("the script cache has reached its limit of {} MiB: run SCRIPT FLUSH", LOADED_BYTES_MAX >> 20)]
 pub struct CacheFull;
 
-/// For INFO.
+/// Statistics of the cache, for INFO.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CacheStats {
-    /// Scripts in the cache.
+    /// The number of cached scripts.
     pub count: usize,
-    /// What they take.
+    /// The approximate memory that the cached scripts occupy.
     pub bytes: usize,
-    /// Scripts that were evicted.
+    /// The number of evicted scripts.
     pub evicted: u64,
 }
 
 /// A script in the cache.
 #[derive(Debug)]
 pub struct Script {
-    /// Its name.
     pub sha: Sha,
-    /// Its source.
+    /// The source code.
     pub body: Box<[u8]>,
     is_cached: AtomicBool,
-    /// The value of `clock` at its last use.
+    /// The value of `clock` when the script was last used.
     used: AtomicU64,
-    /// Ticks at each addition to the cache, so that a busy script is rarely written to.
+    /// The cache's LRU clock. It advances only when a script is added, so that `used` of a busy script is
+    /// rarely written.
     clock: Arc<AtomicU64>,
     /// A [`Reach`].
     reach: AtomicU8,
@@ -66,11 +67,11 @@ pub struct Script {
 /// How many slots a script has used in its runs on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// No run has ended yet.
+    /// No run has finished yet.
     Unknown,
     /// Every run has stayed within one slot.
     OneSlot,
-    /// A run has used several slots, or a command on the whole node.
+    /// A run has used several slots, or a node-wide command.
     SeveralSlots,
 }
 
@@ -95,14 +96,14 @@ impl Script {
         }
     }
 
-    /// False once it is flushed or evicted.
+    /// Returns `false` once the script has been flushed or evicted.
     #[inline]
     #[must_use]
     pub fn is_cached(&self) -> bool {
         self.is_cached.load(Acquire)
     }
 
-    /// Marks a use.
+    /// Marks the script as recently used.
     #[inline]
     pub fn touch(&self) {
         let now = self.clock.load(Relaxed);
@@ -116,7 +117,7 @@ impl Script {
     }
 }
 
-/// What a peer is told.
+/// A change of the cache to send to a peer.
 #[derive(Debug)]
 pub enum Update {
     /// The cache was flushed.
@@ -125,17 +126,17 @@ pub enum Update {
     Add(Arc<Script>, Origin),
 }
 
-/// How far a peer has been told.
+/// Tracks which updates a peer has been sent.
 #[derive(Debug)]
 pub struct Cursor {
     flushes: u64,
-    /// The number of the first addition that it lacks.
+    /// The number of the first addition that the peer lacks.
     next: u64,
     changed: watch::Receiver<()>,
 }
 
 impl Cursor {
-    /// Returns when the cache has changed since the last call.
+    /// Waits until the cache has changed since the last call.
     pub async fn changed(&mut self) {
         if self.changed.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -172,7 +173,7 @@ impl Group {
 }
 
 impl Content {
-    /// The script, if adding it with this origin would change nothing.
+    /// Returns the script, if adding it with `origin` would change nothing. Counts as a use.
     fn has(&self, sha: &Sha, origin: Origin) -> Option<Arc<Script>> {
         let (script, number) = self.by_sha.get(sha)?;
         script.touch();
@@ -180,7 +181,7 @@ impl Content {
             .then(|| Arc::clone(script))
     }
 
-    /// Makes room for a script of EVAL, and says whether any had to go.
+    /// Evicts EVAL scripts until one of `bytes` fits. Returns whether any were evicted.
     fn evict_for(&mut self, bytes: usize) -> bool {
         let before = self.evicted;
         while self.evaluated.by_number.len() >= EVALUATED_MAX
@@ -207,7 +208,7 @@ pub struct ScriptCache {
 }
 
 impl ScriptCache {
-    /// Adds a script that has compiled, unless it is there. Only [`Origin::Loaded`] can fail.
+    /// Adds a script that has compiled, unless it is already cached. Only [`Origin::Loaded`] can fail.
     pub fn insert(&self, sha: Sha, body: &[u8], origin: Origin) -> Result<Arc<Script>, CacheFull> {
         if let Some(known) = self.content.read().has(&sha, origin) {
             return Ok(known);
@@ -243,7 +244,7 @@ impl ScriptCache {
         Ok(script)
     }
 
-    /// The script of this name. Counts as a use.
+    /// Returns the script with this SHA-1. Counts as a use.
     #[must_use]
     pub fn get(&self, sha: &Sha) -> Option<Arc<Script>> {
         self.content.read().has(sha, Origin::Evaluated)
@@ -261,14 +262,14 @@ impl ScriptCache {
         self.changed.send_replace(());
     }
 
-    /// Grows whenever scripts are flushed or evicted.
+    /// Returns a counter that increases whenever scripts are flushed or evicted.
     #[inline]
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 
-    /// For INFO.
+    /// Returns the statistics for INFO.
     #[must_use]
     pub fn stats(&self) -> CacheStats {
         let content = self.content.read();
@@ -276,18 +277,18 @@ impl ScriptCache {
         CacheStats { count: content.by_sha.len(), bytes, evicted: content.evicted }
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the eviction count, for CONFIG RESETSTAT.
     pub fn reset_stats(&self) {
         self.content.write().evicted = 0;
     }
 
-    /// The cursor of a peer that has none of the scripts.
+    /// Returns a cursor for a peer that has none of the scripts.
     #[must_use]
     pub fn cursor(&self) -> Cursor {
         Cursor { flushes: self.content.read().flushes, next: 0, changed: self.changed.subscribe() }
     }
 
-    /// The next thing that a peer lacks.
+    /// Returns the next update that the peer lacks, and advances `cursor`.
     pub fn next_update(&self, cursor: &mut Cursor) -> Option<Update> {
         let content = self.content.read();
         if std::mem::replace(&mut cursor.flushes, content.flushes) != content.flushes {

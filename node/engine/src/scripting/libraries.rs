@@ -1,6 +1,7 @@
-//! The libraries of functions that are in force on this node.
+//! The function libraries that are in force on this node.
 //!
-//! A member of a cluster follows the cluster state. A standalone node changes them itself (`persistence/libraries.rs`).
+//! A cluster member takes them from the cluster state. A standalone node changes them itself
+//! (`persistence/libraries.rs`).
 
 use arc_swap::{ArcSwap, Guard};
 use capstan_proto::ids::NodeId;
@@ -11,7 +12,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// So many names of deleted libraries are remembered.
+/// Maximum number of names of deleted libraries that are remembered.
 const DELETED_MAX: usize = 256;
 
 /// The libraries in force. Readers take no lock.
@@ -24,27 +25,29 @@ pub struct LibraryStore {
 }
 
 impl LibraryStore {
-    /// The libraries in force.
+    /// Returns the libraries in force.
     #[inline]
     #[must_use]
     pub fn load(&self) -> Guard<Arc<Libraries>> {
         self.current.load()
     }
 
-    /// Grows with every change. A [`Self::load`] after this call sees that version or a later one.
+    /// Returns a counter that increases with every change. A [`Self::load`] after this call sees that version
+    /// or a later one.
     #[inline]
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Puts a set in force. The caller keeps other writers out.
+    /// Replaces the libraries. The caller must exclude other writers.
     pub fn set(&self, libraries: Libraries) {
         self.current.store(Arc::new(libraries));
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// Follows the cluster state. A node without a shard has no libraries: `redis-cli --cluster add-node` insists on that.
+    /// Takes the libraries from the cluster state. A node without a shard has none, because
+    /// `redis-cli --cluster add-node` requires that.
     pub fn follow(&self, topology: &Topology, me: NodeId) {
         let is_member = topology.nodes.get(&me).is_some_and(|node| node.shard.is_some());
         let next = if is_member { topology.libraries.clone() } else { Libraries::default() };
@@ -59,14 +62,16 @@ impl LibraryStore {
         self.set(next);
     }
 
-    /// Whether this library was deleted through another node. It says so once: clients send FUNCTION DELETE to every primary.
+    /// Returns `true`, once, if this library was deleted through another node. This lets clients send
+    /// FUNCTION DELETE to every primary.
     pub fn take_deleted(&self, name: &str) -> bool {
         let mut deleted = self.deleted.lock();
         let found = deleted.iter().position(|other| other == name);
         found.and_then(|at| deleted.remove(at)).is_some()
     }
 
-    /// After a FUNCTION FLUSH on this node, no deletion is expected any more.
+    /// Clears the list of deleted libraries. After a FUNCTION FLUSH on this node, no FUNCTION DELETE is
+    /// expected for them.
     pub fn forget_deleted(&self) {
         self.deleted.lock().clear();
     }

@@ -1,4 +1,5 @@
-//! What a node stores for Lua, as source text: its libraries of functions and its script cache. Nothing here runs Lua.
+//! The Lua source code that a node stores: its function libraries and its script cache. Nothing here runs
+//! Lua.
 
 mod cache;
 mod libraries;

@@ -1,4 +1,5 @@
-//! The four consumers of the log and of slot streams, wired to one engine, and the peer port that serves three of them.
+//! Connects persistence, replication, migration and backup to one engine, and provides the peer port that
+//! serves the last three.
 
 pub mod peer_port;
 pub mod pubsub_link;
@@ -17,12 +18,12 @@ pub struct Services {
     pub engine: Arc<Engine>,
     /// WAL, checkpoints and dumps.
     pub disk: Arc<Persistence>,
-    /// The link to its primary, or to its replicas.
+    /// The link to this node's primary, or the sessions with its replicas.
     pub replication: Arc<Replication>,
-    /// Slots that move.
+    /// Slot migrations.
     pub migrations: Arc<Migrations>,
     pub(crate) backups: Arc<Backups>,
-    /// Who takes the messages that other nodes publish.
+    /// The handler for messages that other nodes publish.
     pub subscribers: std::sync::OnceLock<Weak<dyn pubsub_link::Subscribers>>,
 }
 
@@ -46,7 +47,7 @@ impl Services {
         })
     }
 
-    /// A node without commands and clients.
+    /// Creates a node without the command and client layers.
     #[cfg(test)]
     pub(crate) fn bare(env: capstan_proto::env::Env, config: crate::config::Config) -> Arc<Self> {
         enum Nobody {}

@@ -1,7 +1,8 @@
-//! The peer port: takes connections of other nodes in, lets them authenticate, and hands each to replication, migration, backup or pub/sub.
+//! The peer port: accepts connections from other nodes, authenticates them, and passes each to replication,
+//! migration, backup or pub/sub.
 //!
-//! Without a cluster secret it listens on loopback only. Whoever is slow or silent is cut off by the handshake's and the
-//! session's limits; the listener itself stays sound whatever comes.
+//! Without a cluster secret it listens on loopback only. Slow or idle peers are disconnected by the timeouts
+//! of the handshake and the session, and no peer can make the listener fail.
 
 use crate::config::{Key, PEER_PORT_OFFSET};
 use crate::engine::addresses;
@@ -24,25 +25,24 @@ use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Connections at once, those in their handshake included; above it new ones are closed at once.
+/// Maximum concurrent connections, including those still in the handshake. Further connections are closed
+/// immediately.
 const CONNECTIONS_MAX: usize = 16_384;
-/// Replicas that are served at once.
+/// Maximum concurrent sessions for replicas, migration targets and backups.
 const SESSIONS_MAX: usize = 64;
-/// After a failed accept (out of descriptors) wait so long.
+/// Delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Why peers cannot be listened to.
+/// The peer port could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("peer port {address}: {error}. Peers use the client port + {PEER_PORT_OFFSET}: choose a client port below {} whose peer port is free", u16::MAX - PEER_PORT_OFFSET + 1)]
 pub struct BindError {
-    /// Where.
     address: String,
-    /// What the system said.
     error: io::Error,
 }
 
-/// Listens for peers on the port that belongs to a client port; remembers which it is. A client port that the system has
-/// picked may have no free peer port: then that is picked as well.
+/// Binds the peer port that belongs to the client port, and records its number. If the system picked the
+/// client port and the matching peer port is taken, the system picks the peer port too.
 pub async fn bind(core: &Services, secret: &Secret) -> Result<Vec<Box<dyn Listener>>, BindError> {
     let client = core.engine.port().unwrap_or_default();
     let wanted = client.checked_add(PEER_PORT_OFFSET).unwrap_or(0);
@@ -55,7 +55,7 @@ pub async fn bind(core: &Services, secret: &Secret) -> Result<Vec<Box<dyn Listen
         let first = listeners.is_empty();
         let bound = match core.engine.env.net.listen(&at(ip, port)).await {
             Err(_) if picked && first => core.engine.env.net.listen(&at(ip, 0)).await,
-            // On most systems the wildcard of IPv6, which came first, takes IPv4 too.
+            // On most systems the IPv6 wildcard, which was bound first, covers IPv4 too.
             Err(error) if has_any_v6 && ip.is_ipv4() && error.kind() == io::ErrorKind::AddrInUse => continue,
             bound => bound,
         };
@@ -74,7 +74,7 @@ fn at(ip: IpAddr, port: u16) -> String {
     SocketAddr::new(ip, port).to_string()
 }
 
-/// Where to listen: where the client port is bound; without a secret on loopback only.
+/// Returns the addresses to listen on: those of the client port, or only loopback if there is no secret.
 fn addresses(core: &Services, secret: &Secret) -> Vec<IpAddr> {
     let mut chosen = addresses::bound(&core.engine);
     chosen.retain(|ip| secret.is_set() || ip.is_loopback());
@@ -85,7 +85,7 @@ fn addresses(core: &Services, secret: &Secret) -> Vec<IpAddr> {
     chosen
 }
 
-/// Serves peers until it is dropped.
+/// Accepts and serves peers until the future is dropped.
 pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: Secret) {
     let door = Arc::new(Door::new(&core.engine.env, &secret, Service::Peer));
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
@@ -120,7 +120,7 @@ async fn welcome(core: &Arc<Services>, door: &Door, stream: Stream, from: Socket
     tracing::debug!(%from, %ended, "a peer's connection has ended");
 }
 
-/// Serves one connection to its end, as what its first message says it is.
+/// Serves one connection until it ends, dispatching on its first message. Returns why it ended.
 pub(crate) async fn serve(
     core: &Services,
     stream: Stream,
@@ -162,15 +162,14 @@ pub(crate) async fn serve(
     session::serve(&core.replication, (read, out, inbox), (hello, from), place).await.into()
 }
 
-/// What a peer says first.
+/// The first message of a replica or a migration target.
 enum First {
-    /// It follows.
     Replica(Hello),
-    /// It takes slots over.
     Target(Wish),
 }
 
-/// None from an admin verb, and from a pub/sub link, whose opening stays in the inbox.
+/// Reads the peer's first message. Returns `None` for an admin command, and for a pub/sub link, whose opening
+/// bytes stay in `inbox`.
 async fn first_words(read: &mut ReadHalf<Stream>, inbox: &mut Inbox) -> Result<Option<First>, SessionError> {
     loop {
         if read.read_buf(inbox.room()).await? == 0 {

@@ -1,4 +1,4 @@
-//! Opens the peer connections that carry pub/sub messages. What is said on them belongs to a higher layer.
+//! Opens the peer connections that carry pub/sub messages. Their protocol belongs to a higher layer.
 
 use crate::replication::receiver;
 use crate::replication::wire::VERSION;
@@ -12,12 +12,13 @@ use std::io;
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
 
-/// The first message of such a connection: kind 64, without a body. From level 6 on.
+/// The first message of a pub/sub link: kind 64, without a body. Requires feature level 6.
 pub(super) const OPENING: [u8; 8] = [VERSION, 0xC9, 64, 0, 0, 0, 0, 0];
 
-/// Takes the messages that other nodes publish.
+/// Handles the messages that other nodes publish.
 pub trait Subscribers: Send + Sync {
-    /// Serves an authenticated connection, and returns why it ended. `read` are the bytes that came behind its opening.
+    /// Serves an authenticated connection, and returns why it ended. `read` holds the bytes already received
+    /// after the opening.
     fn serve(self: Arc<Self>, stream: Stream, read: BytesMut) -> BoxFuture<'static, io::Error>;
 }
 

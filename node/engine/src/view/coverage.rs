@@ -1,27 +1,30 @@
-//! How much of the slots somebody could serve. Pure.
+//! Counts the slots that are assigned, and those that no node could serve. No I/O.
 //!
-//! It goes on from one version to the next: only those shards are looked at of which a row was written.
+//! It is updated incrementally: a new version rechecks only the shards that were failed or whose rows have
+//! changed.
 
 use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::ShardId;
 use capstan_proto::topology::{NodeRow, SlotRun, Topology};
 use std::collections::BTreeSet;
 
-/// How much of the slots is covered.
+/// How many slots are assigned, and how many of them have failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Coverage {
     /// Slots with an owner.
     pub assigned: u16,
-    /// Slots whose shard has nobody who could serve it: its primary has failed, and no replica can take over.
+    /// Slots whose shard has no node that could serve them: its primary has failed, and no replica can take
+    /// over.
     pub failed: u16,
 }
 
-/// The shards of a topology that nobody could serve.
+/// The shards that no node could serve.
 #[derive(Debug, Default)]
 pub(crate) struct Failed(BTreeSet<ShardId>);
 
 impl Failed {
-    /// Those of `now`, if these are those of `before`. A node joins or leaves a shard with a change of that shard's row.
+    /// Returns the failed shards of `now`, given that `self` has those of `before`. This relies on a shard's
+    /// row changing whenever a node joins or leaves it.
     pub(super) fn after(&self, before: &Topology, now: &Topology) -> Self {
         let written = now.shards.written_since(&before.shards).map(|shard| shard.id);
         let of_nodes = now.nodes.written_since(&before.nodes).filter_map(|node| node.shard);
@@ -29,7 +32,7 @@ impl Failed {
         Self(doubtful.filter(|shard| has_failed(now, *shard)).collect())
     }
 
-    /// What that leaves of these runs.
+    /// Returns the coverage of `runs`.
     pub(super) fn coverage(&self, runs: &[SlotRun]) -> Coverage {
         let len = |run: &SlotRun| run.last.number() - run.first.number() + 1;
         let failed = runs.iter().filter(|run| run.owner.is_some_and(|owner| self.0.contains(&owner)));
@@ -37,7 +40,8 @@ impl Failed {
     }
 }
 
-/// Whether nobody is left who could serve a shard. Between two primaries it counts as covered (docs/compatibility.md).
+/// Returns whether `shard` has no node that could serve it. A shard that is waiting for a promotion counts as
+/// covered (docs/compatibility.md).
 fn has_failed(topology: &Topology, shard: ShardId) -> bool {
     let Some(shard) = topology.shards.get(&shard) else { return false };
     let replicas = || shard.replicas.iter().filter_map(|id| topology.nodes.get(id));

@@ -1,21 +1,23 @@
-//! A node that has left its cluster still shows clients the way. Pure.
+//! Lets a node that has left its cluster keep redirecting clients. No I/O.
 //!
-//! Clients come with the slots that they last read, and some read them anew only when they are sent elsewhere: told that a slot
-//! is not served, they fail until a timer of theirs runs out. So redirections, CLUSTER SLOTS and CLUSTER SHARDS are those of a
-//! member that has no part. To tools, which ask CLUSTER NODES and CLUSTER INFO, it is a cluster of one that can join again.
+//! Some clients refresh their slot map only after a redirection. If told that a slot is not served, they fail
+//! until their own timer expires. So the node answers redirections, CLUSTER SLOTS and CLUSTER SHARDS like a
+//! member without slots. To tools, which use CLUSTER NODES and CLUSTER INFO, it appears as a cluster of one
+//! node that can join again.
 
 use super::View;
 use capstan_proto::topology::{NodeRow, Row, Topology};
 use std::sync::Arc;
 
 impl View {
-    /// The view by which clients are told where slots are.
+    /// Returns the view to use for redirecting clients.
     #[must_use]
     pub fn guide(&self) -> &Self {
         self.cached.guide.as_deref().filter(|guide| guide.is_up()).unwrap_or(self)
     }
 
-    /// This view in the place of an earlier one. A node that is given slots to bring along has a new beginning.
+    /// Prepares this view to replace `before`, and adds the view for redirections if the node has left its
+    /// cluster. Staging slots for a new join ends the redirections.
     pub(crate) fn after(mut self, before: &Self) -> Self {
         let was_member = before.shard().is_some() || before.cached.guide.is_some();
         if was_member && self.shard().is_none() && self.staged().is_none() {
@@ -24,7 +26,8 @@ impl View {
         self
     }
 
-    /// Its row names a shard, and no shard names it: so it sees everybody, and neither leads nor follows.
+    /// Returns a view in which this node's row names a shard that does not list it. The node then sees the
+    /// whole cluster, but is neither primary nor replica.
     fn as_a_member(&self) -> Option<Self> {
         let (row, any) = (self.topology.nodes.get(&self.me)?, self.topology.shards.values().next()?);
         let mut topology = Topology::clone(&self.topology);

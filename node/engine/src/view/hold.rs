@@ -1,10 +1,14 @@
-//! Clients that a change of roles or of owners holds: their commands wait, bounded, and nothing executes (rule `commit-ends-attempt`).
+//! Pauses client commands during a change of role or slot owner. Nothing executes, and commands wait for a
+//! limited time (rule `commit-ends-attempt`).
 //!
-//! A command that finds its slot [`Held`](crate::store::Access::Held) under its lane's lock is given back to its
-//! connection, which waits here and then runs it anew: it finds the slot as it is then. At its limit waiting ends with an
-//! error; the hold itself does not: what it waits for ends that. One hold concerns the whole node, others some slots each.
-//! Decides nothing: the role of the node begins and ends the first kind (`control/install.rs`, `control/handover.rs`,
-//! `control/life.rs`), migrations the second (`engine/slot_handoff.rs`).
+//! A command that finds its slot [`Held`](crate::store::Access::Held) under the lane lock returns to its
+//! connection, which waits here and then runs the command again. After the time limit, commands fail instead
+//! of waiting, but the pause lasts until its reason ends. One pause can cover the whole node, and any number
+//! can cover specific slots.
+//!
+//! This module makes no decisions. Role changes begin and end the node-wide pause (`control/install.rs`,
+//! `control/handover/`, `control/life.rs`), and migrations begin and end pauses of slots
+//! (`engine/slot_handoff.rs`).
 
 use capstan_proto::env::{Boot, Clock};
 use capstan_proto::ids::AttemptId;
@@ -14,25 +18,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What the end of a hold is.
+/// The event that ends a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// This planned failover is over, and clients know where to go. The end of an earlier one releases nobody.
+    /// This planned failover has ended, and clients can be redirected. The end of an earlier attempt does not
+    /// end the pause.
     HandedOver(AttemptId),
-    /// A primary that has just become one gets its first lease: a client that was sent here would be sent away by
-    /// CLUSTERDOWN, for a heartbeat that is under way.
+    /// A newly promoted primary gets its first lease. Without the pause, redirected clients would get
+    /// CLUSTERDOWN while the heartbeat is in flight.
     FirstLease,
-    /// This migration is over.
+    /// This migration has ended.
     Migrated(MigrationId),
-    /// The gathering with this number is over (`engine/gathering.rs`).
+    /// The gathering of a slot's keys with this number has ended (`engine/gathering.rs`).
     Gathered(u64),
 }
 
-/// A hold that is on.
+/// A pause that is in effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct On {
     since: Boot,
-    /// Commands wait until then at most.
+    /// Commands wait no later than this.
     limit: Boot,
     until: Until,
 }
@@ -43,33 +48,33 @@ impl On {
     }
 }
 
-/// All that are on.
+/// All pauses that are in effect.
 #[derive(Debug, Default)]
 struct Holds {
     whole: Option<On>,
-    /// Bounded by the migrations of a cluster.
+    /// The pauses of specific slots. Their number is bounded by the cluster's migrations.
     slots: Vec<(On, Arc<[SlotRange]>)>,
 }
 
-/// Whether commands on this node's slots are held.
+/// Tracks which of this node's slots are paused.
 #[derive(Debug, Default)]
 pub struct Hold {
     on: watch::Sender<Holds>,
 }
 
-/// What a command on a held slot does.
+/// What a command on a paused slot should do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Patience {
-    /// Wait for the end of the hold, then look again.
+    /// Wait for the pause to end, then retry.
     Wait,
-    /// The limit has passed.
+    /// The time limit of the pause has passed.
     Over(Until),
-    /// Nothing is held.
+    /// No pause applies.
     NoHold,
 }
 
 impl Patience {
-    /// Of two holds the one that still waits counts.
+    /// Combines the actions for two pauses. Waiting takes precedence.
     fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Wait, _) | (_, Self::Wait) => Self::Wait,
@@ -80,7 +85,7 @@ impl Patience {
 }
 
 impl Hold {
-    /// Commands are held from now on; a hold that is on already goes on for the new reason under the new limit.
+    /// Pauses the whole node. If it is already paused, that pause continues with the new reason and limit.
     pub fn begin(&self, now: Boot, limit: Duration, until: Until) {
         self.on.send_modify(|on| {
             let since = on.whole.map_or(now, |on| on.since);
@@ -88,7 +93,7 @@ impl Hold {
         });
     }
 
-    /// Commands on these slots are held from now on, if they are not for this very reason already.
+    /// Pauses `slots`, unless a pause with the same `until` is already in effect.
     pub fn begin_slots(&self, now: Boot, limit: Duration, until: Until, slots: Arc<[SlotRange]>) {
         self.on.send_if_modified(|on| {
             let fresh = on.slots.iter().all(|(on, _)| on.until != until);
@@ -99,7 +104,8 @@ impl Hold {
         });
     }
 
-    /// This has come: whoever waits for it looks again. Says since when clients were held, if it was for this.
+    /// Ends the pause that waits for `reached`, and wakes its commands. Returns when that pause began, or
+    /// `None` if there was none.
     pub fn end(&self, reached: Until) -> Option<Boot> {
         let mut since = None;
         self.on.send_if_modified(|on| {
@@ -114,13 +120,13 @@ impl Hold {
         since
     }
 
-    /// What a command does now, whatever its slot: what some slots are held for does not concern it.
+    /// Returns what a command should do, considering only the node-wide pause.
     #[must_use]
     pub fn patience(&self, now: Boot) -> Patience {
         self.on.borrow().whole.map_or(Patience::NoHold, |on| on.patience(now))
     }
 
-    /// What a command on this slot does now; one on all slots without a slot.
+    /// Returns what a command on `slot` should do. `None` stands for a command on all slots.
     #[must_use]
     pub fn patience_at(&self, now: Boot, slot: Option<Slot>) -> Patience {
         let on = self.on.borrow();
@@ -131,7 +137,7 @@ impl Hold {
         all.fold(Patience::NoHold, |patience, on| patience.and(on.patience(now)))
     }
 
-    /// Whether the keys of a slot are being brought together.
+    /// Returns whether `slot` is paused because its keys are being gathered.
     #[must_use]
     pub fn gathers(&self, slot: Slot) -> bool {
         let on = self.on.borrow();
@@ -139,7 +145,7 @@ impl Hold {
         gathered.any(|(_, slots)| slots.iter().any(|range| range.has(slot)))
     }
 
-    /// The migrations that slots are held for.
+    /// Returns the migrations for which slots are paused.
     #[must_use]
     pub fn migrations(&self) -> Vec<MigrationId> {
         let on = self.on.borrow();
@@ -150,7 +156,8 @@ impl Hold {
         held.collect()
     }
 
-    /// Returns when a hold has begun or ended, or the limit of one has passed, or none is on that still waits.
+    /// Waits until a pause begins, ends or reaches its time limit. Returns immediately if no pause is within
+    /// its limit.
     pub async fn passed(&self, clock: &dyn Clock) {
         let mut on = self.on.subscribe();
         loop {
@@ -201,7 +208,8 @@ mod tests {
             (Patience::Wait, Patience::Over(HANDED_OVER))
         );
         assert_eq!(hold.patience(Boot(u64::MAX)), Patience::Over(HANDED_OVER), "no timer ends it (14)");
-        // Another attempt follows at once: the clients have waited since the first, whose end comes too late for them.
+        // A second attempt follows immediately. The pause still counts from the first attempt, whose end no
+        // longer releases clients.
         let next = Until::HandedOver(AttemptId(2));
         hold.begin(Boot(20), Duration::from_nanos(5), next);
         assert_eq!((hold.end(HANDED_OVER), hold.patience(Boot(24))), (None, Patience::Wait));

@@ -1,7 +1,8 @@
-//! What commands on this node go by, of all that the cluster state says. Pure.
+//! The part of the cluster state that affects commands on this node. No I/O.
 //!
-//! Most versions of a large cluster are about other shards and leave it as it was. They affect no lane (rule `check-under-lane-lock`): none is taken
-//! for them, and the meta leader need not hear at once that they have arrived.
+//! In a large cluster most versions concern other shards and leave this part unchanged. They affect no lane
+//! (rule `check-under-lane-lock`), so no lane is locked for them, and they need not be confirmed to the meta
+//! leader immediately.
 
 use super::View;
 use crate::store::Access;
@@ -10,26 +11,28 @@ use capstan_proto::settings::{HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE};
 use capstan_proto::topology::{NodeRow, ShardRow, ShardVersions, SlotRun};
 use std::collections::BTreeMap;
 
-/// Settings that say how long and how fast, and let no command in or out.
+/// Settings that only control durations and rates, and do not affect which commands are admitted.
 const PACES: [&str; 3] = [HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE];
 
-/// Two views with equal terms let in the same commands.
+/// Two views with equal `LocalView`s admit the same commands.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LocalView {
     node: Option<NodeRow>,
     shard: Option<ShardRow>,
-    /// But for those of [`PACES`].
+    /// All cluster settings except [`PACING_SETTINGS`].
     settings: BTreeMap<String, String>,
     level: Level,
     is_up: bool,
-    /// What may be done with the slots that have an owner, as the fewest runs: whose they are elsewhere is all the same.
+    /// The access of the assigned slots, merged into the fewest runs. Which other shard owns a slot is
+    /// ignored.
     access: Vec<(SlotRun, Access)>,
-    /// Which slots its shard has released.
+    /// The slot versions of this node's shard, which record the slots that it has released.
     versions: Option<ShardVersions>,
 }
 
 impl LocalView {
-    /// None while slots move from or to this node's shard: then every version counts.
+    /// Extracts the local part of `view`. Returns `None` while slots are moving to or from this node's shard,
+    /// because every version matters then.
     pub fn of(view: &View) -> Option<Self> {
         let (topology, own) = (view.topology(), view.shard().map(|shard| shard.id));
         let moves = topology.migrations.values().any(|it| Some(it.id.source) == own || it.target == own);
@@ -65,7 +68,8 @@ mod tests {
     use capstan_proto::topology::Row;
     use std::sync::Arc;
 
-    /// Whether these rows leave the terms of node 1 as they were; then what it may do with each slot is as it was, too.
+    /// Returns whether `rows` leave the local view of node 1 unchanged. If so, its access to every slot must
+    /// be unchanged too.
     fn stay(rows: &[Row]) -> bool {
         let [before, after] = [&[], rows].map(|rows| {
             let mut topology = cluster();
@@ -101,7 +105,7 @@ mod tests {
             moving(other.id, own.id),
             Row::Open { slot: slot(0), shard: own.id, mark: Some(Mark::Migrating { to: other.id }) },
             Row::Setting { name: "cluster-node-timeout".into(), value: "9000".into() },
-            // Nobody is left to serve the other shard: the cluster is down.
+            // No node is left to serve the other shard, so the cluster is down.
             Row::Node(NodeRow { dead: true, ..topology.nodes[&node(2)].clone() }),
         ] {
             assert!(!stay(std::slice::from_ref(&row)), "{row:?}");

@@ -1,8 +1,9 @@
-//! What this node knows of its cluster at one version, seen from itself: who owns a slot, what it may do with it, whether
-//! the cluster as a whole serves, and the answers that clients ask for often.
+//! This node's view of the cluster at one version: who owns each slot, what this node may do with it, whether
+//! the cluster is up, and cached replies to frequent CLUSTER commands.
 //!
-//! Pure: a [`View`] is built from a topology and an identity and never changes. The control path installs a new one with
-//! `Engine::install`. It knows nothing of the lease: that is asked when a command runs (rule `check-under-lane-lock`).
+//! A [`View`] is built from a topology and the node's identity, and is immutable. The control layer installs
+//! a new one with `Engine::install`. A view knows nothing of the lease, which is checked when a command runs
+//! (rule `check-under-lane-lock`).
 
 mod coverage;
 mod guide;
@@ -40,12 +41,12 @@ use offsets::Offsets;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// How much a topology can be relied on.
+/// Where a view's topology came from, which determines how far it can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ViewSource {
-    /// No meta group: this node is the cluster.
+    /// A standalone node, which is the whole cluster.
     Alone,
-    /// Read from disk, or nothing at all: says who to ask, and nothing is served on the strength of it.
+    /// Read from disk, or empty. It shows which nodes to ask, but never allows serving a slot.
     Saved,
     /// From the meta group.
     Live,
@@ -65,19 +66,19 @@ pub struct View {
     cached: Cached,
 }
 
-/// Answers that are the same for every client until the next version.
+/// Replies and indexes that are the same for every client until the next version.
 #[derive(Debug, Default)]
 struct Cached {
-    /// Of a node that has left its cluster.
+    /// On a node that has left its cluster, the view used for redirections (`guide.rs`).
     guide: Option<Box<View>>,
-    /// For plain and for TLS connections, each in RESP2 and RESP3.
+    /// The reply to CLUSTER SLOTS for plain and for TLS connections, each in RESP2 and RESP3.
     slots: [[OnceLock<Box<[u8]>>; 2]; 2],
     nodes: [OnceLock<Box<str>>; 2],
     runs: OnceLock<BTreeMap<Option<ShardId>, Vec<SlotRun>>>,
 }
 
 impl View {
-    /// A node of a cluster. `incarnation` is the life that this process is registered in, if it is.
+    /// Creates the view of a cluster node. `incarnation` is `None` until this process has registered.
     #[must_use]
     pub fn new(
         topology: Arc<Topology>,
@@ -89,7 +90,7 @@ impl View {
         Self::unknown(me, installed).next(topology, me, incarnation, standing, installed)
     }
 
-    /// The same for the price of what differs from this view's topology.
+    /// Like `new`, but reuses this view's results, so the cost depends only on what changed in the topology.
     #[must_use]
     pub fn next(
         &self,
@@ -105,7 +106,7 @@ impl View {
         Self { topology, me, incarnation, standing, installed, failed, coverage, offsets, cached }
     }
 
-    /// A node without a meta group: one shard, all slots, one node.
+    /// Creates the view of a standalone node: one shard with one node that owns all slots.
     #[must_use]
     pub fn alone(me: NodeId, addresses: Addresses, installed: UnixMs) -> Self {
         let shard = ShardId(me.0);
@@ -143,7 +144,7 @@ impl View {
         Self::new(Arc::new(topology), me, Some(incarnation), ViewSource::Alone, installed)
     }
 
-    /// A node that knows nothing but its id.
+    /// Creates the view of a node that knows only its own id.
     #[must_use]
     pub fn unknown(me: NodeId, installed: UnixMs) -> Self {
         let (topology, failed, coverage, offsets, cached) = Default::default();
@@ -160,49 +161,49 @@ impl View {
         }
     }
 
-    /// The cluster state.
+    /// Returns the cluster state.
     #[must_use]
     pub const fn topology(&self) -> &Arc<Topology> {
         &self.topology
     }
 
-    /// This node.
+    /// Returns this node's id.
     #[must_use]
     pub const fn me(&self) -> NodeId {
         self.me
     }
 
-    /// The life that this process is registered in, if it is.
+    /// Returns this process's incarnation, or `None` until it has registered.
     #[must_use]
     pub const fn incarnation(&self) -> Option<Incarnation> {
         self.incarnation
     }
 
-    /// How much the topology can be relied on.
+    /// Returns where the topology came from.
     #[must_use]
     pub const fn standing(&self) -> ViewSource {
         self.standing
     }
 
-    /// When this version was installed here.
+    /// Returns when this view was installed.
     #[must_use]
     pub const fn installed(&self) -> UnixMs {
         self.installed
     }
 
-    /// How much of the slots is covered.
+    /// Returns the numbers of assigned and failed slots.
     #[must_use]
     pub const fn coverage(&self) -> Coverage {
         self.coverage
     }
 
-    /// The runs of slots with an owner, in order, as this node shows them.
+    /// Returns the runs of assigned slots that this node shows to clients, in order.
     #[must_use]
     pub fn runs(&self) -> &[SlotRun] {
         shown_runs(&self.topology, self.me)
     }
 
-    /// Those of one shard.
+    /// Returns the runs of slots that `shard` owns.
     #[must_use]
     pub fn runs_of(&self, shard: ShardId) -> &[SlotRun] {
         let by_owner = self.cached.runs.get_or_init(|| {
@@ -213,48 +214,52 @@ impl View {
         by_owner.get(&Some(shard)).map_or(&[], Vec::as_slice)
     }
 
-    /// The nodes that this node shows: those of shards, and itself.
+    /// Returns the nodes that this node shows to clients: itself and, once it has joined a shard, all members
+    /// of shards.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRow> {
         let joined = self.shard().is_some();
         let shown = move |node: &&NodeRow| node.id == self.me || (joined && node.shard.is_some());
         self.topology.nodes.values().filter(shown)
     }
 
-    /// The row of a node that this node shows.
+    /// Returns the row of node `id`, if this node shows it to clients.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&NodeRow> {
         let row = self.topology.nodes.get(&id)?;
         (id == self.me || (row.shard.is_some() && self.shard().is_some())).then_some(row)
     }
 
-    /// Whether clients are told that a node has failed. As in Redis, a node never says so of itself.
+    /// Returns whether `node` is shown to clients as failed. As in Redis, a node never shows itself as
+    /// failed.
     #[must_use]
     pub fn shows_failed(&self, node: &NodeRow) -> bool {
         node.is_failed() && node.id != self.me
     }
 
-    /// The primary that clients are told for a replica. As in Redis, a failed old primary stays a primary without slots until it is
-    /// back, so that no client reads from it.
+    /// Returns the primary that clients are shown for `node`, or `None` if it is shown as a primary. As in
+    /// Redis, a failed former primary is shown as a primary without slots until it returns, so that no client
+    /// reads from it.
     #[must_use]
     pub fn shown_primary_of(&self, node: &NodeRow) -> Option<NodeId> {
         let primary = self.shard_of(node)?.primary;
         (primary != node.id && !(node.reach.deposed && self.shows_failed(node))).then_some(primary)
     }
 
-    /// What this node has been told to bring along when it joins; nothing once it has.
+    /// Returns the slots and config epoch that were staged for this node before it joins a cluster. `None`
+    /// once it has joined.
     #[must_use]
     pub fn staged(&self) -> Option<&Staged> {
         self.topology.staged.get(&self.me).filter(|_| self.shard().is_none())
     }
 
-    /// The config epoch that clients see of this node.
+    /// Returns the config epoch that clients see for this node.
     #[must_use]
     pub fn own_epoch(&self) -> ConfigEpoch {
         let staged = || self.staged().map(|staged| staged.config_epoch).unwrap_or_default();
         self.shard().map_or_else(staged, |shard| shard.config_epoch)
     }
 
-    /// The shards that this node shows, in the order of their founding.
+    /// Returns the shards that this node shows to clients, ordered by shard number.
     #[must_use]
     pub fn shards(&self) -> Vec<&ShardRow> {
         if self.shard().is_none() {
@@ -265,26 +270,27 @@ impl View {
         shards
     }
 
-    /// The shard of a node.
+    /// Returns the shard that `node` belongs to.
     #[must_use]
     pub fn shard_of(&self, node: &NodeRow) -> Option<&ShardRow> {
         self.topology.shards.get(&node.shard?)
     }
 
-    /// This node's own shard.
+    /// Returns this node's shard.
     #[must_use]
     pub fn shard(&self) -> Option<&ShardRow> {
         self.shard_of(self.topology.nodes.get(&self.me)?)
     }
 
-    /// The shard that serves a slot.
+    /// Returns the shard that owns `slot`. Always `None` if this node is not in a shard.
     #[must_use]
     pub fn owner(&self, slot: Slot) -> Option<&ShardRow> {
         self.shard()?;
         self.topology.shards.get(&self.topology.owner(slot)?)
     }
 
-    /// Whether this life of this node is the primary of that shard. Another life has to be promoted first.
+    /// Returns whether this incarnation of this node is the primary of `shard`. After a restart, the new
+    /// incarnation must be promoted first.
     #[must_use]
     pub fn leads(&self, shard: &ShardRow) -> bool {
         shard.primary == self.me && Some(shard.incarnation) == self.incarnation && !self.is_dead()
@@ -297,7 +303,8 @@ impl View {
             .is_some_and(|row| row.dead && Some(row.incarnation) == self.incarnation)
     }
 
-    /// Whether the cluster as a whole serves, as far as its state tells: what `cluster_state` says, but for the lease.
+    /// Returns whether the cluster is up according to its state. This is `cluster_state` of CLUSTER INFO,
+    /// except that the lease is ignored.
     #[must_use]
     pub fn is_up(&self) -> bool {
         match self.standing {
@@ -311,7 +318,8 @@ impl View {
         }
     }
 
-    /// Whether reads go on while the cluster is down (opt-in).
+    /// Returns whether reads are served while the cluster is down. This is opt-in, and never applies in
+    /// strict mode.
     #[must_use]
     pub fn reads_when_down(&self) -> bool {
         self.standing == ViewSource::Live
@@ -319,8 +327,9 @@ impl View {
             && !self.shard().is_some_and(|shard| self.topology.is_strict(shard))
     }
 
-    /// What this node may do with a slot, for [`crate::store::Lanes::set_access`]. A slot of its own while the cluster
-    /// is down, or while its shard waits for a promotion, is not `Mine`: [`route::decide`] finds the words.
+    /// Returns what this node may do with `slot`, for [`crate::store::Lanes::set_access`]. The node's own
+    /// slot is not `Mine` while the cluster is down or its shard awaits a promotion. [`route::decide`] then
+    /// chooses the error.
     #[must_use]
     pub fn access(&self, slot: Slot) -> Access {
         let access = self.access_if_closed(slot);
@@ -328,7 +337,8 @@ impl View {
         open.map_or(access, |mark| self.access_if_open(access, mark))
     }
 
-    /// What a mark of this node's own shard makes of it, while its slots are served here.
+    /// Adjusts `access` for a MIGRATING or IMPORTING `mark` of this node's shard. The mark applies only while
+    /// this node serves the shard.
     fn access_if_open(&self, access: Access, mark: &Mark) -> Access {
         let is_of_others = matches!(access, Access::Elsewhere | Access::Unassigned);
         match mark {
@@ -355,14 +365,15 @@ impl View {
         }
     }
 
-    /// Whether this node, as a replica, holds a complete copy in this life.
+    /// Returns whether this incarnation is recorded as a replica that is in sync.
     #[must_use]
     pub fn is_whole_replica(&self) -> bool {
         let row = self.topology.nodes.get(&self.me);
         row.is_some_and(|row| row.whole && !row.dead && Some(row.incarnation) == self.incarnation)
     }
 
-    /// The host that clients are told for a node: nothing means "the one you used".
+    /// Returns the host that clients are given for `node`. `None` means that the client should reuse the host
+    /// that it connected to.
     #[must_use]
     pub fn endpoint<'a>(&'a self, node: &'a NodeRow, own_ip: &'a str) -> Option<&'a str> {
         match self.preferred() {
@@ -373,13 +384,14 @@ impl View {
         }
     }
 
-    /// Which form of addresses this node tells its clients first: each node answers as it is configured itself.
+    /// Returns the endpoint type that this node prefers in replies. Each node follows its own configuration.
     #[must_use]
     pub fn preferred(&self) -> EndpointType {
         self.topology.nodes.get(&self.me).map_or(EndpointType::Ip, |row| row.addresses.preferred)
     }
 
-    /// The address of a node; for this one the address that the client reached if no other is known.
+    /// Returns the IP address of `node`. If this node has announced none for itself, returns `own_ip`, the
+    /// address that the client connected to.
     #[must_use]
     pub fn ip<'a>(&self, node: &'a NodeRow, own_ip: &'a str) -> &'a str {
         match node.id == self.me && node.addresses.ip.is_empty() {
@@ -388,12 +400,12 @@ impl View {
         }
     }
 
-    /// Whether answers depend on which address the client reached.
+    /// Returns whether replies depend on the address that the client connected to.
     fn is_told_by_connection(&self) -> bool {
         self.topology.nodes.get(&self.me).is_none_or(|row| row.addresses.ip.is_empty())
     }
 
-    /// The reply of `CLUSTER SLOTS`.
+    /// Writes the reply to `CLUSTER SLOTS`.
     pub fn slots_reply<'a>(&self, reached: impl Into<Reached<'a>>, out: &mut Reply) {
         let reached = &reached.into();
         if self.is_told_by_connection() {
@@ -411,12 +423,12 @@ impl View {
         }));
     }
 
-    /// The reply of `CLUSTER SHARDS`. It is not cached, because offsets change with every write.
+    /// Writes the reply to `CLUSTER SHARDS`. It is not cached, because offsets change with every write.
     pub fn shards_reply(&self, own_ip: &str, own_offset: u64, out: &mut Reply) {
         render::topology::shards(self, (own_ip, own_offset), out);
     }
 
-    /// The text of `CLUSTER NODES`.
+    /// Returns the text of `CLUSTER NODES`.
     #[must_use]
     pub fn nodes_text<'a>(&self, reached: impl Into<Reached<'a>>) -> std::borrow::Cow<'_, str> {
         let reached = &reached.into();
@@ -429,14 +441,15 @@ impl View {
     }
 }
 
-/// A node that no shard has taken in yet sees itself alone, whoever else is registered.
+/// Returns the runs of slots that node `me` shows. A node that has not joined a shard shows none, whatever
+/// else is registered.
 fn shown_runs(topology: &Topology, me: NodeId) -> &[SlotRun] {
     let joined = topology.nodes.get(&me).is_some_and(|node| node.shard.is_some());
     if joined { topology.owned() } else { &[] }
 }
 
-/// [`View::access`] of each slot, computed once per run of slots, and once per slot that is open or on its way here, instead of once
-/// per slot.
+/// Returns the access of every slot, as in [`View::access`], with slots that are being copied here marked
+/// `Staged`. It is computed once per run of slots, and per slot only for open and arriving slots.
 pub(super) fn access_table(view: &View) -> Vec<Access> {
     let mut table = vec![Access::Unassigned; usize::from(SLOTS)];
     let own = view.shard().map(|shard| shard.id);

@@ -1,7 +1,8 @@
-//! The copied migrations from and to this node's shard, as the node has seen them begin and end. Pure.
+//! This node's record of the copied slot migrations to and from its shard. No I/O.
 //!
-//! The cluster state forgets a migration with its end, but tools ask both primaries until they hear how it went. Neither of
-//! the two can miss one that arrives, since it needs their word. Like Redis, a node remembers for as long as it runs.
+//! The cluster state drops a migration when it ends, but tools poll both primaries for the outcome. Neither
+//! primary can miss a successful migration, because it needs their confirmation. As in Redis, the record
+//! lasts only as long as the process.
 
 use super::View;
 use capstan_proto::env::UnixMs;
@@ -11,22 +12,19 @@ use capstan_proto::rpc::v1;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// So many that have ended are remembered.
+/// Maximum number of ended migrations to remember.
 const ENDED_MAX: usize = 128;
 
-/// What this node's shard does in a move.
+/// The role of this node's shard in a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// It is the source.
     Gives,
-    /// It is the target.
     Takes,
 }
 
-/// How far a move is.
+/// The state of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It has not ended.
     UnderWay,
     /// The target owns the slots.
     Arrived,
@@ -34,40 +32,38 @@ pub enum Fate {
     Undone,
 }
 
-/// One of them.
+/// One recorded migration.
 #[derive(Debug, Clone)]
 pub struct Move {
-    /// Its row in the cluster state.
+    /// The migration's row in the cluster state.
     pub migration: Migration,
-    /// The part of this node's shard.
     pub side: Side,
-    /// Of its source and its target, when it was last seen under way.
+    /// The primaries of the source and the target when the migration was last seen running.
     pub primaries: [NodeId; 2],
-    /// How it has ended.
     pub fate: Fate,
-    /// When this node first saw it.
+    /// When this node first saw the migration.
     pub begun: UnixMs,
-    /// When this node saw it end.
+    /// When this node saw the migration end.
     pub ended: Option<UnixMs>,
-    /// How long this node has held clients for it.
+    /// How long this node paused clients for the migration.
     pub hold: Duration,
-    /// Why it was undone, once the history was asked.
+    /// Why the migration was aborted, once that has been looked up in the history.
     pub cause: Option<Cause>,
 }
 
-/// What the history says of a move that was undone.
+/// Why a migration was aborted, according to the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
-    /// Somebody asked for it.
+    /// An operator or tool cancelled it, for this reason.
     Cancelled(String),
-    /// The meta group gave it up.
+    /// The planner aborted it, for this reason.
     Failed(String),
-    /// It does not reach back so far.
+    /// The history does not go back far enough.
     Forgotten,
 }
 
 impl Cause {
-    /// By the history of its source.
+    /// Looks up the cause in the `history` of the source shard.
     pub fn of(id: MigrationId, history: &[v1::HistoryEvent]) -> Self {
         let undid = format!("undid migration {} of", id.attempt);
         match history.iter().rfind(|event| event.what.starts_with(&undid)) {
@@ -78,7 +74,7 @@ impl Cause {
     }
 }
 
-/// All of them: those under way, then the others, the newest first in both.
+/// The running and the recently ended migrations.
 #[derive(Debug, Default)]
 pub struct Moves {
     under_way: Vec<Move>,
@@ -86,11 +82,12 @@ pub struct Moves {
 }
 
 impl Moves {
-    /// Takes over a view that is in force.
+    /// Updates the record from a view that is in force.
     pub fn follow(&mut self, view: &View) {
         let (topology, now, own) = (view.topology(), view.installed(), view.shard().map(|shard| shard.id));
         for over in self.under_way.extract_if(.., |it| !topology.migrations.contains_key(&it.migration.id)) {
-            // Only what this shard owns is sure not to have changed once more since.
+            // Decide by whether this shard owns the slots. Ownership among other shards may have changed
+            // again since.
             let owner = over.migration.slots.first().and_then(|run| topology.owner(run.first));
             let has_arrived = match over.side {
                 Side::Gives => owner != Some(over.migration.id.source),
@@ -120,14 +117,14 @@ impl Moves {
         }
     }
 
-    /// The clients of one that is about to end were held for so long.
+    /// Records how long clients were paused for a migration that is about to end.
     pub(crate) fn held(&mut self, id: MigrationId, hold: Duration) {
         if let Some(known) = self.find(id) {
             known.hold = hold;
         }
     }
 
-    /// One was undone for this.
+    /// Records why a migration was aborted.
     pub fn explain(&mut self, id: MigrationId, cause: Cause) {
         if let Some(known) = self.ended.iter_mut().find(|known| known.migration.id == id) {
             known.cause = Some(cause);
@@ -138,7 +135,8 @@ impl Moves {
         self.under_way.iter_mut().find(|known| known.migration.id == id)
     }
 
-    /// A copy of those that are wanted.
+    /// Returns the migrations that match `wanted`: the running ones and then the ended ones, each newest
+    /// first.
     pub fn such(&self, wanted: impl Fn(&Move) -> bool) -> Vec<Move> {
         self.under_way.iter().rev().chain(&self.ended).filter(|known| wanted(known)).cloned().collect()
     }

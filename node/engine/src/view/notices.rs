@@ -1,8 +1,10 @@
-//! What clients that have asked for it (CLIENT MAINT_NOTIFICATIONS) are told of moves and planned failovers. Pure.
+//! Maintenance notifications (CLIENT MAINT_NOTIFICATIONS) about slot migrations and planned failovers. No
+//! I/O.
 //!
-//! A node has one [`Board`]: what is under way in its shard, and the last slots that have found another primary. Nothing is
-//! queued for a client: it is told the difference between the board and what it has [`Heard`], however long ago that was.
-//! Clients are patient from a beginning to its end, and some count the two, so each beginning is ended before the next.
+//! A node has one [`Board`], which holds what is in progress in its shard and the slots that most recently
+//! changed primary. Nothing is queued per client. A client is sent the difference between the board and its
+//! [`NoticeCursor`], however old that is. Clients relax their timeouts between a start notification and its
+//! end, and some count them, so each start is ended before the next is sent.
 
 use super::{View, ViewSource};
 use crate::resp::Reply;
@@ -12,35 +14,36 @@ use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{ShardPhase, ShardRow};
 use std::collections::{BTreeMap, VecDeque};
 
-/// So many changes of owners are remembered. Who has missed more learns the rest by MOVED.
+/// Maximum number of owner changes to remember. A client that has missed more learns the rest through MOVED.
 const KEPT: usize = 32;
 
-/// Slots, by the addresses that clients had and have for them.
+/// Moved slots, keyed by their old and new address.
 type Moved = BTreeMap<[Address; 2], Vec<SlotRange>>;
 /// `host:port` for plain and for TLS connections.
 type Address = [String; 2];
 
-/// All that there is to tell.
+/// The current state of all notifications.
 #[derive(Debug, Default)]
 pub struct Board {
-    /// The index of the last cluster state that changed any of it.
+    /// The index of the last cluster state that changed the board.
     index: u64,
     /// The number of this node's shard.
     shard: u32,
-    /// Slots that are being copied out of it.
+    /// Slots that are being copied out of this shard.
     leaving: Vec<SlotRange>,
-    /// It fails over, which holds clients for so many seconds at most.
+    /// During a planned failover of this shard: the longest pause of clients, in seconds.
     failing_over: Option<u64>,
-    /// Oldest first, each with the index of its cluster state: by that a client knows what another node has told it already.
+    /// Owner changes, oldest first. Each has the index of its cluster state, by which a client recognizes a
+    /// change that another node has already reported.
     moved: VecDeque<(u64, Moved)>,
-    /// How many of those there ever were.
+    /// The total number of entries ever added to `moved`.
     posted: usize,
 }
 
-/// What one client knows of the board.
+/// What one client has been sent from the board.
 #[derive(Debug)]
 pub struct Heard {
-    /// It is told the TLS ports.
+    /// The client uses TLS, and is sent the TLS ports.
     pub is_tls: bool,
     posted: usize,
     migrating: bool,
@@ -48,7 +51,7 @@ pub struct Heard {
 }
 
 impl Board {
-    /// Takes over what has changed from one view to the next. Whether that is anything.
+    /// Updates the board with the changes from `before` to `after`. Returns whether it changed.
     pub fn follow(&mut self, before: &View, after: &View) -> bool {
         if after.standing() != ViewSource::Live {
             return false;
@@ -71,12 +74,12 @@ impl Board {
         true
     }
 
-    /// For a client that listens from now on.
+    /// Returns the cursor for a client that subscribes now.
     pub const fn newcomer(&self) -> Heard {
         Heard { is_tls: false, posted: self.posted, migrating: false, failing_over: false }
     }
 
-    /// FAILED_OVER, and one SMIGRATED for all that has moved.
+    /// Writes FAILED_OVER if it is due, and one SMIGRATED for all owner changes that the client has not seen.
     pub fn tell_ends(&self, heard: &mut Heard, out: &mut Reply) {
         if heard.failing_over && self.failing_over.is_none() {
             heard.failing_over = false;
@@ -95,7 +98,7 @@ impl Board {
         }
     }
 
-    /// SMIGRATING and FAILING_OVER.
+    /// Writes SMIGRATING and FAILING_OVER if they are due.
     pub fn tell_beginnings(&self, heard: &mut Heard, out: &mut Reply) {
         if !self.leaving.is_empty() && !heard.migrating {
             heard.migrating = true;
@@ -110,7 +113,7 @@ impl Board {
         }
     }
 
-    /// As a list in JSON.
+    /// Writes the shard's number as a JSON list.
     fn name_shard(&self, out: &mut Reply) {
         out.bulk(format!("[\"{}\"]", self.shard).as_bytes());
     }
@@ -131,21 +134,24 @@ fn exports(view: &View) -> impl Iterator<Item = &Migration> {
     view.topology().migrations.values().filter(move |it| it.way == Way::Copied && Some(it.id.source) == own)
 }
 
-/// Where MOVED would send a client.
+/// Returns the address to which MOVED would redirect a client.
 fn address(view: &View, shard: &ShardRow) -> Address {
     let Some(node) = view.topology().nodes.get(&shard.primary) else { return [":0"; 2].map(str::to_owned) };
     let host = view.endpoint(node, "").unwrap_or_default();
     [false, true].map(|is_tls| format!("{host}:{}", node.addresses.port_for(is_tls)))
 }
 
-/// Clients answer each of these by asking some node for all owners. So neither a slot that has moved key by key is among
-/// them, since thousands follow it, nor the loss of a primary, which may be the node that they would ask.
+/// Returns the owner changes between two views that clients are notified of.
+///
+/// Clients respond to each by fetching the whole slot map from some node. So this omits a slot that has moved
+/// key by key, because thousands more follow, and the loss of a primary, which may be the node that clients
+/// would ask.
 fn moved(before: &View, after: &View) -> Moved {
     let mut moved = Moved::new();
     let written = before.topology().shards.written_since(&after.topology().shards);
     let planned: Vec<_> =
         written.filter(|shard| shard.phase != ShardPhase::Steady).map(|shard| Some(shard.id)).collect();
-    // Most versions share their owners with the one before, and end no planned failover.
+    // Most versions share their slot runs with the previous one, and end no planned failover.
     let is_still = planned.is_empty() && std::ptr::eq(before.runs(), after.runs());
     for old in if is_still { &[] } else { before.runs() } {
         let from_here = after.runs().iter().skip(after.runs().partition_point(|new| new.last < old.first));
@@ -165,7 +171,8 @@ fn moved(before: &View, after: &View) -> Moved {
             }
         }
     }
-    // There is no word for a move that was undone: its slots have gone to where they are.
+    // The protocol has no notification for an aborted migration, so report its slots as moved to the same
+    // address.
     for over in exports(before).filter(|old| exports(after).all(|new| new.id != old.id)) {
         let stays = |run: &SlotRange| after.topology().owner(run.first) == Some(over.id.source);
         let source = after.topology().shards.get(&over.id.source);
@@ -196,7 +203,7 @@ mod tests {
         topology
     }
 
-    /// The words that a client of a node is told, which listens after every so many states.
+    /// Returns the notifications sent to a client of node `byte` that is updated after each `every` states.
     fn told(byte: u8, states: &[Topology], every: usize) -> String {
         let (mut board, mut out) = (Board::default(), Reply::over(Vec::new(), Resp::Three));
         let (mut heard, mut view) = (board.newcomer(), seen_by(byte, cluster()));

@@ -1,4 +1,5 @@
-//! The replication offsets of other nodes, as heartbeat replies bring them. Only `CLUSTER SHARDS` reads them.
+//! The replication offsets of other nodes, as received in heartbeat replies. Only `CLUSTER SHARDS` reads
+//! them.
 
 use super::View;
 use capstan_proto::ids::NodeId;
@@ -7,11 +8,13 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// One table for all views of a node: offsets change without a new version of the cluster state.
+/// One table shared by all views of a node, because offsets change without a new version of the cluster
+/// state.
 pub(super) type Offsets = Arc<Mutex<BTreeMap<NodeId, u64>>>;
 
 impl View {
-    /// Takes the offsets of a heartbeat reply. Nodes that are not in the topology are left out, which bounds the table.
+    /// Records the offsets in a heartbeat reply. When the table outgrows the topology, unknown nodes are
+    /// removed.
     pub fn note_offsets(&self, heard: &[v1::Offset]) {
         let nodes = &self.topology.nodes;
         let mut offsets = self.offsets.lock();
@@ -21,7 +24,7 @@ impl View {
         }
     }
 
-    /// The last offset that was heard of a node; 0 if none was.
+    /// Returns the last offset received for `node`, or 0 if there is none.
     #[must_use]
     pub fn offset_of(&self, node: NodeId) -> u64 {
         self.offsets.lock().get(&node).copied().unwrap_or_default()

@@ -1,13 +1,13 @@
-//! How a client has reached this node. The addresses that it is told depend on that.
+//! How a client has connected to this node, which determines the addresses in its replies.
 
 use std::borrow::Cow;
 
 /// The local end of a client's connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reached<'a> {
-    /// The address that it dialled, for a node that knows no other of its own.
+    /// The address that the client connected to. It is used if the node has announced no address of its own.
     pub ip: Cow<'a, str>,
-    /// It speaks TLS, and so is told the TLS ports.
+    /// The connection uses TLS, so replies give the TLS ports.
     pub is_tls: bool,
 }
 

@@ -1,7 +1,8 @@
-//! What this node has to tell the meta group beside its lease: how far its log has come, what it holds, what it wants.
+//! The status that this node reports to the meta group in its heartbeats: hand-overs, sync state, migration
+//! progress and requests.
 //!
-//! Filled by those who know (log, replication, roles, supervisor), read by the heartbeats. It decides one thing: what
-//! the group should hear of at once, and what may wait for the next heartbeat. Plain cells, never held across an await.
+//! The log, replication, role changes and the supervisor write it, and the heartbeat reads it. The only
+//! decision made here is which changes trigger an immediate heartbeat. No lock is held across an await.
 
 use super::lease::Lead;
 use capstan_proto::env::Boot;
@@ -14,133 +15,137 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A primary has stopped serving under an attempt; the candidate has everything up to the position (rule `commit-ends-attempt`).
+/// A primary has stopped serving for a planned failover, and the candidate has everything up to `position`
+/// (rule `commit-ends-attempt`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandedOver {
-    /// The attempt.
     pub attempt: AttemptId,
     /// The last batch of this primary.
     pub position: Position,
 }
 
-/// A complete copy of a shard is held, taken from the primary of this epoch (rule `validate-promotion`).
+/// This node has a complete copy of `shard`, taken from the primary of `epoch` (rule `validate-promotion`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WholeOf {
-    /// The shard.
     pub shard: ShardId,
-    /// The epoch of the primary that it was copied from.
     pub epoch: ShardEpoch,
 }
 
-/// How long a planned failover has held this node's clients, told once they are released.
+/// How long a planned failover paused this node's clients. It is reported once they are released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
-    /// The shard.
     pub shard: ShardId,
-    /// The attempt.
     pub attempt: AttemptId,
-    /// From the first command that was held to the release.
+    /// The time from the first paused command to the release.
     pub hold: Duration,
 }
 
-/// Migrations whose slots this primary serves no more, and how many keys are left in each (rule `owner-stops-first`).
+/// The migrations whose slots this primary has stopped serving, each with its number of remaining keys (rule
+/// `owner-stops-first`).
 pub type LetGo = (Lead, Vec<(MigrationId, u64)>);
 
-/// How far this primary is with slots that it copies to own them (rule `target-has-all-data`).
+/// The progress of a migration on the target's primary (rule `target-has-all-data`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TakenIn {
-    /// Which epoch of the source they come from.
+    /// The epoch of the source shard that the data comes from.
     pub source: ShardEpoch,
-    /// Keys so far.
+    /// Keys received so far.
     pub keys: u64,
-    /// About how many there are.
+    /// The approximate total number of keys.
     pub keys_expected: u64,
-    /// Bytes so far.
+    /// Bytes received so far.
     pub bytes: u64,
-    /// About how many there are.
+    /// The approximate total number of bytes.
     pub bytes_expected: u64,
-    /// Slots whose copy has begun.
+    /// The number of slots whose copy has begun.
     pub slots: u32,
-    /// How long that has taken.
+    /// The time spent so far.
     pub took: Duration,
-    /// It has not begun: one of the two nodes has as many migrations as it may.
+    /// The copy is queued, because one of the two nodes is at its limit of concurrent migrations.
     pub waits: bool,
-    /// From here on everything is in, here and at every replica that may be promoted.
+    /// The position from which this node, and every replica that may be promoted, has all the data.
     pub whole_at: Option<Position>,
-    /// Why it does not get on; empty if it does.
+    /// Why the copy makes no progress, or empty if it does.
     pub trouble: String,
 }
 
-/// What a heartbeat carries of it.
+/// The part of the report that every heartbeat copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Reported {
-    /// Set from the hand-over until the attempt's end is seen.
+    /// Set from the hand-over until the node sees the attempt end.
     pub handed_over: Option<HandedOver>,
-    /// Set while a complete copy is held.
+    /// Set while this node has a complete copy.
     pub whole_of: Option<WholeOf>,
-    /// The last hold.
+    /// The most recent pause for a planned failover.
     pub held: Option<Held>,
-    /// The first command of the present epoch was executed then.
+    /// The current epoch, and when this primary executed its first command in it.
     pub first_served: Option<(ShardEpoch, Boot)>,
 }
 
-/// The cells. One for a node, kept over the roles that it takes.
+/// The node's status for heartbeats. There is one per node, and it outlasts role changes.
 #[derive(Debug, Default)]
 pub struct Report {
     told: Mutex<Reported>,
     let_go: Mutex<Option<LetGo>>,
-    /// One is enough: copied slots are let go for one migration at a time.
+    /// The migration whose link has broken. One is enough, because a source stops serving copied slots for
+    /// one migration at a time.
     broken: Mutex<Option<(MigrationId, Lead)>>,
     taken_in: Mutex<BTreeMap<MigrationId, (Lead, TakenIn)>>,
     unexplained: Mutex<Option<(Lead, v1::Unexplained)>>,
     wants_handover: AtomicBool,
-    /// The epoch whose first command is waited for; 0: none.
+    /// The epoch whose first command has not run yet, or 0.
     unserved: AtomicU64,
-    /// How many whole copies have come, and after how many this node was found to have the meta leader's state.
+    /// The number of completed full syncs, and the number of those after which this node's cluster state was
+    /// confirmed as current.
     copies: [AtomicU64; 2],
     urge: Notify,
 }
 
 impl Report {
-    /// A whole copy is about to be in force. It lacks the slots that have left the shard, whether this node knows of that or not.
+    /// Records that the data of a full sync is about to be swapped in. It lacks any slots that have left the
+    /// shard, even if this node's cluster state does not show that yet.
     pub fn copy_has_come(&self) {
         self.copies[0].fetch_add(1, Ordering::SeqCst);
     }
 
-    /// How many have.
+    /// Returns the number of full syncs recorded.
     pub fn copies(&self) -> u64 {
         self.copies[0].load(Ordering::SeqCst)
     }
 
-    /// A heartbeat that was sent after so many was answered with a version that is in force here.
+    /// Records that a heartbeat sent after `copies` full syncs was answered with a version that is in force
+    /// here.
     pub fn set_current_after(&self, copies: u64) {
         self.copies[1].fetch_max(copies, Ordering::SeqCst);
     }
 
-    /// Whether the data may be newer than the cluster state.
+    /// Returns whether the data may be newer than this node's cluster state.
     pub fn copy_may_be_ahead(&self) -> bool {
         self.copies[1].load(Ordering::SeqCst) < self.copies()
     }
 
-    /// This primary has stopped serving under the attempt; `None` once the attempt's end was seen. Reported at once.
+    /// Records a hand-over, or `None` once the attempt has ended. Reported immediately.
     pub fn set_handed_over(&self, handed_over: Option<HandedOver>) {
         self.told.lock().handed_over = handed_over;
         self.urge.notify_one();
     }
 
-    /// A complete copy is held, or none any more. Reported at once.
+    /// Records that this node has a complete copy, or with `None` that it no longer has one. Reported
+    /// immediately.
     pub fn set_whole_of(&self, whole_of: Option<WholeOf>) {
         self.told.lock().whole_of = whole_of;
         self.urge.notify_one();
     }
 
-    /// The clients were released. Reported at once: whoever asked for the failover waits for it.
+    /// Records a pause that has ended. Reported immediately, because the requester of the failover waits for
+    /// it.
     pub fn set_held(&self, held: Held) {
         self.told.lock().held = Some(held);
         self.urge.notify_one();
     }
 
-    /// This primary has let these slots go, and no others. Reported at once.
+    /// Replaces the list of migrations whose slots this primary has stopped serving. A change is reported
+    /// immediately.
     pub fn set_let_go(&self, let_go: Option<LetGo>) {
         let before = std::mem::replace(&mut *self.let_go.lock(), let_go.clone());
         if before != let_go {
@@ -148,7 +153,7 @@ impl Report {
         }
     }
 
-    /// What it has let go as the primary of this epoch.
+    /// Returns the migrations whose slots this node has stopped serving under the leadership `claim`.
     #[must_use]
     pub fn let_go(&self, claim: Option<Lead>) -> Vec<(MigrationId, u64)> {
         let let_go = self.let_go.lock();
@@ -156,19 +161,20 @@ impl Report {
         ours.map(|(_, let_go)| let_go.clone()).unwrap_or_default()
     }
 
-    /// The link to the target has ended after the slots were let go. Reported at once: their clients wait.
+    /// Records that the link to the target broke after this node stopped serving the slots. Reported
+    /// immediately, because clients are paused.
     pub fn set_broken(&self, id: MigrationId, lead: Lead) {
         *self.broken.lock() = Some((id, lead));
         self.urge.notify_one();
     }
 
-    /// Whether that has happened to it as the primary of this epoch.
+    /// Returns whether the link of migration `id` broke under the leadership `claim`.
     #[must_use]
     pub fn is_broken(&self, id: MigrationId, claim: Option<Lead>) -> bool {
         claim.is_some_and(|lead| *self.broken.lock() == Some((id, lead)))
     }
 
-    /// So far is this primary, as this lead, with what it copies. That it is whole is told at once.
+    /// Records the progress of an incoming migration. Completion is reported immediately.
     pub fn set_taken_in(&self, lead: Lead, id: MigrationId, taken: TakenIn) {
         let is_whole = taken.whole_at.is_some();
         self.taken_in.lock().insert(id, (lead, taken));
@@ -177,12 +183,12 @@ impl Report {
         }
     }
 
-    /// Other migrations than these do not concern it any more.
+    /// Removes the progress of all migrations for which `kept` returns `false`.
     pub fn keep_taken_in(&self, kept: impl Fn(&MigrationId) -> bool) {
         self.taken_in.lock().retain(|id, _| kept(id));
     }
 
-    /// What it copies as the primary of this epoch.
+    /// Returns the progress of the incoming migrations under the leadership `claim`.
     #[must_use]
     pub fn taken_in(&self, claim: Option<Lead>) -> Vec<(MigrationId, TakenIn)> {
         let taken_in = self.taken_in.lock();
@@ -190,7 +196,8 @@ impl Report {
         ours.map(|(id, (_, taken))| (*id, taken.clone())).collect()
     }
 
-    /// This primary has counted the keys that nothing explains. A changed count is told at once.
+    /// Records this primary's count of keys in foreign slots that no migration or release explains. A changed
+    /// count is reported immediately.
     pub fn set_unexplained(&self, lead: Lead, counted: v1::Unexplained) {
         let keys = counted.keys;
         let before = self.unexplained.lock().replace((lead, counted));
@@ -199,30 +206,32 @@ impl Report {
         }
     }
 
-    /// What it has counted as the primary of this epoch.
+    /// Returns the unexplained keys counted under the leadership `claim`.
     pub fn unexplained(&self, claim: Option<Lead>) -> Option<v1::Unexplained> {
         self.unexplained.lock().clone().filter(|(lead, _)| Some(*lead) == claim).map(|(_, counted)| counted)
     }
 
-    /// This primary is about to stop and asks for a planned failover, or has changed its mind. Reported at once.
+    /// Requests a planned failover because this primary is about to stop, or withdraws the request. Reported
+    /// immediately.
     pub fn set_wants_handover(&self, wants: bool) {
         self.wants_handover.store(wants, Ordering::Release);
         self.urge.notify_one();
     }
 
-    /// Whether this primary asks for a planned failover.
+    /// Returns whether this primary requests a planned failover.
     #[must_use]
     pub fn wants_handover(&self) -> bool {
         self.wants_handover.load(Ordering::Acquire)
     }
 
-    /// A new epoch begins for this node as primary: its first command is waited for.
+    /// Records that this node has become the primary of `epoch`, so that the time of its first command is
+    /// reported.
     pub fn epoch_begins(&self, epoch: ShardEpoch) {
         self.told.lock().first_served = None;
         self.unserved.store(epoch.0, Ordering::Release);
     }
 
-    /// A command was executed under a lease. Costs one load of a cell that hardly ever changes.
+    /// Records that a command was executed under a lease. Costs one load of a value that rarely changes.
     #[inline]
     pub fn served(&self, now: Boot) {
         if self.unserved.load(Ordering::Relaxed) != 0 {
@@ -239,13 +248,13 @@ impl Report {
         }
     }
 
-    /// What there is to tell now.
+    /// Returns the current values to report.
     #[must_use]
     pub fn told(&self) -> Reported {
         *self.told.lock()
     }
 
-    /// Returns when something should be told at once.
+    /// Waits until something must be reported immediately.
     pub async fn urged(&self) {
         self.urge.notified().await;
     }

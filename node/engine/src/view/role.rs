@@ -1,9 +1,11 @@
-//! What this life of the node is to its shard, and what has to be done when that changes. Pure.
+//! This incarnation's role in its shard, and the steps of a role change. No I/O.
 //!
-//! It decides the order of a change of roles; `control/install.rs` carries it out. The intuition: whoever becomes a primary first
-//! has everything that it was sent (the receiver is joined), then opens its epoch in the log (rule `batch-opens-epoch`), then wants or does
-//! not want a log, and only then do its lanes serve; whoever stops being one first stops serving, then closes its log,
-//! so that its position names everything it has executed, and its replies that still wait never leave (rule `reply-under-lease`).
+//! This module decides the order of the steps, and `control/install.rs` performs them. A new primary first
+//! applies everything that it has received, then opens its epoch in the log (rule `batch-opens-epoch`), then
+//! switches the recording of effects on or off, and only then serves.
+//!
+//! A demoted primary first stops serving and then closes its log, so that its position covers everything that
+//! it executed. Its pending replies are never sent (rule `reply-under-lease`).
 
 use super::lease::Lead;
 use crate::log::{Heirs, Wanted};
@@ -11,58 +13,53 @@ use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::{Migration, Way};
 use capstan_proto::topology::{ShardPhase, ShardRow, Topology};
 
-/// A planned failover that is under way (rule `commit-ends-attempt`).
+/// A planned failover in progress (rule `commit-ends-attempt`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Attempt {
-    /// Its number.
     pub id: AttemptId,
-    /// Who is to be primary.
+    /// The replica that is to become the primary.
     pub candidate: NodeId,
-    /// What is waited for first.
     pub catch_up: CatchUp,
 }
 
 /// Whether the candidate catches up before its primary gives up its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CatchUp {
-    /// It has everything first.
+    /// The candidate must have the whole log first.
     Whole,
-    /// An operator gave up what it lacks.
+    /// An operator has accepted the loss of the writes that the candidate lacks.
     Skipped,
 }
 
-/// Whom a replica follows (I5).
+/// The primary that a replica follows (I5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Source {
-    /// The shard.
     pub shard: ShardId,
-    /// Its primary.
     pub primary: NodeId,
-    /// Since which promotion.
+    /// The epoch in which `primary` leads the shard.
     pub epoch: ShardEpoch,
 }
 
-/// What a life of a node is to its shard.
+/// The role that the cluster state gives an incarnation in its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Duty {
-    /// Nothing: it has no shard, or an earlier life of it is the primary.
+    /// No role: the node has no shard, this incarnation is dead or superseded, or an earlier incarnation is
+    /// still recorded as the primary.
     #[default]
     Nothing,
-    /// It is the primary.
     Primary {
-        /// Of which shard, since which promotion.
+        /// The shard and epoch that this node leads.
         lead: Lead,
-        /// Whether anybody reads its log.
+        /// Whether a replica or a migration reads the log.
         wanted: Wanted,
-        /// A planned failover to somebody else.
+        /// The planned failover to another node, if one is in progress.
         attempt: Option<Attempt>,
     },
-    /// It follows the primary.
     Replica(Source),
 }
 
 impl Duty {
-    /// Reads it off a copy of the cluster state.
+    /// Returns the role of `incarnation` of `node` in `topology`.
     #[must_use]
     pub fn of(topology: &Topology, node: NodeId, incarnation: Incarnation) -> Self {
         let present = topology.nodes.get(&node).filter(|row| row.incarnation == incarnation && !row.dead);
@@ -78,7 +75,7 @@ impl Duty {
         Self::Replica(Source { shard: shard.id, primary: shard.primary, epoch: shard.epoch })
     }
 
-    /// What it leads.
+    /// Returns the shard and epoch, if this is a primary.
     #[must_use]
     pub const fn lead(&self) -> Option<Lead> {
         match self {
@@ -87,7 +84,7 @@ impl Duty {
         }
     }
 
-    /// The planned failover that is under way here.
+    /// Returns the planned failover in progress, if this is a primary.
     #[must_use]
     pub const fn attempt(&self) -> Option<Attempt> {
         match self {
@@ -96,7 +93,6 @@ impl Duty {
         }
     }
 
-    /// The shard that it belongs to.
     const fn shard(&self) -> Option<ShardId> {
         match self {
             Self::Nothing => None,
@@ -120,7 +116,7 @@ impl Duty {
     }
 }
 
-/// Replicas read a log, and so do other shards that copy slots of this one.
+/// Returns whether the shard's log has readers: replicas, or other shards that copy slots from it.
 fn wanted(topology: &Topology, shard: &ShardRow) -> Wanted {
     let copied = |migration: &Migration| migration.id.source == shard.id && migration.way == Way::Copied;
     match shard.replicas.is_empty() && !topology.migrations.values().any(copied) {
@@ -141,8 +137,10 @@ fn attempt(shard: &ShardRow) -> Option<Attempt> {
     }
 }
 
-/// Whether anybody could take over from the primary that a node is. A replica that is on record as ended is no heir until its
-/// next life was copied to, and only a life that this node knows of is: so its own copy of the state is enough to say so.
+/// Returns whether any replica could take over from the primary `node`.
+///
+/// A replica that is recorded as dead cannot take over until its next incarnation has been synced, and this
+/// node syncs only incarnations that it knows of. So its own copy of the cluster state is enough to decide.
 #[must_use]
 pub fn heirs(topology: &Topology, node: NodeId) -> Heirs {
     let replicas = topology.led_by(node).map(|shard| &shard.replicas[..]).unwrap_or_default();
@@ -152,57 +150,62 @@ pub fn heirs(topology: &Topology, node: NodeId) -> Heirs {
     }
 }
 
-/// One step of a change of roles. The lease has learnt of it before the first.
+/// One step of a role change. The lease is updated before the first step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Stop following, with everything that came applied and in the log.
+    /// Stop following the primary, once everything received is logged and applied.
     StopReceiver,
     /// Open the epoch in the log (rule `batch-opens-epoch`).
     OpenEpoch(ShardEpoch),
-    /// Record effects from now on, or no more.
+    /// Start or stop recording effects.
     Want(Wanted),
-    /// The same for a primary that goes on serving: nothing waits for it, since it waits for every lane.
+    /// Like `SetRecording`, for a primary that keeps serving. It runs in the background, because it must wait
+    /// for every lane.
     WantMeanwhile(Wanted),
-    /// Commands on the shard wait for the end of this attempt (rule `commit-ends-attempt`).
+    /// Pause commands on the shard until this attempt ends (rule `commit-ends-attempt`).
     Hold(AttemptId),
-    /// Commands wait for the first lease of a new epoch.
+    /// Pause commands until the first lease of the new epoch arrives.
     AwaitLease,
-    /// Whoever takes a lane from now on goes by the new state (rule `check-under-lane-lock`).
+    /// Put the new state in force for the next holder of any lane (rule `check-under-lane-lock`).
     Lanes,
-    /// Close the log behind what was executed; replies that wait for it are dropped with their connections (rule `reply-under-lease`).
+    /// Close the log after the last executed command. Replies that wait for it are dropped, and their
+    /// connections closed (rule `reply-under-lease`).
     StepDown,
     /// Follow a primary.
     Receive(Source),
-    /// The log is no shard's any more, and data is kept or not.
+    /// Detach the log from its shard, and keep or drop the data.
     Leave(Data),
 }
 
-/// What becomes of the data of a shard that a node has left.
+/// What happens to a shard's data when the node leaves the shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Data {
-    /// It was the primary, so nobody else has it: it stays until somebody deletes it.
+    /// The node was the primary and may have the only copy, so the data stays until it is deleted.
     Kept,
-    /// It was a copy: another shard that this node comes to lead must not find it.
+    /// The node was a replica. The data is dropped, so that it cannot appear in another shard that this node
+    /// later leads.
     Dropped,
 }
 
-/// The steps from one duty to the next, in the order in which they are safe.
+/// Returns the steps from one role to the next, in a safe order.
 #[must_use]
 pub fn steps(before: &Duty, after: &Duty) -> Vec<Step> {
     let left = before.shard().filter(|shard| after.shard() != Some(*shard));
     match (left, after) {
         (None, _) => steps_within(before, after),
-        // What only a former primary has is set aside by the full sync from its new one.
+        // Data that only the former primary has is set aside by the full sync from its new primary.
         (Some(_), Duty::Replica(_)) if before.lead().is_some() => steps_within(before, after),
         (Some(_), Duty::Nothing) => steps_out(before),
-        // As if the state in between had been seen. The new shard may never send a copy, and then promote this node.
+        // Leave the old shard first, as if the intermediate state had been seen. The new shard might promote
+        // this node without ever syncing it.
         (Some(_), Duty::Primary { .. } | Duty::Replica(_)) => {
             steps_out(before).into_iter().chain(steps_within(&Duty::Nothing, after)).collect()
         }
     }
 }
 
-/// Out of its shard. Clients are sent away first: none of them may take what is dropped for keys that are missing.
+/// Returns the steps to leave a shard. Clients are redirected first, so that none sees dropped keys as
+/// missing.
 fn steps_out(before: &Duty) -> Vec<Step> {
     let data = if before.lead().is_some() { Data::Kept } else { Data::Dropped };
     steps_within(before, &Duty::Nothing).into_iter().chain([Step::Leave(data)]).collect()
@@ -217,7 +220,8 @@ fn steps_within(before: &Duty, after: &Duty) -> Vec<Step> {
     match after.lead() {
         Some(lead) if left != taken => {
             if left.is_some() {
-                // The lease of the old epoch is void: nothing executes although the lanes do not know yet.
+                // The old epoch's lease is void, so nothing executes even though the lanes are not updated
+                // yet.
                 steps.push(Step::StepDown);
             }
             steps.push(Step::OpenEpoch(lead.epoch));
@@ -229,7 +233,8 @@ fn steps_within(before: &Duty, after: &Duty) -> Vec<Step> {
         if left != taken {
             steps.push(Step::Want(wanted));
         } else if before.wanted() != Some(wanted) {
-            // A log that begins later has a gap, which it knows of: replicas are copied anew, and nothing is wrong.
+            // A log that starts late has a gap, and records that. Replicas then get a full sync, so this is
+            // safe.
             steps.push(Step::WantMeanwhile(wanted));
         }
     }
@@ -250,13 +255,12 @@ fn steps_within(before: &Duty, after: &Duty) -> Vec<Step> {
     steps
 }
 
-/// What a node is in its shard, as INFO and ROLE tell it.
+/// A node's role as INFO and ROLE report it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Role {
-    /// It serves, or would if it had slots.
+    /// The node is a primary, with or without slots.
     #[default]
     Primary,
-    /// It follows a primary.
     Replica {
         /// The primary's address.
         host: String,
@@ -266,7 +270,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// As new clients call it.
+    /// Returns the role's name in newer replies: `master` or `replica`.
     #[must_use]
     pub const fn text(&self) -> &'static str {
         match self {
@@ -275,7 +279,7 @@ impl Role {
         }
     }
 
-    /// As INFO and ROLE have always called it.
+    /// Returns the role's name in INFO and ROLE: `master` or `slave`.
     #[must_use]
     pub const fn word_of_old(&self) -> &'static str {
         match self {

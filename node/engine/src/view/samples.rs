@@ -66,7 +66,8 @@ pub fn shard_row(byte: u8, primary: u8, replicas: &[u8]) -> ShardRow {
     }
 }
 
-/// Shards 1 (primary 1, replica 4) and 2 (primary 2) own all slots, shard 2 in two runs; node 5 has no shard.
+/// Returns a cluster in which shard 1 (primary 1, replica 4) and shard 2 (primary 2) own all slots, shard 2
+/// in two runs. Node 5 has no shard.
 pub fn cluster() -> Topology {
     let mut topology = Topology::default();
     topology.version = Version { generation: 0, index: 9 };
@@ -96,12 +97,12 @@ pub fn set(topology: &mut Topology, name: &str, value: &str) {
     topology.set(Row::Setting { name: name.into(), value: value.into() });
 }
 
-/// The cluster as a node in its present life sees it.
+/// Returns the view of `topology` from the current incarnation of node `byte`.
 pub fn seen_by(byte: u8, topology: Topology) -> View {
     View::new(Arc::new(topology), node(byte), Some(life(byte)), ViewSource::Live, UnixMs(1234))
 }
 
-/// While slot 200 is copied from the first shard to the second.
+/// Returns the cluster while slot 200 is being copied from shard 1 to shard 2.
 pub fn moving(attempt: u64) -> Topology {
     let id = MigrationId { source: shard(1), attempt: AttemptId(attempt) };
     let slots = vec![SlotRange { first: slot(200), last: slot(200) }];
@@ -110,7 +111,7 @@ pub fn moving(attempt: u64) -> Topology {
     topology
 }
 
-/// Once it is there.
+/// Returns the cluster after slot 200 has moved to shard 2.
 pub fn arrived() -> Topology {
     let mut topology = cluster();
     topology.set(Row::Slots(SlotRun { first: slot(200), last: slot(200), owner: Some(shard(2)) }));

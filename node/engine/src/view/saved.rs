@@ -1,8 +1,8 @@
-//! The last cluster state that a node saw, as it lies in its folder: pure.
+//! Encodes and decodes the copy of the cluster state that a node keeps in its data directory. No I/O.
 //!
-//! Form 1 is what the first release reads, and is written until the cluster's level allows the next; form 2 is a message
-//! that takes new fields. It decides whether the watch may go on from the copy: only if it was written by a program that
-//! read the same level as this one, since another may have skipped rows that are known here.
+//! Format 1 is readable by the first release, and is written until the feature level allows format 2, which
+//! is an extensible protobuf message. The watch may resume from the copy only if its writer supported the
+//! same newest level as this program. Another version may have skipped rows that this one knows.
 
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::ids::Version;
@@ -15,27 +15,27 @@ use prost::Message;
 const FIRST: u8 = 1;
 const SECOND: u8 = 2;
 
-/// What was read.
+/// A decoded copy of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Saved {
-    /// The state: good to show, never to serve on.
+    /// The state. It may be shown to clients, but never allows serving a slot.
     pub topology: Topology,
-    /// It holds all that this program would have kept, so that only what changed since is missing.
+    /// The copy has every row that this program would have kept, so only later changes are missing.
     pub complete: bool,
 }
 
-/// Why bytes are no saved state.
+/// Why a saved cluster state could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BadSaved {
-    /// Not the form that the first byte says, or an unknown one.
+    /// The format byte is unknown, or the data does not match it.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// Not such a message.
+    /// The protobuf message of format 2 is invalid.
     #[error(transparent)]
     Message(#[from] BadMessage),
 }
 
-/// The version byte and the state.
+/// Encodes `topology` as a format byte followed by the state.
 pub fn write(topology: &Topology) -> Result<Vec<u8>, CodecError> {
     if topology.level < Level::SECOND {
         return codec::encode(FIRST, &(topology.version, topology.rows()));
@@ -50,10 +50,10 @@ pub fn write(topology: &Topology) -> Result<Vec<u8>, CodecError> {
     Ok(bytes)
 }
 
-/// What [`write()`] wrote, in this release or an earlier one.
+/// Decodes the output of [`write()`] from this or an earlier release.
 pub fn read(bytes: &[u8]) -> Result<Saved, BadSaved> {
     let (version, rows, complete) = match bytes {
-        // Whoever wrote it: what it left out is not known.
+        // Format 1 does not record its writer, so it is unknown which rows were left out.
         [FIRST, ..] => {
             let (version, rows): (Version, Vec<Row>) = codec::decode(FIRST, bytes)?;
             (version, rows, Level::NEWEST == Level::FIRST)

@@ -1,60 +1,62 @@
-//! Whether this node may serve at this moment: its lease (docs/internals/leases.md).
+//! The lease as connections see it: whether this node may serve right now (docs/internals/leases.md).
 //!
-//! Decides nothing: `cluster::lease` moves `lease_until`, connections ask. A node without a meta group holds a lease
-//! without end.
+//! This module makes no decisions. The control layer stores the end of the lease that `view/lease/` computes,
+//! and connections check it. A standalone node has a lease that never ends.
 
 use capstan_proto::env::{Boot, Clock};
 use capstan_proto::ids::ShardEpoch;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One unbroken lease. One that has ended and come back is another, of the same epoch too: who knows what was decided in between.
+/// One uninterrupted lease. A lease that expires and is granted again is a new tenure, even in the same
+/// epoch, because the meta group may have decided anything in between.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tenure {
-    /// What is served under it.
+    /// The shard epoch that is served under this lease.
     pub epoch: ShardEpoch,
-    /// Its number in the life of this process.
+    /// The sequence number of this lease within the process.
     pub number: u64,
 }
 
-/// The lease, as the hot path reads it.
+/// The lease, in the form that the hot path reads.
 #[derive(Debug)]
 pub struct Serving {
-    /// Nanoseconds on `CLOCK_BOOTTIME`; [`u64::MAX`] when there is no end.
+    /// The end of the lease, in nanoseconds on `CLOCK_BOOTTIME`. [`u64::MAX`] if it never ends.
     lease_until: AtomicU64,
-    /// The epoch that is served under; 0 when there is none.
+    /// The epoch that is being served, or 0 if there is none.
     epoch: AtomicU64,
-    /// How many leases there were, this one included.
+    /// The number of tenures so far, including the current one.
     number: AtomicU64,
 }
 
 impl Serving {
-    /// Serves for ever: a node without a meta group.
+    /// Creates a lease that never ends, for a standalone node.
     #[must_use]
     pub const fn forever() -> Self {
         Self { lease_until: AtomicU64::new(u64::MAX), epoch: AtomicU64::new(0), number: AtomicU64::new(0) }
     }
 
-    /// Serves nothing until a lease comes.
+    /// Creates the state of a node that has no lease yet.
     #[must_use]
     pub const fn without_lease() -> Self {
         Self { lease_until: AtomicU64::new(0), epoch: AtomicU64::new(0), number: AtomicU64::new(0) }
     }
 
-    /// The lease ends then.
+    /// Sets the end of the lease.
     pub fn set_until(&self, until: Boot) {
         self.lease_until.store(until.0, Ordering::Release);
     }
 
-    /// The node leads its shard under this epoch from now on.
+    /// Sets the epoch in which the node leads its shard.
     pub fn set_epoch(&self, epoch: ShardEpoch) {
         self.epoch.store(epoch.0, Ordering::Release);
     }
 
-    /// What the node holds from now on, until the next call: called by one at a time.
+    /// Sets the lease. A new tenure begins if the epoch has changed, or if an expired lease becomes valid
+    /// again. Calls must not be concurrent.
     pub fn hold(&self, epoch: ShardEpoch, until: Boot, now: Boot) {
         let same = self.newest().epoch == epoch;
         if !same || (until > now && !self.covers(now)) {
-            // The end first: nobody takes one lease for another.
+            // End the old lease first, so that no reader mistakes one tenure for the other.
             self.set_until(Boot(0));
             self.set_epoch(epoch);
             self.number.fetch_add(1, Ordering::AcqRel);
@@ -62,51 +64,52 @@ impl Serving {
         self.set_until(until);
     }
 
-    /// The newest lease, over or not. A new number never comes with an old epoch: they are read in the other order than they
-    /// are written.
+    /// Returns the newest tenure, expired or not. The fields are read in the reverse order of their writes,
+    /// so a new number never comes with an old epoch.
     #[inline]
     fn newest(&self) -> Tenure {
         let number = self.number.load(Ordering::Acquire);
         Tenure { epoch: ShardEpoch(self.epoch.load(Ordering::Acquire)), number }
     }
 
-    /// The lease under which whatever begins now is executed, if it is: the present one, or where there is none the next. Replies
-    /// that an earlier one has made never leave (rule `reply-under-lease`).
+    /// Returns the tenure for a command that starts at `now`: the current one, or the next one if there is no
+    /// valid lease. Replies produced under an earlier tenure are never sent (rule `reply-under-lease`).
     #[inline]
     #[must_use]
     pub fn tenure(&self, now: Boot) -> Tenure {
         loop {
             let newest = self.newest();
             let number = newest.number + u64::from(!self.covers(now));
-            // Else it has changed at this very moment.
+            // Retry if the tenure has changed meanwhile.
             if self.newest() == newest {
                 return Tenure { number, ..newest };
             }
         }
     }
 
-    /// Whether a lease has gone on without a break since it was read, and covers this instant.
+    /// Returns whether `tenure` has continued without a gap and covers `now`.
     #[inline]
     #[must_use]
     pub fn still_covers(&self, tenure: Tenure, now: Boot) -> bool {
-        // First its end: what is seen of the next one's comes with its number.
+        // Read the end first: if that already belongs to the next tenure, the new number is visible too.
         self.covers(now) && self.newest() == tenure
     }
 
-    /// When the lease ends; [`u64::MAX`]: never.
+    /// Returns when the lease ends. [`u64::MAX`] means never.
     #[must_use]
     pub fn until(&self) -> Boot {
         Boot(self.lease_until.load(Ordering::Acquire))
     }
 
-    /// Whether the lease covers this instant. Asked under the lane lock for each command (rule `check-under-lane-lock`).
+    /// Returns whether the lease covers `now`. Each command checks this under its lane lock (rule
+    /// `check-under-lane-lock`).
     #[inline]
     #[must_use]
     pub fn covers(&self, now: Boot) -> bool {
         now.0 < self.lease_until.load(Ordering::Acquire)
     }
 
-    /// What time it is for the lease: no clock is read when the lease has no end.
+    /// Returns the time for lease checks. If the lease never ends, returns 0 without reading the clock.
     #[inline]
     #[must_use]
     pub fn now(&self, clock: &dyn Clock) -> Boot {
@@ -131,12 +134,12 @@ mod tests {
         serving.hold(epoch, Boot(20), Boot(9));
         assert_eq!(serving.tenure(Boot(9)), first);
         assert!(serving.still_covers(first, Boot(19)) && !serving.still_covers(first, Boot(20)));
-        // Looked at after its end, without a new one; then there is one.
+        // The lease is checked after it has expired, first without a new lease and then with one.
         serving.hold(epoch, Boot(20), Boot(21));
         serving.hold(epoch, Boot(40), Boot(30));
         let second = serving.tenure(Boot(31));
         assert!(!serving.still_covers(first, Boot(31)) && serving.still_covers(second, Boot(31)));
-        // Given up, and taken again at once.
+        // The lease is given up and immediately granted again.
         serving.hold(epoch, Boot(0), Boot(32));
         serving.hold(epoch, Boot(50), Boot(32));
         assert!(!serving.still_covers(second, Boot(33)));

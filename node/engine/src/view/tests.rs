@@ -1,4 +1,4 @@
-//! What clients are told, compared with literal bytes, and what a node may do with each slot.
+//! Tests of the CLUSTER replies, byte for byte, and of a node's access to each slot.
 
 use super::samples::{change, cluster, life, node, seen_by, set, shard, slot, unassign};
 use super::*;
@@ -266,7 +266,7 @@ fn each_slot_is_mine_a_replicas_elsewhere_or_unassigned() {
     }
 }
 
-/// Slot 100 is on its way from shard 1 to shard 2, key by key.
+/// Marks slot 100 as moving from shard 1 to shard 2, key by key.
 fn open(mut topology: Topology) -> Topology {
     for (at, mark) in [(1, Mark::Migrating { to: shard(2) }), (2, Mark::Importing { from: shard(1) })] {
         topology.set(Row::Open { slot: slot(100), shard: shard(at), mark: Some(mark) });
@@ -319,7 +319,7 @@ fn a_shard_between_two_primaries_counts_as_covered() {
     assert!(view.is_up(), "a whole replica lives");
     change(&mut topology, 4, |row| row.whole = false);
     assert!(!seen_by(2, topology.clone()).is_up(), "nobody could be promoted");
-    // The next life of the primary is registered: it will be promoted, and serves nothing before.
+    // The primary's next incarnation has registered. It will be promoted, and serves nothing until then.
     change(&mut topology, 1, |row| {
         row.dead = false;
         row.whole = false;

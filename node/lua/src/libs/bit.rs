@@ -31,7 +31,8 @@ pub(super) fn install(bit: &Module<'_>) -> Result<()> {
     bit.define("tohex", tohex)
 }
 
-/// Adding 2^52 + 2^51 rounds the number and leaves it, modulo 2^32, in the low bits of the double.
+/// Returns argument `n` as 32 bits. Adding 2^52 + 2^51 rounds the number and leaves it, modulo 2^32, in the
+/// low bits of the double.
 fn operand(call: &Call<'_>, n: usize) -> Result<u32> {
     Ok((call.number(n)? + 6_755_399_441_055_744.0).to_bits() as u32)
 }
@@ -40,7 +41,7 @@ fn signed(bits: u32) -> Value {
     Value::Number(f64::from(bits as i32))
 }
 
-/// A negative width asks for capitals.
+/// Implements `bit.tohex`. A negative width selects upper case.
 fn tohex(call: &Call<'_>) -> Result<Value> {
     let bits = operand(call, 1)?;
     let width = if call.count() < 2 { 8 } else { operand(call, 2)? as i32 };

@@ -1,10 +1,10 @@
-//! `cmsgpack`: MessagePack, with the types that Redis knows. It has no binary and no extension types.
+//! `cmsgpack`: MessagePack without the binary and extension types, as in Redis.
 
 use crate::call::{Call, Module, STACK_VALUES_MAX, number};
 use crate::run::Run;
 use mlua::{MultiValue, Result, Table, Value};
 
-/// A table that is nested deeper is packed as nil, which also ends cycles.
+/// Tables nested deeper than this are packed as nil, which also breaks cycles.
 const PACK_DEPTH_MAX: usize = 16;
 const UNPACK_DEPTH_MAX: usize = 1000;
 
@@ -72,7 +72,7 @@ impl Packer<'_> {
         self.tagged(tag, value as u64, size);
     }
 
-    /// A table is an array if its keys are exactly 1 to n.
+    /// Packs a table: as an array if its keys are exactly 1 to n, and otherwise as a map.
     fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
         let (mut count, mut greatest) = (0, 0);
         table.for_each(|key: Value, _: Value| {
@@ -97,7 +97,7 @@ impl Packer<'_> {
         })
     }
 
-    /// A length of 16 bits after `tag`, or of 32 bits after the next tag.
+    /// Writes `tag` and a 16-bit length, or `tag + 1` and a 32-bit length.
     fn long_head(&mut self, tag: u8, length: u64) {
         if length < 0x1_0000 { self.tagged(tag, length, 2) } else { self.tagged(tag + 1, length, 4) }
     }
@@ -108,7 +108,8 @@ impl Packer<'_> {
     }
 }
 
-/// Without a limit and an offset it gives all values. Otherwise the next offset comes first, -1 at the end of the input.
+/// Unpacks values. If `limit` and `offset` are both 0, returns all values. Otherwise the first result is the
+/// next offset, or -1 at the end of the input.
 fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
     let input = call.text(1)?.as_bytes();
     let length = input.len();
@@ -124,7 +125,8 @@ fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
     let (mut unpacker, mut values) = (Unpacker { call, rest }, MultiValue::new());
     call.run.unmetered(call.lua, rest.len(), || {
         while !unpacker.rest.is_empty() && (wants_all || values.len() < limit as usize) {
-            // Redis drops the arguments after the input, and counts the offset that it returns.
+            // Count stack slots as Redis does: the input, the returned offset and the values, but not the
+            // other arguments.
             if 1 + usize::from(!wants_all) + values.len() >= STACK_VALUES_MAX {
                 return Err(call.error(
                     "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)",
@@ -166,7 +168,8 @@ impl<'a> Unpacker<'a> {
         table.map(Value::Table)
     }
 
-    /// Reserves nothing: `#` of an array with a nil depends on how the table grew, and must be the same as in Redis.
+    /// Reads an array without reserving capacity: `#` of an array with a nil depends on how the table grew,
+    /// and must match Redis.
     fn array(&mut self, count: u64, depth: usize) -> Result<Table> {
         let table = self.call.lua.create_table()?;
         for index in 1..=count as usize {

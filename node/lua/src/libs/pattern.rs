@@ -1,14 +1,15 @@
 //! Lua 5.1 patterns.
 //!
-//! Lua's own matcher recurses without a limit, which overflows the native stack, and it can backtrack for years where no hook
-//! sees it. This one gives the same results, limits its depth and lets the host stop it.
+//! Lua's own matcher recurses without a limit, which overflows the native stack, and it can backtrack almost
+//! forever without running any hook. This matcher gives the same results, limits its depth, and lets the host
+//! stop it.
 
 use crate::call::Call;
 use crate::errors::until_nul;
 use mlua::{Result, Value};
 
 const CAPTURES_MAX: usize = 32;
-/// How many captures and repetitions of a pattern may be open at once.
+/// Maximum recursion depth: the number of captures and repetitions that may be in progress at once.
 const DEPTH_MAX: usize = 250;
 
 #[derive(Clone, Copy)]
@@ -32,13 +33,13 @@ impl<'a> Matcher<'a> {
         Self { call, subject, pattern: until_nul(pattern), captures: Vec::new(), depth: 0 }
     }
 
-    /// Where a match that starts at `at` ends.
+    /// Returns the end of a match that starts at `at`, if there is one.
     pub(super) fn match_at(&mut self, at: usize) -> Result<Option<usize>> {
         self.captures.clear();
         self.rest(at, 0)
     }
 
-    /// The start and end of the first match at or after `from`.
+    /// Returns the start and end of the first match at or after `from`.
     pub(super) fn search(&mut self, from: usize) -> Result<Option<(usize, usize)>> {
         for at in from..=self.subject.len() {
             if let Some(end) = self.match_at(at)? {
@@ -52,7 +53,8 @@ impl<'a> Matcher<'a> {
         self.captures.len()
     }
 
-    /// A capture of the last match, counted from 0. The whole match stands in if the pattern has none.
+    /// Returns capture `index` of the last match, counted from 0. If the pattern has no captures, capture 0
+    /// is the whole match.
     pub(super) fn capture(&self, index: usize, (start, end): (usize, usize)) -> Result<Value> {
         match self.captures.get(index) {
             None if index == 0 => self.call.string(&self.subject[start..end]),
@@ -163,7 +165,7 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    /// `%bxy`.
+    /// Matches `%bxy`. Returns the next subject and pattern offsets.
     fn balanced(&self, at: usize, p: usize) -> Result<Option<(usize, usize)>> {
         let [open, close, ..] = self.pattern[p..] else { return Err(self.call.error("unbalanced pattern")) };
         if self.subject.get(at) != Some(&open) {
@@ -184,7 +186,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%f[set]`.
+    /// Matches `%f[set]`. Returns the next subject and pattern offsets.
     fn frontier(&self, at: usize, p: usize) -> Result<Option<(usize, usize)>> {
         if self.pattern.get(p) != Some(&b'[') {
             return Err(self.call.error("missing '[' after '%f' in pattern"));
@@ -196,7 +198,7 @@ impl<'a> Matcher<'a> {
         Ok((!in_set(before, set) && in_set(here, set)).then_some((at, end)))
     }
 
-    /// `%1`: the text of an earlier capture once more.
+    /// Matches `%1` to `%9`, which repeat the text of an earlier capture. Returns the next subject offset.
     fn repeated(&self, at: usize, digit: u8) -> Result<Option<usize>> {
         match digit.checked_sub(b'1').and_then(|index| self.captures.get(usize::from(index))) {
             None | Some(Capture::Open(_)) => Err(self.call.error("invalid capture index")),
@@ -208,7 +210,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Where the class of characters that starts at `p` ends.
+    /// Returns the end of the character class that starts at `p`.
     fn class_end(&self, p: usize) -> Result<usize> {
         match self.pattern[p..] {
             [b'%'] => Err(self.call.error("malformed pattern (ends with '%')")),
@@ -257,14 +259,15 @@ fn in_class(byte: u8, name: u8) -> bool {
     is_in == name.is_ascii_lowercase()
 }
 
-/// `set` is what stands between the brackets.
+/// Returns whether `byte` is in `set`, the text between the brackets.
 fn in_set(byte: u8, set: &[u8]) -> bool {
     let (mut rest, wanted) = set.strip_prefix(b"^").map_or((set, true), |rest| (rest, false));
     loop {
         let (is_in, length) = match *rest {
             [] => return !wanted,
             [b'%', name, ..] => (in_class(byte, name), 2),
-            // A range has taken the first half of `%%`, and Lua lets the second half escape the closing bracket.
+            // A range has consumed the first half of `%%`, and Lua lets the second half escape the closing
+            // bracket.
             [b'%'] => (byte == b']', 1),
             [least, b'-', most, ..] => ((least..=most).contains(&byte), 3),
             [single, ..] => (single == byte, 1),

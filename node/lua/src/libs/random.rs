@@ -1,7 +1,8 @@
-//! `math.random` as in Redis: the 48-bit generator of `lrand48`, which gives the same numbers on every machine.
+//! `math.random` as in Redis: the 48-bit generator of `lrand48`, which gives the same numbers on every
+//! machine.
 //!
-//! Scripts that set no seed continue one sequence of the process, so that two runs do not draw the same numbers. A seed holds
-//! only for the run that sets it.
+//! Scripts that set no seed share one process-wide sequence, so that two runs do not draw the same numbers. A
+//! seed applies only to the run that sets it.
 
 use crate::call::{Call, Module};
 use mlua::{Result, Value};

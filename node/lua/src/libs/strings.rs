@@ -1,4 +1,5 @@
-//! The functions of `string` that could run for ever or overflow the native stack as Lua ships them.
+//! Replacements for those `string` functions that, in stock Lua, can run forever or overflow the native
+//! stack.
 
 use super::pattern::Matcher;
 use crate::call::{Call, Module, type_name};
@@ -21,7 +22,7 @@ fn no_match() -> MultiValue {
     MultiValue::from_vec(vec![Value::Nil])
 }
 
-/// Appends the captures of a match, and the whole match if there are fewer than `least`.
+/// Appends the captures of a match to `out`. If there are none and `least` is 1, appends the whole match.
 fn captures(
     matcher: &Matcher<'_>,
     found: (usize, usize),
@@ -34,7 +35,7 @@ fn captures(
     Ok(out)
 }
 
-/// The subject, the pattern and the offset at which `find` and `match` begin.
+/// Returns the subject, the pattern and the start offset for `find` and `match`.
 fn operands(call: &Call<'_>) -> Result<(BorrowedBytes, BorrowedBytes, usize)> {
     let (subject, pattern) = (call.text(1)?.as_bytes(), call.text(2)?.as_bytes());
     let (first, length) = (call.integer_or(3, 1)?, subject.len() as i64);
@@ -42,7 +43,7 @@ fn operands(call: &Call<'_>) -> Result<(BorrowedBytes, BorrowedBytes, usize)> {
     Ok((subject, pattern, from.clamp(0, length) as usize))
 }
 
-/// Searches once, and makes the results from the match.
+/// Searches once, and calls `results` to build the return values from the match.
 fn matched(
     call: &Call<'_>,
     (subject, pattern, from): (&[u8], &[u8], usize),
@@ -75,7 +76,8 @@ fn first_match(call: &Call<'_>) -> Result<MultiValue> {
     matched(call, (&subject, &pattern, from), |matcher, found| captures(matcher, found, 1, MultiValue::new()))
 }
 
-/// One step of `gmatch`: `search(subject, pattern, offset)` gives the next offset and the captures, or nothing.
+/// Runs one step of `gmatch`: `search(subject, pattern, offset)` returns the next offset and the captures, or
+/// no values.
 pub(super) fn search(call: &Call<'_>) -> Result<MultiValue> {
     let (subject, pattern) = (call.text(1)?.as_bytes(), call.text(2)?.as_bytes());
     let mut matcher = Matcher::new(call, &subject, &pattern);
@@ -181,7 +183,7 @@ impl Output<'_> {
         self.push(template)
     }
 
-    /// Appends the value that `produce` gives, which may run script code and so another `gsub`.
+    /// Appends the value that `produce` returns. `produce` may run script code, including a nested `gsub`.
     fn substitute(&mut self, whole: &[u8], produce: impl FnOnce() -> Result<Value>) -> Result<()> {
         let run = self.call.run;
         if !run.has_stack() {

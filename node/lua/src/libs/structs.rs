@@ -19,16 +19,16 @@ enum Kind {
     Float,
     Double,
     Padding,
-    /// `cN`. A size of 0 means the whole string, or the size that was read just before.
+    /// `cN`. A size of 0 means the whole string when packing, and the preceding value when unpacking.
     Characters,
-    /// `s`: it ends with a zero byte.
+    /// `s`: a NUL-terminated string.
     Terminated,
 }
 
 struct Item {
     kind: Kind,
     size: usize,
-    /// The bytes that align it.
+    /// The number of padding bytes that precede the item to align it.
     gap: usize,
 }
 
@@ -45,7 +45,7 @@ impl<'a> Format<'a> {
         Self { call, rest: until_nul(text), is_big_endian: false, alignment: 1 }
     }
 
-    /// The next item, which would start at `offset`.
+    /// Returns the next item of the format, aligned for the data offset `offset`.
     fn next(&mut self, offset: usize) -> Result<Option<Item>> {
         while let Some((&option, rest)) = self.rest.split_first() {
             self.call.run.work(1)?;
@@ -122,7 +122,7 @@ impl<'a> Format<'a> {
         }
     }
 
-    /// The low 64 bits of a number.
+    /// Returns the low 64 bits of the integer in `bytes`.
     fn read(&self, bytes: &[u8]) -> u64 {
         let shift_in = |bits: u64, byte: &u8| (bits << 8) | u64::from(*byte);
         if self.is_big_endian { bytes.iter().fold(0, shift_in) } else { bytes.iter().rev().fold(0, shift_in) }
@@ -181,7 +181,7 @@ fn unpack(call: &Call<'_>) -> Result<MultiValue> {
         }
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         at += size;
-        // The next value and the offset that follows the values.
+        // Count two more stack slots: the next value, and the offset that is returned last.
         if call.count() + values.len() + 2 > STACK_VALUES_MAX {
             return Err(call.error("stack overflow (too many results)"));
         }

@@ -1,4 +1,4 @@
-//! Libraries: loading, registration and calls.
+//! Tests of function libraries: loading, registration and calls.
 
 use super::{Bench, command, shown};
 use crate::threads::answered;

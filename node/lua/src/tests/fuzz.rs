@@ -1,8 +1,8 @@
-//! Fuzz targets. Any input gives a value or an error, and what was read can be written and read again.
+//! Fuzz targets. Any input must yield a value or an error, and a decoded value must round-trip.
 
 use super::libraries::text_of;
 
-/// Replaces most bytes by words of a format, so that random input gets past its first token.
+/// Replaces most bytes with tokens from `words`, so that random input gets past the parser's first token.
 fn spelled(bytes: &[u8], words: &[&[u8]]) -> Vec<u8> {
     let word = |byte| if byte < 248 { words[usize::from(byte) % words.len()].to_vec() } else { vec![byte] };
     bytes.iter().copied().flat_map(word).collect()

@@ -10,11 +10,11 @@ use std::cell::RefCell;
 
 thread_local! {
     static BENCH: RefCell<Bench> = RefCell::new(Bench::new());
-    /// Lua as it is shipped.
+    /// An interpreter with Lua's own libraries, for comparison.
     static STOCK: Lua = Lua::new();
 }
 
-/// The string that a script returns.
+/// Runs a script and returns its string result.
 pub(super) fn text_of(source: &str, arguments: &[&[u8]]) -> Vec<u8> {
     let (_, reply) = BENCH.with_borrow_mut(|bench| bench.run(source, 0, arguments));
     assert!(reply.starts_with(b"$") && reply[1] != b'-', "{}", super::shown(&reply));
@@ -32,7 +32,8 @@ fn the_libraries_answer_as_redis_does() {
     Bench::new().check(&cases);
 }
 
-/// Stands before each recorded script. `show` gives all values as text, with bytes outside ASCII as numbers.
+/// Precedes each recorded script. `show` formats all values as text, with bytes other than graphic ASCII as
+/// numbers.
 const SHOW: &str = "local function show(...) local t = {...} for i = 1, select('#', ...) do \
     t[i] = tostring(t[i]):gsub('[^!-~]', function(c) return '<' .. c:byte() .. '>' end) end return table.concat(t, ' ') end";
 
@@ -44,7 +45,7 @@ fn settings_of_cjson_end_with_the_run() {
     ]);
 }
 
-/// Among them CVE-2022-24834 (sizes in `cjson` and `cmsgpack`) and CVE-2024-31449 (the width of `bit.tohex`).
+/// Covers CVE-2022-24834 (sizes in `cjson` and `cmsgpack`) and CVE-2024-31449 (the width of `bit.tohex`).
 #[test]
 fn sizes_and_depths_are_limited() {
     let work = || {
@@ -79,7 +80,7 @@ fn sizes_and_depths_are_limited() {
     std::thread::Builder::new().stack_size(2 << 20).spawn(work).unwrap().join().unwrap();
 }
 
-/// Documents that survive Lua: no empty array, and numbers of at most 14 digits.
+/// Generates documents that round-trip through Lua: no empty arrays, and numbers of at most 14 digits.
 fn document(null: Json) -> impl Strategy<Value = Json> {
     let leaf = prop_oneof![
         Just(null),
@@ -103,7 +104,7 @@ const PATTERN_PARTS: &[&str] = &[
     "[", "]", "[^", "[a-c]", "^", "$", "%b()", "%b", "%f[%w]", "%f", "%0", "%1", "%2", "\0",
 ];
 
-/// Tries all four functions, and gives their results or errors as one string.
+/// Calls all four pattern functions, and returns their results or errors as one string.
 const PATTERN_PROBE: &str = "
     local subject, pattern, template, from = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
     local out = {}

@@ -1,4 +1,5 @@
-//! The edges at which scripts behave as in Redis 8.8: numbers as arguments, stack limits, lengths, and the patches of Lua.
+//! Edge cases in which scripts must behave as in Redis 8.8: numbers as arguments, stack limits, table
+//! lengths, and the Lua patches.
 
 use super::{Bench, shown};
 

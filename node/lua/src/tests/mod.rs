@@ -1,4 +1,4 @@
-//! Scripts run against a small host. The files below test one subject each.
+//! Fixtures that run scripts against a mock host. Each submodule tests one subject.
 
 use crate::interpreter::Interpreter;
 use crate::threads::answered;
@@ -8,7 +8,7 @@ use capstan_node_resp::{Reply, Resp};
 /// Small, so that the tests reach it quickly.
 const MEMORY_MAX: usize = 8 << 20;
 
-/// Knows `ECHO`, `RAW` (whose argument is the reply) and `RESP`, and records what it is asked.
+/// A host that supports `ECHO`, `RAW` (whose argument is the reply) and `RESP`, and records the requests.
 #[derive(Default)]
 struct Recorder {
     commands: Vec<String>,
@@ -53,7 +53,7 @@ struct Bench {
     resp: Resp,
 }
 
-/// An EVAL or FCALL command with these keys and arguments.
+/// Builds an EVAL or FCALL command with these keys and arguments.
 fn command(arguments: &[&[u8]]) -> Command {
     let mut command = Command::default();
     [b"eval".as_slice(), b"", b""].iter().chain(arguments).for_each(|argument| command.push(argument));
@@ -79,7 +79,7 @@ impl Bench {
         (answered(result, &mut reply), reply.into_bytes())
     }
 
-    /// The reply on one line, with `SHA` for the script's digest.
+    /// Runs `source` and returns the reply on one line, with `SHA` in place of the script's digest.
     fn eval(&mut self, source: &str) -> String {
         shown(&self.run(source, 0, &[]).1).replace(&crate::Sha::of(source.as_bytes()).to_string(), "SHA")
     }

@@ -1,4 +1,4 @@
-//! What a script must not be able to do, with the known flaws of Lua 5.1.
+//! Tests that scripts cannot escape the sandbox, including through the known flaws of Lua 5.1.
 
 use super::Bench;
 use crate::{Outcome, SOURCE_MAX, Script};

@@ -1,7 +1,7 @@
-//! How numbers with a fraction are read and written, to the digit as Redis does.
+//! Parses and formats floating-point numbers exactly as Redis does.
 //!
-//! Two kinds: doubles (scores, RESP3 doubles), and the 80-bit numbers in which INCRBYFLOAT adds on the machines that
-//! Redis runs on. Integers are written by `itoa`.
+//! There are two kinds: doubles (scores and RESP3 doubles), and the 80-bit numbers that Redis uses for
+//! INCRBYFLOAT on x86. Integers are formatted by `itoa`.
 
 pub mod double;
 pub mod extended;

@@ -1,6 +1,6 @@
-//! Numbers that clients write, read as strictly as Redis reads them. Pure; refuses blanks, plus signs and NaN.
+//! Parses numbers in client input as strictly as Redis does.
 
-/// An integer as Redis' `string2ll` reads it: no blanks, no plus sign, no leading zeros, no `-0`.
+/// Parses an integer as Redis' `string2ll` does: no whitespace, plus sign, leading zeros or `-0`.
 #[must_use]
 pub fn parse_int(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -24,10 +24,11 @@ pub fn parse_int(text: &[u8]) -> Option<i64> {
     if negative { 0i64.checked_sub_unsigned(value) } else { i64::try_from(value).ok() }
 }
 
-/// A floating point number as Redis' `string2d` / `strtold` accepts it: no blanks, no NaN; infinities by name.
+/// Parses a floating-point number as Redis' `string2d` and `strtold` do: no whitespace or NaN, and infinity
+/// only if it is spelled out.
 #[must_use]
 pub fn parse_float(text: &[u8]) -> Option<f64> {
-    // Most are whole, and rounded by a cast as they would be from their digits.
+    // Most numbers are integers, and the cast rounds them just as parsing would.
     if let Some(whole) = parse_int(text) {
         return Some(whole as f64);
     }
@@ -42,11 +43,11 @@ pub fn parse_float(text: &[u8]) -> Option<f64> {
     }
     let value: f64 = text.parse().ok()?;
     let named_infinity = unsigned.as_bytes()[0].eq_ignore_ascii_case(&b'i');
-    // Rust reads 1e999 as infinity; Redis calls that out of range.
+    // Rust parses 1e999 as infinity, but Redis rejects it as out of range.
     if value.is_nan() || (value.is_infinite() && !named_infinity) { None } else { Some(value) }
 }
 
-/// The digits after `0x`, with an optional fraction and binary exponent, as C's strtod reads them.
+/// Parses the digits after `0x`, with an optional fraction and binary exponent, as C's `strtod` does.
 fn parse_hex_float(text: &str) -> Option<f64> {
     let (mantissa, exponent) = match text.split_once(['p', 'P']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),

@@ -1,27 +1,29 @@
-//! The request parser: RESP arrays of bulk strings, and inline commands, out of a buffer that is read into.
+//! The request parser: finds RESP arrays of bulk strings, and inline commands, in a connection's read buffer.
 //!
-//! Decides where commands and their arguments lie; copies nothing (only inline commands, whose quoting must be undone,
-//! get bytes of their own). An unfinished command is resumed where it stopped, so a large value that arrives in many
-//! reads is looked at once. Limits are checked on what a header announces; nothing is reserved for it here (I12).
+//! It returns the positions of commands and arguments without copying them. Only inline commands are copied,
+//! because they must be unquoted. Parsing of an unfinished command resumes where it stopped, so a large value
+//! that arrives in many reads is scanned only once. Limits are checked against the lengths in headers, but no
+//! memory is reserved for those lengths (I12).
 //!
-//! The result does not depend on how the bytes were split into reads: property-tested.
+//! The result does not depend on how the bytes were split into reads; a property test checks this.
 
 use super::inline;
 use crate::key::Span;
 
-/// A header line or an inline command may be this long.
+/// Maximum length of a header line or an inline command, in bytes.
 pub(crate) const LINE_MAX: usize = 64 * 1024;
-/// A command may have this many arguments.
+/// Maximum number of arguments in a command.
 pub(crate) const ARGS_MAX: i64 = 1024 * 1024;
-/// Before authentication, a command may have this many arguments …
+/// Maximum number of arguments before authentication.
 pub(crate) const ARGS_MAX_UNAUTHENTICATED: i64 = 10;
-/// … of this many bytes.
+/// Maximum length of an argument before authentication, in bytes.
 pub(crate) const BULK_MAX_UNAUTHENTICATED: i64 = 16384;
 
-/// Why the bytes are no request. The connection answers with the text and closes.
+/// Why the input is not a valid request. The connection replies with the error's text, unless noted
+/// otherwise, and closes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The count of an array is missing, negative beyond -1, or too large.
+    /// The array's count is not an integer, or is too large.
     #[error("Protocol error: invalid multibulk length")]
     ArrayLength,
     /// No line end after the count.
@@ -30,7 +32,7 @@ pub enum ProtocolError {
     /// Too many arguments before AUTH.
     #[error("Protocol error: unauthenticated multibulk length")]
     ArrayUnauthenticated,
-    /// Not a `$`.
+    /// An argument begins with this byte instead of `$`.
     #[error("Protocol error: expected '$', got '{}'", shown(*.0))]
     NoBulk(u8),
     /// The length of an argument is missing, negative or above `proto-max-bulk-len`.
@@ -39,19 +41,19 @@ pub enum ProtocolError {
     /// No line end after the length.
     #[error("Protocol error: too big bulk count string")]
     BulkLine,
-    /// Too long an argument before AUTH.
+    /// An argument is too long for an unauthenticated client.
     #[error("Protocol error: unauthenticated bulk length")]
     BulkUnauthenticated,
-    /// An inline command without end.
+    /// An inline command has no line end within the length limit.
     #[error("Protocol error: too big inline request")]
     InlineTooLong,
-    /// Quotes that do not close.
+    /// An inline command has unbalanced quotes.
     #[error("Protocol error: unbalanced quotes in request")]
     Quotes,
-    /// A web page's browser speaks, not a client. Redis answers nothing to this.
-    #[error("a request of HTTP: closing")]
+    /// The input is an HTTP request, probably from a browser. Redis sends no reply.
+    #[error("closing a client that sent an HTTP request")]
     Http,
-    /// More than `client-query-buffer-limit` for one command. Redis answers nothing to this.
+    /// A command exceeds `client-query-buffer-limit`. Redis sends no reply.
     #[error("closing a client that exceeds client-query-buffer-limit")]
     RequestTooLong,
 }
@@ -60,38 +62,39 @@ fn shown(byte: u8) -> char {
     if byte.is_ascii_graphic() || byte == b' ' { char::from(byte) } else { '?' }
 }
 
-/// What one command may occupy.
+/// The size limits for one command.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// The longest argument.
+    /// Maximum length of an argument, in bytes.
     pub bulk_max: i64,
-    /// The longest command, headers included.
+    /// Maximum length of a command including its headers, in bytes.
     pub request_max: usize,
-    /// AUTH was successful, or is not needed.
+    /// Whether the client has authenticated, or does not need to.
     pub authenticated: bool,
 }
 
-/// A complete command.
+/// The result of parsing one command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Parsed {
-    /// Its arguments' spans were appended; they count from the command's first byte. It is `len` bytes long.
+    /// A complete command. The spans of its arguments, relative to its first byte, were appended to `spans`.
     Command {
-        /// How many bytes it occupies.
+        /// The number of input bytes consumed.
         len: usize,
     },
-    /// The same, but its arguments' bytes were appended to `inline`, and the spans count from there.
+    /// A complete inline command. Its unquoted arguments were appended to `inline`, and its spans are
+    /// relative to the first appended byte.
     Inline {
-        /// How many bytes it occupies.
+        /// The number of input bytes consumed.
         len: usize,
     },
-    /// These bytes are an empty command: skip them.
+    /// An empty command, which the caller skips.
     Nothing {
-        /// How many there are.
+        /// The number of input bytes consumed.
         len: usize,
     },
-    /// More bytes are needed: the command is at least this long in all.
+    /// More input is needed.
     Unfinished {
-        /// Counted from its first byte.
+        /// The minimum total length of the command, counted from its first byte.
         needs: usize,
     },
 }
@@ -99,30 +102,31 @@ pub enum Parsed {
 /// The state of an unfinished command. All zero between commands.
 #[derive(Debug, Default)]
 pub struct Parser {
-    /// How far it has been read.
+    /// The offset up to which the command has been parsed.
     at: usize,
     /// How many arguments are still to come; 0 before the array's header has been read.
     missing: usize,
     /// The announced length of the argument at `at`, once its header has been read.
     bulk: Option<usize>,
-    /// The arguments that are complete; empty for a command that comes in one piece.
+    /// The arguments parsed so far. Unused for a command that arrives in one read.
     spans: Vec<Span>,
 }
 
 impl Parser {
-    /// Forgets an unfinished command: it will be given again from its first byte.
+    /// Discards the state of an unfinished command. The next call of `next` must start at a command's first
+    /// byte.
     pub fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// What the state of an unfinished command occupies.
+    /// Returns the bytes allocated for the state of an unfinished command.
     #[must_use]
     pub fn size(&self) -> usize {
         self.spans.capacity() * size_of::<Span>()
     }
 
-    /// Reads the command at the start of `bytes`. After [`Parsed::Unfinished`] it is called again with the same bytes
-    /// and more; after anything else with what follows.
+    /// Parses the command at the start of `bytes`. After [`Parsed::Unfinished`], call this again with the
+    /// same bytes plus more. After any other result, call it with the bytes that follow the command.
     pub fn next(
         &mut self,
         bytes: &[u8],
@@ -236,14 +240,15 @@ impl Parser {
     }
 }
 
-/// Whether a line belongs to a request that a browser can be made to send to any port, with commands in its body: `POST`
-/// begins one, and every one has a `Host:`. No command has such a name.
+/// Returns whether `line` is part of an HTTP request. A web page can make a browser send one to any port,
+/// with commands in its body. Such a request begins with `POST` and has a `Host:` header, and no command has
+/// either name.
 fn is_http(line: &[u8]) -> bool {
     let word = line.split(|byte| *byte == b' ').next().unwrap_or_default();
     word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:")
 }
 
-/// Why a header line is none.
+/// Why a header line is invalid.
 enum LineError {
     /// No line end within [`LINE_MAX`].
     TooLong,
@@ -267,7 +272,8 @@ impl LineError {
     }
 }
 
-/// The length of the bulk string whose header is at `at`, and where its bytes begin.
+/// Parses the bulk string header at `at`. Returns the string's length and the offset of its first byte, or
+/// `None` if the header is incomplete.
 #[inline]
 fn header(bytes: &[u8], at: usize, limits: &Limits) -> Result<Option<(usize, usize)>, ProtocolError> {
     match bytes.get(at) {
@@ -285,7 +291,8 @@ fn header(bytes: &[u8], at: usize, limits: &Limits) -> Result<Option<(usize, usi
     Ok(Some((len as usize, end)))
 }
 
-/// The number of a header line, and where the next line begins; nothing if the line has not ended yet.
+/// Parses the number of a header line. Returns it with the offset of the next line, or `None` if the line is
+/// incomplete.
 #[inline]
 fn number(bytes: &[u8], at: usize) -> Result<Option<(i64, usize)>, LineError> {
     // Nearly all headers have one to six digits.

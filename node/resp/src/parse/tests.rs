@@ -1,4 +1,4 @@
-//! The parser against hand-written cases, against itself under every split, and under fuzzing.
+//! Tests of the parser: hand-written cases, arbitrary splits of the input, and fuzzing.
 
 use super::*;
 use proptest::prelude::*;
@@ -7,7 +7,8 @@ const LIMITS: Limits = Limits { bulk_max: 1 << 20, request_max: 1 << 24, authent
 
 type Commands = Vec<Vec<Vec<u8>>>;
 
-/// Feeds the bytes in pieces of these lengths (the rest in one) and collects the commands until the end or an error.
+/// Feeds `bytes` to the parser in pieces of the given lengths, then the rest at once. Collects commands until
+/// the end or an error.
 fn feed(bytes: &[u8], pieces: &[usize], limits: &Limits) -> (Commands, Option<ProtocolError>) {
     let (mut parser, mut start, mut end) = (Parser::default(), 0, 0);
     let mut commands = Vec::new();
@@ -108,7 +109,7 @@ fn a_header_reserves_nothing() {
     assert_eq!((spans.capacity(), inline.capacity(), parser.size()), (0, 0, 0));
 }
 
-/// Valid requests, broken ones, and bytes of no meaning.
+/// Generates a mix of valid requests, malformed requests and random bytes.
 fn stream() -> impl Strategy<Value = Vec<u8>> {
     let arg = prop_oneof![
         8 => proptest::collection::vec(any::<u8>(), 0..12),

@@ -3,7 +3,7 @@
 use super::Blocking;
 use std::collections::BTreeMap;
 
-/// What ends a wait, other than an element.
+/// The conditions that end a wait, other than the arrival of an element.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Terms {
     pub(super) has_timeout: bool,
@@ -18,7 +18,7 @@ pub struct Counts {
     pub clients_with_timeout: u64,
     /// Distinct keys that clients wait for.
     pub keys: u64,
-    /// Keys among them whose deletion ends a wait.
+    /// Those of the keys whose deletion ends a wait.
     pub keys_on_nokey: u64,
 }
 

@@ -1,13 +1,15 @@
-//! Clients that wait for an element: BLPOP and its kin.
+//! Clients that are blocked waiting for an element, as in BLPOP.
 //!
-//! A waiter stands in the queue of each of its keys, under the lane lock, from the moment in which its command found
-//! nothing. At the end of the command (or the transaction) that puts something there, still under the lock, the
-//! waiters of the key are served in the order in which they came ([`serve`]); nobody can take the element in between.
-//! A waiter is answered once: by who pushed, by its timeout, by CLIENT UNBLOCK or when its slot leaves. Whoever takes
-//! its sender answers. Its places in the queues are given up afterwards, without waiting for a lane that is held: until
-//! they are cleared away others skip them.
+//! When a command finds nothing, it adds a waiter to the queue of each of its keys, under the lane lock. At
+//! the end of a command or transaction that adds an element, still under the lock, the key's waiters are
+//! served in arrival order ([`serve`]), so no other client can take the element in between.
 //!
-//! Nothing waits while lanes are held: inside a transaction these commands answer at once (`Within::may_wait`).
+//! A waiter is answered exactly once: by a push, its timeout, CLIENT UNBLOCK, or its slot moving away. The
+//! task that takes the waiter's sender sends the answer. The waiter is removed from the queues afterwards,
+//! without waiting for a locked lane; until then it is skipped.
+//!
+//! No command waits while it holds lanes: inside a transaction, these commands reply at once
+//! (`Within::may_wait`).
 
 pub mod counts;
 pub mod readers;
@@ -34,7 +36,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// Tries to serve a waiter from a key that holds its type; whether there was enough. Writes the reply.
+/// Tries to serve a waiter from a key of the wanted type, and writes the reply. Returns `false` if the key
+/// has too little to serve it.
 pub type Attempt = Box<dyn Fn(&mut Data<'_>, &mut Reply, Key<'_>) -> Result<bool, Error> + Send + Sync>;
 
 /// What a client waits for.
@@ -42,20 +45,20 @@ pub type Attempt = Box<dyn Fn(&mut Data<'_>, &mut Reply, Key<'_>) -> Result<bool
 pub struct Wanted {
     /// The type that a key must have.
     pub kind: Kind,
-    /// The slot that is written to beside the key's own.
+    /// The slot of a destination key that is also written, as in BLMOVE.
     pub target: Option<Slot>,
-    /// What is done once a key has it.
+    /// Serves the client once a key has a value of that type.
     pub attempt: Attempt,
 }
 
-/// One key of a waiter, which outlives its command.
+/// An owned copy of a waiter's key, which outlives the command's arguments.
 #[derive(Debug, Clone)]
 struct OwnKey {
     slot: Slot,
     key: Box<[u8]>,
 }
 
-/// A client that waits.
+/// A blocked client.
 pub struct Waiter {
     client: u64,
     db: u8,
@@ -65,15 +68,15 @@ pub struct Waiter {
     wanted: Wanted,
     terms: Terms,
     right: Mutex<Right>,
-    /// Asks a reader of streams to look at its keys again.
+    /// Asks a stream reader to check its keys again.
     nudged: Notify,
 }
 
-/// The right to answer a waiter.
+/// The exclusive right to answer a waiter.
 struct Right {
-    /// It exists once; whoever serves the waiter has it for that time.
+    /// The channel to the client. A task takes it out while it tries to serve the waiter.
     sender: Option<oneshot::Sender<Answer>>,
-    /// How the wait was to end while somebody had it.
+    /// A timeout (`Ok`) or an error that arrived while `sender` was taken out.
     end: Option<Result<(), Error>>,
 }
 
@@ -101,12 +104,13 @@ impl waiting::Waiter for Waiter {
 }
 
 impl Waiter {
-    /// Takes the right to answer.
+    /// Takes the sender, and with it the right to answer. Returns `None` if another task has taken it.
     fn claim(&self) -> Option<oneshot::Sender<Answer>> {
         self.right.lock().sender.take()
     }
 
-    /// Gives the right to answer back, unless the wait was to end meanwhile. Whether it goes on.
+    /// Puts back the sender after a failed attempt, and returns `true`. If the wait was dismissed meanwhile,
+    /// sends that result instead and returns `false`.
     fn give_back(&self, sender: oneshot::Sender<Answer>) -> bool {
         let mut right = self.right.lock();
         match right.end.take() {
@@ -121,11 +125,12 @@ impl Waiter {
         }
     }
 
-    /// Ends the wait with nothing or with an error, if nobody has answered or does. Whether the client learns it.
+    /// Ends the wait as a timeout (`Ok`) or with an error. If another task has the sender, leaves the result
+    /// for `give_back`. Returns whether this call answered the client.
     fn dismiss(&self, end: Result<(), Error>) -> bool {
         let mut right = self.right.lock();
         match right.sender.take() {
-            // A receiver that is gone is a client that has left: then there is nobody to tell.
+            // Sending fails only if the client has disconnected.
             Some(sender) => sender.send(ended(end)).is_ok(),
             None => {
                 right.end = Some(end);
@@ -135,45 +140,45 @@ impl Waiter {
     }
 }
 
-/// The answer to a client for which nothing came.
+/// Returns the answer for a wait that ended without an element.
 fn ended(end: Result<(), Error>) -> Answer {
     Answer::without_data(end.map(|()| None))
 }
 
-/// Everybody on this node who waits, by client.
+/// All blocked clients of this node, by client id.
 #[derive(Debug, Default)]
 pub struct Blocking {
     waiting: Mutex<BTreeMap<u64, Arc<Waiter>>>,
 }
 
-/// What CLIENT UNBLOCK makes of the wait.
+/// How CLIENT UNBLOCK ends a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unblock {
-    /// As if its time were over.
+    /// As if the wait had timed out.
     Timeout,
-    /// An error.
+    /// With an `UNBLOCKED` error.
     Error,
 }
 
 impl Blocking {
-    /// How many wait.
+    /// Returns the number of blocked clients.
     #[must_use]
     pub fn count(&self) -> usize {
         self.waiting.lock().len()
     }
 
-    /// Whether a client does.
+    /// Returns whether `client` is blocked.
     #[must_use]
     pub fn has(&self, client: u64) -> bool {
         self.waiting.lock().contains_key(&client)
     }
 
-    /// Whether a client was served, and its connection has not taken the answer yet.
+    /// Returns whether any client has been served, but its connection has not yet taken the answer.
     pub(crate) fn owes_an_answer(&self) -> bool {
         self.waiting.lock().values().any(|waiter| waiter.right.lock().sender.is_none())
     }
 
-    /// Ends a client's wait; whether it waited.
+    /// Ends the wait of `client`. Returns whether it was waiting.
     pub fn unblock(&self, client: u64, how: Unblock) -> bool {
         let waiter = self.waiting.lock().get(&client).cloned();
         let end = match how {
@@ -184,23 +189,24 @@ impl Blocking {
     }
 }
 
-/// Why everybody is sent away.
+/// Why `release_all` ends waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Why {
     /// The role of this node has changed: all waits end.
     RoleChanged,
-    /// Slots have left: the waits for keys in them end with the way to their new owner.
+    /// Slots have moved away: waits for their keys end with a redirection to the new owner.
     SlotsLeft,
 }
 
-/// What a client hears that waited for something only a primary has.
+/// Returns the error for a blocked client whose node has changed its role.
 #[must_use]
 pub fn role_changed() -> Error {
     let text = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
     Error::Custom(text.into())
 }
 
-/// Ends the waits that can no longer be served here. May block for a moment on a lane: not for I/O workers.
+/// Ends the waits that this node can no longer serve. May block briefly on a lane, so do not call this on an
+/// I/O worker.
 pub fn release_all(core: &Engine, blocking: &Blocking, why: Why) {
     let waiting: Vec<_> = blocking.waiting.lock().values().cloned().collect();
     for waiter in waiting {
@@ -214,10 +220,12 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: Why) {
     }
 }
 
-/// Where a client has to go with a slot that this node does not serve any more.
+/// Returns the error that redirects a client for `slot`, or `None` if the client can keep waiting on this
+/// node.
 fn redirect(core: &Engine, slot: Slot, own_ip: &Reached<'_>) -> Option<Error> {
     let access = core.lanes.lock(core.lanes.of(slot)).slot(slot).access();
-    // A slot whose clients are held for a hand-over is still ours, and may stay so; one that is open serves those who wait.
+    // A slot that is paused for a hand-over still belongs to this node, and may stay here. An open slot still
+    // serves its waiters.
     if access.is_served() || access == Access::Held {
         return None;
     }
@@ -226,7 +234,7 @@ fn redirect(core: &Engine, slot: Slot, own_ip: &Reached<'_>) -> Option<Error> {
     Some(refusal.error(&view, slot, own_ip))
 }
 
-/// Lets a client's command wait for one of these keys, whose lanes are held. Not inside a transaction.
+/// Blocks a client on `keys`, whose lanes must be locked. Must not be called inside a transaction.
 pub fn wait<'k>(
     node: (&Arc<Lanes>, &Arc<Blocking>),
     client: (u64, Resp, Reached<'static>),
@@ -272,7 +280,8 @@ fn enqueue<'k>(
     (Place { lanes: lanes.clone(), blocking: blocking.clone(), waiter }, receiver)
 }
 
-/// A waiter's places in the queues, given up when this is dropped: served, timed out, or the client has left.
+/// Removes a waiter from all queues on drop: after it was served or timed out, or when its client
+/// disconnects.
 struct Place {
     lanes: Arc<Lanes>,
     blocking: Arc<Blocking>,
@@ -282,7 +291,7 @@ struct Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let waiter = &self.waiter;
-        // Nobody serves it from now on.
+        // Prevent any further attempt to serve the waiter.
         waiter.dismiss(Ok(()));
         for OwnKey { slot, key } in &waiter.keys {
             let what = Interest::Waited(waiter.clone());
@@ -305,7 +314,8 @@ async fn until_served(
         Some(timeout) => match tokio::time::timeout(timeout, &mut receiver).await {
             Ok(served) => served,
             Err(_) => {
-                // If somebody is serving it at this moment, that is the answer, or there is none if it comes to nothing.
+                // If another task is serving the waiter right now, its result is the answer. If that attempt
+                // fails, the timeout is.
                 place.waiter.dismiss(Ok(()));
                 receiver.await
             }
@@ -315,8 +325,8 @@ async fn until_served(
     served.unwrap_or_else(|_| ended(Ok(())))
 }
 
-/// Serves those who wait for what the command that has just run has put there, while its lanes are held; lets go of them,
-/// and answers.
+/// Serves the waiters of the keys that the last command made ready, while its lanes are still locked. Then
+/// releases the lanes and sends the answers.
 #[cold]
 pub fn serve(lanes: &Arc<Lanes>, tenure: Tenure, mut data: Data<'_>) {
     let (mut served, mut elsewhere) = (Vec::new(), Vec::new());
@@ -328,10 +338,10 @@ pub fn serve(lanes: &Arc<Lanes>, tenure: Tenure, mut data: Data<'_>) {
     }
     let now = data.now();
     drop(data);
-    // Which batch holds what they took is known once the lanes are free.
+    // The batch that records the pops is known only after the lanes are released.
     let stamp = Stamp { batch: logged(), under_lease: true, tenure };
     for (sender, reply) in served {
-        // If the client has left at this moment, the element is gone with it, as in Redis.
+        // If the client has just disconnected, the element is lost, as in Redis.
         let _ = sender.send(Answer { reply: reply.map(Some), stamp });
     }
     for (ready, target) in elsewhere {
@@ -339,10 +349,11 @@ pub fn serve(lanes: &Arc<Lanes>, tenure: Tenure, mut data: Data<'_>) {
     }
 }
 
-/// An answer that is due once the lanes are free.
+/// An answer to send once the lanes are released.
 type Due = (oneshot::Sender<Answer>, Result<Vec<u8>, Error>);
 
-/// Serves the waiters of one key. A slot whose lane is not held, if one of them needs it.
+/// Serves the waiters of one key. If the next waiter needs a destination slot whose lane is not locked, stops
+/// and returns that slot.
 fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due>) -> Option<Slot> {
     let key = ready.key();
     loop {
@@ -365,7 +376,8 @@ fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due>) -> Optio
             Err(error) => served.push((sender, Err(error))),
             Ok(false) if !waiter.give_back(sender) => {}
             Ok(false) => {
-                // It stays the first: what is there is not enough for it, and so for nobody behind it.
+                // The waiter stays first in the queue. The key has too little for it, so later waiters are
+                // not served either.
                 data.lane(key.slot).waiting.put_back(ready.db, key.bytes, waiter);
                 return None;
             }
@@ -373,8 +385,8 @@ fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due>) -> Optio
     }
 }
 
-/// BLMOVE of an emulated node to a slot of another lane: both lanes are taken anew, by a thread that may block. In a
-/// cluster both keys are in one slot.
+/// Serves a BLMOVE whose destination is in another lane, by locking both lanes on a thread that may block.
+/// This happens only on a standalone node, because in a cluster both keys are in one slot.
 fn serve_across(lanes: Arc<Lanes>, tenure: Tenure, ready: Ready, target: Slot, now: UnixMs) {
     tokio::task::spawn_blocking(move || {
         take_logged();

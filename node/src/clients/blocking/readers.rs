@@ -1,8 +1,9 @@
-//! Clients that wait in XREAD and XREADGROUP.
+//! Clients that are blocked in XREAD and XREADGROUP.
 //!
-//! They differ from those that pop in two ways. Each has a condition of its own, so a new entry is offered to all of them.
-//! And their answer can become due without a command on this node: a replica gets an entry, the stream expires or is
-//! evicted, a pending entry has been idle for long enough. A reader is nudged then, and looks at its keys itself.
+//! They differ from clients that pop in two ways. Each reader has its own condition, so a new entry is
+//! offered to all of them. And a reader can become ready without a command on this node: when a replica
+//! receives an entry, the stream expires or is evicted, or a pending entry has been idle for long enough. The
+//! reader is then nudged, and checks its keys itself.
 
 use super::{Blocking, Due, Waiter, Wanted, enqueue, until_served};
 use crate::clients::answer::{Answer, IfLeft, Later};
@@ -23,25 +24,26 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A reader that could not look at a key tries again after so long.
+/// The delay before a reader retries a key that it could not check.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// What a client waits for in streams.
+/// The parameters of a blocking stream read.
 #[allow(missing_debug_implementations)]
 pub struct Reader {
-    /// What serves it. The attempt must cope with a key of any type, and with a missing one.
+    /// How to serve the reader. The attempt must handle a key of any type, and a missing key.
     pub wanted: Wanted,
-    /// Whether serving it changes the stream.
+    /// Whether serving the reader changes the stream.
     pub writes: bool,
-    /// It looks at its keys this often even if nobody nudges it.
+    /// If set, the reader checks its keys at this interval even without a nudge.
     pub every: Option<Duration>,
-    /// Tells whether writes are paused.
+    /// Returns whether writes are paused at the given time.
     pub is_paused: Box<dyn Fn(Boot) -> bool + Send + Sync>,
-    /// How long it waits at most.
+    /// The maximum time to wait, or `None` for no limit.
     pub timeout: Option<Duration>,
 }
 
-/// Lets a client wait for one of these streams, whose lanes are held. Not inside a transaction.
+/// Blocks a client on the streams `keys`, whose lanes must be locked. Must not be called inside a
+/// transaction.
 pub fn wait<'k>(
     (engine, blocking): (&Arc<Engine>, &Arc<Blocking>),
     client: (u64, Resp, Reached<'static>),
@@ -62,7 +64,7 @@ pub fn wait<'k>(
     })
 }
 
-/// Offers a stream to all its readers, in the order in which they came.
+/// Offers a stream to all its readers, in arrival order.
 pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due>) {
     let key = ready.key();
     let readers = data.lane(key.slot).waiting.all(ready.db, key.bytes).filter(|it| it.kind() == Kind::Stream);
@@ -75,7 +77,7 @@ pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due
 /// Tries to serve a reader from one key.
 fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<Due> {
     let Some(sender) = waiter.claim() else {
-        // Somebody may be trying another of its keys in vain.
+        // Another task may be trying a different key and fail, so make the reader check again.
         waiting::Waiter::nudge(waiter);
         return None;
     };
@@ -92,7 +94,7 @@ fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<Due> {
     Some((sender, reply))
 }
 
-/// A reader that looks at its keys itself.
+/// Checks a reader's keys when it is nudged.
 struct Looking {
     engine: Arc<Engine>,
     waiter: Arc<Waiter>,
@@ -118,7 +120,8 @@ impl Looking {
         }
     }
 
-    /// Looks at one key, under the conditions under which a command may (rule `check-under-lane-lock`). Nothing if they do not hold at present.
+    /// Checks one key, under the same conditions as a command (rule `check-under-lane-lock`). Returns `None`
+    /// if they do not hold at present.
     fn look(&self, key: Key<'_>) -> Option<()> {
         let (engine, lanes) = (&*self.engine, &*self.engine.lanes);
         waiting::Waiter::is_waiting(&*self.waiter).then_some(())?;
@@ -151,7 +154,7 @@ impl Looking {
         drop(data);
         let stamp = Stamp { batch: logged(), under_lease, tenure: engine.serving.tenure(now) };
         if let Some((sender, reply)) = due {
-            // A receiver that is gone is a client that has left.
+            // Sending fails only if the client has disconnected.
             let _ = sender.send(Answer { reply: reply.map(Some), stamp });
         }
         Some(())

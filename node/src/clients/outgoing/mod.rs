@@ -1,7 +1,8 @@
-//! The server that keys are moved to: one connection, its greeting, and those that are kept for the next command.
+//! Connections to the target of a MIGRATE command, and the pool that caches them.
 //!
-//! A tool that moves a slot sends one MIGRATE after the other to the same place, so a connection is kept for a while. It is
-//! used only by who names the same database with the same password. Every step has the command's time limit for itself.
+//! A tool that moves a slot sends many MIGRATE commands to the same target, so a connection is cached for a
+//! while. It is reused only for the same database and credentials. The command's timeout applies to each step
+//! separately.
 
 mod names;
 
@@ -23,33 +24,33 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// So many connections are kept, and each for so long.
+/// The maximum number of cached connections, and how long each may stay idle.
 const KEPT_MAX: usize = 64;
 const KEPT_FOR: Duration = Duration::from_secs(10);
-/// A reply is one line, and no longer.
+/// Maximum length of a reply line, in bytes.
 const LINE_MAX: u64 = 4096;
-/// But for a section of INFO.
+/// Maximum length of an INFO reply, in bytes.
 const INFO_MAX: usize = 64 * 1024;
-/// What only a Capstan with a log on disk says there.
+/// An INFO field that only a Capstan node with a WAL reports. Such a node fsyncs at once for WAITAOF.
 const SYNCS_AT_ONCE: &[u8] = b"\ncapstan_synced_offset:";
-/// So much is written in one step.
+/// The bytes written in one step, to which the timeout applies.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// Where keys go, and as whom. Never printed: it holds a password.
+/// The target of a MIGRATE, with its database and credentials. Never print it, because it holds a password.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Address {
     pub(crate) host: String,
     pub(crate) port: u16,
     pub(crate) db: i64,
-    /// What AUTH is told, if anything is.
+    /// The arguments for AUTH, if any.
     pub(crate) login: Option<Vec<Box<[u8]>>>,
 }
 
-/// A step that came to nothing.
+/// An I/O failure on the connection to the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Trouble {
     step: Step,
-    /// The time was over; else the connection has ended.
+    /// `true` for a timeout; `false` if the connection failed or was closed.
     timed_out: bool,
 }
 
@@ -71,7 +72,8 @@ impl From<Trouble> for Error {
     }
 }
 
-/// What the target says instead of doing it, as the client hears it. Only Redis' own yes is one: keys are removed for it.
+/// Returns the error for the client if the target's reply `line` is anything but `+OK`. The check is strict,
+/// because success deletes the keys on this node.
 pub(crate) fn refusal(line: &[u8]) -> Option<Error> {
     if line == b"+OK" {
         return None;
@@ -80,16 +82,16 @@ pub(crate) fn refusal(line: &[u8]) -> Option<Error> {
     Some(Error::err(format!("Target instance replied with error: {}", String::from_utf8_lossy(text))))
 }
 
-/// A connection that has been greeted.
+/// A connection to the target on which AUTH and SELECT have succeeded.
 pub(crate) struct Target {
     stream: BufReader<Stream>,
     patience: Duration,
-    /// It was kept, and nothing has been heard since: it may have been closed meanwhile.
+    /// The connection came from the cache and has received nothing since, so the target may have closed it.
     doubtful: bool,
 }
 
 impl Target {
-    /// Connects, and says who asks and for which database.
+    /// Connects, authenticates and selects the database.
     pub(crate) async fn connect(
         (engine, targets, clients): (&Engine, &Targets, &Clients),
         to: &Address,
@@ -103,13 +105,13 @@ impl Target {
         let step = |step| Trouble { step, timed_out: false };
         let stream = match connected {
             Ok(Ok(stream)) => stream,
-            // Redis finds out that nobody listens only when it writes.
+            // Redis notices a refused connection only when it writes, so report the same error.
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 return Err(step(Step::Writing).into());
             }
             Ok(Err(_)) | Err(_) => return Err(step(Step::Connecting).into()),
         };
-        // Whether small packets wait is a matter of speed alone.
+        // A failure here only affects speed.
         let _ = stream.set_nodelay(true);
         let ends = stream.local_addr().ok().zip(stream.peer_addr().ok());
         let stream: Stream = match connector_for(engine, to) {
@@ -136,14 +138,14 @@ impl Target {
                 return Err(refusal);
             }
         }
-        // Whoever has answered has this connection among its clients.
+        // The target has replied, so if it is this node, the connection is in the client list by now.
         if ends.is_some_and(|ends| is_here(clients, ends)) {
             return Err(step(Step::Reading).into());
         }
         Ok(target)
     }
 
-    /// The first line of its reply.
+    /// Sends a command, and returns the first line of its reply.
     async fn ask(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Trouble> {
         let mut out = Reply::over(Vec::new(), Resp::Two);
         out.array(words.len());
@@ -152,7 +154,8 @@ impl Target {
         self.line().await
     }
 
-    /// Has all synced that was sent, if it is a server that does so on request. A Redis would let its own second pass.
+    /// Makes the target fsync everything that was sent, if it is a Capstan node with a WAL. Other targets are
+    /// skipped, because Redis would wait for its next periodic fsync.
     pub(crate) async fn sync(&mut self) -> Result<(), Error> {
         if memchr::memmem::find(&self.persistence().await?, SYNCS_AT_ONCE).is_none() {
             return Ok(());
@@ -169,7 +172,7 @@ impl Target {
         )))
     }
 
-    /// What it tells of its disk; nothing if it may not.
+    /// Returns the target's `INFO persistence`, or an empty text if the target refuses the command.
     async fn persistence(&mut self) -> Result<Vec<u8>, Trouble> {
         let first = self.ask(&[b"INFO", b"persistence"]).await?;
         let Some(len) = first.strip_prefix(b"$") else { return Ok(Vec::new()) };
@@ -191,12 +194,12 @@ impl Target {
         Ok(())
     }
 
-    /// The next line that it says, without its end.
+    /// Reads the next line, without its line ending.
     pub(crate) async fn line(&mut self) -> Result<Vec<u8>, Trouble> {
         let mut line = Vec::new();
         let mut limited = (&mut self.stream).take(LINE_MAX);
         let read = timeout(self.patience, limited.read_until(b'\n', &mut line)).await;
-        // Half a line shows as well that it was open.
+        // Even a partial line proves that the connection was open.
         self.doubtful &= line.is_empty();
         let is_whole = matches!(read, Ok(Ok(_))) && line.ends_with(b"\n");
         if !is_whole {
@@ -206,21 +209,24 @@ impl Target {
         Ok(line)
     }
 
-    /// Whether nothing has come since the last reply. What nobody asked for would pass for the next one.
+    /// Returns whether nothing has arrived since the last reply. Unsolicited data would be mistaken for the
+    /// next reply.
     fn is_quiet(&mut self) -> bool {
-        // Without tokio's budget, whose end would look like silence.
+        // Bypass tokio's task budget: an exhausted budget returns `Pending`, as if there were no data.
         let reading = std::pin::pin!(tokio::task::unconstrained(self.stream.fill_buf()));
         reading.poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
-    /// Whether this came about only because the connection was kept for too long.
+    /// Returns whether `error` may only mean that the target closed the connection while it was cached.
     pub(crate) const fn was_closed_before(&self, trouble: Trouble) -> bool {
         self.doubtful && !trouble.timed_out
     }
 }
 
-/// TLS is used with `tls-cluster yes`, as in Redis, and for the TLS port of a node of this cluster. A node of this cluster
-/// that has no TLS port is reached in plain text.
+/// Returns the TLS connector for `to`, or `None` for plain text.
+///
+/// TLS is used with `tls-cluster yes`, as in Redis, and for the TLS port of a node of this cluster. A node of
+/// this cluster that has no TLS port is reached in plain text.
 fn connector_for(engine: &Engine, to: &Address) -> Option<Connector> {
     let tls = engine.env.net.tls()?;
     let topology = engine.topology();
@@ -234,8 +240,8 @@ fn connector_for(engine: &Engine, to: &Address) -> Option<Connector> {
     is_tls.then(|| tls.connector())
 }
 
-/// Whether this connection is one of the node's own clients. Both ends count: the kernel gives one source port to several
-/// connections if their destinations differ.
+/// Returns whether the connection from `from` to `to` leads back to this node. Both ends are compared,
+/// because the kernel can give one source port to several connections with different destinations.
 fn is_here(clients: &Clients, (from, to): (SocketAddr, SocketAddr)) -> bool {
     let place = |address: SocketAddr| (address.ip().to_canonical(), address.port());
     clients.list().iter().any(|client| place(client.from) == place(from) && place(client.to) == place(to))
@@ -247,7 +253,7 @@ struct Kept {
     target: Target,
 }
 
-/// Connections that wait for the next command.
+/// The cache of idle connections to MIGRATE targets.
 #[derive(Default)]
 pub(crate) struct Targets {
     kept: Mutex<Vec<Kept>>,
@@ -255,7 +261,7 @@ pub(crate) struct Targets {
 }
 
 impl Targets {
-    /// One that is there already.
+    /// Takes a cached connection to `to`, if there is a usable one.
     pub(crate) fn take(&self, to: &Address, patience: Duration) -> Option<Target> {
         let mut kept = self.kept.lock();
         loop {
@@ -267,7 +273,7 @@ impl Targets {
         }
     }
 
-    /// It may be of use again.
+    /// Caches a connection for reuse, unless the cache is full.
     pub(crate) fn keep(&self, to: Arc<Address>, target: Target, now: Boot) {
         let mut kept = self.kept.lock();
         if kept.len() < KEPT_MAX {
@@ -275,12 +281,12 @@ impl Targets {
         }
     }
 
-    /// Closes those that nobody has wanted for long.
+    /// Closes the connections that have been idle for `IDLE_TIMEOUT`.
     pub(crate) fn sweep(&self, now: Boot) {
         self.kept.lock().retain(|kept| now.since(kept.since) < KEPT_FOR);
     }
 
-    /// How many there are.
+    /// Returns the number of cached connections.
     pub(crate) fn count(&self) -> usize {
         self.kept.lock().len()
     }

@@ -1,7 +1,7 @@
-//! The addresses of the host that MIGRATE names.
+//! Resolves the host name that MIGRATE is given.
 //!
-//! A look-up blocks one of the threads that the node's own work needs too, and cannot be given up. So only a few run at once,
-//! and each keeps its place until it has ended, whether its command still waits or not.
+//! A lookup cannot be cancelled, and blocks one of the threads that the node also needs for its own work. So
+//! only a few run at once, and each holds its permit until it finishes, even if its command has timed out.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 const AT_ONCE: usize = 8;
 
-/// Room for look-ups.
+/// Limits the number of concurrent lookups.
 pub(super) struct Names(Arc<Semaphore>);
 
 impl Default for Names {
@@ -20,7 +20,7 @@ impl Default for Names {
 }
 
 impl Names {
-    /// A numeric address waits for nobody.
+    /// Resolves `host`. A numeric address needs no lookup, and so no permit.
     pub(super) async fn addresses(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![SocketAddr::new(ip, port)]);

@@ -1,9 +1,12 @@
-//! The verbs that change the cluster, whoever says them: a client, or EXEC for all that its client has queued.
+//! Runs the CLUSTER subcommands that change the cluster, either directly or from EXEC.
 //!
-//! Each is judged by what this node knows of its cluster, in Redis' words and order. What is left to do is asked of the meta
-//! group, and answered once it is committed and in force here. A queue of nothing but such verbs (that is how `redis-cli
-//! --cluster fix` gives a slot to a node) runs one after the other, each by what the one before has left; slots that are given
-//! up and taken back in it never are without an owner in between.
+//! Each subcommand is validated against this node's view, with Redis' error texts and order of checks. Any
+//! resulting change is proposed to the meta group, and the client gets its reply once the change is committed
+//! and in effect on this node.
+//!
+//! A transaction that contains only such subcommands runs them in sequence, each against the state left by
+//! the previous one. `redis-cli --cluster fix` assigns a slot this way. A DELSLOTS directly followed by an
+//! ADDSLOTS of the same slots never leaves them without an owner in between.
 
 use super::super::{Args, Ctx, Outcome};
 use super::{epochs, members, slots};
@@ -21,29 +24,30 @@ use capstan_proto::rpc::v1::asked::Ask;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A new node answers PING before it has registered. A change waits so long for that, and looks so often.
+/// How long a change waits for this node to register with the meta group. A new node answers PING before it
+/// has registered.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A verb, and what it is judged by.
+/// The arguments of a subcommand, and the node state to validate them against.
 pub(super) struct Asked<'a> {
     pub(super) core: &'a NodeCore,
     pub(super) view: &'a View,
     pub(super) args: Args<'a>,
 }
 
-/// What a verb comes to.
+/// The result of validating a subcommand.
 #[derive(Debug, PartialEq)]
 pub(super) enum Deed {
-    /// It is so already.
+    /// No change is needed; reply at once.
     Done(Done),
-    /// This is to be asked, one after the other; the last answer counts.
+    /// Propose these admin commands to the meta group in order, and reply with the result of the last.
     Ask(Vec<Verb>),
 }
 
 type Judge = fn(&Asked<'_>) -> Result<Deed, Error>;
 
-/// All of them, as errors and logs name them.
+/// The subcommands that change the cluster, by the name used in errors and logs.
 const VERBS: &[(&str, Judge)] = &[
     ("ADDSLOTS", slots::add),
     ("ADDSLOTSRANGE", slots::add),
@@ -64,13 +68,13 @@ fn verb(args: Args<'_>) -> Option<(&'static str, Judge)> {
 }
 
 impl Asked<'_> {
-    /// To be asked of this node.
+    /// Builds the admin command that applies `ask` to this node.
     pub(super) fn of_me(&self, ask: Ask) -> Verb {
         Verb::Ask { node: self.view.me(), ask }
     }
 }
 
-/// Any of these verbs, said by a client.
+/// Runs any subcommand in `VALIDATORS` for a client.
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let Some((name, judge)) = verb(args) else { return Err(Error::Syntax) };
     if is_registering(ctx.core)
@@ -98,13 +102,15 @@ fn answered(done: Result<Done, Error>) -> Answer {
     Answer::without_data(done.map(|done| Some(format!("+{}\r\n", done.text()).into_bytes())))
 }
 
-/// Whether this node is in no shard and has not heard from its meta group yet.
+/// Returns whether this node is in no shard and has not yet received the cluster state from the meta group.
 fn is_registering(core: &NodeCore) -> bool {
     let view = core.engine.view_now();
     view.standing() == ViewSource::Saved && view.shard().is_none()
 }
 
-/// `redis-cli --cluster create` ignores the error of an early ADDSLOTS, and would leave slots without an owner.
+/// Waits up to `REGISTRATION_TIMEOUT` for the node to register, then runs the subcommand. Failing at once
+/// would leave slots without an owner, because `redis-cli --cluster create` ignores the error of an early
+/// ADDSLOTS.
 async fn once_registered(
     core: Arc<NodeCore>,
     (name, judge): (&str, Judge),
@@ -144,7 +150,9 @@ async fn ask_all(admin: &Proposer, name: &str, verbs: Vec<Verb>) -> Result<Done,
     Ok(done)
 }
 
-/// Before a verb is carried out, or a queue that begins with it: keys may be about to follow.
+/// Starts a `Gathering`, which pauses the slot, if the subcommand suggests that `redis-cli --cluster fix` is
+/// about to move that slot's keys to one node. Called before a subcommand runs, or before a transaction that
+/// starts with it.
 pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
     if let Some(slot) = slots::gathered(&ctx.core.engine.view_now(), args) {
         let registered = ctx.core.control.admin.get().and_then(|admin| admin.core().ok());
@@ -152,7 +160,8 @@ pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
     }
 }
 
-/// The answers of a queue that has nothing in it but verbs of this file; nothing for any other.
+/// Runs a transaction that consists only of cluster changes, and returns its deferred reply. Returns `None`
+/// for any other transaction, or if the node has not joined a cluster.
 pub(crate) fn all_queued(core: &NodeCore, resp: Resp, queue: &[(Command, OwnedArgs)]) -> Option<Later> {
     let is_change = |(command, args): &(Command, OwnedArgs)| {
         command.spec.container == "cluster" && verb(args.args()).is_some()
@@ -205,7 +214,8 @@ async fn carry_out(admin: &Proposer, name: &str, judged: Result<Deed, Error>) ->
     }
 }
 
-/// What DELSLOTS answers, and what is to be done for the ADDSLOTS of the same slots behind it.
+/// Handles a DELSLOTS (`one`) followed by an ADDSLOTS (`next`) of the same slots. Returns the reply to
+/// DELSLOTS and the action for ADDSLOTS, or `None` if the two commands are not such a pair.
 fn swap(
     core: &NodeCore,
     one: Args<'_>,
@@ -231,7 +241,8 @@ pub(super) mod tests {
     use capstan_proto::env::Env;
     use capstan_proto::topology::Topology;
 
-    /// What a verb comes to on a node without data, or the error.
+    /// Validates `line` on an empty node. Returns the admin commands to propose, or as `Err` the immediate
+    /// reply (an error or a `+` status).
     pub(in crate::commands::cluster) fn judged(
         byte: u8,
         topology: &Topology,
@@ -247,7 +258,7 @@ pub(super) mod tests {
         })
     }
 
-    /// Judges a command line that is given behind CLUSTER.
+    /// Calls `judge` with a request built from `CLUSTER <line>`.
     pub(in crate::commands::cluster) fn on<T>(
         core: &NodeCore,
         view: &View,

@@ -1,4 +1,5 @@
-//! Config epochs, which clients see: the one that a node brings along when it joins, and a higher one on demand.
+//! CLUSTER SET-CONFIG-EPOCH, which sets the config epoch that a node joins with, and CLUSTER BUMPEPOCH, which
+//! raises it.
 
 use super::change::{Asked, Deed};
 use crate::control::admin::Done;

@@ -1,7 +1,8 @@
-//! CLUSTER FAILOVER: asks the meta group for a failover to this replica.
+//! CLUSTER FAILOVER: asks the meta group to promote this replica.
 //!
-//! OK is said at once, as Redis does; the meta group decides, and the history tells what came of it. TAKEOVER is FORCE:
-//! it gives up what this replica lacks, and waits for the primary's end like every promotion (I4).
+//! As in Redis, the reply is an immediate OK. The meta group decides, and records the outcome in the history.
+//! TAKEOVER is treated as FORCE: writes that this replica lacks are lost, and like every promotion it waits
+//! until the old primary has stopped serving (I4).
 
 use super::super::{Args, Ctx, Outcome};
 use crate::config::Mode;
@@ -11,7 +12,8 @@ use crate::view::View;
 use capstan_proto::ids::ShardId;
 use std::time::Duration;
 
-/// A replica that still writes its copy to its disk would be refused: it asks when that is done, or after so long.
+/// Maximum time to delay a planned failover while this replica is still writing its copy to disk. The request
+/// would be refused during that time.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
 
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -51,7 +53,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The shard that this replica may take over, or Redis' words why not.
+/// Returns the shard that this replica may take over, or the error that Redis would reply with.
 fn judge(view: &View, kind: FailoverKind) -> Result<ShardId, Error> {
     let shard = view.shard().filter(|shard| shard.primary != view.me());
     let shard = shard.ok_or_else(|| Error::err("You should send CLUSTER FAILOVER to a replica"))?;
@@ -79,7 +81,7 @@ mod tests {
     const PRIMARY: NodeId = NodeId([1; 20]);
     const REPLICA: NodeId = NodeId([2; 20]);
 
-    /// Two nodes of one shard as one of them sees them.
+    /// Returns the view that `me` has of a shard with one primary and one replica.
     fn seen_by(me: NodeId, primary_is_dead: bool) -> View {
         let alone = View::alone(PRIMARY, Addresses::default(), UnixMs(0));
         let mut topology = Topology::clone(alone.topology());

@@ -1,6 +1,8 @@
-//! What is in a slot on this node: COUNTKEYSINSLOT, GETKEYSINSLOT, FLUSHSLOT, SLOT-STATS.
+//! The CLUSTER subcommands for the keys of a slot on this node: COUNTKEYSINSLOT, GETKEYSINSLOT, FLUSHSLOT and
+//! SLOT-STATS.
 //!
-//! A key that has expired is not there: whoever moves a slot by hand asks until nothing is left.
+//! COUNTKEYSINSLOT and GETKEYSINSLOT leave out expired keys, because a tool that moves a slot key by key
+//! repeats them until the slot is empty.
 
 use super::super::{Args, Ctx, Outcome};
 use crate::numbers::text::parse_int;
@@ -27,7 +29,7 @@ pub(super) fn count(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let Some(lane) = ctx.data.visit(ctx.core.lanes().of(slot)) else { return Ok(()) };
     let others = lane.databases().iter().enumerate().any(|(n, count)| n != usize::from(db) && count.keys > 0);
     let table = lane.slot(slot);
-    // Only what may have expired, or belong to another database of a node alone, has to be looked at key by key.
+    // Scan the entries only if some may have expired, or may belong to another database of a standalone node.
     let keys = if others || table.expiring() > 0 { there(table, db, now).count() } else { table.len() };
     ctx.out.count(keys);
     Ok(())
@@ -48,7 +50,8 @@ pub(super) fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `CLUSTER FLUSHSLOT slot [ASYNC | SYNC]`: deletes key by key, so that watchers, caches and subscribers hear of each.
+/// `CLUSTER FLUSHSLOT slot [ASYNC | SYNC]`. Deletes key by key, so that WATCH, client-side caches and
+/// subscribers are notified of each key.
 pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let slot =
         slot_argument(args.at(2)).ok().flatten().ok_or_else(|| Error::err("Invalid or out of range slot"))?;
@@ -69,21 +72,21 @@ pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// What SLOT-STATS tells of a slot.
+/// The statistics that SLOT-STATS reports for one slot.
 struct Stats {
     slot: Slot,
     keys: u64,
     bytes: u64,
 }
 
-/// What slots are ordered by.
+/// A sort key for ORDERBY.
 type Metric = fn(&Stats) -> u64;
 
-/// Which slots it tells of.
+/// The slots that SLOT-STATS reports on.
 enum Wanted {
-    /// Those of a range, in order.
+    /// The slots of an inclusive range, in slot order.
     Range(Slot, Slot),
-    /// Those with the most or the least of something.
+    /// The first `limit` slots when sorted by `metric`.
     Top { of: Metric, most: usize, least_first: bool },
 }
 
@@ -130,7 +133,8 @@ impl Wanted {
     }
 }
 
-/// `CLUSTER SLOT-STATS SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]`: of this node's own slots.
+/// `CLUSTER SLOT-STATS SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]`. Reports
+/// only the slots that this node's shard owns.
 pub(super) fn stats(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let wanted = Wanted::read(args)?;
     let view = ctx.core.engine.view_now();
@@ -149,7 +153,7 @@ pub(super) fn stats(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match wanted {
         Wanted::Range(first, last) => all.retain(|stats| first <= stats.slot && stats.slot <= last),
         Wanted::Top { of, most, least_first } => {
-            // Stable: equal ones stay in the order of the slots.
+            // The sort is stable, so ties stay in slot order.
             match least_first {
                 true => all.sort_by_key(of),
                 false => all.sort_by_key(|stats| Reverse(of(stats))),

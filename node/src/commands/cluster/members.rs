@@ -1,6 +1,6 @@
-//! Who belongs to the cluster, and to which shard: MEET, FORGET, RESET, REPLICATE.
+//! The CLUSTER subcommands that change cluster and shard membership: MEET, FORGET, RESET and REPLICATE.
 //!
-//! A shard ends when its primary leaves it, so whoever follows that primary is given another one first.
+//! A shard is removed when its primary leaves it, so its replicas are first assigned to other shards.
 
 use super::change::{Asked, Deed};
 use super::{named, slots};
@@ -14,7 +14,8 @@ use capstan_proto::topology::{ShardRow, Topology};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// `CLUSTER MEET ip port [cluster-bus-port]`: nobody is dialled, since both are known to the meta group.
+/// `CLUSTER MEET ip port [cluster-bus-port]`. Does not connect to the other node, because both nodes are
+/// registered with the meta group.
 pub(super) fn meet(asked: &Asked<'_>) -> Result<Deed, Error> {
     let args = asked.args;
     let shown = |i: usize| String::from_utf8_lossy(&args.at(i)[..args.at(i).len().min(128)]).into_owned();
@@ -47,8 +48,8 @@ pub(super) fn replicate(asked: &Asked<'_>) -> Result<Deed, Error> {
     Ok(Deed::Ask(vec![Verb::Replicate { node: view.me(), shard: shard.id }]))
 }
 
-/// Whether this node has keys that are no copy of a primary's. A replica that was forgotten a moment ago is about to drop its
-/// copy: those keys are not its own.
+/// Returns whether this node has keys that are not a copy of a primary's. A replica that was just forgotten
+/// is about to drop its copy, so those keys do not count.
 fn has_own_keys(asked: &Asked<'_>) -> bool {
     let is_copy = match asked.view.shard() {
         Some(shard) => shard.primary != asked.view.me(),
@@ -63,7 +64,7 @@ pub(super) fn forget(asked: &Asked<'_>) -> Result<Deed, Error> {
     let text = String::from_utf8_lossy(asked.args.at(2)).to_ascii_lowercase();
     let registered = text.parse::<NodeId>().ok().and_then(|id| topology.nodes.get(&id));
     if registered.is_some_and(|row| row.shard.is_none() && row.id != view.me()) {
-        // It is forgotten already.
+        // The node is in no shard, so it has already been forgotten.
         return Ok(Deed::Done(Done::AsAsked));
     }
     let row = named(view, asked.args.at(2))?;
@@ -79,7 +80,8 @@ pub(super) fn forget(asked: &Asked<'_>) -> Result<Deed, Error> {
     Ok(Deed::Ask(verbs))
 }
 
-/// `CLUSTER RESET [HARD | SOFT]`. The id stays with either: the meta group knows a node by it for good.
+/// `CLUSTER RESET [HARD | SOFT]`. Both forms keep the node id, which identifies the node to the meta group
+/// permanently.
 pub(super) fn reset(asked: &Asked<'_>) -> Result<Deed, Error> {
     let args = asked.args;
     if args.len() > 3 {
@@ -106,7 +108,8 @@ pub(super) fn reset(asked: &Asked<'_>) -> Result<Deed, Error> {
     Ok(Deed::Ask(verbs))
 }
 
-/// The replicas of a shard that ends follow those who have fewest. Without another shard they leave the cluster, too.
+/// Returns the admin commands that move each replica of `shard`, which is being removed, to the shard with
+/// the fewest replicas. If there is no other shard, the replicas are reset and leave the cluster too.
 fn followers_leave(topology: &Topology, shard: &ShardRow) -> Vec<Verb> {
     let others = topology.shards.values().filter(|other| other.id != shard.id);
     let mut replicas: BTreeMap<_, _> =
@@ -134,7 +137,7 @@ mod tests {
         judged(byte, &cluster(), line).expect_err("refused")
     }
 
-    /// The same, with nothing left to the first shard.
+    /// Returns the test cluster, changed so that the first shard owns no slots.
     fn without_slots() -> Topology {
         let mut topology = cluster();
         topology.set(Row::Slots(SlotRun { first: slot(100), last: slot(8191), owner: None }));

@@ -1,5 +1,7 @@
-//! CLUSTER and the words that go with it: READONLY, READWRITE, ASKING. Questions are answered from this node's view of the
-//! cluster state; what changes the cluster is asked of the meta group (`change`).
+//! CLUSTER and the related commands READONLY, READWRITE and ASKING.
+//!
+//! Queries are answered from this node's view of the cluster state. Changes are proposed to the meta group
+//! (see `change`).
 
 mod change;
 pub(crate) mod dragonfly;
@@ -38,7 +40,7 @@ fn myid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// A node without a shard is one of its own, under its own id.
+/// `CLUSTER MYSHARDID`. A node that is in no shard replies with its own node id.
 fn myshardid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let view = ctx.core.engine.view_now();
     let shard = view.shard().map_or(ShardId(view.me().0), |shard| shard.id);
@@ -67,7 +69,7 @@ fn shards(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Nodes do not gossip: there is no link between them to tell of.
+/// `CLUSTER LINKS`. The list is always empty, because nodes do not gossip.
 fn links(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.out.array(0);
     Ok(())
@@ -78,7 +80,7 @@ fn keyslot(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The row of a node that was named by its id.
+/// Looks up a node by its textual `id`. Fails with "Unknown node" if it is not in the view.
 fn named<'v>(view: &'v View, id: &[u8]) -> Result<&'v NodeRow, Error> {
     let text = String::from_utf8_lossy(&id[..id.len().min(128)]);
     let row = text.to_ascii_lowercase().parse::<NodeId>().ok().and_then(|id| view.node(id));
@@ -104,14 +106,15 @@ fn replicas(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The meta group is the only one that reports failures.
+/// `CLUSTER COUNT-FAILURE-REPORTS`. Only the meta group reports failures, so the count is 0 or 1.
 fn count_failure_reports(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let view = ctx.core.engine.view_now();
     ctx.out.int(view.shows_failed(named(&view, args.at(2))?).into());
     Ok(())
 }
 
-/// What this node has to know at its next start is on disk before a version is in force.
+/// `CLUSTER SAVECONFIG` has nothing to do: whatever the node needs at its next start is on disk before a
+/// version of the cluster state takes effect.
 fn ok(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.out.ok();
     Ok(())

@@ -1,4 +1,4 @@
-//! The rows of CLUSTER's subcommands and of READONLY, READWRITE and ASKING.
+//! Command table rows for CLUSTER, its subcommands, READONLY, READWRITE and ASKING.
 
 use super::super::{Arg, Flags, Group, Spec};
 use super::moving::{redis, valkey};
@@ -8,7 +8,7 @@ use crate::commands::framework::table::{ArgKind, Categories};
 
 const STALE: Flags = Flags::STALE;
 const ADMIN: Flags = Flags::STALE.union(Flags::ADMIN);
-/// Looks into one slot that no argument names as a key.
+/// Flags of a subcommand that reads the contents of slots but has no key arguments.
 const PEEK: Flags = Flags::STALE.union(Flags::WHOLE_NODE);
 const VARIES: &[&str] = &["nondeterministic_output"];
 const NODE_ID: &[Arg] = &[Arg::string("node-id")];
@@ -26,7 +26,7 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// A verb that changes the cluster.
+/// Defaults for a subcommand that changes the cluster.
 const CHANGE: Spec = Spec { flags: ADMIN, run: Handler::Node(super::change::run), ..BASE };
 
 const WORD: Spec = Spec {
@@ -39,11 +39,10 @@ const WORD: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "asking",
-        summary: "Lets the next command into a slot that is still moving here",
+        summary: "Allows the next command to access a slot that this node is importing",
         run: Handler::Node(super::asking),
         ..WORD
     },
@@ -53,7 +52,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -2,
         flags: Flags::empty(),
         complexity: "That of the subcommand",
-        summary: "Shows and changes the cluster: nodes, shards and who has which slot",
+        summary: "Inspects and changes the cluster's nodes, shards and slot assignments",
         subcommands: SUBCOMMANDS,
         ..BASE
     },
@@ -67,7 +66,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "readwrite",
         flags: Flags::FAST.union(Flags::LOADING).union(Flags::STALE),
-        summary: "Takes READONLY back",
+        summary: "Turns off READONLY mode for this connection",
         run: Handler::Node(super::readwrite),
         ..WORD
     },
@@ -78,7 +77,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "addslots",
         arity: -3,
         complexity: "O(n), n = slots",
-        summary: "Gives this node slots that nobody has",
+        summary: "Assigns unowned slots to this node",
         args: SLOT_LIST,
         ..CHANGE
     },
@@ -87,7 +86,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -4,
         since: "7.0.0",
         complexity: "O(n), n = slots",
-        summary: "Gives this node ranges of slots that nobody has",
+        summary: "Assigns ranges of unowned slots to this node",
         args: RANGE_LIST,
         ..CHANGE
     },
@@ -101,7 +100,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "cancelslotmigrations",
         since: "9.0.0",
         complexity: "O(n), n = moves",
-        summary: "Gives up all moves of slots away from this node",
+        summary: "Cancels all outgoing slot migrations of this node",
         run: Handler::Node(valkey::cancel_all),
         ..CHANGE
     },
@@ -109,7 +108,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "count-failure-reports",
         arity: 3,
         flags: ADMIN,
-        summary: "Counts who reports a node as failed: nobody, as the meta group judges",
+        summary: "Returns 1 if the meta group considers a node failed, otherwise 0",
         args: NODE_ID,
         tips: VARIES,
         run: Handler::Node(super::count_failure_reports),
@@ -128,7 +127,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "delslots",
         arity: -3,
         complexity: "O(n), n = slots",
-        summary: "Leaves slots of this node without an owner; their keys stay here",
+        summary: "Unassigns slots from this node without deleting their keys",
         args: SLOT_LIST,
         ..CHANGE
     },
@@ -137,7 +136,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -4,
         since: "7.0.0",
         complexity: "O(n), n = slots",
-        summary: "Leaves ranges of slots without an owner; their keys stay here",
+        summary: "Unassigns ranges of slots without deleting their keys",
         args: RANGE_LIST,
         ..CHANGE
     },
@@ -167,13 +166,13 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "flushslots",
-        summary: "Leaves all slots of a node without data without an owner",
+        summary: "Unassigns all slots of this node, which must have no keys",
         ..CHANGE
     },
     Spec {
         name: "forget",
         arity: 3,
-        summary: "Takes a node out of the cluster; it can join again at once",
+        summary: "Removes a node from the cluster; it can rejoin immediately",
         args: NODE_ID,
         ..CHANGE
     },
@@ -182,7 +181,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: 4,
         flags: PEEK,
         complexity: "O(n), n = keys returned",
-        summary: "Names some keys of a slot on this node",
+        summary: "Lists up to a given number of keys in a slot on this node",
         args: &[Arg::integer("slot"), Arg::integer("count")],
         tips: VARIES,
         run: Handler::Node(super::keys::get),
@@ -193,7 +192,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: ADMIN,
         since: "9.0.0",
         complexity: "O(n), n = moves",
-        summary: "Shows the moves of slots from and to this shard, and how the last ones ended",
+        summary: "Lists this shard's incoming and outgoing slot migrations, and recent results",
         run: Handler::Node(valkey::list),
         ..BASE
     },
@@ -207,7 +206,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "info",
-        summary: "Says whether the cluster serves, and how large it is",
+        summary: "Reports the state and size of the cluster",
         tips: VARIES,
         run: Handler::Node(super::info),
         ..BASE
@@ -216,7 +215,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "keyslot",
         arity: 3,
         complexity: "O(n), n = bytes of the key",
-        summary: "Tells which slot a key belongs to",
+        summary: "Returns the hash slot of a key",
         args: &[Arg::string("key")],
         run: Handler::Node(super::keyslot),
         ..BASE
@@ -232,7 +231,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "meet",
         arity: -4,
-        summary: "Brings two nodes of the same meta group into one cluster",
+        summary: "Joins two nodes of the same meta group into one cluster",
         args: &[
             Arg::string("ip"),
             Arg::integer("port"),
@@ -246,7 +245,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -4,
         since: "9.0.0",
         complexity: "O(n), n = slots",
-        summary: "Begins to move slots of this node to other primaries, with their keys",
+        summary: "Starts migrating slots and their keys from this node to other primaries",
         args: &[Arg::block(
             "move",
             &[RANGES.with_token("SLOTSRANGE"), Arg::string("node-id").with_token("NODE")],
@@ -260,7 +259,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -4,
         since: "8.4.0",
         complexity: "O(n), n = slots or moves",
-        summary: "Begins to move slots here with their keys; gives up or shows moves",
+        summary: "Starts importing slots with their keys, or cancels or lists migrations",
         args: &[Arg::one_of(
             "action",
             &[
@@ -272,11 +271,11 @@ static SUBCOMMANDS: &[Spec] = &[
         run: Handler::Node(redis::migration),
         ..CHANGE
     },
-    Spec { name: "myid", summary: "Tells this node's id", run: Handler::Node(super::myid), ..BASE },
+    Spec { name: "myid", summary: "Returns the id of this node", run: Handler::Node(super::myid), ..BASE },
     Spec {
         name: "myshardid",
         since: "7.2.0",
-        summary: "Tells the id of this node's shard",
+        summary: "Returns the id of this node's shard",
         tips: VARIES,
         run: Handler::Node(super::myshardid),
         ..BASE
@@ -284,7 +283,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "nodes",
         complexity: "O(n), n = nodes",
-        summary: "Shows every node, a line each, with its role and slots",
+        summary: "Lists all nodes with their roles and slots, one per line",
         tips: VARIES,
         run: Handler::Node(super::nodes),
         ..BASE
@@ -295,7 +294,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: ADMIN,
         since: "5.0.0",
         complexity: "O(n), n = replicas",
-        summary: "Shows the replicas of a primary, a line each",
+        summary: "Lists the replicas of a primary, one per line",
         args: NODE_ID,
         tips: VARIES,
         run: Handler::Node(super::replicas),
@@ -313,28 +312,28 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         flags: ADMIN.union(Flags::NOSCRIPT),
         complexity: "O(n), n = nodes",
-        summary: "Takes this node out of its cluster; it keeps its id",
+        summary: "Removes this node from its cluster; the node keeps its id",
         args: &[Arg::one_of("reset-type", &[Arg::word("hard", "HARD"), Arg::word("soft", "SOFT")]).optional()],
         ..CHANGE
     },
     Spec {
         name: "saveconfig",
         flags: ADMIN,
-        summary: "Answers OK: what a node must remember is on disk already",
+        summary: "Returns OK: the node's cluster configuration is already on disk",
         run: Handler::Node(super::ok),
         ..BASE
     },
     Spec {
         name: "set-config-epoch",
         arity: 3,
-        summary: "Names the config epoch that this node joins with",
+        summary: "Sets the config epoch with which this node joins a cluster",
         args: &[Arg::integer("config-epoch")],
         ..CHANGE
     },
     Spec {
         name: "setslot",
         arity: -4,
-        summary: "Opens a slot so that its keys can move one by one, closes it, or names its owner",
+        summary: "Opens or closes a slot for key-by-key migration, or assigns its owner",
         args: &[
             Arg::integer("slot"),
             Arg::one_of(
@@ -376,7 +375,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: PEEK.union(Flags::LONG),
         since: "8.2.0",
         complexity: "O(n log n), n = slots of this node",
-        summary: "Tells how much is in slots of this node",
+        summary: "Returns usage statistics for this node's slots",
         args: &[Arg::one_of(
             "filter",
             &[
@@ -403,7 +402,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "slots",
         instead: Some(("7.0.0", "`CLUSTER SHARDS`")),
         complexity: "O(n), n = nodes",
-        summary: "Lists ranges of slots with the nodes that have them",
+        summary: "Lists slot ranges and the nodes that serve them",
         tips: VARIES,
         history: &[("4.0.0", "ids of nodes"), ("7.0.0", "other addresses of nodes")],
         run: Handler::Node(super::owners),

@@ -1,4 +1,4 @@
-//! CLUSTER as a client on a node alone sees it.
+//! Tests of CLUSTER on a standalone node.
 
 use crate::commands::table;
 use crate::commands::test_harness::Desk;

@@ -1,22 +1,20 @@
-//! The ACL categories of a command. Most follow from its flags and its group; a row names what Redis decides otherwise.
+//! The ACL categories of a command. Most are derived from its flags and its group. A command's row lists them
+//! explicitly where Redis deviates.
 
 use super::table::{Flags, Group, Spec};
 
 bitflags::bitflags! {
-    /// A set of categories.
+    /// A set of ACL categories.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
     pub struct Categories: u32 {
-        /// About keys, whatever their type.
+        /// Commands that work on keys of any type.
         const KEYSPACE = 1;
         /// `@read`
         const READ = 1 << 1;
         /// `@write`
         const WRITE = 1 << 2;
-        /// About sets.
         const SET = 1 << 3;
-        /// About sorted sets.
         const SORTED_SET = 1 << 4;
-        /// About lists.
         const LIST = 1 << 5;
         /// `@hash`
         const HASH = 1 << 6;
@@ -32,7 +30,6 @@ bitflags::bitflags! {
         const STREAM = 1 << 11;
         /// `@pubsub`
         const PUBSUB = 1 << 12;
-        /// For operators.
         const ADMIN = 1 << 13;
         /// `@fast`
         const FAST = 1 << 14;
@@ -40,9 +37,9 @@ bitflags::bitflags! {
         const SLOW = 1 << 15;
         /// `@blocking`
         const BLOCKING = 1 << 16;
-        /// To be given to few: it can stop others, or tells a lot.
+        /// Commands that can disrupt other clients or expose sensitive information.
         const DANGEROUS = 1 << 17;
-        /// About the connection, or for client libraries.
+        /// Commands that affect the connection, or that client libraries need.
         const CONNECTION = 1 << 18;
         /// `@transaction`
         const TRANSACTION = 1 << 19;
@@ -54,7 +51,7 @@ bitflags::bitflags! {
 }
 
 impl Categories {
-    /// All, in the order and the spelling of Redis.
+    /// Every category with its name, in Redis' order and spelling.
     pub const ALL: [(Self, &'static str); 22] = [
         (Self::KEYSPACE, "@keyspace"),
         (Self::READ, "@read"),
@@ -80,12 +77,12 @@ impl Categories {
         (Self::SCRIPTING, "@scripting"),
     ];
 
-    /// The names of those in this set.
+    /// Returns the names of the categories in this set.
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
         Self::ALL.iter().filter(move |(category, _)| self.contains(*category)).map(|(_, name)| *name)
     }
 
-    /// Those of a command.
+    /// Returns the categories of the command `spec`.
     #[must_use]
     pub fn of(spec: &Spec) -> Self {
         let flags = spec.flags;
@@ -102,7 +99,8 @@ impl Categories {
         by_flags.into_iter().filter(|(is, _)| *is).fold(own | speed, |all, (_, more)| all | more)
     }
 
-    /// Those of its group. A container has none, as it does nothing itself.
+    /// Returns the categories implied by the command's group. A container that cannot run without a
+    /// subcommand has none.
     fn of_group(spec: &Spec) -> Self {
         if !spec.subcommands.is_empty() && !spec.runs_alone(1) {
             return Self::empty();

@@ -9,10 +9,10 @@ use crate::resp::{Reply, Resp};
 use crate::store::Data;
 use capstan_proto::env::UnixMs;
 
-/// What a command can see and do. The fields are apart so that a value borrowed from `data` can be written to `out`.
+/// The context of a command handler. The fields are separate so that a value borrowed from `data` can be
+/// written to `out`.
 #[allow(missing_debug_implementations)]
 pub struct Ctx<'a> {
-    /// The node.
     pub core: &'a NodeCore,
     /// The rows of all commands.
     pub table: &'static CommandTable,
@@ -20,11 +20,12 @@ pub struct Ctx<'a> {
     pub session: &'a mut Session,
     /// The reply.
     pub out: &'a mut Reply,
-    /// The keyspace: the lanes of the command's keys are locked already; others are visited in turn.
+    /// The keyspace. The lanes of the command's keys are already locked; other lanes are visited one at a
+    /// time.
     pub data: Data<'a>,
     /// The wall clock, the same for a whole batch (and so for a whole transaction).
     pub now: UnixMs,
-    /// Who asks for the command.
+    /// Where the command comes from: directly from the connection, a transaction or a script.
     pub within: Within,
 }
 
@@ -36,11 +37,12 @@ impl<'a> Ctx<'a> {
         DataCtx { out, data, now: *now, within: *within, core, table, session }
     }
 
-    /// Changes the protocol version from the next byte on. RESP2 has no maintenance notifications.
+    /// Changes the protocol version for all further output. Switching to RESP2 also ends maintenance
+    /// notifications, which it does not support.
     pub fn set_resp(&mut self, resp: Resp) {
         if let Some(client) = self.session.client.as_ref().filter(|_| resp != self.session.resp) {
             let earlier = client.set_push_resp(resp);
-            // Inside EXEC's reply there is no place for pushes in the old version.
+            // Pushes in the old version cannot be inserted into the reply of EXEC.
             if self.within == Within::Connection {
                 self.out.raw(&earlier);
             }

@@ -73,7 +73,7 @@ impl<'a> DataCtx<'_, 'a> {
         accepts_writes(self.core)
     }
 
-    /// Lets the command wait for one of these keys, whose lanes are held. Not inside a transaction.
+    /// Blocks the client on `keys`, whose lanes must be locked. Must not be called inside a transaction.
     pub(crate) fn block_on<'k>(
         &mut self,
         args: Args<'_>,

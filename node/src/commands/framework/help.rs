@@ -1,9 +1,10 @@
-//! The answer to `CONTAINER HELP`: what the rows of its subcommands say, laid out as redis-cli's users know it.
+//! Generates the HELP reply of a container command, such as `CLIENT HELP`, from the rows of its subcommands,
+//! in the layout that Redis uses.
 
 use super::table::{Arg, ArgKind, Spec};
 use super::{Args, DataCtx, Outcome};
 
-/// `CONTAINER HELP`, for every container.
+/// Implements HELP for every container command.
 pub(crate) fn show(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let container = ctx.table.command(args.at(0)).map_or(&Spec::DEFAULT, |command| command.spec);
     ctx.out.array(1 + 2 * container.subcommands.len());
@@ -16,13 +17,13 @@ pub(crate) fn show(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The name of a subcommand and what it takes.
+/// Returns the usage line of a subcommand: its name and its arguments.
 fn usage(row: &Spec) -> String {
     let words = row.args.iter().map(syntax);
     [row.name.to_uppercase()].into_iter().chain(words).collect::<Vec<_>>().join(" ")
 }
 
-/// An argument as one writes it: `<name>`, `WORD`, `(ONE|OTHER)`, `[what can be left out]`.
+/// Returns the usage syntax of an argument: `<name>`, `WORD`, `(ONE|OTHER)` or `[optional]`.
 fn syntax(arg: &Arg) -> String {
     let parts = |between: &str| arg.args.iter().map(syntax).collect::<Vec<_>>().join(between);
     let value = match arg.kind {
@@ -39,7 +40,7 @@ fn syntax(arg: &Arg) -> String {
     };
     let value = match arg.kind {
         _ if !arg.multiple => value,
-        // Once is enough for a list of alternatives, and inside brackets.
+        // Do not repeat the value if it is a list of alternatives or will be in brackets anyway.
         _ if arg.optional || arg.kind == ArgKind::OneOf => format!("{value} ..."),
         _ => format!("{value} [{value} ...]"),
     };

@@ -1,15 +1,15 @@
-//! Where the keys of a command stand among its arguments, and what the command does to each.
+//! Key specifications: which arguments of a command are keys, and how the command uses each.
 //!
-//! Routing, COMMAND INFO, COMMAND GETKEYS and GETKEYSANDFLAGS (and whoever has to judge access to keys) read the same
-//! specifications, so that none can know of a key that another overlooks. Argument 0 is the command's name. What is
-//! wrong with the arguments is not judged here: the command itself says it.
+//! Routing, ACL checks, COMMAND INFO, COMMAND GETKEYS and GETKEYSANDFLAGS all read the same specifications,
+//! so they always agree on a command's keys. Argument 0 is the command name. Invalid arguments are not
+//! reported here, but by the command itself.
 
 use super::Args;
 use crate::numbers::text::parse_int;
 use std::ops::Range;
 
 bitflags::bitflags! {
-    /// What a command does to a key. Also how Redis spells it.
+    /// How a command uses a key, as a set of Redis' key specification flags.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct KeyUse: u16 {
         /// Only reads the key.
@@ -34,48 +34,48 @@ bitflags::bitflags! {
 }
 
 impl KeyUse {
-    /// Learns something about the key or its value, but nothing that was stored: EXISTS, LLEN.
+    /// Reads metadata of the key or its value, but no stored data: EXISTS, LLEN.
     pub const LOOKS: Self = Self::RO;
-    /// Hands out what is stored: GET.
+    /// Returns stored data: GET.
     pub const READS: Self = Self::RO.union(Self::ACCESS);
     /// Adds to the value: RPUSH.
     pub const ADDS: Self = Self::RW.union(Self::INSERT);
-    /// Adds to the value what it and others hold: PFMERGE.
+    /// Reads the value and merges other values into it: PFMERGE.
     pub const MERGES: Self = Self::RW.union(Self::ACCESS).union(Self::INSERT);
-    /// Hands out what is stored, and may change how it is stored: PFDEBUG.
+    /// Returns stored data, and may change its encoding: PFDEBUG.
     pub const CONVERTS: Self = Self::RW.union(Self::ACCESS);
-    /// Changes the value or its expiry, whatever it was: HSET, EXPIRE.
+    /// Changes the value or its expiry without returning stored data: HSET, EXPIRE.
     pub const CHANGES: Self = Self::RW.union(Self::UPDATE);
-    /// Changes the value and tells something of it: INCR.
+    /// Changes the value and returns data from it: INCR.
     pub const TELLS_AND_CHANGES: Self = Self::RW.union(Self::ACCESS).union(Self::UPDATE);
     /// Removes parts of the value: HDEL.
     pub const DROPS: Self = Self::RW.union(Self::DELETE);
     /// Changes the value and removes parts of it: XACKDEL.
     pub const CHANGES_AND_DROPS: Self = Self::RW.union(Self::UPDATE).union(Self::DELETE);
-    /// Removes parts of the value, or all of it, and hands them out: LPOP.
+    /// Removes and returns part or all of the value: LPOP.
     pub const TAKES: Self = Self::RW.union(Self::ACCESS).union(Self::DELETE);
-    /// Puts a value in the place of whatever is there: SETEX.
+    /// Overwrites any existing value: SETEX.
     pub const REPLACES: Self = Self::OW.union(Self::UPDATE);
-    /// Puts a value where none is: SETNX.
+    /// Stores a value only if the key does not exist: SETNX.
     pub const MAKES: Self = Self::OW.union(Self::INSERT);
-    /// Removes the key without looking at its value: DEL.
+    /// Removes the key without reading its value: DEL.
     pub const REMOVES: Self = Self::RM.union(Self::DELETE);
-    /// It is a shard channel, which has a slot as a key does: SPUBLISH.
+    /// A shard channel, which is not a key but maps to a slot like one: SPUBLISH.
     pub const CHANNEL: Self = Self::NOT_KEY;
 
-    /// Whether the user needs the permission to read the key.
+    /// Returns whether the user needs read permission for the key.
     #[must_use]
     pub const fn reads(self) -> bool {
         self.contains(Self::ACCESS)
     }
 
-    /// Whether the user needs the permission to write the key.
+    /// Returns whether the user needs write permission for the key.
     #[must_use]
     pub const fn writes(self) -> bool {
         self.intersects(Self::UPDATE.union(Self::INSERT).union(Self::DELETE))
     }
 
-    /// As COMMAND INFO spells it.
+    /// Returns the names of the flags, as COMMAND INFO reports them.
     pub fn words(self) -> impl Iterator<Item = &'static str> + Clone {
         const WORDS: [(KeyUse, &str); 9] = [
             (KeyUse::RO, "RO"),
@@ -92,104 +92,106 @@ impl KeyUse {
     }
 }
 
-/// Where keys are.
+/// Where a command's keys are among its arguments.
 #[derive(Debug, Clone, Copy)]
 pub enum Place {
-    /// From `first` to `last` (negative: counted from the end) in steps.
+    /// Every `step`-th argument from `first` to `last`, inclusive.
     Run {
-        /// The first key.
         first: u16,
-        /// The last key.
+        /// Counted from the end if negative.
         last: i16,
-        /// How far apart.
         step: u16,
     },
-    /// Behind the argument that says how many there are.
+    /// The keys follow a `numkeys` argument.
     Counted {
-        /// That argument.
+        /// The position of the `numkeys` argument.
         count: u16,
     },
-    /// The same, each followed by its value.
+    /// Like `Counted`, but each key is followed by its value.
     Pairs {
-        /// The argument that says how many pairs there are.
+        /// The position of the argument that gives the number of pairs.
         count: u16,
     },
-    /// Behind a word that can stand anywhere.
+    /// At most one key, after a keyword that can appear anywhere. The function returns the key's position.
     Searched(fn(Args<'_>) -> Option<u32>),
-    /// Here or there, or not at all, as other arguments have it.
+    /// The positions of the keys, if there are any, depend on other arguments.
     Chosen {
-        /// What clients are told.
+        /// The approximation that COMMAND INFO reports.
         shown: Shown,
-        /// Which arguments they are.
+        /// Returns the actual positions of the keys.
         find: fn(Args<'_>) -> Range<usize>,
     },
-    /// Not among the arguments: the value of another key tells their names.
+    /// The keys are not arguments. Their names are derived from another key's value, as with the patterns of
+    /// SORT.
     Hidden,
 }
 
-/// Where clients that do not ask look for keys.
+/// The key positions that COMMAND INFO reports for `Place::Chosen`, for clients that do not call COMMAND
+/// GETKEYS.
 #[derive(Debug, Clone, Copy)]
 pub enum Shown {
-    /// The argument behind this word, which is looked for from this argument on.
+    /// The argument after the given keyword, which is searched for from the given position.
     After(&'static str, u16),
-    /// One argument.
+    /// The argument at the given position.
     At(u16),
-    /// All behind this word, which is looked for from the end. It can be something else: they may find too much.
+    /// All arguments after the given keyword, which is searched for from the end. The match may be a value
+    /// rather than the keyword, so a client may find too many keys.
     Behind(&'static str),
-    /// The first half of all behind this word, which is looked for from this argument on.
+    /// The first half of the arguments after the given keyword, which is searched for from the given
+    /// position.
     FirstHalf(&'static str, u16),
 }
 
-/// Some of a command's keys, to all of which it does the same.
+/// A group of keys that a command uses in the same way.
 #[derive(Debug, Clone, Copy)]
 pub struct KeySpec {
-    /// Where they are.
     pub place: Place,
-    /// The most that the command does to them.
+    /// The broadest use that the command can make of these keys.
     pub usage: KeyUse,
-    /// What a certain command line does to them, where its options decide.
+    /// Computes the use for a specific command line, if it depends on the options.
     pub exact: Option<fn(Args<'_>) -> KeyUse>,
 }
 
 impl KeySpec {
-    /// One key.
+    /// Specifies a single key at position `arg`.
     #[must_use]
     pub const fn at(arg: u16, usage: KeyUse) -> Self {
         Self::run(arg, arg as i16, 1, usage)
     }
 
-    /// All arguments from one on.
+    /// Specifies all arguments from `first` onwards as keys.
     #[must_use]
     pub const fn from(first: u16, usage: KeyUse) -> Self {
         Self::run(first, -1, 1, usage)
     }
 
-    /// Arguments from `first` to `last` (negative: counted from the end) in steps.
+    /// Specifies every `step`-th argument from `first` to `last` as a key. A negative `last` counts from the
+    /// end.
     #[must_use]
     pub const fn run(first: u16, last: i16, step: u16, usage: KeyUse) -> Self {
-        assert!(first > 0 && step > 0, "argument 0 is the name, and steps lead on");
+        assert!(first > 0 && step > 0, "argument 0 is the name, and the step must be positive");
         Self::new(Place::Run { first, last, step }, usage)
     }
 
-    /// As many as an argument says, behind it.
+    /// Specifies the keys that follow the `numkeys` argument at position `count`.
     #[must_use]
     pub const fn counted(count: u16, usage: KeyUse) -> Self {
         Self::new(Place::Counted { count }, usage)
     }
 
-    /// Keys in a place of another kind.
     #[must_use]
     pub const fn new(place: Place, usage: KeyUse) -> Self {
         Self { place, usage, exact: None }
     }
 
-    /// What is done depends on the options of the command line.
+    /// Sets the function that computes the key use from a command line's options.
     #[must_use]
     pub const fn exactly(self, exact: fn(Args<'_>) -> KeyUse) -> Self {
         Self { exact: Some(exact), ..self }
     }
 
-    /// Pushes the index of each key; `None` if the arguments contradict themselves.
+    /// Appends the position of each key to `found`. Returns `None` if `numkeys` is invalid for these
+    /// arguments.
     fn find(&self, args: Args<'_>, found: &mut Vec<u32>) -> Option<()> {
         let len = args.len() as i64;
         match self.place {
@@ -214,18 +216,18 @@ impl KeySpec {
     }
 }
 
-/// How much there is to do to find a command's keys.
+/// A summary of a command's key specifications, for fast paths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
-    /// It has none.
+    /// The command has no keys.
     None,
-    /// The first argument is the only one.
+    /// Argument 1 is the only key.
     First,
-    /// Ask [`Keys::find`].
+    /// Any other case: use [`Keys::find`].
     Other,
 }
 
-/// The keys of a command. The shape derives from the specifications when the table is compiled.
+/// The key specifications of a command. `shape` is derived from them at compile time.
 #[derive(Debug, Clone, Copy)]
 pub struct Keys {
     shape: Shape,
@@ -235,26 +237,26 @@ pub struct Keys {
 impl Keys {
     /// No keys.
     pub const NONE: Self = Self::of(&[]);
-    /// The first argument: see [`KeyUse::LOOKS`].
+    /// A single key at argument 1, used as [`KeyUse::INSPECTS`].
     pub const LOOKS: Self = Self::of(&[KeySpec::at(1, KeyUse::LOOKS)]);
-    /// The first argument: see [`KeyUse::READS`].
+    /// A single key at argument 1, used as [`KeyUse::READS`].
     pub const READS: Self = Self::of(&[KeySpec::at(1, KeyUse::READS)]);
-    /// The first argument: see [`KeyUse::ADDS`].
+    /// A single key at argument 1, used as [`KeyUse::ADDS`].
     pub const ADDS: Self = Self::of(&[KeySpec::at(1, KeyUse::ADDS)]);
-    /// The first argument: see [`KeyUse::CHANGES`].
+    /// A single key at argument 1, used as [`KeyUse::CHANGES`].
     pub const CHANGES: Self = Self::of(&[KeySpec::at(1, KeyUse::CHANGES)]);
-    /// The first argument: see [`KeyUse::TELLS_AND_CHANGES`].
+    /// A single key at argument 1, used as [`KeyUse::READS_AND_CHANGES`].
     pub const TELLS_AND_CHANGES: Self = Self::of(&[KeySpec::at(1, KeyUse::TELLS_AND_CHANGES)]);
-    /// The first argument: see [`KeyUse::DROPS`].
+    /// A single key at argument 1, used as [`KeyUse::DROPS`].
     pub const DROPS: Self = Self::of(&[KeySpec::at(1, KeyUse::DROPS)]);
-    /// The first argument: see [`KeyUse::TAKES`].
+    /// A single key at argument 1, used as [`KeyUse::TAKES`].
     pub const TAKES: Self = Self::of(&[KeySpec::at(1, KeyUse::TAKES)]);
-    /// The first argument: see [`KeyUse::REPLACES`].
+    /// A single key at argument 1, used as [`KeyUse::REPLACES`].
     pub const REPLACES: Self = Self::of(&[KeySpec::at(1, KeyUse::REPLACES)]);
-    /// The first argument: see [`KeyUse::MAKES`].
+    /// A single key at argument 1, used as [`KeyUse::CREATES`].
     pub const MAKES: Self = Self::of(&[KeySpec::at(1, KeyUse::MAKES)]);
 
-    /// What the specifications say.
+    /// Builds the keys of a command from `specs`.
     #[must_use]
     pub const fn of(specs: &'static [KeySpec]) -> Self {
         let shape = match specs {
@@ -265,39 +267,38 @@ impl Keys {
         Self { shape, specs }
     }
 
-    /// Shard channels. Clients route by them as by keys, but they are no keys and lock no lane.
+    /// Specifies shard channels. Clients route by them as by keys, but they are not keys and lock no lane.
     #[must_use]
     pub const fn channels(specs: &'static [KeySpec]) -> Self {
         Self { shape: Shape::None, specs }
     }
 
-    /// How much there is to do to find them.
     #[inline]
     #[must_use]
     pub const fn shape(self) -> Shape {
         self.shape
     }
 
-    /// The specifications.
     #[must_use]
     pub const fn specs(self) -> &'static [KeySpec] {
         self.specs
     }
 
-    /// Whether the command has keys at all.
+    /// Returns whether the command has any keys.
     #[must_use]
     pub const fn any(self) -> bool {
         !matches!(self.shape, Shape::None)
     }
 
-    /// Whether old clients, who know one run of keys, cannot find all.
+    /// Returns whether the command needs the `movablekeys` flag, because `first`, `last` and `step` cannot
+    /// describe all its keys.
     #[must_use]
     pub fn are_movable(self) -> bool {
         self.specs.iter().any(|spec| !matches!(spec.place, Place::Run { .. }))
     }
 
-    /// Pushes the indices of all keys among the arguments, whose number fits the row. None, if the arguments
-    /// contradict themselves.
+    /// Appends the positions of all keys to `found`, or nothing if `numkeys` is invalid. The caller must have
+    /// checked the arity.
     pub fn find(self, args: Args<'_>, found: &mut Vec<u32>) {
         let before = found.len();
         if self.any() && self.specs.iter().try_for_each(|spec| spec.find(args, found)).is_none() {
@@ -305,7 +306,7 @@ impl Keys {
         }
     }
 
-    /// The index of each key, and what this very command line does to it.
+    /// Returns the position of each key, and how this particular command line uses it.
     #[must_use]
     pub fn uses(self, args: Args<'_>) -> Vec<(u32, KeyUse)> {
         let (mut found, mut uses) = (Vec::new(), Vec::new());
@@ -320,7 +321,7 @@ impl Keys {
         uses
     }
 
-    /// The index of the first key for which `allows` says no.
+    /// Returns the position of the first key that `allows` rejects.
     #[must_use]
     pub fn first_refused(self, args: Args<'_>, allows: impl Fn(usize, KeyUse) -> bool) -> Option<usize> {
         match (self.shape, self.specs) {
@@ -335,7 +336,8 @@ impl Keys {
         }
     }
 
-    /// The first and the last key and the step, for clients that know one run of keys: the runs at the beginning.
+    /// Returns the legacy `(first, last, step)` of COMMAND INFO, which covers only the leading keys at fixed
+    /// positions.
     #[must_use]
     pub fn one_run(self) -> (u16, i16, u16) {
         let runs = self.specs.iter().map_while(|spec| match spec.place {
@@ -358,7 +360,7 @@ mod tests {
     use crate::commands::table;
     use crate::key::Span;
 
-    /// The keys of a command line with what happens to them, as `key:RO,access`.
+    /// Returns the keys of `line` with their flags, formatted as `key:RO,access`.
     fn uses(line: &str) -> String {
         let words: Vec<&str> = line.split(' ').collect();
         let mut at = 0;
@@ -406,9 +408,9 @@ mod tests {
         for row in table().all().iter().filter(|row| row.spec.keys.any()) {
             let reads = |spec: &KeySpec| spec.usage.words().any(|word| word == "RO");
             let only_reads = row.spec.keys.specs().iter().all(reads);
-            // Redis says that XREADGROUP only reads its keys.
+            // Redis marks the keys of XREADGROUP as read-only.
             let only_reads = only_reads && row.spec.name != "xreadgroup";
-            // A script is no write itself: the commands that it calls are.
+            // A script is not itself a write; the commands that it calls are.
             let flags = row.spec.flags;
             let writes = flags.contains(Flags::WRITE)
                 || (flags.contains(Flags::SCRIPT) && !flags.contains(Flags::READONLY));

@@ -1,4 +1,5 @@
-//! Keeps values that an older release cannot read out of a cluster whose feature level is too low for them.
+//! Feature level checks, which keep values that an older release cannot read out of a cluster whose level is
+//! too low for them.
 
 use super::invoke::call::Within;
 use super::{DataCtx, Outcome};
@@ -12,12 +13,14 @@ use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
 
 impl DataCtx<'_, '_> {
-    /// Whether the command is replayed from an append-only file. The keyspace's time stands at 0 then.
+    /// Returns whether the command is being replayed from an append-only file. An import runs with the
+    /// keyspace clock at 0.
     pub(crate) fn is_import(&self) -> bool {
         self.data.now() == UnixMs(0)
     }
 
-    /// Refuses to create `what` below a feature level. An import is judged afterwards, by [`check_imported`].
+    /// Fails if the cluster's feature level is below `needed`. `what` names the feature in the error. An
+    /// import is exempt here, and is checked afterwards by [`check_imported`].
     #[inline]
     pub(crate) fn require_level(&self, needed: Level, what: &str) -> Outcome {
         let level = self.core.lanes().tagging().level();
@@ -27,7 +30,9 @@ impl DataCtx<'_, '_> {
         Err(self.level_too_low(level, needed, what))
     }
 
-    /// Cluster clients retry TRYAGAIN. A script or a transaction may have written already, and must not be retried.
+    /// Builds the error for `require_level`. A new cluster raises its level within seconds, so the code is
+    /// TRYAGAIN, which cluster clients retry. A script or a transaction gets ERR instead, because it may
+    /// already have written and must not be retried.
     #[cold]
     fn level_too_low(&self, level: Level, needed: Level, what: &str) -> Error {
         let fact = format!("{what} need feature level {needed}, but the cluster is at level {level}");
@@ -42,9 +47,10 @@ impl DataCtx<'_, '_> {
     }
 }
 
-/// Refuses a file of another server if it has brought a value that this node's shard may not hold yet. Blocks.
+/// Refuses a file from another server if it contained a value that needs a higher feature level than the
+/// cluster has. Blocking.
 ///
-/// A node outside any shard is not judged: its keys can join a cluster only from level 6 on.
+/// A node that is in no shard is not checked, because its keys can join a cluster only at level 6 or higher.
 pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), Refusal> {
     let topology = core.engine.topology();
     let shard = core.engine.id().and_then(|id| topology.nodes.get(id)?.shard);

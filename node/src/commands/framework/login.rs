@@ -1,6 +1,7 @@
-//! The user that a connection acts as: from its start, after a login, and when the users change.
+//! Determines a connection's user: when it connects, when it logs in, and when the users change.
 //!
-//! A login that was judged by users which the meta leader had not confirmed is judged again once it has.
+//! A login that was checked against users which the meta leader had not confirmed is checked again after the
+//! confirmation.
 
 use super::session::Session;
 use super::{Args, Ctx, permit};
@@ -18,27 +19,27 @@ use capstan_proto::users::{DEFAULT_USER, Stage};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// No generation: the users are looked at again before the next chunk.
+/// A value that matches no generation, and so forces a refresh before the next chunk of commands.
 const UNSEEN: u64 = u64::MAX;
 
-/// What a connection knows of its user. The default is that of a node whose users have never changed.
+/// A connection's cached user. The default value is right for a node whose users have never changed.
 #[derive(Debug, Default)]
 pub struct Login {
-    /// Its commands need a check: the user is restricted, or the users cannot be trusted.
+    /// Whether commands need an ACL check, because the user is restricted or the users cannot be trusted.
     pub is_checked: bool,
-    /// `None`: the default user, unrestricted.
+    /// The user, or `None` for the unrestricted default user.
     pub(crate) user: Option<Arc<User>>,
     pub(crate) trust: Trust,
-    /// The generation of the users that this was taken from.
+    /// The generation of the user table from which `user` was taken.
     pub(crate) seen: u64,
-    /// The credential of a login that was not confirmed yet.
+    /// The credential of a login that must be checked again once the users are confirmed.
     unconfirmed: Option<Credential>,
 }
 
-/// What a client has logged in with.
+/// The credential with which a client logged in.
 #[derive(Debug, Clone, Copy)]
 enum Credential {
-    /// This password, or none.
+    /// The password's hash, or `None` for a login without a password.
     Password(Option<PasswordHash>),
     /// A certificate that names the user.
     Certificate,
@@ -54,15 +55,15 @@ impl Credential {
 }
 
 impl Login {
-    /// The name of the user.
+    /// Returns the user's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.user.as_ref().map_or(DEFAULT_USER, |user| &user.name)
     }
 }
 
-/// Brings a connection's user up to date. It runs after the commands were read, so it sees every change that had been
-/// answered when they were sent.
+/// Updates a connection's cached user. This runs after the commands were read, so it sees every change that
+/// had been acknowledged when they were sent.
 #[inline]
 pub(crate) fn refresh(core: &NodeCore, session: &mut Session, now: Boot) {
     if !core.acl.is_current(session.login.seen, now) {
@@ -92,7 +93,8 @@ fn renew(core: &NodeCore, session: &mut Session, now: Boot) {
     (login.user, login.trust) = (Some(user), trust);
 }
 
-/// Makes a connection the default user, logged in if that needs no password: at its start, and for RESET.
+/// Resets a connection to the default user, logged in if that needs no password. Called for a new connection
+/// and for RESET.
 pub(crate) fn greet(core: &NodeCore, session: &mut Session) {
     let now = core.now();
     let (trust, table) = (core.acl.trust(now), core.acl.table());
@@ -110,7 +112,7 @@ pub(crate) fn log_in_by_certificate(core: &NodeCore, session: &mut Session, tls:
     let Some(name) = tls.client_name() else { return };
     let now = core.now();
     let (trust, table, client) = (core.acl.trust(now), core.acl.table(), session.client.clone());
-    // A default user without a password stays closed to clients beyond loopback.
+    // A default user without a password still refuses clients that do not connect over loopback.
     let is_admitted = |user: &&Arc<User>| {
         user.is_on() && (!user.is_nopass() || core.acl.admits(user, None, client.as_deref()))
     };
@@ -133,16 +135,18 @@ fn take_on(core: &NodeCore, session: &mut Session, user: &Arc<User>, how: (Trust
             names.anonymous_since = (!session.authenticated).then(|| names.anonymous_since.unwrap_or(now));
         });
     }
-    // After the client's record has the name: a deletion of the user either finds the record, or is seen here.
+    // This must follow the update of the client's record, so that a concurrent deletion of the user either
+    // finds the record or is seen here.
     renew(core, session, now);
 }
 
-/// Whether a connection must log in before anything else.
+/// Returns whether the connection must log in before it may run other commands.
 pub(crate) fn needs_login(core: &NodeCore, session: &Session) -> bool {
     !session.authenticated && !core.acl.admits(&core.acl.table().default, None, session.client.as_deref())
 }
 
-/// AUTH, and HELLO with AUTH. A failure leaves the connection as it was. `Ok(false)`: it has failed, and is answered later.
+/// Logs in, for AUTH and for HELLO with AUTH. Returns `Ok(true)` on success, and `Ok(false)` for a failure
+/// whose error reply is deferred. A failure leaves the connection's user unchanged.
 pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &[u8]) -> Result<bool, Error> {
     let (core, now) = (ctx.core, ctx.core.now());
     let client = ctx.session.client.clone();
@@ -183,7 +187,7 @@ fn fail(
         (throttle.fail(from.ip(), now), throttle.take_unlogged(now))
     };
     if let Some(failures) = unlogged {
-        // An unknown name may be a password in the wrong place.
+        // An unknown user name is not logged, because it may be a misplaced password.
         let user = table.get(name).map_or("(unknown)", |user| user.name.as_str());
         tracing::warn!(%from, user, failures, "a login has failed: see ACL LOG");
     }

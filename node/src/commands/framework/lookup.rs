@@ -1,22 +1,21 @@
-//! Finding a command's row by the bytes of its name, in any case, in a few nanoseconds.
+//! Case-insensitive lookup of a command's table row by name, in a few nanoseconds.
 //!
-//! Names are folded into three words (no command is longer than 24 bytes) and looked up in a small open-addressed
-//! table that is built once from the families.
+//! A name is lower-cased into three `u64` words (no command name is longer than 24 bytes), and looked up in a
+//! small open-addressed hash table that is built once from the command families.
 
 use super::Spec;
 
-/// A row together with its dense number, under which statistics are kept.
+/// A command's table row, with the dense id under which its statistics are kept.
 #[derive(Debug, Clone, Copy)]
 pub struct Command {
-    /// The row.
     pub spec: &'static Spec,
-    /// Counted through all rows, subcommands included.
+    /// The index among all rows, including subcommands.
     pub id: usize,
 }
 
-/// The longest name that a command can have.
+/// Maximum length of a command name, in bytes.
 pub(crate) const NAME_MAX: usize = 24;
-/// At most a quarter full with the 252 commands of Redis 8.
+/// The size of the hash table. The 252 commands of Redis 8 fill at most a quarter of it.
 const BUCKETS: usize = 1024;
 
 /// A folded name and the id of its row.
@@ -27,7 +26,7 @@ type Named = ([u64; 3], usize);
 pub struct CommandTable {
     buckets: Box<[Option<Named>]>,
     commands: Vec<Command>,
-    /// For a container: its subcommands' folded names and ids.
+    /// The folded names and ids of each command's subcommands, indexed by the command's id.
     subcommands: Vec<Vec<Named>>,
 }
 
@@ -59,7 +58,7 @@ impl CommandTable {
         self.commands.len() - 1
     }
 
-    /// The row of a name.
+    /// Looks up a top-level command by name.
     #[must_use]
     pub(crate) fn command(&self, name: &[u8]) -> Option<Command> {
         let folded = fold(name)?;
@@ -75,7 +74,7 @@ impl CommandTable {
         }
     }
 
-    /// The row of a container's subcommand.
+    /// Looks up a subcommand of `container` by name.
     #[must_use]
     pub(crate) fn subcommand(&self, container: Command, name: &[u8]) -> Option<Command> {
         let folded = fold(name)?;
@@ -83,17 +82,17 @@ impl CommandTable {
         Some(self.commands[*id])
     }
 
-    /// Every row, subcommands after their container, in the order of their ids.
+    /// Returns all rows in order of id. Subcommands follow their container.
     #[must_use]
     pub(crate) fn all(&self) -> &[Command] {
         &self.commands
     }
 }
 
-/// The name in lower case, as three words.
+/// Returns the lower-cased name as three zero-padded words, or `None` if it cannot be a command name.
 #[inline(always)]
 fn fold(name: &[u8]) -> Option<[u64; 3]> {
-    // A zero at the end would be lost in the padding.
+    // A trailing zero byte would be indistinguishable from the padding.
     if name.len() > NAME_MAX || name.last() == Some(&0) {
         return None;
     }
@@ -101,8 +100,9 @@ fn fold(name: &[u8]) -> Option<[u64; 3]> {
     Some([word(0), word(8), word(16)])
 }
 
-/// The first eight bytes, or all with zeros behind them. Put together in a register, from reads that overlap: a word that is
-/// read where some of its bytes were just written has to wait.
+/// Returns the first eight bytes as a little-endian word, padded with zeros. The word is assembled in a
+/// register from overlapping reads, because loading it from a buffer that was just partly written would stall
+/// the CPU.
 #[inline]
 fn first_word(bytes: &[u8]) -> u64 {
     let bytes = &bytes[..bytes.len().min(8)];
@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    /// A short line begins with a capital and ends without a full stop.
+    /// Checks that `text` is short, begins with a capital and does not end with a full stop.
     fn is_short_line(text: &str) -> bool {
         text.len() <= 80 && text.starts_with(|c: char| c.is_ascii_uppercase()) && !text.ends_with('.')
     }

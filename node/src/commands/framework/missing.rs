@@ -1,4 +1,5 @@
-//! Says why a well-known command is unknown here. `reference/missing.txt` has the full list, for the command reference.
+//! Explanations for well-known commands that Capstan does not implement. `reference/missing.txt` has the full
+//! list, for the command reference.
 
 const VECTOR_SETS: [&str; 13] = [
     "VADD",
@@ -15,10 +16,10 @@ const VECTOR_SETS: [&str; 13] = [
     "VSETATTR",
     "VSIM",
 ];
-/// What stands before the dot in the commands of the modules that come with Redis or Valkey.
+/// Command prefixes (the part before the dot) of the modules that ship with Redis or Valkey.
 const MODULES: [&str; 9] = ["BF", "CF", "CMS", "FT", "GRAPH", "JSON", "TDIGEST", "TOPK", "TS"];
 
-/// What follows Redis' own text in the error for an unknown command.
+/// Returns the explanation to append to Redis' "unknown command" error, if there is one for `name`.
 pub(crate) fn reason(name: &[u8]) -> Option<&'static str> {
     let is_among =
         |name: &[u8], all: &[&str]| all.iter().any(|one| name.eq_ignore_ascii_case(one.as_bytes()));

@@ -23,5 +23,6 @@ pub(crate) use context::Ctx;
 pub(crate) use data_context::{DataCtx, StreamWait};
 pub(crate) use table::{Arg, Flags, Group, Handler, Keys, Spec};
 
-/// What a command function answers: the reply is in `ctx.out`, or the error is written for it.
+/// The result of a command handler. On success the reply is in `ctx.out`; on failure the caller writes the
+/// error.
 pub(crate) type Outcome = Result<(), crate::resp::Error>;

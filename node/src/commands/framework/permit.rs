@@ -1,6 +1,7 @@
-//! Whether a user may run a command. [`check`] is the one judgement: for clients, EXEC, scripts, blocked commands and DRYRUN.
+//! Decides whether a user may run a command. [`check`] makes that decision for clients, EXEC, scripts,
+//! blocked commands and ACL DRYRUN.
 //!
-//! The command's row says which keys it has and what it does to them, so a new command needs no line here.
+//! A command's row describes its keys and how it accesses them, so a new command needs no code here.
 
 use super::invoke::call::Within;
 use super::login::needs_login;
@@ -18,7 +19,7 @@ use crate::core::NodeCore;
 use crate::resp::Error;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Why a command is refused, and for a key or a channel at which argument.
+/// Why a command is refused. For a key or a channel, `at` is the index of the argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Denial {
     reason: Reason,
@@ -26,7 +27,7 @@ pub(crate) struct Denial {
 }
 
 impl Denial {
-    /// For the client, which learns nothing that it has not sent.
+    /// Returns the error text for the client, which reveals nothing that the client did not send.
     fn text(self, user: &User, spec: &Spec) -> String {
         match self.reason {
             Reason::Key => "No permissions to access a key".to_owned(),
@@ -37,7 +38,7 @@ impl Denial {
         }
     }
 
-    /// For ACL DRYRUN.
+    /// Returns the text for ACL DRYRUN, which names the key or channel.
     pub(crate) fn in_detail(self, user: &User, spec: &Spec, args: Args<'_>) -> Vec<u8> {
         if self.reason == Reason::Command {
             return self.text(user, spec).into_bytes();
@@ -47,7 +48,7 @@ impl Denial {
     }
 }
 
-/// Whether any selector allows the command with all its keys and channels.
+/// Checks that one of the user's selectors allows the command with all its keys and channels.
 pub(crate) fn check(user: &User, command: Command, args: Args<'_>) -> Result<(), Denial> {
     let mut worst = Denial { reason: Reason::Command, at: 0 };
     for selector in user.all_selectors() {
@@ -74,7 +75,7 @@ fn check_selector(selector: &Selector, Command { spec, id }: Command, args: Args
     if !spec.flags.contains(Flags::PUBSUB) {
         return Ok(());
     }
-    // Anybody may unsubscribe.
+    // Unsubscribing needs no permission for the channel.
     let refused = match spec.name {
         "publish" | "spublish" => (!selector.allows_channel(args.at(1))).then_some(1),
         "subscribe" | "ssubscribe" => (1..args.len()).find(|at| !selector.allows_channel(args.at(*at))),
@@ -84,7 +85,8 @@ fn check_selector(selector: &Selector, Command { spec, id }: Command, args: Args
     refused.map_or(Ok(()), |at| Err(Denial { reason: Reason::Channel, at }))
 }
 
-/// Whether [`check`] is sure to allow a command whose keys have been found, without a look at what it does to each key.
+/// The fast path of [`check`], for a command whose keys have been found. Returns `true` if the root selector
+/// allows the command and full access to its keys; `false` is inconclusive.
 #[inline]
 fn is_plainly_allowed(user: &User, command: Command, args: Args<'_>) -> bool {
     user.root.allows_row(command.id)
@@ -92,7 +94,7 @@ fn is_plainly_allowed(user: &User, command: Command, args: Args<'_>) -> bool {
         && args.keys().all(|key| user.root.allows_key(key.bytes, Access::FULL))
 }
 
-/// The user of a connection and why it may not run a command, if that is so.
+/// Returns the connection's user and the reason if the command is denied, or `None` if it is allowed.
 #[inline]
 fn denied<'s>(session: &'s Session, command: Command, args: Args<'_>) -> Option<(&'s User, Denial)> {
     let user = session.login.user.as_deref().filter(|_| session.login.is_checked)?;
@@ -102,7 +104,7 @@ fn denied<'s>(session: &'s Session, command: Command, args: Args<'_>) -> Option<
     check(user, command, args).err().map(|denial| (user, denial))
 }
 
-/// Judges the command of a client that has not logged in or whose login `is_checked`.
+/// Checks a command of a client that has not logged in, or whose login has `is_checked` set.
 #[inline]
 pub(crate) fn admit(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
     let login = &session.login;
@@ -112,7 +114,7 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, command: Command, args: 
     if is_admitted { Ok(()) } else { admit_or_refuse(core, session, command, args) }
 }
 
-/// Looks for every reason to refuse, in Redis' order.
+/// Checks every reason for a refusal, in Redis' order.
 #[inline(never)]
 fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
     let (flags, trust) = (command.spec.flags, session.login.trust);
@@ -136,7 +138,8 @@ fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: A
     }
 }
 
-/// Whether a command changes nothing outside of its connection, and shows no key, argument or password of anybody.
+/// Returns whether a command changes nothing outside its connection, and reveals no keys, arguments or
+/// passwords.
 fn only_looks(spec: &Spec) -> bool {
     matches!(
         (spec.container, spec.name),
@@ -151,7 +154,7 @@ fn only_looks(spec: &Spec) -> bool {
     )
 }
 
-/// The error of a node that cannot rely on its users. Clients retry after either code.
+/// Returns the error for a node that cannot rely on its users. Clients retry after either error code.
 #[cold]
 pub(crate) fn untrusted(trust: Trust) -> Error {
     Error::Custom(match trust {
@@ -166,7 +169,7 @@ fn noperm(text: &str) -> Error {
     Error::Custom(format!("NOPERM {text}").into())
 }
 
-/// Judges a command again at EXEC: the rules may have changed since it was queued.
+/// Checks a command again at EXEC, because the rules may have changed since it was queued.
 #[inline]
 pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
     let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
@@ -182,7 +185,7 @@ pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> 
     )))
 }
 
-/// Judges a command of a script, by the rules that the script began under.
+/// Checks a script's command against the rules that were in force when the script began.
 #[inline]
 pub(crate) fn permit_scripted(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
     let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
@@ -190,7 +193,7 @@ pub(crate) fn permit_scripted(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -
     Err(Error::err(format!("ACL failure in script: {}", denial.text(user, command.spec))))
 }
 
-/// Whether the connection's user may run a command. Nothing is logged.
+/// Returns whether the connection's user may run a command, without logging a denial.
 pub(crate) fn may_run(session: &Session, command: Command, args: Args<'_>) -> bool {
     let user = session.login.user.as_deref().filter(|_| session.login.is_checked);
     user.is_none_or(|user| check(user, command, args).is_ok())
@@ -206,7 +209,8 @@ pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
     })
 }
 
-/// Has a blocked command judged again before it is served, if the users have changed while it waited.
+/// Wraps the `attempt` of a blocked command, so that the command is checked again if the users have changed
+/// while it waited.
 pub(super) fn guarded(ctx: &DataCtx<'_, '_>, args: Args<'_>, attempt: Attempt) -> Attempt {
     let (core, client, args) = (ctx.core.me.clone(), ctx.session.client.clone(), args.to_owned());
     let (user, seen) = (ctx.session.login.user.clone(), ctx.session.login.seen);
@@ -243,7 +247,8 @@ fn permit_blocked(
     })
 }
 
-/// A change of the users that came while a client subscribed may have missed the subscription.
+/// Checks the client's subscriptions again if the users have changed, because a concurrent change may have
+/// missed a new subscription.
 pub(crate) fn after_subscribing(ctx: &Ctx<'_>, client: &Client) {
     if ctx.core.acl.generation() != ctx.session.login.seen {
         let table = ctx.core.acl.table();
@@ -251,7 +256,7 @@ pub(crate) fn after_subscribing(ctx: &Ctx<'_>, client: &Client) {
     }
 }
 
-/// Where a client's command runs, as ACL LOG spells it.
+/// Returns the context of a client's command for ACL LOG.
 pub(crate) fn context(session: &Session, within: Within) -> &'static str {
     if session.multi.is_some() || within == Within::Exec { "multi" } else { "toplevel" }
 }

@@ -3,10 +3,11 @@
 use super::{Args, Spec};
 use crate::config::{Kind, foreign, rows};
 
-/// Their positions, ascending. User names are among them, since people mix the two up.
+/// Returns the indices of the arguments to hide, in ascending order. User names are hidden too, because
+/// people swap them with passwords.
 pub(crate) fn positions(spec: &Spec, args: Args<'_>) -> Vec<usize> {
     match (spec.container, spec.name) {
-        // A container stands for a mistyped subcommand.
+        // A container command gets here only with a mistyped subcommand.
         ("", "auth" | "acl" | "config") => (1..args.len()).collect(),
         ("config", "set") if args.len().is_multiple_of(2) => {
             (2..args.len()).step_by(2).flat_map(|at| at + public_words(args.at(at))..at + 2).collect()
@@ -14,7 +15,7 @@ pub(crate) fn positions(spec: &Spec, args: Args<'_>) -> Vec<usize> {
         ("config", "set") | ("acl", "setuser" | "getuser" | "deluser" | "dryrun") => {
             (2..args.len()).collect()
         }
-        // Also in a HELLO that is malformed.
+        // This also covers a malformed HELLO.
         ("", "hello") => {
             (2..args.len()).filter(|at| args.is(at - 1, "auth") || args.is(at - 2, "auth")).collect()
         }
@@ -22,8 +23,8 @@ pub(crate) fn positions(spec: &Spec, args: Args<'_>) -> Vec<usize> {
     }
 }
 
-/// Returns how many words of a pair of CONFIG SET may be shown: none for an unknown name, which may be a misplaced
-/// password, the name alone for a credential, and otherwise both.
+/// Returns how many arguments of a CONFIG SET pair may be shown: 0 for an unknown name, which may be a
+/// misplaced password, 1 (the name) for a credential, and otherwise 2.
 fn public_words(name: &[u8]) -> usize {
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
     let row = rows::find(&name);

@@ -12,44 +12,46 @@ pub(crate) use super::key_specs::{KeySpec, KeyUse, Keys, Place, Shown};
 /// Returns the positions of the arguments that logs must hide, in ascending order.
 pub(crate) type FindSecrets = fn(Args<'_>) -> Vec<usize>;
 
-/// One command, or one subcommand of a container.
+/// A row of the command table: a command, or a subcommand of a container such as CLIENT.
 #[derive(Debug)]
 pub struct Spec {
-    /// Lower case; a subcommand's own name without its container.
+    /// The name in lower case. For a subcommand, this excludes the container.
     pub name: &'static str,
-    /// The container of a subcommand, else empty.
+    /// The name of a subcommand's container. Empty for a top-level command.
     pub container: &'static str,
-    /// The number of arguments with the name (and the container); negative: at least that many.
+    /// The number of arguments, including the name and the container. A negative value `-n` means at least
+    /// `n`.
     pub arity: i32,
-    /// What kind of command it is.
     pub flags: Flags,
-    /// Where its keys are, and what it does to each.
+    /// The positions of the key arguments, and how each key is used.
     pub keys: Keys,
-    /// The family as COMMAND DOCS names it.
+    /// The group that COMMAND DOCS reports.
     pub group: Group,
-    /// Its ACL categories, where they are not those of the group. What the flags say comes on top.
+    /// The ACL categories, if they differ from the group's. Categories implied by the flags are added to
+    /// these.
     pub categories: Option<Categories>,
-    /// The Redis version that introduced it.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
-    /// What it costs.
+    /// The time complexity, for COMMAND DOCS.
     pub complexity: &'static str,
-    /// One line on what it does.
+    /// A one-line description, for COMMAND DOCS.
     pub summary: &'static str,
-    /// Its arguments, for COMMAND DOCS.
+    /// The arguments, for COMMAND DOCS.
     pub args: &'static [Arg],
     /// Command tips as Redis lists them (`request_policy:all_shards` …).
     pub tips: &'static [&'static str],
-    /// What changed since, as (version, change).
+    /// Changes in later Redis versions, as `(version, change)`.
     pub history: &'static [(&'static str, &'static str)],
-    /// The version since which something else should be used, and what.
+    /// For a deprecated command, the version that deprecated it and its replacement.
     pub instead: Option<(&'static str, &'static str)>,
     /// The rows of a container's subcommands.
     pub subcommands: &'static [Spec],
-    /// How much it does with what a key holds, if that can be much: then it runs as one that is [`Flags::LONG`].
+    /// Estimates the work for one key, if that depends on the value. A call with much work runs like a
+    /// [`Flags::LONG`] command.
     pub work: Option<Work>,
     /// Finds its passwords, if that takes the command's own parser. `secrets.rs` knows the other cases.
     pub secrets: Option<FindSecrets>,
-    /// What it does.
+    /// The handler.
     pub run: Handler,
 }
 
@@ -96,13 +98,13 @@ impl Spec {
         run: Handler::Node(container_itself),
     };
 
-    /// `get`, or `client|kill`.
+    /// Returns the name including any container, such as `get` or `client|kill`.
     #[must_use]
     pub fn full_name(&self) -> String {
         if self.container.is_empty() { self.name.into() } else { format!("{}|{}", self.container, self.name) }
     }
 
-    /// Whether so many arguments (with the name) are right.
+    /// Returns whether `argc` arguments, including the name, satisfy the arity.
     #[inline]
     #[must_use]
     pub const fn fits(&self, argc: usize) -> bool {
@@ -111,14 +113,14 @@ impl Spec {
 }
 
 impl Spec {
-    /// Whether a container is a command of its own when it stands alone (COMMAND).
+    /// Returns whether this is a container called without a subcommand, and is valid that way, like COMMAND.
     #[must_use]
     pub const fn runs_alone(&self, argc: usize) -> bool {
         argc == 1 && self.arity == -1
     }
 }
 
-/// A container without a subcommand never runs: its arity asks for one.
+/// The default handler, for containers. It never runs, because their arity requires a subcommand.
 fn container_itself(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Err(crate::resp::Error::Syntax)
 }
@@ -129,55 +131,57 @@ bitflags::bitflags! {
     pub struct Flags: u32 {
         /// Changes data.
         const WRITE = 1;
-        /// Reads data only.
+        /// Only reads data.
         const READONLY = 1 << 1;
-        /// Refused above `maxmemory`.
+        /// Rejected when memory use is above `maxmemory`.
         const DENYOOM = 1 << 2;
-        /// For operators.
+        /// An administrative command.
         const ADMIN = 1 << 3;
-        /// About channels.
+        /// A pub/sub command.
         const PUBSUB = 1 << 4;
-        /// Not from scripts.
+        /// Not allowed in scripts.
         const NOSCRIPT = 1 << 5;
-        /// May wait.
+        /// May block the client.
         const BLOCKING = 1 << 6;
-        /// Also while data is loaded.
+        /// Allowed while data is loading.
         const LOADING = 1 << 7;
-        /// Also on a replica without its primary.
+        /// Allowed on a replica that is disconnected from its primary.
         const STALE = 1 << 8;
         /// Not shown to MONITOR.
         const SKIP_MONITOR = 1 << 9;
-        /// Not in the slow log.
+        /// Not recorded in the slow log.
         const SKIP_SLOWLOG = 1 << 10;
         /// Serves an importing slot without ASKING.
         const ASKING = 1 << 11;
-        /// Constant or logarithmic time.
+        /// Runs in constant or logarithmic time.
         const FAST = 1 << 12;
-        /// Before authentication.
+        /// Allowed before authentication.
         const NO_AUTH = 1 << 13;
-        /// Refused inside MULTI.
+        /// Rejected inside MULTI.
         const NO_MULTI = 1 << 14;
-        /// Old clients cannot find all its keys. Derives from the keys: no row gives it.
+        /// The legacy first, last and step values cannot locate all keys. Derived from the key specs, so no
+        /// row sets it.
         const MOVABLEKEYS = 1 << 15;
-        /// Also while a script is busy.
+        /// Allowed while a script is busy.
         const ALLOW_BUSY = 1 << 16;
-        /// Runs at once inside MULTI instead of being queued (EXEC, DISCARD, MULTI, WATCH, QUIT, RESET). Not shown.
+        /// Runs immediately inside MULTI instead of being queued (EXEC, DISCARD, MULTI, WATCH, QUIT, RESET).
+        /// Internal.
         const UNQUEUED = 1 << 24;
-        /// May need more than a millisecond: runs off the I/O workers. Not shown.
+        /// May take more than a millisecond, so it runs off the I/O workers. Internal.
         const LONG = 1 << 25;
-        /// Looks at the whole node: inside EXEC every lane is locked for it. Not shown.
+        /// Accesses the whole node, so EXEC locks every lane for it. Internal.
         const WHOLE_NODE = 1 << 26;
-        /// EXEC itself: the lanes of everything that is queued are locked for it. Not shown.
+        /// Marks EXEC itself, which locks the lanes of all queued commands. Internal.
         const EXEC = 1 << 27;
         /// Runs a script, which may touch keys that it does not declare, and may write unless it is `READONLY`.
         const SCRIPT = 1 << 31;
-        /// Servers send it, not clients. COMMAND DOCS tells that, COMMAND INFO does not.
+        /// Sent by servers rather than clients. COMMAND DOCS reports this flag, but COMMAND INFO does not.
         const SYSTEM = 1 << 28;
     }
 }
 
 impl Flags {
-    /// Flags as COMMAND INFO spells them.
+    /// The flags that COMMAND INFO reports, with their names.
     pub const SHOWN: [(Self, &'static str); 18] = [
         (Self::WRITE, "write"),
         (Self::READONLY, "readonly"),
@@ -200,7 +204,7 @@ impl Flags {
     ];
 }
 
-/// The family of a command, as COMMAND DOCS names it.
+/// The group of a command in COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Group {
     Generic,
@@ -223,7 +227,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// As COMMAND DOCS spells it.
+    /// Returns the name used in COMMAND DOCS.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -248,7 +252,7 @@ impl Group {
     }
 }
 
-/// What an argument is, as COMMAND DOCS names it.
+/// The type of an argument in COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArgKind {
     String,
@@ -263,7 +267,7 @@ pub enum ArgKind {
 }
 
 impl ArgKind {
-    /// As COMMAND DOCS spells it.
+    /// Returns the name used in COMMAND DOCS.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -280,29 +284,26 @@ impl ArgKind {
     }
 }
 
-/// An argument, for COMMAND DOCS.
+/// The description of an argument, for COMMAND DOCS.
 #[derive(Debug, Clone, Copy)]
 pub struct Arg {
-    /// Its name.
     pub name: &'static str,
-    /// What it is.
     pub kind: ArgKind,
-    /// The word that stands before it, or that it is.
+    /// The keyword that precedes the argument or, for a pure token, the argument itself. Empty if there is
+    /// none.
     pub token: &'static str,
-    /// The version that introduced it, if later than the command.
+    /// The Redis version that introduced the argument, if later than the command.
     pub since: &'static str,
-    /// It can be left out.
     pub optional: bool,
-    /// It can be repeated.
+    /// Whether the argument can be repeated.
     pub multiple: bool,
-    /// Its token is repeated with it.
+    /// Whether the token is repeated with each repetition.
     pub multiple_token: bool,
     /// The parts of a `OneOf` or a `Block`.
     pub args: &'static [Arg],
 }
 
 impl Arg {
-    /// An argument of some kind.
     #[must_use]
     pub const fn new(name: &'static str, kind: ArgKind) -> Self {
         Self {
@@ -317,67 +318,63 @@ impl Arg {
         }
     }
 
-    /// A key.
     #[must_use]
     pub const fn key(name: &'static str) -> Self {
         Self::new(name, ArgKind::Key)
     }
 
-    /// A string.
     #[must_use]
     pub const fn string(name: &'static str) -> Self {
         Self::new(name, ArgKind::String)
     }
 
-    /// An integer.
     #[must_use]
     pub const fn integer(name: &'static str) -> Self {
         Self::new(name, ArgKind::Integer)
     }
 
-    /// A word that stands for itself.
+    /// Creates a keyword without a value, such as `NX`.
     #[must_use]
     pub const fn word(name: &'static str, token: &'static str) -> Self {
         Self::new(name, ArgKind::PureToken).with_token(token)
     }
 
-    /// One of several.
+    /// Creates a choice of exactly one of `args`.
     #[must_use]
     pub const fn one_of(name: &'static str, args: &'static [Self]) -> Self {
         Self { args, ..Self::new(name, ArgKind::OneOf) }
     }
 
-    /// Several that belong together.
+    /// Creates a sequence of `args` that belong together.
     #[must_use]
     pub const fn block(name: &'static str, args: &'static [Self]) -> Self {
         Self { args, ..Self::new(name, ArgKind::Block) }
     }
 
-    /// Stands after this word.
+    /// Sets the keyword that precedes the argument.
     #[must_use]
     pub const fn with_token(self, token: &'static str) -> Self {
         Self { token, ..self }
     }
 
-    /// Introduced later than the command.
+    /// Sets the Redis version that introduced the argument.
     #[must_use]
     pub const fn since(self, since: &'static str) -> Self {
         Self { since, ..self }
     }
 
-    /// Can be left out.
     #[must_use]
     pub const fn optional(self) -> Self {
         Self { optional: true, ..self }
     }
 
-    /// Can be repeated.
+    /// Marks the argument as repeatable.
     #[must_use]
     pub const fn multiple(self) -> Self {
         Self { multiple: true, ..self }
     }
 
-    /// Can be repeated, each time behind its token.
+    /// Marks the argument as repeatable, with its token before each repetition.
     #[must_use]
     pub const fn multiple_with_token(self) -> Self {
         Self { multiple: true, multiple_token: true, ..self }

@@ -1,4 +1,5 @@
-//! Expiring hash fields in the files of other servers. No field expires while commands are replayed.
+//! Imports expiring hash fields from the files of other servers. No field expires while commands are being
+//! replayed.
 
 use super::Filling;
 use super::newer::Expiry;
@@ -36,8 +37,9 @@ impl Filling<'_> {
     }
 }
 
-/// `HSETEX key [options] FIELDS numfields field value [field value ...] [options]`, whose conditions have held. Valkey
-/// has more of them than the command here.
+/// Replays `HSETEX key [options] FIELDS numfields field value [field value ...] [options]`. Conditions are
+/// ignored, because a logged command has met them. The normal handler cannot be used, since Valkey has
+/// conditions that Capstan's HSETEX lacks.
 pub(super) fn hsetex(filling: &mut Filling<'_>, args: Args<'_>) -> Outcome {
     let word = (2..args.len()).find(|at| args.is(*at, "FIELDS")).ok_or(Error::Syntax)?;
     let end = args.count(word + 1)?.saturating_mul(2).saturating_add(word + 2);

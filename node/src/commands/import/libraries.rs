@@ -1,4 +1,5 @@
-//! Libraries of functions in the files of Redis: those of a dump, and the FUNCTION commands of an append-only file.
+//! Imports function libraries from Redis' files: the libraries in a dump, and the FUNCTION commands in an
+//! append-only file.
 
 use super::Filling;
 use crate::commands::Args;
@@ -7,30 +8,32 @@ use crate::resp::Error;
 use capstan_proto::library::{LibraryChange, Policy, Scope};
 use std::time::Duration;
 
-/// A library has loaded within half a second where it was written; this machine may be much busier.
+/// Time limit for loading one library. The server that wrote the file loaded it within 0.5 s, but this
+/// machine may be much busier.
 const LOAD_LIMIT: Duration = Duration::from_secs(10);
 
 impl Filling<'_> {
-    /// A library in a dump.
+    /// Imports a library from a dump.
     pub(super) fn put_library(&mut self, code: &[u8]) {
         let library = Compiler::new(self.ctx.core, LOAD_LIMIT).compile(code);
         let change = library.map(|it| LibraryChange::Load { libraries: vec![it], policy: Policy::Replace });
         self.change_libraries(change, code);
     }
 
-    /// A FUNCTION command that a server has logged.
+    /// Replays a logged FUNCTION command.
     pub(super) fn replay_function(&mut self, args: Args<'_>) {
         let change = parse::change(args, &Compiler::new(self.ctx.core, LOAD_LIMIT));
         let about = if args.is(1, "LOAD") { args.len() - 1 } else { 1 };
         self.change_libraries(change, args.get(about).unwrap_or_default());
     }
 
-    /// What cannot be kept is named by the first line of `about`, beside the keys that cannot.
+    /// Applies `change`. A failure is reported along with the unsupported keys, identified by the first line
+    /// of `about`.
     fn change_libraries(&mut self, change: Result<LibraryChange, Error>, about: &[u8]) {
         let libraries = &mut self.filled.libraries;
         let changed = change.map_err(|error| error.to_string()).and_then(|change| {
             match &change {
-                // It may have been left out.
+                // The library may be missing because it failed to import.
                 LibraryChange::Delete { name } => _ = libraries.remove(name),
                 LibraryChange::Load { .. } => {
                     *libraries =

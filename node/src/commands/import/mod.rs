@@ -1,12 +1,14 @@
-//! Makes keys of what files of Redis say, before the node serves. Every lane is held, and no slot is anybody's.
+//! Loads keys from Redis' RDB and append-only files before the node starts serving. All lanes are locked, and
+//! no slot has an owner yet.
 //!
-//! Time stands at 0 meanwhile: a key whose time is over by now was alive when the next command found it. A key of a type that
-//! does not exist here gets a stand-in, which is deleted, renamed and flushed like the key itself. Only what is there in the
-//! end is judged.
+//! Commands are replayed with the clock at 0, because a key that has expired by now still existed when the
+//! next logged command used it. A key of an unsupported type is stored as a placeholder, which can be
+//! deleted, renamed and flushed like the real key. Only the keys that remain at the end are checked for
+//! expiry or reported as unsupported.
 //!
-//! Commands that exist here are run as for a client. The others that Redis 8.8 and Valkey 9.1 log are replayed by
-//! [`newer`], [`fields`] and [`slots`]. A server logs only commands that took effect, so a
-//! condition on a whole command is not checked again.
+//! Commands that Capstan implements run as they would for a client. The other commands that Redis 8.8 and
+//! Valkey 9.1 log are replayed by [`newer`], [`fields`] and [`slots`]. A server logs only commands that took
+//! effect, so a condition on a whole command is not checked again.
 
 mod fields;
 #[cfg(test)]
@@ -39,25 +41,26 @@ use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// So many keys are named, each by so many bytes.
+/// Maximum number of unsupported keys that a report lists. Each name is truncated to `NAME_BYTES_MAX`.
 const NAMED_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 200;
-/// Redis logs these, though they change no value.
+/// Commands that Redis logs although they change no key.
 const IDLE: [&str; 5] = ["SCRIPT", "PUBLISH", "SPUBLISH", "PING", "REPLCONF"];
-/// Ends the name of a stand-in whose key is gone if a command removed its last element.
+/// The suffix of a placeholder's description if the last command may have removed the key's last element, and
+/// thus the key.
 const MAYBE_GONE: &str = ", unless it was emptied";
 
-/// Replays a command that does not exist here, in the selected database.
+/// Replays, in the selected database, a command that the normal handlers cannot run.
 type Replay = fn(&mut Filling<'_>, Args<'_>) -> Outcome;
 
-/// A way to keep keys that `--leave-out-unknown` would lose.
+/// A way to avoid losing the keys that `--leave-out-unknown` would drop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Remedy {
     Rewrite,
     Databases,
 }
 
-/// Keys that cannot be kept here.
+/// A report of the keys that this node cannot import.
 #[derive(Debug, Default)]
 pub(crate) struct Unknown {
     named: BTreeSet<String>,
@@ -70,7 +73,8 @@ impl Unknown {
         self.named.is_empty()
     }
 
-    /// What to do: first what keeps keys, last what loses them.
+    /// Returns advice for the operator. The remedies that preserve the keys come first, and the option that
+    /// drops them last.
     pub(super) fn advice(&self) -> String {
         let remedies = self.remedies.iter().map(|remedy| match remedy {
             Remedy::Rewrite => {
@@ -96,7 +100,7 @@ impl fmt::Display for Unknown {
     }
 }
 
-/// What has come of the files.
+/// The result of an import.
 #[derive(Debug, Default)]
 pub(super) struct Filled {
     pub(super) keys: usize,
@@ -105,21 +109,22 @@ pub(super) struct Filled {
     pub(super) libraries: capstan_proto::library::Libraries,
 }
 
-/// A node that is being filled.
+/// The state of an import in progress.
 struct Filling<'a> {
     ctx: Ctx<'a>,
-    /// As the file has selected it: this node may have fewer.
+    /// The database that the file has selected, which may not exist on this node.
     db: i64,
-    /// What stand-ins begin with, and no value does.
+    /// A random prefix that distinguishes placeholders from real values.
     sign: [u8; 16],
-    /// Some stand-in has been [`MAYBE_GONE`].
+    /// Whether any placeholder has been marked [`MAYBE_GONE`].
     has_emptied: bool,
-    /// The slots of each import that has begun and not ended.
+    /// The slots of each Valkey slot import that has started but not finished, by job name.
     imports: BTreeMap<Vec<u8>, Vec<SlotRange>>,
     filled: Filled,
 }
 
-/// Fills a node that is empty. Blocks.
+/// Imports the items produced by `read` into an empty node. Returns the import's result and the return value
+/// of `read`. Blocking.
 pub(super) fn fill<T, E>(
     core: &NodeCore,
     read: impl FnOnce(&Hasher, Show<'_>) -> Result<T, E>,
@@ -158,7 +163,7 @@ impl Filling<'_> {
         Ok(())
     }
 
-    /// Takes in what a dump holds.
+    /// Imports one item of an RDB dump.
     fn put(&mut self, found: Found<'_>) {
         match found {
             Found::Key(entry) => self.put_entry(entry),
@@ -178,13 +183,14 @@ impl Filling<'_> {
         }
     }
 
-    /// Whether a key has expired in a database that this node lacks. A command that would bring it back has it named.
+    /// Returns whether a key has expired and is in a database that this node lacks. Such a key is dropped
+    /// silently; a later command that uses it gets it reported.
     fn is_idle(&self, db: u8, expires: Option<UnixMs>) -> bool {
         let core = self.ctx.core;
         usize::from(db) >= core.lanes().databases() && expires.is_some_and(|at| at < core.engine.wall_time())
     }
 
-    /// Does once more what a Redis has done.
+    /// Replays one command of an append-only file.
     fn repeat(&mut self, args: Args<'_>) -> Result<(), String> {
         let name = || args.at(0)[..args.at(0).len().min(NAME_BYTES_MAX)].escape_ascii();
         let writes = |spec: &&Spec| {
@@ -225,7 +231,8 @@ impl Filling<'_> {
         replay(self, args)
     }
 
-    /// The value of a key that a command of a type that exists here reads.
+    /// Returns the entry of a source key that a replayed command reads. Fails with WRONGTYPE if the key is a
+    /// placeholder.
     fn source(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
         self.drop_if_emptied(key);
         if self.stands_in(key) {
@@ -234,7 +241,8 @@ impl Filling<'_> {
         Ok(self.ctx.data.peek(self.key(key)))
     }
 
-    /// A command of another type has succeeded on this key, so a value that may have been emptied was.
+    /// Deletes `key` if it is a placeholder marked `MAYBE_GONE`. A command for another type has succeeded on
+    /// the key, so the original value must have been emptied.
     fn drop_if_emptied(&mut self, key: &[u8]) {
         if !self.has_emptied {
             return;
@@ -276,7 +284,7 @@ impl Filling<'_> {
             (Err(why), Some(key)) if spec.name.starts_with("restore") => {
                 let ttl = args.int(2).ok().and_then(|ttl| u64::try_from(ttl).ok()).filter(|ttl| *ttl > 0);
                 let expires = ttl.map(|ttl| UnixMs(self.ctx.now.0.saturating_add(ttl)));
-                // It takes the place of what was there, and of its expiry.
+                // RESTORE replaces both the previous value and its expiry.
                 self.ctx.data.apply(self.key(key), Change::DELETE);
                 let hasher = self.ctx.data.lane(Slot::of_key(key)).hasher().clone();
                 let place = Place { db: self.ctx.data.db(), key, hasher: &hasher };
@@ -292,7 +300,7 @@ impl Filling<'_> {
                     }
                 }
             }
-            // A value whose payload could not be read is written to like any other.
+            // Ignore the failure of a write to a placeholder, such as a key whose payload could not be read.
             (Err(_), Some(key)) if keys.len() == 1 && self.stands_in(key) => {}
             (outcome, _) => outcome?,
         }
@@ -303,7 +311,7 @@ impl Filling<'_> {
         Key { bytes, slot: Slot::of_key(bytes), hash: self.ctx.core.lanes().hash(bytes) }
     }
 
-    /// Goes to a database, if this node has it.
+    /// Selects database `db`, and returns whether this node has it.
     fn select(&mut self, db: i64) -> bool {
         let here = u8::try_from(db).ok().filter(|db| usize::from(*db) < self.ctx.core.lanes().databases());
         self.ctx.session.db = here.unwrap_or(0);
@@ -311,7 +319,7 @@ impl Filling<'_> {
         here.is_some()
     }
 
-    /// The same for a key, which cannot be kept otherwise.
+    /// Like `select`, but reports `key` as unsupported if this node lacks the database.
     fn enter(&mut self, db: i64, key: &[u8]) -> bool {
         let is_here = self.select(db);
         if !is_here {
@@ -333,7 +341,8 @@ impl Filling<'_> {
         self.ctx.data.peek(self.key(key)).is_some_and(|entry| stands_for(entry, &self.sign).is_some())
     }
 
-    /// Removes what has expired, and the stand-ins.
+    /// Removes the expired keys and the placeholders from `slot`, reports the placeholders as unsupported,
+    /// and counts the remaining keys.
     fn sweep(&mut self, slot: Slot, now: UnixMs) {
         let (lane, mut gone) = (self.ctx.data.lane(slot), Vec::new());
         for entry in lane.slot(slot).entries() {
@@ -357,9 +366,10 @@ fn stands_for<'e>(entry: &'e Entry, sign: &[u8]) -> Option<&'e [u8]> {
     (entry.kind() == Kind::Text).then(|| entry.value().strip_prefix(sign))?
 }
 
-/// How a command is replayed that does not exist here, or not with these options; and where its first key stands.
+/// Returns the position of the first key and the replay function for a command that needs special handling,
+/// or `None` for any other command.
 fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
-    // Longer than any name below, and on the stack: this runs for every command of a file.
+    // Longer than any name below. It is on the stack because this runs for every command in a file.
     let mut buffer = [0; 24];
     let name = buffer.get_mut(..args.at(0).len())?;
     name.copy_from_slice(args.at(0));
@@ -373,7 +383,7 @@ fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
     Some(found)
 }
 
-/// The one key that a command of another type changes, and what that is.
+/// For a command of an unsupported type, returns the key that it changes and a description of the type.
 fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
     let (at, what) = match &args.at(0).to_ascii_uppercase()[..] {
         b"VADD" | b"VSETATTR" => (1, "a vector set".to_owned()),
@@ -385,7 +395,8 @@ fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
     Some((args.get(at)?, what))
 }
 
-/// Whether a command says for how long a key lives, and not until when. Older servers log some of those, and count from their start.
+/// Returns whether a command must run at the real time instead of at 0, because it gives a relative TTL.
+/// Older servers log such commands, and count the TTL from the time that they load the file.
 fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
     let has = |from, word| (from..args.len()).any(|at| args.is(at, word));
     match spec.name {
@@ -393,12 +404,12 @@ fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
         "set" | "msetex" => has(3, "EX") || has(3, "PX"),
         "getex" | "hgetex" => has(2, "EX") || has(2, "PX"),
         "restore" | "restore-asking" => !has(4, "ABSTTL"),
-        // Consumers that these create or use count as seen now.
+        // Consumers that a stream command creates or uses get the current time as their last-seen time.
         _ => spec.group == Group::Stream,
     }
 }
 
-/// Fills the node from a file, or from the files of a manifest. Blocks.
+/// Loads the node's data from one file, or from the files of a manifest. Blocking.
 pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     let (from, began) = (source.path(), core.now());
     core.disk.begin_loading(source.bytes()?);

@@ -1,4 +1,5 @@
-//! Replays PFCOUNT, which is a read here, and options that are newer than Redis 7.2 and that clients cannot use.
+//! Replays PFCOUNT, which Capstan treats as a read, and options newer than Redis 7.2 that are not available
+//! to clients.
 
 use super::Filling;
 use crate::commands::types::hyperloglog;
@@ -8,7 +9,7 @@ use crate::store::object::{Score, Value, Zset, zset};
 use capstan_proto::env::UnixMs;
 use std::collections::BTreeMap;
 
-/// Options that say nothing about what was written.
+/// Conditions that can be ignored, because a logged command has already met them.
 const SETTLED: [&str; 4] = ["NX", "XX", "FNX", "FXX"];
 
 /// What a write does to the expiry of a field.
@@ -19,7 +20,7 @@ pub(super) enum Expiry {
 }
 
 impl Filling<'_> {
-    /// Reads the options of HSETEX among these arguments.
+    /// Parses the options of HSETEX at the argument positions `places`.
     pub(super) fn expiry(
         &self,
         args: Args<'_>,
@@ -42,33 +43,33 @@ impl Filling<'_> {
         Ok(expiry)
     }
 
-    /// Replaces a key by a sorted set, or deletes it if there are no members.
+    /// Replaces `key` with a sorted set of `members`, or deletes it if `members` is empty.
     fn set_sorted(&mut self, key: &[u8], members: &[(Vec<u8>, Score)]) {
         let changes = members.iter().map(|(member, score)| zset::Change::Set { member, score: *score });
         self.ctx.data.build::<Zset>(self.key(key), changes);
     }
 }
 
-/// `PFCOUNT key`, which is logged when it has cached its count in the string.
+/// Replays `PFCOUNT key`, which Redis logs when it has cached the count in the string.
 pub(super) fn pfcount(filling: &mut Filling<'_>, args: Args<'_>) -> Outcome {
     let key = filling.key(args.at(1));
     hyperloglog::cache_count(&mut filling.ctx.data, key)
 }
 
-/// Where the options of a ZUNIONSTORE or ZINTERSTORE begin.
+/// Returns the position of the first option of a ZUNIONSTORE or ZINTERSTORE.
 fn options_at(args: Args<'_>) -> usize {
     args.count(2).map_or(args.len(), |keys| keys.saturating_add(3).min(args.len()))
 }
 
-/// Whether the last AGGREGATE of such a command is COUNT.
+/// Returns whether the last AGGREGATE option of a ZUNIONSTORE or ZINTERSTORE is COUNT.
 pub(super) fn counts_members(args: Args<'_>) -> bool {
     (options_at(args)..args.len())
         .rfind(|at| args.is(*at, "AGGREGATE"))
         .is_some_and(|at| args.is(at + 1, "COUNT"))
 }
 
-/// `ZUNIONSTORE | ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] AGGREGATE COUNT`: a member's score
-/// is the sum of the weights of the sets that have it.
+/// Replays `ZUNIONSTORE | ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] AGGREGATE
+/// COUNT`. A member's score is the sum of the weights of the sets that contain it.
 pub(super) fn store_counts(filling: &mut Filling<'_>, args: Args<'_>) -> Outcome {
     let keys = 3..options_at(args);
     let weights = (keys.end..args.len()).rfind(|at| args.is(*at, "WEIGHTS"));

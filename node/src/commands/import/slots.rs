@@ -1,4 +1,4 @@
-//! Replays what an atomic slot migration leaves in the files of its source and its target.
+//! Replays the commands that an atomic slot migration logs in the files of its source and its target.
 
 use super::Filling;
 use crate::commands::{Args, Outcome};
@@ -6,7 +6,7 @@ use crate::resp::Error;
 use capstan_proto::slot::{Slot, SlotRange};
 
 impl Filling<'_> {
-    /// Replays a command about whole slots, if this is one.
+    /// Replays a command that affects whole slots. Returns `None` for any other command.
     pub(super) fn replay_for_slots(&mut self, args: Args<'_>) -> Option<Outcome> {
         if args.is(0, "TRIMSLOTS") && args.is(1, "RANGES") {
             // Redis: `TRIMSLOTS RANGES count first last [first last ...]`
@@ -24,7 +24,8 @@ impl Filling<'_> {
         }
     }
 
-    /// Valkey logs the beginning and the end of an import. If it fails, the deletion of its keys is logged too.
+    /// Tracks the start and the end of a slot import, which Valkey logs. If an import fails, Valkey also logs
+    /// the deletion of its keys.
     fn follow_import(&mut self, args: Args<'_>) {
         let after = |word| (3..args.len()).find(|at| args.is(*at, word)).map(|at| at + 1);
         let Some(name) = after("NAME").map(|at| args.at(at)) else { return };
@@ -35,7 +36,8 @@ impl Filling<'_> {
         }
     }
 
-    /// Deletes the keys of imports that had not ended, as Valkey does when it starts: their source still owns them.
+    /// Deletes the keys of slot imports that never finished, as Valkey does at startup. The source still owns
+    /// those slots.
     pub(super) fn drop_unfinished_imports(&mut self) {
         for ranges in std::mem::take(&mut self.imports).into_values() {
             let keys = self.empty(&ranges);
@@ -46,7 +48,7 @@ impl Filling<'_> {
         }
     }
 
-    /// Deletes all keys of these slots, and says how many.
+    /// Deletes all keys in `ranges`, and returns how many there were.
     fn empty(&mut self, ranges: &[SlotRange]) -> usize {
         let mut keys = 0;
         for slot in ranges.iter().flat_map(SlotRange::slots) {
@@ -62,7 +64,7 @@ fn slot(args: Args<'_>, at: usize) -> Option<Slot> {
     Slot::new(args.int(at).ok()?.try_into().ok()?)
 }
 
-/// The pairs of slots from an argument on.
+/// Parses pairs of first and last slot from argument `from` onwards, stopping at the first invalid pair.
 fn ranges(args: Args<'_>, from: usize) -> Vec<SlotRange> {
     let range = |at| Some(SlotRange { first: slot(args, at)?, last: slot(args, at + 1)? });
     (from..args.len()).step_by(2).map_while(range).collect()

@@ -1,10 +1,11 @@
-//! Commands and opcodes of newer servers, in forms that are hard to get from a real one at the right moment.
+//! Tests with commands and opcodes of newer servers, in situations that are hard to produce with a real
+//! server.
 
 use super::{Filled, fill};
 use crate::commands::test_harness::Desk;
 use crate::persistence::import::reading::{Unreadable, Window};
 
-/// Loads a dump, if there is one, and commands with `;` between them.
+/// Loads `dump`, unless it is empty, followed by the commands in `lines`, which are separated by `;`.
 fn load(dump: &[u8], lines: &str) -> Result<(Desk, Filled), Unreadable> {
     let mut bytes = if dump.is_empty() { Vec::new() } else { [dump, b"\xff", &[0; 8]].concat() };
     for line in lines.split_terminator(';') {

@@ -1,4 +1,4 @@
-//! Iterations by clients that keep the cursor in a double, and iterations that began on release 0.2.0.
+//! Tests of scans by clients that keep the cursor in a double, and of scans that started on release 0.2.0.
 
 use crate::commands::test_harness::Desk;
 use proptest::prelude::*;
@@ -27,7 +27,8 @@ fn fill(desk: &mut Desk, [add, ..]: Family, prefix: &str, count: usize) -> BTree
     names
 }
 
-/// Makes one call. Returns the next cursor as Lua's `tostring` would keep it, and the strings of the reply.
+/// Makes one scan call. Returns the next cursor, rounded as Lua's `tostring` would round it, and the strings
+/// of the reply.
 fn page(desk: &mut Desk, scan: &str, cursor: u64) -> (u64, Vec<String>) {
     let reply = run(desk, scan, &cursor.to_string());
     let mut bulks = reply.split_terminator("\\r\\n").filter(|line| !line.starts_with(['*', '$']));
@@ -36,7 +37,7 @@ fn page(desk: &mut Desk, scan: &str, cursor: u64) -> (u64, Vec<String>) {
     (double as u64, bulks.map(str::to_owned).collect())
 }
 
-/// Scans from `cursor` to the end, and calls `between` with the number of each call that is not the last.
+/// Scans from `cursor` to the end. After each call but the last, calls `between` with the call's number.
 fn pages(
     desk: &mut Desk,
     scan: &str,
@@ -125,7 +126,7 @@ fn a_table_with_more_buckets_than_a_slot_has_steps_is_returned_once_and_in_small
 fn a_cursor_of_release_0_2_misses_nothing_in_its_table() {
     for family in FAMILIES {
         let mut desk = Desk::new();
-        // The tag is in slot 0, where the numbers of both formats are equally large.
+        // This hash tag maps to slot 0, where cursors of both formats have the same magnitude.
         let names = fill(&mut desk, family, "{afps}", 1000);
         for old in [500, 500 | 0x1234 << 31, 500 | 0xffff << 31] {
             assert!(union(pages(&mut desk, family[2], old, |_, _| {})).is_superset(&names), "{old}");

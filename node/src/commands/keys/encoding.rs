@@ -1,29 +1,32 @@
-//! What OBJECT ENCODING calls a value: the name of the form that Redis 7.2 would keep it in, with the thresholds in
-//! force (`hash-max-listpack-entries` and its kin).
+//! Computes the reply of OBJECT ENCODING: the encoding that Redis 7.2 would use for a value under the current
+//! thresholds (`hash-max-listpack-entries` and so on). Performs no I/O.
 //!
-//! The thresholds decide the name only: Capstan has forms of its own, whose sizes are fixed. In Redis a collection that
-//! has outgrown its packed form never returns to it. Here that is known of one that has outgrown ours as well; any other
-//! is called what it would be if it were made anew. Pure.
+//! The thresholds affect only the reported name, because Capstan has its own representations with fixed
+//! limits. In Redis, a collection that has outgrown its packed encoding never returns to it. Capstan can
+//! reproduce that only if the collection has also outgrown Capstan's packed form. Any other collection is
+//! reported as if it had just been created.
 
 use crate::config::{Config, Key};
 use crate::numbers::text::parse_int;
 use crate::store::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset};
 use crate::store::{Entry, SHORT_MAX};
 
-/// A collection with more elements is called large whatever the thresholds say: nobody waits while more are looked at.
+/// A collection with more elements than this is reported as unpacked regardless of the thresholds, which
+/// bounds the time spent inspecting it.
 const LOOKED_AT_MAX: usize = 8192;
-/// What a listpack needs beside the bytes of its elements: for itself, and for each.
+/// The overhead of a listpack in bytes: its header, and (next constant) each element.
 const LISTPACK_HEAD: usize = 7;
 const LISTPACK_ELEMENT: usize = 2;
-/// `list-max-listpack-size` when nobody sets it: 8 KiB.
+/// The default of `list-max-listpack-size`, which means 8 KiB.
 const LIST_SIZE_DEFAULT: i64 = -2;
-/// A listpack of a list that is bounded by its number of elements is no longer than this, either.
+/// The size limit that also applies to a list's listpack when `list-max-listpack-size` counts elements.
 const LIST_BYTES_MAX: usize = 8192;
 
-/// The name of a value's form.
+/// Returns the name of the encoding of `entry`.
 pub(super) fn name(entry: &Entry, config: &Config) -> &'static str {
     match Value::of(entry) {
-        // Redis keeps it in an allocation of its own then, whatever is in it, until it is set anew.
+        // In Redis, a string that was modified in place stays `raw`, whatever its content, until it is
+        // replaced.
         Value::Text(_) if entry.was_written() => "raw",
         Value::Text(text) => of_text(text),
         Value::Hash(hash) if hash.has_had_deadlines() => {
@@ -50,7 +53,7 @@ pub(super) fn name(entry: &Entry, config: &Config) -> &'static str {
     }
 }
 
-/// What a string would be after SET.
+/// Returns the encoding that a string has after SET.
 fn of_text(value: &[u8]) -> &'static str {
     if parse_int(value).is_some() {
         "int"
@@ -72,10 +75,12 @@ fn of_set(set: set::View<'_>, config: &Config) -> &'static str {
     if packed { "listpack" } else { "hashtable" }
 }
 
-/// `most` counts elements; if it is negative it names a size in bytes: -1 is 4 KiB, and each next one twice as much.
+/// Returns the encoding of a list. `size_setting` is `list-max-listpack-size`: a number of elements, or if
+/// negative a size in bytes (-1 is 4 KiB, -2 is 8 KiB, and so on).
 fn of_list(list: list::View<'_>, most: i64) -> &'static str {
     if most == LIST_SIZE_DEFAULT {
-        // The bounds of our own form, and a list that shrinks returns to it as late as in Redis.
+        // Capstan's own packed list has the same limits, and a shrinking list converts back at the same point
+        // as in Redis.
         return list.encoding();
     }
     let (elements, bytes) = match most {
@@ -88,7 +93,7 @@ fn of_list(list: list::View<'_>, most: i64) -> &'static str {
     if fits { "listpack" } else { "quicklist" }
 }
 
-/// Up to where a collection is packed.
+/// The limits of a packed collection: the number of elements, and the length of one element in bytes.
 struct Bounds {
     elements: usize,
     text: usize,
@@ -100,8 +105,8 @@ impl Bounds {
         Self { elements: bound(elements).min(LOOKED_AT_MAX), text: bound(text) }
     }
 
-    /// Whether Redis would keep so many elements packed, whose texts have these lengths. `outgrew`: they have once been
-    /// too much for our own packed form.
+    /// Returns whether Redis would keep `len` elements with the lengths `texts` packed. `outgrew` is true if
+    /// the collection has ever exceeded Capstan's own packed form.
     fn admit(&self, len: usize, outgrew: bool, texts: impl Iterator<Item = usize>) -> bool {
         if len > self.elements {
             return false;
@@ -116,7 +121,7 @@ impl Bounds {
 mod tests {
     use crate::commands::test_harness::Desk;
 
-    /// The encoding of a key after these commands.
+    /// Runs `commands`, and returns the encoding of `key`.
     fn encoding(desk: &mut Desk, commands: &[&str], key: &str) -> String {
         commands.iter().for_each(|command| drop(desk.say(command)));
         desk.say(&format!("OBJECT ENCODING {key}")).split("\\r\\n").nth(1).unwrap_or_default().to_owned()
@@ -156,7 +161,7 @@ mod tests {
         check(&["BITOP OR {f}or f"], "{f}or", "raw");
         check(&["BITFIELD f SET u1 0 0"], "f", "raw");
         check(&["SET d abc", "APPEND d ''"], "d", "raw");
-        // It goes with the value, and a value that is read anew is like one that is set.
+        // The `raw` encoding stays with a copied value. A value that is deserialized counts as newly set.
         check(&["COPY a {a}copied"], "{a}copied", "raw");
         check(&["RENAME a {a}renamed"], "{a}renamed", "raw");
         check(&["INCR {a}renamed"], "{a}renamed", "int");

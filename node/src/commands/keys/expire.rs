@@ -1,5 +1,5 @@
-//! When keys expire: EXPIRE, TTL and their kin, PERSIST. The effect is the moment in milliseconds since 1970, or the
-//! deletion of a key whose moment has passed already.
+//! Key expiry: the EXPIRE and TTL families, and PERSIST. The effect is the deadline in Unix milliseconds, or
+//! a deletion if the deadline has already passed.
 
 use crate::commands::types::deadline::{From, Stated, Unit};
 use crate::commands::{Args, Ctx, Outcome};
@@ -39,7 +39,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>, stated: Stated) -> Outcome {
     if wanted {
         let (change, event) = match u64::try_from(at) {
             Ok(at) if at > ctx.now.0 => (Change::expire(Some(UnixMs(at))), "expire"),
-            // Passed already, perhaps before 1970.
+            // The deadline has already passed, and may even be negative.
             Ok(_) | Err(_) => (Change::DELETE, "del"),
         };
         ctx.data.apply(key, change);
@@ -49,7 +49,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>, stated: Stated) -> Outcome {
     Ok(())
 }
 
-/// The words after the time.
+/// The NX, XX, GT and LT options that follow the time.
 #[derive(Debug, Clone, Copy, Default)]
 struct Conditions {
     nx: bool,
@@ -83,7 +83,8 @@ impl Conditions {
         Ok(said)
     }
 
-    /// Whether a key with this expiry gets the new one. No expiry is later than every other.
+    /// Returns whether the deadline `at` may replace `current`. A key without an expiry counts as expiring
+    /// infinitely late.
     fn hold(self, current: Option<UnixMs>, at: i64) -> bool {
         let current = current.map(|current| i64::try_from(current.0).unwrap_or(i64::MAX));
         !(self.nx && current.is_some()
@@ -125,7 +126,8 @@ pub(super) fn pexpiretime(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     show(ctx, args, Unit::Milliseconds, From::Epoch)
 }
 
-/// -2 without the key, -1 without an expiry; seconds are rounded to the nearest.
+/// Replies with the key's expiry: -2 if the key is missing, -1 if it has no expiry. Seconds are rounded to
+/// the nearest.
 fn show(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit, from: From) -> Outcome {
     let answer = match ctx.data.inspect(args.key(0)).map(|entry| entry.expires()) {
         None => -2,

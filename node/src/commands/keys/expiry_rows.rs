@@ -1,16 +1,15 @@
-//! The rows of the commands about when keys expire.
+//! Command table rows for the key expiry commands.
 
 use super::expire;
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Handler, Keys, Spec};
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "expire",
         arity: -3,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
-        summary: "Lets a key live for so many seconds",
+        summary: "Sets a key's time to live in seconds",
         args: &[
             Arg::key("key"),
             Arg::integer("seconds"),
@@ -31,7 +30,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "1.2.0",
-        summary: "Lets a key live until a time in Unix seconds",
+        summary: "Sets a key's expiry to a Unix time in seconds",
         args: &[
             Arg::key("key"),
             Arg::new("unix-time-seconds", ArgKind::UnixTime),
@@ -52,7 +51,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         since: "7.0.0",
-        summary: "Tells when a key will expire, in Unix seconds",
+        summary: "Returns a key's expiry as a Unix time in seconds",
         args: &[Arg::key("key")],
         run: Handler::Node(expire::expiretime),
         ..Spec::DEFAULT
@@ -63,7 +62,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "2.2.0",
-        summary: "Lets a key that would expire stay",
+        summary: "Removes a key's expiry, making the key permanent",
         args: &[Arg::key("key")],
         run: Handler::Node(expire::persist),
         ..Spec::DEFAULT
@@ -74,7 +73,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "2.6.0",
-        summary: "Lets a key live for so many milliseconds",
+        summary: "Sets a key's time to live in milliseconds",
         args: &[
             Arg::key("key"),
             Arg::integer("milliseconds"),
@@ -95,7 +94,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "2.6.0",
-        summary: "Lets a key live until a time in Unix milliseconds",
+        summary: "Sets a key's expiry to a Unix time in milliseconds",
         args: &[
             Arg::key("key"),
             Arg::new("unix-time-milliseconds", ArgKind::UnixTime),
@@ -116,7 +115,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         since: "7.0.0",
-        summary: "Tells when a key will expire, in Unix milliseconds",
+        summary: "Returns a key's expiry as a Unix time in milliseconds",
         args: &[Arg::key("key")],
         run: Handler::Node(expire::pexpiretime),
         ..Spec::DEFAULT
@@ -127,7 +126,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
         since: "2.6.0",
-        summary: "Tells how many milliseconds a key has left",
+        summary: "Returns a key's remaining time to live in milliseconds",
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output"],
         history: &[("2.8.0", "-2 for a missing key")],
@@ -139,7 +138,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        summary: "Tells how many seconds a key has left",
+        summary: "Returns a key's remaining time to live in seconds",
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output"],
         history: &[("2.8.0", "-2 for a missing key")],

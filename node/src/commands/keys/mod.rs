@@ -1,4 +1,5 @@
-//! Keys of any type: whether they are there, when they expire, what they are called, and whole databases.
+//! The commands for keys of any type (existence, expiry, renaming, scanning, sorting) and for whole
+//! databases.
 
 #[cfg(test)]
 mod cursor_tests;

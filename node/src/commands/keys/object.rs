@@ -1,4 +1,4 @@
-//! OBJECT: how a value is stored, and how its key is used.
+//! OBJECT: reports a value's encoding and its key's access statistics.
 
 use crate::commands::{Args, Ctx, Outcome};
 use crate::eviction::counts_frequency;
@@ -13,7 +13,7 @@ pub(super) fn encoding(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `OBJECT REFCOUNT key`: values are never shared.
+/// `OBJECT REFCOUNT key`. The count is always 1, because values are never shared.
 pub(super) fn refcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match ctx.data.peek(args.key(0)) {
         Some(_) => ctx.out.int(1),
@@ -22,7 +22,7 @@ pub(super) fn refcount(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The end of both errors about what the policy does not track.
+/// The common ending of the errors that IDLETIME and FREQ return under the wrong eviction policy.
 const SWITCHING: &str = "Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
 
 /// `OBJECT IDLETIME key`

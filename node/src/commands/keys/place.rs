@@ -1,6 +1,7 @@
-//! Under which name, and in which database, a value is: RENAME, RENAMENX, COPY, MOVE.
+//! The commands that rename, copy or move a key: RENAME, RENAMENX, COPY and MOVE.
 //!
-//! A value that moves is not copied: its entry gets another key. What was there before gives way to it in one step.
+//! Renaming or moving does not copy the value, but gives its entry a new key. Any existing destination is
+//! replaced in the same step.
 
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::Mode;
@@ -107,7 +108,7 @@ pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// An argument as the index of a database.
+/// Parses argument `i` as a database index.
 fn database(ctx: &Ctx<'_>, args: Args<'_>, i: usize) -> Result<u8, Error> {
     match u8::try_from(args.int_between(i, i32::MIN.into(), i32::MAX.into())?) {
         Ok(index) if usize::from(index) < ctx.core.lanes().databases() => Ok(index),

@@ -1,4 +1,4 @@
-//! The rows of the commands about keys of any type and about whole databases.
+//! Command table rows for the commands that work on keys of any type or on whole databases.
 
 use super::{object, place, scan, single, whole};
 use crate::commands::framework::table::{
@@ -6,7 +6,6 @@ use crate::commands::framework::table::{
 };
 use crate::commands::framework::{help, work};
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "copy",
@@ -15,7 +14,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::at(1, KeyUse::READS), KeySpec::at(2, KeyUse::REPLACES)]),
         since: "6.2.0",
         complexity: "O(n), n = elements of the value",
-        summary: "Puts a copy of a value under another key",
+        summary: "Copies a key's value to another key",
         args: &[
             Arg::key("source"),
             Arg::key("destination"),
@@ -44,7 +43,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::from(1, KeyUse::LOOKS)]),
         complexity: "O(n), n = keys given",
-        summary: "Counts how many of the keys are there",
+        summary: "Counts how many of the given keys exist",
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
         history: &[("3.0.3", "several keys")],
@@ -57,7 +56,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::LONG).union(Flags::WHOLE_NODE),
         complexity: "O(n), n = keys in the database",
         categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
-        summary: "Lists every key that fits a pattern; SCAN does it without the long wait",
+        summary: "Lists all keys that match a pattern; SCAN does so without blocking for long",
         args: &[Arg::new("pattern", ArgKind::Pattern)],
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
         run: Handler::Node(scan::keys),
@@ -69,7 +68,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         complexity: "O(n), n = elements of the value",
-        summary: "Takes a key to another numbered database",
+        summary: "Moves a key to the database with the given number",
         args: &[Arg::key("key"), Arg::integer("db")],
         work: Some(work::all),
         run: Handler::Node(place::move_key),
@@ -80,7 +79,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -2,
         since: "2.2.3",
         complexity: "That of the subcommand",
-        summary: "Looks at how a value is stored",
+        summary: "Inspects how a key's value is stored",
         subcommands: &[
             Spec {
                 name: "encoding",
@@ -89,7 +88,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 flags: Flags::READONLY,
                 keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
                 since: "2.2.3",
-                summary: "Tells the form in which a value is stored",
+                summary: "Returns the encoding of a key's value",
                 args: &[Arg::key("key")],
                 tips: &["nondeterministic_output"],
                 run: Handler::Node(object::encoding),
@@ -102,7 +101,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 flags: Flags::READONLY,
                 keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
                 since: "4.0.0",
-                summary: "Tells how often a key is used, where that is counted",
+                summary: "Returns a key's access frequency counter; requires an LFU eviction policy",
                 args: &[Arg::key("key")],
                 tips: &["nondeterministic_output"],
                 run: Handler::Node(object::freq),
@@ -125,7 +124,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 flags: Flags::READONLY,
                 keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
                 since: "2.2.3",
-                summary: "Tells for how many seconds a key has not been used",
+                summary: "Returns the number of seconds since a key was last accessed",
                 args: &[Arg::key("key")],
                 tips: &["nondeterministic_output"],
                 run: Handler::Node(object::idletime),
@@ -138,7 +137,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 flags: Flags::READONLY,
                 keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
                 since: "2.2.3",
-                summary: "Answers 1 for a key that exists: values are never shared",
+                summary: "Returns 1 for an existing key, because values are never shared",
                 args: &[Arg::key("key")],
                 tips: &["nondeterministic_output"],
                 run: Handler::Node(object::refcount),
@@ -151,7 +150,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "randomkey",
         arity: 1,
         flags: Flags::READONLY.union(Flags::WHOLE_NODE),
-        summary: "Names some key of the database",
+        summary: "Returns a random key of the current database",
         tips: &["request_policy:all_shards", "nondeterministic_output"],
         run: Handler::Node(scan::randomkey),
         ..Spec::DEFAULT
@@ -162,7 +161,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE,
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::REPLACES)]),
         complexity: "O(n), n = elements of the value",
-        summary: "Gives a key another name, whatever was there before",
+        summary: "Renames a key, replacing any existing key with the new name",
         args: &[Arg::key("key"), Arg::key("newkey")],
         work: Some(work::all),
         run: Handler::Node(place::rename),
@@ -174,7 +173,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::MAKES)]),
         complexity: "O(n), n = elements of the value",
-        summary: "Gives a key another name if that one is free",
+        summary: "Renames a key unless the new name already exists",
         args: &[Arg::key("key"), Arg::key("newkey")],
         history: &[("3.2.0", "the same name twice is no error")],
         work: Some(work::all),
@@ -187,7 +186,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::WHOLE_NODE),
         since: "2.8.0",
         complexity: "O(1) a step, O(n) in all, n = keys in the database",
-        summary: "Walks through the database in small steps",
+        summary: "Scans the keys of the database incrementally with a cursor",
         args: &[
             Arg::integer("cursor"),
             Arg::new("pattern", ArgKind::Pattern).with_token("MATCH").optional(),
@@ -206,7 +205,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::from(1, KeyUse::LOOKS)]),
         since: "3.2.1",
         complexity: "O(n), n = keys given",
-        summary: "Marks keys as just used and counts those that are there",
+        summary: "Marks keys as recently accessed and counts those that exist",
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
         run: Handler::Node(single::touch),
@@ -217,7 +216,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
-        summary: "Tells what kind of value a key has",
+        summary: "Returns the data type of a key",
         args: &[Arg::key("key")],
         run: Handler::Node(single::kind),
         ..Spec::DEFAULT
@@ -241,7 +240,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::FAST).union(Flags::WHOLE_NODE),
         group: Group::Server,
         categories: Some(Categories::KEYSPACE),
-        summary: "Tells how many keys the database has",
+        summary: "Counts the keys in the current database",
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
         run: Handler::Node(whole::dbsize),
         ..Spec::DEFAULT
@@ -271,7 +270,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Server,
         complexity: "O(n), n = keys in the database",
         categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
-        summary: "Empties the database in use",
+        summary: "Empties the current database",
         args: &[Arg::one_of(
             "async",
             &[Arg::word("async", "ASYNC").since("4.0.0"), Arg::word("sync", "SYNC").since("6.2.0")],
@@ -290,7 +289,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "4.0.0",
         complexity: "O(n), n = keys in both databases",
         categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
-        summary: "Exchanges the contents of two databases for everybody",
+        summary: "Swaps the contents of two databases for all clients",
         args: &[Arg::integer("index1"), Arg::integer("index2")],
         run: Handler::Node(whole::swapdb),
         ..Spec::DEFAULT

@@ -1,18 +1,19 @@
-//! SCAN promises: whoever is there from the first call to the last is shown, whatever happens in between.
+//! Tests of SCAN's guarantee: a key that exists from the first call to the last is returned, whatever happens
+//! in between.
 
 use crate::commands::test_harness::Desk;
 use std::collections::BTreeSet;
 
-/// The cursor and the keys of one call's reply.
+/// Makes one SCAN call, and returns the next cursor and the keys.
 fn call(desk: &mut Desk, cursor: &str, options: &str) -> (String, Vec<String>) {
     let reply = desk.say(&format!("SCAN {cursor} {options}"));
     let lines: Vec<&str> = reply.split("\\r\\n").collect();
-    // *2, $n, cursor, *m, then $n and a key for each.
+    // The reply's lines are `*2`, `$n`, the cursor, `*m`, and then `$n` and the key for each key.
     let keys = lines[4..].chunks(2).filter_map(|pair| pair.get(1)).map(|key| (*key).to_owned());
     (lines[2].to_owned(), keys.collect())
 }
 
-/// Every call of an iteration; `between` happens after each.
+/// Runs a complete iteration, and returns the keys of each call. `between` runs between calls.
 fn iterate(desk: &mut Desk, options: &str, mut between: impl FnMut(&mut Desk, usize)) -> Vec<Vec<String>> {
     let (mut cursor, mut calls) = ("0".to_owned(), Vec::new());
     loop {
@@ -145,7 +146,7 @@ fn a_key_whose_whole_value_is_replaced_meanwhile_is_shown() {
     for write in writes {
         let (mut desk, keys) = filled((0..600).map(|i| format!("{{t}}{i}")));
         keys.iter().for_each(|key| drop(desk.say(&format!("DEL {key}"))));
-        // Holes in every part of the table, for whoever is taken out and put in again.
+        // Leave holes throughout the table, which a key that is removed and reinserted could move into.
         let all_keys = (0..885).map(|i| format!("{{t}}{}", i * 337 % 885));
         all_keys.for_each(|key| drop(desk.say(&format!("SADD {key} member"))));
         (600..885).for_each(|i| drop(desk.say(&format!("DEL {{t}}{i}"))));
@@ -163,7 +164,7 @@ fn a_key_whose_whole_value_is_replaced_meanwhile_is_shown() {
     }
 }
 
-/// Every text that HSCAN, SSCAN or ZSCAN of `key` shows; `between` happens after each call.
+/// Returns all strings that a complete HSCAN, SSCAN or ZSCAN of `key` yields. `between` runs between calls.
 fn elements(desk: &mut Desk, scan: &str, mut between: impl FnMut(&mut Desk, usize)) -> BTreeSet<String> {
     let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
     for calls in 0.. {

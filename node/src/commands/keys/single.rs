@@ -1,4 +1,4 @@
-//! Commands about one key after the other: DEL, UNLINK, EXISTS, TOUCH, TYPE.
+//! The commands that handle each of their keys independently: DEL, UNLINK, EXISTS, TOUCH and TYPE.
 
 use crate::commands::{Args, Ctx, Outcome};
 use crate::store::Change;
@@ -18,7 +18,7 @@ pub(super) fn del(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `UNLINK key [key ...]`: what would take long is freed in the background for DEL as well.
+/// `UNLINK key [key ...]`. Identical to DEL, which also frees large values in the background.
 pub(super) fn unlink(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     del(ctx, args)
 }
@@ -33,7 +33,7 @@ pub(super) fn exists(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `TOUCH key [key ...]`: counts as an access even under CLIENT NO-TOUCH.
+/// `TOUCH key [key ...]`. Counts as an access even under CLIENT NO-TOUCH.
 pub(super) fn touch(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let there = args.keys().filter(|key| ctx.data.read_touching(*key, true).is_some()).count();
     ctx.out.count(there);

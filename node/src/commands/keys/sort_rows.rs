@@ -1,15 +1,14 @@
-//! The rows of SORT.
+//! Command table rows for SORT and SORT_RO.
 
 use super::sort;
 use crate::commands::framework::table::{
     Arg, ArgKind, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Spec,
 };
 
-/// It can read any key of the database by its patterns.
+/// The ACL categories of SORT. It is `@dangerous` because its patterns can read any key in the database.
 const LISTS_AND_SETS: Categories =
     Categories::LIST.union(Categories::SET).union(Categories::SORTED_SET).union(Categories::DANGEROUS);
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sort",

@@ -1,4 +1,4 @@
-//! Whole databases: DBSIZE, FLUSHALL, FLUSHDB, SWAPDB.
+//! The commands for whole databases: DBSIZE, FLUSHALL, FLUSHDB and SWAPDB.
 
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::Mode;
@@ -23,7 +23,8 @@ pub(super) fn flushdb(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     flush(ctx, args, NodeWide::FlushDb(db))
 }
 
-/// Both words say when memory comes back. It always does in the background, and the keys are gone at once.
+/// Applies a flush. ASYNC and SYNC make no difference: the keys disappear immediately, and their memory is
+/// always freed in the background.
 fn flush(ctx: &mut Ctx<'_>, args: Args<'_>, record: NodeWide) -> Outcome {
     match args.len() {
         1 => {}

@@ -1,11 +1,13 @@
-//! The last sections of the command reference: what is missing of Redis 8.8 and Valkey 9.1, and what differs.
+//! The last sections of the command reference: the commands of Redis 8.8 and Valkey 9.1 that are missing or
+//! behave differently.
 
 use crate::commands::framework::missing;
 use crate::commands::table;
 
 const LIST: &str = include_str!("missing.txt");
 
-/// The lines of the list: names, whether they are refused rather than unknown, and the reason.
+/// Parses each line of `missing.txt` into the command names, whether they are refused rather than unknown,
+/// and the reason.
 fn lines() -> impl Iterator<Item = (Vec<&'static str>, bool, &'static str)> {
     LIST.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
         let (names, rest) = line.split_once(" | ")?;
@@ -14,7 +16,7 @@ fn lines() -> impl Iterator<Item = (Vec<&'static str>, bool, &'static str)> {
     })
 }
 
-/// The sentence with the count.
+/// Returns the sentence that states how many commands are supported.
 pub(super) fn summary() -> String {
     let total =
         LIST.lines().find_map(|line| line.strip_prefix("total ")?.parse::<usize>().ok()).expect("a total");

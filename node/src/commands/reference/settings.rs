@@ -5,7 +5,8 @@ use std::path::Path;
 
 const UPDATE: &str = "CAPSTAN_UPDATE_DOCS";
 
-/// Fails unless the page under docs/reference has this text; with [`UPDATE`] set it writes the page instead.
+/// Panics unless `page` under docs/reference contains exactly `text`. If the [`UPDATE`] environment variable
+/// is set, writes the page first.
 pub(super) fn assert_current(page: &str, text: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(page);
     if std::env::var_os(UPDATE).is_some() {

@@ -1,7 +1,8 @@
-//! Acknowledgements that a client asks for: WAIT and WAITAOF; and a checkpoint, BGREWRITEAOF.
+//! WAIT and WAITAOF, which wait for acknowledgements, and BGREWRITEAOF, which starts a checkpoint.
 //!
-//! The first two wait for the newest batch that this connection has written (`Session::written`). Nothing is held meanwhile: the
-//! answer comes later, and within a transaction, where nothing may wait, it is what there is at that moment.
+//! WAIT and WAITAOF wait for the newest batch that the connection has written (`Session::written`). Their
+//! reply is deferred, so they hold no lane meanwhile. Inside a transaction, where no command may wait, they
+//! report the current counts.
 
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::clients::blocking::role_changed;
@@ -16,14 +17,14 @@ use capstan_proto::ids::ShardEpoch;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The family.
+/// The command table rows of this family.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bgrewriteaof",
         arity: 1,
         flags: Flags::ADMIN.union(Flags::NOSCRIPT),
         group: Group::Server,
-        summary: "Has a checkpoint written, which makes the log before it needless",
+        summary: "Starts a checkpoint, which replaces the log before it",
         run: Handler::Node(bgrewriteaof),
         ..Spec::DEFAULT
     },
@@ -33,7 +34,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::BLOCKING,
         since: "3.0.0",
         categories: Some(Categories::CONNECTION),
-        summary: "Waits until enough replicas have this connection's writes, or the time is up",
+        summary: "Waits until enough replicas have this connection's writes, or until a timeout",
         args: &[Arg::integer("numreplicas"), Arg::integer("timeout")],
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
         run: Handler::Node(wait),
@@ -45,7 +46,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::BLOCKING,
         since: "7.2.0",
         categories: Some(Categories::CONNECTION),
-        summary: "Waits until this connection's writes are on disk, here and at replicas",
+        summary: "Waits until this connection's writes are on disk, locally and on replicas",
         args: &[Arg::integer("numlocal"), Arg::integer("numreplicas"), Arg::integer("timeout")],
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
         run: Handler::Node(waitaof),
@@ -53,7 +54,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
 ];
 
-/// How long a client waits: `None` is for ever.
+/// Parses argument `at` as a timeout in milliseconds. Returns `None` for 0, which means no limit.
 fn timeout(args: Args<'_>, at: usize) -> Result<Option<Duration>, Error> {
     let ms = args.int(at).map_err(|_| Error::err("timeout is not an integer or out of range"))?;
     match u64::try_from(ms) {
@@ -63,8 +64,9 @@ fn timeout(args: Args<'_>, at: usize) -> Result<Option<Duration>, Error> {
     }
 }
 
-/// Returns once so many replicas have acknowledged a batch, or the time is up; says how many have. An error if this node is
-/// no primary under that epoch any more: what replicas acknowledge from then on is another log.
+/// Waits until `replicas` replicas have acknowledged `batch`, or `limit` has passed, and returns how many
+/// have. Fails if this node is no longer the primary in `epoch`, because later acknowledgements refer to a
+/// different log.
 async fn acknowledged(
     log: &Log,
     (epoch, batch): (ShardEpoch, u64),
@@ -73,7 +75,7 @@ async fn acknowledged(
 ) -> Result<usize, Error> {
     let count = |log: &Log| {
         let count = log.count_acked(batch);
-        // Looked at behind the count: whoever was counted has followed this epoch.
+        // The epoch is checked after counting, so every counted replica has followed this epoch.
         if log.leads() == epoch { Ok(count) } else { Err(role_changed()) }
     };
     let enough = log.until_acked(batch, |log| match count(log) {
@@ -86,8 +88,8 @@ async fn acknowledged(
     }
 }
 
-/// The batch that holds the last write of this connection; nothing if that was lost with an earlier epoch, and no replica has it
-/// or ever will.
+/// Returns the batch with this connection's last write. Returns `None` if that write was lost with an earlier
+/// epoch, so that no replica will ever have it.
 fn last_written(ctx: &Ctx<'_>) -> Option<u64> {
     let written = ctx.session.written;
     match logged() {
@@ -107,7 +109,7 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let replicas = args.int(1)?;
     let limit = timeout(args, 2)?;
-    // A negative number is reached at once.
+    // A negative number of replicas is satisfied at once.
     let replicas = usize::try_from(replicas.max(0)).unwrap_or(usize::MAX);
     let epoch = ctx.core.engine.log.leads();
     let batch = last_written(ctx);
@@ -128,7 +130,8 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `WAITAOF numlocal numreplicas timeout`: the nodes that it waits for fsync at once, whatever their policy.
+/// `WAITAOF numlocal numreplicas timeout`: the nodes that it waits for fsync at once, regardless of their
+/// fsync policy.
 fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let local = args.int(1)?;
     if !(0..=1).contains(&local) {
@@ -162,7 +165,7 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
         let here = async {
             if local > 0 {
-                // It may have been switched on a moment ago.
+                // The WAL may have been enabled only a moment ago.
                 log.journal().until(|journal| journal.is_on().then_some(())).await;
                 log.journal().until_durable(batch).await;
             }
@@ -183,7 +186,7 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Whether this node has synced a batch, and how many replicas have.
+/// Returns whether this node has fsynced `batch` (0 or 1), and how many replicas have.
 fn synced(log: &Log, batch: u64) -> [i64; 2] {
     [i64::from(log.journal().durable() >= Some(batch)), log.count_synced(batch) as i64]
 }
@@ -242,7 +245,7 @@ mod tests {
         reply.escape_ascii().to_string()
     }
 
-    /// The node leads from now on, and somebody follows.
+    /// Makes the node the primary in `epoch`, and returns a follower.
     fn lead(log: &Arc<Log>, epoch: u64) -> Follower {
         log.open_epoch(ShardEpoch(epoch));
         log.set_wanted(Wanted::Yes);
@@ -271,7 +274,7 @@ mod tests {
         assert_eq!(answer(&mut desk).await, "*2\\r\\n:0\\r\\n:1\\r\\n");
     }
 
-    /// Writes, and notes it as a connection does.
+    /// Writes a key, and records the position in the session as a connection does.
     fn write(desk: &mut Desk, epoch: u64) -> Position {
         assert_eq!(desk.say("SET a 1"), "+OK\\r\\n");
         desk.core.engine.log.drain();
@@ -287,7 +290,8 @@ mod tests {
             drop(lead(&log, 1));
             let written = write(&mut desk, 1);
             log.step_down();
-            // The next primary had everything up to the write, or all but that, and has gone on for long.
+            // The next primary had everything either including or excluding this write, and has written much
+            // since.
             let first = BatchNumber(written.batch.0 + 1 - newest);
             let (one, two) = (ShardEpoch(1), ShardEpoch(2));
             let epochs =

@@ -15,7 +15,7 @@ const TYPE: Arg = Arg::one_of(
     ],
 );
 
-/// What the rows of this family have in common.
+/// Defaults for the COMMANDLOG rows.
 const BASE: Spec = Spec {
     container: "commandlog",
     arity: 3,
@@ -25,7 +25,6 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "commandlog",
     container: "",
@@ -82,7 +81,7 @@ fn kind(args: Args<'_>, at: usize) -> Result<LogKind, Error> {
         .ok_or_else(|| Error::err("type should be one of the following: slow, large-request, large-reply"))
 }
 
-/// `COMMANDLOG GET count type`: -1 is all.
+/// `COMMANDLOG GET count type`. A count of -1 returns all entries.
 fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let count = args.int_from(2, -1, "count should be greater than or equal to -1")?;
     slow::write_entries(ctx, kind(args, 3)?, count);

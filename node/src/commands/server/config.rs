@@ -1,8 +1,8 @@
-//! CONFIG: the settings, read and changed by clients.
+//! CONFIG: reads and changes settings.
 //!
-//! A setting of the whole cluster becomes a proposal to the meta group and is acknowledged when it is committed: that answer
-//! comes later, and no lane is held meanwhile. In an emulated node it is the node's own. REWRITE may wait for the disk, so it
-//! runs off the I/O workers.
+//! A change to a cluster-wide setting is proposed to the meta group. The reply is deferred until the commit,
+//! and no lane is locked in the meantime. On a standalone node such settings are local. REWRITE may block on
+//! disk I/O, so it runs off the I/O workers.
 
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::commands::framework::help;
@@ -13,7 +13,7 @@ use crate::resp::Error;
 
 const FLAGS: Flags = Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE);
 
-/// What every row of this family has in common.
+/// Defaults for the CONFIG rows.
 const BASE: Spec = Spec {
     container: "config",
     arity: 2,
@@ -23,7 +23,6 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "config",
     container: "",
@@ -40,7 +39,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "get",
         arity: -3,
         complexity: "O(n), n = patterns",
-        summary: "Shows the settings whose names fit a pattern",
+        summary: "Returns the settings whose names match a pattern",
         args: &[Arg::block("patterns", &[Arg::string("pattern")]).multiple()],
         history: &[("7.0.0", "several patterns")],
         run: Handler::Node(get),
@@ -57,7 +56,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "resetstat",
         flags: FLAGS.union(Flags::WHOLE_NODE),
-        summary: "Sets the counters of INFO back to zero",
+        summary: "Resets the counters that INFO reports",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         run: Handler::Node(resetstat),
         ..BASE
@@ -75,7 +74,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "set",
         arity: -4,
         complexity: "O(n), n = settings given",
-        summary: "Changes settings while the server runs, all or none",
+        summary: "Changes one or more settings atomically at runtime",
         args: &[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")]).multiple()],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         history: &[("7.0.0", "several settings")],
@@ -128,10 +127,12 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Puts changes in force. One of TLS loads the certificates first, also if no value differs. A failure changes nothing.
+/// Applies `changes`. If any is a TLS setting, reloads the certificates first, even if no value differs. On
+/// failure nothing is changed.
 fn apply(ctx: &Ctx<'_>, changes: Vec<Change>) -> Outcome {
     let name = changes.iter().map(|change| change.key.row().name).find(|name| name.starts_with("tls-"));
-    // Two at once would each load without the other's settings, and the port would not obey what CONFIG GET shows.
+    // Serialize TLS changes. Two concurrent ones would each load without the other's settings, and the port
+    // would then disagree with CONFIG GET.
     let _alone = name.map(|_| ctx.core.changing_tls.lock());
     if let (Some(name), Some(tls)) = (name, ctx.core.engine.env.net.tls())
         && let Some(settings) = ctx.core.config().tls_settings(&changes)
@@ -145,14 +146,15 @@ fn apply(ctx: &Ctx<'_>, changes: Vec<Change>) -> Outcome {
     Ok(())
 }
 
-/// Has the meta group set a setting of the cluster. This node's own copy follows with the cluster state.
+/// Proposes a change of a cluster-wide setting to the meta group. This node's copy is updated when it
+/// receives the new cluster state.
 fn propose(ctx: &mut Ctx<'_>, change: &Change) -> Outcome {
     let row = change.key.row();
     let refused = |why: &dyn std::fmt::Display| {
         Error::err(format!("CONFIG SET failed (possibly related to argument '{}') - {why}", row.name))
     };
     if !ctx.within.may_wait() {
-        return Err(refused(&"the whole cluster is asked for it, and a transaction waits for nobody"));
+        return Err(refused(&"a cluster-wide setting cannot be changed inside a transaction"));
     }
     let admin = ctx.core.control.admin.get().cloned();
     let admin = admin.ok_or_else(|| refused(&"the node has not joined its cluster yet"))?;
@@ -173,7 +175,8 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let config = ctx.core.config();
     let unsaved = config.unsaved();
     let Some(path) = config.file() else {
-        // What only the cluster decides is kept by the meta group: nothing is lost without a file.
+        // The meta group stores the cluster-wide settings, so no file is needed if no local setting is
+        // unsaved.
         if ctx.core.engine.mode == Mode::Cluster && unsaved.is_empty() {
             ctx.out.ok();
             return Ok(());

@@ -1,4 +1,4 @@
-//! The connection itself: who it is, which protocol and database it speaks to, and its end.
+//! The commands that act on the connection itself: AUTH, ECHO, HELLO, PING, QUIT, RESET and SELECT.
 
 use crate::clients::line;
 use crate::commands::framework::login;
@@ -9,16 +9,15 @@ use crate::resp::{Error, Resp};
 
 const ANYTIME: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST);
 
-/// What every row of this family has in common.
+/// Defaults for the rows below.
 const BASE: Spec = Spec { group: Group::Connection, ..Spec::DEFAULT };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "auth",
         arity: -2,
         flags: ANYTIME.union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY),
-        summary: "Proves who you are",
+        summary: "Logs the connection in with a password and an optional user name",
         args: &[Arg::string("username").since("6.0.0").optional(), Arg::string("password")],
         history: &[("6.0.0", "user names")],
         run: Handler::Node(authenticate),
@@ -28,7 +27,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "echo",
         arity: 2,
         flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
-        summary: "Sends your message back",
+        summary: "Returns the message passed to it",
         args: &[Arg::string("message")],
         run: Handler::Node(echo),
         ..BASE
@@ -58,7 +57,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "ping",
         arity: -1,
         flags: Flags::FAST,
-        summary: "Answers PONG, or your message, to show that somebody is there",
+        summary: "Returns PONG, or the given message, to test the connection",
         args: &[Arg::string("message").optional()],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         run: Handler::Node(ping),
@@ -69,7 +68,7 @@ pub(crate) static ROWS: &[Spec] = &[
         instead: Some(("7.2.0", "closing the connection")),
         arity: -1,
         flags: ANYTIME.union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY).union(Flags::UNQUEUED),
-        summary: "Ends the connection once everything is answered",
+        summary: "Closes the connection after sending all pending replies",
         run: Handler::Node(quit),
         ..BASE
     },
@@ -78,7 +77,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         flags: ANYTIME.union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY).union(Flags::UNQUEUED),
         since: "6.2.0",
-        summary: "Puts the connection back to how it began",
+        summary: "Restores the connection to its initial state",
         run: Handler::Node(reset),
         ..BASE
     },
@@ -86,7 +85,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "select",
         arity: 2,
         flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
-        summary: "Picks the numbered database for what follows",
+        summary: "Switches the connection to another database by number",
         args: &[Arg::integer("index")],
         run: Handler::Node(select),
         ..BASE
@@ -164,7 +163,7 @@ fn authenticate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// What HELLO asks for.
+/// The parsed arguments of HELLO.
 #[derive(Debug, Default)]
 struct Hello<'a> {
     resp: Option<Resp>,

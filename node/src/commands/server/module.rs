@@ -1,10 +1,10 @@
-//! MODULE: Capstan loads no modules, so the list is empty and the other subcommands say why they fail.
+//! MODULE. Capstan does not load modules, so LIST returns an empty array, and LOAD, LOADEX and UNLOAD fail
+//! with an explanation.
 
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::Error;
 
-/// What the rows of this family have in common.
 const BASE: Spec = Spec {
     container: "module",
     arity: 2,
@@ -14,7 +14,6 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "module",
     container: "",

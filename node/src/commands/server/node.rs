@@ -1,4 +1,4 @@
-//! The node as a whole: INFO, LOLWUT, MONITOR, TIME, ROLE, SHUTDOWN.
+//! Server commands: INFO, LOLWUT, MONITOR, TIME, ROLE, SHUTDOWN.
 
 use super::info::facts::Facts;
 use super::info::{self, text};
@@ -13,17 +13,15 @@ use crate::resp::Error;
 use crate::view::role::Role;
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 
-/// What every row of this family has in common.
 const BASE: Spec = Spec { group: Group::Server, ..Spec::DEFAULT };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "info",
         arity: -1,
         flags: Flags::LOADING.union(Flags::STALE).union(Flags::WHOLE_NODE),
         categories: Some(Categories::DANGEROUS),
-        summary: "Reports how the server is doing, by section",
+        summary: "Reports the server's status and statistics, by section",
         args: &[Arg::string("section").optional().multiple()],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         history: &[("7.0.0", "several sections")],
@@ -54,7 +52,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST),
         since: "2.8.12",
         categories: Some(Categories::ADMIN.union(Categories::DANGEROUS)),
-        summary: "Says whether this is a primary or a replica, and how far replication is",
+        summary: "Returns whether this node is a primary or a replica, and its replication state",
         run: Handler::Node(role),
         ..BASE
     },
@@ -67,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .union(Flags::STALE)
             .union(Flags::NO_MULTI)
             .union(Flags::ALLOW_BUSY),
-        summary: "Ends the server in good order",
+        summary: "Shuts the server down gracefully",
         args: &[
             Arg::one_of("save-selector", &[Arg::word("nosave", "NOSAVE"), Arg::word("save", "SAVE")])
                 .optional(),
@@ -84,7 +82,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
         since: "2.6.0",
-        summary: "Tells the server's clock, as Unix seconds and microseconds",
+        summary: "Returns the server's Unix time as seconds and microseconds",
         tips: &["nondeterministic_output"],
         run: Handler::Node(time),
         ..BASE
@@ -196,7 +194,7 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     dump.choose(&ctx.core.disk);
-    // As in Redis nothing is answered: the connection just ends.
+    // As in Redis, there is no reply: the connection just closes.
     ctx.session.closing = true;
     ctx.core.engine.stopping.shut_down(hurry);
     Ok(())

@@ -1,6 +1,6 @@
-//! Redis' own replication protocol and the commands that configure it: here the cluster state says who follows whom, and
-//! replicas follow by a protocol of their own. Each of these words is known, and answered by what does it here; SYNC gives the
-//! file that Redis' protocol begins with, for backups.
+//! Redis' replication commands. In Capstan the cluster state assigns replicas, and they replicate over a
+//! different protocol, so most of these commands only reply with an error. SYNC sends the RDB file that
+//! Redis' protocol starts with, for backups. REPLICAOF works on the admin port.
 
 use crate::commands::cluster::dragonfly::replicaof;
 use crate::commands::session::sync::{Contents, Pouring};
@@ -32,13 +32,12 @@ const FOLLOW: Spec = Spec {
     ..BASE
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "failover",
         arity: -1,
         since: "6.2.0",
-        summary: "Hands over to a replica: CLUSTER FAILOVER does it here",
+        summary: "Fails: use CLUSTER FAILOVER to promote a replica",
         args: &[
             Arg::block(
                 "target",
@@ -56,7 +55,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "psync",
         arity: -3,
         since: "2.8.0",
-        summary: "Begins Redis' own replication, which this server does not speak",
+        summary: "Fails: Redis' replication protocol is not supported",
         args: &[Arg::string("replicationid"), Arg::integer("offset")],
         run: Handler::Node(psync),
         ..STREAM
@@ -66,14 +65,14 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -1,
         flags: BASE.flags.union(Flags::LOADING).union(Flags::ALLOW_BUSY).union(Flags::SYSTEM),
         since: "3.0.0",
-        summary: "Belongs to Redis' own replication, of which this server knows SYNC only",
+        summary: "Accepts options for SYNC; the rest of Redis' replication is not supported",
         run: Handler::Node(replconf),
         ..STREAM
     },
     Spec {
         name: "replicaof",
         since: "5.0.0",
-        summary: "Follows another node of the cluster; on the admin port only",
+        summary: "Makes this node a replica of another cluster node; on the admin port only",
         ..FOLLOW
     },
     Spec {
@@ -88,7 +87,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         since: "1.0.0",
         complexity: "O(n), n = keys of all databases",
-        summary: "Sends everything as an RDB file, without a stream of changes behind it",
+        summary: "Sends all data as an RDB file, with no replication stream after it",
         run: Handler::Node(sync),
         ..STREAM
     },
@@ -102,7 +101,8 @@ fn follow(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if replicaof::is_allowed(ctx) { replicaof::run(ctx, args) } else { not_in_a_cluster(ctx, args) }
 }
 
-/// As Redis in cluster mode says it, unless the node presents itself as a plain Redis.
+/// Returns the error of Redis in cluster mode, or an explanation if the node presents itself as a plain
+/// Redis.
 fn not_in_a_cluster(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let name = String::from_utf8_lossy(args.at(0)).to_ascii_uppercase();
     if ctx.core.config().is_plain() {
@@ -136,8 +136,8 @@ fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Whoever says this wants the stream. A Redis that is refused it tries SYNC next, and would load file after file: so its
-/// connection ends here.
+/// Refuses PSYNC and closes the connection. A Redis replica would otherwise fall back to SYNC, and load one
+/// RDB file after another.
 fn psync(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.session.closing = true;
     no_stream(ctx, args)

@@ -1,4 +1,4 @@
-//! Dumps on request: SAVE, BGSAVE, LASTSAVE, and the one before SHUTDOWN.
+//! Commands for RDB dumps: SAVE, BGSAVE, LASTSAVE, and the dump that SHUTDOWN writes.
 
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::commands::framework::table::Categories;
@@ -11,16 +11,14 @@ use crate::persistence::saving::{self, AtTheEnd, Turn};
 use crate::resp::Error;
 use std::sync::Arc;
 
-/// What every row of this family has in common.
 const BASE: Spec = Spec { group: Group::Server, ..Spec::DEFAULT };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bgsave",
         arity: -1,
         flags: Flags::ADMIN.union(Flags::NOSCRIPT),
-        summary: "Begins to write all data to a file that Redis reads",
+        summary: "Starts writing all data to an RDB file in the background",
         args: &[Arg::word("schedule", "SCHEDULE").since("3.2.2").optional()],
         history: &[("3.2.2", "SCHEDULE")],
         run: Handler::Node(bgsave),
@@ -31,7 +29,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
         categories: Some(Categories::ADMIN.union(Categories::DANGEROUS)),
-        summary: "Tells when the last dump was written, as Unix seconds",
+        summary: "Returns the time of the last RDB dump as a Unix time in seconds",
         tips: &["nondeterministic_output"],
         run: Handler::Node(lastsave),
         ..BASE
@@ -40,13 +38,13 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "save",
         arity: 1,
         flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_MULTI),
-        summary: "Writes all data to a file that Redis reads, and answers when it is on disk",
+        summary: "Writes all data to an RDB file, and replies when the file is on disk",
         run: Handler::Node(save),
         ..BASE
     },
 ];
 
-/// A checkpoint is in nobody's way, so there is nothing to schedule it behind.
+/// `BGSAVE [SCHEDULE]`. SCHEDULE has no effect, because a running checkpoint does not prevent a dump.
 fn bgsave(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if args.len() > 2 || args.len() == 2 && !args.is(1, "SCHEDULE") {
         return Err(Error::Syntax);
@@ -65,7 +63,8 @@ fn lastsave(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Only on a node that is alone can one command change two slots.
+/// `SAVE`. A standalone node dumps all slots at one instant, because only there can one command change
+/// several slots.
 fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let moment = match ctx.core.engine.mode {
         Mode::Emulated => Moment::One,
@@ -78,14 +77,15 @@ fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// SHUTDOWN with a dump: a node that cannot write one stays. What is written after it is saved at the very end.
+/// Writes a dump and then shuts down. If the dump fails, the node keeps running. Writes that follow the dump
+/// are saved just before the exit.
 pub(super) async fn then_shut_down(core: Arc<NodeCore>, hurry: Hurry) -> Answer {
     let saved = async { Turn::next(&core.disk).await?.save(Moment::EachItsOwn).await }.await;
     if saved.is_ok() {
         AtTheEnd::IfChanged.choose(&core.disk);
         core.engine.stopping.shut_down(hurry);
     }
-    // As in Redis nothing is answered: the connection ends with the node.
-    let refused = |why| Error::err(format!("{why}. The node goes on; SHUTDOWN NOSAVE ends it"));
+    // As in Redis, there is no reply on success: the connection closes when the node exits.
+    let refused = |why| Error::err(format!("{why}. The node keeps running; use SHUTDOWN NOSAVE to stop it"));
     Answer::without_data(saved.map(|()| Some(Vec::new())).map_err(refused))
 }

@@ -1,4 +1,4 @@
-//! SLOWLOG and LATENCY: what took long, told from `metrics/slow.rs`.
+//! The SLOWLOG and LATENCY commands, which report the data in `metrics/slow.rs`.
 
 use crate::commands::framework::help;
 use crate::commands::framework::lookup::{Command, CommandTable};
@@ -10,10 +10,10 @@ use crate::metrics::slow::{Event, LogKind};
 use crate::resp::Error;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// SLOWLOG GET without a number shows so many.
+/// The number of entries that SLOWLOG GET returns by default.
 const SHOWN: i64 = 10;
 
-/// What the rows of SLOWLOG have in common.
+/// Defaults for the SLOWLOG rows.
 const LOG: Spec = Spec {
     container: "slowlog",
     arity: 2,
@@ -23,7 +23,7 @@ const LOG: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// What the rows of LATENCY have in common.
+/// Defaults for the LATENCY rows.
 const LATENCY: Spec = Spec {
     container: "latency",
     arity: 2,
@@ -34,10 +34,8 @@ const LATENCY: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// What both rows of HELP have in common.
 const HELP_FLAGS: Flags = Flags::LOADING.union(Flags::STALE);
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "latency",
@@ -45,7 +43,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -2,
         flags: Flags::empty(),
         complexity: "That of the subcommand",
-        summary: "Tells when commands were slow",
+        summary: "Reports latency spikes and command execution times",
         tips: &[],
         subcommands: LATENCY_ROWS,
         ..LATENCY
@@ -56,7 +54,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -2,
         flags: Flags::empty(),
         complexity: "That of the subcommand",
-        summary: "Tells which commands were slow",
+        summary: "Reads and resets the log of slow commands",
         subcommands: LOG_ROWS,
         ..LOG
     },
@@ -100,7 +98,7 @@ static LOG_ROWS: &[Spec] = &[
 ];
 
 static LATENCY_ROWS: &[Spec] = &[
-    Spec { name: "doctor", summary: "Says in words what was slow", run: Handler::Node(doctor), ..LATENCY },
+    Spec { name: "doctor", summary: "Describes the recorded latency spikes in plain text", run: Handler::Node(doctor), ..LATENCY },
     Spec {
         name: "graph",
         arity: 3,
@@ -122,7 +120,7 @@ static LATENCY_ROWS: &[Spec] = &[
         arity: -2,
         since: "7.0.0",
         complexity: "O(n), n = commands shown",
-        summary: "Shows the distribution of the times that commands took",
+        summary: "Shows the distribution of command execution times",
         args: &[Arg::string("command").optional().multiple()],
         run: Handler::Node(histogram),
         ..LATENCY
@@ -130,21 +128,21 @@ static LATENCY_ROWS: &[Spec] = &[
     Spec {
         name: "history",
         arity: 3,
-        summary: "Shows when an event was slow, and how slow",
+        summary: "Shows the time and duration of an event's latency spikes",
         args: &[Arg::string("event")],
         run: Handler::Node(history),
         ..LATENCY
     },
     Spec {
         name: "latest",
-        summary: "Shows the last time that each event was slow",
+        summary: "Shows the most recent latency spike of each event",
         run: Handler::Node(latest),
         ..LATENCY
     },
     Spec {
         name: "reset",
         arity: -2,
-        summary: "Forgets events",
+        summary: "Discards the latency samples of the given events, or of all",
         args: &[Arg::string("event").optional().multiple()],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         run: Handler::Node(forget),
@@ -152,7 +150,7 @@ static LATENCY_ROWS: &[Spec] = &[
     },
 ];
 
-/// `SLOWLOG GET [count]`: -1 is all.
+/// `SLOWLOG GET [count]`. A count of -1 returns all entries.
 fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let count = match args.len() {
         2 => SHOWN,
@@ -163,7 +161,7 @@ fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Replies with the newest entries of a log; with all of them if `count` is negative.
+/// Replies with the newest `count` entries of a log, or with all entries if `count` is negative.
 pub(super) fn write_entries(ctx: &mut Ctx<'_>, kind: LogKind, count: i64) {
     let entries = ctx.core.slow.newest(kind, usize::try_from(count).unwrap_or(usize::MAX));
     ctx.out.array(entries.len());
@@ -272,7 +270,7 @@ fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The fields of `INFO latencystats`.
+/// Returns the fields of `INFO latencystats`.
 pub(super) fn percentile_fields(core: &NodeCore, table: &CommandTable) -> Vec<(String, String)> {
     let wanted = core.config().text(Key::LatencyTrackingInfoPercentiles);
     if core.config().number(Key::LatencyTracking) == 0 {
@@ -303,7 +301,7 @@ fn doctor(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// What happened, and where to look next.
+/// Returns the LATENCY DOCTOR line for one event: its statistics and advice.
 fn diagnosis(name: &str, event: &Event) -> String {
     let (count, worst) = (event.samples.len(), event.worst);
     let sum: u64 = event.samples.iter().map(|sample| sample.milliseconds).sum();

@@ -1,39 +1,44 @@
-//! Cursors of SCAN, HSCAN, SSCAN and ZSCAN: where the next call continues. Pure.
+//! The cursors of SCAN, HSCAN, SSCAN and ZSCAN, which encode where the next call continues. Performs no I/O.
 //!
-//! Slots are visited in the order of their reversed bits, which makes the slots of one lane neighbours for any number of
-//! lanes. A small table is always visited whole. A large one is divided into steps of equal length, and the cursor holds
-//! the next step and the tag of the table's layout. Entries stay in their buckets until the tag changes. Then the table
-//! is scanned again from its start, so an entry that exists throughout is returned. After [`RESTARTS_MAX`] restarts the
-//! table is visited in one call, so every iteration ends.
+//! Slots are visited in bit-reversed order, which keeps the slots of one lane adjacent for any number of
+//! lanes. A small table is always visited in one call. A large one is divided into steps of equal length, and
+//! the cursor holds the next step and the tag of the table's layout. Entries stay in their buckets until the
+//! tag changes. When it does, the table is scanned again from the start, so an entry that exists throughout
+//! is always returned. After [`RESTARTS_MAX`] restarts the table is visited in one call, so every iteration
+//! terminates.
 //!
-//! Clients keep cursors in doubles, and Lua prints a double with 14 digits, so every cursor is below [`NUMBER_LIMIT`].
-//! To fit, the fields are the digits of a mixed-radix number, and a step of a very large table spans several buckets.
+//! Some clients keep cursors in doubles, and Lua prints a double with 14 digits, so every cursor is below
+//! [`NUMBER_LIMIT`]. To fit, the fields are encoded as the digits of a mixed-radix number, and a step of a
+//! very large table spans several buckets.
 //!
-//! Release 0.2.0 used bit fields: `0..31 bucket | 31..47 tag | 47..49 restarts | 49..63 place`. The two formats meet during
-//! an upgrade. This one keeps the bits 0..31 at or above [`LOW_MIN`], where the old one has no bucket, and sets no bit
-//! above 46. Given a cursor of the other, either release restarts from an earlier point and skips nothing.
+//! Release 0.2.0 used bit fields: `0..31 bucket | 31..47 tag | 47..49 restarts | 49..63 place`. Both formats
+//! are in use during an upgrade. The current format keeps the value of bits 0..31 at or above [`LOW_MIN`],
+//! which is never a bucket in the old format, and sets no bit above 46. Given a cursor in the other format,
+//! either release restarts from an earlier point and skips nothing.
 
 use capstan_proto::slot::{SLOTS, Slot};
 
-/// After this many restarts a table is visited whole.
+/// The number of restarts after which a table is visited in one call.
 pub(crate) const RESTARTS_MAX: u8 = 3;
-/// The most steps in the table of a slot.
+/// Maximum number of steps in the table of a slot.
 pub(crate) const SLOT_STEPS: usize = 27_000;
-/// The most steps in the table of a collection. Its cursor needs no slot, so `place` holds the high part of the step.
+/// Maximum number of steps in the table of a collection. A collection's cursor needs no slot, so `place`
+/// holds the high part of the step.
 pub(crate) const COLLECTION_STEPS: usize = SLOT_STEPS * SLOTS as usize;
-/// Every cursor is below this.
+/// The exclusive upper bound of an encoded cursor.
 const NUMBER_LIMIT: u64 = 100_000_000_000_000;
 
 const PLACE_BITS: u32 = 14;
 const TAGS: u64 = 1 << u16::BITS;
-/// The count of different cursors. None holds [`RESTARTS_MAX`], because that restart finishes the table.
+/// The number of distinct cursors. No cursor stores [`RESTARTS_MAX`] restarts, because that restart finishes
+/// the table.
 const CURSORS: u64 = COLLECTION_STEPS as u64 * RESTARTS_MAX as u64 * TAGS;
 
-/// The low bits of a cursor take the values from `LOW_MIN` up, which are `LOW_VALUES` different ones.
+/// The width of a cursor's low part, which takes one of the `LOW_VALUES` values from `LOW_MIN` upwards.
 const LOW_BITS: u32 = 31;
 const LOW_MIN: u64 = 1 << 28;
 const LOW_VALUES: u64 = (1 << LOW_BITS) - LOW_MIN;
-/// Where the fields lie in a cursor of release 0.2.0.
+/// The bit offsets of the fields in a cursor of release 0.2.0.
 const OLD_RESTARTS_SHIFT: u32 = 47;
 const OLD_PLACE_SHIFT: u32 = 49;
 
@@ -46,10 +51,10 @@ pub(crate) fn step_length(buckets: usize, steps_max: usize) -> usize {
     buckets.div_ceil(steps_max).max(1)
 }
 
-/// Where an iteration continues.
+/// The position at which an iteration continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Cursor {
-    /// The slot's index in the order of visits.
+    /// The slot's index in the visiting order.
     pub(crate) place: u16,
     /// How often the scan of this table was restarted.
     pub(crate) restarts: u8,
@@ -60,13 +65,13 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// The slot, unless the iteration is over.
+    /// Returns the slot to visit, or `None` if the iteration is complete.
     pub(crate) fn slot(self) -> Option<Slot> {
         let reversed = self.place.reverse_bits() >> (u16::BITS - PLACE_BITS);
         (self.place < SLOTS).then(|| Slot::new(reversed)).flatten()
     }
 
-    /// The beginning of a slot, by its place in the order of visits.
+    /// Returns the cursor for the start of the slot at index `place` in the visiting order.
     pub(crate) const fn at(place: u16) -> Self {
         Self { place, restarts: 0, tag: 0, step: 0 }
     }
@@ -92,7 +97,7 @@ impl Cursor {
         ((index / LOW_VALUES) << LOW_BITS) + LOW_MIN + index % LOW_VALUES
     }
 
-    /// Reads a client's number. Any number is a cursor: a made-up one begins somewhere.
+    /// Decodes a client's number. Every number is accepted: an invented one yields some valid position.
     pub(crate) fn decode(number: u64) -> Self {
         let low = (number % (1 << LOW_BITS)).checked_sub(LOW_MIN);
         let index = low.map(|low| (number >> LOW_BITS) * LOW_VALUES + low);
@@ -101,19 +106,20 @@ impl Cursor {
         Self::at_position((rest / radix) as usize, (rest % radix) as u8, (index % TAGS) as u16)
     }
 
-    /// Reads a cursor of release 0.2.0 as the start of its table: its bucket belongs to the layout of another process.
+    /// Decodes a cursor of release 0.2.0 as the start of its table, because its bucket refers to the layout
+    /// in another process.
     ///
-    /// Release 0.2.0 reads no restarts from a cursor of this release, so its count never exceeds one. If the cursor has a
-    /// restart, the table is therefore returned whole. Otherwise the scan of a collection would never end for a client that
-    /// alternates between an old and a new replica.
+    /// Release 0.2.0 sees a restart count of zero in the current format, so the count that it returns never
+    /// exceeds one. If the cursor has any restart, the table is therefore returned in one call. Otherwise the
+    /// scan of a collection would never end for a client that alternates between an old and a new replica.
     fn decode_old(number: u64) -> Self {
         let has_restarted = !(number >> OLD_RESTARTS_SHIFT).is_multiple_of(4);
         let place = (number >> OLD_PLACE_SHIFT) as u16 % SLOTS;
         Self { restarts: if has_restarted { RESTARTS_MAX } else { 0 }, ..Self::at(place) }
     }
 
-    /// As C's `strtoul` reads it, since that is what Redis does: an optional sign, digits, nothing before or after.
-    /// An empty text is 0, a negative number wraps around.
+    /// Parses a cursor as Redis does, with the rules of C's `strtoul`: an optional sign and digits, and no
+    /// other characters. An empty string is 0, and a negative number wraps around.
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let (negative, digits) = match text {
             [b'-', digits @ ..] => (true, digits),

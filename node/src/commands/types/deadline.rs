@@ -1,42 +1,39 @@
-//! When a key expires, as commands state it: seconds or milliseconds, from now or since 1970. Pure.
+//! Converts the expiry arguments of commands (seconds or milliseconds, relative or absolute) to deadlines.
+//! Performs no I/O.
 //!
-//! Refuses what Redis refuses, in the same order: no integer, not positive where a value is written with it, or
-//! outside of what 63 bits of milliseconds can hold.
+//! Rejects the same values as Redis, in the same order: a non-integer, a non-positive value in a command that
+//! also writes a value, and a deadline that overflows an `i64` of milliseconds.
 
 use crate::resp::Error;
 use capstan_proto::env::UnixMs;
 
-/// What an expiry counts in.
+/// The unit of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
-    /// Seconds.
     Seconds,
-    /// Milliseconds.
     Milliseconds,
 }
 
-/// What an expiry counts from.
+/// The point in time that an expiry argument counts from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum From {
     /// The time of the command.
     Now,
-    /// 1970.
+    /// The Unix epoch.
     Epoch,
 }
 
-/// How a command states an expiry, and its name for the error.
+/// The format of a command's expiry argument.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stated {
-    /// What it counts in.
     pub unit: Unit,
-    /// What it counts from.
     pub from: From,
-    /// The command.
+    /// The command's name, for error messages.
     pub command: &'static str,
 }
 
 impl Stated {
-    /// The moment, for a command that writes a value with it (SET EX, GETEX, SETEX): it must be positive.
+    /// Converts `value` to a deadline for a command that requires it to be positive (SET EX, GETEX, SETEX).
     pub(crate) fn positive(self, value: i64, now: UnixMs) -> Result<UnixMs, Error> {
         if value <= 0 {
             return Err(Error::InvalidExpire(self.command));
@@ -45,7 +42,8 @@ impl Stated {
         u64::try_from(at).map(UnixMs).map_err(|_| Error::InvalidExpire(self.command))
     }
 
-    /// The moment in milliseconds, for EXPIRE and its kin: it may lie in the past, even before 1970.
+    /// Converts `value` to a deadline in Unix milliseconds, for the EXPIRE family. The result may be in the
+    /// past, or even negative.
     pub(crate) fn moment(self, value: i64, now: UnixMs) -> Result<i64, Error> {
         let milliseconds = match self.unit {
             Unit::Seconds => value.checked_mul(1000),

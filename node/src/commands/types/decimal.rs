@@ -1,4 +1,4 @@
-//! Replies with a number whose digits the command has chosen itself.
+//! Writes replies for numbers that the command has already formatted.
 
 use crate::resp::{Reply, Resp};
 

@@ -1,8 +1,9 @@
-//! HSCAN, SSCAN, ZSCAN: a collection in portions. What is there during the whole iteration is shown.
+//! The iteration shared by HSCAN, SSCAN and ZSCAN. Every element that exists during the whole iteration is
+//! returned.
 //!
-//! A small collection is always shown whole. In a large one the cursor remembers a place and the layout that it
-//! belongs to; when elements have changed their places since, the iteration begins again, and after
-//! [`RESTARTS_MAX`] such restarts the rest is shown at once, so every iteration ends.
+//! A small collection is always returned in one call. For a large one, the cursor holds a position and the
+//! tag of the layout that it refers to. If elements have moved since the last call, the iteration restarts.
+//! After [`RESTARTS_MAX`] restarts the rest is returned in one call, so every iteration terminates.
 
 use super::cursor::{COLLECTION_STEPS, Cursor, RESTARTS_MAX, step_length};
 use crate::resp::args::Args;
@@ -10,24 +11,23 @@ use crate::resp::glob::{self, Case};
 use crate::resp::{Error, Reply};
 use crate::store::object::Places;
 
-/// COUNT when nothing is said.
 const COUNT_DEFAULT: u64 = 10;
-/// However large COUNT is, one call looks at about so many places.
+/// The cap on COUNT, which bounds the work of one call.
 const COUNT_MAX: u64 = 8192;
-/// Places that one call looks at for each element of COUNT: tables may be sparse.
+/// The number of positions that one call may examine per unit of COUNT. Tables may be sparse.
 const LOOKS: u64 = 10;
 
-/// What to show.
+/// The parsed arguments of a scan.
 pub(super) struct Options<'a> {
     cursor: Cursor,
     pattern: Option<&'a [u8]>,
     count: u64,
-    /// A hash shows its values beside its fields.
+    /// Whether HSCAN returns the values along with the fields.
     pub(super) with_values: bool,
 }
 
 impl<'a> Options<'a> {
-    /// Reads MATCH, COUNT and NOVALUES from the third argument on.
+    /// Parses MATCH, COUNT and NOVALUES, starting at argument 3.
     pub(super) fn read(args: Args<'a>, cursor: Cursor) -> Result<Self, Error> {
         let mut options = Self { cursor, pattern: None, count: COUNT_DEFAULT, with_values: true };
         let mut i = 3;
@@ -56,20 +56,20 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The cursor, which is read before anything else is looked at.
+/// Parses the cursor, which is validated before the key and the options.
 pub(super) fn cursor(args: Args<'_>) -> Result<Cursor, Error> {
     Cursor::parse(args.at(2)).ok_or_else(|| Error::err("invalid cursor"))
 }
 
-/// The reply for a key that is not there.
+/// Writes the reply for a missing key.
 pub(super) fn nothing(out: &mut Reply) {
     out.array(2);
     out.bulk(b"0");
     out.array(0);
 }
 
-/// Shows a portion: `name` is what the pattern is compared with, `show` writes an element and says as how
-/// many bulk strings.
+/// Writes one page of the scan. `name` supplies the text that MATCH is applied to. `show` writes an element
+/// and returns the number of bulk strings written.
 pub(super) fn portion<P: Places>(
     out: &mut Reply,
     places: P,
@@ -91,7 +91,7 @@ pub(super) fn portion<P: Places>(
     out.raw(written.bytes());
 }
 
-/// Visits a portion; says where the next one begins, unless this was the last.
+/// Visits one page of elements. Returns the cursor for the next page, or `None` after the last.
 fn walk<P: Places>(places: P, cursor: Cursor, count: u64, mut visit: impl FnMut(P::Item)) -> Option<Cursor> {
     let tag = places.layout_tag();
     let moved = cursor.position() != 0 && tag.is_some_and(|tag| tag != cursor.tag);
@@ -150,7 +150,7 @@ mod tests {
             });
             calls += 1;
             if calls < 2000 {
-                // Grows through several sizes, and shrinks again.
+                // Make the table grow through several sizes and shrink again.
                 for i in 0..20 {
                     let member = format!("passes{}", calls % 1000 * 20 + i).into_bytes();
                     let member = &member[..];
@@ -159,7 +159,7 @@ mod tests {
                     Set::change(&mut set, &hasher, change);
                 }
             }
-            // As the client would give it back.
+            // Round-trip the cursor as a client would.
             cursor = match next {
                 Some(next) => Cursor::parse(next.encode().to_string().as_bytes()).expect("a cursor"),
                 None => break,

@@ -1,24 +1,25 @@
-//! Random elements of a collection: every element is as likely as any other. Chance is an argument.
+//! Uniform random sampling of a collection's elements. The source of randomness is an argument.
 
 use crate::resp::Error;
 use crate::store::object::Places;
 use capstan_proto::env::Random;
 use std::collections::BTreeSet;
 
-/// One command shows no more elements than this (I12); only a negative count can ask for more than there are.
+/// Maximum number of elements for a negative count, which allows repeats and so is not bounded by the
+/// collection's size (I12).
 const SHOWN_MAX: u64 = 1 << 24;
 
 /// How many random elements a command asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Count {
-    /// At most so many, each once.
+    /// At most this many distinct elements.
     Distinct(usize),
-    /// Exactly so many, each chosen anew.
+    /// Exactly this many elements, chosen independently, so they may repeat.
     Repeated(usize),
 }
 
 impl Count {
-    /// A negative number repeats.
+    /// Interprets a count argument. A negative `number` allows repeats.
     pub(super) fn of(number: i64) -> Result<Self, Error> {
         let magnitude = number.unsigned_abs();
         match usize::try_from(magnitude) {
@@ -29,19 +30,19 @@ impl Count {
     }
 }
 
-/// The place of one element; the collection is not empty.
+/// Returns the place (see `Places`) of one random element. The collection must not be empty.
 pub(super) fn place<P: Places>(places: P, random: &dyn Random) -> usize {
     let total = places.places().max(1) as u64;
     loop {
         let at = (random.u64() % total) as usize;
-        // At least an eighth of the places is taken (tables shrink), so this ends soon.
+        // Tables shrink, so at least an eighth of the places are occupied and this loop ends quickly.
         if places.count() == 0 || places.at_place(at).is_some() {
             return at;
         }
     }
 }
 
-/// The places of random elements.
+/// Returns the places of `count` random elements.
 pub(super) fn places<P: Places>(places: P, count: Count, random: &dyn Random) -> Vec<usize> {
     let len = places.count();
     if len == 0 {
@@ -73,7 +74,8 @@ pub(super) fn places<P: Places>(places: P, count: Count, random: &dyn Random) ->
 }
 
 fn taken<P: Places>(places: P) -> impl Iterator<Item = usize> {
-    // Looking at a place of a small collection takes a walk. All of them are taken, unless fields have expired.
+    // Accessing a place in a small collection needs a linear scan, so skip the check if all places are
+    // occupied. In a small collection they are, unless fields have expired.
     let is_full = places.count() == places.places();
     (0..places.places()).filter(move |at| is_full || places.at_place(*at).is_some())
 }

@@ -1,16 +1,16 @@
-//! How long a command may wait, as blocking commands state it: seconds with a fraction, 0 for ever. Pure.
+//! Parses the timeout of blocking commands: fractional seconds, with 0 for no timeout.
 
 use crate::commands::Args;
 use crate::numbers::text::parse_float;
 use crate::resp::Error;
 use std::time::Duration;
 
-/// An argument as a time to wait; `None` is for ever.
+/// Parses argument `i` as a timeout. `None` means no timeout.
 pub(super) fn read(args: Args<'_>, i: usize) -> Result<Option<Duration>, Error> {
     let seconds = parse_float(args.at(i));
     let seconds = seconds.ok_or_else(|| Error::err("timeout is not a float or out of range"))?;
     let milliseconds = (seconds * 1000.0).ceil();
-    // Redis adds the present to it, in 63 bits of milliseconds.
+    // Redis adds the current time to the timeout, and the sum must fit in 63 bits of milliseconds.
     if milliseconds >= MILLISECONDS_MAX {
         return Err(Error::err("timeout is out of range"));
     }
@@ -20,7 +20,7 @@ pub(super) fn read(args: Args<'_>, i: usize) -> Result<Option<Duration>, Error> 
     Ok((milliseconds > 0.0).then(|| Duration::from_millis(milliseconds as u64)))
 }
 
-/// 2^63 less the milliseconds since 1970, roughly: a double this large is exact to a kilobyte only.
+/// Roughly 2^63 minus the milliseconds since 1970. A double of this size is only exact to a multiple of 1024.
 const MILLISECONDS_MAX: f64 = 9_223_370_000_000_000_000.0;
 
 #[test]

@@ -1,10 +1,11 @@
-//! What was found as a value of the type that a command works on, or WRONGTYPE.
+//! Typed views of a looked-up entry. Each function returns `None` for a missing key, and WRONGTYPE for a
+//! value of another type.
 
 use crate::resp::Error;
 use crate::store::Entry;
 use crate::store::object::{Collection, Hash, List, Set, Value, Zset, hash, list, set, zset};
 
-/// As a string.
+/// Returns the entry's value as a string.
 #[inline]
 pub(crate) fn text(found: Option<&Entry>) -> Result<Option<&[u8]>, Error> {
     match found {
@@ -13,7 +14,7 @@ pub(crate) fn text(found: Option<&Entry>) -> Result<Option<&[u8]>, Error> {
     }
 }
 
-/// As a collection of a type.
+/// Returns the entry's value as a collection of type `T`.
 #[inline]
 fn of<T: Collection>(found: Option<&Entry>) -> Result<Option<T::View<'_>>, Error> {
     match found {
@@ -22,25 +23,21 @@ fn of<T: Collection>(found: Option<&Entry>) -> Result<Option<T::View<'_>>, Error
     }
 }
 
-/// As a hash.
 #[inline]
 pub(crate) fn hash(found: Option<&Entry>) -> Result<Option<hash::View<'_>>, Error> {
     of::<Hash>(found)
 }
 
-/// As a list.
 #[inline]
 pub(crate) fn list(found: Option<&Entry>) -> Result<Option<list::View<'_>>, Error> {
     of::<List>(found)
 }
 
-/// As a set.
 #[inline]
 pub(crate) fn set(found: Option<&Entry>) -> Result<Option<set::View<'_>>, Error> {
     of::<Set>(found)
 }
 
-/// As a sorted set.
 #[inline]
 pub(crate) fn zset(found: Option<&Entry>) -> Result<Option<zset::View<'_>>, Error> {
     of::<Zset>(found)

@@ -1,12 +1,20 @@
-//! A primary hands its shard over under an attempt: holds its clients, lets the candidate catch up, gives its lease up,
-//! and waits for the committed end (rule `commit-ends-attempt`).
+//! The primary's side of a planned failover. It pauses its clients, lets the candidate catch up, releases its
+//! lease, and waits until the end of the attempt is committed (rule `commit-ends-attempt`).
 //!
-//! `install.rs` has begun the hold: whoever takes a lane from now on waits. Then, each step once the one before is done: take
-//! every lane once, so that what was executed is all that there will be under this epoch; seal it; wait until the candidate has acknowledged it; let the
-//! replies go that waited; give the lease up; tell the meta group. Nothing but the committed state ends the attempt, no
-//! timer and no error; what waits too long is told TRYAGAIN by the hold itself (`view/hold.rs`). Clients are released once they
-//! can be served: after a promotion when the new primary has taken this node in as its replica, so that it knows its own
-//! role and sends nobody back; without one when the lease is back.
+//! `install.rs` has already started the pause, so any command that locks a lane from now on waits. The steps
+//! are, strictly in order:
+//!
+//! 1. Lock every lane once, so that no further command executes in this epoch.
+//! 2. Seal the log.
+//! 3. Wait until the candidate has acknowledged it.
+//! 4. Send the pending replies.
+//! 5. Release the lease.
+//! 6. Report to the meta group.
+//!
+//! Only the committed state ends an attempt, never a timer or an error. A command that is paused for too long
+//! gets TRYAGAIN (`view/hold.rs`). Clients resume once they can be served. After a promotion, that is when
+//! the new primary has accepted this node as its replica, so that it knows its role and does not redirect
+//! clients back. Without a promotion, it is when this node has its lease again.
 
 pub mod outcome;
 
@@ -23,14 +31,15 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often is looked whether clients can be released.
+/// How often to check whether clients can resume, or replies have arrived.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// A new primary that has not answered its replica within this may be gone: clients find out for themselves.
+/// Maximum wait for the new primary to accept this node as its replica. After that it may have failed, and
+/// clients resume anyway.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
-/// Replies get this fraction of `hold-limit` to reach their outboxes.
+/// Replies get `hold-limit` divided by this number to reach their outboxes.
 const REPLIES_SHARE: u32 = 4;
 
-/// Hands over whenever an attempt is in force. Runs until the life ends.
+/// Runs a hand-over for each planned failover attempt, until the incarnation ends.
 pub async fn run(life: Arc<Life>) {
     let mut duty = life.duty.subscribe();
     loop {
@@ -44,7 +53,7 @@ pub async fn run(life: Arc<Life>) {
     }
 }
 
-/// One attempt from its hold to its end.
+/// Runs one attempt, from the pause until clients resume or the next attempt begins.
 async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receiver<Duty>) {
     life.handing_over.store(attempt.id.0, SeqCst);
     let lead = duty.borrow().lead();
@@ -52,7 +61,7 @@ async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receive
     let over = |duty: &Duty| outcome::of(attempt, lead, duty) != AttemptOutcome::Stands;
     let gave_up = tokio::select! {
         biased;
-        // The sender lives in `life`: an error cannot happen while this is awaited.
+        // This cannot fail, because the sender lasts as long as the incarnation.
         _ = duty.wait_for(over) => None,
         position = give_up(life, attempt) => position,
     };
@@ -87,8 +96,9 @@ async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receive
     }
 }
 
-/// Seals what was executed, waits for the candidate, and gives the lease up. `None`: the log could not be closed, or the
-/// lease knows that the attempt has ended, and the lanes will in a moment.
+/// Seals the log, waits for the candidate, and releases the lease. Returns the log's final position. Returns
+/// `None` if the log could not be sealed, or if the lease already shows that the attempt has ended, which the
+/// lanes will see shortly.
 async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
     let core = Arc::clone(&life.core);
     let sealed = life.offload.run(move || {
@@ -102,7 +112,7 @@ async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
         log.until(|log| (log.in_sync().gate() >= position.batch.0).then_some(())).await;
     }
     log.journal().until_passed(position.batch.0).await;
-    // Everything that waits was sent: it leaves under the lease that is still held.
+    // All batches that replies wait for have been sent. Send those replies while the lease is still held.
     release_replies(life).await;
     life.with_lease(|lease, _| lease.hand_over(attempt.id)).then_some(())?;
     life.core.engine.report.set_handed_over(Some(HandedOver { attempt: attempt.id, position }));
@@ -110,8 +120,9 @@ async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
     Some(position)
 }
 
-/// Lets the replies of all executed commands go. One that is late closes its connection (rule `reply-under-lease`), and most clients then send the
-/// command again. A worker may not have got to it yet, or may keep it until it parks.
+/// Sends the replies of all executed commands. A worker may not have produced a reply yet, or may buffer it
+/// until it parks. A reply that misses the lease closes its connection (rule `reply-under-lease`), and most
+/// clients would then send the command again.
 async fn release_replies(life: &Life) {
     let core = &life.core;
     let clients = core.clients.list();
@@ -120,7 +131,7 @@ async fn release_replies(life: &Life) {
         while core.blocking.owes_an_answer() {
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        // A later turn is held, so it is enough to see each client between two.
+        // Later turns are paused, so it is enough to observe each client once between two turns.
         for outbox in outboxes() {
             while outbox.awaits_replies() {
                 tokio::time::sleep(LOOK_EVERY).await;
@@ -133,7 +144,7 @@ async fn release_replies(life: &Life) {
     core.engine.releases.release_all(&core.engine).await;
 }
 
-/// Whether the candidate has what it must have of the whole log.
+/// Returns whether the candidate has caught up far enough for the lease to be released.
 fn may_give_up(log: &Log, attempt: Attempt, position: Position) -> bool {
     let followers = log.followers();
     let acked =
@@ -141,7 +152,7 @@ fn may_give_up(log: &Log, attempt: Attempt, position: Position) -> bool {
     outcome::may_give_up(attempt, acked.max(), position.batch.0)
 }
 
-/// Waits for what lets clients go on, no longer than they do.
+/// Waits until `can_resume` is true, but no longer than paused clients wait.
 async fn wait_while_held(life: &Life, can_go_on: impl Fn(&Life) -> bool) {
     let core = &life.core;
     while !can_go_on(life) && core.engine.hold.patience(core.engine.now()) == Patience::Wait {

@@ -1,27 +1,29 @@
-//! What has become of an attempt, by the newest state that this node has taken over (rule `commit-ends-attempt`). Pure.
+//! The outcome of a planned failover attempt, according to the newest installed cluster state (rule
+//! `commit-ends-attempt`).
 //!
-//! The one idea: an attempt is over when the committed state has no place for it any more, and by nothing else: no time, no
-//! answer, no error is an argument here. What the clients that were held may do follows from what the state has instead.
+//! An attempt ends only when the committed state no longer contains it, so these functions take no time,
+//! response or error as input. This node's role in that state determines what happens to the paused clients.
 
 use crate::view::lease::Lead;
 use crate::view::role::{Attempt, CatchUp, Duty};
 
-/// What has become of an attempt.
+/// The state of a planned failover attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttemptOutcome {
-    /// It is under way: clients are held.
+    /// The attempt is still running. Clients are paused.
     Stands,
-    /// It has ended and the next one is under way: clients stay held.
+    /// The attempt has ended, and another one is running. Clients stay paused.
     Followed,
-    /// It has ended without a promotion: clients go on here, once the lease is back.
+    /// The attempt has ended without a promotion. Clients resume on this node once it has its lease again.
     Kept,
-    /// It has ended, and this node leads under another epoch.
+    /// The attempt has ended, and this node is the primary in another epoch.
     LeadsAnew,
-    /// It has ended, and this node leads no more: clients go elsewhere.
+    /// The attempt has ended, and this node is no longer the primary. Clients are redirected.
     Left,
 }
 
-/// What has become of an attempt that began when this node had that lead.
+/// Returns the outcome of `attempt`. `lead` is this node's shard and epoch when the attempt began, and `duty`
+/// is its current role.
 #[must_use]
 pub fn of(attempt: Attempt, lead: Option<Lead>, duty: &Duty) -> AttemptOutcome {
     match (duty.attempt(), duty.lead()) {
@@ -33,8 +35,8 @@ pub fn of(attempt: Attempt, lead: Option<Lead>, duty: &Duty) -> AttemptOutcome {
     }
 }
 
-/// Whether the lease may be given up: the candidate has acknowledged everything up to the last batch, or an operator has given up
-/// what it lacks.
+/// Returns whether the lease may be released: the candidate has acknowledged batch `last`, or an operator has
+/// agreed to lose the writes that it lacks.
 #[must_use]
 pub fn may_give_up(attempt: Attempt, acked: Option<u64>, last: u64) -> bool {
     match attempt.catch_up {

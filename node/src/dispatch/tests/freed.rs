@@ -1,4 +1,4 @@
-//! A replica whose primary frees a slot before the replica has heard who owns it now.
+//! Tests of a replica whose primary frees a slot before the replica has learned the new owner.
 
 use super::*;
 use crate::store::effect::KeyChange;

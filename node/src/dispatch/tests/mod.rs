@@ -1,4 +1,4 @@
-//! The hot path without sockets: bytes in, replies out.
+//! Tests of the hot path without sockets: bytes in, replies out.
 
 use super::*;
 use crate::commands::table;
@@ -17,8 +17,8 @@ mod freed;
 mod open;
 mod stopped;
 
-/// A clock that stands still until it is moved, and counts who asks. If it has a third number it moves by that whenever
-/// somebody asks.
+/// A manually advanced clock. The fields are the time in nanoseconds, the number of reads, and the amount by
+/// which each read advances the time.
 #[derive(Default)]
 struct Still(AtomicU64, AtomicU64, AtomicU64);
 
@@ -53,7 +53,7 @@ impl Bench {
         }
     }
 
-    /// Lets the input have these bytes, whatever its room at a time.
+    /// Feeds `bytes` to the input buffer, in as many reads as its free space requires.
     fn arrive(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let room = self.input.room();
@@ -103,7 +103,7 @@ fn a_pipeline_without_end_gives_way_each_millisecond_and_goes_on_where_it_was() 
         let began = bench.clock.0.load(Ordering::Relaxed);
         let (some, step, _) = bench.run();
         replies += &some;
-        // What it began within the millisecond may end after it.
+        // A chunk that starts within the millisecond may end after it.
         let took = Duration::from_nanos(bench.clock.0.load(Ordering::Relaxed) - began);
         assert!(took < 2 * STRETCH, "{took:?} at a stretch");
         match step {
@@ -138,7 +138,7 @@ fn nothing_executes_when_the_lease_has_ended_and_every_keyed_command_says_so() {
     bench.core.engine.serving.set_until(Boot(1000));
     assert_eq!(bench.say("SET a 1\n"), "+OK\r\n");
     bench.clock.0.store(1000, Ordering::Relaxed);
-    // rule `reply-under-lease`: CLUSTERDOWN, nothing executed. PING needs no lease.
+    // By rule `reply-under-lease`, the reply is CLUSTERDOWN and nothing is executed. PING needs no lease.
     bench.arrive(b"SET a 2\nGET a\nPING\nFLUSHALL\n");
     let (replies, _, ran) = bench.run();
     let down = "-CLUSTERDOWN The cluster is down\r\n";
@@ -154,7 +154,8 @@ fn a_slot_of_somebody_else_is_not_touched() {
     assert_eq!(bench.say("SET foo 1\n"), "+OK\r\n");
     let foo = capstan_proto::slot::Slot::of_key(b"foo");
     bench.core.lanes().set_access(|slot| if slot == foo { Access::Unassigned } else { Access::Mine });
-    // The view still calls the slot this node's own: between the two the client is told to come back.
+    // The view still assigns the slot to this node. While the view and the lanes disagree, the client gets an
+    // error that it can retry.
     assert_eq!(bench.say("GET foo\n"), "-CLUSTERDOWN The cluster is down\r\n");
     assert_eq!(bench.say("SET bar 1\n"), "+OK\r\n");
 }
@@ -209,7 +210,7 @@ fn without_a_password_that_was_asked_for_nothing_but_auth_is_answered() {
     assert_eq!(bench.say("GET a\n"), "-NOAUTH Authentication required.\r\n");
 }
 
-/// An emulated node whose log somebody reads.
+/// Returns a standalone node whose log has a reader.
 fn logged() -> Bench {
     let bench = Bench::new();
     bench.core.engine.log.open_epoch(ShardEpoch(1));
@@ -279,7 +280,8 @@ fn a_command_that_is_held_beyond_the_limit_is_told_to_try_again_and_has_changed_
     bench.clock.0.store(1000, Ordering::Relaxed);
     let again = "-TRYAGAIN Multiple keys request during rehashing of slot\r\n";
     assert_eq!(bench.say("SET foo 2\nGET foo\nFLUSHALL\n"), again.repeat(3));
-    // rule `commit-ends-attempt`: the attempt has ended, and the lease is not back yet: clients go on waiting, up to the limit.
+    // The attempt has ended (rule `commit-ends-attempt`), but the lease is not back yet: clients keep
+    // waiting, up to the limit.
     bench.core.lanes().set_access(|_| Access::Mine);
     bench.core.engine.serving.set_until(Boot(0));
     bench.core.engine.hold.begin(
@@ -289,7 +291,7 @@ fn a_command_that_is_held_beyond_the_limit_is_told_to_try_again_and_has_changed_
     );
     bench.arrive(b"GET foo\n");
     assert!(matches!(bench.run().1, Step::Held));
-    // The first lease of a new epoch does not come.
+    // The first lease of a new epoch never arrives.
     bench.core.engine.hold.begin(Boot(1000), std::time::Duration::ZERO, Until::FirstLease);
     assert_eq!(bench.run().0, "-CLUSTERDOWN The cluster is down\r\n");
     bench.core.engine.serving.set_until(Boot(u64::MAX));
@@ -369,7 +371,7 @@ fn work_is_long_by_what_is_asked_for_and_by_what_is_there() {
     let mut bench = Bench::new();
     let numbers: String = (0..9000).map(|i| format!(" {i}")).collect();
     let pairs: String = (0..9000).map(|i| format!(" {i} {i}")).collect();
-    // So many arguments are long work by themselves; half of them are not.
+    // This many arguments alone make a command long, but half as many do not.
     for (push, all) in [("RPUSH list", &numbers), ("SADD set", &numbers), ("ZADD zset", &pairs)] {
         let words: Vec<&str> = all.split_ascii_whitespace().collect();
         for part in words.chunks(4000) {
@@ -444,13 +446,13 @@ fn a_long_command_that_waited_for_its_lane_is_judged_by_the_time_at_which_it_beg
     while bench.clock.1.load(Ordering::SeqCst) == asked {
         std::thread::yield_now();
     }
-    // rule `check-under-lane-lock`: the lease ends while it waits.
+    // The lease expires while the command waits (rule `check-under-lane-lock`).
     bench.clock.0.store(1000, Ordering::Relaxed);
     drop(held);
     assert_eq!(running.join().expect("no panic"), ("-CLUSTERDOWN The cluster is down\r\n".into(), false));
 }
 
-/// What a command that empties the node answers.
+/// Runs a command that empties the node, and returns its reply.
 fn emptied(bench: &mut Bench, command: &str) -> String {
     bench.arrive(format!("{command}\n").as_bytes());
     match bench.run() {

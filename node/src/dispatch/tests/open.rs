@@ -1,4 +1,4 @@
-//! Slots whose keys are on their way one by one: Redis' decision order, seen by a client.
+//! Tests that commands on open slots are served or redirected as in Redis.
 
 use super::*;
 use crate::log::in_sync::Orders;
@@ -7,8 +7,8 @@ use capstan_proto::migration::{Mark, MigrationId};
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::Row;
 
-/// Node 1 of a cluster, which gives the slot of `{bar}` to node 2 and gets that of `{foo}` from there. `{bar}1` is still here,
-/// and `{foo}1` has come.
+/// Returns node 1 of a cluster. It is migrating the slot of `{bar}` to node 2 and importing the slot of
+/// `{foo}` from node 2. It still has `{bar}1`, and has already received `{foo}1`.
 fn open() -> Bench {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET {bar}1 a\nSET {foo}1 b\n"), "+OK\r\n+OK\r\n");
@@ -49,7 +49,7 @@ async fn a_strict_refusal_rests_on_the_lease_only_if_it_tells_of_a_key() {
     assert_eq!(ask(&mut bench, "GET {bar}2\n"), (ASK.into(), true));
     assert_eq!(ask(&mut bench, "MGET {bar}1 {bar}2\n"), (SPLIT.into(), true));
 
-    // Cut off in the middle of a hold, the node has lost its lease, and must not count as serving.
+    // The node was partitioned during a pause and has lost its lease, so it must not count as serving.
     bench.core.lanes().set_access(|_| Access::Held);
     bench.core.engine.serving.set_until(Boot(0));
     let (slot, attempt) = (Slot::of_key(b"bar"), AttemptId(1));
@@ -83,7 +83,7 @@ fn the_next_owner_serves_one_command_of_those_who_were_sent_on() {
     assert_eq!(bench.say("ASKING\nMGET {foo}1 {foo}2\n"), "+OK\r\n*2\r\n$1\r\nb\r\n$1\r\nc\r\n");
     assert_eq!(bench.say("ASKING\nMGET {foo}1 {foo}3\n"), format!("+OK\r\n{SPLIT}"));
     assert_eq!(bench.say("ASKING\nGET {foo}3\n"), "+OK\r\n$-1\r\n", "a single one may be missing");
-    // What moves keys needs no ASKING.
+    // Commands that move keys need no ASKING.
     let read = "-ERR DUMP payload version or checksum are wrong\r\n";
     assert_eq!(bench.say("RESTORE {foo}3 0 x\nRESTORE-ASKING {foo}3 0 x\n"), format!("{MOVED}{read}"));
 }

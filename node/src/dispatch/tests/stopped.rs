@@ -1,5 +1,5 @@
-//! Commands that are stopped before they run, refused in between, or judged anew: what is remembered of them, and what is
-//! not.
+//! Tests of the session state that is kept or reset when a command has to wait, is refused, or is checked
+//! again.
 
 use super::*;
 use crate::commands::framework::invoke::locks::{self, Refused};
@@ -52,7 +52,8 @@ fn asking_holds_for_one_command_though_that_had_to_wait() {
 
 #[test]
 fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
-    // rule `check-under-lane-lock`: the lease may be one that knows of the change, so the two are never looked at together.
+    // The lease may already reflect the newer state, so it must never be checked together with the lane's old
+    // state (rule `check-under-lane-lock`).
     let bench = Bench::new();
     let (core, slot) = (&bench.core, Slot::of_key(b"foo"));
     let get = table().command(b"GET").expect("a command").spec;

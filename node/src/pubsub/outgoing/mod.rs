@@ -1,7 +1,9 @@
-//! The links on which this node sends what its clients publish: one for each other node, opened by the first message.
+//! The links on which this node sends the messages that its clients publish: one for each other node, opened
+//! by the first message.
 //!
-//! A publisher only puts its message into queues (`queue.rs`). A task per link dials, writes, and listens to what the other
-//! node subscribes to. One connection carries the messages in the order of the queue, and none is written twice.
+//! A publisher only queues its message (`queue.rs`). One task per link connects, writes, and receives the
+//! other node's interests. A single connection carries the messages in queue order, and no message is written
+//! twice.
 
 mod queue;
 
@@ -27,11 +29,11 @@ use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-/// A connection is given up when the other node takes no byte, or does not answer a ping, for so long.
+/// A connection is closed when the other node accepts no bytes, or does not answer a ping, for this long.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
-/// The pause between two attempts to reach a node.
+/// The delay between two attempts to connect to a node.
 const REDIAL: Duration = Duration::from_millis(250);
-/// Messages wait so long for feature level 6, which a new cluster reaches in its first seconds.
+/// How long messages wait for feature level 6, which a new cluster reaches in its first seconds.
 const LEVEL_PATIENCE: Duration = Duration::from_secs(5);
 const LEVEL_POLL: Duration = Duration::from_millis(20);
 
@@ -43,7 +45,7 @@ pub(super) struct Outgoing {
     updating: Mutex<()>,
 }
 
-/// The links that one topology asks for.
+/// The links for one version of the topology.
 #[derive(Default)]
 struct Links {
     topology: Option<Arc<Topology>>,
@@ -76,7 +78,7 @@ struct Link {
     scope: Scope,
     queue: Mutex<Queue>,
     has_output: Notify,
-    /// The log has said that messages are dropped, and no connection was made since.
+    /// Whether dropped messages have been logged since the last successful connection.
     has_warned: AtomicBool,
 }
 

@@ -1,8 +1,9 @@
-//! What one other node subscribes to, and the messages that wait for it. Pure.
+//! One remote node's interests, and the messages queued for that node. Pure.
 //!
-//! The list of its interests is leased: it counts for [`LEASE`] from the moment at which a ping was sent that has been
-//! answered. That node confirms a subscription only when this one has acknowledged it, or when the lease has ended. So a
-//! message that is published within the lease can be judged at once. Any other is held until the next pong, and judged then.
+//! The list of interests is leased: once a ping is answered, the list is valid for [`LEASE`] from the time
+//! that the ping was sent. The remote node confirms a subscription only after this node has acknowledged it
+//! or the lease has expired. So a message published within the lease can be matched against the list at once.
+//! Any other message is held until the next pong, and matched then.
 
 use crate::pubsub::wire::{Interest, Record};
 use crate::resp::glob::{self, Case};
@@ -12,25 +13,25 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-/// How long a list of interests counts.
+/// How long a list of interests is valid.
 pub(in crate::pubsub) const LEASE: Duration = Duration::from_secs(1);
 /// A node that publishes renews the lease when this much of it is left.
 const RENEW_AT: Duration = Duration::from_millis(500);
-/// While so many bytes wait for a node, further messages for it are dropped.
+/// While this many bytes are queued for a node, further messages for it are dropped.
 pub(super) const QUEUE_MAX: usize = 64 << 20;
-/// About what a waiting message occupies beside its bytes.
+/// The approximate memory that a queued message occupies in addition to its record, in bytes.
 const OVERHEAD: usize = 128;
-/// Messages are copied together into writes of about this size. A longer one is written from where it is.
+/// Messages are coalesced into writes of about this size. A longer message is written without being copied.
 const WRITE: usize = 64 * 1024;
-/// An empty queue keeps room for so many messages.
+/// The capacity, in messages, that an empty queue keeps.
 const ROOM_KEPT: usize = 256;
 
 /// A published message, shared by the queues that it waits in.
 #[derive(Debug, Clone)]
 pub(super) struct Message {
-    /// Its record.
+    /// The encoded record.
     pub(super) bytes: Bytes,
-    /// Where the channel is in there.
+    /// The range of the channel name in `bytes`.
     pub(super) channel: Range<usize>,
     pub(super) hash: u64,
     pub(super) published: Boot,
@@ -42,7 +43,7 @@ impl Message {
     }
 }
 
-/// Each interest, with the number of names that give it.
+/// A node's interests, each with the number of names that map to it.
 #[derive(Debug, Default)]
 struct Interests {
     channels: HashMap<u64, usize>,
@@ -79,14 +80,14 @@ impl Interests {
     }
 }
 
-/// What became of a message.
+/// The result of offering a message to a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Offered {
     /// The node has no subscriber for it.
     Unwanted,
-    /// It waits.
+    /// The message was queued.
     Queued,
-    /// Too much waits already.
+    /// The queue is full, or the message is too long for a record.
     Dropped,
 }
 
@@ -95,18 +96,19 @@ pub(super) enum Offered {
 pub(super) struct Queue {
     interests: Interests,
     lease_end: Boot,
-    /// When the ping was sent that is not answered yet.
+    /// When the unanswered ping was sent, if there is one.
     pinged: Option<Boot>,
     wants_lease: bool,
     unacknowledged: Option<u64>,
-    /// Messages that the node wants. They are older than all that are held.
+    /// Messages that match the node's interests. They are older than all messages in `held`.
     ready: VecDeque<Message>,
     held: VecDeque<Message>,
     size: usize,
 }
 
 impl Queue {
-    /// Takes a message unless the node is known not to want it. `encode` is called only then.
+    /// Queues a message unless the node is known not to want it or the queue is full. `encode` is called only
+    /// for a message that is to be queued.
     pub(super) fn offer(
         &mut self,
         (channel, hash): (&[u8], u64),
@@ -124,7 +126,7 @@ impl Queue {
         Offered::Queued
     }
 
-    /// Whether [`Self::take`] has something.
+    /// Returns whether [`Self::take`] has anything to write.
     pub(super) fn has_output(&self) -> bool {
         !self.ready.is_empty() || self.unacknowledged.is_some() || self.needs_ping()
     }
@@ -133,12 +135,13 @@ impl Queue {
         self.pinged.is_none() && (self.wants_lease || !self.held.is_empty())
     }
 
-    /// When the ping was sent that is not answered yet.
+    /// Returns when the unanswered ping was sent, if there is one.
     pub(super) const fn pinged(&self) -> Option<Boot> {
         self.pinged
     }
 
-    /// Appends what is to be written next. Returns a long message that follows it, and how many messages there are in all.
+    /// Appends the next records to `out`. Returns a long message to write after them, if any, and the total
+    /// number of messages taken.
     pub(super) fn take(&mut self, now: Boot, out: &mut Vec<u8>) -> (Option<Bytes>, u64) {
         if let Some(number) = self.unacknowledged.take() {
             Record::Ack(number).put(out);
@@ -163,7 +166,7 @@ impl Queue {
         (None, count)
     }
 
-    /// Takes in a record of the other node. False if it is out of place.
+    /// Handles a record from the other node. Returns `false` if the record is unexpected.
     pub(super) fn hear(&mut self, record: Record<'_>) -> bool {
         match record {
             Record::Add(number, interest) => {
@@ -192,8 +195,8 @@ impl Queue {
         self.held.shrink_to(ROOM_KEPT);
     }
 
-    /// The connection has ended: nothing is known of the node, and all that was not written is held for the next one.
-    /// Says whether the node had ever answered on it.
+    /// Resets the queue after its connection has ended: discards the interests, and holds all unwritten
+    /// messages for the next connection. Returns whether the node had answered a ping on this connection.
     pub(super) fn disconnect(&mut self) -> bool {
         let Self { mut ready, mut held, size, lease_end, .. } = std::mem::take(self);
         ready.append(&mut held);
@@ -201,7 +204,7 @@ impl Queue {
         lease_end != Boot::default()
     }
 
-    /// Drops the held messages that were published up to this moment, and says how many.
+    /// Drops the held messages that were published up to `until`, and returns their number.
     pub(super) fn drop_held(&mut self, until: Boot) -> u64 {
         let mut count = 0;
         while let Some(message) = self.held.pop_front_if(|message| message.published <= until) {
@@ -227,7 +230,7 @@ mod tests {
         queue.offer((channel, hash), at(ms), || super::super::encode((channel, hash), b"x", at(ms)))
     }
 
-    /// The channels of the messages that are written now, and the other records.
+    /// Returns the next output: messages as their channel names, and other records as text.
     fn written(queue: &mut Queue, ms: u64) -> Vec<String> {
         let (mut bytes, mut all) = (Vec::new(), Vec::new());
         queue.take(at(ms), &mut bytes);

@@ -1,4 +1,4 @@
-//! The node's metrics of its cluster: slots, its shard, the lease, migrations and replication.
+//! The node's cluster metrics: slots, its shard, the lease, migrations and replication.
 
 use crate::config::Mode;
 use crate::core::NodeCore;
@@ -14,7 +14,7 @@ const CLUSTER_INFO: [(&str, &str, &str); 5] = [
     ("cluster_slots_assigned", "capstan_cluster_slots_assigned", "Slots that have an owner"),
     ("cluster_slots_ok", "capstan_cluster_slots_ok", "Slots whose shard has a node that can serve them"),
     ("cluster_slots_fail", "capstan_cluster_slots_fail", "Slots whose shard has no node that can serve them"),
-    ("cluster_known_nodes", "capstan_cluster_known_nodes", "Nodes in shards, and this node"),
+    ("cluster_known_nodes", "capstan_cluster_known_nodes", "Nodes that belong to a shard, always counting this node"),
     ("cluster_size", "capstan_cluster_size", "Shards that own slots"),
 ];
 
@@ -26,11 +26,11 @@ pub(super) fn identity(page: &mut Page, core: &NodeCore) {
         view.shard().filter(|_| core.engine.mode == Mode::Cluster).map(|shard| shard.number.to_string());
     page.gauges(
         "capstan_node_info",
-        "Always 1. The shard is empty for a node that is in none",
+        "Always 1. The shard label is empty if the node is not in a shard",
         ["id", "mode", "shard", "version"],
         [([id, mode.to_owned(), shard.unwrap_or_default(), crate::CAPSTAN_VERSION.to_owned()], true)],
     );
-    page.gauge("capstan_feature_level", "The feature level in force", core.lanes().tagging().level().0);
+    page.gauge("capstan_feature_level", "The active feature level", core.lanes().tagging().level().0);
 }
 
 /// Takes the figures from the text of CLUSTER INFO, so that the two cannot differ.
@@ -47,17 +47,17 @@ pub(super) fn state(page: &mut Page, core: &NodeCore) {
     }
 }
 
-/// Nothing for a standalone node, or one without a shard.
+/// Adds the metrics of the node's shard. A standalone node, or a node without a shard, has none.
 pub(super) fn shard(page: &mut Page, core: &NodeCore) {
     let view = core.engine.view();
     let Some(shard) = view.shard().filter(|_| core.engine.mode == Mode::Cluster) else { return };
     let is_primary = shard.primary == view.me();
     page.gauge("capstan_primary", "1 for the primary of a shard, 0 for a replica", is_primary);
     page.gauge("capstan_shard_epoch", "The epoch of this node's shard; each failover adds 1", shard.epoch.0);
-    page.gauge("capstan_shard_replicas", "Replicas that this node's shard has", shard.replicas.len());
+    page.gauge("capstan_shard_replicas", "Number of replicas in this node's shard", shard.replicas.len());
     if is_primary {
         let left = core.engine.serving.until().since(core.now());
-        page.gauge("capstan_lease_remaining_seconds", "Time left of this primary's lease", left);
+        page.gauge("capstan_lease_remaining_seconds", "Time until this primary's lease expires", left);
     }
     let ttl = Duration::from_millis(view.topology().lease_ttl_ms());
     page.gauge("capstan_lease_ttl_seconds", "The length of a new lease", ttl);
@@ -71,7 +71,8 @@ pub(super) fn shard(page: &mut Page, core: &NodeCore) {
     );
 }
 
-/// What a primary knows of its replicas. `lag` gives the age of the batch after an acknowledged one.
+/// Adds the metrics of a primary's replicas. `lag` maps an acknowledged batch number to the age of the next
+/// batch.
 pub(super) fn replicas(page: &mut Page, facts: &ReplicationFacts, lag: impl Fn(u64) -> Duration) {
     let followers = &facts.followers;
     let label = |it: &FollowerFacts| match it.ip.contains(':') {
@@ -93,7 +94,7 @@ pub(super) fn replicas(page: &mut Page, facts: &ReplicationFacts, lag: impl Fn(u
     );
     page.gauges(
         "capstan_replication_lag_seconds",
-        "Age of the oldest of those batches, to within 0.1 s",
+        "Age of the oldest batch that a connected replica has not acknowledged, to within 0.1 s",
         ["replica"],
         following().map(|it| (label(it), lag(it.offset))),
     );
@@ -106,7 +107,7 @@ pub(super) fn replicas(page: &mut Page, facts: &ReplicationFacts, lag: impl Fn(u
     );
 }
 
-/// What a replica knows of its primary.
+/// Adds the metrics of a replica's link to its primary.
 pub(super) fn link(page: &mut Page, facts: &ReplicationFacts) {
     if matches!(facts.role, Role::Replica { .. }) {
         let help = "1 if this replica follows its primary with a complete copy";
@@ -117,7 +118,7 @@ pub(super) fn link(page: &mut Page, facts: &ReplicationFacts) {
             facts.copying.is_some(),
         );
         let help =
-            "This replica has every write that was acknowledged longer ago than this; infinite if unknown";
+            "Upper bound on the age of any acknowledged write that this replica lacks; infinite if unknown";
         let lag = facts.lag.map_or(f64::INFINITY, |lag| lag.as_secs_f64());
         page.gauge("capstan_replica_staleness_seconds", help, lag);
         let help = "1 while this replica redirects reads because of replica-max-lag";

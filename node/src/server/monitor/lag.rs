@@ -1,10 +1,12 @@
-//! Turns a replica's position into a lag in seconds, by remembering when the log had which length. Pure.
+//! Converts a replica's position to a lag in seconds, by recording when the log reached each batch number.
+//! Pure.
 
 use capstan_proto::env::Boot;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Ten minutes of ticks during which the log grew. A longer lag is reported as the age of the oldest.
+/// Enough samples for ten minutes of ticks during which the log grew. A longer lag is reported as the age of
+/// the oldest sample.
 const MARKS_MAX: usize = 6000;
 
 /// Batch numbers in ascending order, each with the time at which it was first seen as the newest.
@@ -12,7 +14,7 @@ const MARKS_MAX: usize = 6000;
 pub(super) struct Timeline(VecDeque<(u64, Boot)>);
 
 impl Timeline {
-    /// The log ends with this batch now.
+    /// Records that `newest` is the log's last batch at `now`.
     pub(super) fn note(&mut self, newest: u64, now: Boot) {
         // A rewind or a full sync can shorten the log.
         self.0.truncate(self.0.partition_point(|(batch, _)| *batch <= newest));
@@ -25,7 +27,7 @@ impl Timeline {
         self.0.push_back((newest, now));
     }
 
-    /// The age of the oldest batch that a replica has not acknowledged.
+    /// Returns the age of the oldest batch after `acked`, or zero if there is none.
     pub(super) fn lag(&self, acked: u64, now: Boot) -> Duration {
         let missing = self.0.get(self.0.partition_point(|(batch, _)| *batch <= acked));
         missing.map_or(Duration::ZERO, |(_, seen)| now.since(*seen))

@@ -1,4 +1,4 @@
-//! What a data node reports on its metrics port. Everything is read at scrape time, and no lane is waited for.
+//! The metrics port of a data node. All values are read at scrape time, without waiting for a lane.
 
 mod cluster;
 mod lag;

@@ -1,4 +1,5 @@
-//! The reasons of `/readyz`. A node is ready while it does its job: a primary serves, and a replica follows with a complete copy.
+//! The reasons for which `/readyz` fails. A primary is ready while it serves, and a replica while it follows
+//! its primary with a complete copy.
 
 use crate::acl::Trust;
 use crate::config::Mode;

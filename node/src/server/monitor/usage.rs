@@ -1,4 +1,5 @@
-//! The node's metrics of its work: commands, clients, memory, keys and the disk. They are the figures of INFO.
+//! The node's usage metrics: commands, clients, memory, keys and the disk. The values are the same as in
+//! INFO.
 
 use crate::commands::framework::lookup::Command;
 use crate::commands::server::info::facts::Facts;
@@ -46,7 +47,7 @@ pub(super) fn commands(page: &mut Page, core: &NodeCore, facts: &Facts) {
         facts.errors.iter().map(|(code, count)| ([code.clone()], *count)),
     );
     let longest = core.control.busy.longest(core.now()).map(|(_, time)| time);
-    let help = "How long the oldest running long command has run";
+    let help = "Elapsed time of the oldest long-running command in progress";
     page.gauge("capstan_busy_seconds", help, longest.unwrap_or_default());
 }
 
@@ -79,9 +80,9 @@ pub(super) fn clients(page: &mut Page, facts: &Facts) {
 pub(super) fn memory(page: &mut Page, facts: &Facts) {
     let memory = &facts.memory;
     page.gauge("capstan_memory_used_bytes", "The field used_memory of INFO", memory.used);
-    page.gauge("capstan_memory_dataset_bytes", "Memory of keys, values and their tables", memory.data);
-    page.gauge("capstan_memory_clients_bytes", "Memory of client buffers", facts.clients.buffers);
-    page.gauge("capstan_memory_backlog_bytes", "Memory of the in-memory log", memory.backlog);
+    page.gauge("capstan_memory_dataset_bytes", "Memory used by keys, values and their tables", memory.data);
+    page.gauge("capstan_memory_clients_bytes", "Memory used by client buffers", facts.clients.buffers);
+    page.gauge("capstan_memory_backlog_bytes", "Memory used by the replication backlog", memory.backlog);
     page.gauge("capstan_memory_max_bytes", "The setting maxmemory; 0 means no limit", memory.limit);
     let policy = [([facts.policy.clone()], true)];
     page.gauges("capstan_memory_policy_info", "Always 1. The setting maxmemory-policy", ["policy"], policy);
@@ -120,7 +121,7 @@ pub(super) fn disk(page: &mut Page, facts: &Facts) {
         let checkpoint = number("aof_base_size");
         let grown = number("aof_current_size").saturating_sub(checkpoint);
         page.gauge("capstan_wal_bytes", "Size of the WAL since the last checkpoint", grown);
-        page.gauge("capstan_wal_queued_bytes", "Bytes that wait to be written", number("aof_buffer_length"));
+        page.gauge("capstan_wal_queued_bytes", "Bytes queued for writing to the WAL", number("aof_buffer_length"));
         let unsynced = facts.replication.offset.saturating_sub(number("capstan_synced_offset"));
         page.gauge("capstan_wal_unsynced_batches", "Batches that are not fsynced yet", unsynced);
         page.gauge("capstan_checkpoint_bytes", "Size of the last checkpoint", checkpoint);

@@ -40,7 +40,7 @@ const OP_RENAME: u8 = 6;
 const OP_CLEAR: u8 = 7;
 const OP_ROOM: u8 = 8;
 const OP_VERSION: u8 = 9;
-/// Far from the changes of data, which are numbered on from 1.
+/// Set apart from the ops that change data, which are numbered from 1.
 const OP_MARKER: u8 = 64;
 const OP_HASH_SET: u8 = 16;
 const OP_HASH_DELETE: u8 = 17;
@@ -68,38 +68,37 @@ bitflags::bitflags! {
 }
 
 const HEAD: usize = 12;
-/// A marker's value: its copy and its piece.
+/// The length of a marker's value: the copy id and the piece number.
 const MARKER: usize = 16;
-/// What may lie between head and key: database, expiry, number or score.
+/// The most bytes between the head and the key: database, expiry, and number or score.
 const BETWEEN_MAX: usize = 1 + 8 + 8;
 
-/// Why bytes are no effect.
+/// Why an effect could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// They end too early.
+    /// The input ends within the entry.
     #[error("the entry is cut off")]
     Short,
     /// The op is unknown.
     #[error("unknown operation {0}")]
     Op(u8),
-    /// A flag is unknown, or does not fit the op.
-    #[error("flags {1:#x} do not fit operation {0}")]
+    /// A flag is unknown, or is not valid for the op.
+    #[error("flags {1:#x} are not valid for operation {0}")]
     Flags(u8, u8),
-    /// There is no such slot.
     #[error("slot {0} does not exist")]
     Slot(u16),
-    /// A deletion or an expiry with a value, or a value that is not what the op needs.
-    #[error("operation {0} carries a value that does not fit it")]
+    /// The value is not valid for the op, for example a deletion that has a value.
+    #[error("operation {0} has an invalid value")]
     Value(u8),
 }
 
-/// What an entry holds beside its key.
+/// The fields of an entry that depend on the kind of change.
 struct Parts<'a> {
     op: u8,
     expires: Option<UnixMs>,
     number: Option<u32>,
     score: Option<Score>,
-    /// The value is these, one after the other.
+    /// The value is the concatenation of these two slices.
     value: [&'a [u8]; 2],
 }
 
@@ -188,7 +187,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Whether a number stands before the key.
+/// Returns whether entries with this op have a number before the key.
 const fn has_number(op: u8) -> bool {
     matches!(
         op,
@@ -204,7 +203,7 @@ const fn has_number(op: u8) -> bool {
     )
 }
 
-/// Appends an effect.
+/// Appends the encoding of `effect` to `out`.
 pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     let mut place = [0; MARKER];
     let Parts { op, expires, number, score, value: [first, second] } = Parts::of(effect.change, &mut place);
@@ -258,7 +257,7 @@ fn finish(start: usize, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>) -> 
     out[start + 8..start + HEAD].copy_from_slice(&value_len.to_le_bytes());
 }
 
-/// Reads the effect at the start of some bytes; also says what follows it.
+/// Decodes the effect at the start of `bytes`, and returns it with the remaining bytes.
 pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     let (head, rest) = bytes.split_first_chunk::<HEAD>().ok_or(DecodeError::Short)?;
     let (op, flags) = (head[0], head[1]);
@@ -287,7 +286,7 @@ pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     Ok((Effect { slot, db, key, change }, rest))
 }
 
-/// What stood between head and key.
+/// The optional fields between the head and the key.
 struct Between {
     expires: Option<UnixMs>,
     number: u32,

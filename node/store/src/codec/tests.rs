@@ -1,4 +1,4 @@
-//! Effects through their bytes and back; cut, flipped and made-up ones.
+//! Tests of the effect codec: round trips, and truncated, corrupted and random input.
 
 use super::*;
 use proptest::prelude::*;

@@ -10,7 +10,7 @@ use crate::object::{Collection, Hash, Value};
 use crate::{Data, keep_expired};
 
 impl<'l> Data<'l> {
-    /// Begins to change a hash, after the expired fields among `named` are removed.
+    /// Starts an edit of a hash, after removing the expired fields among `named`.
     #[inline(always)]
     pub fn edit_hash<'d, 'f>(
         &'d mut self,

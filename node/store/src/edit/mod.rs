@@ -1,9 +1,9 @@
-//! How a command changes what it has looked at: it looks its key up once.
+//! Handles that let a command read and change a key with a single lookup.
 //!
-//! A [`Place`] is a key that may become a string. With an [`Edit`] a collection is changed step by step.
-//! [`Edit`] applies each change, and logs it if it did something. When the edit ends, a collection that has become empty
-//! goes with its key, and the counters, those who watch the key and those who wait for it learn of everything at once.
-//! Whole values are put, and renamed, in one step.
+//! A [`Place`] is a key that can be set to a string. An [`Edit`] changes a collection step by step: it
+//! applies each change, and logs it if it had an effect. When the edit ends, an empty collection is deleted,
+//! and counters, watchers and blocked clients are updated once for all changes. Whole values are put and
+//! renamed in one step.
 
 mod fields;
 
@@ -17,7 +17,8 @@ use capstan_base::level::Level;
 use capstan_base::time::UnixMs;
 use std::marker::PhantomData;
 
-/// A smaller value is put anew under its next key: a copy of the slot that is under way need not begin again for it.
+/// A value smaller than this is logged in full when it is renamed, so that a running copy of its slot need
+/// not restart.
 const MOVED_MIN: usize = 16 * 1024;
 
 /// The key holds a value of another type.
@@ -25,17 +26,18 @@ const MOVED_MIN: usize = 16 * 1024;
 #[error("the value is of another type")]
 pub struct WrongType;
 
-/// A collection that is being changed, or one that the first change makes.
+/// A collection that is being changed. If the key is missing, the first change can create it.
 #[allow(missing_debug_implementations)]
 pub struct Edit<'d, 'l, T: Collection> {
     data: &'d mut Data<'l>,
     key: Key<'d>,
-    /// The bucket of its entry, if there is one, and what that counted for when it was last counted.
+    /// If the key exists: the bucket of its entry, and the entry's share of the counters when it was last
+    /// counted.
     there: Option<(usize, Share)>,
     changed: bool,
-    /// The key has come or gone.
+    /// The key was created or deleted.
     counts: bool,
-    /// It has brought something that somebody may wait for.
+    /// A change added something that blocked clients may be waiting for.
     brings: bool,
     of: PhantomData<T>,
 }
@@ -45,19 +47,19 @@ pub struct Edit<'d, 'l, T: Collection> {
 pub struct Place<'d, 'l> {
     data: &'d mut Data<'l>,
     key: Key<'d>,
-    /// The bucket of its entry, if there is one.
+    /// The bucket of the key's entry, if it exists.
     there: Option<usize>,
 }
 
 impl Place<'_, '_> {
-    /// What is there now, if anything is.
+    /// Returns the key's current entry, if it exists.
     #[inline(always)]
     pub fn entry(&mut self) -> Option<&Entry> {
         let (at, slot) = (self.there?, self.key.slot);
         self.data.lane(slot).slot(slot).table().get_bucket(at)
     }
 
-    /// The key is this string from now on.
+    /// Sets the key to the string `value`, and logs that.
     #[inline(always)]
     pub fn set(mut self, value: &[u8], expires: Option<UnixMs>) {
         let counts_as_before = self.entry().is_some_and(|old| old.expires().is_some() == expires.is_some());
@@ -75,7 +77,7 @@ impl Place<'_, '_> {
 }
 
 impl<'l> Data<'l> {
-    /// Looks a key up, as a write does.
+    /// Looks up a key for a write, without counting a hit or miss.
     #[inline(always)]
     pub fn look_up<'d>(&'d mut self, key: Key<'d>) -> Place<'d, 'l> {
         let (db, now, touches) = (self.db, self.now, self.touches);
@@ -84,7 +86,7 @@ impl<'l> Data<'l> {
         Place { data: self, key, there }
     }
 
-    /// Begins to change the collection of a key.
+    /// Starts an edit of the collection at `key`.
     #[inline(always)]
     pub fn edit<'d, T: Collection>(&'d mut self, key: Key<'d>) -> Result<Edit<'d, 'l, T>, WrongType> {
         let (db, now, touches) = (self.db, self.now, self.touches);
@@ -101,7 +103,8 @@ impl<'l> Data<'l> {
         Ok(Edit { data: self, key, there, changed: false, counts: false, brings: false, of: PhantomData })
     }
 
-    /// The key holds exactly what these changes make from now on; it is gone if that is nothing.
+    /// Replaces the value of `key` with the collection that `changes` build. Deletes the key if that is
+    /// empty.
     pub fn build<'c, T: Collection>(&mut self, key: Key<'_>, changes: impl Iterator<Item = T::Change<'c>>) {
         let mut entry = Entry::packed(self.db, key.bytes, T::KIND, b"", None);
         let hasher = self.lane(key.slot).hasher.clone();
@@ -115,9 +118,9 @@ impl<'l> Data<'l> {
         }
     }
 
-    /// The key has this value from now on, whatever it had before.
+    /// Replaces the value of `key` with `entry`, and logs that.
     pub fn put(&mut self, key: Key<'_>, entry: Entry) {
-        // What has expired is removed as expired before it is replaced.
+        // Expire the old value first if it is due, so that it counts as expired and not as overwritten.
         self.peek(key);
         let (db, level) = (self.db, self.lanes.tagging().level());
         let lane = self.lane(key.slot);
@@ -129,7 +132,7 @@ impl<'l> Data<'l> {
         self.place(key, entry);
     }
 
-    /// Puts an entry where the log says already that it is.
+    /// Stores an entry whose effect has already been logged.
     fn place(&mut self, key: Key<'_>, entry: Entry) {
         let db = self.db;
         let lane = self.lane(key.slot);
@@ -138,11 +141,11 @@ impl<'l> Data<'l> {
         self.tell(key, true);
     }
 
-    /// The value of a key moves to another one, which may be in another database.
+    /// Moves the value of `from` to the key `to` in database `to_db`.
     pub fn rename(&mut self, from: Key<'_>, (there, to): (u8, Key<'_>)) {
         let (home, level) = (self.db, self.lanes.tagging().level());
         self.db = there;
-        // What has expired is removed as expired before it is replaced.
+        // Expire the old value first if it is due, so that it counts as expired and not as overwritten.
         self.peek(to);
         self.db = home;
         let Some(entry) = places::take(self.lane(from.slot), spot(home, from)) else { return };
@@ -169,7 +172,7 @@ impl<'l> Data<'l> {
         self.tell(from, false);
     }
 
-    /// Those who watch a key, and those who wait for it if it has brought something, learn of a change.
+    /// Marks `key` as changed for its watchers and, if `may_unblock`, as ready for blocked clients.
     #[inline(always)]
     fn tell(&mut self, key: Key<'_>, brings: bool) {
         let db = self.db;
@@ -186,7 +189,7 @@ const fn spot(db: u8, key: Key<'_>) -> Spot<'_> {
 }
 
 impl<T: Collection> Edit<'_, '_, T> {
-    /// What is there now, if anything is.
+    /// Returns the current collection, if the key exists.
     #[inline(always)]
     pub fn view(&mut self) -> Option<T::View<'_>> {
         let (at, _) = self.there?;
@@ -195,7 +198,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         T::of(Value::of(entry))
     }
 
-    /// Changes the collection; logs that if it did something.
+    /// Applies `change` to the collection, and logs it if it had an effect.
     #[inline]
     pub fn apply(&mut self, change: T::Change<'_>) -> Done {
         let (db, key) = (self.data.db, self.key);
@@ -222,7 +225,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         done
     }
 
-    /// Everything goes, in one step.
+    /// Deletes the whole collection in one step.
     pub fn clear(&mut self) {
         let Some((at, before)) = self.there.take() else { return };
         let (db, key) = (self.data.db, self.key);
@@ -236,7 +239,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         (self.changed, self.counts) = (true, true);
     }
 
-    /// Those who watch the key shall learn of a change, though there may be none.
+    /// Marks an existing key as changed for its watchers, even if nothing changed.
     pub const fn touch(&mut self) {
         self.changed |= self.there.is_some();
     }

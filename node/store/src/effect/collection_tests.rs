@@ -1,5 +1,5 @@
-//! Random effects on values of every type, of the right and of the wrong one: counters stay right, and the same
-//! effects read from their bytes make the same data.
+//! Applies random effects to values of every type, matching or not. Counters must stay correct, and decoding
+//! the encoded effects must produce the same data.
 
 use super::*;
 use crate::lanes::Lanes;
@@ -18,7 +18,7 @@ struct Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    // Lengths around the largest packed text, and a few that fill chunks.
+    // Lengths around the limit of a packed element, and a few that fill chunks.
     let len = prop_oneof![8 => 0usize..70, 1 => 2000usize..3000];
     (0u8..4, 0u8..16, 0u16..300, 0u32..400, len).prop_map(|(key, what, member, number, len)| Step {
         key,
@@ -29,7 +29,7 @@ fn step() -> impl Strategy<Value = Step> {
     })
 }
 
-/// Applies a step to both lanes, to the second one through its bytes.
+/// Applies `step` to `direct`, and after encoding and decoding to `through_bytes`.
 fn apply(step: &Step, direct: &Lanes, through_bytes: &Lanes) {
     let key = format!("key{}", step.key).into_bytes();
     let member = format!("m{}", step.member).into_bytes();
@@ -67,7 +67,7 @@ fn apply(step: &Step, direct: &Lanes, through_bytes: &Lanes) {
     through_bytes.lock(through_bytes.of(slot)).apply(&read);
 }
 
-/// What is there, after a recount of what every slot says of itself.
+/// Returns the contents, after checking each slot's counters against a recount.
 fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, (Kind, Vec<String>)> {
     let (mut all, mut memory) = (BTreeMap::new(), 0);
     for number in 0..lanes.count() {

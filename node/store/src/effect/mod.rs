@@ -1,7 +1,8 @@
-//! Effects: deterministic changes of exactly one slot that state their result, never the command that asked for it.
+//! Effects: deterministic changes to exactly one slot. An effect states the result, never the command that
+//! caused it.
 //!
-//! [`apply`] is the one function that changes data: a primary's commands, a replica's stream, recovery and import all
-//! come through here. It has no clock and no chance in it, so the same effects give the same data everywhere.
+//! [`apply`] applies an effect to the data, for a primary's commands, a replica's stream, recovery and
+//! import. It uses no clock and no randomness, so the same effects produce the same data everywhere.
 
 use super::lane::{Access, DatabaseCount, Lane, SlotTable};
 use super::object::{
@@ -18,123 +19,116 @@ pub(super) mod places;
 
 use places::Spot;
 
-/// A change of one key.
+/// A change to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Effect<'a> {
     /// The key's slot.
     pub slot: Slot,
-    /// The database.
     pub db: u8,
-    /// The key.
     pub key: &'a [u8],
-    /// What becomes of it.
     pub change: Change<'a>,
 }
 
 /// What an effect does to its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// To the key, whatever its value is.
+    /// A change that applies to a value of any type.
     Key(KeyChange<'a>),
-    /// To a string.
+    /// A change to a string.
     Text(TextChange<'a>),
-    /// To a hash.
     Hash(hash::Change<'a>),
-    /// To a list.
     List(list::Change<'a>),
-    /// To a set.
     Set(set::Change<'a>),
-    /// To a sorted set.
+    /// A change to a sorted set.
     Zset(zset::Change<'a>),
-    /// To a stream.
     Stream(stream::Change<'a>),
-    /// To an array.
     Array(array::Change<'a>),
 }
 
-/// A change of a key with any value.
+/// A change that applies to a key with a value of any type, or to a whole slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyChange<'a> {
-    /// The key is this collection now, whatever it was, and expires then.
+    /// Replaces the key's value with a collection, and sets its expiry.
     Put {
-        /// The whole value.
         value: Whole<'a>,
-        /// When it expires, if ever.
+        /// When the key expires, if ever.
         expires: Option<UnixMs>,
     },
-    /// The key is a blank value now, whatever it was: the parts of a copy will fill it. Only where no client sees it.
+    /// Replaces the key's value with a blank, preallocated one that later parts of a copy fill in. Used only
+    /// where no client can see the key.
     Room(Room),
-    /// The value, if there is one, is under another key of the same slot now, in the place of what was there.
+    /// Moves the value, if there is one, to another key in the same slot, and overwrites that key.
     Rename {
-        /// The other key.
+        /// The destination key.
         to: &'a [u8],
     },
-    /// The key, if it is there, expires then, or never.
+    /// Sets or removes the key's expiry, if the key exists.
     Expire {
-        /// When.
+        /// The new expiry, or `None` for never.
         at: Option<UnixMs>,
     },
-    /// The key is gone.
+    /// Deletes the key.
     Delete,
-    /// The slot is empty, whatever was in it. Has no key.
+    /// Deletes all keys in the slot. The effect has no key.
     Clear,
-    /// The slot's keys belong to this version of its ownership (rule `free-on-release`). Has no key, and changes none.
+    /// Sets the version of ownership that the slot's keys belong to (rule `free-on-release`). The effect has
+    /// no key, and changes none.
     Version(SlotVersion),
-    /// Changes nothing, and has no key: a piece of a copy of some slots was taken here (rule `marker-begins-copy`). What the log says before
-    /// it about a slot whose copy begins with that piece is in the piece; what it says after it is not. One
-    /// that belongs to no copy has a stamp as its key (`backup/stamps.rs`).
+    /// Records that a piece of a copy was taken at this point in the log (rule `marker-begins-copy`). It
+    /// changes no data.
+    ///
+    /// For a slot whose copy begins with that piece, the piece includes the effects before the marker and
+    /// none after it. A marker has no key, except that one which belongs to no copy carries a stamp there
+    /// (`backup/stamps.rs`).
     Marker {
-        /// Which copy.
+        /// The id of the copy.
         copy: u64,
-        /// Which of its pieces.
+        /// The number of the piece.
         piece: u64,
     },
 }
 
-/// A change of a string.
+/// A change to a string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TextChange<'a> {
-    /// The key is this string now, whatever it was, and expires then.
+    /// Replaces the key's value with a string, and sets its expiry.
     Set {
-        /// The whole value.
         value: &'a [u8],
-        /// When it expires, if ever.
+        /// When the key expires, if ever.
         expires: Option<UnixMs>,
     },
-    /// These bytes are written into the string (an empty one if the key is missing); a gap is filled with zeros. The
-    /// expiry stays.
+    /// Writes `bytes` into the string at `offset`, and fills any gap with zeros. A missing key counts as an
+    /// empty string. The expiry is unchanged.
     Write {
-        /// Where they begin.
         offset: u32,
-        /// The bytes.
         bytes: &'a [u8],
     },
 }
 
 impl<'a> Change<'a> {
-    /// The key is gone.
+    /// Deletes the key.
     pub const DELETE: Self = Self::Key(KeyChange::Delete);
 
-    /// The key is this string now.
+    /// Returns the change that sets the key to the string `value`.
     #[inline]
     #[must_use]
     pub const fn set(value: &'a [u8], expires: Option<UnixMs>) -> Self {
         Self::Text(TextChange::Set { value, expires })
     }
 
-    /// These bytes are written into the string.
+    /// Returns the change that writes `bytes` into the string at `offset`.
     #[must_use]
     pub const fn write(offset: u32, bytes: &'a [u8]) -> Self {
         Self::Text(TextChange::Write { offset, bytes })
     }
 
-    /// The key expires then, or never.
+    /// Returns the change that sets the key's expiry, or removes it if `at` is `None`.
     #[must_use]
     pub const fn expire(at: Option<UnixMs>) -> Self {
         Self::Key(KeyChange::Expire { at })
     }
 
-    /// The feature level that the type of value needs which this makes or changes.
+    /// Returns the feature level required for the kind of value that this change creates or modifies.
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
@@ -148,7 +142,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Whether somebody may wait for what this brings (BLPOP and its kin).
+    /// Returns whether this change may unblock a waiting client (BLPOP and similar commands).
     #[inline]
     #[must_use]
     pub const fn brings_an_element(&self) -> bool {
@@ -180,32 +174,30 @@ impl<'a> Change<'a> {
 pub struct Indices<'a>(&'a [u8]);
 
 impl<'a> Indices<'a> {
-    /// Indices from their bytes; `None` if the last one is cut off.
+    /// Wraps encoded indices. Returns `None` if the last one is truncated.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Option<Self> {
         if bytes.len().is_multiple_of(size_of::<u32>()) { Some(Self(bytes)) } else { None }
     }
 
-    /// Their bytes.
     #[must_use]
     pub const fn bytes(self) -> &'a [u8] {
         self.0
     }
 
-    /// The indices.
     pub fn iter(self) -> impl Iterator<Item = usize> + 'a {
         self.0.as_chunks().0.iter().map(|bytes| u32::from_le_bytes(*bytes) as usize)
     }
 }
 
-/// A change of the whole node: a batch of its own, a barrier on all lanes.
+/// A change to the whole node. It gets a batch of its own, and is applied with all lanes locked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeWide {
-    /// Every database is empty.
+    /// Empties every database.
     FlushAll,
-    /// One database is empty.
+    /// Empties one database.
     FlushDb(u8),
-    /// Two databases have changed places.
+    /// Swaps two databases.
     SwapDb(u8, u8),
 }
 
@@ -242,7 +234,7 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::Array(change) => places::change::<Array>(lane, spot, change),
         Change::Stream(change) => {
             places::change::<Stream>(lane, spot, change);
-            // On a replica no command follows that would serve those who wait in XREAD.
+            // On a replica, no command follows that would serve the clients blocked in XREAD.
             if change.wakes_readers() {
                 lane.waiting.nudge(effect.db, effect.key);
             }
@@ -250,7 +242,8 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
     }
 }
 
-/// Applies and logs the effect [`KeyChange::Room`], whose entry was made while the lane was free.
+/// Applies and logs a [`KeyChange::Room`] effect whose `entry` was allocated beforehand, outside the lane
+/// lock.
 pub fn apply_made(lane: &mut Lane, effect: &Effect<'_>, entry: Entry) {
     let hash = lane.hasher.hash(effect.key);
     places::put(lane, Spot { slot: effect.slot, hash, db: effect.db, key: effect.key }, entry);
@@ -258,7 +251,7 @@ pub fn apply_made(lane: &mut Lane, effect: &Effect<'_>, entry: Entry) {
     lane.log.record(effect);
 }
 
-/// A lane's part of a node-wide record. The caller holds all lanes.
+/// Applies a node-wide change to one lane. The caller holds all lanes.
 pub(super) fn apply_node_wide(lane: &mut Lane, record: NodeWide) {
     lane.invalidate_all();
     lane.waiting.nudge_all();
@@ -276,7 +269,7 @@ fn is_there(lane: &Lane, db: u8, key: &[u8]) -> bool {
 
 /// Swaps the lane's tables for empty ones; the old ones are freed in the background.
 fn flush_all(lane: &mut Lane) {
-    // As in Redis a watched key is changed only if it is there before the flush.
+    // As in Redis, a watched key counts as changed only if it existed before the flush.
     lane.watchers.touch_where(|db, key| is_there(lane, db, key));
     lane.leave_accounts();
     let mut gone = Vec::new();
@@ -297,8 +290,8 @@ fn flush_all(lane: &mut Lane) {
     }
 }
 
-/// Empties one slot; what was in it is freed in the background. Where there is one database this takes as long for a
-/// million keys as for one.
+/// Empties one slot, and frees its entries in the background. With a single database, the time does not
+/// depend on the number of keys.
 pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && is_there(lane, db, key));
     lane.invalidate_cleared(slot);
@@ -333,7 +326,8 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     }
 }
 
-/// Removes one database's entries. The whole lane is swapped out if nothing else is in it.
+/// Removes one database's entries. If the lane has no keys in other databases, all its tables are swapped out
+/// instead.
 fn flush_db(lane: &mut Lane, db: u8) {
     let others = lane.databases.iter().enumerate().any(|(i, d)| i != usize::from(db) && d.keys > 0);
     if !others {
@@ -363,9 +357,9 @@ fn flush_db(lane: &mut Lane, db: u8) {
     }
 }
 
-/// Renames two databases into each other.
+/// Swaps two databases by changing the database number of their entries.
 fn swap_db(lane: &mut Lane, a: u8, b: u8) {
-    // A key that is missing in both is missing afterwards too.
+    // A watched key that is missing in both databases is unchanged.
     lane.watchers
         .touch_where(|db, key| (db == a || db == b) && (is_there(lane, a, key) || is_there(lane, b, key)));
     for entry in lane.slots.iter_mut().flat_map(|slot| slot.entries.iter_mut()) {
@@ -376,7 +370,7 @@ fn swap_db(lane: &mut Lane, a: u8, b: u8) {
             entry.set_db(a);
         }
     }
-    // A copy that is under way knows large values by database and key: its slot begins again.
+    // A running copy identifies large values by database and key, so it must restart its slot.
     lane.slots.iter_mut().for_each(|slot| slot.renames = slot.renames.wrapping_add(1));
     lane.databases.swap(usize::from(a), usize::from(b));
 }

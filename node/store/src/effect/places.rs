@@ -1,6 +1,6 @@
-//! Where entries are: finding, putting, moving and removing them, with every counter that depends on them.
+//! Finds, inserts, moves and removes entries in a lane, and updates every counter that depends on them.
 //!
-//! What is replaced keeps its bucket, so that whoever iterates over the keys meanwhile does not lose it.
+//! A replaced entry keeps its bucket, so that an iteration in progress does not miss the key.
 
 use crate::field_expiry;
 use crate::lane::Lane;
@@ -10,20 +10,17 @@ use crate::reclaim::Garbage;
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 
-/// Where a key belongs.
+/// The location of a key: its slot, hash and database.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Spot<'a> {
-    /// Its slot.
     pub(crate) slot: Slot,
-    /// Its hash in the slot's table.
+    /// The key's hash in the slot's table.
     pub(crate) hash: u64,
-    /// Its database.
     pub(crate) db: u8,
-    /// The key.
     pub(crate) key: &'a [u8],
 }
 
-/// An entry's share of its slot's counters.
+/// An entry's contribution to its slot's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) bytes: usize,
@@ -35,7 +32,7 @@ pub(crate) struct Share {
 impl Share {
     const NONE: Self = Self { bytes: 0, expires: None, field_deadline: None };
 
-    /// What an entry counts for at present.
+    /// Returns the current contribution of `entry`.
     #[inline]
     pub(crate) fn of(entry: &Entry) -> Self {
         let (bytes, field_deadline) = (entry.allocated(), field_expiry::earliest(entry));
@@ -48,7 +45,7 @@ impl Share {
     }
 }
 
-/// Moves the counters of slot, database and lane from an entry's old share to its new one.
+/// Updates the slot, database and lane counters for an entry that changed from `old` to `new`.
 #[inline]
 pub(crate) fn recount(lane: &mut Lane, spot: Spot<'_>, old: Share, new: Share) {
     let slot = lane.slot_mut(spot.slot);
@@ -67,7 +64,7 @@ pub(crate) fn find(lane: &Lane, spot: Spot<'_>) -> Option<usize> {
     lane.slot(spot.slot).entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))
 }
 
-/// The entry in a bucket.
+/// Returns the entry in bucket `at`.
 #[inline]
 pub(crate) fn entry_mut(lane: &mut Lane, slot: Slot, at: usize) -> Option<&mut Entry> {
     lane.slot_mut(slot).entries.get_bucket_mut(at)
@@ -80,7 +77,8 @@ pub(super) fn set(lane: &mut Lane, spot: Spot<'_>, value: &[u8], expires: Option
     lane.stamp_change(spot);
 }
 
-/// The same for a caller that has looked the key up: its bucket, if it is there, and whether the access is still to be recorded.
+/// Like `set`, for a caller that has already looked the key up. `found` is its bucket, if it exists, and
+/// `touches` is whether the access still has to be recorded.
 #[inline(always)]
 pub(crate) fn set_at(
     lane: &mut Lane,
@@ -104,7 +102,7 @@ pub(crate) fn set_at(
     }
 }
 
-/// Adds an entry whose key is not there; says in which bucket it is.
+/// Inserts an entry for a key that does not exist, and returns its bucket.
 pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize {
     lane.stamper.create(&mut entry);
     let share = Share::of(&entry);
@@ -114,7 +112,7 @@ pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize
     let full = slot.entries.capacity() == slot.entries.len();
     let at = slot.entries.insert_unique(spot.hash, entry, |entry| hasher.hash(entry.key()));
     if full && slot.entries.capacity() > slot.entries.len() {
-        // There was no room and now there is: the table grew, or was cleaned up, and entries moved.
+        // The table was full and now has free capacity, so it was rebuilt and entries have moved.
         slot.moves = slot.moves.wrapping_add(1);
     }
     let table = slot.entries.allocation_size() as i64 - before as i64;
@@ -130,7 +128,7 @@ pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize
     at
 }
 
-/// The key has this entry now, in the bucket of the one that it had before.
+/// Stores `entry` under the key, in the bucket of the previous entry if there is one.
 pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
     if let Some(Object::List(list)) = entry.object_mut() {
         list.wear = ChangeCounters::default();
@@ -158,7 +156,8 @@ pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
     }
 }
 
-/// A stream has left a key or come to it, perhaps without a command: those who wait in XREAD or XREADGROUP look again.
+/// If `entry` is a stream, wakes the clients blocked on the key in XREAD or XREADGROUP. A stream can appear
+/// or disappear without a command.
 #[inline]
 fn nudge_readers(lane: &Lane, spot: Spot<'_>, entry: &Entry) {
     if entry.kind() == Kind::Stream {
@@ -166,7 +165,7 @@ fn nudge_readers(lane: &Lane, spot: Spot<'_>, entry: &Entry) {
     }
 }
 
-/// The value moves to another key of the slot, if there is one.
+/// Moves the value to another key of the same slot. Does nothing if `from` does not exist.
 pub(super) fn rename(lane: &mut Lane, from: Spot<'_>, to: Spot<'_>) {
     let same = (from.db, from.key) == (to.db, to.key);
     if !same && let Some(entry) = take(lane, from) {
@@ -179,7 +178,7 @@ pub(super) fn rename(lane: &mut Lane, from: Spot<'_>, to: Spot<'_>) {
     }
 }
 
-/// A copy of the slot that is under way may have passed by one of the two keys and not yet by the other: it begins again.
+/// Makes any copy of the slot in progress restart, because it may have visited only one of the two keys.
 pub(crate) fn note_rename(lane: &mut Lane, slot: Slot) {
     let slot = lane.slot_mut(slot);
     slot.renames = slot.renames.wrapping_add(1);
@@ -209,15 +208,15 @@ pub(super) fn expire(lane: &mut Lane, spot: Spot<'_>, at: Option<UnixMs>) {
     }
 }
 
-/// Changes a collection. Total like all effects: one that adds to what is of another type replaces it, one that takes
-/// away from what is not there changes nothing.
+/// Applies a change to a collection. Like every effect, it cannot fail: adding to a value of another type
+/// replaces that value, and removing from a missing one does nothing.
 pub(super) fn change<T: Collection>(lane: &mut Lane, spot: Spot<'_>, change: T::Change<'_>) {
     let hasher = lane.hasher.clone();
     let found = lane.use_key(spot);
     match found {
         Some(entry) if entry.kind() == T::KIND => {
             let old = Share::of(entry);
-            // Its form may change where its elements do not.
+            // The encoding, and so the size, may change even if the elements do not.
             T::change(entry, &hasher, change);
             let new = Share::of(entry);
             recount(lane, spot, old, new);
@@ -239,7 +238,7 @@ pub(crate) fn delete(lane: &mut Lane, spot: Spot<'_>) {
     }
 }
 
-/// Takes a key's entry out, and counts it out.
+/// Removes and returns a key's entry, and updates the counters.
 pub(crate) fn take(lane: &mut Lane, spot: Spot<'_>) -> Option<Entry> {
     let slot = lane.slot_mut(spot.slot);
     let found = slot.entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))?;
@@ -253,7 +252,7 @@ pub(crate) fn take(lane: &mut Lane, spot: Spot<'_>) -> Option<Entry> {
     Some(entry)
 }
 
-/// Gives back the table of a slot that has become empty, or nearly so compared with its size.
+/// Shrinks the table of a slot that has become empty or very sparse.
 fn shrink(lane: &mut Lane, slot: Slot) {
     let hasher = lane.hasher.clone();
     let table = &mut lane.slot_mut(slot).entries;

@@ -1,26 +1,27 @@
-//! The entries of one slot: a hash table that takes some twelve bytes a key beside them.
+//! The hash table of one slot. Its overhead is about twelve bytes per key.
 //!
-//! It is made of groups, a cache line each: seven places, and eight bytes that tell what is in them. A key is looked for
-//! in the group that its hash names, and in the next ones only if somebody had to go on from there.
+//! The table consists of groups of one cache line each: seven buckets and eight bytes of tags. A lookup
+//! starts in the key's home group, and continues to the next group only if an insertion has overflowed from
+//! this one.
 //!
-//! Each group is an allocation of its own, of the size that an entry often has. With a table a slot, thousands grow at
-//! about the same time: tables in one piece would leave holes of their former sizes, as large together as themselves. What
-//! this one gives back, the next entry takes.
+//! Each group is a separate allocation, of a size that entries often have. With one table per slot, thousands
+//! of tables grow at about the same time. Contiguous tables would leave holes of their former sizes, in total
+//! as large as the tables themselves, whereas a freed group is reused by the next entry.
 //!
-//! An entry stays in its place until the table grows or shrinks.
+//! An entry stays in its bucket until the table grows or shrinks.
 
 use super::raw::{Entry, Lines, class};
 
-/// Places of a group.
 const PLACES: usize = 7;
-/// Places are numbered as if a group had so many: the last is never taken.
+/// Buckets are numbered as if a group had this many. The last number of each group is unused.
 const STRIDE: usize = 8;
-/// Groups whose entries are on their way into the cache while a table is laid out anew.
+/// The number of groups whose entries are prefetched ahead during a resize.
 const AHEAD: usize = 4;
-/// Every twelfth entry or so has found no place in the group that its hash names; it is followed through so many more.
+/// How many groups past the home group a prefetch follows. About one entry in twelve overflows its home
+/// group.
 const FOLLOWED_MAX: u8 = 6;
 
-/// One in each byte that belongs to a place, and the highest bit of each.
+/// The lowest bit of each bucket's tag byte. `TOPS` has the highest bits.
 const ONES: u64 = 0x0001_0101_0101_0101;
 const TOPS: u64 = ONES << 7;
 const PASSED_SHIFT: u32 = 56;
@@ -28,8 +29,9 @@ const PASSED_MAX: u64 = 0xff;
 
 #[derive(Debug, Default)]
 struct Group {
-    /// A byte a place: 0 if it is free, else seven bits of the hash and the highest bit. The last byte counts the entries
-    /// that found no place here and went on; one that has counted to the end stays there.
+    /// One tag byte per bucket: 0 if it is free, otherwise seven bits of the hash with the highest bit set.
+    /// The last byte counts the entries that overflowed to a later group; once it saturates, it never
+    /// decreases.
     tags: u64,
     entries: [Option<Entry>; PLACES],
 }
@@ -37,7 +39,8 @@ struct Group {
 const _: () = assert!(size_of::<Group>() == 64);
 
 impl Group {
-    /// The places whose tag is this one, as their highest bits; rarely one more, which then is of another key.
+    /// Returns a mask with the highest bit set for each bucket whose tag is `tag`. Rarely includes a false
+    /// positive.
     #[inline]
     const fn matching(&self, tag: u64) -> u64 {
         let different = self.tags ^ (tag * ONES);
@@ -49,7 +52,7 @@ impl Group {
         self.tags >> PASSED_SHIFT
     }
 
-    /// The first entry that looks like the one with this hash; it is another one in fewer than one of twenty cases.
+    /// Returns the first entry whose tag matches `hash`. It is the wrong entry in less than 5% of cases.
     #[inline]
     fn probable(&self, hash: u64) -> Option<&Entry> {
         let place = self.matching(tag(hash)).trailing_zeros() as usize / 8;
@@ -57,35 +60,38 @@ impl Group {
     }
 }
 
-/// A lookup waits for memory several times in a row: for the place in the list of groups, the group, the entry, and what of it
-/// is not in its first cache line. Who has many before him takes each step for all of them, so that the waits overlap.
+/// A stage of prefetching for a lookup.
+///
+/// A lookup has several dependent cache misses: the pointer to the group, the group, the entry, and the rest
+/// of the entry beyond its first cache line. A caller with many lookups runs each stage for all of them, so
+/// that the misses overlap.
 #[derive(Debug, Clone, Copy)]
 pub enum Step {
-    /// Reads the place in the list, and asks for the group.
+    /// Reads the pointer to the home group, and prefetches the group.
     Group,
-    /// Reads the group so many behind the one that the hash names, and asks for the entry, or for the group after it.
+    /// Reads the group this far past the home group, and prefetches the entry or the following group.
     Entry(u8),
-    /// Reads the entry in that group, and asks for what is left.
+    /// Reads the entry in that group, and prefetches its remaining cache lines.
     Rest(u8),
 }
 
-/// How far a lookup is followed ahead.
+/// How much of an entry to prefetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// To the entry's first line, in which most strings end: one step less.
+    /// Only the first cache line, which holds most strings. This saves one stage.
     Entry,
-    /// To the end of a small collection.
+    /// The whole value, if it is a small collection.
     Value,
 }
 
-/// A table of entries. Who uses it brings the hashes.
+/// A hash table of entries. The caller supplies the hashes.
 #[derive(Debug, Default)]
 pub struct Entries {
     groups: Box<[Box<Group>]>,
     len: usize,
 }
 
-/// The group in which a key is looked for first. Uses the upper half of the hash, the tags use the lower one.
+/// Returns the group in which a lookup starts. Uses the upper half of the hash; tags use the lower half.
 #[inline]
 const fn home(hash: u64, count: usize) -> usize {
     (((hash >> 32) * count as u64) >> 32) as usize
@@ -101,13 +107,13 @@ const fn after(at: usize, count: usize) -> usize {
     if at + 1 < count { at + 1 } else { 0 }
 }
 
-/// How many entries so many groups take: all but an eighth of the places, so that nobody has far to go.
+/// Returns the capacity of `count` groups: seven eighths of the buckets, which keeps probe sequences short.
 const fn room(count: usize) -> usize {
     count * PLACES - count * PLACES / 8
 }
 
-/// The next larger number of groups. Who goes through a slot begins again when its table grows: one that is large by
-/// itself, as that of a tag which everybody uses, grows seldom.
+/// Returns the number of groups after the next growth. An iteration over a slot restarts when its table
+/// grows, so a large table, such as that of a popular hash tag, grows in larger steps.
 const fn grown(count: usize) -> usize {
     match count {
         0..8 => count + 1,
@@ -117,38 +123,36 @@ const fn grown(count: usize) -> usize {
 }
 
 impl Entries {
-    /// How many there are.
     #[inline]
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// How many there can be before the table grows.
+    /// Returns the number of entries that fit before the table grows.
     #[must_use]
     pub const fn capacity(&self) -> usize {
         room(self.groups.len())
     }
 
-    /// Places are numbered below this.
+    /// Returns the exclusive upper bound of the bucket numbers.
     #[must_use]
     pub const fn num_buckets(&self) -> usize {
         self.groups.len() * STRIDE
     }
 
-    /// How many groups it has.
+    /// Returns the number of groups.
     #[inline]
     pub(crate) const fn groups(&self) -> usize {
         self.groups.len()
     }
 
-    /// Asks for the group that a hash names.
+    /// Prefetches the home group of `hash`.
     #[inline]
     pub(crate) fn fetch_group(&self, hash: u64) {
         if let Some(group) = self.groups.get(home(hash, self.groups.len())) {
@@ -156,7 +160,7 @@ impl Entries {
         }
     }
 
-    /// The entries, with their places, of at most `span` groups from the one that a hash names.
+    /// Iterates over the buckets and entries of at most `span` groups, starting at the home group of `hash`.
     #[inline]
     pub(crate) fn groups_from(&self, hash: u64, span: usize) -> impl Iterator<Item = (usize, &Entry)> {
         let first = home(hash, self.groups.len());
@@ -165,20 +169,22 @@ impl Entries {
         })
     }
 
-    /// What the table occupies, its entries not included.
+    /// Returns the bytes allocated for the table, excluding its entries.
     #[must_use]
     pub fn allocation_size(&self) -> usize {
         class(size_of_val(&*self.groups)) + self.groups.len() * size_of::<Group>()
     }
 
-    /// The place in the list of groups at which a lookup begins. No [`Step`], or the compiler reads it ahead of them all.
+    /// Returns the cache line with the pointer to the home group. This is not a [`Step`], because the
+    /// compiler would then hoist the read above all steps.
     #[inline]
     #[must_use]
     pub fn first_line(&self, hash: u64) -> Lines {
         Lines::at(self.groups.as_ptr().wrapping_add(home(hash, self.groups.len())))
     }
 
-    /// What to ask for at a step towards an entry that will be looked up soon, and the step after it.
+    /// Runs one stage of prefetching. Returns the cache lines to prefetch and the next stage, or `None` if
+    /// there is nothing to prefetch.
     #[inline(always)]
     #[must_use]
     pub fn step(&self, step: Step, reach: Reach, hash: u64) -> Option<(Lines, Option<Step>)> {
@@ -199,7 +205,7 @@ impl Entries {
         }
     }
 
-    /// The place of an entry with this hash that is the one.
+    /// Returns the bucket of the entry with this `hash` for which `is` returns true.
     #[inline]
     pub fn find_bucket_index(&self, hash: u64, mut is: impl FnMut(&Entry) -> bool) -> Option<usize> {
         let (count, tag) = (self.groups.len(), tag(hash));
@@ -222,33 +228,33 @@ impl Entries {
         None
     }
 
-    /// The entry with this hash that is the one.
+    /// Returns the entry with this `hash` for which `is` returns true.
     #[inline]
     pub fn find(&self, hash: u64, is: impl FnMut(&Entry) -> bool) -> Option<&Entry> {
         self.get_bucket(self.find_bucket_index(hash, is)?)
     }
 
-    /// The same, to be changed.
+    /// Like `find`, but mutable.
     #[inline]
     pub fn find_mut(&mut self, hash: u64, is: impl FnMut(&Entry) -> bool) -> Option<&mut Entry> {
         self.get_bucket_mut(self.find_bucket_index(hash, is)?)
     }
 
-    /// What is in a place.
+    /// Returns the entry in bucket `at`.
     #[inline]
     #[must_use]
     pub fn get_bucket(&self, at: usize) -> Option<&Entry> {
         self.groups.get(at / STRIDE)?.entries.get(at % STRIDE)?.as_ref()
     }
 
-    /// The same, to be changed. It must stay an entry of its key.
+    /// Like `get_bucket`, but mutable. The entry's key must not change.
     #[inline]
     #[must_use]
     pub fn get_bucket_mut(&mut self, at: usize) -> Option<&mut Entry> {
         self.groups.get_mut(at / STRIDE)?.entries.get_mut(at % STRIDE)?.as_mut()
     }
 
-    /// Adds an entry whose key is not there; says in which place it is. The table may grow.
+    /// Inserts an entry for a key that does not exist, and returns its bucket. The table may grow.
     pub fn insert_unique(&mut self, hash: u64, entry: Entry, hash_of: impl Fn(&Entry) -> u64) -> usize {
         if self.len >= self.capacity() {
             self.resize(grown(self.groups.len()), hash_of);
@@ -256,7 +262,7 @@ impl Entries {
         self.put(hash, entry)
     }
 
-    /// There is a free place.
+    /// Inserts `entry` without growing. The table must have a free bucket.
     #[inline]
     fn put(&mut self, hash: u64, entry: Entry) -> usize {
         let count = self.groups.len();
@@ -278,7 +284,7 @@ impl Entries {
         }
     }
 
-    /// Takes out what is in a place. The hash is the entry's own.
+    /// Removes and returns the entry in bucket `place`. `hash` must be that entry's hash.
     pub fn remove(&mut self, hash: u64, place: usize) -> Option<Entry> {
         self.get_bucket(place)?;
         let (count, last) = (self.groups.len(), place / STRIDE);
@@ -296,7 +302,7 @@ impl Entries {
         group.entries.get_mut(place % STRIDE)?.take()
     }
 
-    /// Takes out all of which this is true.
+    /// Removes and returns all entries for which `is` returns true.
     pub fn extract_if(
         &mut self,
         hash_of: impl Fn(&Entry) -> u64,
@@ -312,7 +318,7 @@ impl Entries {
         gone
     }
 
-    /// Gives memory back, but for what so many entries need.
+    /// Shrinks the table as far as possible while keeping space for `capacity` entries.
     pub fn shrink_to(&mut self, capacity: usize, hash_of: impl Fn(&Entry) -> u64) {
         let mut count = 0;
         while room(count) < capacity.max(self.len) {
@@ -323,12 +329,12 @@ impl Entries {
         }
     }
 
-    /// Lays the table out anew. It has room for all.
+    /// Rebuilds the table with `count` groups, which must be enough for all entries.
     fn resize(&mut self, count: usize, hash_of: impl Fn(&Entry) -> u64) {
         let mut old = std::mem::take(self);
         self.groups = (0..count).map(|_| Box::default()).collect();
         for at in 0..old.groups.len() {
-            // To know its hash, each entry is read.
+            // Prefetch the entries, because hashing reads each of them.
             if at % AHEAD == 0 {
                 let soon = at..(at + 2 * AHEAD).min(old.groups.len());
                 soon.for_each(|at| {
@@ -341,17 +347,17 @@ impl Entries {
         }
     }
 
-    /// All entries, in no order.
+    /// Iterates over all entries in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = &Entry> {
         self.groups.iter().flat_map(|group| group.entries.iter().flatten())
     }
 
-    /// The same, to be changed.
+    /// Like `iter`, but mutable.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
         self.groups.iter_mut().flat_map(|group| group.entries.iter_mut().flatten())
     }
 
-    /// All entries, which leave the table.
+    /// Consumes the table and returns its entries.
     pub fn into_entries(self) -> impl Iterator<Item = Entry> {
         self.groups.into_iter().flat_map(|group| group.entries.into_iter().flatten())
     }

@@ -1,11 +1,11 @@
-//! The table against a map, with hashes that collide as much as one likes.
+//! Compares the table with a map, under varying rates of hash collisions.
 
 use super::*;
 use crate::hash::Hasher;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// How many bits of a hash differ between keys: 0 puts all of them into one group.
+/// The number of hash bits that differ between keys. With 0, all keys have the same home group.
 #[derive(Debug, Clone, Copy)]
 struct Bits(u32);
 
@@ -19,7 +19,7 @@ fn key(number: u16) -> Vec<u8> {
     format!("key:{number}").into_bytes()
 }
 
-/// Everything is found where it is, and nothing else is there.
+/// Checks that the table contains exactly the entries of `there`, and that lookups find them.
 fn check(table: &Entries, there: &BTreeMap<u16, u16>, bits: Bits) {
     assert_eq!((table.len(), table.is_empty()), (there.len(), there.is_empty()));
     assert!(table.len() <= table.capacity());

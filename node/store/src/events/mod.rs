@@ -73,7 +73,7 @@ impl Class {
     /// `A`: the classes of [`IN_ALL`]. Unlike [`Self::all`], it leaves out `n`, `m`, `K` and `E`.
     const ALL: Self = Self::from_bits_retain((1 << 10) - 1).union(Self::ARRAY);
 
-    /// Reads the value of the setting.
+    /// Parses the value of the setting.
     pub fn parse(letters: &str) -> Result<Self, UnknownClass> {
         letters.chars().try_fold(Self::default(), |set, letter| {
             let mut known = IN_ALL.iter().chain(&OTHERS).chain(&[('A', Self::ALL)]);
@@ -92,7 +92,8 @@ impl fmt::Display for Class {
 }
 
 impl Lane {
-    /// Removes a key whose time has come (rule `primary-expires-keys`: logged like any deletion), and raises `expired`.
+    /// Removes an expired key and raises `expired`. The removal is logged like any deletion (rule
+    /// `primary-expires-keys`).
     #[cold]
     pub fn expire(&mut self, db: u8, key: Key<'_>) {
         self.counters().expire();
@@ -122,7 +123,7 @@ impl Lane {
 }
 
 impl Data<'_> {
-    /// Whether any event is selected: for a command that needs an extra lookup to raise the right ones.
+    /// Returns whether any event is selected. Lets a command skip a lookup that only events need.
     #[inline]
     #[must_use]
     pub fn raises_events(&self) -> bool {
@@ -150,7 +151,8 @@ impl Data<'_> {
         }
     }
 
-    /// Raises `new` if a key exists whose value is about to be replaced: Redis deletes such a key and adds it again.
+    /// Raises `new` if `key` exists. Call it before replacing the value: Redis deletes such a key and adds it
+    /// again.
     pub fn notify_replaced(&mut self, key: Key<'_>) {
         if self.lanes.observers().classes().contains(Class::NEW) && self.peek(key).is_some() {
             self.notify(Class::NEW, "new", key);

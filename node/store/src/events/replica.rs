@@ -1,5 +1,5 @@
-//! The events of a replica. It applies effects and does not know the commands, so it raises the event of the simplest command
-//! that has each effect.
+//! Keyspace events on a replica. A replica sees effects, not commands, so it raises the event of the simplest
+//! command that has each effect.
 
 use super::Class;
 use crate::Lane;

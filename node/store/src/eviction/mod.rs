@@ -1,10 +1,10 @@
 //! Chooses the keys to evict, and deletes them as logged effects (rule `primary-expires-keys`).
 //!
-//! A round samples groups of buckets at even distances over all tables of the node, so every evictable key is equally
-//! likely to be seen, whatever its lane, slot or database. The worst-ranked `1 / samples` of the sample wait in a pool until
-//! memory is needed. A key that was used in the meantime is spared.
+//! A round samples groups of buckets evenly across all tables of the node, so every evictable key is equally
+//! likely to be sampled, whatever its lane, slot or database. The worst-ranked `1 / samples` of the sample
+//! wait in a pool until memory is needed. A key that was used in the meantime is spared.
 //!
-//! No lane is waited for longer than a moment, and no two are held at once. The caller brings the clocks.
+//! Eviction waits only briefly for a lane, and never holds two at once. The caller supplies the time.
 
 mod weights;
 
@@ -21,15 +21,15 @@ use capstan_base::time::{Boot, UnixMs};
 use std::time::Duration;
 use weights::{Probe, Weights};
 
-/// A round chooses about so many keys, and a step evicts at most so many.
+/// The approximate number of keys that a round selects, and the most that a step evicts.
 const ROUND_KEYS: usize = 32;
-/// The keys that a probe finds in a table that is about as full as usual.
+/// The number of keys that one probe finds in a table with a typical load.
 const KEYS_A_PROBE: usize = 5;
-/// Probes whose cache misses overlap.
+/// The number of probes that are prefetched together.
 const PROBES_TOGETHER: usize = 32;
-/// After so long without a round, the pool and the weights are out of date.
+/// After this long without a round, the pool and the weights are out of date.
 const STALE_AFTER: Duration = Duration::from_secs(1);
-/// The rank of a key that has expired; all others are below it.
+/// The rank of an expired key. All other keys rank lower.
 const RANK_MAX: u64 = (1 << 48) - 1;
 /// Random bits below the rank, which break ties.
 const TIE_BITS: u32 = 16;
@@ -43,7 +43,7 @@ pub enum Scope {
     Volatile,
 }
 
-/// Which of them go first.
+/// Which keys are evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     /// The least recently used.
@@ -52,9 +52,8 @@ pub enum Order {
     Lrm,
     /// The least frequently used.
     Lfu,
-    /// Any.
     Random,
-    /// Those that expire soonest.
+    /// The soonest to expire.
     Ttl,
 }
 
@@ -63,26 +62,26 @@ pub enum Order {
 pub struct Policy {
     /// Which keys may be evicted.
     pub scope: Scope,
-    /// Which of them go first.
+    /// Which keys are evicted first.
     pub order: Order,
 }
 
-/// What a step is asked to do.
+/// The parameters of an eviction step.
 #[derive(Debug, Clone, Copy)]
 pub struct Request {
     /// The policy in force.
     pub policy: Policy,
-    /// `maxmemory-samples`: keys that are looked at for each one evicted.
+    /// `maxmemory-samples`: the number of keys sampled for each one evicted.
     pub samples: usize,
     /// Keys are evicted while [`Account::Counted`] is above this.
     pub target: usize,
-    /// The time that expiry is judged by.
+    /// The wall-clock time, for expiry.
     pub wall: UnixMs,
-    /// The time that everything else is judged by.
+    /// The monotonic time, for everything else.
     pub boot: Boot,
 }
 
-/// How a step has ended.
+/// The result of an eviction step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
     /// Memory is at or below the target.
@@ -110,7 +109,7 @@ pub struct Evictor {
     dice: Dice,
     weights: Weights,
     probes: Vec<Probe>,
-    /// The next to go is last.
+    /// The selected candidates. The last is evicted next.
     pool: Vec<Candidate>,
     /// The policy and the time of the last round.
     last: Option<(Policy, Boot)>,
@@ -119,14 +118,15 @@ pub struct Evictor {
 }
 
 impl Evictor {
-    /// An evictor for these lanes; its random choices derive from their seed.
+    /// Creates an evictor whose random choices derive from the seed of `lanes`.
     #[must_use]
     pub fn new(lanes: &Lanes) -> Self {
         let (dice, weights) = (Dice(lanes.hash(b"eviction")), Weights::new(lanes.count()));
         Self { dice, weights, probes: Vec::new(), pool: Vec::new(), last: None, key: Vec::new() }
     }
 
-    /// Evicts a few keys. `may_write` is asked under the lock of each key's lane (rule `check-under-lane-lock`).
+    /// Evicts a few keys. `may_write` is called under the lock of each key's lane (rule
+    /// `check-under-lane-lock`).
     pub fn step(&mut self, lanes: &Lanes, request: &Request, may_write: impl Fn() -> bool) -> Progress {
         let fits = || lanes.memory_in(Account::Counted) <= request.target;
         if fits() {
@@ -154,7 +154,8 @@ impl Evictor {
                 blocked = true;
                 continue;
             };
-            // In this order: the lease may know of a change of owner that the lane does not.
+            // Check `is_stale` after the lease (`may_write`): the lease may reflect a change of owner that
+            // the lane has not applied.
             if !may_write() || lane.is_stale() {
                 return Progress::Blocked;
             }
@@ -163,7 +164,7 @@ impl Evictor {
         if blocked && !evicted { Progress::Blocked } else { Progress::More }
     }
 
-    /// Fills the pool, or says why it stays empty.
+    /// Fills the pool, or returns the reason why it stays empty.
     fn round(&mut self, lanes: &Lanes, request: &Request, usage: Reading) -> Result<(), Progress> {
         self.last = Some((request.policy, request.boot));
         self.weights.refresh(lanes, request.policy.scope)?;
@@ -197,7 +198,7 @@ impl Evictor {
             self.weights.invalidate();
         }
         let Some(spared) = self.pool.len().checked_sub(self.pool.len().div_ceil(samples).max(1)) else {
-            // Probes that cover everything and find nothing have met only keys under MIGRATE.
+            // If the probes covered everything and found nothing, MIGRATE is sending all evictable keys.
             let is_hopeless = blocked > 0 || outdated == 0 && self.probes.len() < count;
             return Err(if is_hopeless { Progress::Blocked } else { Progress::More });
         };
@@ -207,7 +208,8 @@ impl Evictor {
         Ok(())
     }
 
-    /// Deletes what is in the candidate's bucket now, if it ranks at least as the sampled key did.
+    /// Deletes the key that is now in the candidate's bucket if it ranks at least as high as the sampled key
+    /// did. Returns whether it did.
     fn evict(&mut self, lane: &mut Lane, candidate: Candidate, request: &Request, usage: Reading) -> bool {
         let (slot, table) = (candidate.slot, lane.slot(candidate.slot));
         let entry = table.table().get_bucket(candidate.bucket).filter(|_| table.access().is_served());
@@ -227,14 +229,14 @@ impl Evictor {
         }
         lane.free_empty_table(slot);
         lane.report_memory();
-        // A huge key must not leave its copy behind.
+        // Do not keep the buffer of a huge key allocated.
         self.key.clear();
         self.key.shrink_to(1024);
         true
     }
 }
 
-/// The higher, the sooner the key goes; `None` if the policy does not evict it.
+/// Returns the rank of `entry`, or `None` if the policy does not evict it. Higher ranks are evicted first.
 #[inline]
 fn rank(entry: &Entry, request: &Request, usage: Reading) -> Option<u64> {
     let expires = entry.expires();
@@ -258,7 +260,7 @@ fn is_moving(lane: &Lane, entry: &Entry, request: &Request) -> bool {
     !lane.moving.is_empty() && lane.moving.way_of(lane.hasher().hash(entry.key()), request.boot).is_some()
 }
 
-/// Brings the list of groups, the group and its entries into the cache, each step for all probes at once.
+/// Prefetches the group pointers, then the groups, then their entries, each stage for all probes at once.
 fn prefetch(lanes: &Lanes, probes: &[Probe]) {
     fn each(lanes: &Lanes, probes: &[Probe], step: impl Fn(&Entries, u64)) {
         for probe in probes {
@@ -276,7 +278,7 @@ fn prefetch(lanes: &Lanes, probes: &[Probe]) {
 }
 
 impl Lane {
-    /// Removes a key to free memory (rule `primary-expires-keys`: logged like any deletion).
+    /// Removes a key to free memory. The removal is logged like any deletion (rule `primary-expires-keys`).
     fn evict(&mut self, db: u8, key: Key<'_>) {
         self.counters().evict();
         self.apply_hashed(key.hash, &Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });

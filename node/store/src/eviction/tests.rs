@@ -1,4 +1,4 @@
-//! Eviction against a clock that the tests set, and beside a model of Redis' algorithm.
+//! Tests eviction with a manual clock, and compares it with a model of Redis' algorithm.
 
 use super::*;
 use crate::moving::Way;
@@ -85,7 +85,7 @@ fn cold_keys_go_first_whatever_their_lane_slot_or_database() {
         (0..1500).for_each(|n| assert!(cache.get(&format!("{hot}{n}"))));
         assert_eq!(cache.evict_to(cache.lanes.memory() * 3 / 4), Progress::Done);
         let (hot, cold) = (1500 - cache.left(0, hot, 1500), 1500 - cache.left(1, cold, 1500));
-        // Sampling errs now and then.
+        // Sampling occasionally picks a hot key.
         assert!(hot * 50 < cold, "{lanes} lanes, {policy:?}: {hot} hot and {cold} cold keys are gone");
         assert_eq!(cache.lanes.stats().evicted as usize, hot + cold);
     }
@@ -176,10 +176,11 @@ fn a_lane_that_a_long_command_holds_is_not_waited_for() {
     assert_eq!(evictor.step(&lanes, &request, || true), Progress::Blocked);
 }
 
-/// Redis' eviction: five random keys join a pool of the 16 best, whose best goes. Its clock counts seconds.
+/// A model of Redis' eviction: five random keys join a pool of the 16 best candidates, and the best is
+/// evicted. Its clock counts seconds.
 struct RedisModel {
     order: Order,
-    /// By key: the second of the last access, and the counter.
+    /// For each key: the second of its last access, and its LFU counter.
     stamps: HashMap<usize, (u64, u64)>,
     keys: Vec<usize>,
     pool: Vec<(u64, usize)>,

@@ -1,7 +1,7 @@
-//! Where to sample: how many probes it takes to cover each slot's table.
+//! Chooses where eviction samples. A slot's weight is the number of probes needed to cover its table.
 //!
-//! The weights are a cache, so that writes keep no index for eviction. Each round refreshes a share of them that grows as
-//! the node holds fewer keys: all are renewed before an eighth of the keys have been evicted.
+//! The weights are a cache, so writes maintain no index for eviction. Each round refreshes some of them, and
+//! more when the node holds fewer keys: all are refreshed before an eighth of the keys have been evicted.
 
 use super::{KEYS_A_PROBE, Progress, ROUND_KEYS, Scope};
 use crate::lane::{Access, SlotTable};
@@ -9,22 +9,22 @@ use crate::lanes::Lanes;
 use crate::usage::Dice;
 use capstan_base::slot::{SLOTS, Slot};
 
-/// Slots of one lane that are refreshed together.
+/// The maximum number of slots in a block: slots of one lane whose weights are refreshed together.
 const BLOCK_MAX: usize = 64;
-/// A probe reads at most so many groups of a table in which few keys are evictable.
+/// The maximum number of groups that a probe reads in a table with few evictable keys.
 const SPAN_MAX: usize = 64;
-/// Full refreshes while every key is evicted once.
+/// The number of full refreshes in the time that it takes to evict every key once.
 const REFRESHES: usize = 8;
 
-/// A place to sample.
+/// A position to sample.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Probe {
     pub(super) slot: Slot,
-    /// A hash that names the first group.
+    /// A hash whose home group is the first group to read.
     pub(super) position: u64,
 }
 
-/// The groups that one probe of this table reads; `None` if nothing in it may be evicted.
+/// Returns the number of groups that one probe of `table` reads, or `None` if nothing in it may be evicted.
 #[inline]
 pub(super) fn span(table: &SlotTable, scope: Scope) -> Option<usize> {
     let (groups, keys) = (table.table().groups(), evictable(table, scope));
@@ -43,7 +43,7 @@ fn evictable(table: &SlotTable, scope: Scope) -> usize {
     }
 }
 
-/// The weights of all slots, in blocks. A lane's blocks follow each other.
+/// The weights of all slots, in blocks. The blocks of a lane are consecutive.
 #[derive(Debug)]
 pub(super) struct Weights {
     lanes: usize,
@@ -66,12 +66,12 @@ impl Weights {
         Self { lanes, block, running, sums, total: 0, next: 0, is_valid: false }
     }
 
-    /// The next refresh renews everything.
+    /// Makes the next refresh recompute all weights.
     pub(super) const fn invalidate(&mut self) {
         self.is_valid = false;
     }
 
-    /// Brings some weights up to date, or says why there is nothing to sample.
+    /// Refreshes some weights, or returns the reason why there is nothing to sample.
     pub(super) fn refresh(&mut self, lanes: &Lanes, scope: Scope) -> Result<(), Progress> {
         let blocks = self.sums.len();
         let keys = self.total as usize * KEYS_A_PROBE;
@@ -91,7 +91,8 @@ impl Weights {
             let count = lanes.count_of(lane);
             let has_keys = if scope == Scope::Volatile { count.expiring > 0 } else { count.keys > 0 };
             for block in lane * per_lane..(lane + 1) * per_lane {
-                // Empty tables are freed on the way, which is no reason to visit a lane under a volatile policy.
+                // Weighing also frees empty tables, but under a volatile policy that alone does not justify
+                // locking a lane.
                 if has_keys || scope == Scope::AllKeys {
                     blocked |= !self.weigh(lanes, scope, block) && has_keys;
                 } else {
@@ -106,7 +107,8 @@ impl Weights {
         }
     }
 
-    /// Renews one block. False if its lane is busy, or a paused slot in it has evictable keys.
+    /// Recomputes one block. Returns `false` if its lane is busy, or if a paused slot in it has evictable
+    /// keys.
     fn weigh(&mut self, lanes: &Lanes, scope: Scope, block: usize) -> bool {
         let (number, first) = self.place(block);
         let Some(mut lane) = lanes.enter_briefly(number) else { return false };
@@ -131,14 +133,15 @@ impl Weights {
         self.total = self.total + u64::from(sum) - u64::from(std::mem::replace(&mut self.sums[block], sum));
     }
 
-    /// A block's lane, and the index there of its first slot.
+    /// Returns a block's lane, and the index of the block's first slot in that lane.
     fn place(&self, block: usize) -> (usize, usize) {
         // Both are powers of two.
         let bits = self.sums.len().trailing_zeros() - self.lanes.trailing_zeros();
         (block >> bits, (block & ((1 << bits) - 1)) * self.block)
     }
 
-    /// Cuts the total weight into `count` equal parts and puts one probe into each; fewer if fewer cover everything.
+    /// Splits the total weight into `count` equal parts and places one probe in each. Uses fewer probes if
+    /// fewer cover everything.
     pub(super) fn choose(&self, count: usize, dice: &mut Dice, probes: &mut Vec<Probe>) {
         probes.clear();
         let count = self.total.min(count as u64);
@@ -155,7 +158,8 @@ impl Weights {
                 (&self.running[block * self.block..][..self.block], (point - before) as u32);
             let at = running.partition_point(|sum| *sum <= point);
             let start = at.checked_sub(1).map_or(0, |previous| running[previous]);
-            // The upper half of a hash names a group by its share of the table, so a table that has grown is still covered.
+            // The upper half of a hash selects a group as a fraction of the table, so a table that has grown
+            // is still covered.
             let share = (u64::from(point - start) << 32).div_ceil(u64::from(running[at] - start));
             let (lane, first) = self.place(block);
             let slot = Slot::new(((first + at) * self.lanes + lane) as u16);

@@ -61,7 +61,7 @@ impl Lane {
         Some((self.slot_at(position)?.0, self.deadlines.slots.get(position)?.blocks.earliest_leaf()))
     }
 
-    /// Lowers the bounds above the entry at `spot` to `deadline`.
+    /// Lowers the block, slot and lane bounds that cover the entry at `spot` to `deadline`.
     pub(super) fn note_deadline(&mut self, spot: Spot<'_>, deadline: Deadline) {
         let blocks = block_count(self.slot(spot.slot).table());
         if blocks > 1

@@ -3,7 +3,8 @@
 use super::Deadline;
 use std::ops::Range;
 
-/// Children of an inner node. Eight deadlines are 64 bytes, and the inner nodes add a seventh to the leaves.
+/// The number of children of an inner node. Eight deadlines take 64 bytes, and the inner nodes add one
+/// seventh to the size of the leaves.
 const FANOUT: usize = 8;
 
 /// A tree in one array: the inner nodes level by level, then the leaves. An inner node is the minimum of its children.

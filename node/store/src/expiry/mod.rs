@@ -1,8 +1,10 @@
-//! Removes expired keys and hash fields that no command accesses. Removals are logged as ordinary deletions (rule `primary-expires-keys`).
+//! Removes expired keys and hash fields that no command accesses. Removals are logged as ordinary deletions
+//! (rule `primary-expires-keys`).
 //!
-//! Work is counted in steps: scanning one block of the deadline index, or removing one key or field. A deadline that is
-//! set causes at most two steps, and its writer owes [`STEPS_PER_DEADLINE`]. The writer pays before it releases the lane, as
-//! far as anything has expired there, so no load creates expired data faster than it removes it.
+//! Work is counted in steps: scanning one block of the deadline index, or removing one key or field. Setting
+//! a deadline causes at most two steps, and adds [`STEPS_PER_DEADLINE`] to the lane's debt. Before the writer
+//! releases the lane, it pays the debt by removing whatever has expired there, so no load creates expired
+//! data faster than it removes it.
 
 mod index;
 mod min_tree;
@@ -20,7 +22,8 @@ use capstan_base::time::UnixMs;
 const STEPS_PER_DEADLINE: usize = 4;
 /// A writer owes one more step for this many bytes with a deadline, so that large values do not pile up behind small ones.
 const BYTES_PER_STEP: usize = 256;
-/// Expired fields that are removed from a hash even if fewer steps are left, because finding the hash has cost a scan.
+/// The number of expired fields that may be removed from a hash even if fewer steps are left, because finding
+/// the hash cost a scan.
 const FIELD_BATCH_MIN: usize = 16;
 /// Steps per lane in one call of [`Lanes::reclaim_expired`].
 const RECLAIM_STEPS: usize = 32;
@@ -70,8 +73,8 @@ pub enum Reclaimed {
 }
 
 impl Lane {
-    /// Removes expired keys and fields from the served slots, earliest first, and returns the steps taken. It stops after
-    /// the block in which it reaches `steps`, and settles the lane's debt.
+    /// Removes expired keys and fields from the served slots, earliest first, and returns the steps taken.
+    /// Stops after the block in which it reaches `steps`, and clears the lane's debt.
     pub fn remove_expired(&mut self, now: UnixMs, steps: usize) -> usize {
         let mut taken = 0;
         while taken < steps
@@ -150,7 +153,7 @@ impl Lane {
         self.tell_mean_expiry(db.into());
     }
 
-    /// Charges the lane's holder for `count` deadlines that it has set.
+    /// Adds the debt for `count` newly set deadlines.
     #[inline]
     pub(crate) const fn owe_deadlines(&mut self, count: usize) {
         self.expiry_debt += count * STEPS_PER_DEADLINE;
@@ -158,8 +161,9 @@ impl Lane {
 }
 
 impl Data<'_> {
-    /// Removes expired data from the held lanes, in proportion to the deadlines that the command has set there. `may_write`
-    /// is asked only if something may have expired (rule `check-under-lane-lock`).
+    /// Removes expired data from the held lanes, in proportion to the deadlines that the command has set
+    /// there. `may_write`
+    /// is called only if something may have expired (rule `check-under-lane-lock`).
     #[inline]
     pub fn pay_expiry_debt(&mut self, may_write: impl Fn() -> bool) {
         let now = self.now;
@@ -186,8 +190,9 @@ fn pay(lane: &mut Held<'_>, now: UnixMs, may_write: &dyn Fn() -> bool) {
 }
 
 impl Lanes {
-    /// Removes some expired data from each lane while [`Account::Counted`] is above `target`. It holds one lane at a time, and
-    /// asks `may_write` under that lane's lock (rule `check-under-lane-lock`).
+    /// Removes some expired data from each lane while [`Account::Counted`] is above `target`. It holds one
+    /// lane at a time, and
+    /// calls `may_write` under that lane's lock (rule `check-under-lane-lock`).
     pub fn reclaim_expired(&self, now: UnixMs, target: usize, may_write: impl Fn() -> bool) -> Reclaimed {
         let (mut has_more, mut is_busy) = (false, false);
         for number in (0..self.count()).filter(|number| self.may_have_expired(*number, now)) {

@@ -1,4 +1,4 @@
-//! What commands will look up is brought into the cache before they run. Nothing here waits for a lane, or changes one.
+//! Prefetches the data that commands will look up. This code never waits for a lane or changes one.
 
 use super::Lanes;
 use crate::entries::{Entries, Reach, Step};
@@ -6,11 +6,11 @@ use crate::raw::prefetch;
 use crate::{Lane, SlotTable};
 use capstan_base::slot::Slot;
 
-/// Keys whose lines are asked for in one go: enough for the first to have come when the last is asked for.
+/// The number of keys prefetched together: enough for the first to arrive by the time the last is requested.
 const TOGETHER: usize = 32;
 
 impl Lanes {
-    /// Asks for the lock and the table's head of a slot that will be looked up in a moment.
+    /// Prefetches the lane lock and the table header of `slot`.
     #[inline]
     pub fn prefetch_slot(&self, slot: Slot) {
         let lane = self.of(slot);
@@ -20,7 +20,8 @@ impl Lanes {
         prefetch(std::ptr::without_provenance::<SlotTable>(at));
     }
 
-    /// Every step of the lookups of many keys, of which `place` tells slot and hash; `held` is a lane that the caller has.
+    /// Runs all prefetch stages for `keys`. `place` returns a key's slot and hash, and `held` is a lane that
+    /// the caller already holds.
     #[inline]
     pub fn prefetch<K>(
         &self,
@@ -30,7 +31,7 @@ impl Lanes {
         place: impl Fn(&K) -> (Slot, u64),
     ) {
         for keys in keys.chunks(TOGETHER) {
-            // Which key, and how it goes on.
+            // For each lookup in progress: the index of its key, and its next stage.
             let mut walks = [(0, Step::Group); TOGETHER];
             for (at, (slot, hash)) in keys.iter().map(&place).enumerate() {
                 if let Some(lines) = self.glance(held, slot, |entries| Some(entries.first_line(hash))) {
@@ -55,7 +56,8 @@ impl Lanes {
         }
     }
 
-    /// Looks at a slot's table if nobody else has its lane. Nothing is done here that a holder has to do.
+    /// Calls `look` on a slot's table, unless another thread holds its lane. Skips the work that is left for
+    /// the lane's next holder.
     #[inline(always)]
     pub(crate) fn glance<T>(
         &self,

@@ -1,4 +1,4 @@
-//! What the lanes occupy, and what eviction needs of them.
+//! Memory accounting of the lanes, and the lane access that eviction needs.
 
 use super::{Held, Lanes, PARKED_MAX};
 use crate::accounts::Account;
@@ -10,12 +10,13 @@ use std::sync::atomic::{AtomicI64, Ordering::Acquire, Ordering::Relaxed};
 
 /// Without a memory limit, a lane reports changes once they reach this many bytes.
 const STEP_UNLIMITED: i64 = 16 * 1024;
-/// With a limit, at this many at most: what is reported at once is also evicted at once.
+/// With a limit, the threshold is at most this many bytes, because what is reported at once is also evicted
+/// at once.
 const STEP_LIMITED: u64 = 2048;
-/// The sum is never off by more than this part of the limit.
+/// The total is never off by more than the limit divided by this number.
 const PRECISION: u64 = 256;
 
-/// What the entries and tables of all lanes occupy.
+/// The bytes used by the entries and tables of all lanes.
 #[derive(Debug)]
 pub(crate) struct MemorySum {
     /// Indexed by [`Account`].
@@ -29,11 +30,11 @@ impl Default for MemorySum {
     }
 }
 
-/// One lane's changes of memory, which it adds to the node's sum now and then.
+/// One lane's memory changes, which it adds to the node's total in steps.
 #[derive(Debug)]
 pub(crate) struct LaneMemory {
     unreported: [i64; 2],
-    /// The sum's step at the last report.
+    /// The reporting threshold in bytes, as read at the last report.
     step: i64,
     sum: Arc<MemorySum>,
 }
@@ -61,7 +62,7 @@ impl LaneMemory {
 }
 
 impl Lanes {
-    /// What entries and tables occupy, at most 16 KiB a lane off.
+    /// Returns the bytes used by entries and tables, accurate to 16 KiB per lane and account.
     #[inline]
     #[must_use]
     pub fn memory(&self) -> usize {
@@ -75,7 +76,7 @@ impl Lanes {
         usize::try_from(self.memory.bytes[account as usize].load(Relaxed)).unwrap_or(0)
     }
 
-    /// What was deleted and is still to be freed in the background.
+    /// Returns the bytes of deleted values that wait to be freed in the background.
     #[inline]
     #[must_use]
     pub fn memory_pending(&self) -> usize {
@@ -101,7 +102,8 @@ impl Lanes {
         self.lanes[lane].counters.earliest_deadline().has_passed(now)
     }
 
-    /// Makes [`Self::memory`] exact for every lane that is free, and precise enough from now on for this limit (0: none).
+    /// Makes [`Self::memory`] exact for every lane that is not locked, and sets the reporting precision for
+    /// `limit` (bytes, 0 for no limit).
     pub fn settle_memory(&self, limit: u64) {
         let step = match limit {
             0 => STEP_UNLIMITED,
@@ -115,19 +117,19 @@ impl Lanes {
         }
     }
 
-    /// The clock and the settings of access stamps.
+    /// Returns the clock and settings for the entries' LRU and LFU stamps.
     #[inline]
     #[must_use]
     pub fn usage(&self) -> &Usage {
         &self.usage
     }
 
-    /// What a lane holds in all databases.
+    /// Returns the key counts of `lane` over all databases.
     pub(crate) fn count_of(&self, lane: usize) -> DatabaseCount {
         (0..self.databases).map(|db| self.lanes[lane].counters.database(db)).sum()
     }
 
-    /// Takes a lane unless a long command holds it, or another holder keeps it for more than a moment.
+    /// Locks a lane, unless a long command holds it or it stays locked for more than a moment.
     #[inline]
     pub(crate) fn enter_briefly(&self, lane: usize) -> Option<Held<'_>> {
         let padded = &self.lanes[lane];

@@ -1,14 +1,14 @@
-//! All lanes of a node and their locks.
+//! All lanes of a node, and their locks.
 //!
-//! An I/O worker never blocks on a lane: it tries, spins briefly, and if a long command holds the lane, or
-//! comes next, it gives the connection up until [`Lanes::turn`] comes. Between workers the hold is microseconds, so there
-//! a worker may park for a moment when the holder has been preempted.
+//! An I/O worker never blocks on a lane. It tries the lock and spins briefly. If a long command holds the
+//! lane or is about to, the worker sets the connection aside until [`Lanes::turn`] completes. Workers hold a
+//! lane for only microseconds, so a worker may park briefly behind another one that was preempted.
 //!
-//! Long commands stand in a line of their own, and say that they come before they take the lane. Between two of them
-//! everybody passes who has waited for the first: a lane that is asked for long work without end still serves the others.
+//! Long commands have their own queue, and set a flag before they lock the lane. Everyone who waited for one
+//! long command gets a turn before the next, so a lane with continuous long work still serves other clients.
 //!
-//! What can be known or done without a lane does not wait for it: counters stand beside the lock, and what a client leaves
-//! behind in a lane that is held is cleared away by whoever takes it next.
+//! Work that does not need the lock does not wait for it: counters are stored outside the lock, and the
+//! cleanup for a departed client is left to the lane's next holder.
 
 mod fetch;
 pub(crate) mod memory;
@@ -38,44 +38,46 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// More lanes than this help nobody: a lane would have 16 slots.
+/// The maximum number of lanes. At this number a lane has only 16 slots.
 pub const LANES_MAX: usize = 1024;
-/// How often a worker looks again before it gives up on a lane.
+/// How often a worker retries a contended lane before it parks.
 const SPINS: usize = 128;
-/// A worker is parked no longer than this before it looks whether a long command has come first.
+/// The longest that a worker parks before it checks whether a long command has taken the lane.
 const PARKED_MAX: Duration = Duration::from_micros(100);
 
 /// Whether the caller may wait for a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Patience {
-    /// An I/O worker: gives up on a lane that a long command holds.
+    /// An I/O worker, which does not wait for a lane that a long command holds.
     Worker,
-    /// A thread for long commands.
+    /// A thread for long commands, which may block.
     Blocks,
 }
 
-/// A lane and its lock, alone on its cache lines.
+/// A lane with its lock, on cache lines of its own.
 #[repr(C, align(64))]
 struct Lined<const PADDING: usize> {
-    /// What this node may do with the lane's slots has changed since it was last taken. On the cache line of the lock.
+    /// Set when the access to the lane's slots has changed since it was last locked. Shares a cache line with
+    /// the lock.
     stale: AtomicBool,
-    /// A long command holds the lane, or comes next.
+    /// Set while a long command holds the lane or is about to.
     long: AtomicBool,
-    /// A script keeps the lane for long, or while it waits for another.
+    /// Set while a script holds the lane for a long time, or while it waits for another lane.
     kept: AtomicBool,
-    /// What clients have left behind.
+    /// Cleanup for departed clients, left for the next holder.
     leavings: DeferredCleanup,
     lane: Mutex<Lane>,
-    /// What was changed and is not drained.
+    /// The effects that the batcher has not drained yet.
     recorded: Recorded,
     counters: Arc<Counters>,
     access_table: Arc<AccessTable>,
-    /// Long commands, one after the other.
+    /// The queue of long commands: its holder is the next to take the lane.
     line: Mutex<()>,
-    /// Told when one has ended.
+    /// Notified when a long command releases the lane.
     turn: Notify,
     passing: Passing,
-    /// Makes the number of lines odd. With eight, all locks would crowd into an eighth of the cache and push each other out.
+    /// Makes the number of cache lines odd. With eight, all locks would map to an eighth of the cache and
+    /// evict each other.
     _odd: [u8; PADDING],
 }
 
@@ -99,7 +101,7 @@ impl Padded {
         }
     }
 
-    /// The lane was taken: whatever was left for its next holder is done first.
+    /// Wraps a newly acquired lock, after doing the work that was left for the next holder.
     #[inline]
     fn held<'a>(&'a self, mut lane: MutexGuard<'a, Lane>) -> Held<'a> {
         if self.stale.load(Ordering::Relaxed) {
@@ -111,14 +113,15 @@ impl Padded {
         Held { lane, padded: self, line: None, is_kept: false }
     }
 
-    /// Comes next among long commands, once those have passed who waited for the last one.
+    /// Waits for the head of the long-command queue, and then lets the waiters for the previous long command
+    /// go first.
     fn first_in_line(&self) -> MutexGuard<'_, ()> {
         let line = self.line.lock();
         self.passing.let_pass();
         line
     }
 
-    /// Takes the lane for long. That is said before the lane is locked, so that no worker parks behind it.
+    /// Locks the lane for a long command. Sets `long` first, so that no worker parks behind it.
     fn take_long<'a>(&'a self, line: MutexGuard<'a, ()>) -> Held<'a> {
         self.long.store(true, Ordering::Release);
         let mut held = self.held(self.lane.lock());
@@ -129,20 +132,20 @@ impl Padded {
 
 const _: () = assert!(std::mem::offset_of!(Padded, lane) < 64 && size_of::<Padded>() / 64 % 2 == 1);
 
-/// A lane that is held until this is dropped.
+/// A locked lane. Dropping it releases the lock.
 #[allow(missing_debug_implementations)]
 pub struct Held<'a> {
-    // Let go before the place in the line is: fields are dropped in their order.
+    // Declared first, so that the lane is released before the queue.
     lane: MutexGuard<'a, Lane>,
     padded: &'a Padded,
-    /// The first place in the line of long commands, for one of these.
+    /// The head of the long-command queue, if this is a long command.
     line: Option<MutexGuard<'a, ()>>,
     is_kept: bool,
 }
 
 impl Held<'_> {
-    /// Whether what this node may do with the lane's slots has changed since the lane was taken. Asked behind the look at
-    /// the lease, which may be one that knows of the change while the lane does not (rule `check-under-lane-lock`).
+    /// Returns whether the access to the lane's slots has changed since it was locked. Call it after checking
+    /// the lease, which may reflect a change that the lane has not applied (rule `check-under-lane-lock`).
     #[inline]
     #[must_use]
     pub fn is_stale(&self) -> bool {
@@ -183,7 +186,7 @@ impl Drop for Held<'_> {
 #[allow(missing_debug_implementations)]
 pub struct Lanes {
     lanes: Box<[Padded]>,
-    /// The address of each lane's slot tables, which never move: known without its lock, and only for prefetching.
+    /// The address of each lane's slot tables, which never move. Read without the lock, only for prefetching.
     tables: Box<[usize]>,
     databases: usize,
     hasher: Hasher,
@@ -191,21 +194,21 @@ pub struct Lanes {
     memory: Arc<MemorySum>,
     usage: Arc<Usage>,
     tagging: Arc<Tagging>,
-    /// What had been counted when the statistics were reset.
+    /// The counter values at the last reset of the statistics.
     counted_before: Mutex<LaneStats>,
     access_table: Arc<AccessTable>,
     observers: Arc<Observers>,
 }
 
-/// A lane that a long command holds: wait for its [`Lanes::turn`].
+/// The error for a lane that a long command holds. Wait for it with [`Lanes::turn`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Busy {
-    /// Which lane.
     pub lane: usize,
 }
 
 impl Lanes {
-    /// `lanes` is rounded to a power of two between 1 and [`LANES_MAX`]. No slot is assigned yet.
+    /// Creates the lanes, with no slot assigned. `lanes` is rounded up to a power of two between 1 and
+    /// [`LANES_MAX`].
     #[must_use]
     pub fn new(lanes: usize, databases: usize, seed: u64) -> Self {
         Self::with_order(lanes, databases, seed, Order::default())
@@ -245,12 +248,13 @@ impl Lanes {
         }
     }
 
-    /// Empty lanes like these, whose tables can be exchanged for theirs: same hashes, same accounts.
+    /// Creates empty lanes with the same hasher and memory accounts, so that their tables can be swapped with
+    /// these.
     pub(super) fn alike(&self) -> Vec<Lane> {
         (0..self.count()).map(|number| self.one_alike(number, self.memory.clone())).collect()
     }
 
-    /// An empty lane that belongs to nobody, and whose memory is in no account.
+    /// Creates an empty placeholder lane whose memory is not accounted.
     pub(super) fn stand_in(&self) -> Lane {
         self.one_alike(0, Arc::default())
     }
@@ -260,40 +264,39 @@ impl Lanes {
         Lane::new(number, self.count(), self.databases, hasher, reclaimer, (memory, self.usage.clone()))
     }
 
-    /// How many lanes there are.
+    /// Returns the number of lanes.
     #[inline]
     #[must_use]
     pub fn count(&self) -> usize {
         self.lanes.len()
     }
 
-    /// How many databases a key can be in.
+    /// Returns the number of databases.
     #[must_use]
     pub const fn databases(&self) -> usize {
         self.databases
     }
 
-    /// The lane of a slot.
+    /// Returns the number of the lane that contains `slot`.
     #[inline]
     #[must_use]
     pub fn of(&self, slot: Slot) -> usize {
         slot.index() & (self.lanes.len() - 1)
     }
 
-    /// The hash of a key in its slot's table.
+    /// Returns the hash of `key` in its slot's table.
     #[inline]
     #[must_use]
     pub fn hash(&self, key: &[u8]) -> u64 {
         self.hasher.hash(key)
     }
 
-    /// What has happened in all lanes since the statistics were reset.
+    /// Returns the statistics of all lanes since the last reset.
     #[must_use]
     pub fn stats(&self) -> LaneStats {
         self.counted_before.lock().until(self.counted())
     }
 
-    /// The statistics begin anew.
     pub fn reset_stats(&self) {
         *self.counted_before.lock() = self.counted();
         self.reclaimer.reset_stats();
@@ -303,47 +306,47 @@ impl Lanes {
         self.lanes.iter().map(|padded| padded.counters.stats()).sum()
     }
 
-    /// What a database holds in each lane.
+    /// Returns the key counts of `db`, lane by lane.
     pub fn by_lane(&self, db: usize) -> impl Iterator<Item = DatabaseCount> {
         self.lanes.iter().map(move |padded| padded.counters.database(db))
     }
 
-    /// How many keys of a database are in a lane.
+    /// Returns the number of keys of `db` in `lane`.
     #[must_use]
     pub fn keys_of(&self, lane: usize, db: u8) -> u64 {
         self.lanes[lane].counters.database(db.into()).keys
     }
 
-    /// What each database holds.
+    /// Returns the key counts of each database.
     #[must_use]
     pub fn by_database(&self) -> Vec<DatabaseCount> {
         (0..self.databases).map(|db| self.by_lane(db).sum()).collect()
     }
 
-    /// To be called every [`Reclaimer::TICK`]: see there.
+    /// Must be called every [`Reclaimer::TICK`].
     pub fn reclaim_tick(&self) {
         self.reclaimer.tick();
     }
 
-    /// Free memory goes back to the system now, in the background: see [`Reclaimer::give_back`].
+    /// Starts returning free memory to the operating system in the background; see [`Reclaimer::give_back`].
     pub fn give_memory_back(&self) {
         self.reclaimer.give_back();
     }
 
-    /// Takes a lane, however long that takes: for threads that may block.
+    /// Locks a lane, waiting as long as necessary. Blocking.
     pub fn lock(&self, lane: usize) -> Held<'_> {
         let padded = &self.lanes[lane];
         padded.held(padded.lane.lock())
     }
 
-    /// Takes a lane for a command that may hold it for more than a millisecond: connections give up on it until its
-    /// turn. Not for I/O workers.
+    /// Locks a lane for a command that may hold it for more than a millisecond. Connections wait
+    /// asynchronously meanwhile. Blocking: not for I/O workers.
     pub fn lock_long(&self, lane: usize) -> Held<'_> {
         let padded = &self.lanes[lane];
         padded.take_long(padded.first_in_line())
     }
 
-    /// Takes a lane only if it is free at this moment.
+    /// Locks a lane if it is free.
     #[inline(always)]
     #[must_use]
     pub fn try_lock(&self, lane: usize) -> Option<Held<'_>> {
@@ -351,7 +354,7 @@ impl Lanes {
         padded.lane.try_lock().map(|lane| padded.held(lane))
     }
 
-    /// Takes a lane for an I/O worker.
+    /// Locks a lane for an I/O worker. Returns `Busy` if a long command holds it.
     #[inline(always)]
     pub fn enter(&self, lane: usize) -> Result<Held<'_>, Busy> {
         match self.try_lock(lane) {
@@ -373,7 +376,8 @@ impl Lanes {
             }
         }
         loop {
-            // Another worker holds it for microseconds, or was preempted holding it: parking beats spinning on.
+            // Another worker holds the lane for microseconds, or was preempted while holding it. Parking is
+            // better than spinning.
             if let Some(held) = padded.lane.try_lock_for(PARKED_MAX) {
                 return Ok(padded.held(held));
             }
@@ -383,7 +387,7 @@ impl Lanes {
         }
     }
 
-    /// Takes a lane as the caller may.
+    /// Locks a lane in the way that `patience` allows.
     #[inline(always)]
     pub fn claim(&self, lane: usize, patience: Patience) -> Result<Held<'_>, Busy> {
         match patience {
@@ -392,33 +396,33 @@ impl Lanes {
         }
     }
 
-    /// Waits until the long command that holds a lane lets go of it. May be given up.
+    /// Waits until the long command that holds the lane releases it. Cancel safe.
     pub async fn turn(&self, busy: Busy) {
         let padded = &self.lanes[busy.lane];
         let _passer = padded.passing.enlist();
         let turn = padded.turn.notified();
         tokio::pin!(turn);
-        // Enlist first, then look: a release in between cannot be missed.
+        // Register before checking, so that a release in between is not missed.
         turn.as_mut().enable();
         if padded.is_long() {
             turn.await;
         }
     }
 
-    /// The open batch and who has something in it.
+    /// Returns the open batch number and the set of lanes with effects in it.
     #[must_use]
     pub const fn tagging(&self) -> &Arc<Tagging> {
         &self.tagging
     }
 
-    /// Applies a node-wide record: all lanes are held, in ascending order, which is the barrier that it needs. May
-    /// block: not for I/O workers.
+    /// Applies a node-wide change. Locks all lanes in ascending order, which makes it a barrier. Blocking:
+    /// not for I/O workers.
     pub fn apply_node_wide(&self, record: NodeWide) {
         let mut all = self.lock_all();
         self.apply_node_wide_held(all.iter_mut().map(|held| &mut **held), record);
     }
 
-    /// The same for a caller that holds every lane.
+    /// Like `apply_node_wide`, for a caller that already holds every lane.
     pub fn apply_node_wide_held<'h>(&self, all: impl Iterator<Item = &'h mut Lane>, record: NodeWide) {
         let mut lanes: Vec<&mut Lane> = all.collect();
         lanes.iter_mut().for_each(|lane| lane.apply_node_wide(record));
@@ -427,7 +431,7 @@ impl Lanes {
         }
     }
 
-    /// Closes the open batch, with all lanes held: nothing is recorded into it any more.
+    /// Closes the open batch, so that no more effects enter it. The caller holds every lane.
     pub fn close_batch(&self, all: &mut [Held<'_>]) {
         self.close(all.iter_mut().map(|held| &mut **held), None);
     }
@@ -437,26 +441,28 @@ impl Lanes {
         log::close(&self.tagging, all, record);
     }
 
-    /// What a lane has recorded, whoever holds it.
+    /// Returns the undrained effects of `lane`, without locking the lane.
     #[inline]
     #[must_use]
     pub const fn recorded(&self, lane: usize) -> &Recorded {
         &self.lanes[lane].recorded
     }
 
-    /// Says for each slot what this node may do with it, and waits for no lane: whoever takes one from now on goes by it.
-    /// A command that has its lane since before may still be running: see [`Self::settle_access`].
+    /// Sets the access of every slot, without waiting for any lane. It applies to everyone who locks a lane
+    /// from now on. A command that already holds its lane may still be running; see [`Self::settle_access`].
     pub fn put_access_in_force(&self, access: impl Fn(Slot) -> Access) {
         self.put_standing_in_force(access, None);
     }
 
-    /// The same for a primary: whoever takes a lane from now on also brings its slots to these versions (rule `free-on-release`).
+    /// Like `put_access_in_force`, but for a primary: the next holder of each lane also brings its slots to
+    /// `versions` (rule `free-on-release`).
     pub fn put_standing_in_force(&self, access: impl Fn(Slot) -> Access, versions: Option<ShardVersions>) {
         self.access_table.put(access, versions);
         self.make_stale();
     }
 
-    /// Says whether effects are recorded, and waits for no lane: whoever takes one from now on goes by it.
+    /// Sets whether effects are logged, without waiting for any lane. It applies to everyone who locks a lane
+    /// from now on.
     pub fn put_wanted_in_force(&self, wanted: bool) {
         self.access_table.want(wanted);
         self.make_stale();
@@ -466,18 +472,19 @@ impl Lanes {
         self.lanes.iter().for_each(|padded| padded.stale.store(true, Ordering::SeqCst));
     }
 
-    /// Returns when every lane was taken once since access was last put in force: no command that was checked against what
-    /// was so before is still running (rule `check-under-lane-lock`). May block: not for I/O workers.
+    /// Waits until every lane has been locked once since access was last put in force. After that, no command
+    /// that was checked against the old access is still running (rule `check-under-lane-lock`). Blocking: not
+    /// for I/O workers.
     pub fn settle_access(&self) {
         for (number, padded) in self.lanes.iter().enumerate() {
-            // One that is not stale was taken since by somebody else.
+            // A lane that is not stale has already been locked by another thread.
             if padded.stale.load(Ordering::SeqCst) {
                 drop(self.lock(number));
             }
         }
     }
 
-    /// Both at once. May block: not for I/O workers.
+    /// Calls `put_access_in_force` and then `settle_access`. Blocking: not for I/O workers.
     pub fn set_access(&self, access: impl Fn(Slot) -> Access) {
         self.put_access_in_force(access);
         self.settle_access();

@@ -1,4 +1,4 @@
-//! The lanes as seen by clients that watch, track or wait for keys.
+//! Lane operations for clients that watch, track or block on keys.
 
 use super::Lanes;
 use crate::deferred_cleanup::Left;
@@ -6,8 +6,8 @@ use crate::observe::Observers;
 use crate::watch::Watched;
 
 impl Lanes {
-    /// A client has left a queue, or watches a key no more. Never waits: what cannot be cleared away now is left to the
-    /// lane's next holder.
+    /// Cleans up after a client that has stopped blocking on a key or watching it. Never waits: if the lane
+    /// is locked, its next holder does the cleanup.
     pub fn leave(&self, lane: usize, left: Left) {
         match self.try_lock(lane) {
             Some(mut held) => left.clear_from(&mut held),
@@ -15,14 +15,14 @@ impl Lanes {
         }
     }
 
-    /// A connection watches nothing any more.
+    /// Removes all watches of a connection.
     pub fn unwatch(&self, watched: &mut Watched) {
         for (slot, left) in watched.leave() {
             self.leave(self.of(slot), left);
         }
     }
 
-    /// What is observed in these lanes, and by whom.
+    /// Returns the node's settings and listener for keyspace events and invalidations.
     #[inline]
     #[must_use]
     pub fn observers(&self) -> &Observers {

@@ -1,8 +1,9 @@
-//! Lanes that a script takes on demand, in any order, and may keep for long.
+//! Lanes that a script locks on demand, in any order, and may hold for a long time.
 //!
-//! Everybody else takes lanes in ascending order. A script cannot, and cannot let go of a lane that it has changed. So before
-//! it waits, or runs for long, it marks its lanes as kept. Whoever meets a kept lane releases all lanes taken so far and
-//! waits without any. The caller makes sure that only one script at a time waits for a lane while it holds another.
+//! All other code locks lanes in ascending order. A script cannot, and cannot release a lane that it has
+//! changed. So before it waits or runs for long, it marks its lanes as kept. A thread that meets a kept lane
+//! releases all lanes that it has locked, and waits without any. The caller ensures that only one script at a
+//! time waits for a lane while holding another.
 
 use super::{Held, Lanes, PARKED_MAX, Padded};
 use crate::log;
@@ -12,12 +13,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Padded {
-    /// Whether a worker should give up on the lane until its turn.
+    /// Returns whether a worker should stop trying the lock and wait for `Lanes::turn`.
     pub(super) fn is_long(&self) -> bool {
         self.long.load(Ordering::Acquire) || self.kept.load(Ordering::Acquire)
     }
 
-    /// As `take_long`, for a caller that holds other lanes. `None` if a script keeps this one.
+    /// Like `take_long`, for a caller that holds other lanes. Returns `None` if a script keeps this lane.
     pub(super) fn take_unless_kept<'a>(&'a self, line: MutexGuard<'a, ()>) -> Option<Held<'a>> {
         self.long.store(true, Ordering::Release);
         loop {
@@ -36,8 +37,8 @@ impl Padded {
 }
 
 impl Held<'_> {
-    /// Wakes those who wait for the end of a long hold. They are told a moment before the lock is free: who tries at once
-    /// parks for that moment.
+    /// Wakes the waiters for the end of a long hold. This happens just before the lock is released, so a
+    /// waiter that retries at once may park briefly.
     #[cold]
     pub(super) fn end_long(&self) {
         if self.line.is_some() {
@@ -49,7 +50,7 @@ impl Held<'_> {
 }
 
 impl Lanes {
-    /// Takes a lane if it becomes free within this time. Blocks for that long at most.
+    /// Locks a lane, or returns `None` if it does not become free within `limit`. Blocking.
     #[must_use]
     pub fn lock_within(&self, lane: usize, limit: Duration) -> Option<Held<'_>> {
         let padded = &self.lanes[lane];
@@ -58,14 +59,14 @@ impl Lanes {
 }
 
 impl<'a> Data<'a> {
-    /// The lanes that are held.
+    /// Returns the lanes that the command holds.
     #[inline]
     #[must_use]
     pub const fn locked(&self) -> &Locked<'a> {
         &self.locked
     }
 
-    /// Holds one more lane from now on.
+    /// Adds `held` to the lanes that the command holds.
     pub fn add_lane(&mut self, held: Held<'a>) {
         let number = held.number();
         match &mut self.locked {
@@ -78,7 +79,7 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Makes room for every lane, as commands on the whole node expect.
+    /// Switches to `Locked::Many`, with an element for every lane, as node-wide commands expect.
     pub fn spread(&mut self) {
         if matches!(self.locked, Locked::Many(_)) {
             return;
@@ -89,7 +90,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Marks the held lanes as kept until they are released: nobody who holds another lane waits for them, and no worker does.
+    /// Marks the held lanes as kept until they are released. Workers, and threads that hold another lane, do
+    /// not wait for a kept lane.
     pub fn keep_lanes(&mut self) {
         let keep = |held: &mut Held<'_>| {
             held.is_kept = true;
@@ -102,7 +104,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Puts what was changed in the held lanes into one batch. Released one by one, they could fall into two.
+    /// Logs the effects of all held lanes in one batch. If the lanes were released one by one, the effects
+    /// could be split over two.
     pub fn log_together(&mut self) {
         if let Locked::Many(all) = &mut self.locked {
             let changed = all.iter_mut().flatten().filter(|held| !held.lane.log.is_empty());
@@ -112,7 +115,7 @@ impl<'a> Data<'a> {
 }
 
 impl<'a> Locked<'a> {
-    /// The lanes that are held until the command ends, in ascending order.
+    /// Iterates over the lanes that are held until the command ends, in ascending order.
     pub fn all(&self) -> impl Iterator<Item = &Held<'a>> {
         let (one, many) = match self {
             Self::One(held) => (Some(held), &[][..]),

@@ -1,30 +1,32 @@
-//! Several lanes at once, for threads that may block.
+//! Locks several lanes at once, for threads that may block.
 //!
-//! Whoever needs several waits for one long command at a time, and keeps nobody else waiting meanwhile: a place in the line
-//! of a lane is kept only if those of all the others can be had at once. Then the lanes are taken in ascending order, so
-//! that no two wait for each other. A script takes lanes in any order: whoever meets one starts again (`on_demand`).
+//! The caller waits for one long command at a time, and blocks nobody meanwhile: it keeps the head of one
+//! lane's long-command queue only if it can get those of all other lanes at once. It then locks the lanes in
+//! ascending order, which prevents deadlock. A script locks lanes in any order, so a caller that meets one
+//! starts again (`on_demand`).
 
 use super::{Held, Lanes, Padded};
 use parking_lot::MutexGuard;
 
-/// Whoever has waited so often, and each time found another line taken, then stands in all of them until the end: long
-/// commands that follow each other in two lanes would keep it out for ever.
+/// After this many attempts that each found another queue busy, the caller waits in all queues without
+/// backing off. Otherwise alternating long commands in two lanes could starve it.
 const POLITE: usize = 8;
 
-/// The first place in the line of each lane that is wanted.
+/// The head of the long-command queue of each wanted lane.
 type Places<'a> = Vec<Option<MutexGuard<'a, ()>>>;
 
 impl Lanes {
-    /// Takes every lane, in ascending order. May block: not for I/O workers.
+    /// Locks every lane in ascending order. Blocking: not for I/O workers.
     #[must_use]
     pub fn lock_all(&self) -> Vec<Held<'_>> {
         self.lock_several(|_| true).into_iter().flatten().collect()
     }
 
-    /// Takes several lanes in ascending order, for somebody who may hold them for long. Not for I/O workers.
+    /// Locks the `wanted` lanes in ascending order, for a caller that may hold them for long. The result is
+    /// indexed by lane. Blocking: not for I/O workers.
     pub fn lock_several(&self, wanted: impl Fn(usize) -> bool) -> Vec<Option<Held<'_>>> {
-        // The first place in every line, then the lanes: long commands that are there end first, and others can use the
-        // lanes meanwhile.
+        // Get the head of every queue before locking any lane, so that running long commands finish first and
+        // others can use the lanes meanwhile.
         loop {
             let places = self.places(&wanted);
             let lanes = self.lanes.iter().zip(&places);
@@ -44,7 +46,7 @@ impl Lanes {
         for _ in 0..POLITE {
             match self.try_places(wanted, waited.take()) {
                 Ok(places) => return places,
-                // Here no place is kept.
+                // No other queue is held during this wait.
                 Err(taken) => waited = Some((taken, self.lanes[taken].line.lock())),
             }
         }
@@ -53,7 +55,8 @@ impl Lanes {
         self.lanes.iter().enumerate().map(place).collect()
     }
 
-    /// All places, one of which was waited for; or a lane in whose line somebody else is first.
+    /// Tries to get the heads of all wanted queues; `waited` is one that the caller already has. On failure,
+    /// returns the lane whose queue is busy.
     fn try_places<'a>(
         &'a self,
         wanted: &impl Fn(usize) -> bool,

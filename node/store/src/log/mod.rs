@@ -1,21 +1,23 @@
-//! What lanes have changed since the batcher last came by: the place where effects wait to become a batch.
+//! Buffers the effects of each lane until the batcher drains them into a batch.
 //!
-//! While a lane is held its effects gather in a [`Gathered`] that nobody else sees. When it is let go, and before anybody
-//! else can have it, they get a number and move into the lane's [`Recorded`], which has a small lock of its own: so the
-//! drainer never waits for a lane, however long a command holds it, and what is done in one hold is in one batch.
+//! While a lane is locked, its effects collect in a private [`Gathered`]. Just before the lane is released,
+//! they get a batch number and move to the lane's [`Recorded`], which has its own small lock. The batcher
+//! therefore never waits for a lane, however long a command holds it, and all effects from one hold of the
+//! lock are in one batch.
 //!
-//! [`Recorded`] has two buffers, chosen by the parity of the open batch number, so that batch n holds exactly the entries
-//! tagged n and every batch is a prefix of what was executed. The rule that makes the tags exact, without a
-//! lock that all lanes share:
+//! [`Recorded`] has two buffers, selected by the parity of the open batch number, so batch n contains exactly
+//! the entries tagged n, and every batch ends a prefix of what was executed. This protocol makes the tags
+//! exact without a lock shared by all lanes:
 //!
-//! * whoever records takes the small lock, sets the lane's dirty bit (SeqCst), then reads the open number *again*; if it
-//!   has moved, once more;
-//! * the drainer raises the number first (SeqCst), then takes the bits of the batch that it has closed, then the small
-//!   lock of each of these lanes.
+//! * A writer takes the small lock, sets the lane's dirty bit (SeqCst), and then reads the open number
+//!   *again*. If the number has changed, it retries.
+//! * The batcher first increments the number (SeqCst), then takes the dirty bits of the batch that it has
+//!   closed, and then the small lock of each of those lanes.
 //!
-//! If the number has not moved, the raise comes after the bit, so the drainer sees the bit and finds the entries. A change
-//! of the whole node holds every lane: it collects what all of them have into a closed batch and takes a number of its
-//! own. While nobody wants a log, recording an effect costs one comparison and keeps nothing.
+//! If the writer sees an unchanged number, the increment comes after its bit was set, so the batcher sees the
+//! bit and finds the entries. A node-wide change holds every lane: it collects their effects into a closed
+//! batch and takes a number of its own. While logging is off, recording an effect costs one comparison and
+//! stores nothing.
 
 pub(crate) mod together;
 
@@ -30,24 +32,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use tokio::sync::Notify;
 
-/// The room that a lane's buffer begins with.
+/// The initial capacity of a lane's buffer.
 const ROOM: usize = 1024;
-/// A buffer that has grown beyond this is handed over as it is, instead of being copied and kept.
+/// A buffer with more capacity than this is handed over instead of being copied and reused.
 const ROOM_KEPT_MAX: usize = 64 * 1024;
 
 thread_local! {
-    /// The newest batch that this thread has recorded something into.
+    /// The newest batch in which this thread has recorded an effect.
     static LOGGED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The newest batch that this thread has recorded something into since it was last asked; 0: nothing was logged. Asked
-/// behind each run of commands: it is what their replies wait for.
+/// Returns and resets the newest batch in which this thread has recorded an effect, or 0 if there is none.
+/// Called after each run of commands: their replies wait for this batch.
 #[inline]
 pub fn take_logged() -> u64 {
     LOGGED.take()
 }
 
-/// As [`take_logged`], for a command in the middle of a run (WAIT); forgets nothing.
+/// Like [`take_logged`], but without the reset. For a command in the middle of a run, such as WAIT.
 #[inline]
 #[must_use]
 pub fn logged() -> u64 {
@@ -69,14 +71,13 @@ impl Default for LaneBits {
 }
 
 impl LaneBits {
-    /// The lowest lane of the set.
+    /// Returns the lowest lane in the set.
     #[must_use]
     pub fn first(&self) -> Option<usize> {
         let (at, word) = self.0.iter().enumerate().find(|(_, word)| **word != 0)?;
         Some(at * 64 + word.trailing_zeros() as usize)
     }
 
-    /// Takes a lane out.
     pub fn remove(&mut self, lane: usize) {
         if let Some(word) = self.0.get_mut(lane / 64) {
             *word &= !(1 << (lane % 64));
@@ -97,7 +98,7 @@ impl Default for DirtyLanes {
 impl DirtyLanes {
     #[inline]
     fn add(&self, lane: usize) {
-        // Always the read-modify-write: a bit that is there already may be about to be taken.
+        // Do not skip the write if the bit is set: the batcher may be about to take it.
         self.0[lane / 64].fetch_or(1 << (lane % 64), SeqCst);
     }
 
@@ -116,36 +117,35 @@ impl DirtyLanes {
     }
 }
 
-/// A piece of a batch that was closed while all lanes were held.
+/// A part of a batch that was closed while all lanes were held.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closed {
-    /// The batch.
+    /// The batch number.
     pub number: u64,
-    /// What it holds.
     pub part: Part,
 }
 
-/// What a closed piece is.
+/// The contents of a [`Closed`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    /// Effects of single slots; more of the same batch may have been drained before.
+    /// Effects on individual slots. Other effects of the same batch may have been drained earlier.
     Effects(Pending),
-    /// A batch of its own.
+    /// A node-wide change, which is a batch of its own.
     NodeWide(NodeWide),
 }
 
-/// Which half of the rule is broken on purpose, for the test that shows what it is good for.
+/// The order of a writer's two steps. A test uses the wrong order to show why the right one is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Order {
-    /// The bit, then the number.
+    /// Set the dirty bit, then read the batch number.
     #[default]
     BitFirst,
-    /// The number, then the bit: an entry can miss its batch.
+    /// Read the number, then set the bit. An entry can then miss its batch.
     #[cfg(debug_assertions)]
     NumberFirst,
 }
 
-/// The open batch number and who has something in it: shared by the lanes and whoever drains them.
+/// The open batch number and the lanes that have effects in it. Shared by the lanes and the batcher.
 #[derive(Debug)]
 pub struct Tagging {
     open: AtomicU64,
@@ -155,7 +155,7 @@ pub struct Tagging {
     scheduled: AtomicBool,
     wake: Notify,
     order: Order,
-    /// What everybody who reads the log understands.
+    /// The feature level that all readers of the log support.
     level: AtomicU32,
 }
 
@@ -173,37 +173,39 @@ impl Tagging {
         }
     }
 
-    /// The level that effects are written in.
+    /// Returns the feature level at which effects are encoded.
     #[must_use]
     pub fn level(&self) -> Level {
         Level(self.level.load(Relaxed))
     }
 
-    /// Everybody who reads the log understands this level from now on. Levels only rise.
+    /// Records that all readers of the log support `level`. The level never decreases.
     pub fn raise_level(&self, level: Level) {
         self.level.fetch_max(level.0, Relaxed);
     }
 
-    /// The number that the next entry is tagged with.
+    /// Returns the open batch number, with which the next entry is tagged.
     #[inline]
     #[must_use]
     pub fn open(&self) -> u64 {
         self.open.load(SeqCst)
     }
 
-    /// A batch up to which the log holds, or will, all that anybody has seen.
+    /// Returns a batch number up to which the log contains, or will contain, every change that any client has
+    /// seen.
     pub fn newest(&self) -> u64 {
         self.newest.load(Relaxed).max(self.open() - 1)
     }
 
-    /// Whether something waits to be drained.
+    /// Returns whether any effects or closed batches wait to be drained.
     #[inline]
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.dirty.iter().any(DirtyLanes::any) || !self.closed.lock().is_empty()
     }
 
-    /// Marks a lane, the lock of whose buffers the caller holds, and says which batch its entries belong to.
+    /// Marks `lane` as dirty and returns the batch number for its entries. The caller holds the lock of the
+    /// lane's buffers.
     #[inline]
     fn enter(&self, lane: usize) -> u64 {
         let mut open = self.open.load(SeqCst);
@@ -225,7 +227,7 @@ impl Tagging {
         }
     }
 
-    /// Has the batcher come by, unless it is on its way.
+    /// Wakes the batcher, unless it is already scheduled.
     #[inline]
     pub fn schedule(&self) {
         if !self.scheduled.load(SeqCst) && !self.scheduled.swap(true, SeqCst) {
@@ -233,40 +235,43 @@ impl Tagging {
         }
     }
 
-    /// Whether a lane has something in a batch that is not closed.
+    /// Returns whether any lane has effects in a batch that is not closed.
     #[doc(hidden)]
     pub fn has_something(&self) -> bool {
         self.dirty.iter().any(DirtyLanes::any)
     }
 
-    /// Returns when there is something to drain. What is recorded from now on schedules anew.
+    /// Waits until the batcher has been scheduled.
     pub async fn scheduled(&self) {
         self.wake.notified().await;
     }
 
-    /// The batcher begins: who records from now on has to schedule it again. Comes before the drain.
+    /// Clears the scheduled flag, so that the next writer wakes the batcher again. The batcher calls this
+    /// before it drains.
     #[inline]
     pub fn unschedule(&self) {
         self.scheduled.store(false, SeqCst);
     }
 
-    /// Closes batch `number` if it is the open one and a lane has something in it, and says which lanes to visit.
+    /// Closes batch `number` and returns the lanes to drain. Returns `None` if the batch is empty or is not
+    /// the open one.
     pub fn close(&self, number: u64) -> Option<LaneBits> {
         if !self.dirty[parity(number)].any() {
             return None;
         }
-        // Raise first, then take the bits. It can have been raised by a change of the whole node.
+        // Increment first, then take the bits. A node-wide change may already have incremented the number.
         self.open.compare_exchange(number, number + 1, SeqCst, SeqCst).ok()?;
         Some(self.dirty[parity(number)].take())
     }
 
-    /// The second half of [`Self::close`], as late as a drainer that is preempted between the two takes it.
+    /// Runs only the second half of [`Self::close`], so that a test can simulate a batcher that was preempted
+    /// between the two.
     #[doc(hidden)]
     pub fn take_late(&self, number: u64) -> LaneBits {
         self.dirty[parity(number)].take()
     }
 
-    /// The next closed piece, if it belongs to batch `number`.
+    /// Removes and returns the next closed part if it belongs to batch `number`.
     pub fn next_closed(&self, number: u64) -> Option<Closed> {
         let mut closed = self.closed.lock();
         if closed.front()?.number != number {
@@ -275,15 +280,17 @@ impl Tagging {
         closed.pop_front()
     }
 
-    /// The open number becomes this one: the caller holds every lane and has drained them.
+    /// Sets the open batch number. The caller holds every lane and has drained them.
     pub fn set_open(&self, number: u64) {
         self.open.store(number, SeqCst);
         self.newest.store(0, Relaxed);
     }
 
-    /// Moves what all lanes have recorded into closed batches, and opens the next number; says which one the record got.
-    /// The caller holds every lane and the locks of their buffers, so nobody records or drains meanwhile; the drainer may
-    /// be in the middle of a batch, whose rest is among it.
+    /// Moves the effects of all lanes into closed batches and opens the next batch. Returns the batch number
+    /// of `record`, if given.
+    ///
+    /// The caller holds every lane and the locks of their buffers, so nothing is recorded or drained
+    /// meanwhile. The batcher may be in the middle of a batch, whose remainder is then collected too.
     fn collect(&self, lanes: &mut [MutexGuard<'_, Buffers>], record: Option<NodeWide>) -> Option<u64> {
         let mut batches: [(u64, Pending); 2] = Default::default();
         for buffers in lanes {
@@ -294,7 +301,8 @@ impl Tagging {
                 }
             }
         }
-        // All of it is in hand. A mark that stayed would look like work, for ever if nothing is logged from now on.
+        // Everything has been collected. A leftover dirty bit would look like work, forever if nothing else
+        // is logged.
         self.dirty.iter().for_each(|lanes| {
             lanes.take();
         });
@@ -307,7 +315,8 @@ impl Tagging {
             }
         }
         loop {
-            // The drainer may close the open batch at this moment; then what was in it is the rest of a batch.
+            // The batcher may close the open batch concurrently. The collected effects are then the remainder
+            // of that batch.
             let open = self.open.load(SeqCst);
             let free = if newest == open { open + 1 } else { open };
             let next = if record.is_some() { free + 1 } else { free };
@@ -328,14 +337,14 @@ const fn parity(number: u64) -> usize {
 /// Encoded effects.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Pending {
-    /// One after the other.
+    /// The concatenated entries.
     pub bytes: Vec<u8>,
-    /// How many.
+    /// The number of entries.
     pub entries: u32,
 }
 
 impl Pending {
-    /// Moves the others behind these, and leaves them the room if there was nothing here.
+    /// Moves the entries of `other` to the end. If `self` is empty, swaps the buffers instead of copying.
     fn append(&mut self, other: &mut Self) {
         if self.entries == 0 {
             std::mem::swap(&mut self.bytes, &mut other.bytes);
@@ -349,7 +358,7 @@ impl Pending {
     }
 }
 
-/// What a lane has changed since it was taken; under the lane's lock.
+/// The effects of a lane since it was locked. Protected by the lane's lock.
 #[derive(Debug, Default)]
 pub struct Gathered {
     wanted: bool,
@@ -358,18 +367,19 @@ pub struct Gathered {
 }
 
 impl Gathered {
-    /// Whether effects are recorded from now on. What waits stays: it was executed.
+    /// Sets whether effects are recorded. Effects that are already buffered stay, because they have been
+    /// executed.
     pub fn want(&mut self, wanted: bool) {
         self.wanted = wanted;
     }
 
-    /// Whether effects are recorded.
+    /// Returns whether effects are recorded.
     #[must_use]
     pub const fn is_wanted(&self) -> bool {
         self.wanted
     }
 
-    /// Notes an effect that was just applied.
+    /// Records an effect that was just applied, if logging is enabled.
     #[inline]
     pub fn record(&mut self, effect: &Effect<'_>) {
         if self.wanted {
@@ -385,15 +395,15 @@ impl Gathered {
         self.pending.entries += 1;
     }
 
-    /// Whether nothing was recorded since the lane was taken.
+    /// Returns whether nothing has been recorded since the lane was locked.
     #[inline]
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.pending.entries == 0
     }
 
-    /// The newest batch that holds a change of this lane: what somebody who reads the lane has seen is in the log up to
-    /// there. 0: nothing was ever logged.
+    /// Returns the newest batch with a change to this lane, or 0 if there is none. Everything that a reader
+    /// of the lane sees is in the log up to that batch.
     #[must_use]
     pub const fn newest(&self) -> u64 {
         self.newest
@@ -402,14 +412,15 @@ impl Gathered {
 
 #[derive(Debug, Default)]
 struct Buffer {
-    /// The batch that its entries belong to, if it has any.
+    /// The batch number of the entries, if there are any.
     tag: u64,
     pending: Pending,
 }
 
 type Buffers = [Buffer; 2];
 
-/// What a lane has recorded and nobody has drained. Its lock is held for a moment only, whoever has the lane.
+/// The effects of a lane that have not been drained. Its lock is separate from the lane's and is held only
+/// briefly.
 #[derive(Debug)]
 pub struct Recorded {
     tagging: Arc<Tagging>,
@@ -422,8 +433,8 @@ impl Recorded {
         Self { tagging, lane, buffers: Mutex::default() }
     }
 
-    /// Takes over what was gathered, of which there is something, before the lane is let go: whoever sees the changes
-    /// records later.
+    /// Tags the effects in `gathered`, which must not be empty, and moves them here. Called before the lane
+    /// is released, so anyone who sees the changes records after them.
     pub(super) fn take_over(&self, gathered: &mut Gathered) {
         let mut buffers = self.buffers.lock();
         let tag = self.tagging.enter(self.lane);
@@ -441,13 +452,13 @@ impl Recorded {
         self.tagging.schedule();
     }
 
-    /// Takes the lane's part of a batch that is closed: `copy` gets it if it is small and the buffer stays warm, else it
-    /// is returned. Says with it how many entries it has.
+    /// Takes this lane's part of the closed batch `number`, and returns its entry count. A small buffer is
+    /// passed to `copy` and reused; a large one is returned instead.
     pub fn take(&self, number: u64, copy: impl FnOnce(&[u8])) -> (u32, Option<Vec<u8>>) {
         let Buffer { tag, pending } = &mut self.buffers.lock()[parity(number)];
         if pending.entries == 0 || *tag > number {
-            // A change of the whole node has collected it; what is there belongs to a batch that is still open, and its
-            // dirty bit may have been taken with those of the closed one.
+            // A node-wide change has already collected this batch. Any entries here belong to a batch that is
+            // still open, and their dirty bit may have been taken with those of the closed batch.
             if pending.entries > 0 {
                 self.tagging.dirty[parity(*tag)].add(self.lane);
                 self.tagging.schedule();
@@ -464,7 +475,7 @@ impl Recorded {
         (entries, None)
     }
 
-    /// What was recorded since this was last asked, where nobody drains.
+    /// Takes all recorded effects, for use without a batcher.
     #[doc(hidden)]
     pub fn take_all(&self) -> Vec<u8> {
         let mut all = Pending::default();
@@ -475,8 +486,8 @@ impl Recorded {
     }
 }
 
-/// Closes the open batch with all lanes held: nothing is recorded into it any more. A record of the whole node comes
-/// behind it, under a number of its own.
+/// Closes the open batch while all lanes are held, so that no more effects enter it. The node-wide `record`,
+/// if any, follows under its own batch number.
 pub(super) fn close<'a>(
     tagging: &Tagging,
     lanes: impl Iterator<Item = (&'a Recorded, &'a mut Gathered)>,

@@ -1,9 +1,11 @@
-//! The effects of several lanes under one batch number: the rule of the parent module, applied to all of them at once.
+//! Tags the effects of several lanes with one batch number, by applying the parent module's protocol to all
+//! of them at once.
 
 use super::{Gathered, Recorded, note_logged, parity};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-/// Takes over what these lanes have gathered. They are held, come in ascending order, and each has something.
+/// Moves the effects of `lanes` into one batch. The lanes must be locked, in ascending order, and each must
+/// have effects.
 pub(crate) fn take_over<'a>(lanes: impl Iterator<Item = (&'a Recorded, &'a mut Gathered)>) {
     let mut lanes: Vec<_> = lanes.map(|(lane, gathered)| (lane, lane.buffers.lock(), gathered)).collect();
     let Some(&(first, ..)) = lanes.first() else { return };

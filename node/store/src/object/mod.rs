@@ -1,10 +1,12 @@
-//! Collections: the types of values beside strings, one file or folder each.
+//! Collections: all value types except strings, each in its own module.
 //!
-//! A small collection is packed into its entry; a large one is an [`Object`] that the entry points to. Each type is a
-//! [`Collection`]: what its values look like ([`Collection::View`]), and in which ways they change
-//! ([`Collection::Change`]). A new type is a file of its own and a line in each list that the compiler then asks for.
-//! The names that OBJECT ENCODING shows for the forms, and the sizes at which one becomes the other, are those of
-//! Redis 7.2. Pure data: who changes one is `store::effect` or `store::edit`, under the lane lock.
+//! A small collection is packed into its entry; a large one is an [`Object`] that the entry points to. Each
+//! type implements [`Collection`], which defines its read-only view ([`Collection::View`]) and its changes
+//! ([`Collection::Change`]). To add a type, add a module and extend each `match` that the compiler then
+//! reports.
+//!
+//! The encoding names in OBJECT ENCODING, and the sizes at which they change, are those of Redis 7.2. These
+//! are plain data structures; `store::effect` and `store::edit` change them under the lane lock.
 
 pub mod array;
 pub mod hash;
@@ -36,33 +38,30 @@ use capstan_base::level::Level;
 use packed::Packed;
 use table::{Table, Text};
 
-/// A packed hash, set or sorted set has at most so many elements (`*-max-listpack-entries` of Redis).
+/// The maximum number of elements in a packed hash, set or sorted set (Redis' `*-max-listpack-entries`).
 pub const PACKED_ELEMENTS_MAX: usize = 128;
-/// And none of its texts is longer than this (`*-max-listpack-value`).
+/// The maximum length in bytes of a string in a packed hash, set or sorted set (Redis'
+/// `*-max-listpack-value`).
 pub const PACKED_TEXT_MAX: usize = 64;
 
-/// What type a value has.
+/// The type of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
     /// A string.
     Text = 0,
-    /// Fields with values.
     Hash = 1,
-    /// A list.
     List = 2,
-    /// A set.
     Set = 3,
     /// A sorted set.
     Zset = 4,
-    /// A stream.
     Stream = 5,
     /// A sparse array.
     Array = 6,
 }
 
 impl Kind {
-    /// Every type there is, by its number.
+    /// All types, indexed by discriminant.
     pub const ALL: [Self; 7] = match Self::Text {
         // The match exists so that a new type fails to compile here. Add it to both the pattern and the list.
         Self::Text | Self::Hash | Self::List | Self::Set | Self::Zset | Self::Stream | Self::Array => {
@@ -79,7 +78,7 @@ impl Kind {
         }
     }
 
-    /// As TYPE and SCAN call it.
+    /// Returns the name that TYPE and SCAN use.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -96,66 +95,61 @@ impl Kind {
 
 /// A type of collection.
 pub trait Collection {
-    /// Its name among the types.
     const KIND: Kind;
-    /// What is there, to be read.
+    /// A read-only view of a value of this type.
     type View<'a>: Copy;
-    /// How it changes, as effects say it.
+    /// A change to a value of this type, as recorded in effects.
     type Change<'a>: Copy;
 
-    /// The value, if it is of this type.
+    /// Returns a view of `value`, or `None` if it has another type.
     fn of(value: Value<'_>) -> Option<Self::View<'_>>;
 
-    /// Whether a change makes the collection where there is none.
+    /// Returns whether `change` creates the collection if it does not exist.
     fn makes(change: Self::Change<'_>) -> bool;
 
-    /// Whether those who watch the key learn of a change that a command makes.
+    /// Returns whether this change, when a command makes it, invalidates watches on the key.
     #[inline]
     fn is_watched(_: Self::Change<'_>) -> bool {
         true
     }
 
-    /// Changes the value of an entry of this type. Total: what does not fit what is there does nothing.
+    /// Applies `change` to an entry of this type. Never fails: a change that does not apply does nothing.
     fn change(entry: &mut Entry, hasher: &Hasher, change: Self::Change<'_>) -> Done;
 
-    /// The change among those of all types.
+    /// Wraps `change` in the enum of changes of all types.
     fn named<'a>(change: Self::Change<'a>) -> Change<'a>;
 }
 
-/// What a change has done.
+/// The result of applying a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Done {
-    /// All was as it should be, or there was nothing to change: it need not be logged.
+    /// Nothing changed, so the effect need not be logged.
     Nothing,
-    /// Something that was there is another now.
+    /// An existing element was modified.
     Changed,
-    /// There is one element more.
+    /// An element was added.
     Added,
-    /// One or more have gone.
+    /// One or more elements were removed.
     Removed,
 }
 
-/// The value of an entry, to be read.
+/// A read-only view of an entry's value.
 #[derive(Debug, Clone, Copy)]
 pub enum Value<'a> {
     /// A string.
     Text(&'a [u8]),
-    /// Fields with values.
     Hash(hash::View<'a>),
-    /// A list.
     List(list::View<'a>),
-    /// A set.
     Set(set::View<'a>),
     /// A sorted set.
     Zset(zset::View<'a>),
-    /// A stream.
     Stream(&'a Stream),
     /// A sparse array.
     Array(&'a Array),
 }
 
 impl<'a> Value<'a> {
-    /// The value of an entry.
+    /// Returns the value of `entry`.
     #[inline(always)]
     #[must_use]
     pub fn of(entry: &'a Entry) -> Self {
@@ -170,7 +164,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The value that these bytes in an entry are.
+    /// Interprets the bytes stored inline in an entry.
     #[inline]
     fn inside(kind: Kind, bytes: &'a [u8]) -> Self {
         match kind {
@@ -184,8 +178,9 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Whether it is a collection without elements: only between an effect that took the last one and the deletion that
-    /// follows it. A stream never is: it stays without entries.
+    /// Returns whether this is a collection without elements. That occurs only between the effect that
+    /// removes the last element and the deletion that follows. Always `false` for a stream, which may exist
+    /// without entries.
     #[must_use]
     pub fn is_empty(self) -> bool {
         match self {
@@ -202,11 +197,8 @@ impl<'a> Value<'a> {
 /// A large collection.
 #[derive(Debug, Clone)]
 pub enum Object {
-    /// Fields with values.
     Hash(hash::Large),
-    /// A list.
     List(list::Chunks),
-    /// A set.
     Set(Table<Text>),
     /// A sorted set.
     Zset(zset::Indexed),
@@ -217,7 +209,6 @@ pub enum Object {
 }
 
 impl Object {
-    /// Its type.
     #[must_use]
     pub const fn kind(&self) -> Kind {
         match self {
@@ -230,7 +221,7 @@ impl Object {
         }
     }
 
-    /// How many elements it has.
+    /// Returns the number of elements.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -243,13 +234,12 @@ impl Object {
         }
     }
 
-    /// Whether it has none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What it occupies, itself included. Kept up to date by every change, in constant time.
+    /// Returns the bytes used, including `self`. Takes constant time, because every change updates the count.
     #[must_use]
     pub fn memory(&self) -> usize {
         let inside = match self {
@@ -263,7 +253,8 @@ impl Object {
         size_of::<Self>() + inside
     }
 
-    /// How often elements have changed their places; nothing for a list, a stream or an array, whose elements have none.
+    /// Returns how often the elements have changed places (buckets), or `None` for a list, stream or array,
+    /// which have no places.
     #[must_use]
     pub const fn moves(&self) -> Option<u32> {
         match self {
@@ -274,7 +265,8 @@ impl Object {
         }
     }
 
-    /// This takes the place of another value, whose elements may have been in other places: iterations notice.
+    /// Continues the move count of `old`, which this value replaces, so that iterations in progress notice
+    /// the new layout.
     pub fn follow(&mut self, old: &Self) {
         let Some(moves) = old.moves() else { return };
         match self {
@@ -286,26 +278,29 @@ impl Object {
     }
 }
 
-/// A collection whose elements have places, for iterations and random choices: numbers from 0 to [`Places::places`],
-/// some of which may be empty. Places stay the same until the collection changes.
+/// A collection whose elements are addressed by place, for iteration and random sampling.
+///
+/// Places are the numbers below [`Places::places`], and some may be empty. They are stable until the
+/// collection changes.
 pub trait Places: Copy {
-    /// What is at a place.
+    /// The element type.
     type Item;
 
-    /// How many elements there are.
+    /// Returns the number of elements.
     fn count(self) -> usize;
 
-    /// How many places there are, empty ones included.
+    /// Returns the number of places, including empty ones.
     fn places(self) -> usize;
 
-    /// The element at a place.
+    /// Returns the element at `place`, or `None` if the place is empty.
     fn at_place(self, place: usize) -> Option<Self::Item>;
 
-    /// Shows every element. For a small collection, whose places are found by a walk, this is one walk.
+    /// Calls `show` for every element. On a small collection this is a single pass, whereas each `at_place`
+    /// is a linear search.
     fn each(self, show: impl FnMut(Self::Item));
 
-    /// Differs whenever elements may have changed their places; nothing for a small collection, which is always
-    /// iterated in one go.
+    /// Returns a tag that changes whenever elements may have changed places. Returns `None` for a small
+    /// collection, which is always iterated in one call.
     fn layout_tag(self) -> Option<u16>;
 }
 

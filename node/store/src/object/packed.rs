@@ -1,14 +1,15 @@
-//! Byte strings one after the other, each behind its length: how a small collection lies in its entry, and how a whole
-//! value travels in an effect.
+//! Length-prefixed byte strings, back to back. This is the form of a small collection in its entry, and of a
+//! whole value in an effect.
 //!
-//! The length is in LEB128: seven bits a byte, the low ones first. Nothing else is stored, neither a number of elements
-//! nor a way back from the last one: small collections are walked. Whoever changes one splices its entry's value.
+//! Lengths are LEB128: seven bits per byte, low bits first. There is no element count and no backward link,
+//! because small collections are scanned. A change splices the entry's value.
 
-/// Some byte strings. Any bytes will do: the walk ends where they make no sense.
+/// A sequence of length-prefixed byte strings. Any bytes are accepted: iteration stops at the first malformed
+/// element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Packed<'a>(&'a [u8]);
 
-/// A length as it is written before an element.
+/// The encoded length prefix of an element.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Head {
     bytes: [u8; 5],
@@ -16,7 +17,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// The head of an element with so many bytes.
+    /// Encodes the prefix for an element of `len` bytes.
     #[inline]
     #[must_use]
     pub(crate) const fn of(len: usize) -> Self {
@@ -29,7 +30,6 @@ impl Head {
         Self { bytes, len: at as u8 + 1 }
     }
 
-    /// Its bytes.
     #[inline]
     #[must_use]
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -37,44 +37,41 @@ impl Head {
     }
 }
 
-/// Adds an element, given in parts, at the end of others.
+/// Appends one element, the concatenation of `parts`, to `out`.
 pub(crate) fn push(out: &mut Vec<u8>, parts: &[&[u8]]) {
     out.extend_from_slice(Head::of(parts.iter().map(|part| part.len()).sum()).bytes());
     parts.iter().for_each(|part| out.extend_from_slice(part));
 }
 
 impl<'a> Packed<'a> {
-    /// What these bytes hold.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// All bytes.
     #[must_use]
     pub const fn bytes(self) -> &'a [u8] {
         self.0
     }
 
-    /// What they take.
+    /// Returns the encoded size in bytes.
     #[must_use]
     pub const fn size(self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0.is_empty()
     }
 
-    /// How many there are, counted by a walk.
+    /// Returns the number of elements. Takes linear time.
     #[must_use]
     pub fn len(self) -> usize {
         self.iter().count()
     }
 
-    /// The element that begins at `at`, and where the next one does.
+    /// Returns the element at offset `at`, and the offset of the next one.
     #[inline]
     #[must_use]
     pub fn read(self, at: usize) -> Option<(&'a [u8], usize)> {
@@ -100,7 +97,7 @@ impl<'a> Packed<'a> {
         }
     }
 
-    /// Whether the bytes are elements to their end.
+    /// Returns whether the bytes consist entirely of well-formed elements.
     #[must_use]
     pub fn is_whole(self) -> bool {
         let mut all = self.iter();
@@ -108,27 +105,26 @@ impl<'a> Packed<'a> {
         all.offset() == self.0.len()
     }
 
-    /// The elements, from either end.
     #[inline]
     #[must_use]
     pub const fn iter(self) -> Iter<'a> {
         self.between(0, self.0.len())
     }
 
-    /// The elements that lie between two offsets.
+    /// Iterates over the elements between two offsets.
     #[inline]
     #[must_use]
     pub const fn between(self, front: usize, back: usize) -> Iter<'a> {
         Iter { packed: self, front, back, begins: None }
     }
 
-    /// Where the `index`th element begins; the end if there are not so many.
+    /// Returns the offset of the element at `index`, or the end offset if `index` is out of range.
     #[must_use]
     pub fn offset(self, index: usize) -> usize {
         self.offset_from(0, index)
     }
 
-    /// Where the `count`th element after the one at `at` begins.
+    /// Returns the offset that is `count` elements after the offset `at`.
     #[must_use]
     pub fn offset_from(self, mut at: usize, count: usize) -> usize {
         for _ in 0..count {
@@ -138,7 +134,6 @@ impl<'a> Packed<'a> {
         at
     }
 
-    /// The last element.
     #[must_use]
     pub fn last(self) -> Option<&'a [u8]> {
         let (mut at, mut last) = (0, None);
@@ -148,14 +143,14 @@ impl<'a> Packed<'a> {
         last
     }
 
-    /// The `index`th element.
     #[must_use]
     pub fn get(self, index: usize) -> Option<&'a [u8]> {
         self.read(self.offset(index)).map(|(bytes, _)| bytes)
     }
 }
 
-/// Walks packed elements from either end. Whoever begins at the back first notes where all of them begin.
+/// A double-ended iterator over packed elements. The first call of `next_back` collects the offsets of all
+/// remaining elements.
 #[derive(Debug, Clone)]
 pub struct Iter<'a> {
     packed: Packed<'a>,
@@ -165,7 +160,7 @@ pub struct Iter<'a> {
 }
 
 impl Iter<'_> {
-    /// Where the next element begins.
+    /// Returns the offset of the next element.
     #[inline]
     #[must_use]
     pub const fn offset(&self) -> usize {
@@ -239,7 +234,7 @@ mod tests {
                 prop_assert_eq!(got, want.map(Vec::as_slice));
             }
             if !bytes.is_empty() {
-                // A cut makes fewer elements, never a panic.
+                // Truncation yields fewer elements, never a panic.
                 prop_assert!(Packed::new(&bytes[..cut % bytes.len()]).len() < texts.len().max(1));
             }
         }

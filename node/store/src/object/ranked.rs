@@ -1,19 +1,19 @@
-//! A sorted sequence with ranks: a B-tree whose inner nodes count what is below each child, so that the element of a
-//! rank, and the rank of an element, are found in logarithmic time.
+//! A sorted sequence with ranks: a B-tree whose inner nodes count the elements below each child. It finds the
+//! element at a rank, and the rank of an element, in logarithmic time.
 //!
 //! # Invariants
 //!
-//! * All leaves are equally deep; no node but the root of an empty tree is empty.
+//! * All leaves have the same depth. No node is empty, except the root of an empty tree.
 //! * An inner node's `counts[i]` is the number of elements below `children[i]`.
 
 use std::cmp::Ordering;
 
-/// At most so many elements in a leaf, and children in an inner node.
+/// The maximum number of elements in a leaf, and of children in an inner node.
 const WIDTH: usize = 64;
-/// A node with fewer is joined with a neighbour if both fit into three quarters of one.
+/// A node narrower than this is merged with a neighbour if both fit into three quarters of `WIDTH`.
 const NARROW: usize = WIDTH / 4;
 
-/// Sorted elements.
+/// A sorted sequence that is indexed by rank.
 #[derive(Debug, Clone)]
 pub(crate) struct Ranked<T> {
     root: Node<T>,
@@ -34,32 +34,32 @@ impl<T> Default for Ranked<T> {
 }
 
 impl<T> Ranked<T> {
-    /// How many elements there are.
     #[must_use]
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
     #[must_use]
     pub(crate) const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// What the nodes occupy: each has room for its width, and is on average well filled.
+    /// Returns an estimate of the bytes used by the nodes, assuming that each has capacity for `WIDTH`
+    /// elements.
     #[must_use]
     pub(crate) const fn memory(&self) -> usize {
         self.nodes * WIDTH * size_of::<T>()
     }
 
-    /// How many elements from the first on satisfy a condition that a prefix of them satisfies.
+    /// Returns the number of leading elements for which `before` is true, like `slice::partition_point`.
     pub(crate) fn partition(&self, mut before: impl FnMut(&T) -> bool) -> usize {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
             match node {
                 Node::Leaf(elements) => return rank + elements.partition_point(&mut before),
                 Node::Inner { counts, children } => {
-                    // The last child whose first element is still before; the ones in front of it count in full.
+                    // Descend into the last child whose first element satisfies `before`. All earlier
+                    // children count in full.
                     let at =
                         children.partition_point(|child| child.first().is_some_and(&mut before)).max(1) - 1;
                     rank += counts[..at].iter().sum::<usize>();
@@ -69,14 +69,14 @@ impl<T> Ranked<T> {
         }
     }
 
-    /// The element of a rank.
+    /// Returns the element at `rank`.
     #[cfg(test)]
     fn get(&self, rank: usize) -> Option<&T> {
         let (leaf, at) = self.leaf(rank)?;
         leaf.get(at)
     }
 
-    /// The leaf that holds a rank, and where in it.
+    /// Returns the leaf that contains `rank`, and the index within that leaf.
     #[must_use]
     pub(crate) fn leaf(&self, rank: usize) -> Option<(&[T], usize)> {
         if rank >= self.len {
@@ -94,7 +94,7 @@ impl<T> Ranked<T> {
         }
     }
 
-    /// Adds an element before the one that has this rank.
+    /// Inserts `element` at `rank`.
     pub(crate) fn insert(&mut self, rank: usize, element: T) {
         self.len += 1;
         if let Some(right) = self.root.insert(rank.min(self.len - 1), element, &mut self.nodes) {
@@ -105,7 +105,7 @@ impl<T> Ranked<T> {
         }
     }
 
-    /// Takes the element of a rank out.
+    /// Removes and returns the element at `rank`.
     pub(crate) fn remove(&mut self, rank: usize) -> Option<T> {
         if rank >= self.len {
             return None;
@@ -121,13 +121,13 @@ impl<T> Ranked<T> {
         element
     }
 
-    /// The rank at which an element is, or would be, in the order that `compare` tells.
+    /// Returns the rank of the first element for which `compare` does not return `Less`.
     pub(crate) fn find(&self, mut compare: impl FnMut(&T) -> Ordering) -> usize {
         self.partition(|there| compare(there) == Ordering::Less)
     }
 }
 
-/// Which child holds a rank, which becomes the rank inside it.
+/// Returns the index of the child that contains `rank`, and makes `rank` relative to that child.
 fn child_of(counts: &[usize], rank: &mut usize) -> usize {
     for (i, count) in counts.iter().enumerate() {
         if *rank < *count {
@@ -135,7 +135,7 @@ fn child_of(counts: &[usize], rank: &mut usize) -> usize {
         }
         *rank -= count;
     }
-    // Behind the last element: inserting there means into the last child.
+    // An insertion past the last element goes into the last child.
     let last = counts.len().saturating_sub(1);
     *rank += counts.last().copied().unwrap_or(0);
     last
@@ -166,7 +166,7 @@ impl<T> Node<T> {
         }
     }
 
-    /// Inserts below this node; the right half if it had to be split.
+    /// Inserts below this node. Returns the new right half if the node had to be split.
     fn insert(&mut self, mut rank: usize, element: T, nodes: &mut usize) -> Option<Self> {
         match self {
             Self::Leaf(elements) => elements.insert(rank, element),
@@ -210,7 +210,7 @@ impl<T> Node<T> {
     }
 }
 
-/// Joins a narrow child with a neighbour that has room for it; an empty one goes.
+/// Merges the narrow child `at` with a neighbour if they fit together, or removes it if it is empty.
 fn join<T>(counts: &mut Vec<usize>, children: &mut Vec<Node<T>>, at: usize, nodes: &mut usize) {
     if children[at].width() == 0 {
         counts.remove(at);

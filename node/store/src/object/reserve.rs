@@ -1,7 +1,7 @@
-//! Room for a large value that comes in parts: what the effect `Room` carries. Pure.
+//! Preallocation of a large value that arrives in parts: the payload of the `Room` effect.
 //!
-//! A string that grows is copied, and a table that grows is laid out anew, both while their lane is held. With its size known
-//! beforehand the value is made once, by a thread that holds no lane, and the parts only fill it.
+//! A growing string is copied and a growing table is rebuilt, both under the lane lock. If the size is known
+//! in advance, a thread that holds no lane allocates the value once, and the parts only fill it.
 
 use super::table::{Table, Text};
 use super::{Array, Kind, Object, hash, list, zset};
@@ -9,38 +9,37 @@ use crate::hash::Hasher;
 use crate::raw::{Entry, LENGTH_MAX};
 use capstan_base::time::UnixMs;
 
-/// No room is made for more elements on somebody's word alone (I12): a larger table grows when they come.
+/// The most elements that are preallocated on the sender's claim alone (I12). A larger table grows as the
+/// elements arrive.
 const ELEMENTS_MAX: usize = 1 << 26;
-/// About what a table takes for an element.
+/// The approximate bytes that a table takes per element.
 const PLACE_BYTES: usize = 32;
 
-/// A string of zeros, or a collection without elements.
+/// Describes a value to preallocate: a string of zeros, or an empty collection with reserved capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Room {
-    /// Of which type.
     pub kind: Kind,
-    /// The length of a string; how many elements a collection expects.
+    /// The length of a string in bytes, or the number of elements that a collection expects.
     pub size: u32,
-    /// When it expires, if ever.
     pub expires: Option<UnixMs>,
 }
 
 impl Room {
-    /// From so many bytes on it takes a worker too long to make.
+    /// From this size on, the allocation is too slow for an I/O worker.
     pub(crate) const LONG_BYTES: usize = 1 << 20;
 
-    /// For a value like this large one.
+    /// Returns the preallocation for a copy of `entry`.
     pub(crate) fn like(entry: &Entry) -> Self {
         let size = entry.object().map_or(entry.value().len(), |object| object.len().min(ELEMENTS_MAX));
         Self { kind: entry.kind(), size: size as u32, expires: entry.expires() }
     }
 
-    /// Whether anybody has reason to ask for it.
+    /// Returns whether `size` is within the limit that a valid sender observes.
     pub(crate) fn is_bounded(self) -> bool {
         self.size as usize <= if self.kind == Kind::Text { LENGTH_MAX } else { ELEMENTS_MAX }
     }
 
-    /// Whether it is better made off the workers.
+    /// Returns whether the allocation should run off the I/O workers.
     pub const fn takes_long(self) -> bool {
         match self.kind {
             Kind::Text => self.size as usize >= Self::LONG_BYTES,
@@ -49,7 +48,7 @@ impl Room {
         }
     }
 
-    /// Makes it.
+    /// Allocates the entry.
     pub fn entry(self, (db, key): (u8, &[u8]), hasher: &Hasher) -> Entry {
         let size = self.size as usize;
         let object = match self.kind {

@@ -1,18 +1,19 @@
-//! Scores of sorted sets: doubles without NaN, and so with an order.
+//! Scores of sorted sets: doubles that are never NaN, and therefore totally ordered.
 //!
-//! A small sorted set keeps them short: most are whole numbers. One byte below [`CODE_LONG`] is the score itself; else
-//! the byte says how many follow it, of a whole number, or eight of a double.
+//! A small sorted set stores scores in a compact encoding, because most are integers. A first byte below
+//! [`CODE_LONG`] is the score itself. Otherwise it gives the number of bytes that follow: up to seven for an
+//! integer, or eight for a double.
 
 use std::cmp::Ordering;
 
-/// From here on the first byte of a code says how long the rest is.
+/// A first byte from this value on is `CODE_LONG` plus the number of bytes that follow.
 const CODE_LONG: u8 = 240;
-/// The rest is a double.
+/// The first byte of an encoded double.
 const CODE_DOUBLE: u8 = CODE_LONG + 8;
-/// Whole numbers beyond this are not exact.
+/// 2^53. Above it, a double cannot represent every integer.
 const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
 
-/// A score in short.
+/// A score in its compact encoding.
 #[derive(Debug, Clone, Copy)]
 pub struct Code {
     bytes: [u8; 9],
@@ -20,35 +21,33 @@ pub struct Code {
 }
 
 impl Code {
-    /// Its bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
 }
 
-/// A score. Never NaN, and never -0: Redis' small sorted sets keep 0 for it.
+/// A score. Never NaN, and never -0, which Redis' small sorted sets also store as 0.
 #[derive(Debug, Clone, Copy)]
 pub struct Score(f64);
 
 impl Score {
-    /// What a member of a plain set counts as.
+    /// The score of a plain set's member, when the set is used as a sorted set.
     pub const ONE: Self = Self(1.0);
 
-    /// A number as a score, unless it is none.
+    /// Returns `value` as a score, or `None` if it is NaN.
     #[must_use]
     pub const fn new(value: f64) -> Option<Self> {
-        // Adding 0 makes 0 of -0 and changes nothing else.
+        // Adding 0 turns -0 into 0 and changes nothing else.
         if value.is_nan() { None } else { Some(Self(value + 0.0)) }
     }
 
-    /// The number.
     #[must_use]
     pub const fn value(self) -> f64 {
         self.0
     }
 
-    /// In short.
+    /// Returns the compact encoding.
     #[must_use]
     pub fn code(self) -> Code {
         let mut bytes = [0; 9];
@@ -70,7 +69,7 @@ impl Score {
         Code { bytes, len: 1 + len }
     }
 
-    /// The score that some bytes begin with, and what follows it.
+    /// Decodes the score at the start of `bytes`, and returns it with the remaining bytes.
     #[inline]
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
@@ -88,13 +87,13 @@ impl Score {
         Some((Self(i64::from_le_bytes(wide) as f64), rest))
     }
 
-    /// Both together: NaN (one infinity and the other) becomes 0 as in Redis' aggregations.
+    /// Adds two scores. NaN (from opposite infinities) becomes 0, as in Redis' aggregations.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self::new(self.0 + other.0).unwrap_or(Self(0.0))
     }
 
-    /// Weighted: 0 times infinity is 0.
+    /// Multiplies the score by `weight`. 0 times infinity is 0.
     #[must_use]
     pub fn times(self, weight: f64) -> Self {
         Self::new(self.0 * weight).unwrap_or(Self(0.0))

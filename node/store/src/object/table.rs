@@ -1,4 +1,5 @@
-//! A hash table of elements that know their keys: the large form of hashes and sets, and the members of sorted sets.
+//! A hash table of elements that contain their keys. Used for large hashes and sets, and for the members of
+//! large sorted sets.
 
 use super::Places;
 use crate::hash::Hasher;
@@ -7,14 +8,14 @@ use hashbrown::HashTable;
 
 /// An element of a [`Table`].
 pub trait Keyed {
-    /// What it is found by.
+    /// Returns the lookup key.
     fn key(&self) -> &[u8];
 
-    /// What it owns beside its own bytes in the table, as the allocator counts.
+    /// Returns the bytes that the element owns on the heap, rounded up to the allocator's size class.
     fn heap(&self) -> usize;
 }
 
-/// A text as an element of its own.
+/// An element that is just a byte string.
 pub(crate) type Text = Box<[u8]>;
 
 impl Keyed for Text {
@@ -27,26 +28,26 @@ impl Keyed for Text {
     }
 }
 
-/// Elements by their keys, in no order.
+/// An unordered table of elements by key.
 #[derive(Debug, Clone)]
 pub struct Table<T> {
     entries: HashTable<T>,
     hasher: Hasher,
     heap: usize,
-    /// How often elements have changed their buckets.
+    /// The number of times that elements have changed buckets.
     moves: u32,
-    /// It was made for elements that are still to come, and does not shrink before they have.
+    /// Set while a preallocated table waits for its elements. Prevents shrinking.
     expects: bool,
 }
 
 impl<T: Keyed> Table<T> {
-    /// An empty one.
     #[must_use]
     pub const fn new(hasher: Hasher) -> Self {
         Self { entries: HashTable::new(), hasher, heap: 0, moves: 0, expects: false }
     }
 
-    /// An empty one with room for so many. It has its pages already: a blank element has been in each.
+    /// Creates an empty table with capacity for `count` elements, and faults in its pages by writing a blank
+    /// element to each.
     pub(super) fn expecting(count: usize, hasher: &Hasher, blank: impl Fn() -> T) -> Self {
         const PAGE: usize = 4096;
         let mut entries = HashTable::with_capacity(count);
@@ -57,67 +58,64 @@ impl<T: Keyed> Table<T> {
         Self { entries, expects: true, ..Self::new(hasher.clone()) }
     }
 
-    /// Takes all elements out, for whoever frees them a few at a time.
+    /// Takes all elements out, for a caller that frees them a few at a time.
     pub fn drain(&mut self) -> impl Iterator<Item = T> {
         self.heap = 0;
         self.entries.drain()
     }
 
-    /// How many elements there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// What it occupies, itself included.
+    /// Returns the bytes used, including `self`.
     #[must_use]
     pub fn memory(&self) -> usize {
         size_of::<Self>() + self.entries.allocation_size() + self.heap
     }
 
-    /// The element with a key.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&T> {
         self.entries.find(self.hasher.hash(key), |there| there.key() == key)
     }
 
-    /// The same, to be changed: neither its key nor what it owns.
+    /// Like `get`, but mutable. The element's key and heap size must not change.
     pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut T> {
         self.entries.find_mut(self.hasher.hash(key), |there| there.key() == key)
     }
 
-    /// The hash of a key in this table.
+    /// Returns the hash of `key` in this table.
     pub(super) fn hash(&self, key: &[u8]) -> u64 {
         self.hasher.hash(key)
     }
 
-    /// The element with this hash that `is` accepts.
+    /// Returns the element with this `hash` for which `is` returns true.
     pub(super) fn find(&self, hash: u64, is: impl FnMut(&T) -> bool) -> Option<&T> {
         self.entries.find(hash, is)
     }
 
-    /// The same, to be changed: neither its key nor what it owns.
+    /// Like `find`, but mutable. The element's key and heap size must not change.
     pub(super) fn find_mut(&mut self, hash: u64, is: impl FnMut(&T) -> bool) -> Option<&mut T> {
         self.entries.find_mut(hash, is)
     }
 
-    /// How often elements have changed their places.
+    /// Returns the number of times that elements have changed buckets.
     pub(super) const fn moves(&self) -> u32 {
         self.moves
     }
 
-    /// This takes the place of a table that had moved so often.
+    /// Continues the move count of a table that this one replaces.
     pub(super) const fn follow(&mut self, moves: u32) {
         self.moves = moves.wrapping_add(1);
     }
 
-    /// Puts an element in the place of the one with the same key, which is returned.
+    /// Inserts `element`, and returns the element with the same key that it replaces, if any.
     pub fn put(&mut self, element: T) -> Option<T> {
         let hash = self.hasher.hash(element.key());
         self.heap += element.heap();
@@ -135,7 +133,7 @@ impl<T: Keyed> Table<T> {
         None
     }
 
-    /// Takes the element with a key out.
+    /// Removes and returns the element with `key`.
     pub fn take(&mut self, key: &[u8]) -> Option<T> {
         let found = self.entries.find_entry(self.hasher.hash(key), |there| there.key() == key).ok()?;
         let (element, _) = found.remove();
@@ -150,7 +148,6 @@ impl<T: Keyed> Table<T> {
         Some(element)
     }
 
-    /// The elements.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.entries.iter()
     }
@@ -175,7 +172,7 @@ impl<'a, T: Keyed> Places for &'a Table<T> {
         self.iter().for_each(show);
     }
 
-    /// Differs from process to process, too: a cursor may be continued at the next primary.
+    /// The tag also differs between processes, because a client may continue its cursor on the next primary.
     fn layout_tag(self) -> Option<u16> {
         Some(self.hasher.tag(self.moves))
     }

@@ -1,7 +1,8 @@
-//! A whole collection as bytes: what the effect `Put` carries.
+//! A complete collection as bytes: the payload of the `Put` effect.
 //!
-//! The bytes are texts, each behind its length ([`super::packed`]): a hash's fields and values in turn, a list's elements,
-//! a set's members, a sorted set's members, each of them behind the eight bytes of its score.
+//! The bytes are length-prefixed strings ([`super::packed`]): a hash's alternating fields and values, a
+//! list's elements, a set's members, or a sorted set's members, each preceded by the eight bytes of its
+//! score.
 
 use super::packed::{self, Packed};
 use super::{
@@ -14,7 +15,7 @@ use crate::raw::Entry;
 use capstan_base::time::UnixMs;
 use std::borrow::Cow;
 
-/// A collection's type and elements, checked when it was made.
+/// A validated, encoded collection with its type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Whole<'a> {
     kind: Kind,
@@ -22,7 +23,7 @@ pub struct Whole<'a> {
 }
 
 impl<'a> Whole<'a> {
-    /// Bytes as a collection; nothing if they are none, or have no element.
+    /// Validates `bytes` as a collection of type `kind`. Returns `None` if they are malformed or empty.
     #[must_use]
     pub fn new(kind: Kind, bytes: &'a [u8]) -> Option<Self> {
         let elements = Packed::new(bytes);
@@ -37,19 +38,18 @@ impl<'a> Whole<'a> {
         fits.then_some(Self { kind, elements })
     }
 
-    /// Its type.
     #[must_use]
     pub const fn kind(self) -> Kind {
         self.kind
     }
 
-    /// Its elements as bytes.
+    /// Returns the encoded elements.
     #[must_use]
     pub const fn bytes(self) -> &'a [u8] {
         self.elements.bytes()
     }
 
-    /// An entry with this value.
+    /// Builds an entry with this value.
     #[must_use]
     pub fn entry(self, (db, key): (u8, &[u8]), expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
         match self.inside(hasher) {
@@ -58,7 +58,8 @@ impl<'a> Whole<'a> {
         }
     }
 
-    /// What lies in the entry of a small one, where that can be told in one pass: each element that is added searches all before it.
+    /// Returns the inline value of a small collection if it can be built in one pass. Adding the elements one
+    /// by one takes quadratic time.
     fn inside(self, hasher: &Hasher) -> Option<Cow<'a, [u8]>> {
         let all = || self.elements.iter();
         match self.kind {
@@ -105,7 +106,7 @@ impl<'a> Whole<'a> {
     }
 }
 
-/// Whether names are few and short, and none is there twice.
+/// Returns whether `names` are distinct, and few and short enough for the packed form.
 fn can_be_packed<'a, I: Iterator<Item = &'a [u8]>>(names: impl Fn() -> I, hasher: &Hasher) -> bool {
     let mut seen = [0u64; 64];
     names().enumerate().all(|(at, name)| {
@@ -122,8 +123,8 @@ fn scored(element: &[u8]) -> Option<zset::Element<'_>> {
     Some((member, Score::new(f64::from_le_bytes(*score))?))
 }
 
-/// Adds what a change brings to the bytes of a whole collection; says whether it brings an element. The bytes hold
-/// no deadlines of fields.
+/// Appends the element that `change` adds to an encoded collection, and returns whether it adds one. Field
+/// deadlines are not encoded.
 pub(crate) fn add(bytes: &mut Vec<u8>, change: Change<'_>) -> bool {
     match change {
         Change::Hash(hash::Change::Set { field, value } | hash::Change::SetExpiring { field, value, .. }) => {

@@ -1,15 +1,18 @@
-//! Memory that is on its way into the cache before it is read.
+//! Prefetches memory into the CPU cache before it is read.
 
 use super::Entry;
 
-/// What a processor fetches at a time.
+/// The size of a cache line in bytes.
 const LINE: usize = 64;
-/// At most this many lines of a string behind its first: it is copied from front to back, which the processor foresees.
+/// The most lines to prefetch after a string's first. It is copied sequentially, so the hardware prefetcher
+/// does the rest.
 const TEXT_LINES_MAX: usize = 4;
-/// And of a small collection, which is walked: more would push out what others fetched.
+/// The most lines to prefetch for a small collection, which is scanned. More would evict other prefetched
+/// data.
 const PACKED_LINES_MAX: usize = 16;
 
-/// Cache lines in a row. Only their addresses: what lay there may be gone when they are fetched.
+/// A run of cache lines, identified only by address. The memory may have been freed by the time they are
+/// prefetched.
 #[derive(Debug, Clone, Copy)]
 pub struct Lines {
     first: usize,
@@ -17,19 +20,19 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// The line in which something begins.
+    /// Returns the line that contains the start of `thing`.
     #[inline]
     pub fn at<T>(thing: *const T) -> Self {
         Self { first: thing.addr(), count: 1 }
     }
 
-    /// The lines of some bytes.
+    /// Returns the lines of `bytes`.
     #[inline]
     pub(crate) fn of(bytes: &[u8]) -> Self {
         Self { first: bytes.as_ptr().addr(), count: bytes.len().div_ceil(LINE) }
     }
 
-    /// Tells the processor that they will be read soon.
+    /// Prefetches the lines.
     #[inline]
     pub fn fetch(self) {
         (0..self.count)
@@ -38,14 +41,15 @@ impl Lines {
 }
 
 impl Entry {
-    /// Where it begins.
+    /// Returns the entry's first cache line.
     #[inline]
     #[must_use]
     pub fn first_line(&self) -> Lines {
         Lines::at(self.0.as_ptr())
     }
 
-    /// What a command goes on to: the rest of a value that lies in the entry, or a large collection. Reads the entry's head.
+    /// Returns the lines that a command reads next: the rest of an inline value, or the start of a large
+    /// collection. Reads the entry's header.
     #[inline]
     #[must_use]
     pub fn further_lines(&self) -> Lines {
@@ -58,7 +62,7 @@ impl Entry {
     }
 }
 
-/// Tells the processor that memory near `at` will be read soon. Any address is fine.
+/// Prefetches the cache line that contains `at`. Any address is allowed.
 #[inline]
 pub fn prefetch<T>(at: *const T) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]

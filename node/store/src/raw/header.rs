@@ -16,7 +16,7 @@ pub(crate) const ACCESS_BITS: u32 = u64::BITS - ACCESS_SHIFT;
 const VLEN_SHIFT: u32 = 24;
 const ACCESS_SHIFT: u32 = 36;
 
-/// The fields of the word.
+/// The fields of the header word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) kind: u8,
@@ -57,14 +57,14 @@ impl Entry {
         Header::unpack(unsafe { self.0.as_ptr().cast::<u64>().read() })
     }
 
-    /// The caller keeps the header consistent with what follows it (second invariant).
+    /// Writes the header. The caller keeps it consistent with the bytes that follow (second invariant).
     #[inline(always)]
     pub(super) fn set_header(&mut self, header: Header) {
         // SAFETY: every allocation has room for a header, aligned to 8; `&mut self` is the only access.
         unsafe { self.0.as_ptr().cast::<u64>().write(header.pack()) };
     }
 
-    /// The access stamp, which `usage` interprets. It is 0 until the entry is put into a table.
+    /// Returns the access stamp, which `usage` interprets. It is 0 until the entry is inserted into a table.
     #[inline(always)]
     #[must_use]
     pub(crate) fn access(&self) -> u32 {

@@ -1,20 +1,21 @@
-//! The heap of a process that serves: mimalloc behind Rust's interface, and when its free memory goes back.
+//! The server's allocator: mimalloc behind `GlobalAlloc`, and control over when it returns free memory.
 //!
-//! Rust names an alignment with every allocation, and mimalloc gives whoever names one the next larger size class,
-//! unless the size is a power of two: an eighth to a quarter of every small hash would be lost. All that it hands out is
-//! aligned to 16 bytes anyway (8 where no more than 8 are asked for), so the alignment is named only where more is wanted.
+//! Rust passes an alignment with every allocation, and mimalloc's aligned calls use the next larger size
+//! class unless the size is a power of two. That would waste an eighth to a quarter of every small hash. All
+//! of mimalloc's blocks are aligned to 16 bytes anyway (8 for sizes up to 8), so the aligned calls are used
+//! only when more is needed.
 
 use libmimalloc_sys as mi;
 use std::alloc::{GlobalAlloc, Layout};
 
-/// What [`std::alloc`] goes to, where a program says so.
+/// The allocator, for a program to install as the global one of [`std::alloc`].
 #[derive(Debug)]
 pub struct Heap;
 
-/// The alignment of everything that has at least so many bytes.
+/// mimalloc's natural alignment for blocks of at least this many bytes.
 const ALIGNED: usize = 16;
 
-/// Whether a block is aligned as asked without asking.
+/// Returns whether an ordinary allocation of `size` bytes already satisfies `align`.
 #[inline]
 const fn is_aligned(size: usize, align: usize) -> bool {
     align <= ALIGNED / 2 || (align == ALIGNED && size >= ALIGNED)
@@ -26,7 +27,7 @@ unsafe impl GlobalAlloc for Heap {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let (size, align) = (layout.size(), layout.align());
-        // SAFETY: any size and any power of two are fine; what cannot be had is null.
+        // SAFETY: any size and any power-of-two alignment are allowed; failure returns null.
         unsafe {
             if is_aligned(size, align) { mi::mi_malloc(size) } else { mi::mi_malloc_aligned(size, align) }
                 .cast()
@@ -45,13 +46,14 @@ unsafe impl GlobalAlloc for Heap {
 
     #[inline]
     unsafe fn dealloc(&self, at: *mut u8, _: Layout) {
-        // SAFETY: by the caller `at` came from here and is not used again.
+        // SAFETY: the caller guarantees that `at` came from this allocator and is not used again.
         unsafe { mi::mi_free(at.cast()) }
     }
 
     #[inline]
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: by the caller `at` came from here, and is not used again unless this answers null.
+        // SAFETY: the caller guarantees that `at` came from this allocator, and is not used again unless this
+        // returns null.
         unsafe {
             if is_aligned(size, layout.align()) {
                 mi::mi_realloc(at.cast(), size)
@@ -63,18 +65,20 @@ unsafe impl GlobalAlloc for Heap {
     }
 }
 
-/// A delay that never passes, and that can be added to a clock.
+/// A purge delay that is effectively infinite, but cannot overflow when added to a clock.
 const A_DAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 
-/// Pages of one size that a thread takes for its own because it has freed something in them.
+/// The most pages of one size class that a thread reclaims as its own after freeing blocks in them.
 const OWN_PAGES_MAX: std::ffi::c_long = 16;
 
-/// Options that are not exported, by their places in the list.
+/// Options that the bindings do not export, identified by their position in mimalloc's list.
 const PURGE_DELAY: mi::mi_option_t = mi::mi_option_use_numa_nodes - 1;
 const PAGE_MAX_RECLAIM: mi::mi_option_t = mi::mi_option_use_numa_nodes + 25;
 
-/// From now on the allocator gives memory back only when it is told to, and no thread owns many pages. What another one frees
-/// in such a page its owner has to walk through, in the midst of some allocation: 30 ms after a million keys have left.
+/// Configures mimalloc to return memory only on request, and limits how many pages a thread owns.
+///
+/// When other threads free blocks in a page, its owner has to walk them during some later allocation. That
+/// takes 30 ms after a million keys have been removed.
 pub(crate) fn spare_the_workers() {
     for (option, value) in [(PURGE_DELAY, A_DAY_MS), (PAGE_MAX_RECLAIM, OWN_PAGES_MAX)] {
         // SAFETY: sets an integer that mimalloc reads and writes atomically.
@@ -82,7 +86,7 @@ pub(crate) fn spare_the_workers() {
     }
 }
 
-/// Gives all free memory back to the system at once, in this thread.
+/// Returns all free memory to the system immediately, on this thread.
 pub(crate) fn give_back_free_memory() {
     // SAFETY: frees nothing that is in use, may be called from any thread at any time, and takes no pointer.
     unsafe { mi::mi_collect(true) };
@@ -98,8 +102,7 @@ mod tests {
         for size in (1..=2048).chain([5000, 70_000, 3_000_000]) {
             for align in [1, 8, 16, 64, 4096] {
                 let layout = Layout::from_size_align(size, align).expect("a layout");
-                // SAFETY: the block is used within its size and given back with its layout, or with the one that it
-                // was reallocated to.
+                // SAFETY: the block is used within its size, and freed with its current layout.
                 unsafe {
                     let block = Heap.alloc(layout);
                     assert!(!block.is_null() && block.addr().is_multiple_of(align), "{size} at {align}");
@@ -117,7 +120,7 @@ mod tests {
         }
     }
 
-    /// mimalloc reads its options from the environment once, so a process of its own is asked.
+    /// mimalloc reads its options from the environment only once, so this test runs in a child process.
     #[test]
     fn the_options_are_where_they_are_looked_for() {
         const NAMED: [(&str, &str); 2] =

@@ -1,5 +1,5 @@
-//! Entries: a key and its value in one allocation behind one thin pointer. With its folder the only module of the
-//! project with `unsafe` in it; everything it offers is safe to call.
+//! An entry is a key and its value in one allocation behind a thin pointer. This module and its submodules
+//! are the only ones in the project with `unsafe` code, and their whole API is safe to call.
 //!
 //! Layout of an allocation, aligned to 8 bytes:
 //!
@@ -10,17 +10,19 @@
 //! +   the key's bytes, the value's bytes
 //! ```
 //!
-//! A key of 16 and a value of 32 bytes occupy 56 bytes, 64 with an expiry: one size class of 64 in both cases. The
-//! size of an allocation is always [`class`] of what it holds, so no capacity is stored, a value is overwritten in
-//! place while the class stays the same, and growing by appends reallocates a logarithmic number of times.
+//! A 16-byte key with a 32-byte value takes 56 bytes, or 64 with an expiry: the size class of 64 in both
+//! cases. An allocation's size is always [`class`] of its contents. So no capacity is stored, a value is
+//! overwritten in place while the class stays the same, and repeated appends reallocate a logarithmic number
+//! of times.
 //!
-//! `access` is the stamp that eviction ranks the key by. The upper four bits of `kind` tell the type of the value: 0 is
-//! a string. A small collection is packed into the value's place, a large one keeps a pointer to its [`Object`] there. Of
-//! a short string WRITTEN remembers that it was written into, which OBJECT ENCODING tells.
+//! `access` is the stamp by which eviction ranks the key. The upper four bits of `kind` are the value's type,
+//! 0 for a string. A small collection is packed inline as the value; for a large one, the value is a pointer
+//! to its [`Object`]. WRITTEN marks a short string that was modified in place, which affects OBJECT ENCODING.
 //!
 //! # Invariants
 //!
-//! * The pointer comes from `alloc` with the layout `(class(self.size()), 8)` and is owned by this `Entry` alone.
+//! * The pointer comes from `alloc` with the layout `(class(self.size()), 8)` and is owned by this `Entry`
+//!   alone.
 //! * The first `self.size()` bytes are initialised and consistent with the header.
 //! * If `kind` has POINTS, the value is exactly the pointer of a `Box<Object>` that this entry owns.
 #![allow(unsafe_code)]
@@ -52,10 +54,10 @@ use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};
 
 const _: () = assert!(size_of::<u64>() == HEADER && align_of::<u64>() <= ALIGN);
 
-/// Of a string up to this length it is remembered whether it was written into: Redis calls all longer ones the same.
+/// The longest string for which WRITTEN is tracked. Redis reports the same encoding for all longer strings.
 pub const SHORT_MAX: usize = 44;
 
-/// What the entry of a large collection takes for its value.
+/// The size of the inline value of a large collection.
 const POINTER: usize = size_of::<*mut Object>();
 
 /// A key with its database, its expiry and its value.
@@ -76,13 +78,13 @@ fn layout(size: usize) -> Layout {
 }
 
 impl Entry {
-    /// A new string.
+    /// Creates an entry with a string value.
     #[must_use]
     pub fn new(db: u8, key: &[u8], value: &[u8], expires: Option<UnixMs>) -> Self {
         Self::packed(db, key, Kind::Text, value, expires)
     }
 
-    /// A new entry whose value lies in it.
+    /// Creates an entry whose value is stored inline.
     #[must_use]
     pub fn packed(db: u8, key: &[u8], kind: Kind, value: &[u8], expires: Option<UnixMs>) -> Self {
         let shape = Shape::new(key.len(), value.len(), form(kind), expires.is_some());
@@ -91,7 +93,7 @@ impl Entry {
         entry
     }
 
-    /// A new entry of a large collection.
+    /// Creates an entry that points to a large collection.
     #[must_use]
     pub fn large(db: u8, key: &[u8], object: Object, expires: Option<UnixMs>) -> Self {
         let form = form(object.kind()) | POINTS;
@@ -105,19 +107,20 @@ impl Entry {
         entry
     }
 
-    /// The value becomes a large collection.
+    /// Replaces the value with a large collection.
     pub fn enlarge(&mut self, object: Object) {
         self.succeed_with(Self::large(self.db(), self.key(), object, self.expires()));
     }
 
-    /// Becomes another entry of the same key, and keeps its access stamp.
+    /// Replaces this entry with another one for the same key, keeping the access stamp.
     #[inline]
     pub(crate) fn succeed_with(&mut self, mut successor: Self) {
         successor.set_access(self.access());
         *self = successor;
     }
 
-    /// The same value under another key; the pointer of a large collection is in both until one gives it up.
+    /// Copies the inline value into a new entry. For a large collection both entries then hold the pointer,
+    /// so the caller must `disown` one.
     fn twin(&self, db: u8, key: &[u8], expires: Option<UnixMs>) -> Self {
         let shape = self.shape();
         let twin = Shape::new(key.len(), shape.vlen, shape.kind, expires.is_some());
@@ -126,7 +129,7 @@ impl Entry {
         twin
     }
 
-    /// The value moves to another key, however large it is.
+    /// Moves the value to another key. A large collection is not copied.
     #[must_use]
     pub fn renamed(mut self, db: u8, key: &[u8]) -> Self {
         let mut twin = self.twin(db, key, self.expires());
@@ -135,7 +138,7 @@ impl Entry {
         twin
     }
 
-    /// A copy of the value for another key.
+    /// Returns a deep copy of the value under another key.
     #[must_use]
     pub fn copied(&self, db: u8, key: &[u8]) -> Self {
         match self.object() {
@@ -144,23 +147,23 @@ impl Entry {
         }
     }
 
-    /// The pointer in the value's place of a large collection.
+    /// Returns the pointer to the large collection, if the entry has one.
     #[inline]
     fn pointer(&self) -> Option<*mut Object> {
         let shape = self.shape();
-        // SAFETY: by the third invariant a pointer lies there, and is initialised; it need not be aligned.
+        // SAFETY: by the third invariant, the value is an initialised pointer; it need not be aligned.
         (shape.kind & POINTS != 0)
             .then(|| unsafe { self.0.as_ptr().add(shape.value_at()).cast::<*mut Object>().read_unaligned() })
     }
 
-    /// The type of the value.
+    /// Returns the type of the value.
     #[inline]
     #[must_use]
     pub fn kind(&self) -> Kind {
         shape::kind(self.header().kind)
     }
 
-    /// The large collection that the entry points to.
+    /// Returns the large collection that the entry points to, if any.
     #[inline]
     #[must_use]
     pub fn object(&self) -> Option<&Object> {
@@ -168,7 +171,7 @@ impl Entry {
         self.pointer().map(|object| unsafe { &*object })
     }
 
-    /// The same, to be changed. It must stay one of its type.
+    /// Like `object`, but mutable. The object's type must not change.
     #[inline]
     #[must_use]
     pub fn object_mut(&mut self) -> Option<&mut Object> {
@@ -176,7 +179,7 @@ impl Entry {
         self.pointer().map(|object| unsafe { &mut *object })
     }
 
-    /// The bytes of a value that lies in the entry: a string, or a small collection.
+    /// Returns the inline value (a string or a small collection), or `None` for a large collection.
     #[inline]
     #[must_use]
     pub fn inside(&self) -> Option<&[u8]> {
@@ -184,15 +187,16 @@ impl Entry {
         (shape.kind & POINTS == 0).then(|| self.bytes(shape.value_at(), shape.vlen))
     }
 
-    /// The same bytes, to be changed where they are.
+    /// Like `inline_value`, but mutable.
     #[inline]
     pub fn inside_mut(&mut self) -> Option<&mut [u8]> {
         let (at, len) = (self.shape().value_at(), self.inside()?.len());
-        // SAFETY: the range of `inside`, which is initialised and no pointer; `&mut self` is the only access.
+        // SAFETY: this is the range of `inline_value`, which is initialised and is not a pointer; `&mut self`
+        // is the only access.
         Some(unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(at), len) })
     }
 
-    /// The value of a string, and nothing for a collection.
+    /// Returns the value of a string, or `None` for a collection.
     #[inline]
     #[must_use]
     pub fn text(&self) -> Option<&[u8]> {
@@ -200,8 +204,9 @@ impl Entry {
         (shape.kind & TYPE == 0).then(|| self.bytes(shape.value_at(), shape.vlen))
     }
 
-    /// Allocates, and writes everything but key and value: the caller writes all of both before it lets go of the
-    /// entry (second invariant). They are not cleared first: that would touch a large value twice.
+    /// Allocates an entry and writes everything except key and value. The caller must write both completely
+    /// before it exposes the entry (second invariant). They are not zeroed first, which would touch a large
+    /// value twice.
     fn allocate(shape: Shape, db: u8, expires: Option<UnixMs>) -> Self {
         let layout = layout(shape.size());
         // SAFETY: the layout's size is not 0: a header alone has 8 bytes.
@@ -217,8 +222,9 @@ impl Entry {
         let wide = shape.kind & WIDE != 0;
         let (klen, vlen) = if wide { (0, 0) } else { (shape.klen as u8, shape.vlen as u16) };
         let header = Header { klen, vlen, kind: shape.kind, db, access };
-        // SAFETY: by the caller the allocation holds at least `shape.size()` bytes, and header, expiry and wide
-        // lengths lie before `shape.key_at() <= shape.size()`; the base is aligned to 8, and so are offsets 8 and 16.
+        // SAFETY: the caller guarantees that the allocation holds at least `shape.size()` bytes, and header,
+        // expiry and wide lengths end at `shape.key_at() <= shape.size()`; the base is aligned to 8, and so
+        // are offsets 8 and 16.
         unsafe {
             let base = self.0.as_ptr();
             base.cast::<u64>().write(header.pack());
@@ -274,7 +280,6 @@ impl Entry {
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(at), len) }
     }
 
-    /// The key.
     #[inline]
     #[must_use]
     pub fn key(&self) -> &[u8] {
@@ -282,39 +287,38 @@ impl Entry {
         self.bytes(shape.key_at(), shape.klen)
     }
 
-    /// The value of a string; empty for a collection.
+    /// Returns the value of a string, or an empty slice for a collection.
     #[inline]
     #[must_use]
     pub fn value(&self) -> &[u8] {
         self.text().unwrap_or_default()
     }
 
-    /// The database that the key lives in.
     #[inline]
     #[must_use]
     pub fn db(&self) -> u8 {
         self.header().db
     }
 
-    /// When the key expires, if ever.
+    /// Returns the key's expiry time, if it has one.
     #[inline]
     #[must_use]
     pub fn expires(&self) -> Option<UnixMs> {
         if self.header().kind & EXPIRES == 0 {
             return None;
         }
-        // SAFETY: an entry that EXPIRES has an initialised u64 at offset 8.
+        // SAFETY: an entry with EXPIRES set has an initialised u64 at offset 8.
         Some(UnixMs(unsafe { self.0.as_ptr().add(HEADER).cast::<u64>().read() }))
     }
 
-    /// Whether this is the entry of a key.
+    /// Returns whether this is the entry of `key` in `db`.
     #[inline]
     #[must_use]
     pub fn is(&self, db: u8, key: &[u8]) -> bool {
         self.header().db == db && same(self.key(), key)
     }
 
-    /// What the entry occupies in memory, with the collection that it may point to.
+    /// Returns the bytes used by the entry, including the collection that it points to.
     #[inline(always)]
     #[must_use]
     pub fn allocated(&self) -> usize {
@@ -328,8 +332,9 @@ impl Entry {
         self.set_header(Header { db, ..self.header() });
     }
 
-    /// Replaces value and expiry; in place if the size class allows. `key` is the entry's own key once more, from
-    /// elsewhere: where it changes its place, it is written anew instead of moved.
+    /// Replaces the value with a string and sets the expiry, in place if the size class allows. `key` must be
+    /// a copy of the entry's key: if the key's offset changes, it is rewritten from there instead of being
+    /// moved.
     pub fn replace(&mut self, key: &[u8], value: &[u8], expires: Option<UnixMs>) {
         let shape = Shape::new(key.len(), value.len(), 0, expires.is_some());
         let (header, old) = (self.header(), self.shape());
@@ -351,7 +356,7 @@ impl Entry {
         match (self.expires(), expires) {
             (None, None) => {}
             (Some(_), Some(at)) => {
-                // SAFETY: an entry that EXPIRES has a u64 at offset 8.
+                // SAFETY: an entry with EXPIRES set has a u64 at offset 8.
                 unsafe { self.0.as_ptr().add(HEADER).cast::<u64>().write(at.0) }
             }
             (None, Some(_)) | (Some(_), None) => {
@@ -362,40 +367,42 @@ impl Entry {
         }
     }
 
-    /// Leaves the object to somebody else, who owns it from now on.
+    /// Releases ownership of the object, which another entry now owns.
     fn disown(&mut self) {
         let header = self.header();
-        // The pointer's bytes stay as the value.
+        // The pointer's bytes remain as an ordinary inline value.
         self.set_header(Header { kind: header.kind & !POINTS, ..header });
     }
 
-    /// Writes bytes into a string from an offset on; what lies between its end and the offset becomes zero.
+    /// Writes `bytes` into a string at `offset`. Any gap between the old end and `offset` is filled with
+    /// zeros.
     pub fn write(&mut self, offset: usize, bytes: &[u8]) {
         if self.shape().kind & TYPE != 0 {
-            // The last of what is not a string: it is overwritten whole.
+            // A value of another type is replaced by an empty string first.
             self.succeed_with(Self::new(self.db(), self.key(), &[], None));
         }
         let (old, end) = (self.shape(), offset + bytes.len());
         if end > old.vlen {
             self.open(old.vlen, 0, end - old.vlen);
             let gap = offset.saturating_sub(old.vlen);
-            // SAFETY: from the end of the old value on, and inside the new one, which is longer by the gap and `bytes`.
+            // SAFETY: the range starts at the end of the old value and is inside the new one, which is longer
+            // by at least the gap.
             unsafe { self.0.as_ptr().add(self.shape().value_at() + old.vlen).write_bytes(0, gap) };
         }
         self.write_value(offset, bytes);
         let header = self.header();
         let written = if self.shape().vlen <= SHORT_MAX { WRITTEN } else { 0 };
-        // No length or place depends on the bit.
+        // No length or offset depends on this bit.
         self.set_header(Header { kind: header.kind & !WRITTEN | written, ..header });
     }
 
-    /// Whether this is a short string that was written into since it was set whole.
+    /// Returns whether this is a short string that was modified in place since it was last set.
     #[must_use]
     pub fn was_written(&self) -> bool {
         self.header().kind & WRITTEN != 0
     }
 
-    /// Puts these parts, one after the other, where `gone` bytes of a value inside the entry begin at `at`.
+    /// Replaces `gone` bytes at offset `at` of the inline value with the concatenation of `parts`.
     #[inline]
     pub fn splice(&mut self, mut at: usize, gone: usize, parts: &[&[u8]]) {
         self.open(at, gone, parts.iter().map(|part| part.len()).sum());
@@ -405,8 +412,8 @@ impl Entry {
         }
     }
 
-    /// Makes room for `room` bytes in the place of `gone` ones at `at`. The caller writes all of them before it lets go
-    /// of the entry (second invariant).
+    /// Replaces `gone` bytes at offset `at` with a gap of `room` bytes. The caller must fill the gap before
+    /// it exposes the entry (second invariant).
     #[inline]
     fn open(&mut self, at: usize, gone: usize, room: usize) {
         let old = self.shape();
@@ -418,7 +425,8 @@ impl Entry {
         let shape = Shape::new(old.klen, old.vlen - gone + room, old.kind, expires.is_some());
         let rest = old.vlen - at - gone;
         if class(shape.size()) == class(old.size()) && shape.key_at() == old.key_at() {
-            // SAFETY: both ranges end where the old and the new value do, inside what is allocated for either.
+            // SAFETY: the ranges end at the ends of the old and the new value, and both are inside the
+            // allocation, whose size class is unchanged.
             unsafe {
                 let value = self.0.as_ptr().add(old.value_at() + at);
                 std::ptr::copy(value.add(gone), value.add(room), rest);
@@ -461,11 +469,12 @@ impl std::fmt::Debug for Entry {
     }
 }
 
-/// Gives pages to a range of addresses that has none yet, if this process may write there; nothing else changes.
+/// Faults in the pages of an address range, if this process may write there. Changes nothing else.
 pub(super) fn populate(address: usize, len: usize) {
     #[cfg(all(target_os = "linux", not(miri)))]
-    // SAFETY: populating touches pages as a write would, but writes nothing: no content, mapping or protection
-    // changes, whosever the range is. Where nothing is mapped or writable the call fails, and that is all right.
+    // SAFETY: populating faults pages in as a write would, but writes nothing: no content, mapping or
+    // protection changes, whoever owns the range. If the range is not mapped or not writable, the call fails
+    // harmlessly.
     let _ = unsafe {
         let advice = rustix::mm::Advice::LinuxPopulateWrite;
         rustix::mm::madvise(std::ptr::without_provenance_mut(address), len, advice)

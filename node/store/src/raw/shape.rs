@@ -1,5 +1,4 @@
-//! Where the parts of an entry lie in its allocation, and how large that is. Pure arithmetic; the layout is drawn in
-//! [`super`].
+//! The offsets of an entry's parts, and the size of its allocation. [`super`] shows the layout.
 
 use super::header::{NARROW_KEY_MAX, NARROW_VALUE_MAX};
 use crate::object::Kind;
@@ -7,17 +6,17 @@ use crate::object::Kind;
 pub(super) const EXPIRES: u8 = 1;
 pub(super) const WIDE: u8 = 1 << 1;
 pub(super) const POINTS: u8 = 1 << 2;
-/// Of a short string only.
+/// Marks a short string that was modified in place.
 pub(super) const WRITTEN: u8 = 1 << 3;
 /// The bits of the value's type; all 0 for a string.
 pub(super) const TYPE: u8 = 0xf0;
 const TYPE_SHIFT: u32 = TYPE.trailing_zeros();
 pub(super) const HEADER: usize = 8;
 pub(super) const ALIGN: usize = 8;
-/// The longest key and the longest value of an entry.
+/// The maximum length in bytes of an entry's key, and of its value.
 pub const LENGTH_MAX: usize = u32::MAX as usize >> 1;
 
-/// Where the parts of an entry begin.
+/// The flags and lengths that determine the offsets of an entry's parts.
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
     pub(super) kind: u8,
@@ -26,7 +25,7 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// `form` has the bits of the type, POINTS, and WRITTEN.
+    /// Creates a shape. `form` has the type bits, POINTS and WRITTEN.
     #[inline]
     pub(super) fn new(klen: usize, vlen: usize, form: u8, expires: bool) -> Self {
         assert!(klen <= LENGTH_MAX && vlen <= LENGTH_MAX, "the parser admits no longer argument");
@@ -48,8 +47,8 @@ impl Shape {
     }
 }
 
-/// The size that is allocated for `size` bytes: steps of 16 up to 128, then four steps a doubling. These are the size
-/// classes of mimalloc and jemalloc, so rounding up here costs nothing there.
+/// Returns the allocation size for `size` bytes: steps of 16 up to 128, then four steps per doubling. These
+/// are the size classes of mimalloc and jemalloc, so the rounding wastes no extra memory.
 pub(crate) const fn class(size: usize) -> usize {
     if size <= 128 {
         (size + 15) & !15
@@ -59,12 +58,12 @@ pub(crate) const fn class(size: usize) -> usize {
     }
 }
 
-/// The bits of `kind` that tell a type.
+/// Returns the type bits of the header's `kind` for `kind`.
 pub(super) const fn form(kind: Kind) -> u8 {
     (kind as u8) << TYPE_SHIFT
 }
 
-/// The type that these bits tell.
+/// Returns the type encoded in the header's `kind` bits.
 #[inline]
 pub(super) fn kind(bits: u8) -> Kind {
     Kind::ALL[usize::from(bits >> TYPE_SHIFT)]

@@ -1,4 +1,4 @@
-//! Random changes of one entry against a plain struct.
+//! Compares random changes of one entry with a plain struct.
 
 use super::*;
 use crate::hash::Hasher;
@@ -91,7 +91,7 @@ proptest! {
 
 #[test]
 fn a_large_collection_keeps_its_object_through_expiries_and_names_and_gives_it_up_with_the_entry() {
-    // Its seeds live for ever; held here, they are not taken for a leak.
+    // The hasher's seed is never freed. Keeping it in a static stops it from being reported as a leak.
     static HASHER: std::sync::OnceLock<Hasher> = std::sync::OnceLock::new();
     let hasher = HASHER.get_or_init(|| Hasher::seeded(1));
     let made = |db, key: &[u8]| {
@@ -123,7 +123,8 @@ fn a_large_collection_keeps_its_object_through_expiries_and_names_and_gives_it_u
             entry.is(6, b"another name") && entry.expires() == Some(UnixMs(9)) && holds(&entry, b"changed")
         );
         assert!(copy.is(5, b"copy") && copy.expires() == Some(UnixMs(9)) && holds(&copy, b"member"));
-        // The same size class as the pointer, and another one.
+        // Overwriting with a string must free the object, even if the string is exactly as long as the
+        // pointer.
         entry.replace(b"another name", b"12345678", None);
         assert_eq!((entry.kind(), entry.text(), entry.db()), (Kind::Text, Some(&b"12345678"[..]), 6));
         let mut entry = made(0, key);

@@ -1,29 +1,29 @@
-//! A long string of zeros, made without keeping a core from others: its pages may take a second to come.
+//! Creates a long string of zeros without monopolizing a CPU core. Faulting in its pages can take a second.
 //!
-//! They come as small ones. While the kernel clears a huge page nobody else gets the core, and in a virtual machine that has
-//! to ask its host for the memory that lasts 4 ms.
+//! The memory is faulted in as small pages. While the kernel clears a huge page, no other thread gets the
+//! core, and in a virtual machine that must first obtain the memory from its host, this takes 4 ms.
 
 use super::{Entry, Shape};
 use capstan_base::time::UnixMs;
 use rustix::mm::{Advice, madvise};
 use std::ops::Range;
 
-/// What is cleared at a time.
+/// The block of zeros that is written in one step.
 static STEP: [u8; 4096] = [0; 4096];
-/// Others may have the core after so many bytes.
+/// The thread yields the core each time it has written this many bytes.
 const AT_A_STRETCH: usize = 128 * 1024;
-/// A huge page.
 const HUGE: usize = 2 << 20;
 
 impl Entry {
-    /// A new string of so many zeros.
+    /// Creates a string entry whose value is `len` zero bytes.
     pub(crate) fn zeros(db: u8, key: &[u8], len: usize, expires: Option<UnixMs>) -> Self {
         let mut entry = Self::allocate(Shape::new(key.len(), len, 0, expires.is_some()), db, expires);
         entry.fill(key, &[]);
         let first = entry.0.addr().get();
         let within = first.next_multiple_of(HUGE)..(first + len) / HUGE * HUGE;
         prefer_huge_pages(&within, false);
-        // All of the value is written before anybody has the entry (second invariant).
+        // The whole value is initialized before the entry is returned (the second invariant of the `raw`
+        // module).
         for at in (0..len).step_by(STEP.len()) {
             entry.write_value(at, &STEP[..STEP.len().min(len - at)]);
             if at > 0 && at.is_multiple_of(AT_A_STRETCH) {
@@ -35,12 +35,14 @@ impl Entry {
     }
 }
 
-/// Says which pages these addresses are to get when they are touched. The allocator has asked for huge ones.
+/// Advises the kernel whether to back `addresses` with huge pages when they are first touched. The
+/// allocator's default is huge pages.
 fn prefer_huge_pages(addresses: &Range<usize>, huge: bool) {
     if cfg!(miri) || addresses.is_empty() {
         return;
     }
     let advice = if huge { Advice::LinuxHugepage } else { Advice::LinuxNoHugepage };
-    // SAFETY: neither advice changes a content, a mapping or a protection. A kernel without huge pages refuses both.
+    // SAFETY: neither advice changes the memory's contents, mapping or protection. A kernel without huge
+    // pages rejects both.
     let _ = unsafe { madvise(std::ptr::without_provenance_mut(addresses.start), addresses.len(), advice) };
 }

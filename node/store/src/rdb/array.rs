@@ -1,5 +1,5 @@
-//! The array of Redis 8.8: the number of elements, a flag and with it the index before the cursor, and then each element's
-//! index, kind and value.
+//! Reads and writes the array type of Redis 8.8. The encoding is the element count, a flag, the index before
+//! the cursor (only if the flag is 1), and then each element's index, kind and value.
 
 use super::input::Input;
 use super::{Fault, output};
@@ -9,22 +9,22 @@ use crate::object::array::{Array, Change, INDEX_MAX, text_of_double};
 
 const TEXT: u64 = 0;
 const INTEGER: u64 = 1;
-/// Never written: a text keeps its digits whoever reads it.
+/// Read but never written: a number that is written as a string keeps its exact digits on every server.
 const DOUBLE: u64 = 2;
 const SHORT_TEXT: u64 = 3;
 const SHORT_TEXT_MAX: usize = 7;
-/// Redis keeps an integer in 62 bits.
+/// The range of Redis' integer elements, which have 62 bits.
 const INTEGERS: std::ops::Range<i64> = -(1 << 61)..1 << 61;
 
 fn index(input: &mut Input<'_>) -> Result<u64, Fault> {
     let index = input.number()?;
-    if index > INDEX_MAX { Err(Fault::Corrupt("an index of an array is too high")) } else { Ok(index) }
+    if index > INDEX_MAX { Err(Fault::Corrupt("array index out of range")) } else { Ok(index) }
 }
 
 pub(crate) fn read(input: &mut Input<'_>) -> Result<Array, Fault> {
     let (count, mut array) = (input.count()?, Array::default());
     if count == 0 {
-        return Err(Fault::Corrupt("a collection has no element"));
+        return Err(Fault::Corrupt("empty collection"));
     }
     match input.number()? {
         0 => {}
@@ -41,7 +41,7 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<Array, Fault> {
             _ => return Err(Fault::Corrupt("an element of an array is of an unknown kind")),
         };
         if done != Done::Added {
-            return Err(Fault::Corrupt("an element is there twice"));
+            return Err(Fault::Corrupt("duplicate element"));
         }
     }
     Ok(array)

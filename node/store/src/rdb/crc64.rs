@@ -4,7 +4,7 @@ use crc::{CRC_64_REDIS, Crc, Table};
 
 static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// The sum of what gave `sum` and of these bytes behind it.
+/// Extends the running checksum `sum` with `bytes`.
 #[must_use]
 pub fn update(sum: u64, bytes: &[u8]) -> u64 {
     // The crate takes an initial value in the polynomial's bit order, and returns sums reflected.

@@ -1,8 +1,8 @@
-//! Reads a value in any form that Redis or Valkey has given it, if its type exists here.
+//! Decodes a value of a supported type from any encoding that Redis or Valkey writes.
 //!
-//! An entry is built as effects build it, one element after the other, so what comes out is what the same commands would
-//! have left. An element that is there twice, and a collection without any, are faults: no server writes them, and
-//! whoever sends them wants to see what happens.
+//! An entry is built one element at a time, as effects build it, so the result equals what the corresponding
+//! commands would have produced. Duplicate elements and empty collections are errors, because no server
+//! writes them.
 
 use super::input::Input;
 use super::listpack::Item;
@@ -16,18 +16,17 @@ use crate::object::{
 use capstan_base::time::UnixMs;
 use std::marker::PhantomData;
 
-/// Where a value will be.
+/// The key for which a value is decoded.
 #[derive(Debug, Clone, Copy)]
 pub struct Place<'a> {
-    /// The database.
     pub db: u8,
-    /// The key.
     pub key: &'a [u8],
-    /// What large collections find their elements with.
+    /// The hasher for the tables of large collections.
     pub hasher: &'a Hasher,
 }
 
-/// Reads a value of a form ([`form`]). What stands behind it is left in the input, also if the value is [`Fault::Foreign`].
+/// Decodes a value with the type byte `form` (see [`form`]). Leaves `input` just after the value, even if the
+/// result is [`FormatError::Foreign`].
 pub(crate) fn value(
     form: u8,
     origin: Origin,
@@ -67,7 +66,7 @@ pub(crate) fn value(
     }
 }
 
-/// A collection that is being built.
+/// Builds a collection of type `T` element by element.
 struct Making<'a, T> {
     entry: Entry,
     hasher: &'a Hasher,
@@ -83,13 +82,13 @@ impl<'a, T: Collection> Making<'a, T> {
     fn add(&mut self, change: T::Change<'_>) -> Result<(), Fault> {
         match T::change(&mut self.entry, self.hasher, change) {
             Done::Added => Ok(()),
-            Done::Nothing | Done::Changed | Done::Removed => Err(Fault::Corrupt("an element is there twice")),
+            Done::Nothing | Done::Changed | Done::Removed => Err(Fault::Corrupt("duplicate element")),
         }
     }
 
     fn finish(self) -> Result<Entry, Fault> {
         if Value::of(&self.entry).is_empty() {
-            return Err(Fault::Corrupt("a collection has no element"));
+            return Err(Fault::Corrupt("empty collection"));
         }
         Ok(self.entry)
     }
@@ -108,7 +107,7 @@ impl Making<'_, List> {
                 _ => match input.number()? {
                     ONE_ELEMENT => self.push(&input.text()?)?,
                     PACKED => self.push_all(listpack::open(&input.text()?)?)?,
-                    _ => return Err(Fault::Corrupt("a part of a list is of no kind")),
+                    _ => return Err(Fault::Corrupt("unknown kind of list node")),
                 },
             }
         }
@@ -127,7 +126,7 @@ impl Making<'_, List> {
     }
 }
 
-/// What a part of a list is.
+/// The kinds of quicklist node: a single plain element, or a listpack.
 pub(super) const ONE_ELEMENT: u64 = 1;
 pub(super) const PACKED: u64 = 2;
 
@@ -179,16 +178,17 @@ impl Making<'_, Hash> {
         self.add(hash::Change::Set { field, value })
     }
 
-    /// One whose fields may expire.
+    /// Decodes a hash whose fields may expire.
     fn expiring_hash(mut self, form: u8, origin: Origin, input: &mut Input<'_>) -> Result<Entry, Fault> {
         let has_earliest = matches!(form, form::HASH_EXPIRING | form::HASH_EXPIRING_LISTPACK);
         let earliest = if has_earliest { u64::from_le_bytes(input.array()?) } else { 1 };
         let mut set = |field: &[u8], value: &[u8], at: Option<u64>| {
-            // Valkey has no limit of its own.
+            // Valkey has no limit on deadlines, so its deadlines are clamped instead of rejected.
             if origin == Origin::Redis && at.is_some_and(|at| at > hash::DEADLINE_MAX.0) {
                 return Err(NO_TIME);
             }
-            // Time stands at 0 during an import, when nothing may count as expired.
+            // The lowest deadline is 1: the clock is held at 0 during an import, when no field may count as
+            // expired.
             self.add(hash::Change::set(field, value, at.map(|at| UnixMs(at.clamp(1, hash::DEADLINE_MAX.0)))))
         };
         if matches!(form, form::HASH_EXPIRING_LISTPACK | form::HASH_EXPIRING_LISTPACK_EARLY) {
@@ -209,7 +209,7 @@ impl Making<'_, Hash> {
             }
         } else {
             for _ in 0..input.count()? {
-                // One more than the distance from the earliest, or 0 for never.
+                // The number is the offset from the earliest deadline plus one, or 0 for no deadline.
                 let at = input.number()?.checked_sub(1).map(|distance| earliest.saturating_add(distance));
                 set(&input.text()?, &input.text()?, at)?;
             }
@@ -249,11 +249,12 @@ impl Making<'_, Zset> {
     }
 }
 
-const NO_TIME: Fault = Fault::Corrupt("the expiry of a field is no time");
-const NO_SCORE: Fault = Fault::Corrupt("a score is no number");
-const ODD: Fault = Fault::Corrupt("elements that belong together are not complete");
+const NO_TIME: Fault = Fault::Corrupt("invalid expiry time of a hash field");
+const NO_SCORE: Fault = Fault::Corrupt("a score is not a number");
+const ODD: Fault = Fault::Corrupt("incomplete pair or triple of elements");
 
-/// A score as digits behind their number; three numbers that would be too many stand for what has no digits.
+/// Reads a score stored as a length byte and decimal text. The lengths 253, 254 and 255 stand for NaN,
+/// infinity and negative infinity.
 fn score_in_digits(input: &mut Input<'_>) -> Result<f64, Fault> {
     match input.byte()? {
         253 => Err(NO_SCORE),
@@ -263,7 +264,7 @@ fn score_in_digits(input: &mut Input<'_>) -> Result<f64, Fault> {
     }
 }
 
-/// Shows elements two by two.
+/// Calls `visit` with each consecutive pair of `items`.
 fn each_pair<'i>(
     mut items: impl Iterator<Item = Result<Item<'i>, Fault>>,
     mut show: impl FnMut(Item<'i>, Item<'i>) -> Result<(), Fault>,

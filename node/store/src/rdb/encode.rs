@@ -1,7 +1,7 @@
-//! Writes a value in the form that Redis 7.0 gives it, which every later server reads too. Only a stream, an array, and a hash
-//! whose fields expire may need a newer form.
+//! Encodes a value as Redis 7.0 does, which all later servers can read. Only streams, arrays and hashes with
+//! expiring fields may need a newer encoding.
 //!
-//! Which form that is depends on what the value holds, not on how it lies in memory here.
+//! The encoding depends on the value's contents, not on its representation in Capstan's memory.
 
 use super::decode::{ONE_ELEMENT, PACKED};
 use super::listpack::Packing;
@@ -11,16 +11,17 @@ use crate::numbers::double;
 use crate::numbers::text::parse_int;
 use crate::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset};
 
-/// A set of more integers is written like any other (`set-max-intset-entries` of Redis).
+/// Maximum size of a set that is written as an intset (Redis' `set-max-intset-entries`).
 const INTEGERS_MAX: usize = 512;
-/// A part of a list ends before it would be longer.
+/// A list node is closed before the next element would take it above this size.
 const PART_BYTES: usize = 8192;
-/// What an element takes in a listpack beside its bytes, at most.
+/// Maximum bytes that a listpack needs for an element in addition to its contents.
 const BESIDE_ELEMENT: usize = 10;
-/// A longer element is a part by itself: a listpack's lengths have 32 bits.
+/// An element of this size or more gets a plain list node of its own, because lengths in a listpack have 32
+/// bits.
 const ELEMENT_MAX: usize = 1 << 30;
 
-/// Appends a form's number, the key if one shall stand there, and the value.
+/// Appends the type byte, then `key` if there is one, then the value.
 pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
     let begin = |form: u8, out: &mut Vec<u8>| {
         out.push(form);
@@ -79,7 +80,7 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
     }
 }
 
-/// Whether a listpack is the form for these.
+/// Returns whether a collection of `len` elements with these `texts` is small enough for a listpack.
 fn is_small<'t, I: Iterator<Item = &'t [u8]>>(len: usize, texts: impl FnOnce() -> I) -> bool {
     len <= PACKED_ELEMENTS_MAX && texts().all(|text| text.len() <= PACKED_TEXT_MAX)
 }
@@ -147,7 +148,7 @@ fn write_zset(zset: zset::View<'_>, small: bool, out: &mut Vec<u8>) {
         return output::text(out, &packing.finish());
     }
     output::number(out, zset.len() as u64);
-    // From the highest on: who reads them puts each before all others.
+    // In descending order, so that a reader inserts each member at the head.
     for (member, score) in zset.iter().rev() {
         output::text(out, member);
         out.extend_from_slice(&score.value().to_le_bytes());

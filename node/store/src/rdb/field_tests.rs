@@ -1,4 +1,4 @@
-//! Payloads of hashes whose fields expire.
+//! Tests of payloads for hashes with expiring fields.
 
 use super::decode::Place;
 use super::{form, payload};
@@ -17,13 +17,13 @@ fn fields(entry: &Entry) -> Fields {
     all.map(|it| (it.name.to_vec(), (it.value.to_vec(), it.deadline.map(|at| at.0)))).collect()
 }
 
-/// Reads a value behind which a version and no checksum are put.
+/// Decodes `value` after appending `version` and a zero checksum.
 fn read(value: &[u8], version: u16) -> Option<Entry> {
     let bytes = [value, &version.to_le_bytes(), &[0; 8]].concat();
     payload::read(&bytes, Place { db: 0, key: b"key", hasher: &Hasher::seeded(7) }).ok()
 }
 
-/// One field of each form: of Redis 8.8 as a listpack and as a table, and of Valkey 9.
+/// A hash with one field in each encoding: Redis 8.8 listpack, Redis 8.8 table, and Valkey 9.
 const SAMPLES: [(&[u8], u16, u64); 3] = [
     (
         b"\x19&\xab_\xb0\xa2\x01\0\0\x16\x16\0\0\0\x03\0\x81a\x02\x01\x01\xf4&\xab_\xb0\xa2\x01\0\0\t\xff",
@@ -49,7 +49,7 @@ fn the_forms_of_redis_and_valkey_are_read_with_their_deadlines() {
 fn fuzzing_payloads_with_deadlines_finds_no_panic() {
     bolero::check!().for_each(|bytes: &[u8]| {
         for (sample, version, _) in SAMPLES {
-            // Random bytes rarely make a value, so they also serve as edits of a sound one.
+            // Random bytes rarely form a value, so they are also used as edits to a valid one.
             let mut edited = sample.to_vec();
             for [at, byte] in bytes.as_chunks().0.iter().take(3) {
                 edited[1 + usize::from(*at) % (sample.len() - 1)] = *byte;

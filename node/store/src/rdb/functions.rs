@@ -5,19 +5,19 @@ use super::input::Input;
 use super::{Origin, crc64, output, payload};
 use std::borrow::Cow;
 
-/// Release candidates of Redis 7.0 wrote functions under this number.
+/// The opcode that release candidates of Redis 7.0 used for functions.
 const PRE_RELEASE: u8 = 246;
 
-/// Why a payload is refused, in Redis' words.
+/// Why a payload is rejected. The messages are Redis'.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadPayload {
-    /// It was written by a newer server, or is damaged.
+    /// The payload was written by a newer server, or is damaged.
     #[error("DUMP payload version or checksum are wrong")]
     Frame,
-    /// It is of a release candidate of Redis 7.0.
+    /// The payload was written by a release candidate of Redis 7.0.
     #[error("Pre-GA function format not supported")]
     PreRelease,
-    /// It holds something else, such as a key.
+    /// The payload contains something else, such as a key.
     #[error("given type is not a function")]
     NoFunction,
     /// The source of a library is cut off or malformed.
@@ -31,7 +31,7 @@ pub(super) fn put(out: &mut Vec<u8>, source: &[u8]) {
     output::text(out, source);
 }
 
-/// The payload of these libraries.
+/// Returns the payload for the libraries with these `sources`.
 #[must_use]
 pub fn write<'a>(sources: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
@@ -40,7 +40,7 @@ pub fn write<'a>(sources: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     out
 }
 
-/// The source of each library, one at a time. The caller stops at the first error.
+/// Returns an iterator over the libraries' sources. The caller must stop at the first error.
 pub fn read(payload: &[u8]) -> Result<impl Iterator<Item = Result<Cow<'_, [u8]>, BadPayload>>, BadPayload> {
     let (summed, sum) = payload.split_last_chunk().ok_or(BadPayload::Frame)?;
     let (libraries, version) = summed.split_last_chunk().ok_or(BadPayload::Frame)?;

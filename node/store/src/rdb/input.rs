@@ -1,56 +1,55 @@
-//! Numbers, lengths and texts as they stand in files and payloads.
+//! Reads numbers, lengths and strings in the RDB encoding.
 //!
-//! The upper two bits of a length's first byte say how it goes on: 0 is six bits, 1 fourteen, 2 four or eight whole bytes,
-//! all with the high end first. 3 stands before a text in another form: an integer of one, two or four bytes, or LZF.
+//! The top two bits of a length's first byte select its encoding: 0 means six bits, 1 means fourteen bits,
+//! and 2 means that four or eight bytes follow, all big-endian. 3 introduces a specially encoded string: an
+//! integer of one, two or four bytes, or LZF data.
 
 use super::{Fault, lzf};
 use crate::raw::LENGTH_MAX;
 use std::borrow::Cow;
 
-/// Before a length of four bytes, and one of eight.
+/// The prefixes of a four-byte and an eight-byte length.
 pub(super) const FOUR_BYTES: u8 = 0x80;
 pub(super) const EIGHT_BYTES: u8 = 0x81;
-/// Before an integer of one, two and four bytes, and before a compressed text.
+/// The prefixes of an integer of one, two and four bytes, and of a compressed string.
 pub(super) const INTEGERS: [u8; 3] = [0xc0, 0xc1, 0xc2];
 pub(super) const COMPRESSED: u8 = 0xc3;
 
-/// Bytes that are read from their beginning on.
+/// A cursor that consumes a byte slice from the front.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
-    /// All of these.
     #[must_use]
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// What is left.
+    /// Returns the unread bytes.
     #[must_use]
     pub(crate) const fn rest(&self) -> &'a [u8] {
         self.0
     }
 
-    /// The next bytes.
+    /// Reads the next `len` bytes.
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], Fault> {
         let (taken, rest) = self.0.split_at_checked(len).ok_or(Fault::Short)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    /// The next bytes, whose number is known.
+    /// Reads the next `N` bytes.
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(Fault::Short)?;
         self.0 = rest;
         Ok(*taken)
     }
 
-    /// The next byte.
     pub(crate) fn byte(&mut self) -> Result<u8, Fault> {
         self.array().map(|[byte]| byte)
     }
 
-    /// A number in the form of a length.
+    /// Reads a number in the length encoding.
     pub(crate) fn number(&mut self) -> Result<u64, Fault> {
         let first = self.byte()?;
         match (first >> 6, first) {
@@ -58,17 +57,18 @@ impl<'a> Input<'a> {
             (1, _) => Ok(u64::from(first & 0x3f) << 8 | u64::from(self.byte()?)),
             (_, FOUR_BYTES) => self.array().map(|bytes| u32::from_be_bytes(bytes).into()),
             (_, EIGHT_BYTES) => self.array().map(u64::from_be_bytes),
-            _ => Err(Fault::Corrupt("no length stands where one should")),
+            _ => Err(Fault::Corrupt("invalid length encoding")),
         }
     }
 
-    /// How many things follow. Each takes a byte at least, so that nobody counts further than the bytes go.
+    /// Reads a count of following items. Each item takes at least one byte, so a count above the remaining
+    /// length is an error.
     pub(crate) fn count(&mut self) -> Result<usize, Fault> {
         let count = self.number()?;
         usize::try_from(count).ok().filter(|count| *count <= self.0.len()).ok_or(Fault::Short)
     }
 
-    /// A text.
+    /// Reads a string in any of its encodings.
     pub(crate) fn text(&mut self) -> Result<Cow<'a, [u8]>, Fault> {
         let form = *self.0.first().ok_or(Fault::Short)?;
         let integer = |value: i32| Cow::Owned(itoa::Buffer::new().format(value).as_bytes().to_vec());
@@ -89,9 +89,9 @@ impl<'a> Input<'a> {
             let len = usize::try_from(len).ok().filter(|len| *len <= LENGTH_MAX).ok_or(TOO_LONG)?;
             lzf::expand(self.take(short)?, len).map(Cow::Owned)
         } else {
-            Err(Fault::Corrupt("a text in a form that does not exist"))
+            Err(Fault::Corrupt("unknown string encoding"))
         }
     }
 }
 
-const TOO_LONG: Fault = Fault::Corrupt("a text is longer than any may be");
+const TOO_LONG: Fault = Fault::Corrupt("a string exceeds the maximum length");

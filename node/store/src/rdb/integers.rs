@@ -1,15 +1,15 @@
-//! Sets of integers: a width in bytes, a count, then the integers in their order, all with the low end first.
+//! Intsets: the width in bytes, the count, and the integers in ascending order, all little-endian.
 
 use super::Fault;
 use super::input::Input;
 
-/// Shows each integer.
+/// Calls `visit` with each integer of the intset in `bytes`.
 pub(super) fn each(bytes: &[u8], mut show: impl FnMut(i64) -> Result<(), Fault>) -> Result<(), Fault> {
     let mut input = Input::new(bytes);
     let width = u32::from_le_bytes(input.array()?);
     let count = u32::from_le_bytes(input.array()?) as usize;
     if !matches!(width, 2 | 4 | 8) || Some(input.rest().len()) != count.checked_mul(width as usize) {
-        return Err(Fault::Corrupt("a set of integers does not hold what it says"));
+        return Err(Fault::Corrupt("corrupt intset"));
     }
     for _ in 0..count {
         show(match width {
@@ -21,7 +21,7 @@ pub(super) fn each(bytes: &[u8], mut show: impl FnMut(i64) -> Result<(), Fault>)
     Ok(())
 }
 
-/// Appends integers, as wide as the widest of them needs.
+/// Appends an intset with the smallest width that fits all of the integers.
 pub(super) fn write(mut all: Vec<i64>, out: &mut Vec<u8>) {
     all.sort_unstable();
     let ends = [all.first(), all.last()].map(|end| end.copied().unwrap_or(0));

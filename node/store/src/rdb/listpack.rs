@@ -1,37 +1,35 @@
-//! Listpacks: how Redis 7 packs small collections. Elements are texts or integers, each followed by its own length, so that
-//! one can walk from either end.
+//! Listpacks, in which Redis 7 stores small collections. Each element is a string or an integer, followed by
+//! its own length, so that a listpack can be traversed from either end.
 //!
 //! ```text
-//! all bytes u32 | elements u16 (65535: not counted) | elements | 255
+//! total bytes u32 | element count u16 (65535: unknown) | elements | 255
 //! ```
 //!
-//! An element begins with a byte whose high bits tell its kind. All numbers have their low end first, but
-//! for the lengths within such a byte.
+//! The high bits of an element's first byte give its encoding. All numbers are little-endian, except those
+//! that begin within that first byte.
 
 use super::Fault;
 use super::input::Input;
 use crate::numbers::text::parse_int;
 
-/// Before the elements.
 const HEADER: usize = 6;
-/// What a listpack ends with.
+/// The last byte of a listpack.
 const END: u8 = 255;
-/// So many elements are too many to be counted.
+/// The element count in the header of a listpack that has too many elements to count.
 const UNCOUNTED: u16 = u16::MAX;
 
-const TORN: Fault = Fault::Corrupt("a listpack does not hold what it says");
+const TORN: Fault = Fault::Corrupt("corrupt listpack");
 
-/// An element.
+/// An element of a listpack or a ziplist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Item<'a> {
-    /// A text.
     Text(&'a [u8]),
-    /// An integer, which stands for its digits.
+    /// An integer, which represents its decimal text.
     Integer(i64),
 }
 
 impl<'a> Item<'a> {
-    /// As text.
+    /// Returns the element as a string. An integer is formatted into `digits`.
     pub(super) fn text<'t>(self, digits: &'t mut itoa::Buffer) -> &'t [u8]
     where
         'a: 't,
@@ -43,7 +41,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// What is inside a listpack, if its frame holds.
+/// Checks a listpack's header and terminator, and returns an iterator over its elements.
 pub(super) fn open(bytes: &[u8]) -> Result<Items<'_>, Fault> {
     let (header, rest) = bytes.split_first_chunk::<HEADER>().ok_or(TORN)?;
     let [a, b, c, d, counted @ ..] = *header;
@@ -56,7 +54,7 @@ pub(super) fn open(bytes: &[u8]) -> Result<Items<'_>, Fault> {
     Ok(Items { input: Input::new(elements), left: (counted != UNCOUNTED).then_some(counted) })
 }
 
-/// Walks through elements.
+/// An iterator over the elements of a listpack.
 #[derive(Debug)]
 pub(super) struct Items<'a> {
     input: Input<'a>,
@@ -85,7 +83,7 @@ impl<'a> Iterator for Items<'a> {
 }
 
 impl<'a> Items<'a> {
-    /// Ends the walk.
+    /// Returns an error and ends the iteration.
     fn fail(&mut self) -> Option<Result<Item<'a>, Fault>> {
         *self = Self { input: Input::new(&[]), left: None };
         Some(Err(TORN))
@@ -99,7 +97,7 @@ fn read<'a>(input: &mut Input<'a>) -> Result<Item<'a>, Fault> {
         0..0x80 => Item::Integer(first.into()),
         0x80..0xc0 => Item::Text(input.take(usize::from(first & 0x3f))?),
         0xc0..0xe0 => {
-            // 13 bits with a sign.
+            // A signed 13-bit integer.
             let bits = (low & 0x1f) << 8 | u64::from(input.byte()?);
             Item::Integer((bits << 51) as i64 >> 51)
         }
@@ -119,13 +117,16 @@ fn read<'a>(input: &mut Input<'a>) -> Result<Item<'a>, Fault> {
     })
 }
 
-/// An integer of three bytes, with its sign.
+/// Decodes a signed 24-bit little-endian integer.
 pub(super) const fn of_three_bytes([a, b, c]: [u8; 3]) -> i64 {
     (i32::from_le_bytes([0, a, b, c]) >> 8) as i64
 }
 
-/// What stands behind an element of so many bytes, and how long that is: seven bits a byte, the high ones first, all but the
-/// first byte marked. Where a longer form begins is one less than fits, for three lengths of four: every server does so.
+/// Encodes the length that follows an element of `len` bytes. Returns the encoded bytes and how many of them
+/// are used.
+///
+/// Each byte holds seven bits, most significant first, and all bytes but the first have the high bit set.
+/// Three of the four size thresholds are one lower than necessary, as in Redis and Valkey.
 const fn back(len: usize) -> ([u8; 5], usize) {
     let bytes = match len {
         0..=127 => 1,
@@ -143,7 +144,7 @@ const fn back(len: usize) -> ([u8; 5], usize) {
     (out, bytes)
 }
 
-/// A listpack in the making.
+/// Builds a listpack.
 #[derive(Debug)]
 pub(super) struct Packing {
     bytes: Vec<u8>,
@@ -157,17 +158,17 @@ impl Default for Packing {
 }
 
 impl Packing {
-    /// How long it is so far.
+    /// Returns the current size in bytes.
     pub(super) const fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// How many elements it has.
+    /// Returns the number of elements.
     pub(super) const fn count(&self) -> usize {
         self.count
     }
 
-    /// One element more: an integer if its digits read back the same.
+    /// Appends an element, encoded as an integer if that preserves its text.
     pub(super) fn push(&mut self, text: &[u8]) {
         let begin = self.bytes.len();
         match parse_int(text) {
@@ -177,7 +178,6 @@ impl Packing {
         self.end_element(begin);
     }
 
-    /// One integer more.
     pub(super) fn push_integer(&mut self, value: i64) {
         let begin = self.bytes.len();
         self.integer(value);
@@ -217,7 +217,7 @@ impl Packing {
         self.bytes.extend_from_slice(rest);
     }
 
-    /// The whole of it.
+    /// Completes the listpack and returns its bytes.
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.bytes.push(END);
         let counted = u16::try_from(self.count).unwrap_or(UNCOUNTED);

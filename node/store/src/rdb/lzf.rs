@@ -1,27 +1,28 @@
-//! LZF, in which Redis keeps long texts: runs of bytes as they are, and references to what was there before.
+//! LZF, with which Redis compresses long strings. The data is a sequence of literal runs and back-references.
 //!
-//! A first byte below 32 stands before a run of one more bytes than it says. Else its upper three bits are a length less
-//! two (7: the next byte is added to it), and its lower five with the next byte a distance back, less one.
+//! A first byte `n` below 32 introduces a literal run of `n + 1` bytes. Any other byte begins a
+//! back-reference. Its upper three bits are the length minus two (if they are 7, the next byte is added). Its
+//! lower five bits and the following byte are the distance minus one.
 //!
-//! The `lzf` crate is not used: its author has deprecated it, and it clears a table of 512 KiB for every text, which makes
-//! it some 70 times slower on one of 100 bytes.
+//! The `lzf` crate is not used: its author has deprecated it, and it clears a 512 KiB table for every input,
+//! which makes it about 70 times slower on 100 bytes.
 
 use super::Fault;
 use super::input::Input;
 
-/// A run as it is has at most so many bytes.
+/// Maximum bytes in a literal run.
 const RUN_MAX: usize = 32;
-/// A reference repeats at least and at most so many.
+/// The minimum and maximum length of a back-reference, in bytes.
 const SHORTEST: usize = 3;
 const LONGEST: usize = 264;
-/// And reaches so far back.
+/// Maximum distance of a back-reference, in bytes.
 const REACH: usize = 8192;
-/// The shortest reference of [`LONGEST`] bytes takes three, so nothing grows by more than this.
+/// The maximum expansion ratio: three input bytes yield at most [`MATCH_BYTES_MAX`] output bytes.
 const GROWTH_MAX: usize = LONGEST / 3;
 
-const TORN: Fault = Fault::Corrupt("compressed bytes do not hold what they say");
+const TORN: Fault = Fault::Corrupt("corrupt LZF data");
 
-/// Restores exactly `len` bytes.
+/// Decompresses `bytes`, which must yield exactly `len` bytes.
 pub(super) fn expand(bytes: &[u8], len: usize) -> Result<Vec<u8>, Fault> {
     if len > bytes.len().saturating_mul(GROWTH_MAX) {
         return Err(TORN);
@@ -46,17 +47,18 @@ pub(super) fn expand(bytes: &[u8], len: usize) -> Result<Vec<u8>, Fault> {
         if back >= count {
             out.extend_from_within(from..from + count);
         } else {
-            // It repeats what it brings itself.
+            // The reference overlaps its own output, so it is copied byte by byte.
             (from..from + count).for_each(|at| out.push(out[at]));
         }
     }
     if out.len() == len { Ok(out) } else { Err(TORN) }
 }
 
-/// Appends the bytes in short; says whether that took at most `most`. What was appended otherwise is worth nothing.
+/// Appends the compressed `bytes` to `out`. Returns `false` if they need more than `limit` bytes; the caller
+/// must then discard the output.
 pub(super) fn compress(bytes: &[u8], most: usize, out: &mut Vec<u8>) -> bool {
     let begin = out.len();
-    // Where a triple of bytes was seen last, plus one; a table as large as it is worth for so many bytes.
+    // Maps the hash of three bytes to their last position plus one. The table's size grows with the input.
     let bits = (usize::BITS - bytes.len().leading_zeros()).clamp(6, 14);
     let mut seen = vec![0u32; 1 << bits];
     let (mut at, mut run) = (0, 0);

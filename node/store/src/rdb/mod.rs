@@ -1,12 +1,11 @@
-//! Values and files as Redis writes them: what DUMP, RESTORE, MIGRATE and SYNC speak.
+//! Redis' RDB format for values and files, as used by DUMP, RESTORE, MIGRATE and SYNC.
 //!
-//! Everything that a Redis or Valkey of any age writes for the types that exist here is read ([`decode`]); other types are
-//! stepped over where their bytes say where they end ([`skip`]). Written is the oldest format that can hold a value, and
-//! none below [`VERSION`], so that as many servers as possible read it ([`encode`]).
+//! [`decode`] reads the supported types in every encoding that any version of Redis or Valkey writes.
+//! [`skip`] steps over other types if their encoding shows where they end. [`encode`] writes the oldest
+//! format that can hold a value, but none below [`VERSION`], so that as many servers as possible can read it.
 //!
-//! Pure: bytes in, entries out, and the other way round. Whatever is read may have been made by an enemy: nothing is
-//! believed that the bytes do not show, no length is allocated that they cannot fill, and what contradicts itself is a
-//! [`Fault`].
+//! This module does no I/O. Its input is untrusted: it never allocates more than the input can fill, and
+//! reports inconsistent input as a [`FormatError`].
 
 pub(crate) mod array;
 pub mod crc64;
@@ -29,30 +28,31 @@ mod stream;
 mod tests;
 mod ziplist;
 
-/// The version that is written, unless a payload needs a newer one: Redis 7.0 and all that came later read it.
+/// The RDB version that is written, unless a payload needs a newer one. Redis 7.0 and later can read it.
 pub const VERSION: u16 = 10;
 
-/// Why bytes are no value, or none that can be kept here.
+/// Why a value cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// They end too early.
-    #[error("the bytes end within a value")]
+    /// The input ends too early.
+    #[error("unexpected end of data within a value")]
     Short,
-    /// They contradict themselves.
+    /// The input is malformed or inconsistent.
     #[error("{0}")]
     Corrupt(&'static str),
-    /// A number stands where a type should, that no server writes, or one whose values say nothing of their end.
-    #[error("values of type {0} are not known here")]
+    /// The type byte is unknown, or names a type whose values cannot be skipped because their end cannot be
+    /// found.
+    #[error("unknown value type {0}")]
     Unknown(u8),
-    /// A value that can be stepped over, but not kept.
+    /// The value can be skipped, but Capstan cannot store it.
     #[error("{0} cannot be kept here")]
     Foreign(Foreign),
 }
 
-/// What other servers have and this one has not.
+/// A kind of value that other servers support and Capstan does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Foreign {
-    /// The value of a module.
+    /// A value of a module's data type.
     Module,
 }
 
@@ -64,22 +64,23 @@ impl std::fmt::Display for Foreign {
     }
 }
 
-/// Who wrote the bytes: since Valkey 9 some numbers mean two things.
+/// The server that wrote the data. Since Valkey 9, some type bytes and opcodes mean different things in Redis
+/// and Valkey.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// Redis, or a Valkey before 9.
     Redis,
-    /// Valkey from 9 on.
+    /// Valkey 9 or later.
     Valkey,
 }
 
 impl Origin {
-    /// The newest version of Redis' format whose additions are known.
+    /// The newest RDB version of Redis that this code understands.
     const REDIS_NEWEST: u16 = 17;
-    /// Those of Valkey 9.
+    /// The RDB versions of Valkey 9.
     const VALKEY: std::ops::RangeInclusive<u16> = 80..=81;
 
-    /// Who writes a version; nothing if that is nobody known.
+    /// Returns the server that writes RDB version `version`, or `None` if the version is unknown.
     #[must_use]
     pub fn of(version: u16) -> Option<Self> {
         match version {

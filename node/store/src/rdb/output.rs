@@ -1,16 +1,17 @@
-//! Writes what [`super::input`] reads, in the forms that Redis itself chooses.
+//! Writes what [`super::input`] reads, choosing the same encodings as Redis.
 
 use super::input::{COMPRESSED, EIGHT_BYTES, FOUR_BYTES, INTEGERS};
 use super::lzf;
 use crate::numbers::text::parse_int;
 
-/// A text with more digits is never an integer of 32 bits.
+/// Maximum length of the decimal text of a 32-bit integer.
 const DIGITS_MAX: usize = 11;
-/// A text is compressed if it is longer than this, and if that saves [`SAVED_MIN`] bytes.
+/// A string is compressed if it is longer than this, and if compression saves at least [`SAVED_BYTES_MIN`]
+/// bytes.
 const PLAIN_MAX: usize = 20;
 const SAVED_MIN: usize = 4;
 
-/// Appends a number in the form of a length.
+/// Appends a number in the length encoding.
 pub(super) fn number(out: &mut Vec<u8>, number: u64) {
     match number {
         0..0x40 => out.push(number as u8),
@@ -28,7 +29,8 @@ pub(super) fn number(out: &mut Vec<u8>, number: u64) {
     }
 }
 
-/// Appends a text: as an integer if its digits read back the same, compressed if that is worth it, or as it is.
+/// Appends a string: as an integer if that preserves its text, otherwise compressed if that saves space,
+/// otherwise unchanged.
 pub(super) fn text(out: &mut Vec<u8>, text: &[u8]) {
     if text.len() <= DIGITS_MAX
         && let Some(value) = parse_int(text).and_then(|value| i32::try_from(value).ok())
@@ -48,7 +50,7 @@ pub(super) fn text(out: &mut Vec<u8>, text: &[u8]) {
     plain(out, text);
 }
 
-/// Appends a text as it is.
+/// Appends a string without compression or integer encoding.
 pub(super) fn plain(out: &mut Vec<u8>, text: &[u8]) {
     number(out, text.len() as u64);
     out.extend_from_slice(text);

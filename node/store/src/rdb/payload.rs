@@ -1,28 +1,29 @@
-//! One value by itself, as DUMP gives it and RESTORE takes it: form and value, then the version of the format and a
-//! checksum of everything before it, both with the low end first.
+//! The payloads of DUMP and RESTORE: the type byte and the value, then the RDB version and a checksum of all
+//! preceding bytes, both little-endian.
 
 use super::decode::{self, Place};
 use super::input::Input;
 use super::{Fault, Origin, VERSION, crc64, encode, form, output, skip, stream};
 use crate::Entry;
 
-/// Why a payload is refused.
+/// Why a payload is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// It was written by a newer server, or is damaged.
+    /// The payload was written by a newer server, or is damaged.
     #[error("the version or the checksum is wrong")]
     Frame,
-    /// The value is none that can be kept here.
+    /// The value is malformed or unsupported.
     #[error(transparent)]
     Value(#[from] Fault),
 }
 
-/// A longer text is sent as it is: to compress it takes longer than to send it, and room for it once more.
+/// A string of this size or more is sent uncompressed: compressing it takes longer than sending it, and needs
+/// memory for another copy.
 const PLAIN_MIN: usize = 1 << 20;
-/// What stands around such a text: its form and its length before it, version and checksum behind it.
+/// Bytes reserved around an uncompressed string for the type byte, length, version and checksum.
 const AROUND_TEXT: usize = 32;
 
-/// The value of an entry.
+/// Returns the payload for the value of `entry`.
 #[must_use]
 pub fn write(entry: &Entry) -> Vec<u8> {
     let mut out = Vec::new();
@@ -31,7 +32,8 @@ pub fn write(entry: &Entry) -> Vec<u8> {
     out
 }
 
-/// The value of an entry for another server, as quickly as can be: [`seal`] it when nothing is held any more.
+/// Encodes the value of `entry` for another server as quickly as possible. The caller must [`seal`] the
+/// result, after releasing its locks.
 #[must_use]
 pub fn draft(entry: &Entry) -> Vec<u8> {
     let mut out = Vec::new();
@@ -46,7 +48,7 @@ pub fn draft(entry: &Entry) -> Vec<u8> {
     out
 }
 
-/// Adds the version and the checksum.
+/// Appends the version and the checksum.
 pub fn seal(out: &mut Vec<u8>) {
     let version = out.first().copied().map_or(VERSION, form::version);
     out.extend_from_slice(&version.to_le_bytes());
@@ -54,12 +56,12 @@ pub fn seal(out: &mut Vec<u8>) {
     out.extend_from_slice(&sum.to_le_bytes());
 }
 
-/// An entry with the value of a payload.
+/// Decodes `payload` into an entry.
 pub fn read(payload: &[u8], place: Place<'_>) -> Result<Entry, Refusal> {
     let (summed, sum) = payload.split_last_chunk().ok_or(Refusal::Frame)?;
     let (value, version) = summed.split_last_chunk().ok_or(Refusal::Frame)?;
     let origin = Origin::of(u16::from_le_bytes(*version)).ok_or(Refusal::Frame)?;
-    // Redis 8 leaves the checksum out, as zeros, when it migrates slots.
+    // Redis 8 writes a zero checksum when it migrates slots.
     if *sum != [0; 8] && crc64::update(0, summed) != u64::from_le_bytes(*sum) {
         return Err(Refusal::Frame);
     }
@@ -75,7 +77,7 @@ pub fn read(payload: &[u8], place: Place<'_>) -> Result<Entry, Refusal> {
         input = behind;
     }
     if !input.rest().is_empty() {
-        return Err(Fault::Corrupt("something stands behind the value").into());
+        return Err(Fault::Corrupt("trailing bytes after the value").into());
     }
     Ok(decoded)
 }

@@ -1,4 +1,5 @@
-//! Every type in every form, there and back; old forms by a writer of their own; and bytes that an enemy has changed.
+//! Tests of the RDB codec: round trips of every type and encoding, hand-written legacy encodings, and
+//! corrupted input.
 
 use super::decode::Place;
 use super::file::{self, Found, Trouble, Writing};
@@ -14,7 +15,7 @@ fn hasher() -> Hasher {
     Hasher::seeded(7)
 }
 
-/// What an entry is made of, in an order that does not depend on how it came to be.
+/// Returns an entry's type and contents, in an order that does not depend on how the entry was built.
 fn content(entry: &Entry) -> (Kind, Vec<String>) {
     let mut changes = Vec::new();
     rebuild::all(entry, |change| changes.push(format!("{change:?}")));
@@ -24,7 +25,7 @@ fn content(entry: &Entry) -> (Kind, Vec<String>) {
     (entry.kind(), changes)
 }
 
-/// A value of a type with these texts for elements.
+/// Builds a value of type `kind` with `texts` as its elements.
 fn made(kind: Kind, texts: &[Vec<u8>]) -> Entry {
     use crate::object::Collection;
     let (hasher, first) = (hasher(), texts.first().cloned().unwrap_or_default());
@@ -78,12 +79,12 @@ fn read(payload: &[u8]) -> Result<Entry, Refusal> {
     payload::read(payload, Place { db: 0, key: b"key", hasher: &hasher() })
 }
 
-/// How the reading of a file ends.
+/// Reads `file` and returns only the result.
 fn outcome(file: &[u8]) -> Result<usize, Trouble> {
     file::read(file, &hasher(), |_| {})
 }
 
-/// A payload around a value that was written by hand.
+/// Wraps a hand-written value in a payload.
 fn framed(form: u8, value: &[u8], version: u16) -> Vec<u8> {
     let mut payload = [&[form], value, &version.to_le_bytes()].concat();
     payload.extend_from_slice(&crc64::update(0, &payload).to_le_bytes());
@@ -168,17 +169,17 @@ fn a_damaged_frame_is_told_from_a_value_without_sense() {
     assert_eq!((version(17), version(18)), (Ok(()), Err(Refusal::Frame)), "newer than all that is known");
     assert_eq!((version(79), version(80)), (Err(Refusal::Frame), Ok(())));
     let behind = read(&framed(form::TEXT, b"\x01ab", 10)).map(drop);
-    assert_eq!(behind, Err(Fault::Corrupt("something stands behind the value").into()));
+    assert_eq!(behind, Err(Fault::Corrupt("trailing bytes after the value").into()));
 }
 
-/// A text as files have it.
+/// Encodes an RDB string.
 fn text(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     output::plain(&mut out, text);
     out
 }
 
-/// A ziplist as Redis up to 6 writes it.
+/// Encodes a ziplist as Redis 6 and earlier do.
 fn ziplist(elements: &[&[u8]]) -> Vec<u8> {
     let (mut bytes, mut before) = (vec![0; 10], 0usize);
     for element in elements {
@@ -267,7 +268,8 @@ fn values_that_old_servers_packed_are_read() {
     assert_eq!(read(form::ZSET_DIGITS, b"\x03\x01a\x010\x01b\x04-0.1\x01c\xfe"), zset);
 }
 
-/// Chance seldom gets past the head of these forms, and this program writes none of them.
+/// Random input rarely gets past the header of these encodings, and Capstan writes none of them, so they need
+/// their own test.
 #[test]
 fn no_changed_byte_of_an_old_form_does_worse_than_make_another_value() {
     let packed = text(&ziplist(&[b"a", b"12", b"-100", b"30000", b"-8000000", b"9000000000"]));
@@ -295,33 +297,33 @@ fn what_cannot_be_kept_is_named() {
         |form, value: &[u8], version| read(&framed(form, value, version)).map(|entry| content(&entry));
     let says = |what| Err(Refusal::Value(Fault::Foreign(what)));
     let hash = Ok(content(&made(Kind::Hash, &[b"f".into()])));
-    // Fields that could expire: of Redis, then of Valkey.
+    // Hashes with expiring fields: first Redis' encodings, then Valkey's.
     let head = [0u8; 8];
     assert_eq!(foreign(form::HASH_EXPIRING, &[&head[..], b"\x01\x00\x01f\x01f"].concat(), 12), hash);
     assert_eq!(foreign(form::HASH_OF_TWO, b"\x01\x01f\x01f\xff\xff\xff\xff\xff\xff\xff\xff", 80), hash);
     assert_eq!(foreign(form::HASH_OF_TWO, b"\x01\x00\x01f\x01f", 12), hash);
-    // A module's value: a number, a text, the end.
+    // A module's value: a number, a string and the end tag.
     assert_eq!(foreign(form::MODULE, b"\x05\x02\x07\x05\x01x\x00", 10), says(Foreign::Module));
-    // An array with a place for the next insertion, a text and an integer.
+    // An array with an insertion cursor, a string and an integer.
     let array = b"\x02\x01\x00\x00\x03\x01q\x01\x01\x05\0\0\0\0\0\0\0";
     let changes =
         ["Array(Seek(1))", "Array(Set { index: 0, value: [113] })", "Array(Set { index: 1, value: [53] })"];
     assert_eq!(foreign(form::ARRAY, array, 14), Ok((Kind::Array, changes.map(String::from).into())));
     assert_eq!(foreign(form::ARRAY, array, 80), Err(Refusal::Value(Fault::Unknown(28))));
     assert_eq!(foreign(99, b"", 14), Err(Refusal::Value(Fault::Unknown(99))));
-    // What a module has attached to a hash.
+    // A hash with module metadata attached.
     assert_eq!(foreign(form::KEY_METADATA, b"\x01name\x02\x05\x00\x04\x01\x01f\x01f", 14), hash);
 }
 
 #[test]
 fn what_is_there_twice_or_empty_is_refused() {
     let fault = |form, value: &[u8]| read(&framed(form, value, 10)).map(drop);
-    let twice = Err(Fault::Corrupt("an element is there twice").into());
+    let twice = Err(Fault::Corrupt("duplicate element").into());
     assert_eq!(fault(form::SET, b"\x02\x01a\x01a"), twice);
     assert_eq!(fault(form::HASH, b"\x02\x01a\x01b\x01a\x01c"), twice);
     assert_eq!(fault(form::ZSET_DIGITS, b"\x02\x01a\x011\x01a\x011"), twice);
     assert_eq!(fault(form::SET_INTEGERS, &text(b"\x02\0\0\0\x02\0\0\0\x05\0\x05\0")), twice);
-    let empty = Err(Fault::Corrupt("a collection has no element").into());
+    let empty = Err(Fault::Corrupt("empty collection").into());
     for form in [form::LIST, form::SET, form::HASH, form::ZSET, form::LIST_LISTPACKS] {
         assert_eq!(fault(form, b"\x00"), empty);
     }
@@ -338,7 +340,7 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
             entry.set_expires(Some(UnixMs(1_700_000_000_000 + db as u64)));
         }
         writing.key(&entry);
-        // However it is taken.
+        // The result must not depend on when the buffered bytes are taken.
         if db % 4 == 0 {
             bytes.append(&mut writing.take());
         }
@@ -362,5 +364,5 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
     assert_eq!(outcome(b"REDIS0018\xff"), Err(Trouble::Version(18)));
     assert_eq!(outcome(b"VALKEY011\xff"), Err(Trouble::Version(11)));
     let unknown = outcome(b"REDIS0014\x63\x05later").expect_err("a type that is not known");
-    assert_eq!(unknown.to_string(), "byte 9, key later: values of type 99 are not known here");
+    assert_eq!(unknown.to_string(), "byte 9, key later: unknown value type 99");
 }

@@ -1,25 +1,27 @@
-//! What small collections were packed into before listpacks: ziplists up to Redis 6, zipmaps up to 2.4. Read only.
+//! Reads the encodings of small collections that preceded listpacks: ziplists (up to Redis 6) and zipmaps (up
+//! to Redis 2.4).
 //!
 //! ```text
-//! ziplist   all bytes u32 | place of the last element u32 | elements u16 (65535: not counted) | elements | 255
-//! element   length of the one before: u8, or 254 and u32 | kind and length | text or integer
-//! zipmap    fields u8 (254 and more: not counted) | length, field, length, unused u8, value, unused bytes | ... | 255
+//! ziplist   total bytes u32 | offset of the last element u32 | element count u16 (65535: unknown) | elements | 255
+//! element   length of the previous element: u8, or 254 and u32 | encoding and length | string or integer
+//! zipmap    field count u8 (254 or more: unknown) | length, field, length, unused u8, value, unused bytes | ... | 255
 //! ```
 
 use super::Fault;
 use super::input::Input;
 use super::listpack::{Item, of_three_bytes};
 
-/// Before the elements of a ziplist.
+/// The size of a ziplist's header.
 const HEADER: usize = 10;
-/// What both end with.
+/// The last byte of a ziplist or a zipmap.
 const END: u8 = 255;
-/// Stands before a length of four bytes.
+/// The prefix of a four-byte length.
 const LONG: u8 = 254;
 
-const TORN: Fault = Fault::Corrupt("a ziplist does not hold what it says");
+const TORN: Fault = Fault::Corrupt("corrupt ziplist");
 
-/// What is inside a ziplist, if its frame holds. Where its last element is need not be known, and is not looked at.
+/// Checks a ziplist's header and terminator, and returns an iterator over its elements. The offset of the
+/// last element is ignored.
 pub(super) fn open(bytes: &[u8]) -> Result<Items<'_>, Fault> {
     let (header, rest) = bytes.split_first_chunk::<HEADER>().ok_or(TORN)?;
     let [a, b, c, d, _, _, _, _, counted @ ..] = *header;
@@ -33,11 +35,11 @@ pub(super) fn open(bytes: &[u8]) -> Result<Items<'_>, Fault> {
     Ok(Items { input: Input::new(elements), before: 0, left })
 }
 
-/// Walks through elements.
+/// An iterator over the elements of a ziplist.
 #[derive(Debug)]
 pub(super) struct Items<'a> {
     input: Input<'a>,
-    /// How long the last element was.
+    /// The length of the previous element, in bytes.
     before: usize,
     left: Option<u16>,
 }
@@ -60,7 +62,7 @@ impl<'a> Iterator for Items<'a> {
 }
 
 impl<'a> Items<'a> {
-    /// Ends the walk.
+    /// Returns an error and ends the iteration.
     fn fail(&mut self) -> Option<Result<Item<'a>, Fault>> {
         *self = Self { input: Input::new(&[]), before: 0, left: None };
         Some(Err(TORN))
@@ -87,7 +89,7 @@ impl<'a> Items<'a> {
             0xe0 => Item::Integer(i64::from_le_bytes(input.array()?)),
             0xf0 => Item::Integer(of_three_bytes(input.array()?)),
             0xfe => Item::Integer(i8::from_le_bytes(input.array()?).into()),
-            // The integers from 0 to 12 stand in the byte itself.
+            // The integers 0 to 12 are encoded in the first byte itself.
             0xf1..=0xfd => Item::Integer(i64::from(first & 0x0f) - 1),
             _ => return Err(TORN),
         })
@@ -102,7 +104,7 @@ fn length(input: &mut Input<'_>) -> Result<usize, Fault> {
     }
 }
 
-/// Shows each field and value of a zipmap.
+/// Calls `visit` with each field and value of a zipmap.
 pub(super) fn each_pair(
     bytes: &[u8],
     mut show: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>,

@@ -1,12 +1,13 @@
-//! Freeing what is large, and giving free memory back to the system, away from the I/O workers: one thread of low
-//! priority, which yields between steps.
+//! Frees large values and returns free memory to the OS on one low-priority thread, which yields between
+//! steps. This keeps that work off the I/O workers.
 //!
-//! Handing garbage over costs a push. The thread may get too little processor time, so writers help it: while more than
-//! [`BEHIND_BYTES`] are queued, a writer frees twice as many bytes of garbage as it allocates. Data and garbage together then
-//! stop growing, and a deletion alone never waits.
+//! Handing over garbage costs one push to a queue. The thread may get too little CPU time, so writers help
+//! it: while more than [`BACKLOG_THRESHOLD_BYTES`] are queued, a writer frees twice as many bytes of garbage
+//! as it allocates. Data and garbage together then stop growing, and a deletion alone never waits.
 //!
-//! Left to itself the allocator gives pages back in the midst of some later allocation: a worker that grows a table
-//! after FLUSHALL of 5 million keys then unmaps hundreds of MiB first, and its clients wait 100 ms and more.
+//! By default the allocator returns pages during some later allocation. A worker that grows a table after a
+//! FLUSHALL of 5 million keys would then unmap hundreds of MiB first, and its clients would wait 100 ms or
+//! more.
 
 mod backlog;
 
@@ -21,29 +22,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-/// Something to free.
+/// Removed data that still has to be freed.
 #[derive(Debug)]
 pub enum Garbage {
     /// One large entry.
     Entry(Entry),
-    /// Many entries, and what they occupy.
+    /// Many entries.
     Entries {
-        /// The entries.
         entries: Vec<Entry>,
-        /// Their sum.
+        /// The total memory of the entries.
         bytes: usize,
     },
-    /// The tables of a lane, and what they and their entries occupy.
+    /// The tables of a lane.
     Tables {
-        /// The tables.
         tables: Vec<Entries>,
-        /// Their sum.
+        /// The total memory of the tables and their entries.
         bytes: usize,
     },
 }
 
 impl Garbage {
-    /// An entry of this size or more is worth the trip: freeing it may return pages to the system (tens of us).
+    /// Entries of at least this size are freed in the background, because freeing one may return pages to the
+    /// OS (tens of microseconds).
     pub(crate) const WORTH_BYTES: usize = 256 * 1024;
 }
 
@@ -53,10 +53,10 @@ enum Job {
     GiveBack,
 }
 
-/// Free memory is kept for so many ticks after the last garbage: who empties a table often fills it again, and pages
-/// that went back have to be had from the system once more, a slow thing in the midst of commands.
+/// The number of ticks for which free memory is kept after the last garbage. An emptied table is often
+/// refilled, and getting the pages back from the OS would slow down those commands.
 const KEPT_TICKS: u32 = 6;
-/// It is not kept for longer than this, however much garbage comes.
+/// The maximum number of ticks for which free memory is kept, even if garbage keeps arriving.
 const KEPT_TICKS_MAX: u32 = 30;
 
 /// With more than this many bytes still to free, writers help the thread.
@@ -64,30 +64,30 @@ const BEHIND_BYTES: usize = 4 << 20;
 /// Bytes of garbage that a helping writer frees for each byte that it allocates. More than one, so that the backlog shrinks.
 const FREED_PER_ALLOCATED: usize = 2;
 
-/// The way to the freeing thread, which ends when the last reclaimer is dropped.
+/// A handle to the reclaim thread, which exits when the last handle is dropped.
 #[derive(Debug)]
 pub struct Reclaimer {
     queue: Sender<Job>,
     left: Arc<Left>,
 }
 
-/// What the thread has still to do.
+/// The reclaim thread's outstanding work.
 #[derive(Debug, Default)]
 struct Left {
     backlog: Backlog,
-    /// Garbage has been queued since the thread last looked.
+    /// Garbage has been queued since the thread last checked.
     free: AtomicBool,
-    /// A tick to look at.
+    /// A tick is queued.
     tick: AtomicBool,
-    /// Free memory to give back now.
+    /// A request to return free memory to the OS is queued.
     give_back: AtomicBool,
 }
 
 impl Reclaimer {
-    /// Free memory goes back after some ticks.
+    /// The interval between calls of `tick`. Free memory is returned to the OS after several ticks.
     pub const TICK: Duration = Duration::from_secs(10);
 
-    /// Starts the thread. If the system refuses one, everything is freed on the spot instead.
+    /// Starts the thread. If it cannot be spawned, callers free their garbage synchronously.
     #[must_use]
     pub fn start() -> Self {
         let (queue, jobs) = channel();
@@ -100,7 +100,7 @@ impl Reclaimer {
         Self { queue, left }
     }
 
-    /// Frees something soon.
+    /// Frees `garbage`, normally in the background.
     pub fn free(&self, garbage: Garbage) {
         // A string is one block, so freeing it here is brief, and writers of large values cannot outrun the thread.
         if matches!(&garbage, Garbage::Entry(entry) if entry.object().is_none())
@@ -118,23 +118,27 @@ impl Reclaimer {
     pub(crate) fn pay_for_allocation(&self, bytes: usize) {
         if self.pending() > BEHIND_BYTES {
             self.left.backlog.free_bytes(bytes.saturating_mul(FREED_PER_ALLOCATED));
-            // The thread may have looked at the queue while this one had taken a piece out.
+            // The thread may have checked the queue while this caller had a piece out of it, so wake it
+            // again.
             self.once(&self.left.free, Job::Free);
         }
     }
 
-    /// To be called every [`Reclaimer::TICK`]: while the thread lives, memory goes back to the system in its ticks only.
+    /// Must be called every [`Reclaimer::TICK`]. While the thread runs, the allocator does not return memory
+    /// to the OS by itself.
     pub fn tick(&self) {
         self.once(&self.left.tick, Job::Tick);
     }
 
-    /// Gives free memory back now: once for however many ask before the thread comes to it, and after what was handed
-    /// over before. A worker that needs memory meanwhile waits for it, some ms for each 100 MiB.
+    /// Asks the thread to return free memory to the OS, after freeing the garbage that is already queued.
+    /// Requests that arrive before the thread starts on it are merged. A worker that needs memory meanwhile
+    /// is blocked for a few milliseconds per 100 MiB.
     pub fn give_back(&self) {
         self.once(&self.left.give_back, Job::GiveBack);
     }
 
-    /// Queues a job unless it waits already. Returns false if there is no thread.
+    /// Queues `job` unless `queued` shows that it is already in the queue. Returns `false` if there is no
+    /// thread.
     fn once(&self, waits: &AtomicBool, job: Job) -> bool {
         let is_queued = waits.swap(true, Ordering::Relaxed) || self.queue.send(job).is_ok();
         if !is_queued {
@@ -143,7 +147,7 @@ impl Reclaimer {
         is_queued
     }
 
-    /// What has been handed over and is not free yet.
+    /// Returns the bytes of garbage that have not been freed yet.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.left.backlog.bytes.load(Ordering::Relaxed)
@@ -162,7 +166,7 @@ impl Reclaimer {
     }
 }
 
-/// For how long free memory has been kept.
+/// Counts the ticks for which free memory has been kept.
 #[derive(Debug, Default)]
 struct Kept {
     since_garbage: u32,
@@ -174,7 +178,7 @@ impl Kept {
         self.since_garbage = 0;
     }
 
-    /// Whether it is to go back now.
+    /// Counts a tick, and returns whether free memory should be returned to the OS now.
     const fn tick(&mut self) -> bool {
         self.since_garbage += 1;
         self.in_all += 1;
@@ -187,7 +191,8 @@ impl Kept {
 }
 
 fn run(jobs: &Receiver<Job>, left: &Left) {
-    // On Linux a nice value belongs to a thread. Failing to lower it only makes us a less polite neighbour.
+    // On Linux the nice value is per thread. If lowering the priority fails, the thread merely competes more
+    // with others.
     let _ = rustix::process::setpriority_process(None, 10);
     #[cfg(not(miri))]
     raw::spare_the_workers();

@@ -1,16 +1,18 @@
-//! A copy of all slots as a stream of pieces: one mechanism for full copies, checkpoints, migrations (rule `marker-begins-copy`).
+//! Copies slots as a stream of pieces. Full syncs, checkpoints and migrations all use this (rule
+//! `marker-begins-copy`).
 //!
-//! A lane is held for one piece at a time, and under the same hold the caller marks in the log where the piece was
-//! taken. So every key is copied at one point of the log: what changes it later is in the log after the marker. A key
-//! that comes into being behind the place that was reached is in the log as well.
+//! The caller locks a lane for one piece at a time, and under the same lock writes a marker to the log. So
+//! every key is copied at a known point of the log, and all later changes to it follow the marker. A key that
+//! is created in a bucket that was already visited is in the log too.
 //!
-//! Buckets are visited in order. When entries of a slot change their buckets meanwhile (its table grew or shrank), or a
-//! value moves to another key, that slot begins again. A slot that begins again and again is taken in one hold.
+//! Buckets are visited in order. If a slot's entries move to other buckets between two pieces (its table grew
+//! or shrank), or a value moves to another key, the copy of that slot restarts. A slot that restarts too
+//! often is copied in a single piece.
 //!
-//! A large value is only noted on that way. It is taken afterwards, in parts (`parts.rs`) and by its name: the slot's table may
-//! grow meanwhile.
+//! This scan only records the names of large values. They are copied afterwards in parts (`parts.rs`), and
+//! looked up by name, so the slot's table may grow meanwhile.
 //!
-//! Pure: lanes in, bytes out.
+//! This module does no I/O.
 
 mod parts;
 
@@ -27,23 +29,26 @@ use capstan_base::slot_version::SlotVersion;
 use parts::{Parts, Went};
 use std::collections::BTreeSet;
 
-/// How much is done while a lane is held. Some 100 to 200 us of misses, or 20 us of copying.
+/// Limits the work for one piece, during which the lane is locked: about 100 to 200 µs of cache misses, or 20
+/// µs of copying.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {
-    /// Bytes of effects. A value that occupies more is large.
+    /// Maximum bytes of effects. A value that occupies more than this counts as large.
     pub bytes: usize,
-    /// Buckets and slots that are looked at.
+    /// Maximum number of buckets and slots to visit.
     pub steps: usize,
-    /// What begins again and again may be taken at once, however long that is.
+    /// Allows a slot or value that keeps restarting to be copied in one piece, however long that takes.
     pub long: bool,
-    /// A slot begins with its version. That means something only within the same shard (rule `free-on-release`).
+    /// Whether each slot begins with its version, which is meaningful only within the same shard (rule
+    /// `free-on-release`).
     pub versions: bool,
 }
 
 impl Budget {
-    /// One hold's worth.
+    /// The budget for a copy within the same shard.
     pub const OF_A_HOLD: Self = Self { bytes: 128 * 1024, steps: 1024, long: false, versions: true };
-    /// One hold's worth for another shard, whose primary has clients of its own to serve between two pieces.
+    /// The smaller budget for a copy to another shard, whose primary has its own clients to serve between
+    /// pieces.
     pub const OF_A_MOVE: Self = Self { bytes: 64 * 1024, steps: 256, long: false, versions: false };
 
     fn is_large(self, entry: &Entry) -> bool {
@@ -51,56 +56,59 @@ impl Budget {
     }
 }
 
-/// A slot that begins for the so-manieth time is taken in one hold. A table of a million keys doubles ten times.
+/// After this many attempts, a slot is copied in one piece. A table doubles ten times on its way to a million
+/// keys.
 const BEGINNINGS_MAX: u32 = 32;
-/// So many long strings get their room when their slot begins, the others when they are met.
+/// Maximum number of long strings whose capacity is reserved when their slot begins. The others get theirs
+/// when the scan reaches them.
 const SURVEYED_MAX: usize = 256;
-/// An entry is asked for so many buckets before it is read.
+/// How many buckets ahead of the scan entries are prefetched.
 const AHEAD: usize = 16;
 
 /// A database and a key.
 type Name = (u8, Box<[u8]>);
 
-/// Where the stream goes on within a lane.
+/// The position of a slot stream within a lane.
 #[derive(Debug, Clone, Default)]
 pub struct Place {
-    /// Counted among the lane's slots.
+    /// The index of the current slot among the lane's slots.
     slot: usize,
-    /// How often that slot has begun.
+    /// How many times the copy of this slot has begun.
     beginnings: u32,
-    /// How often its entries had changed their buckets when it last did, and its values their keys.
+    /// The table's `moves` and `renames` counters when the current attempt began.
     moves: u32,
     renames: u32,
     stage: Stage,
-    /// The next bucket of the survey, or of the walk.
+    /// The next bucket to visit in the `Survey` or `Walk` stage.
     bucket: usize,
-    /// Large values that are still to be taken.
+    /// The large values that remain to be copied.
     large: BTreeSet<Name>,
-    /// How far the first of them is.
+    /// The progress within the first value of `large`.
     parts: Parts,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
-    /// Long strings are looked for before the slot begins, so that the copy has room for them before the log writes far into one.
+    /// Looks for long strings before the slot begins, so that the receiver reserves their capacity before a
+    /// logged write at a high offset reaches it.
     #[default]
     Survey,
-    /// From bucket to bucket.
+    /// Copies the small values, bucket by bucket.
     Walk,
-    /// From large value to large value.
+    /// Copies the large values, one after another.
     Large,
 }
 
-/// What one hold has taken; nothing, if it was spent looking.
+/// The piece produced under one lane lock. It is empty if the budget was spent on scanning.
 #[derive(Debug, Default)]
 pub struct Taken {
     /// Slots that begin with this piece.
     pub begins: Vec<Slot>,
-    /// The effects that build its keys, as [`codec`] writes them.
+    /// The effects that build the piece's keys, encoded by [`codec`].
     pub effects: Vec<u8>,
-    /// How many keys it ends.
+    /// The number of keys that this piece completes.
     pub keys: u64,
-    /// It ends before something that never rests.
+    /// The piece stopped before a slot or value that keeps restarting.
     meets_restless: bool,
 }
 
@@ -109,14 +117,16 @@ impl Taken {
         self.begins.is_empty() && self.effects.is_empty()
     }
 
-    /// Whether this is no piece, because what comes first wants a budget that is [`Budget::long`].
+    /// Returns whether the piece is empty because the next slot or value needs a budget with [`Budget::long`]
+    /// set.
     #[must_use]
     pub fn wants_long_hold(&self) -> bool {
         self.meets_restless && self.is_empty()
     }
 }
 
-/// Takes the next piece of the slots that are wanted, for readers of a level. `None` when the lane has no more of them.
+/// Returns the next piece of the `wanted` slots, in a format that feature level `level` allows. Returns
+/// `None` when all of them in this lane are done.
 pub fn take_of(
     lane: &Lane,
     place: &mut Place,
@@ -135,7 +145,8 @@ pub fn take_of(
     (!taken.is_empty()).then_some(taken)
 }
 
-/// A slot during one hold. Its steps give `None` where the hold is over before they are.
+/// The work on one slot under one lane lock. The methods return `None` if the piece must end before they
+/// finish.
 struct Visit<'a> {
     slot: Slot,
     table: &'a SlotTable,
@@ -171,7 +182,7 @@ impl<'a> Visit<'a> {
         (self.taken.effects.len() < self.left.bytes).then_some(())
     }
 
-    /// Shows the entries from a bucket on.
+    /// Calls `each` for the entries from `bucket` on, advancing `bucket`.
     fn buckets(&mut self, bucket: &mut usize, mut each: impl FnMut(&mut Self, &'a Entry)) -> Option<()> {
         let table = self.table.table();
         while *bucket < table.num_buckets() {
@@ -183,7 +194,7 @@ impl<'a> Visit<'a> {
         Some(())
     }
 
-    /// What this misses the walk finds.
+    /// Collects the names of long strings. The `Walk` stage finds any that this misses.
     fn survey(&mut self, Place { bucket, large, .. }: &mut Place) -> Option<()> {
         if self.table.bytes() < Room::LONG_BYTES {
             return Some(());
@@ -215,7 +226,8 @@ impl<'a> Visit<'a> {
         }
     }
 
-    /// Below the sixth level only imported keys have a version, and they need none: nothing is released yet.
+    /// Appends the slot's version. Below feature level 6, only imported keys have a version, and it is
+    /// omitted because no slot is released yet.
     fn put_version(&mut self) {
         let version = self.table.version;
         let is_read = self.level >= Level::SIXTH || version != SlotVersion::IMPORTED;
@@ -232,7 +244,7 @@ impl<'a> Visit<'a> {
         })
     }
 
-    /// A large value is left for later. A string begins here.
+    /// Records a large value for the `Large` stage. For a string, also appends the change that begins it.
     fn note(&mut self, entry: &Entry, large: &mut BTreeSet<Name>) {
         if large.insert((entry.db(), entry.key().into())) && entry.kind() == Kind::Text {
             self.put(entry, parts::blank(entry, self.level));
@@ -284,7 +296,8 @@ impl<'a> Visit<'a> {
             return rebuild::instead(entry, self.level, |change| self.put(entry, change));
         }
         if entry.kind() != Kind::Text {
-            // What the log has built up of it so far is replaced, not added to.
+            // Logged effects may have built a partial value at the receiver, which must be replaced, not
+            // added to.
             self.put(entry, Change::DELETE);
         }
         rebuild::all(entry, |change| self.put(entry, change));

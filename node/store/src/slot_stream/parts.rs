@@ -1,10 +1,12 @@
-//! A large value in parts, between which others change it. Pure.
+//! Copies a large value in parts, while clients may change it between the parts.
 //!
-//! The copy begins as a blank, and gets the log's changes and the parts in the order in which they happened. Bytes of a string
-//! and elements of a table say what is so, however often: it is enough that each one which nobody changes is in some part. A
-//! value that has taken the key's place meanwhile is in the log whole, so a part of it does no harm. A list's changes count
-//! from its ends, and each part first mends what they did to the copy ([`ChangeCounters`]). A stream is walked by IDs and
-//! names ([`Walk`]), and an array by index.
+//! The copy starts empty, and receives logged changes and parts in the order in which they happened. Writing
+//! the bytes of a string or the elements of a table is idempotent, so it suffices that every unchanged byte
+//! or element is in some part. If another value replaces the key's value meanwhile, all of it is in the log,
+//! so a part of it does no harm.
+//!
+//! Changes to a list are relative to its ends, so each part first repairs what they did to the incomplete
+//! copy ([`ChangeCounters`]). A stream is traversed by IDs and names ([`Walk`]), and an array by index.
 
 use crate::effect::{Change, Indices, KeyChange};
 use crate::object::list::{self, ChangeCounters, Spoilt};
@@ -14,28 +16,29 @@ use crate::raw::Entry;
 use crate::rebuild::{self, Place};
 use capstan_base::level::Level;
 
-/// A value that has begun so often is taken in one hold. A table has grown 128-fold by then.
+/// After this many attempts, a value is copied in one piece. A growing table has grown 128-fold by then.
 const BEGINNINGS_MAX: u32 = 8;
-/// Elements cost more than their bytes, here and where they are put: a part of a collection is so many times smaller.
+/// A part of a collection is smaller than the budget by this factor, because elements cost more than their
+/// bytes, for both sender and receiver.
 const ELEMENTS_COST: usize = 2;
 
-/// How far a value is.
+/// The progress of copying one large value.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Parts {
-    /// The next byte, place or index.
+    /// The next byte offset, table position or list index.
     at: usize,
-    /// What that rests on.
+    /// The value's change counters at the previous part, which show whether `at` is still valid.
     seen: Option<Seen>,
     beginnings: u32,
-    /// What a list lacked before its last part.
+    /// The number of list elements that remained before the previous part.
     left: usize,
-    /// How often that has not become less.
+    /// How many times `left` has failed to shrink. Each time makes the parts larger.
     haste: usize,
-    /// How long a string was at its first part. What is appended later is in the log.
+    /// The length of a string at its first part. Bytes appended later are in the log.
     length: Option<usize>,
-    /// How far a stream is.
+    /// The position within a stream.
     walk: Option<Walk>,
-    /// The indexes of an array that are still to come. What is stored behind them is in the log.
+    /// The range of array indexes that remain to be copied. Elements stored beyond it are in the log.
     indexes: Option<(u64, u64)>,
 }
 
@@ -45,17 +48,17 @@ enum Seen {
     List(ChangeCounters),
 }
 
-/// What a part has come to.
+/// The result of copying one part.
 pub(super) enum Went {
-    /// There are more.
+    /// More parts follow.
     On,
-    /// It was the last.
+    /// This was the last part.
     ToTheEnd,
-    /// There was none: the value changes in a way that makes it begin again and again.
+    /// No part was produced, because changes to the value have restarted its copy too often.
     Nowhere,
 }
 
-/// What a large value begins with, for readers of a level.
+/// Returns the change that begins the copy of a large value, in a format that feature level `level` allows.
 pub(super) fn blank(entry: &Entry, level: Level) -> Change<'static> {
     match (entry.kind(), level >= Level::FOURTH) {
         (Kind::Text | Kind::Hash | Kind::Set | Kind::Zset, true) | (Kind::Stream | Kind::Array, _) => {
@@ -67,7 +70,8 @@ pub(super) fn blank(entry: &Entry, level: Level) -> Change<'static> {
 }
 
 impl Parts {
-    /// Shows the changes of the next part, about so many bytes. A string has had its [`blank`] before.
+    /// Calls `put` with the changes of the next part, about `bytes` in total. For a string, the caller must
+    /// already have sent its [`blank`].
     pub(super) fn next(
         &mut self,
         entry: &Entry,
@@ -82,7 +86,7 @@ impl Parts {
                     put(blank(entry, level));
                     Walk::default()
                 });
-                // Each effect names the key.
+                // Each effect repeats the key, so a long key shrinks the part.
                 let most = bytes / (1 + entry.key().len() / 32);
                 let goes_on = walk.part(stream, most, &mut |change| put(Change::Stream(change)));
                 return if goes_on { Went::On } else { Went::ToTheEnd };
@@ -104,7 +108,7 @@ impl Parts {
             (None | Some(Seen::Moves(_) | Seen::List(_)), _) => None,
         };
         let left = entry.object().map_or(0, Object::len).saturating_sub(from.map_or(0, |(at, _)| at));
-        // A list that changes faster than it is copied gets larger parts, or there would be no last one.
+        // A list that changes faster than it is copied gets larger parts, so that the copy ends.
         let is_outrun = entry.kind() == Kind::List && self.seen.is_some() && left >= self.left;
         (self.left, self.haste) = (left, if is_outrun { self.haste + 1 } else { self.haste });
         match from {
@@ -125,7 +129,7 @@ impl Parts {
                 put(blank(entry, level));
             }
         }
-        // Each effect names the key.
+        // Each effect repeats the key, so a long key shrinks the part.
         let most = bytes * (1 + self.haste) / (ELEMENTS_COST + entry.key().len() / 32);
         let from = Place(from.map_or(0, |(at, _)| at));
         let Some(Place(at)) = rebuild::part(entry, from, most.max(1), &mut put) else {

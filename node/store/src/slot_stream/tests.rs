@@ -1,4 +1,5 @@
-//! Copies under writes: whatever happens between two holds, the copy and the log behind its markers equal the data.
+//! Tests of copies under concurrent writes. Whatever happens between two pieces, the pieces plus the log
+//! after their markers must equal the source.
 
 use super::*;
 use crate::effect::{Indices, KeyChange, NodeWide};
@@ -13,12 +14,12 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-/// The next piece of all slots.
+/// Returns the next piece, with all slots wanted.
 fn take(lanes: &Lanes, lane: &Lane, place: &mut Place, budget: Budget) -> Option<Taken> {
     take_of(lane, place, (budget, lanes.tagging().level()), |_| true)
 }
 
-/// What each key is rebuilt from.
+/// The contents and expiry of each key, by database and key.
 type Contents = BTreeMap<(u8, Vec<u8>), (Vec<String>, Option<UnixMs>)>;
 
 fn contents(lanes: &Lanes) -> Contents {
@@ -43,7 +44,8 @@ fn apply(lanes: &Lanes, key: &[u8], change: Change<'_>) {
     lanes.lock(lanes.of(slot)).apply(&Effect { slot, db: 0, key, change });
 }
 
-/// Writes that go on during the copy: few slots, so that tables grow and shrink, and values longer than a piece.
+/// Makes a write during the copy. Uses few slots, so that tables grow and shrink, and some values longer than
+/// a piece.
 fn write(lanes: &Lanes, key: u16, what: u8, len: usize) {
     let name = format!("{{{}}}{key}", key % 3);
     let value = vec![what; len];
@@ -78,14 +80,14 @@ fn write(lanes: &Lanes, key: u16, what: u8, len: usize) {
 #[derive(Clone, Copy, PartialEq)]
 enum Marking {
     UnderTheHold,
-    /// rule `marker-begins-copy` switched off.
+    /// Violates rule `marker-begins-copy`.
     Later,
 }
 
-/// A key, what is done to it, a length.
+/// A key, an operation and a length.
 type Write = (u16, u8, usize);
 
-/// These writes, one at a time.
+/// Returns a callback that makes one of `writes` per call.
 fn one_by_one(mut writes: impl Iterator<Item = Write>) -> impl FnMut(&Lanes) {
     move |lanes| {
         if let Some((key, what, len)) = writes.next() {
@@ -94,8 +96,8 @@ fn one_by_one(mut writes: impl Iterator<Item = Write>) -> impl FnMut(&Lanes) {
     }
 }
 
-/// Copies `source` and lets something happen between any two holds; the copy sees the log as a replica does. Says how
-/// often a slot was begun.
+/// Copies `source` to `target`, calling `meanwhile` between pieces. The copy receives the log as a replica
+/// does. Returns how many times a slot was begun.
 fn copy(source: &Lanes, target: &Lanes, mut meanwhile: impl FnMut(&Lanes), marking: Marking) -> usize {
     let mut begun = 0;
     let mut shadow = Shadow::of(target);
@@ -185,7 +187,7 @@ proptest! {
 fn markers_that_come_after_the_copy_lose_writes() {
     let differs = (0..20u64).any(|seed| {
         let (source, target) = (filled(150), Lanes::new(8, 1, 9));
-        // Different from write to write: a repeated one would heal what an earlier one broke.
+        // Each write differs, because a repeated write would repair what an earlier one broke.
         let writes = (0u64..).map(|n| {
             let drawn = (n + 1000 * seed).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24;
             ((drawn % 150) as u16, (drawn >> 16) as u8, (drawn >> 24) as usize % 300)
@@ -196,7 +198,7 @@ fn markers_that_come_after_the_copy_lose_writes() {
     assert!(differs, "without marker-begins-copy a copy is still right: the test above tests nothing");
 }
 
-/// What RENAME does.
+/// Applies the effects of RENAME.
 fn rename(lanes: &Lanes, from: &str, to: &str) {
     let slot = Slot::of_key(from.as_bytes());
     let held = Locked::One(lanes.lock(lanes.of(slot)));
@@ -209,7 +211,7 @@ fn a_value_that_goes_from_name_to_name_during_a_copy_is_not_lost_and_does_not_ho
     for (len, level, again_most) in [
         (1000, Level::SECOND, 3),
         (20_000, Level::FIRST, 3),
-        // It moves as it is, and its slot begins again each time, until somebody takes it in one hold.
+        // The rename moves the value itself, so its slot restarts each time, until it is copied in one piece.
         (20_000, Level::SECOND, BEGINNINGS_MAX as usize),
     ] {
         let (source, target) = (filled(150), Lanes::new(8, 1, 9));
@@ -237,7 +239,7 @@ fn a_copy_misses_no_key_of_a_table_that_grows_or_shrinks_between_two_holds() {
     for at in 1..24 {
         let (source, target) = (Lanes::new(1, 1, at), Lanes::new(1, 1, 9));
         source.lock(0).gathered().want(true);
-        // The first slot, so the first holds.
+        // This hash tag maps to the first slot, which the first pieces copy.
         let name = |key: u16| format!("{{afps}}{key}");
         let each = |keys: Range<u16>, change| {
             keys.for_each(|key| apply(&source, name(key).as_bytes(), change));
@@ -248,7 +250,7 @@ fn a_copy_misses_no_key_of_a_table_that_grows_or_shrinks_between_two_holds() {
             table.capacity() == table.len()
         };
         each(0..400, Change::set(b"here", None));
-        // As many as the table takes: with one more, all find new places.
+        // Fill the table to capacity, so that one more key moves all entries.
         let mut full = 400;
         while !is_full() {
             each(full..full + 1, Change::set(b"here", None));
@@ -281,21 +283,21 @@ fn a_slot_that_never_rests_is_taken_in_one_hold() {
         holds += 1;
         assert!(taken.effects.len() < 3000, "too much for who may hold a lane for a moment only");
         if taken.meets_restless {
-            // Whoever may hold a lane for long takes all of the slot.
+            // With a long budget, the whole slot is copied at once.
             let long = Budget { long: true, ..budget };
             assert!(piece(long).is_some());
         }
-        // Whatever was reached, the tables have moved.
+        // Move the tables' entries, wherever the copy has got to.
         let mut lane = source.lock(number);
         lane.slots.iter_mut().for_each(|table| table.moves += 1);
         assert!(holds < 20_000);
     }
 }
 
-/// In the first slot, so in the first holds.
+/// A key in the first slot, which the first pieces copy.
 const LARGE: &[u8] = b"{afps}large";
 
-/// Adds to a large value of a type, or takes from it.
+/// Adds to or removes from the large value of type `kind`.
 fn change_large(lanes: &Lanes, kind: Kind, n: u64, adds: bool) {
     let text = format!("element {n}").into_bytes();
     let (text, end) = (&text[..], if n.is_multiple_of(2) { End::Left } else { End::Right });
@@ -430,7 +432,7 @@ fn a_large_value_whose_database_is_swapped_between_two_parts_is_copied_whole() {
     }
 }
 
-/// What LINSERT does to the large list, or LREM.
+/// Applies the effect of LINSERT, or of LREM, to the large list.
 fn change_middle(lanes: &Lanes, index: u32, adds: bool) {
     let bytes = [index, index + 9].map(u32::to_le_bytes).concat();
     let change = match adds {

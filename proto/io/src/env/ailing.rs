@@ -1,7 +1,9 @@
-//! The machine's own file system, made sick for a test with real processes, and a power cut that needs no machine.
+//! A wrapper around the real file system that injects faults and simulates power cuts, for tests with real
+//! processes.
 //!
-//! A file says what ails the large files at the moment: `full`, `read-only`, `failing`, `slow`, `hung` (a drive: syncs hang, and
-//! soon writes behind them) or `frozen` (every call at once). How far each file was synced is noted beside their folder.
+//! A control file names the current fault of the large files: `full`, `read-only`, `failing`, `slow`, `hung`
+//! (like a hung drive: syncs block, and soon writes do too) or `frozen` (every change and sync blocks at
+//! once). The synced length of each file is recorded in the server's data directory.
 
 use super::disk::{Disk, FolderLock, RealDisk, Store};
 use super::files::{File, Files, RealFiles};
@@ -18,9 +20,10 @@ use std::time::Duration;
 
 const SLOW: Duration = Duration::from_millis(50);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Writes go to the cache for so long behind a sync that hangs.
+/// How long writes still succeed, as if into the page cache, after a sync has started to hang.
 const CACHED: Duration = Duration::from_millis(100);
-/// Lines of `LENGTH FOLDER/FILE`, and [`CUT`].
+/// The file that records synced lengths, as lines of `LENGTH DIR/FILE`, and one [`POWER_CUT_LINE`] per power
+/// cut.
 const NOTES: &str = "syncs";
 const CUT: &str = "the power was cut";
 
@@ -31,14 +34,14 @@ enum Call {
     Sync,
 }
 
-/// The disk.
+/// The real disk, with faults injected as a control file specifies.
 #[derive(Debug, Clone)]
 pub struct AilingDisk {
     told_by: PathBuf,
     hangs_since: Arc<Mutex<Option<Boot>>>,
 }
 
-/// The server's folder, for a file in a folder of it.
+/// Returns the server's data directory, given a file in one of its subdirectories.
 fn home(path: &Path) -> &Path {
     path.ancestors().nth(2).unwrap_or(path)
 }
@@ -49,7 +52,8 @@ fn note(home: &Path, line: &str) -> io::Result<()> {
 }
 
 impl AilingDisk {
-    /// It ails as this file says. A relative name lies in the server's folder.
+    /// Creates a disk whose faults are controlled by `file`. A relative path is resolved against the server's
+    /// data directory.
     #[must_use]
     pub fn told_by(file: PathBuf) -> Self {
         Self { told_by: file, hangs_since: Arc::default() }
@@ -89,11 +93,11 @@ struct AilingFile {
     disk: AilingDisk,
     file: Arc<dyn File>,
     path: PathBuf,
-    /// Behind the last write; files are written from their beginning on.
+    /// The end offset of the last write. Files are written sequentially.
     end: AtomicU64,
 }
 
-/// A file is synced so far.
+/// Records that the file is synced up to offset `end`.
 fn note_synced(path: &Path, end: u64) -> io::Result<()> {
     note(home(path), &format!("{end} {}", path.strip_prefix(home(path)).unwrap_or(path).display()))
 }
@@ -123,7 +127,8 @@ impl Files for AilingDisk {
 
     fn write(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.suffer(Call::Name, path)?;
-        // A name that was never noted is that of a file which is used again: nothing in it counts.
+        // A name that is not in the sync log belongs to a recycled file, so none of its contents count as
+        // synced.
         let notes = fs::read_to_string(home(path).join(NOTES)).unwrap_or_default();
         if !path.exists() || !notes.contains(&*path.file_name().unwrap_or_default().to_string_lossy()) {
             note_synced(path, 0)?;
@@ -189,14 +194,14 @@ impl Disk for AilingDisk {
     }
 }
 
-/// The files of a server that ran on an [`AilingDisk`] and was killed lose what was not synced: they end there, or go on with
-/// zeros, or with old bytes.
+/// Simulates a power cut for a killed server that ran on a [`FaultInjectingDisk`]. The unsynced part of each
+/// file is truncated, zeroed or overwritten with stale bytes.
 pub fn cut_power(dir: &Path, seed: u64) -> io::Result<()> {
     let notes = fs::read_to_string(dir.join(NOTES)).unwrap_or_default();
     let rows = notes.lines().filter_map(|line| line.split_once(' '));
     let synced: BTreeMap<&str, usize> =
         rows.filter_map(|(end, name)| Some((name, end.parse().ok()?))).collect();
-    // Only the last word on each file is kept: a hundred cuts take no longer than one.
+    // Keep only the last entry for each file, so that the log stays short over many power cuts.
     let kept = synced.iter().filter(|(name, _)| dir.join(name).exists());
     let kept: String = kept.map(|(name, end)| format!("{end} {name}\n")).collect();
     fs::write(dir.join(NOTES), kept + &format!("{CUT}\n").repeat(notes.matches(CUT).count()))?;

@@ -1,11 +1,11 @@
-//! The one file that reads clocks.
+//! Clocks and time types. This is the only file that reads the system clocks.
 //!
-//! Leases are counted on `CLOCK_BOOTTIME`, which goes on while a machine sleeps (docs/internals/leases.md). Waiting is tokio's
-//! business (`tokio::time::sleep`), which a simulation runs in virtual time.
+//! Leases are measured on `CLOCK_BOOTTIME`, which keeps running while the machine is suspended
+//! (docs/internals/leases.md). Waiting uses `tokio::time::sleep`, which a simulation runs in virtual time.
 
 use capstan_base::time::{Boot, Clock, UnixMs};
 
-/// The machine's own clocks.
+/// The system clocks.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealClock;
 

@@ -1,6 +1,6 @@
-//! Folders and files, and the ordered store in which a meta server keeps its Raft log.
+//! The disk abstraction: directories, small files, and the ordered store that holds a meta server's Raft log.
 //!
-//! Calls block: a shell makes them from `spawn_blocking` or from a thread of its own.
+//! All calls block, so make them from `spawn_blocking` or a dedicated thread.
 
 use super::files::{Files, RealFiles};
 use std::fs::{File, OpenOptions};
@@ -10,84 +10,90 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One change of a [`Store`].
+/// One change to a [`Store`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Op {
     /// Sets a key.
     Put(Vec<u8>, Vec<u8>),
-    /// Removes a key; nothing happens if it is not there.
+    /// Removes a key, if it exists.
     Del(Vec<u8>),
 }
 
 /// A key and its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
 
-/// How a [`Store`] wants to be called.
+/// Whether calls to a [`Store`] block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// Calls may wait for the medium: make them on a thread of their own, never on an async worker.
+    /// Calls may block on disk I/O. Make them on a dedicated thread, never on an async worker.
     Blocking,
-    /// Calls return at once. A flush takes this long: the caller lets so much (virtual) time pass before it calls
-    /// [`Store::flush`]. No thread is needed, so that a simulation stays deterministic.
+    /// Calls return immediately. The caller simulates the cost of a flush by sleeping for this (virtual)
+    /// duration before it calls [`Store::flush`]. No thread is needed, which keeps a simulation
+    /// deterministic.
     Inline(Duration),
 }
 
-/// An ordered store of byte strings with atomic batches. sled is the real one; a simulation keeps a map.
+/// An ordered store of byte strings with atomic batches. The real implementation uses sled; simulations use
+/// an in-memory map.
 pub trait Store: Send + Sync + 'static {
-    /// How it wants to be called.
+    /// Returns whether calls to this store block.
     fn pace(&self) -> Pace;
-    /// The value of a key.
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
-    /// The pairs with `from <= key < to`, in order, at most `limit` of them.
+    /// Returns up to `limit` pairs with `from <= key < to`, in key order.
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> io::Result<Vec<Pair>>;
-    /// The last pair with `from <= key < to`.
+    /// Returns the last pair with `from <= key < to`.
     fn last(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Pair>>;
-    /// Applies all or none; visible on return, not yet durable.
+    /// Applies `ops` atomically. The changes are visible on return, but not durable until the next flush.
     fn write(&self, ops: Vec<Op>) -> io::Result<()>;
-    /// Returns when everything written before is on the medium, the drive's cache included.
+    /// Makes all earlier writes durable, which includes flushing the drive's cache.
     fn flush(&self) -> io::Result<()>;
 }
 
-/// Held for as long as a server owns its folder; given up when dropped or when the process ends.
+/// A server's exclusive lock on its data directory. It is released on drop or when the process exits.
 pub trait FolderLock: Send + Sync + 'static {
-    /// What is locked: device and inode of the lock's file, part of the proof of death (rule `death-needs-proof`).
+    /// Returns the device and inode of the lock file, which are part of the proof of death (rule
+    /// `death-needs-proof`).
     fn inode(&self) -> (u64, u64);
 }
 
-/// Folders and small files.
+/// Access to directories and small files.
 pub trait Disk: Send + Sync + 'static {
-    /// Whether calls return at once, so that no thread of their own is needed (and a simulation has none).
+    /// Returns whether calls return immediately and so need no dedicated thread. A simulation has no such
+    /// threads.
     fn inline(&self) -> bool {
         false
     }
-    /// Opens, or makes, the ordered store in a folder.
+    /// Opens the ordered store in `dir`, creating it if necessary.
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>>;
-    /// All of a file, or nothing if there is none.
+    /// Reads a whole file, or returns `None` if it does not exist.
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>>;
-    /// Replaces a file in one step: after a crash the old or the new content is there, never a part.
+    /// Replaces a file atomically: after a crash it has either the old or the new contents.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
-    /// The same for a file of one block that must be replaced on a full disk too: from the third time on it takes no new room.
+    /// Like `replace`, for a single-block file that must be replaceable on a full disk. From the third call
+    /// on, it needs no new disk space.
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.replace(path, bytes)
     }
-    /// Replaces the content of an operator's file and keeps its links, owner and mode. In one step where the file can be
-    /// renamed over; in place where it cannot, as with a bind mount or in a read-only directory.
+    /// Replaces the contents of an operator's file, preserving its links, owner and mode. This is atomic if
+    /// the file can be replaced by a rename. Otherwise, as with a bind mount or a read-only directory, it
+    /// writes in place.
     fn rewrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.replace(path, bytes)
     }
-    /// Gives a file mode 600 before it gets a password or its hash. A file that does not exist is created with that mode later.
+    /// Sets a file's mode to 600, before a password or hash is written to it. A missing file is not an error:
+    /// it is created with that mode later.
     fn restrict(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
-    /// Makes a folder if need be and takes its lock; `WouldBlock` if another process holds it.
+    /// Creates `dir` if necessary and locks it. Fails with `WouldBlock` if another process holds the lock.
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>>;
-    /// Its large files; on a disk without them a data node keeps no data.
+    /// Returns the interface for large files. With `None`, a data node does not persist its data.
     fn files(&self) -> Option<Arc<dyn Files>> {
         None
     }
 }
 
-/// The machine's own file system.
+/// The real file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
@@ -104,7 +110,8 @@ impl FolderLock for RealLock {
 
 impl Drop for RealLock {
     fn drop(&mut self) {
-        // Closing would do; unlocking first also frees it if a child inherited the descriptor.
+        // Unlock explicitly: closing alone would not release the lock if a child process has inherited the
+        // descriptor.
         let _ = rustix::fs::flock(&self.file, rustix::fs::FlockOperation::Unlock);
     }
 }
@@ -145,7 +152,7 @@ impl Disk for RealDisk {
         let mut fresh = path.as_os_str().to_owned();
         fresh.push(".new");
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
-        // Before the content, which may hold a password.
+        // Set the mode before writing the contents, which may include a password.
         if let Ok(old) = std::fs::metadata(path) {
             file.set_permissions(old.permissions())?;
         }
@@ -162,13 +169,15 @@ impl Disk for RealDisk {
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         use rustix::fs::{CWD, RenameFlags, renameat_with};
         let (dir, spare) = (File::open(directory_of(path))?, path.with_extension("spare"));
-        // A process may have died behind its exchange: on the medium the spare would still be the file itself.
+        // A process may have crashed after an exchange but before syncing it. On disk, the spare would then
+        // still be the live file.
         dir.sync_all()?;
         let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(&spare)?;
         file.write_all(bytes)?;
         file.set_len(bytes.len() as u64)?;
         file.sync_data()?;
-        // The first has nothing to change places with, and not every file system can.
+        // Fall back to a rename if `path` does not exist yet, or the file system does not support the
+        // exchange.
         renameat_with(CWD, &spare, CWD, path, RenameFlags::EXCHANGE)
             .or_else(|_| std::fs::rename(&spare, path))?;
         dir.sync_all()
@@ -181,7 +190,8 @@ impl Disk for RealDisk {
             let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
             rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
             let locked = place(&file.metadata()?);
-            // Somebody may have removed the file in between: then the next one finds another, free.
+            // Retry if the file was removed meanwhile: the next process would create a new file and lock that
+            // one.
             if std::fs::metadata(&path).is_ok_and(|there| place(&there) == locked) {
                 return Ok(Arc::new(RealLock { file, inode: locked }));
             }
@@ -189,13 +199,13 @@ impl Disk for RealDisk {
     }
 }
 
-/// The parent of a bare file name is empty.
+/// Returns the directory that contains `path`: `.` for a bare file name, whose parent is empty.
 pub(super) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Device and inode of a lock's file. The first release told those of the folder: the mark, in bits that no device has,
-/// keeps one from being taken for the other.
+/// Returns the device and inode of a lock file. The first release reported those of the directory instead, so
+/// a flag in an unused bit of the device number keeps the two kinds apart.
 fn place(meta: &std::fs::Metadata) -> (u64, u64) {
     use std::os::unix::fs::MetadataExt;
     const OF_THE_FILE: u64 = 1 << 63;
@@ -236,7 +246,7 @@ mod tests {
         drop(first);
         let second = RealDisk.lock_folder(dir.path()).expect("free again");
         assert_eq!(second.inode(), held, "it proves that the first has ended");
-        // The holder lives on, and somebody who wants to start all the same removes the file.
+        // The holder is still running, and someone removes the lock file to force a start.
         std::fs::remove_file(dir.path().join("lock")).expect("there");
         let third = RealDisk.lock_folder(dir.path()).expect("nobody holds the fresh one");
         assert_ne!(third.inode(), second.inode(), "it would prove the end of a living process");

@@ -1,4 +1,4 @@
-//! Stores that fail, or hang, when they are told to: they show what a server does about a disk that breaks.
+//! Stores that fail or hang on demand, to test how a server handles a broken disk.
 
 use super::disk::{Disk, FolderLock, Op, Pace, Pair, RealDisk, Store};
 use parking_lot::{Condvar, Mutex};
@@ -11,13 +11,14 @@ use std::time::Duration;
 /// Which calls of a [`FaultyStore`] fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The nth write (1 is the first) and every later one; nothing of them is stored.
+    /// The nth write (counting from 1) and all later writes fail, and store nothing.
     Write(u64),
-    /// The nth flush (1 is the first) and every later one; what was written may or may not survive.
+    /// The nth flush (counting from 1) and all later flushes fail. Unflushed writes may or may not survive.
     Flush(u64),
 }
 
-/// Another store, until the fault comes; from then on every write or flush is an error, as with a dead drive.
+/// A wrapper around a store whose writes or flushes fail permanently from a given call on, like those of a
+/// dead drive.
 pub struct FaultyStore {
     inner: Arc<dyn Store>,
     fault: Fault,
@@ -26,13 +27,12 @@ pub struct FaultyStore {
 }
 
 impl FaultyStore {
-    /// Wraps a store.
     #[must_use]
     pub fn new(inner: Arc<dyn Store>, fault: Fault) -> Self {
         Self { inner, fault, writes: AtomicU64::new(0), flushes: AtomicU64::new(0) }
     }
 
-    /// How many writes and flushes were asked for so far.
+    /// Returns the number of writes and the number of flushes attempted so far.
     #[must_use]
     pub fn calls(&self) -> (u64, u64) {
         (self.writes.load(Ordering::Relaxed), self.flushes.load(Ordering::Relaxed))
@@ -77,7 +77,7 @@ impl Store for FaultyStore {
     }
 }
 
-/// Says whether a drive answers. Clones are of the same drive.
+/// A switch that makes a [`HangingDisk`] hang or resume. Clones control the same disk.
 #[derive(Debug, Clone, Default)]
 pub struct Answers(Arc<(Mutex<Hangs>, Condvar)>);
 
@@ -86,7 +86,7 @@ enum Hangs {
     #[default]
     No,
     Yes,
-    /// As long as this file is there: another process can say so.
+    /// Hangs while this file exists, so that another process can control it.
     While(PathBuf),
 }
 
@@ -100,22 +100,22 @@ impl Hangs {
     }
 }
 
-/// Who waits for a drive looks so often whether it answers again.
+/// How often a blocked call checks whether the disk has resumed.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 impl Answers {
-    /// A drive that hangs whenever this file is there.
+    /// Creates a switch that makes the disk hang while `file` exists.
     #[must_use]
     pub fn unless_there_is(file: PathBuf) -> Self {
         Self(Arc::new((Mutex::new(Hangs::While(file)), Condvar::new())))
     }
 
-    /// From now on no flush returns, no file is replaced, and nothing happens that comes after it.
+    /// Makes all later flushes and file replacements block.
     pub fn stop(&self) {
         *self.0.0.lock() = Hangs::Yes;
     }
 
-    /// Whatever waits goes on.
+    /// Unblocks all waiting calls.
     pub fn go_on(&self) {
         *self.0.0.lock() = Hangs::No;
         self.0.1.notify_all();
@@ -129,7 +129,7 @@ impl Answers {
     }
 }
 
-/// The machine's own file system, on a drive that can be made to hang below the stores and files in it.
+/// The real file system, except that store flushes and file replacements can be made to hang.
 #[derive(Debug, Clone, Default)]
 pub struct HangingDisk(pub Answers);
 

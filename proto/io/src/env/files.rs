@@ -1,6 +1,6 @@
-//! Large files that are written piece by piece: what a data node's log and checkpoints stand on.
+//! The abstraction for large, incrementally written files: a data node's WAL and checkpoints.
 //!
-//! Nothing is durable before it was synced: neither a file's bytes, nor its name in its folder. Calls block.
+//! Neither a file's contents nor its directory entry is durable until it has been synced. All calls block.
 
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use std::fs::{self, OpenOptions};
@@ -9,19 +9,20 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The number of a mount. From Linux 6.8 on it is one that is never given again (`STATX_MNT_ID_UNIQUE`).
+/// Requests the mount id from `statx`. Since Linux 6.8 the id is never reused (`STATX_MNT_ID_UNIQUE`).
 const MOUNT: StatxFlags = StatxFlags::MNT_ID.union(StatxFlags::from_bits_retain(0x4000));
 
-/// A file that is open.
+/// An open file.
 pub trait File: Send + Sync + 'static {
-    /// Fills the buffer, or fails.
+    /// Reads exactly `buffer.len()` bytes at `offset`.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Writes some of the parts, one behind the other, and says how many bytes.
+    /// Writes a prefix of the concatenated `parts` at `offset`, and returns the number of bytes written.
     fn write_some(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<usize>;
-    /// Returns when what was written is on the medium. After a failure nobody knows what is, and a second call does not tell.
+    /// Makes all earlier writes durable. After a failure, the contents on disk are unknown, even if a second
+    /// call succeeds.
     fn sync(&self) -> io::Result<()>;
 
-    /// Writes all of the parts; after an error, some of them.
+    /// Writes all of `parts` at `offset`. After an error, some of the bytes may have been written.
     fn write_at(&self, mut parts: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
         IoSlice::advance_slices(&mut parts, 0);
         while !parts.is_empty() {
@@ -39,29 +40,30 @@ pub trait File: Send + Sync + 'static {
     }
 }
 
-/// Folders of such files.
+/// Access to directories of large files.
 pub trait Files: Send + Sync + 'static {
-    /// Opens a file that is there, to be read or synced.
+    /// Opens an existing file for reading or syncing.
     fn read(&self, path: &Path) -> io::Result<Arc<dyn File>>;
-    /// Opens a file to be written. What is in it stays; it is made if need be, and so is its folder.
+    /// Opens a file for writing, without truncating it. Creates the file and its directory if necessary.
     fn write(&self, path: &Path) -> io::Result<Arc<dyn File>>;
-    /// Names and lengths of what is in a folder; nothing if there is none.
+    /// Returns the name and length of each entry in `dir`. A missing directory counts as empty.
     fn list(&self, dir: &Path) -> io::Result<Vec<(String, u64)>>;
-    /// How many more bytes a folder takes. Nothing: unknown.
+    /// Returns the free space in bytes on the directory's file system, or `None` if it is unknown.
     fn room(&self, _: &Path) -> Option<u64> {
         None
     }
-    /// Gives a file another name, in one step.
+    /// Renames a file atomically.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file, if it is there.
+    /// Removes a file, if it exists.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Returns when the names in a folder are on the medium.
+    /// Makes the entries of `dir` durable.
     fn sync_folder(&self, dir: &Path) -> io::Result<()>;
-    /// As long as this stays the same, what was written in a folder is there without a sync. Nothing: unknown.
+    /// Returns an id of the current boot and mount, or `None` if it is unknown. While the id stays the same,
+    /// unsynced writes in `dir` have not been lost.
     fn boot(&self, dir: &Path) -> Option<String>;
 }
 
-/// The machine's own file system.
+/// The real file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealFiles;
 
@@ -128,7 +130,7 @@ impl Files for RealFiles {
 
     fn boot(&self, dir: &Path) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        // A volume that drops out takes its unwritten pages along.
+        // Include the mount id, because a detached volume loses its dirty pages.
         let mount = rustix::fs::statx(CWD, dir, AtFlags::empty(), MOUNT).map_or(0, |facts| facts.stx_mnt_id);
         Some(format!("{} {mount:x}", boot.trim()))
     }

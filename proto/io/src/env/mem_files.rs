@@ -1,7 +1,8 @@
-//! Files in memory that lose what a power cut may lose: the crash model behind the disk seam.
+//! In-memory files that model what a power cut can lose.
 //!
-//! Of what was not synced each sector is kept or not by itself, and so is each change of a name, in any order. Writes can be
-//! short. A sync that fails forgets what it should have written, as Linux does, and the next one succeeds without it.
+//! Each unsynced sector and each unsynced directory change survives or is lost independently. Writes can be
+//! short. As on Linux, a failed sync drops data that it should have written, and the next sync succeeds
+//! without that data.
 
 use super::files::{File, Files};
 use parking_lot::{Mutex, MutexGuard};
@@ -10,20 +11,20 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a medium writes whole or not at all.
+/// The size in bytes of an atomic write.
 const SECTOR: usize = 512;
 
 #[derive(Debug, Default)]
 struct Content {
     seen: Vec<u8>,
     durable: Vec<u8>,
-    /// Each within a sector.
+    /// Writes since the last sync, as offset and bytes. Each lies within one sector.
     unsynced: Vec<(usize, Vec<u8>)>,
 }
 
 type Inode = Arc<Mutex<Content>>;
 
-/// One step in a folder: a name goes, one comes, or both.
+/// An atomic directory change that removes a name, adds one, or both.
 #[derive(Debug)]
 struct Naming {
     goes: Option<PathBuf>,
@@ -46,7 +47,7 @@ struct Medium {
     seen: BTreeMap<PathBuf, Inode>,
     durable: BTreeMap<PathBuf, Inode>,
     unsynced: Vec<Naming>,
-    /// So many more changes succeed.
+    /// The number of changes and syncs that will still succeed; `None` for no limit.
     left: Option<u64>,
     boots: u64,
     dice: u64,
@@ -64,23 +65,23 @@ impl Medium {
     }
 }
 
-/// The files of one machine. Clones are the same files.
+/// The files of one simulated machine. Clones share the same files.
 #[derive(Debug, Clone, Default)]
 pub struct MemFiles(Arc<Mutex<Medium>>);
 
 impl MemFiles {
-    /// So many more changes and syncs succeed, and none after them; nothing: all do.
+    /// Lets the next `calls` changes and syncs succeed, and fails all later ones. With `None`, all succeed.
     pub fn fail_after(&self, calls: Option<u64>) {
         self.0.lock().left = calls;
     }
 
-    /// Whether the next change would fail.
+    /// Returns whether the next change would fail.
     #[must_use]
     pub fn fails(&self) -> bool {
         self.0.lock().left == Some(0)
     }
 
-    /// The power goes and comes back.
+    /// Simulates a power cut and a reboot. `seed` determines which unsynced changes survive.
     pub fn cut_power(&self, seed: u64) {
         let medium = &mut *self.0.lock();
         (medium.dice, medium.boots, medium.left) = (seed, medium.boots + 1, None);

@@ -1,5 +1,5 @@
-//! A disk in memory, for tests and for the simulation: files, locks and stores that outlive the server which uses
-//! them, and that forget what was not flushed when the simulated machine fails.
+//! An in-memory disk for tests and the simulation. Its files, locks and stores outlive the server that uses
+//! them, and its stores lose unflushed writes in a simulated power failure.
 
 use super::disk::{Disk, FolderLock, Op, Pace, Pair, Store};
 use parking_lot::Mutex;
@@ -15,11 +15,11 @@ type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 #[derive(Default)]
 struct Contents {
     live: Map,
-    /// What happened since the last flush, oldest first: undone by a power loss.
+    /// The undo log since the last flush, oldest first: each changed key with its previous value.
     unflushed: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
-/// An ordered map with the promises of a [`Store`]. Clones are the same store.
+/// An in-memory [`Store`]. Clones share the same contents.
 #[derive(Clone)]
 pub struct MemStore {
     contents: Arc<Mutex<Contents>>,
@@ -27,19 +27,19 @@ pub struct MemStore {
 }
 
 impl MemStore {
-    /// An empty one, whose flush takes no time.
+    /// Creates an empty store whose flushes take no time.
     #[must_use]
     pub fn new() -> Self {
         Self::with_flush(Duration::ZERO)
     }
 
-    /// An empty one, whose flush takes so much (virtual) time.
+    /// Creates an empty store whose flushes take `flush_takes` of (virtual) time.
     #[must_use]
     pub fn with_flush(flush_takes: Duration) -> Self {
         Self { contents: Arc::default(), flush_takes }
     }
 
-    /// The power failed: what was written after the last flush is gone.
+    /// Simulates a power failure by discarding all writes since the last flush.
     pub fn lose_unflushed(&self) {
         let mut contents = self.contents.lock();
         let undo = std::mem::take(&mut contents.unflushed);
@@ -58,7 +58,7 @@ impl Default for MemStore {
     }
 }
 
-/// `from..to`, empty where a range of a `BTreeMap` would panic.
+/// Returns the bounds `from..to`, or an empty range if `to < from`, on which a `BTreeMap` would panic.
 fn bounds<'a>(from: &'a [u8], to: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
     (Bound::Included(from), Bound::Excluded(to.max(from)))
 }
@@ -109,13 +109,14 @@ impl Store for MemStore {
 struct Folders {
     files: BTreeMap<PathBuf, Vec<u8>>,
     stores: BTreeMap<PathBuf, MemStore>,
-    /// Who holds a folder's lock: the number of the taking.
+    /// The locked directories, each with the serial number of its current lock.
     locked: BTreeMap<PathBuf, u64>,
     takings: u64,
     inodes: BTreeMap<PathBuf, u64>,
 }
 
-/// A machine's disk in memory. Clones are the same disk: keep one to look at it, or to fail its power.
+/// The in-memory disk of one machine. Clones share the same contents, so a test can keep one to inspect the
+/// disk or cut its power.
 #[derive(Clone, Default)]
 pub struct MemDisk {
     folders: Arc<Mutex<Folders>>,
@@ -123,20 +124,20 @@ pub struct MemDisk {
 }
 
 impl MemDisk {
-    /// An empty disk, whose stores need so much (virtual) time for a flush.
+    /// Creates an empty disk whose stores take `flush_takes` of (virtual) time per flush.
     #[must_use]
     pub fn new(flush_takes: Duration) -> Self {
         Self { folders: Arc::default(), flush_takes }
     }
 
-    /// The power failed: every store forgets what was not flushed, every lock is free.
+    /// Simulates a power failure: every store loses its unflushed writes, and all locks are released.
     pub fn lose_power(&self) {
         let mut folders = self.folders.lock();
         folders.stores.values().for_each(MemStore::lose_unflushed);
         folders.locked.clear();
     }
 
-    /// A folder and everything in it is gone.
+    /// Deletes `dir` and everything in it.
     pub fn lose_folder(&self, dir: &Path) {
         let mut folders = self.folders.lock();
         folders.files.retain(|path, _| !path.starts_with(dir));
@@ -162,7 +163,7 @@ impl FolderLock for MemLock {
 impl Drop for MemLock {
     fn drop(&mut self) {
         let mut folders = self.folders.lock();
-        // After a power loss another server may hold it already.
+        // After a power failure, another server may already hold the lock.
         if folders.locked.get(&self.dir) == Some(&self.taking) {
             folders.locked.remove(&self.dir);
         }

@@ -1,11 +1,13 @@
-//! The seams between the servers and the world: net, disk, clock, random. One `Env` value carries all four.
+//! The abstractions through which servers use the network, the disk, the clock and randomness. An `Env` holds
+//! all four.
 //!
-//! Each has a real side here and a simulated side in `tests/sim`. Pure files never see an `Env`: they take the time
-//! and the random numbers that they need as arguments. The client port of a node is not behind the net seam: it is
-//! the hot path and speaks to tokio's sockets directly.
+//! Each has a real implementation here and a simulated one in `tests/sim`. Pure code never gets an `Env`: it
+//! takes the time and random numbers as arguments. A node's client port is the hot path, so it bypasses `Net`
+//! and uses tokio's sockets directly.
 //!
-//! A simulation replays from its seed only if nothing draws from elsewhere. tokio's `select!` does, unless it is
-//! `biased`: so every one on the control path is (`tests/sim` looks).
+//! A simulation can be replayed from its seed only if there is no other source of randomness. tokio's
+//! `select!` is such a source unless it is `biased`, so every `select!` on the control path is `biased`
+//! (`tests/sim` checks this).
 
 mod ailing;
 mod clock;
@@ -36,26 +38,25 @@ use capstan_base::rules::Rules;
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// A future behind a seam.
+/// A boxed future, as returned by the traits of this module.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Everything through which a server touches the world. Cheap to clone.
+/// A server's access to the network, disk, clock and randomness. Cheap to clone.
 #[derive(Clone)]
 pub struct Env {
     /// Connections to meta servers and peers.
     pub net: Arc<dyn Net>,
-    /// Folders, files and the meta servers' store.
+    /// Directories, files and the meta servers' store.
     pub disk: Arc<dyn Disk>,
-    /// What time it is.
     pub clock: Arc<dyn Clock>,
-    /// Chance.
     pub random: Arc<dyn Random>,
-    /// The numbered rules in force: all of them, unless a simulation shows what breaks without one.
+    /// The safety rules in force: all of them, unless a simulation disables one to show what breaks without
+    /// it.
     pub rules: Rules,
 }
 
 impl Env {
-    /// Makes a call of the disk seam where it may wait: off the async workers, unless the disk never waits.
+    /// Runs a blocking disk call off the async workers, or inline if the disk never blocks.
     pub async fn on_disk<T: Send + 'static>(
         &self,
         call: impl FnOnce(&dyn Disk) -> std::io::Result<T> + Send + 'static,
@@ -70,7 +71,7 @@ impl Env {
         }
     }
 
-    /// The machine that this process runs on.
+    /// Returns the real environment of this process.
     #[must_use]
     pub fn real() -> Self {
         Self {

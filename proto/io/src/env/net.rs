@@ -1,4 +1,5 @@
-//! Connections between servers: meta, peers. Client connections of a node do not pass here (hot path).
+//! The network abstraction for connections to meta servers and peers. A node's client connections are the hot
+//! path and bypass it.
 
 use super::BoxFuture;
 use crate::auth::Secret;
@@ -9,15 +10,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Connections that may wait to be accepted. All nodes come at once to a new leader, and whom the kernel turns away tries again
-/// after a second.
+/// The length of the accept queue. All nodes connect to a new meta leader at once, and a connection that the
+/// kernel drops is only retried after a second.
 const BACKLOG: i32 = 4096;
 
 /// A connected byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// A connected byte stream behind the seam.
+/// A boxed, connected byte stream.
 pub type Stream = Box<dyn Io>;
 
 /// A connection to a meta port, after the TLS handshake if there was one.
@@ -31,25 +32,27 @@ pub enum Secured {
     Guest(Stream, Option<String>),
 }
 
-/// Connects and listens. Addresses are `host:port`; a name is resolved by the side that implements this.
+/// Opens and accepts connections. Addresses are `host:port`, and the implementation resolves host names.
 pub trait Net: Send + Sync + 'static {
-    /// Opens a connection. The caller bounds the wait.
+    /// Opens a connection. The caller must apply a timeout.
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
     /// Binds and listens.
     fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
-    /// The addresses behind a `host:port`; none if its name is unknown. The caller bounds the wait.
+    /// Resolves a `host:port`. The result is empty if the name is unknown. The caller must apply a timeout.
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Vec<SocketAddr>> {
         Box::pin(async move { address.parse().into_iter().collect() })
     }
-    /// The local address that a connection to this one has, if there is a route. Nothing is sent.
+    /// Returns the local address that a connection to `to` would use, or `None` if there is no route. Sends
+    /// no packets.
     fn source_for(&self, _to: SocketAddr) -> Option<IpAddr> {
         None
     }
-    /// Runs the TLS handshake on a connection that a [`Listener`] has accepted, if servers use TLS. The caller bounds the wait.
+    /// Runs the TLS handshake on a connection that a [`Listener`] has accepted, if servers use TLS. The
+    /// caller must apply a timeout.
     fn secure(&self, accepted: Stream) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move { Ok(accepted) })
     }
-    /// The same for a meta port, which also takes standard gRPC clients.
+    /// Like `secure`, for a meta port, which also accepts standard gRPC clients.
     fn secure_meta<'a>(
         &'a self,
         accepted: Stream,
@@ -61,7 +64,7 @@ pub trait Net: Send + Sync + 'static {
     fn connect_plain<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         self.connect(to)
     }
-    /// The TLS credentials of this process, if it has any.
+    /// Returns the TLS credentials of this process, if it has any.
     fn tls(&self) -> Option<&Arc<Tls>> {
         None
     }
@@ -69,24 +72,25 @@ pub trait Net: Send + Sync + 'static {
 
 /// A listening socket.
 pub trait Listener: Send + 'static {
-    /// The next connection and who opened it.
+    /// Accepts the next connection, and returns it with the peer's address.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, SocketAddr)>>;
-    /// The address that is really bound (port 0 asks for any).
+    /// Returns the bound address, which has the actual port if port 0 was requested.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// The machine's own network.
+/// The real network.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealNet;
 
 impl RealNet {
-    /// How many sockets and files this process may have open.
+    /// Returns this process's limit on open file descriptors.
     #[must_use]
     pub fn descriptors() -> usize {
         getrlimit(Resource::Nofile).current.and_then(|most| most.try_into().ok()).unwrap_or(usize::MAX)
     }
 
-    /// As many as the system allows, from now on: the usual 1,024 are used up by 500 nodes.
+    /// Raises the limit on open file descriptors to the hard limit. The usual 1,024 are exhausted by 500
+    /// nodes.
     pub fn raise_descriptors() -> io::Result<()> {
         let maximum = getrlimit(Resource::Nofile).maximum;
         Ok(setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?)
@@ -117,7 +121,7 @@ impl Net for RealNet {
     fn source_for(&self, to: SocketAddr) -> Option<IpAddr> {
         let any: IpAddr =
             if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        // Connecting a datagram socket only asks the routing table.
+        // Connecting a UDP socket only consults the routing table.
         let socket = UdpSocket::bind((any, 0)).ok()?;
         socket.connect(to).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
     }

@@ -1,11 +1,9 @@
-//! Chance: ids, tokens, nonces, seeds. A simulation hands out a seeded stream instead.
+//! Randomness for ids, tokens, nonces and seeds. A simulation substitutes a seeded generator.
 
 /// A source of random bytes.
 pub trait Random: Send + Sync + 'static {
-    /// Fills a buffer.
     fn fill(&self, bytes: &mut [u8]);
 
-    /// A random number.
     fn u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
@@ -19,8 +17,8 @@ pub struct RealRandom;
 
 impl Random for RealRandom {
     fn fill(&self, bytes: &mut [u8]) {
-        // getrandom(2) fails only on kernels without the call or inside a broken sandbox: nothing here could go on
-        // safely with predictable tokens, so this is one of the few places that may stop the process.
+        // getrandom(2) fails only on kernels that lack it or in a broken sandbox. Continuing with predictable
+        // tokens would be unsafe, so this is one of the few places that may panic.
         #[allow(clippy::expect_used)]
         getrandom::fill(bytes).expect("the kernel gives no random numbers (getrandom failed)");
     }

@@ -1,4 +1,5 @@
-//! Rewrites a file that an operator owns, such as the configuration file: links to it, its owner and its mode stay.
+//! Rewrites a file that an operator owns, such as the configuration file, preserving its links, owner and
+//! mode.
 
 use super::disk::directory_of;
 use std::fs::{self, File, Metadata, OpenOptions};
@@ -6,7 +7,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-/// Atomic where a rename can replace the file; in place otherwise.
+/// Replaces the file's contents: atomically if a rename can replace the file, and in place otherwise.
 pub(super) fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let target = match fs::canonicalize(path) {
         Ok(target) => target,
@@ -30,9 +31,9 @@ pub(super) fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let Err(error) = write_like(&fresh, &old, bytes).and_then(|()| fs::rename(&fresh, &target)) else {
         return File::open(directory_of(&target))?.sync_all();
     };
-    // It may never have been created.
+    // Ignore errors: the temporary file may not have been created.
     let _ = fs::remove_file(&fresh);
-    // A mount point, a directory that is not ours to write, or a file of another owner.
+    // These errors indicate a mount point, a directory that is not writable, or a file with another owner.
     let cannot_rename = [
         ErrorKind::ResourceBusy,
         ErrorKind::CrossesDevices,
@@ -42,7 +43,8 @@ pub(super) fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if cannot_rename.contains(&error.kind()) { in_place(&target, bytes) } else { Err(error) }
 }
 
-/// A new file with the owner and mode of another; they are set before the content, which may hold a password.
+/// Writes a new file with the owner and mode of `like`. These are set before the contents, which may include
+/// a password.
 fn write_like(path: &Path, like: &Metadata, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     let made = file.metadata()?;
@@ -55,7 +57,7 @@ fn write_like(path: &Path, like: &Metadata, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Truncates only after writing, so that the file is never empty.
+/// Overwrites a file. It is truncated only after the write, so that it is never empty.
 fn in_place(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
     file.write_all(bytes)?;

@@ -1,18 +1,21 @@
-//! sled behind the [`Store`] seam, made durable and hardened.
+//! A [`Store`] backed by sled.
 //!
-//! Three things that sled 0.34 does not do by itself are decided here:
+//! It adds three things that sled 0.34 lacks:
 //!
-//! * **Durable**: sled's own flush never reaches the drive's cache, so every flush ends with an `fdatasync` of the
-//!   one file `db`. sled writes pages above 128 KiB to files of their own, which that would not cover; so a value is
-//!   cut into parts of at most [`PART`] bytes, and no page (at most 20 entries) ever grows so large.
-//! * **Openable**: the files `snap.*` are an index over `db` only. One that fails its own checksum is moved aside and
-//!   sled rebuilds it. A good one stays where it is: it is what shows that `db` was cut short, and without it sled
-//!   would open a shorter past without a word.
-//! * **Refused clearly**: whatever else is damaged refuses to open, with the way out in the message; a panic inside
-//!   sled on a damaged file is such a refusal, too (I12). Nothing is ever guessed at: the group is the backup.
+//! * **Durability.** sled's flush does not flush the drive's cache, so every flush ends with an `fdatasync`
+//!   of the file `db`. That would miss pages above 128 KiB, which sled writes to separate files. Values are
+//!   therefore split into parts of at most [`PART_BYTES_MAX`] bytes, so that no page (at most 20 entries)
+//!   gets that large.
+//! * **Index repair.** The files `snap.*` are only an index over `db`. An index file with a bad checksum is
+//!   moved aside, and sled rebuilds it. An intact one is kept, because it reveals a truncated `db`: without
+//!   it, sled would silently open an older state.
+//! * **Clear errors.** Any other damage makes `open` fail with a message that explains how to recover. So
+//!   does a panic inside sled on a damaged file (I12). Recovery never guesses: the other meta servers are the
+//!   backup.
 //!
-//! Layout of the tree, part of the format: `f` is the format number. `k` + key holds `0` + the value, or `1` + the
-//! number of parts (u32 BE); `p` + key length (u32 BE) + key + part number (u32 BE) holds a part.
+//! The key layout is part of the format. `f` holds the format number. `k` + key holds either `0` + the value,
+//! or `1` + the number of parts (u32 BE). `p` + key length (u32 BE) + key + part number (u32 BE) holds one
+//! part.
 
 use super::disk::{Op, Pace, Pair, Store};
 use std::fs::File;
@@ -23,19 +26,19 @@ use std::time::Duration;
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::env::sled_store";
 
-/// 20 entries of a page times this, with their keys, stay below sled's 128 KiB.
+/// Small enough that a page of 20 entries, including their keys, stays below sled's limit of 128 KiB.
 const PART: usize = 4 << 10;
 const FORMAT: u8 = 1;
 const FORMAT_KEY: &[u8] = b"f";
 const INLINE: u8 = 0;
 const PARTED: u8 = 1;
 const CACHE_BYTES: u64 = 32 << 20;
-/// A store that somebody still holds is looked at again so often, so many times: for two seconds.
+/// The interval between attempts to open a store that is still locked. All retries together take two seconds.
 const LET_GO_LOOK_EVERY: Duration = Duration::from_millis(10);
 const LET_GO_LOOKS: u32 = 200;
 
-/// Makes the path to a directory durable: any part of it may have just been created. It stops at a mount point, and at
-/// a directory that this process cannot write to: it created nothing beyond those.
+/// Syncs the ancestors of `dir`, any of which may have just been created. Stops at a mount point or at a
+/// directory that this process cannot write to, because it cannot have created anything above those.
 fn sync_ancestors(dir: &Path) -> io::Result<()> {
     use rustix::fs::{Access, access, stat};
     let device = stat(dir)?.st_dev;
@@ -50,14 +53,14 @@ fn sync_ancestors(dir: &Path) -> io::Result<()> {
         .try_for_each(|dir| File::open(dir)?.sync_all())
 }
 
-/// One sled tree in a folder, with the descriptor through which its file is synced.
+/// A sled tree in a directory, with the descriptor used to sync its `db` file.
 pub(super) struct SledStore {
     db: sled::Db,
     file: File,
 }
 
 impl SledStore {
-    /// Opens, or makes, the store. A store that cannot be read whole is refused.
+    /// Opens or creates the store. Fails if any of its entries cannot be read.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let db = match open_when_let_go(dir) {
             Ok(db) => db,
@@ -81,7 +84,8 @@ impl SledStore {
         Ok(Self { db, file })
     }
 
-    /// How many parts the present value of a key has outside its own entry.
+    /// Returns the number of separately stored parts of the key's current value: 0 if the value is inline or
+    /// absent.
     fn parts(&self, key: &[u8]) -> io::Result<u32> {
         match self.db.get(main_key(key)).map_err(broken)? {
             Some(head) => Ok(read_head(&head)?.err().unwrap_or(0)),
@@ -115,8 +119,8 @@ enum Refusal {
     Damaged(String),
 }
 
-/// sled lets go of its file on a thread of its own, a moment after the last handle of a store was dropped: a store that
-/// was closed and is opened again at once would find it locked.
+/// Opens the store, retrying while it is locked. sled releases its file lock on a background thread shortly
+/// after the last handle is dropped, so reopening a store immediately can find it locked.
 fn open_when_let_go(dir: &Path) -> Result<sled::Db, Refusal> {
     let held = |error: &io::Error| error.to_string().contains("could not acquire lock");
     for _ in 0..LET_GO_LOOKS {
@@ -130,7 +134,7 @@ fn open_when_let_go(dir: &Path) -> Result<sled::Db, Refusal> {
 
 fn open_once(dir: &Path) -> Result<sled::Db, Refusal> {
     let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
-    // Every entry is read once: sled looks at most pages only when they are asked for.
+    // Read every entry once to detect damage, because sled loads most pages lazily.
     let open_and_read = || {
         let db = config.open()?;
         db.iter().try_for_each(|entry| entry.map(drop))?;
@@ -142,11 +146,11 @@ fn open_once(dir: &Path) -> Result<sled::Db, Refusal> {
             Err(Refusal::Io(error))
         }
         Ok(Err(error)) => Err(Refusal::Damaged(error.to_string())),
-        Err(_) => Err(Refusal::Damaged("the store's reader stopped at bytes that cannot be".to_owned())),
+        Err(_) => Err(Refusal::Damaged("sled panicked on invalid data".to_owned())),
     }
 }
 
-/// Moves index files that are damaged themselves out of the way; false if there are none.
+/// Moves damaged index files to the subdirectory `aside`. Returns `false` if there are none.
 fn set_index_aside(dir: &Path) -> io::Result<bool> {
     let mut damaged = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -169,14 +173,15 @@ fn set_index_aside(dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// An index file is: contents, their length (8 bytes), their CRC-32 (4 bytes, little endian).
+/// Verifies the checksum of an index file, which consists of the contents, their length (8 bytes) and their
+/// CRC-32 (4 bytes, little endian).
 fn index_is_whole(file: &[u8]) -> bool {
     let Some(end) = file.len().checked_sub(12).filter(|end| *end > 0) else { return false };
     let (contents, tail) = file.split_at(end);
     tail.get(8..) == Some(&crc32(contents).to_le_bytes()[..])
 }
 
-/// CRC-32 (IEEE) bit by bit: used once, on a file that did not open.
+/// Computes CRC-32 (IEEE) bit by bit. Speed does not matter: it runs only after a store has failed to open.
 fn crc32(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(u32::MAX, |crc, byte| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0xEDB8_8320 & (crc & 1).wrapping_neg()))
@@ -214,15 +219,15 @@ fn broken(error: sled::Error) -> io::Error {
     }
 }
 
-/// The value itself, or the number of its parts.
+/// Parses a key's main entry into `Ok(value)` for an inline value, or `Err(number of parts)` for a split one.
 fn read_head(head: &[u8]) -> io::Result<Result<&[u8], u32>> {
     match head.split_first() {
         Some((&INLINE, value)) => Ok(Ok(value)),
         Some((&PARTED, count)) => match count.try_into() {
             Ok(count) => Ok(Err(u32::from_be_bytes(count))),
-            Err(_) => Err(damaged("an entry that does not say how many parts it has")),
+            Err(_) => Err(damaged("an entry has an invalid part count")),
         },
-        _ => Err(damaged("an entry without a known mark")),
+        _ => Err(damaged("an entry has an unknown tag")),
     }
 }
 

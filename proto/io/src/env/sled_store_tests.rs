@@ -1,4 +1,4 @@
-//! What sled must do for us on a real folder: hold large values, and open, or refuse, after damage.
+//! Tests the sled store in a real directory: large values, and opening after damage.
 
 use super::disk::{Op, Store};
 use super::sled_store::SledStore;
@@ -73,7 +73,7 @@ fn a_store_cut_short_is_refused_with_the_way_out_or_opens_with_a_prefix_but_neve
         }
         store.flush().expect("a disk that works");
     }
-    // Opened once more, the store has an index up to its end, which shows what is cut off.
+    // Reopening the store writes an index that covers all of it, which reveals a later truncation.
     drop(open(whole.path()));
     let bytes = std::fs::read(whole.path().join("db")).expect("readable");
     let mut refused = 0;
@@ -88,7 +88,7 @@ fn a_store_cut_short_is_refused_with_the_way_out_or_opens_with_a_prefix_but_neve
         std::fs::write(dir.path().join("db"), &bytes[..bytes.len() - cut]).expect("room");
         match SledStore::open(dir.path()) {
             Ok(store) => {
-                // Whatever it holds is a prefix of what was written, in order: nothing was guessed.
+                // The contents must be a prefix of what was written, in order.
                 let pairs = store.scan(b"", b"\xff", 10_000).expect("readable");
                 for (n, (key, held)) in pairs.iter().enumerate() {
                     assert_eq!((&key[..], held), (&(n as u32).to_be_bytes()[..], &value(n, 700)));

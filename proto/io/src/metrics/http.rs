@@ -21,13 +21,14 @@ use tokio::task::JoinHandle;
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::metrics::http";
 
-/// Connections at one address. One more closes the oldest, so idle connections cannot keep a probe out.
+/// The maximum number of connections per listening address. A further one closes the oldest, so idle
+/// connections cannot lock out a probe.
 const CONNECTIONS_MAX: usize = 32;
-/// The size of a request's line and headers.
+/// The maximum size of a request line and its headers.
 const HEAD_MAX: usize = 16 << 10;
-/// The whole life of a connection.
+/// The maximum lifetime of a connection.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
-/// The wait for a page of metrics, or for the reasons of `/readyz`.
+/// The time limit for producing the response to `/metrics` or `/readyz`.
 const ANSWER_LIMIT: Duration = Duration::from_secs(8);
 /// The pause after a failed accept, which usually means that no descriptor is left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -39,7 +40,8 @@ const EXPOSITION: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 type Answer = Response<Full<Bytes>>;
 
-/// Starts the server's thread, and returns when it listens. It ends when the sender of `closed` is dropped.
+/// Starts the server's thread and waits until it is listening. The thread exits when the sender of `closed`
+/// is dropped.
 pub(super) async fn spawn(
     reporter: Arc<Reporter>,
     bind: String,
@@ -70,7 +72,7 @@ pub(super) async fn spawn(
     told.await.map_err(io::Error::other)?
 }
 
-/// Listens on every address of `bind`. One with a leading `-` is skipped if that fails.
+/// Listens on every address of `bind`. An address with a leading `-` is skipped if it cannot be bound.
 async fn listen(env: &Env, bind: &str, port: u16) -> Result<Vec<Box<dyn Listener>>, EndpointError> {
     let mut wanted = Vec::new();
     for word in bind.split_ascii_whitespace() {
@@ -143,7 +145,7 @@ async fn accept(mut listener: Box<dyn Listener>, routes: Arc<Routes>) {
             && let Some(oldest) = open.pop_front()
         {
             oldest.abort();
-            // Its socket is closed before another is accepted.
+            // Wait until its socket is closed before accepting another connection.
             let _ = oldest.await;
         }
         let served = tokio::time::timeout(CONNECTION_LIMIT, connection(stream, Arc::clone(&routes)));
@@ -155,7 +157,7 @@ async fn accept(mut listener: Box<dyn Listener>, routes: Arc<Routes>) {
     }
 }
 
-/// Answers the one request of an accepted stream.
+/// Serves the single request of an accepted connection.
 async fn connection(stream: Stream, routes: Arc<Routes>) -> io::Result<()> {
     let stream = match routes.reporter.env.net.tls() {
         Some(tls) => tls.accept_scraper(stream).await?,
@@ -177,9 +179,9 @@ async fn connection(stream: Stream, routes: Arc<Routes>) -> io::Result<()> {
 
 struct Routes {
     reporter: Arc<Reporter>,
-    /// One page is made at a time.
+    /// Limits `/metrics` to one request at a time.
     scraping: Arc<Semaphore>,
-    /// The same for `/readyz`, which does not wait behind a page.
+    /// Limits `/readyz` to one request at a time. It is separate so that a probe does not wait for a scrape.
     probing: Arc<Semaphore>,
 }
 
@@ -198,7 +200,8 @@ impl Routes {
         }
     }
 
-    /// Makes an answer on another thread: it takes the server's locks, and `/healthz` must not wait for those.
+    /// Builds a response on a blocking thread, because `make` takes the server's locks and `/healthz` must
+    /// not wait for them.
     async fn off_thread(&self, turn: &Arc<Semaphore>, make: fn(&Reporter) -> Answer) -> Answer {
         let (reporter, turn) = (Arc::clone(&self.reporter), Arc::clone(turn));
         let made = async move {
@@ -223,7 +226,7 @@ fn metrics(reporter: &Reporter) -> Answer {
     }
 }
 
-/// `ok`, or a line for each reason.
+/// Returns 200 with `ok` if there are no reasons, and otherwise 503 with one line per reason.
 fn verdict(reasons: &[Reason]) -> Answer {
     if reasons.is_empty() {
         return text(StatusCode::OK, PLAIN, "ok\n");

@@ -19,20 +19,19 @@ use tokio::task::AbortHandle;
 
 /// How often [`Source::tick`] is called.
 pub const TICK: Duration = Duration::from_millis(100);
-/// A server whose workers have run nothing for this long is not healthy.
+/// A server is unhealthy once its workers have run no task for this long.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// Why a server is not ready, or not healthy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reason {
-    /// A stable word, for programs.
+    /// A stable, machine-readable keyword.
     pub kind: &'static str,
-    /// The explanation, for people.
+    /// A human-readable explanation.
     pub text: String,
 }
 
 impl Reason {
-    /// A reason of this kind.
     pub fn new(kind: &'static str, text: impl Into<String>) -> Self {
         Self { kind, text: text.into() }
     }
@@ -40,9 +39,9 @@ impl Reason {
 
 /// What a server reports about itself. No method may wait for a lane, the disk or the network.
 pub trait Source: Send + Sync + 'static {
-    /// Adds its metrics to a page.
+    /// Adds the server's metrics to `page`.
     fn collect(&self, page: &mut Page);
-    /// Why it is not ready; empty if it is.
+    /// Returns the reasons why the server is not ready; empty if it is ready.
     fn unready(&self) -> Vec<Reason>;
     /// Called on a worker every [`TICK`].
     fn tick(&self) {}
@@ -51,12 +50,11 @@ pub trait Source: Send + Sync + 'static {
 /// Why the metrics port cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
-    /// The system refused an address.
+    /// An address could not be resolved or bound.
     #[error("cannot listen for metrics on {at}: {error}. Choose another --metrics-port or --metrics-bind")]
     Listen {
         /// `HOST:PORT`.
         at: String,
-        /// What the system said.
         error: io::Error,
     },
     /// The endpoint's thread or runtime did not start.
@@ -72,8 +70,8 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Listens on `port` at each address of `bind`, which has the form of the setting `bind`. To be called on the runtime
-    /// whose health `/healthz` reports.
+    /// Listens on `port` at each address of `bind`, which has the format of the setting `bind`. Call this on
+    /// the runtime whose health `/healthz` should report.
     pub async fn start(
         env: &Env,
         bind: &str,
@@ -102,17 +100,17 @@ async fn tick(reporter: Arc<Reporter>) {
     }
 }
 
-/// Makes the three answers.
+/// Produces the contents of `/metrics`, `/healthz` and `/readyz`.
 struct Reporter {
     env: Env,
     source: Arc<dyn Source>,
     started: UnixMs,
-    /// When a worker last ran the ticker, on the boot clock.
+    /// When a worker last ran the ticker, in nanoseconds on the boot clock.
     ticked: AtomicU64,
 }
 
 impl Reporter {
-    /// For how long the ticker has been overdue.
+    /// Returns how long the ticker has been overdue.
     fn stall(&self) -> Duration {
         self.env.clock.boot().since(Boot(self.ticked.load(Relaxed))).saturating_sub(TICK)
     }

@@ -7,12 +7,11 @@ use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, Me
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Characters of a label's value.
+/// The maximum length of a label value, in characters.
 const LABEL_MAX: usize = 128;
 
-/// What can be the value of a sample.
+/// A type that can be exported as the value of a sample.
 pub trait Value {
-    /// The number that is exported.
     fn number(self) -> f64;
 }
 
@@ -39,21 +38,21 @@ impl Value for bool {
     }
 }
 
-/// In seconds.
+/// Durations are exported in seconds.
 impl Value for Duration {
     fn number(self) -> f64 {
         self.as_secs_f64()
     }
 }
 
-/// A histogram of times.
+/// A histogram of durations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Buckets {
     /// Ascending bounds, each with the number of observations up to it.
     pub up_to: Vec<(Duration, u64)>,
-    /// All observations.
+    /// The total number of observations.
     pub count: u64,
-    /// Their sum.
+    /// The sum of all observations.
     pub sum: Duration,
 }
 

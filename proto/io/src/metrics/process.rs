@@ -4,7 +4,7 @@ use super::Page;
 use crate::env::{RealNet, UnixMs};
 use std::time::Duration;
 
-/// Adds them. What cannot be read is left out.
+/// Adds the process metrics to `page`, omitting any that cannot be read.
 pub(super) fn collect(page: &mut Page, started: UnixMs) {
     let help = "When the server started, in Unix time";
     page.gauge("process_start_time_seconds", help, Duration::from_millis(started.0));
@@ -20,7 +20,8 @@ pub(super) fn collect(page: &mut Page, started: UnixMs) {
     page.gauge("process_max_fds", "Limit on open files and sockets", RealNet::descriptors());
 }
 
-/// CPU time in ticks and resident size in pages. The second field of `stat` is a name that may hold anything.
+/// Parses `/proc/self/stat` into CPU time in ticks and resident size in pages. Its second field, the process
+/// name, may contain any character.
 fn usage(stat: &str) -> Option<(u64, u64)> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let field = |number: usize| after_name.split_ascii_whitespace().nth(number - 3)?.parse::<u64>().ok();

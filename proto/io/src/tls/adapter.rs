@@ -16,7 +16,7 @@ use x509_cert::der::Encode;
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::ext::pkix::{BasicConstraints, CertificatePolicies};
 
-/// The place of a certificate in a chain.
+/// The position of a certificate in a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Position {
     Leaf,

@@ -120,7 +120,7 @@ impl Authorities {
         self.entries.iter().find(|entry| entry.certificate.der[..] == *der)
     }
 
-    /// Makes the checks that webpki leaves out, on a path whose signatures are valid.
+    /// Performs the checks that webpki omits, on a path whose signatures are valid.
     fn check_path(
         &self,
         path: &VerifiedPath<'_>,
@@ -177,13 +177,14 @@ impl Authorities {
         }
     }
 
-    /// Returns the listed CAs that have the name of the issuer of `certificate`.
+    /// Returns the listed CAs whose subject is the issuer named in `certificate`.
     fn issuers<'a>(&'a self, certificate: &Certificate) -> Vec<&'a Certificate> {
         let listed = self.entries.iter().map(|entry| &entry.certificate);
         listed.filter(|ca| ca.is_ca() && certificate.names_as_issuer(ca)).collect()
     }
 
-    /// Returns the listed CA that has signed `certificate`; of several, the one that expires last.
+    /// Returns the listed CA that signed `certificate`. If there are several, returns the one that expires
+    /// last.
     fn signer(&self, certificate: &Certificate) -> Option<&Certificate> {
         let may_have_signed = |ca: &&Certificate| {
             has_signed(ca, certificate) || signatures::algorithm(ca, certificate).is_none()

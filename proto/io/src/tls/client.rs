@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
-/// Where Linux distributions keep their trusted CAs.
+/// The paths at which Linux distributions keep their trusted CAs.
 const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -25,7 +25,7 @@ const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// What a client trusts, and what it presents.
+/// A client's trusted CAs and its own certificate.
 #[derive(Debug, Clone, Default)]
 pub struct ClientOptions {
     /// A PEM file with the trusted CAs, or a directory of such files. `None` means the system's.
@@ -40,17 +40,17 @@ pub struct ClientOptions {
     pub insecure: bool,
 }
 
-/// What follows the TLS handshake on a meta port.
+/// The protocol that follows the TLS handshake on a meta port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spoken {
-    /// The handshake of the cluster secret. It is offered by name only by a client that has no secret.
+    /// The handshake of the cluster secret. Only a client without a secret offers it explicitly in ALPN.
     Handshake,
     /// Standard gRPC.
     Grpc,
 }
 
 impl Spoken {
-    /// Its name in ALPN.
+    /// Returns the ALPN protocol name.
     pub(super) const fn alpn(self) -> &'static [u8] {
         match self {
             Self::Handshake => b"capstan",
@@ -67,7 +67,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Reads the files, which blocks.
+    /// Creates a connector from the files in `options`. This blocks on disk I/O.
     pub fn new(options: &ClientOptions) -> Result<Self, TlsError> {
         let provider = Arc::new(protocols::provider("", "")?);
         let mut identity = match (&options.cert, &options.key) {
@@ -108,24 +108,24 @@ impl Connector {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
             None => builder.with_no_client_auth(),
         };
-        // Sessions are kept by host, and several servers share one.
+        // rustls caches sessions by host, but several servers may share a host.
         config.resumption = Resumption::disabled();
         Ok(Self { config: Arc::new(config), server_name: None })
     }
 
-    /// Connects to `host:port`. The caller bounds the wait.
+    /// Connects to `host:port`. The caller must apply a timeout.
     pub async fn connect(&self, address: &str) -> io::Result<Stream> {
         self.secure(address, RealNet.connect(address).await?).await
     }
 
-    /// Runs the handshake on a connection to `host:port`. The caller bounds the wait.
+    /// Runs the handshake on a connection to `host:port`. The caller must apply a timeout.
     ///
-    /// With TLS 1.3, a server's refusal of the client's certificate is the error of the first read.
+    /// With TLS 1.3, a server's rejection of the client certificate is reported by the first read.
     pub async fn secure(&self, address: &str, stream: impl Io) -> io::Result<Stream> {
         Ok(Box::new(self.handshake(address, Box::new(stream)).await?))
     }
 
-    /// Runs the handshake with a meta server, which chooses one of the protocols.
+    /// Runs the handshake with a meta server, which chooses one of the `offered` protocols.
     pub async fn negotiate(
         &self,
         address: &str,
@@ -144,7 +144,7 @@ impl Connector {
 
     pub(super) async fn handshake(&self, address: &str, stream: Stream) -> io::Result<Encrypted> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-        // A host that no certificate can name still works where names are not checked.
+        // A host that is not a valid server name can still be used if names are not checked.
         let unnamed = || ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED));
         let name = self.server_name.clone().or_else(|| server_name(host).ok()).unwrap_or_else(unnamed);
         let connecting = TlsConnector::from(self.config.clone()).connect(name, Encrypted::buffered(stream));

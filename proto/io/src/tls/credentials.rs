@@ -1,4 +1,4 @@
-//! A server's certificates in force. They are replaced as a whole, and only by a set that is valid.
+//! A server's current TLS credentials. They are replaced atomically, and only by a valid set.
 
 use super::authorities::Authorities;
 use super::certificate::Certificate;
@@ -33,17 +33,16 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Whether a client must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ClientAuth {
-    /// It must.
     #[default]
     Required,
-    /// If it presents one, that must be valid.
+    /// A certificate is optional, but must be valid if presented.
     Optional,
-    /// None is asked for.
+    /// No certificate is requested.
     No,
 }
 
 impl ClientAuth {
-    /// What a value of `metrics-tls` asks of clients; `None` for plain text.
+    /// Returns the client authentication for a value of `metrics-tls`, or `None` for plain text.
     #[must_use]
     pub fn of_metrics(word: &str) -> Option<Self> {
         match word {
@@ -71,9 +70,10 @@ pub struct Settings {
     pub client_auth: ClientAuth,
     /// `metrics-tls`.
     pub metrics: Option<ClientAuth>,
-    /// The credentials are also used between servers, so a CA is needed.
+    /// Whether the credentials are also used between servers, which requires a CA.
     pub for_cluster: bool,
-    /// `tls-peer-name`: what the certificates of other servers must be valid for. Empty accepts any name.
+    /// `tls-peer-name`: the name that other servers' certificates must be valid for. If empty, any name is
+    /// accepted.
     pub peer_name: String,
     /// `tls-protocols`.
     pub protocols: String,
@@ -83,12 +83,13 @@ pub struct Settings {
     pub ciphersuites: String,
     /// `tls-prefer-server-ciphers`.
     pub prefer_server_ciphers: bool,
-    /// How many sessions of clients are kept for resumption, and for how long.
+    /// The size of the cache of resumable client sessions, and their lifetime. `None` disables resumption.
     pub sessions: Option<(usize, Duration)>,
 }
 
 impl Settings {
-    /// The certificates that are presented to those who connect, and to other servers.
+    /// Loads the certificates for incoming connections and for outgoing connections to other servers, in that
+    /// order.
     fn identities(&self, provider: &CryptoProvider) -> Result<(CertifiedKey, CertifiedKey), TlsError> {
         let (Some(cert), Some(key)) = (&self.cert, &self.key) else {
             return Err(TlsError::settings("TLS needs both tls-cert-file and tls-key-file"));
@@ -140,7 +141,7 @@ impl Settings {
     }
 }
 
-/// What the files contained at one time.
+/// The TLS configurations built from one reading of the files.
 #[derive(Debug)]
 struct Loaded {
     for_clients: Arc<ServerConfig>,
@@ -207,7 +208,7 @@ impl Loaded {
         })
     }
 
-    /// Reads the files, and warns of what works but should not be.
+    /// Reads the files, and logs expired certificates and world-readable keys.
     fn read_and_check(settings: &Settings) -> Result<Self, TlsError> {
         let loaded = Self::read(settings)?;
         if loaded.expires.is_some_and(|at| at.0 < RealClock.wall().0) {
@@ -227,12 +228,13 @@ impl Loaded {
 pub struct Tls {
     /// Locked only to clone or to replace the pointer.
     loaded: Mutex<Arc<Loaded>>,
-    /// The settings in force, and the files as they were last tried. Locked while files are read.
+    /// The current settings, and the stamp of the files at the last load attempt. Locked while the files are
+    /// read.
     source: Mutex<(Settings, Stamp)>,
 }
 
 impl Tls {
-    /// Reads the files, which blocks, and starts a thread that reloads them whenever they change.
+    /// Reads the files and starts a thread that reloads them whenever they change. This blocks on disk I/O.
     pub fn load(settings: Settings) -> Result<Arc<Self>, TlsError> {
         let stamp = settings.stamp();
         let loaded = Mutex::new(Arc::new(Loaded::read_and_check(&settings)?));
@@ -246,7 +248,7 @@ impl Tls {
         Ok(tls)
     }
 
-    /// Puts other settings in force and reads their files, which blocks. An error changes nothing.
+    /// Switches to new settings and reads their files. On error nothing changes. This blocks on disk I/O.
     pub fn replace(&self, settings: Settings) -> Result<(), TlsError> {
         let mut source = self.source.lock();
         let stamp = settings.stamp();
@@ -274,13 +276,13 @@ impl Tls {
         }
     }
 
-    /// When the first of this server's certificates expires, or the CA that signed it.
+    /// Returns the earliest expiry time of this server's certificates and the CAs that signed them.
     #[must_use]
     pub fn expires(&self) -> Option<UnixMs> {
         self.loaded.lock().expires
     }
 
-    /// Connects to other servers of the cluster, with the credentials that are in force now.
+    /// Returns a connector to other servers of the cluster that uses the current credentials.
     #[must_use]
     pub fn connector(&self) -> Connector {
         self.loaded.lock().connector.clone()
@@ -290,7 +292,8 @@ impl Tls {
         self.loaded.lock().for_clients.clone()
     }
 
-    /// Runs the handshake on a connection to the metrics port, if `metrics-tls` is on. The caller bounds the wait.
+    /// Runs the handshake on a connection to the metrics port, if `metrics-tls` is on. The caller must apply
+    /// a timeout.
     pub(crate) async fn accept_scraper(&self, stream: Stream) -> io::Result<Stream> {
         let config = self.loaded.lock().for_metrics.clone();
         match config {
@@ -304,7 +307,8 @@ impl Tls {
         accept(config, stream).await
     }
 
-    /// A client that offers HTTP/2 is a guest, unless it and this server both have no secret.
+    /// Runs the handshake on a meta port. A client that offers HTTP/2 is a guest, unless neither it nor this
+    /// server has a secret.
     pub(super) async fn accept_at_meta(
         &self,
         stream: BufReader<Stream>,
@@ -329,7 +333,7 @@ async fn accept(config: Arc<ServerConfig>, stream: BufReader<Stream>) -> io::Res
     Ok(Box::new(Encrypted::new(stream.into())))
 }
 
-/// Returns when the credentials are dropped.
+/// Polls the files and reloads them on change, until the credentials are dropped.
 fn follow_files(tls: &Weak<Tls>) {
     loop {
         std::thread::park_timeout(CHECK_EVERY);

@@ -1,4 +1,4 @@
-//! Why credentials cannot be used, and why a handshake failed, with what to do about it.
+//! Errors from loading credentials and from handshakes, with advice on fixing them.
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError, PeerMisbehaved};
 use std::io;
@@ -10,23 +10,19 @@ pub(super) const UNSUPPORTED_SIGNATURE: &str = "has a signature that cannot be v
     SHA-512 by a CA whose key is RSA of at least 2048 bits, ECDSA P-256, P-384 or P-521, or Ed25519 \
     (RSA-PSS needs an ordinary RSA key and `-sigopt rsa_pss_saltlen:digest`)";
 
-/// Why credentials cannot be loaded. It never shows the content of a file.
+/// Why credentials cannot be loaded. The messages never include a file's contents.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// A file is missing, unreadable or has the wrong content.
     #[error("{}: {why}", path.display())]
     File {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         why: String,
     },
-    /// The key is that of another certificate.
+    /// The private key does not belong to the certificate.
     #[error("the key in {} does not match the certificate in {}", key.display(), cert.display())]
     KeyMismatch {
-        /// The certificate's file.
         cert: PathBuf,
-        /// The key's file.
         key: PathBuf,
     },
     /// The settings are incomplete or contradict each other.
@@ -53,7 +49,7 @@ pub(super) fn refusal(why: impl Into<String>) -> CertificateError {
     CertificateError::Other(OtherError(Arc::new(Refusal(why.into()))))
 }
 
-/// Replaces an error of rustls by its explanation. Errors of the socket stay as they are.
+/// Replaces a rustls error with a readable explanation. Socket errors are returned unchanged.
 pub(super) fn explained(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(inner) => failure(inner),
@@ -61,7 +57,8 @@ pub(super) fn explained(error: io::Error) -> io::Error {
     }
 }
 
-/// The kind is `InvalidData` if the other side does not speak TLS, and otherwise `PermissionDenied`.
+/// Converts a rustls error to an explained I/O error. Its kind is `InvalidData` if the other side does not
+/// use TLS, and `PermissionDenied` otherwise.
 pub(super) fn failure(error: &Error) -> io::Error {
     let why = match error {
         Error::InvalidMessage(

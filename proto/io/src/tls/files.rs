@@ -15,7 +15,7 @@ use x509_cert::der::{self, AnyRef, Decode, Encode, Reader, SliceReader, Tag, Tag
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::tls::files";
 
-/// A larger file is not a PEM file. A system's bundle of CAs has about 200 KB.
+/// The maximum size of a PEM file. A system's CA bundle is about 200 KB.
 const FILE_MAX: u64 = 4 << 20;
 /// The extensions of the files that are read in a CA directory without hashed names.
 const CA_EXTENSIONS: [&str; 4] = ["crt", "pem", "cer", "cert"];
@@ -75,7 +75,7 @@ fn read(path: &Path) -> Result<String, TlsError> {
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
 }
 
-/// Returns the certificates of a file; at least one.
+/// Returns the certificates in a file, or an error if it has none.
 fn certificates(path: &Path) -> Result<Vec<(CertificateDer<'static>, TrustSettings)>, TlsError> {
     let text = read(path)?
         .replace(" TRUSTED CERTIFICATE-", " CERTIFICATE-")
@@ -157,7 +157,7 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// A chain of certificates with the key of its first one.
+/// Loads a certificate chain and the private key of its first certificate.
 pub(super) fn identity(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
     let chain = Vec::from_iter(certificates(cert)?.into_iter().map(|(der, _)| der));
     let text = read(key)?;
@@ -199,12 +199,13 @@ fn with_public_point(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> 
     Some(PrivateKeyDer::Sec1(encoded.ok()?.to_vec().into()))
 }
 
-/// What differs once a file has been written or replaced, also behind a symbolic link.
+/// A fingerprint of file metadata. It changes when a file is written or replaced, even behind a symbolic
+/// link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Stamp(Vec<Option<(u64, u64, i64, i64)>>);
 
 impl Stamp {
-    /// Of these files, and of the files in those that are directories.
+    /// Takes the stamp of `paths`. For a directory, it covers the files inside.
     pub(super) fn of<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Self {
         let files = paths.flat_map(|path| if path.is_dir() { entries(path) } else { vec![path.clone()] });
         let about = files.map(|file| std::fs::metadata(file).ok());

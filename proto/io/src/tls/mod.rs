@@ -1,7 +1,7 @@
-//! TLS for every port: certificates and their reloading, the rules for accepting a peer, and errors in plain words.
+//! TLS for every port: loading and reloading certificates, verifying peers, and readable error messages.
 //!
-//! [`Tls`] holds a server's credentials. [`TlsNet`] puts them under the connections between servers, [`Session`] under a
-//! client's socket, and [`Connector`] is for programs that connect to some server.
+//! [`Tls`] holds a server's credentials. [`TlsNet`] uses them for connections between servers, and
+//! [`Session`] for a client's socket. [`Connector`] opens outgoing connections.
 
 mod adapter;
 mod authorities;

@@ -1,4 +1,4 @@
-//! Mutual TLS under the connections between servers. The handshake of the cluster secret then runs inside it.
+//! Mutual TLS for connections between servers. The handshake of the cluster secret runs inside it.
 
 use super::stream::Encrypted;
 use super::{FIRST_BYTE, Tls};
@@ -12,23 +12,24 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::tls::net";
 
-/// `tls-cluster`.
+/// The value of `tls-cluster`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ClusterMode {
     /// Plain text only.
     #[default]
     No,
-    /// The stage between the other two: accepts both, and dials in plain text where TLS fails.
+    /// The transition between `No` and `Yes`: accepts both, and falls back to plain text if an outgoing TLS
+    /// handshake fails.
     Optional,
     /// TLS only.
     Yes,
 }
 
 impl ClusterMode {
-    /// The words of the setting.
+    /// The valid values of the setting.
     pub const WORDS: &[&str] = &["no", "optional", "yes"];
 
-    /// The mode that one of [`Self::WORDS`] names.
+    /// Parses one of [`Self::WORDS`]. Any other text yields `No`.
     #[must_use]
     pub fn named(word: &str) -> Self {
         match word {
@@ -39,7 +40,7 @@ impl ClusterMode {
     }
 }
 
-/// A network whose connections are encrypted as `tls-cluster` says.
+/// A network that encrypts connections according to `tls-cluster`.
 #[allow(missing_debug_implementations)]
 pub struct TlsNet {
     plain: Arc<dyn Net>,
@@ -48,7 +49,7 @@ pub struct TlsNet {
 }
 
 impl TlsNet {
-    /// The same `Env` with these credentials, which [`Net::tls`] then returns in every mode.
+    /// Wraps the network of `env` with these credentials, which [`Net::tls`] then returns in every mode.
     #[must_use]
     pub fn around(env: Env, tls: Arc<Tls>, mode: ClusterMode) -> Env {
         Env { net: Arc::new(Self { plain: env.net.clone(), tls, mode }), ..env }
@@ -73,7 +74,8 @@ impl TlsNet {
         }
     }
 
-    /// `meta` is the secret of a meta port, which also takes standard gRPC clients.
+    /// Secures an accepted connection. `meta` is the cluster secret if this is a meta port, which also
+    /// accepts standard gRPC clients.
     async fn take(&self, stream: Stream, meta: Option<&Secret>) -> io::Result<Secured> {
         let mut stream = Encrypted::buffered(stream);
         let first = stream.fill_buf().await?.first().copied().ok_or(io::ErrorKind::UnexpectedEof)?;

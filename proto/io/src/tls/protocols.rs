@@ -7,7 +7,7 @@ use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
 type Named = (&'static str, CipherSuite);
 
-/// In the order of preference: AES-128 is the cheapest.
+/// In order of preference: AES-128 is the cheapest.
 const OF_TLS13: &[Named] = &[
     ("TLS_AES_128_GCM_SHA256", CipherSuite::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", CipherSuite::TLS13_AES_256_GCM_SHA384),
@@ -21,10 +21,10 @@ const OF_TLS12: &[Named] = &[
     ("ECDHE-ECDSA-CHACHA20-POLY1305", CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
     ("ECDHE-RSA-CHACHA20-POLY1305", CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
-/// OpenSSL's groups that contain every suite above.
+/// The OpenSSL cipher groups that contain every suite above.
 const GROUPS_OF_ALL: &[&str] = &["DEFAULT", "ALL", "HIGH", "EECDH", "kEECDH", "kECDHE", "TLSv1.2"];
 
-/// The versions that `tls-protocols` allows. Those before 1.2 may be named, and are never spoken.
+/// Returns the versions that `tls-protocols` allows. Versions before 1.2 may be listed, but are ignored.
 pub(super) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersion>, TlsError> {
     let mut versions = Vec::new();
     for word in list.split_whitespace() {
@@ -44,9 +44,11 @@ pub(super) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersi
     }
 }
 
-/// The algorithms, with the suites that `tls-ciphers` allows for TLS 1.2 and `tls-ciphersuites` for TLS 1.3.
+/// Returns a crypto provider with the suites that `tls-ciphers` allows for TLS 1.2 and `tls-ciphersuites` for
+/// TLS 1.3.
 pub(super) fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvider, TlsError> {
-    // Deprecated for its lack of post-quantum key exchange. The provider that has one needs a much longer build.
+    // Deprecated because it lacks post-quantum key exchange. The provider that has it takes much longer to
+    // build.
     #[allow(deprecated)]
     let all = ring::default_provider();
     let chosen =
@@ -78,7 +80,8 @@ fn select(setting: &str, list: &str, known: &[Named]) -> Result<Vec<Named>, TlsE
     Ok(chosen)
 }
 
-/// Whether a word of a cipher list means this suite: its name, a group, or groups joined by `+`.
+/// Returns whether `word` from a cipher list matches `suite`. A word is a suite name, a group, or groups
+/// joined by `+`.
 fn covers(word: &str, suite: &str) -> bool {
     let in_group = |group: &str| match group {
         "AES" | "AESGCM" => suite.contains("-GCM-"),

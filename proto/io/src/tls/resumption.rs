@@ -1,4 +1,5 @@
-//! The sessions that clients may resume. A resumed session skips the check of the client's certificate, so each has a lifetime.
+//! The cache of resumable client sessions. Resumption skips the check of the client's certificate, so
+//! sessions expire.
 
 use crate::env::{Clock, RealClock};
 use rustls::server::{ServerSessionMemoryCache, StoresServerSessions};
@@ -16,7 +17,7 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    /// A size of 0 means the largest.
+    /// Creates a cache of `size` sessions. A size of 0 means [`SESSIONS_MAX`].
     pub(super) fn new(size: usize, lifetime: Duration) -> Self {
         let size = if size == 0 { SESSIONS_MAX } else { size.min(SESSIONS_MAX) };
         Self { cache: ServerSessionMemoryCache::new(size), lifetime }

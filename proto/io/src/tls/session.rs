@@ -1,6 +1,6 @@
-//! TLS on a client's socket. Its task reads, any thread writes, and neither call waits.
+//! TLS on a client's socket. The connection's task reads, any thread may write, and neither call blocks.
 //!
-//! A batch of requests costs one `recv`, and a batch of replies of up to 16 KB one record and one `send`.
+//! A batch of requests costs one `recv`. A batch of replies of up to 16 KB costs one record and one `send`.
 
 use super::certificate::Certificate;
 use super::errors::failure;
@@ -15,13 +15,14 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-/// The most that one system call reads or writes: four records.
+/// The maximum number of bytes that one system call reads or writes: four records.
 const STEP_BYTES: usize = 64 << 10;
-/// What a client is told that does not speak TLS. It is an error reply in RESP.
+/// The RESP error sent to a client that connects in plain text.
 const NOT_TLS: &[u8] =
     b"-ERR this port requires TLS, and the client sent plain text: connect with TLS (redis-cli --tls)\r\n";
 
-/// Signatures take up to milliseconds, so handshakes compute off the I/O workers, on at most half of the cores.
+/// Limits handshake computation to half of the cores. It runs off the I/O workers, because a signature can
+/// take milliseconds.
 static COMPUTING: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
 });
@@ -36,7 +37,7 @@ pub struct Session(Mutex<State>);
 
 struct State {
     connection: ServerConnection,
-    /// Decrypted bytes for which the reader had no room: at most a step and a record.
+    /// Decrypted bytes that did not fit into the reader's buffer: at most [`STEP_BYTES`] plus one record.
     surplus: Vec<u8>,
     /// Bytes that are encrypted, but not yet reported as written.
     unreported: usize,
@@ -44,7 +45,7 @@ struct State {
     has_ended: bool,
 }
 
-/// The buffers hold what clients send.
+/// Omits the buffers, which contain client data.
 impl std::fmt::Debug for State {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("State").finish_non_exhaustive()
@@ -52,7 +53,7 @@ impl std::fmt::Debug for State {
 }
 
 impl Session {
-    /// Runs the handshake on an accepted socket. The caller bounds the wait.
+    /// Runs the handshake on an accepted socket. The caller must apply a timeout.
     pub async fn accept(tls: &Tls, socket: &Arc<TcpStream>) -> io::Result<Self> {
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 {
@@ -66,10 +67,10 @@ impl Session {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "plain text on the TLS port"));
         }
         let mut connection = ServerConnection::new(tls.for_clients()).map_err(|error| failure(&error))?;
-        // `write` bounds what is buffered.
+        // No limit is needed here, because `write` bounds the buffered data.
         connection.set_buffer_limit(None);
         let mut state = Box::new(State { connection, surplus: Vec::new(), unreported: 0, has_ended: false });
-        // So that an alert can be sent at once.
+        // Wait for writability first, so that an alert can be sent immediately.
         socket.writable().await?;
         while state.connection.is_handshaking() {
             if state.has_ended {
@@ -99,9 +100,10 @@ impl Session {
         Certificate::parse(self.0.lock().connection.peer_certificates()?.first()?)?.common_name()
     }
 
-    /// Reads as from a socket: 0 at the end, `WouldBlock` if no record is complete.
+    /// Reads like a non-blocking socket: returns 0 at end of stream, and `WouldBlock` if no record is
+    /// complete.
     ///
-    /// The socket stays readable for tokio as long as this has more to return.
+    /// tokio keeps treating the socket as readable while this has more to return.
     pub fn read(&self, socket: &TcpStream, room: &mut [u8]) -> io::Result<usize> {
         let mut state = self.0.lock();
         if !state.surplus.is_empty() {
@@ -116,7 +118,7 @@ impl Session {
         }
     }
 
-    /// Writes as to a socket: bytes count as written once the kernel has their records.
+    /// Writes like a non-blocking socket: bytes count as written once the kernel has their records.
     ///
     /// After `WouldBlock`, the next call must begin with the same bytes.
     pub fn write(&self, socket: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
@@ -131,19 +133,19 @@ impl Session {
         Ok(std::mem::take(&mut state.unreported))
     }
 
-    /// Tells the client that the connection ends, unless replies are stuck in front of that.
+    /// Sends `close_notify` to the client, unless unsent replies are queued before it.
     pub fn close(&self, socket: &TcpStream) {
         let mut state = self.0.lock();
         if state.unreported == 0 {
             state.connection.send_close_notify();
-            // The socket is closed next, whether it takes this or not.
+            // Ignore errors: the socket is closed next anyway.
             let _ = state.send(socket);
         }
     }
 }
 
 impl State {
-    /// One `recv`. Returns how much was decrypted into `room`, which may be nothing.
+    /// Calls `recv` once. Returns the number of bytes decrypted into `buffer`, which may be 0.
     fn receive(&mut self, socket: &TcpStream, room: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         let outcome = socket.try_io(Interest::READABLE, || {
@@ -153,14 +155,15 @@ impl State {
                 })?;
                 self.has_ended = len == 0;
                 filled = self.decrypt(&received[..len], room)?;
-                // A short read has emptied the socket. Telling tokio so saves the read that would find that out.
+                // A short read means that the socket is drained. Reporting `WouldBlock` to tokio now saves
+                // another read.
                 let is_drained = len < received.len() && self.surplus.is_empty() && !self.has_ended;
                 if is_drained { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
             })
         });
         match outcome {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                // The alert that says why.
+                // Try to send the alert that explains the error.
                 let _ = self.send(socket);
                 Err(error)
             }
@@ -195,7 +198,7 @@ impl State {
     }
 }
 
-/// A socket as rustls writes to it.
+/// Adapts a socket to `Write` for rustls, without blocking.
 struct Unwaiting<'a>(&'a TcpStream);
 
 impl Write for Unwaiting<'_> {

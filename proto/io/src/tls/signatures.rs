@@ -25,7 +25,7 @@ static OTHERS_OF_P521: [Algorithm; 2] =
 
 /// The algorithms for certificates and handshakes.
 pub(super) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    // Deprecated for its key exchange, which is not used here.
+    // The provider is deprecated because of its key exchange, which is not used here.
     #[allow(deprecated)]
     let of_ring = ring::default_provider().signature_verification_algorithms;
     let scheme = (SignatureScheme::ECDSA_NISTP521_SHA512, &WITH_SHA512[..]);
@@ -59,7 +59,7 @@ pub(super) fn algorithm(issuer: &Certificate, certificate: &Certificate) -> Opti
     })
 }
 
-/// rustls keeps an identifier without its tag and length.
+/// Compares algorithm identifiers. rustls stores them without the DER tag and length.
 fn is_identified_by(algorithm: &AlgorithmIdentifierOwned, identifier: AlgorithmIdentifier) -> bool {
     algorithm.to_der().is_ok_and(|der| AnyRef::from_der(&der).is_ok_and(|it| it.value() == &identifier[..]))
 }

@@ -1,6 +1,7 @@
-//! An encrypted stream that behaves as a socket does: a write is complete once the kernel has its bytes.
+//! An encrypted stream that behaves like a socket: a write completes only when the kernel has its bytes.
 //!
-//! Replication relies on that: a reply leaves when its batch has reached the replica's socket, and nobody flushes.
+//! Replication relies on this: it releases a reply once the batch has been written to the replica's socket,
+//! and it never flushes.
 
 use super::errors::explained;
 use crate::env::Stream;
@@ -10,10 +11,12 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
-/// rustls reads 4 KB at a time. With this buffer below it, one system call brings two whole records.
+/// The size of the read buffer. rustls reads 4 KB at a time; with this buffer, one system call fetches two
+/// full records.
 const READ_BYTES: usize = 33 << 10;
 
-/// After a write that is pending, the next write must begin with the same bytes, as `write_all` and queues do.
+/// A TLS stream. After a write returns `Pending`, the next write must begin with the same bytes, as it does
+/// with `write_all` or a queue.
 pub(super) struct Encrypted {
     inner: TlsStream<BufReader<Stream>>,
     /// Bytes that are encrypted, but not yet reported as written.
@@ -29,7 +32,7 @@ impl Encrypted {
         Self { inner, unreported: 0 }
     }
 
-    /// The protocol that ALPN has agreed on.
+    /// Returns the protocol negotiated by ALPN.
     pub(super) fn protocol(&self) -> Option<&[u8]> {
         self.inner.get_ref().1.alpn_protocol()
     }
@@ -47,7 +50,8 @@ impl AsyncRead for Encrypted {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         Poll::Ready(match ready!(Pin::new(&mut self.inner).poll_read(cx, buf)) {
-            // An end without close_notify. Every protocol above has its own framing, and notices a cut.
+            // EOF without close_notify is safe to accept: every protocol on top has its own framing and
+            // detects truncation.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
             read => read.map_err(explained),
         })

@@ -18,9 +18,11 @@ use std::sync::Arc;
 pub(super) enum Name {
     /// Any, as between Redis servers.
     Any,
-    /// The one that was dialled. The common name counts if the certificate names no host otherwise.
+    /// The name that was dialled. The common name is checked only if the certificate has no host among its
+    /// alternative names.
     Dialled,
-    /// This common name, which is not a host name, in a certificate that names no host.
+    /// This common name, which is not a host name. The certificate must have no host among its alternative
+    /// names.
     Common(String),
     /// This alternative name.
     Fixed(ServerName<'static>),
@@ -32,7 +34,7 @@ pub(super) struct Verifier {
     /// `None` trusts every certificate.
     pub(super) authorities: Option<Arc<Authorities>>,
     pub(super) name: Name,
-    /// A client without a certificate is refused.
+    /// Whether a client without a certificate is rejected.
     pub(super) is_mandatory: bool,
 }
 
@@ -129,7 +131,8 @@ impl ClientCertVerifier for Verifier {
         self.is_mandatory
     }
 
-    /// None, as Redis: a client then sends the certificate that it has, and learns what is wrong with it.
+    /// Returns no hints, like Redis. A client then sends whichever certificate it has, and gets a specific
+    /// error if that is invalid.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -1,5 +1,5 @@
-//! `capstan rolling-restart`: every process goes on, one after the other, as the program that now lies at its path: this is
-//! how a cluster is upgraded. [`order`] says whose turn it is; here the processes are told, and waited for.
+//! `capstan rolling-restart`: upgrades a cluster by having each process in turn re-execute the binary now at
+//! its path. [`order`] picks the next process. This module requests each restart and waits for it.
 
 mod order;
 
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Whoever was told and is still there is told again after this: the first word may have been lost.
+/// How long to wait before repeating a request that has had no effect, in case it was lost.
 const TELL_AGAIN: Duration = Duration::from_secs(5);
 
 /// A process that is to be restarted.
@@ -41,14 +41,16 @@ struct Restarted {
     took_ms: u64,
 }
 
-/// The one whose turn it is.
+/// The step in progress: the restart of a process, or the failover of a shard.
 struct Current {
     turn: Turn,
     name: String,
+    /// The software version before the restart.
     before: String,
-    /// The incarnation of a data node that is to end.
+    /// For a data node, the incarnation that must exit.
     life: Option<Incarnation>,
     began: Boot,
+    /// When the request was last sent.
     told: Option<Boot>,
 }
 
@@ -105,12 +107,12 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
 }
 
 struct Restart {
-    /// Tells this restart from any other at the meta leader, who gives one of them the floor.
+    /// A random id of this run. The meta leader lets only one run at a time hold the restart lock.
     run: u64,
     clock: Arc<dyn Clock>,
     client: Client,
     begun: Boot,
-    /// For how long the restart had gone on before this program began.
+    /// For a restart resumed with `--since`, the time that had elapsed before this process started.
     before: Duration,
     wait: Duration,
     progress: StatusLines,
@@ -131,15 +133,16 @@ impl Restart {
                     self.wait.as_secs()
                 ));
             }
-            // While the leader of the meta group is restarted nobody answers for a moment.
+            // Errors are ignored: the meta group is briefly unavailable while its leader restarts.
             if self.has_the_floor().await
                 && let Ok((view, members)) = look(&mut self.client, &*self.clock).await
             {
-                // Read after the answers, which may have taken long: who began since the restart did is never older than it.
+                // Read the clock after the replies, which may have been slow, so that a restarted process
+                // never seems older than the rolling restart.
                 let now = self.clock.boot();
                 let elapsed = now.since(self.begun) + self.before;
                 let turn = match order::next(&view, &members, elapsed) {
-                    // Whoever starts anew is missing for a moment.
+                    // A restarting process is briefly missing, so wait instead of failing.
                     Err(why) if self.current.is_some() => Turn::Wait(why),
                     turn => turn?,
                 };
@@ -158,16 +161,18 @@ impl Restart {
         }
     }
 
-    /// Asked before each look: what is seen then, no other restart acts on.
+    /// Acquires or renews the restart lock. Called before each poll, so that no other run acts on the state
+    /// seen by that poll.
     async fn has_the_floor(&mut self) -> bool {
         match self.renew(None).await {
             Ok(has) => has,
-            // A leader of an earlier release knows no floor. It is restarted before any data node is.
+            // A meta leader of an earlier release has no restart lock. It is restarted before any data node.
             Err(why) => matches!(why, AskError::Refused(_)),
         }
     }
 
-    /// Whether the leader has done it; if not, why is said.
+    /// Renews the restart lock and requests the restart of `process`, if given. If the meta leader declines,
+    /// prints its reason and returns `false`.
     async fn renew(&mut self, process: Option<Process>) -> Result<bool, AskError> {
         let reply = self.client.renew(v1::RenewRequest { author: author(), run: self.run, process }).await?;
         if !reply.not_now.is_empty() {
@@ -185,7 +190,8 @@ impl Restart {
         self.done.push(restarted);
     }
 
-    /// Tells whose turn it is; again if nothing has come of it for a while.
+    /// Sends the request for the current turn, and repeats it every `RESEND_INTERVAL`. `turn` becomes the
+    /// current turn if there is none.
     async fn take(
         &mut self,
         turn: Turn,
@@ -216,13 +222,14 @@ impl Restart {
             Err(why @ AskError::Refused(_)) => Err(format!(
                 "{name} cannot be told to restart ({why}): restart a server of an earlier release by hand"
             )),
-            // It is told again.
+            // The request is repeated after `RESEND_INTERVAL` if it has no effect.
             Ok(_) | Err(_) => Ok(()),
         }
     }
 }
 
-/// The cluster, with the age of each process as it is when this returns.
+/// Fetches the cluster state and the meta group's members, adding the time this took to each meta server's
+/// uptime.
 async fn look(client: &mut Client, clock: &dyn Clock) -> Result<(View, v1::MembersReply), Ended> {
     let (mut members, answered) = (client.members().await?, clock.boot());
     client.confirm_lag(&mut members).await;
@@ -251,7 +258,7 @@ fn name(view: &View, turn: &Turn) -> String {
     }
 }
 
-/// The version that a process runs.
+/// Returns the software version of the process that `turn` restarts.
 fn version(view: &View, members: &v1::MembersReply, turn: &Turn) -> String {
     let found = match turn {
         Turn::Server(id) => {
@@ -273,13 +280,15 @@ impl Current {
         Self { turn, name, before, life, began: now, told: None }
     }
 
-    /// Whether a data node lives again, but as the program that it was: its turn comes once more.
+    /// Returns whether the data node has a new incarnation that still runs the old binary, and so needs
+    /// another turn.
     fn has_crashed(&self, view: &View, elapsed: Duration) -> bool {
         let mut to_come = order::nodes(view, elapsed).into_iter();
         to_come.any(|row| self.turn == Turn::Node(row.id) && Some(row.incarnation) != self.life)
     }
 
-    /// Whether its turn is over: it is another one's, and a data node lives again.
+    /// Returns whether this turn is over: `next` is a different step, and a restarted data node is running
+    /// again.
     fn is_over(&self, next: &Turn, view: &View) -> bool {
         let lives = match self.turn {
             Turn::Node(node) => view
@@ -292,7 +301,7 @@ impl Current {
         lives && self.turn != *next && !matches!(next, Turn::Wait(_))
     }
 
-    /// What came of it; nothing to tell of a shard that was handed over.
+    /// Returns the report for this turn, or `None` if it was a failover.
     fn ended(self, view: &View, members: &v1::MembersReply, now: Boot) -> Option<Restarted> {
         let after = version(view, members, &self.turn);
         let took_ms = u64::try_from(now.since(self.began).as_millis()).unwrap_or(u64::MAX);
@@ -308,7 +317,7 @@ impl Restarted {
     }
 }
 
-/// Everybody whose turn is to come, in its order.
+/// Returns the processes still to be restarted, in order.
 fn planned(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Vec<Planned> {
     let servers = order::servers(members, elapsed).into_iter().map(|member| {
         let role = if member.leader { "leader" } else { "follower" };

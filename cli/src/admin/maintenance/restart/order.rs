@@ -1,8 +1,9 @@
-//! Whose turn it is in a rolling restart. Pure: it looks at the cluster and at how long each process lives, and remembers
-//! nothing, so a restart that was interrupted goes on where it stopped.
+//! Chooses the next step of a rolling restart. Pure and stateless: it uses only the cluster's state and each
+//! process's uptime, so an interrupted restart resumes where it stopped.
 //!
-//! Nobody's turn comes before everything is well. Meta servers come first and their leader last; then replicas; a primary
-//! hands its shard over before its turn comes, so that no shard is ever left to a copy that is being made.
+//! No step starts until the cluster is healthy. Meta servers go first, their leader last among them, and then
+//! replicas. A primary fails over before it restarts, so that no shard ever depends on a copy that is still
+//! syncing.
 
 use crate::admin::view::{Report, Role, View};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -10,19 +11,20 @@ use capstan_proto::rpc::v1;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
-/// What comes next.
+/// The next step of a rolling restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Turn {
     Server(u64),
-    /// Its primary is to be a replica when its turn comes.
+    /// Fail over this shard, so that its primary restarts as a replica.
     HandOver(ShardId),
     Node(NodeId),
-    /// Something is not well (yet).
+    /// The cluster is not ready, for the given reason.
     Wait(String),
     Done,
 }
 
-/// Whose turn it is, `elapsed` after the restart began; an error if going on would leave a shard without a server.
+/// Returns the next step, `elapsed` after the rolling restart began. Fails if continuing would leave a shard
+/// unserved.
 pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Result<Turn, String> {
     if let Some(shard) = view.shards().into_iter().find(|shard| has_no_heir(view, shard, elapsed)) {
         return Err(format!(
@@ -47,13 +49,13 @@ pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -
         return Ok(Turn::Wait(format!("{} is starting", view.address(node.id))));
     }
     Ok(nodes(view, elapsed).first().map_or(Turn::Done, |node| match view.topology.led_by(node.id) {
-        // One without slots holds nothing.
+        // A primary without slots has no data, so it needs no failover.
         Some(shard) if !view.topology.runs_of(shard.id).is_empty() => Turn::HandOver(shard.id),
         Some(_) | None => Turn::Node(node.id),
     }))
 }
 
-/// The meta servers whose turn is still to come, in its order.
+/// Returns the meta servers still to be restarted, in order.
 pub(super) fn servers(members: &v1::MembersReply, elapsed: Duration) -> Vec<&v1::Member> {
     let mut servers: Vec<_> =
         members.members.iter().filter(|member| is_old(member.lives_ms, elapsed)).collect();
@@ -61,7 +63,8 @@ pub(super) fn servers(members: &v1::MembersReply, elapsed: Duration) -> Vec<&v1:
     servers
 }
 
-/// The same of the data nodes. Their age is their supervisor's: a worker that crashed is followed by the same program.
+/// Returns the data nodes still to be restarted, in order. A node's uptime is that of its supervisor, because
+/// a crashed worker is replaced by the same binary.
 pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
     let mut nodes: Vec<_> =
         view.topology.nodes.values().filter(|node| turn_comes(view, node, elapsed)).collect();
@@ -71,13 +74,15 @@ pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
     nodes
 }
 
-/// An incarnation has ended a moment ago, and the next has not said yet whether it is of the new program.
+/// Returns whether the node's incarnation has just exited, and the next one has not yet reported whether it
+/// runs the new binary.
 fn is_between_lives(view: &View, node: &NodeRow) -> bool {
     let lately = view.reports.get(&node.id).filter(|report| report.heartbeat_age_ms < SILENT_MS);
     lately.is_some_and(|report| node.dead || report.life != Some(node.incarnation))
 }
 
-/// A process that does not say how long it lives is of a release that did not, and so older than this restart.
+/// Returns whether a process started before the rolling restart. An uptime of 0 comes from an older release
+/// that does not report it.
 fn is_old(lives_ms: u64, elapsed: Duration) -> bool {
     lives_ms == 0 || Duration::from_millis(lives_ms) > elapsed
 }
@@ -91,10 +96,11 @@ fn turn_comes(view: &View, node: &NodeRow, elapsed: Duration) -> bool {
     })
 }
 
-/// A replica that has ended is waited for so long: it has crashed, or another restart has told it to go.
+/// How long after its last heartbeat a dead replica is still expected back. It may have crashed, or been
+/// restarted by another run.
 const BACK_WITHIN_MS: u64 = 30_000;
 
-/// A shard whose primary still has to be restarted, without anybody who could lead it meanwhile.
+/// Returns whether the shard has slots and its primary still needs a restart, but no replica could take over.
 fn has_no_heir(view: &View, shard: &ShardRow, elapsed: Duration) -> bool {
     let expected = |node: &NodeRow| {
         !view.is_lost(node)
@@ -115,10 +121,10 @@ fn of_meta(members: &v1::MembersReply) -> Option<String> {
     Some(format!("meta server {} {what}", member.id))
 }
 
-/// A node speaks many times within this.
+/// A node without a heartbeat for this long counts as unreachable. It spans several heartbeat intervals.
 const SILENT_MS: u64 = 1500;
 
-/// What a shard lacks before another one of its nodes may go.
+/// Returns why the shard is not ready for another restart, or `None` if it is ready.
 fn of_shard(view: &View, shard: &ShardRow) -> Option<String> {
     let (number, slots) = (shard.number, view.topology.runs_of(shard.id));
     if !slots.is_empty() && !view.holds_lease(shard.primary) {

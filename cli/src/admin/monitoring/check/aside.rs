@@ -1,4 +1,4 @@
-//! What `capstan check` says of data that nodes have set aside (rule `set-aside-only-copy`). Pure.
+//! The findings of `capstan check` about data that nodes have set aside (rule `set-aside-only-copy`). Pure.
 
 use crate::admin::finding::Finding;
 use crate::admin::view::View;
@@ -6,10 +6,11 @@ use crate::output;
 use capstan_node::persistence::aside::entries::Reason;
 use capstan_proto::rpc::v1;
 
-/// The kind of finding that every asynchronous failover may leave. It asks for nothing, so `--strict` does not count it.
+/// The kind of finding for a set-aside tail, which any asynchronous failover may leave. It needs no action,
+/// so `--strict` ignores it.
 pub(super) const TAIL: &str = "set-aside-tail";
 
-/// Each node that has set something aside, by its address.
+/// Returns the address and the report of each node that reports set-aside data.
 fn told(view: &View) -> impl Iterator<Item = (String, &v1::SetAside)> {
     view.topology
         .nodes
@@ -17,12 +18,12 @@ fn told(view: &View) -> impl Iterator<Item = (String, &v1::SetAside)> {
         .filter_map(|id| Some((view.address(*id), view.reports.get(id)?.set_aside.as_ref()?)))
 }
 
-/// Nodes that wait for an operator.
+/// Returns an error for each node that is blocked until an operator acts.
 pub(super) fn wrong(view: &View) -> Vec<Finding> {
     told(view).filter_map(|(at, aside)| blocked(&at, aside)).collect()
 }
 
-/// The entries of all nodes.
+/// Returns warnings for the set-aside entries of all nodes.
 pub(super) fn soon(view: &View) -> Vec<Finding> {
     told(view).flat_map(|(at, aside)| entries(&at, aside)).collect()
 }
@@ -30,7 +31,7 @@ pub(super) fn soon(view: &View) -> Vec<Finding> {
 fn blocked(at: &str, aside: &v1::SetAside) -> Option<Finding> {
     let what = format!("node {at} waits for an operator: {}", aside.blocked);
     let advice = format!(
-        "make room on its host (`capstan aside list {}`), or send it `CONFIG SET set-aside-limit BYTES`; \
+        "free space on its host (`capstan aside list {}`), or send it `CONFIG SET set-aside-limit BYTES`; \
          `CONFIG SET set-aside no` lets it erase these keys",
         aside.directory
     );
@@ -49,7 +50,8 @@ fn entries(at: &str, aside: &v1::SetAside) -> Vec<Finding> {
         let what = format!("node {at} has set aside {why}: {name}, {}", output::bytes(*bytes));
         findings.push(Finding::new(kind, at, what).advise(advice));
     }
-    // Tails are named last: behind one there is nothing else.
+    // Nodes list tails last, so if the last listed entry is a tail, the unlisted ones are tails too and
+    // `kind` fits them.
     if aside.count as usize > aside.entries.len() {
         let what =
             format!("node {at} has set aside {} entries in all, {}", aside.count, output::bytes(aside.bytes));

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 /// How long before its expiry a certificate is reported.
 const WARN_WITHIN_MS: u64 = 30 * 86_400_000;
-/// So many servers are named in one finding.
+/// Maximum number of servers listed in one finding.
 const NAMED_MAX: usize = 5;
 
-/// Errors and warnings, one for each date of expiry.
+/// Returns `(errors, warnings)` for expired and expiring certificates, with one finding per expiry time.
 pub(super) fn findings(view: &View, members: &v1::MembersReply, now: UnixMs) -> (Vec<Finding>, Vec<Finding>) {
     let metas =
         members.members.iter().map(|it| (it.certificate_expires_ms, format!("meta server {}", it.id)));

@@ -74,7 +74,8 @@ fn print(report: &CheckReport) {
     output::lay_out_here(all).iter().for_each(output::line);
 }
 
-/// They are served, so `status` does not mind them; but commands on several keys fail there, and they cannot be moved.
+/// Returns a finding if any slots are open. They are served, so `status` ignores them, but multi-key commands
+/// can fail there and the slots cannot be migrated.
 fn open_slots(view: &View) -> Option<Finding> {
     let open = SlotRange::of(&view.topology.open.keys().map(|(slot, _)| *slot).collect());
     let list: Vec<String> = open.iter().map(ToString::to_string).collect();
@@ -84,7 +85,7 @@ fn open_slots(view: &View) -> Option<Finding> {
     (!open.is_empty()).then_some(found)
 }
 
-/// What is well, and would not survive the next thing that breaks.
+/// Returns the warnings: conditions that are harmless now but need attention, such as missing redundancy.
 fn soon(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     let mut findings = of_meta(members);
     let machines: BTreeSet<&str> = view.topology.nodes.values().map(machine).collect();
@@ -184,10 +185,10 @@ fn of_node(view: &View, node: &NodeRow) -> Option<Finding> {
     Some(Finding::new("busy", &at, what))
 }
 
-/// Who has been in one command for so long keeps others waiting.
+/// A node that has been executing one command for this long is reported as busy.
 const BUSY_MS: u64 = 1000;
 
-/// An upgrade that was left half way.
+/// Returns a warning if an upgrade is unfinished: versions differ, or the feature level is held back.
 fn of_versions(view: &View, members: &v1::MembersReply) -> Option<Finding> {
     let nodes = view.topology.nodes.values().filter(|node| !node.dead).map(|node| node.software.as_str());
     let servers =

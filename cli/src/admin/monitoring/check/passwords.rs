@@ -1,13 +1,14 @@
-//! Nodes whose `requirepass` differs. They report a tag of it, never the password.
+//! Detects nodes whose `requirepass` differs. Nodes report a tag derived from the password, never the
+//! password itself.
 
 use crate::admin::finding::Finding;
 use crate::admin::view::View;
 use std::collections::BTreeMap;
 
-/// So many nodes are named for each password, and so many passwords.
+/// Maximum number of distinct passwords in the finding, and of nodes listed for each.
 const NAMED_MAX: usize = 5;
 
-/// A finding if the nodes do not all have the same password, or all none.
+/// Returns a finding unless all nodes have the same password, or none has one.
 pub(super) fn differing(view: &View) -> Option<Finding> {
     let mut groups: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for node in view.topology.nodes.values().filter(|node| !node.dead) {

@@ -1,13 +1,13 @@
-//! Cluster-wide settings for which a node's own configuration has another value than the cluster.
+//! Detects cluster-wide settings for which a node's own configuration differs from the cluster's value.
 
 use crate::admin::finding::Finding;
 use crate::admin::view::View;
 use std::collections::BTreeMap;
 
-/// So many nodes are named in one finding.
+/// Maximum number of nodes listed in one finding.
 const NAMED_MAX: usize = 5;
 
-/// One finding for each configured value that is not in effect.
+/// Returns one finding for each configured value that is not in effect.
 pub(super) fn conflicts(view: &View) -> Vec<Finding> {
     let mut nodes: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
     for node in view.topology.nodes.values().filter(|node| !node.dead) {

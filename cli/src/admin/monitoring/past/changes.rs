@@ -1,7 +1,7 @@
-//! What differs between two versions of a cluster. Pure.
+//! Compares two versions of the cluster state. Pure.
 //!
-//! It compares what `capstan topology --json` shows, field by field, so that a new field needs no word here. Things are the same
-//! by their ids: another node at the same address is one that went and one that came.
+//! It compares the output of `capstan topology --json` field by field, so a new field needs no code here.
+//! Objects are matched by id: a different node at the same address is one removal and one addition.
 
 use super::snapshot::{self, Snapshot};
 use crate::admin::names;
@@ -12,12 +12,13 @@ use serde_json::{Map, Value, json};
 
 type Fields = Map<String, Value>;
 
-/// Something that came, went or changed. Of one that changed only the fields that differ are told.
+/// An object that was added (`from` is `None`), removed (`to` is `None`) or changed. For a change, `from` and
+/// `to` hold only the fields that differ.
 #[derive(Debug, Serialize)]
 pub(super) struct Difference {
     kind: &'static str,
     id: String,
-    /// What people call it.
+    /// The display name, such as a shard number or a node's address.
     name: String,
     from: Option<Fields>,
     to: Option<Fields>,
@@ -29,7 +30,7 @@ pub(super) fn between(old: &View, new: &View) -> Vec<Difference> {
         let known = gone.iter().position(|was| (was.kind, &was.id) == (thing.kind, &thing.id));
         thing.from = known.and_then(|at| gone.remove(at).to);
         if let (Some(from), Some(to)) = (&mut thing.from, &mut thing.to) {
-            // Slots that have changed hands are told by themselves.
+            // Changes of slot ownership are reported separately, by `slots`.
             from.retain(|field, value| field != "slots" && to.get(field) != Some(value));
             to.retain(|field, _| from.contains_key(field));
         }
@@ -40,7 +41,7 @@ pub(super) fn between(old: &View, new: &View) -> Vec<Difference> {
     changes
 }
 
-/// Everything of a version, as if it had just come.
+/// Returns every object of a version as an addition.
 fn things(view: &View) -> Vec<Difference> {
     let Snapshot { level, shards, nodes, migrations, open_slots, settings, .. } = Snapshot::of(view);
     let mut all =
@@ -60,7 +61,7 @@ fn fields(of: impl Serialize) -> Option<Fields> {
     serde_json::to_value(of).and_then(serde_json::from_value).ok()
 }
 
-/// The runs of slots that have another owner.
+/// Returns the slot ranges whose owner has changed.
 fn slots(old: &View, new: &View) -> Vec<Difference> {
     let owners = |slot| [old, new].map(|view| snapshot::number(view, view.topology.owner(slot)?));
     let all: Vec<_> = Slot::all().map(|slot| (slot.number(), owners(slot))).collect();
@@ -74,7 +75,7 @@ fn slots(old: &View, new: &View) -> Vec<Difference> {
 }
 
 impl Difference {
-    /// For people, who know each node by the name that it had at the time.
+    /// Formats the difference as a table row. Each node gets the name that it had in the respective version.
     pub(super) fn cells(&self, old: &View, new: &View) -> Vec<String> {
         let (sign, told): (char, Vec<String>) = match (&self.from, &self.to) {
             (Some(from), Some(to)) => {
@@ -97,7 +98,7 @@ impl Difference {
     }
 }
 
-/// The name of a JSON field for people.
+/// Returns the display name of a JSON field.
 fn label(field: &str) -> &str {
     if field == "whole" { "synced" } else { field }
 }
@@ -114,7 +115,7 @@ fn text(view: &View, value: &Value) -> String {
         Value::Bool(so) => if *so { "yes" } else { "no" }.to_owned(),
         Value::String(text) => names::in_words(view, text),
         Value::Array(all) => {
-            // Two numbers are a run of slots.
+            // An array of numbers is a slot range.
             let gap = if all.iter().all(Value::is_number) { "-" } else { " " };
             all.iter().map(|one| text(view, one)).collect::<Vec<_>>().join(gap)
         }

@@ -1,7 +1,8 @@
-//! `capstan topology` and `capstan diff`: the cluster as it was decided at some version, and what differs between two.
+//! `capstan topology` and `capstan diff`: the cluster state at a given version, and the differences between
+//! two versions.
 //!
-//! Only what was committed is shown: who was heard of, or held a lease, is not kept. [`snapshot`] is what is shown of one version,
-//! [`changes`] compares two; here they are asked for and printed.
+//! Only committed state is shown, because past heartbeats and leases are not stored. [`snapshot`] describes
+//! one version and [`changes`] compares two. This module fetches the versions and prints the results.
 
 mod changes;
 mod snapshot;
@@ -17,7 +18,8 @@ use serde::Serialize;
 use serde_json::json;
 use snapshot::Snapshot;
 
-/// A version, and what made it as long as the history tells.
+/// A version of the cluster state, with the time and description of the event that produced it, if the
+/// history still has that event.
 #[derive(Serialize)]
 struct Moment {
     version: String,
@@ -61,7 +63,8 @@ pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
     let (to, new) = look(&mut client, args.to).await?;
     let (from, old) = match (args.from, new.topology.version.generation) {
-        // Nobody has to keep what a cluster begins with.
+        // The initial state is empty, so it need not be fetched and is available even if no server retains
+        // it.
         (At::Index(index @ 0..=1), 0)
         | (At::Version(v1::Version { generation: 0, index: index @ 0..=1 }), _) => {
             (Moment { version: format!("0.{index}"), time: None, what: None }, View::default())
@@ -84,7 +87,8 @@ pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
-/// The past is the same on every server that has come so far, so it can be looked at without a quorum, too.
+/// Fetches the cluster state at `at`, or the newest for `None`. This works without a quorum, because a past
+/// version is the same on every server that has reached it.
 async fn look(client: &mut Client, at: Option<At>) -> Result<(Moment, View), Ended> {
     let linearizable = client.members().await?.quorum;
     if !linearizable && matches!(at, None | Some(At::TimeMs(_))) {

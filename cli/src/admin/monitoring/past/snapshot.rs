@@ -1,4 +1,5 @@
-//! What is shown of one version of the cluster: to programs as it stands here, to people as rows of tables. Pure.
+//! One version of the cluster state as `capstan topology` shows it: serialized as JSON, or formatted as
+//! tables. Pure.
 
 use crate::admin::names;
 use crate::admin::view::{self, Role, View};
@@ -17,7 +18,7 @@ pub(super) struct Snapshot {
     pub(super) nodes: Vec<Node>,
     pub(super) migrations: Vec<Moving>,
     pub(super) open_slots: Vec<Open>,
-    /// All of them, also those at their default.
+    /// All settings, including those at their default.
     pub(super) settings: BTreeMap<&'static str, String>,
     #[serde(skip)]
     unowned: Vec<SlotRun>,
@@ -48,7 +49,7 @@ pub(super) struct Node {
     dead: bool,
     drained: bool,
     software: String,
-    /// The slots that it has when it joins.
+    /// The slot ranges that the node brings into the cluster when it joins.
     brings: Vec<[u16; 2]>,
 }
 
@@ -87,7 +88,7 @@ impl Snapshot {
         }
     }
 
-    /// What the tables have no place for: a name and a text each.
+    /// Returns the facts that do not fit the tables, as `(label, text)` pairs.
     pub(super) fn remarks(&self) -> Vec<(&'static str, String)> {
         let mut all = vec![("level", format!("{} (feature level)", self.level))];
         for row in CLUSTER_SETTINGS {
@@ -219,7 +220,7 @@ fn pairs(ranges: &[SlotRange]) -> Vec<[u16; 2]> {
     ranges.iter().map(|range| [range.first.number(), range.last.number()]).collect()
 }
 
-/// `0-5460 9000`.
+/// Formats slot ranges, as in `0-5460 9000`.
 pub(super) fn written(runs: &[[u16; 2]]) -> String {
     let one =
         |[first, last]: &[u16; 2]| if first == last { first.to_string() } else { format!("{first}-{last}") };

@@ -1,8 +1,10 @@
-//! `capstan adopt`: a fresh meta group takes the data nodes of a lost one over (rule `one-meta-group`, decision 0026).
+//! `capstan adopt`: puts the data nodes of a lost meta group under a new one (rule `one-meta-group`,
+//! `docs/internals/decisions/0026-nodes-are-adopted-in-place.md`).
 //!
-//! First every node is bound to the fresh group, so that what it knows is final; then all are asked again ([`survey`]), and what
-//! follows from that ([`recovered_state`]) is restored by one command. Each step can be repeated. Once the group is restored only the
-//! first is left, for nodes that come late.
+//! Every node is first bound to the new group, so that its copy of the cluster state can no longer change.
+//! All nodes are then queried again ([`survey`]), and the state derived from their reports
+//! ([`recovered_state`]) is restored with one command. Each step can be repeated. After the restore only
+//! binding remains, for nodes that come back late.
 
 mod recovered_state;
 mod survey;
@@ -50,7 +52,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
         if !is_restored || !strangers.is_empty() {
             confirm(args.steps, "Is their old meta group gone for good?").await?;
             if !args.steps.yes {
-                // The answer may have come hours later, and the old group before it.
+                // The confirmation may have taken hours, and the old group may be back by now.
                 survey = Survey::take(&args, group, survey.newest.topology).await?;
                 RecoveredState::of(&survey).map_err(Ended::refused)?;
             }
@@ -64,7 +66,8 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
                 return Err(Ended::refused("the nodes now report a newer state: run the same command again"));
             }
             if level < Level::SIXTH {
-                // Meta servers of an earlier release cannot read releases: the keys are kept instead.
+                // Meta servers of an earlier software release cannot read slot releases. Without them, nodes
+                // keep the keys.
                 recovered.last.slot_versions = Default::default();
             }
             restore(&mut client, ask, &survey, &recovered).await?;
@@ -78,7 +81,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     Ok(Ended::Well)
 }
 
-/// The cluster once it is so, or when patience ends.
+/// Polls until `is_ready` holds or the timeout expires, and returns the last view in either case.
 async fn look(client: &mut Client, ask: &Ask, is_so: impl Fn(&View) -> bool) -> Result<View, Ended> {
     let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
     loop {
@@ -90,7 +93,8 @@ async fn look(client: &mut Client, ask: &Ask, is_so: impl Fn(&View) -> bool) -> 
     }
 }
 
-/// What is known of the lost group before any node is asked.
+/// Returns the lost group's state as known before any node is queried: from `--backup`, or empty. Fails if
+/// the new group already has a cluster.
 fn beginning(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
     if present.config_epoch.0 > 0 {
         return Err(Ended::refused(
@@ -136,7 +140,7 @@ async fn restore(
     }
 }
 
-/// Waits until all who were found follow the group.
+/// Waits until every surveyed node follows the new group.
 async fn welcome(client: &mut Client, ask: &Ask, survey: &Survey, group: GroupId) -> Result<(), Ended> {
     let missed = |view: &View| {
         let generation = |node: &NodeId| view.reports.get(node).map(|report| report.version.generation);

@@ -1,8 +1,10 @@
-//! What a lost group has left: the newest state that was found, mended where the nodes' data proves it old. Pure.
+//! Reconstructs the state of a lost meta group: the newest state found, corrected where the nodes' data
+//! proves it outdated. Pure.
 //!
-//! A node that has lived on knows every state that it has acted on. One that has restarted knows only what had reached its disk,
-//! and its data may be further: of a later epoch, or with slots that have moved. To follow the state there would wipe that out.
-//! A log records each slot that its shard acquires or releases before it takes a write there (rule `free-on-release`), so nothing has to be guessed.
+//! A node that has kept running knows every state that it has acted on. A restarted node knows only the state
+//! that reached its disk, and its data may be newer: from a later epoch, or with slots that have since moved.
+//! Following the outdated state would erase that data. A shard's log records each slot that the shard
+//! acquires or releases before it accepts a write there (rule `free-on-release`), so no guessing is needed.
 
 use super::survey::Survey;
 use crate::admin::peer::Account;
@@ -15,8 +17,9 @@ use capstan_proto::topology::{Row, ShardRow, SlotRun, SlotVersion, SlotVersions,
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct RecoveredState {
+    /// The cluster state to restore.
     pub(super) last: Topology,
-    /// For the operator, and for the history.
+    /// Notes that are shown to the operator and recorded in the history.
     pub(super) notes: Vec<String>,
 }
 
@@ -57,7 +60,8 @@ impl RecoveredState {
         Ok(recovered)
     }
 
-    /// A log of a later epoch proves a promotion. Its holder has restarted, so the group chooses among the members anew.
+    /// Applies a promotion that the state lacks but a member's log proves by its later epoch. That member has
+    /// restarted, so the new group then chooses a primary among the members again.
     fn follow_epoch(&mut self, survey: &Survey, shard: &ShardRow) {
         let ahead = furthest(survey, shard).filter(|(_, account)| account.position.epoch > shard.epoch);
         let Some((node, account)) = ahead else { return };
@@ -73,7 +77,8 @@ impl RecoveredState {
         ));
     }
 
-    /// A migration that was under way has arrived if the log of either side says so. Otherwise it is undone.
+    /// Completes a migration that was in progress if the source's or the target's log shows that it was
+    /// committed. Otherwise rolls it back.
     fn end_migration(&mut self, survey: &Survey, migration: &Migration) {
         let found = &survey.newest.topology;
         let Some(source) = found.shards.get(&migration.id.source) else { return };
@@ -82,7 +87,7 @@ impl RecoveredState {
             return self.notes.push(format!("{name} is rolled back"));
         };
         let (slots, number) = (&migration.slots, found.slot_versions.next(&migration.slots));
-        // All of its slots arrive by one commit, so one that is logged speaks for the others.
+        // All slots of a migration move in one commit, so one logged slot proves the move of all.
         let has_logged = |shard, move_of: fn(SlotVersion) -> u32| {
             logged(survey, shard).any(|(slot, version)| move_of(version) == number && migration.has(slot))
         };
@@ -90,19 +95,22 @@ impl RecoveredState {
             self.arrive(slots, (source.id, target), number);
             return self.notes.push(format!("{name} had ended, as the logs show"));
         }
-        // Without versions in the logs, only nodes that have not restarted can say that it had not ended.
+        // If the logs have no slot versions, only nodes that have not restarted can prove that the migration
+        // was not committed.
         let has_log = |shard| found.shards.get(&shard).and_then(|row| furthest(survey, row)).is_some();
         let knows = |shard| self.knows(survey, shard) || found.level >= Level::SIXTH && has_log(shard);
         let doubt =
             if knows(source.id) && knows(target) { "" } else { ": possible loss, if it had ended unseen" };
-        // A target that has logged an acquisition keeps its keys in spite of this release, however late it comes.
+        // A target whose log has the acquisition keeps its keys despite this release, even if it rejoins much
+        // later.
         if knows(source.id) && (knows(target) || found.level >= Level::SIXTH) {
             SlotVersions::release(target, slots, number).into_iter().for_each(|row| self.last.set(row));
         }
         self.notes.push(format!("{name} is rolled back{doubt}"));
     }
 
-    /// Slots that a shard's log has acquired by a move that the state does not know are that shard's: the earliest move first.
+    /// Assigns to each shard the slots that its log acquired in moves that the state lacks, earliest move
+    /// first.
     fn follow_acquisitions(&mut self, survey: &Survey) {
         let mut moves: BTreeMap<(u32, ShardId), BTreeSet<Slot>> = BTreeMap::new();
         for &shard in survey.newest.topology.shards.keys() {
@@ -125,7 +133,7 @@ impl RecoveredState {
         }
     }
 
-    /// Does what the lost group did when it committed this move.
+    /// Applies a slot move to the state, as the lost group did when it committed the move.
     fn arrive(&mut self, slots: &[SlotRange], (from, to): (ShardId, ShardId), number: u32) {
         let mut rows = self.last.slot_versions.acquire(to, slots, number);
         if from != to {
@@ -140,20 +148,21 @@ impl RecoveredState {
         rows.into_iter().for_each(|row| self.last.set(row));
     }
 
-    /// Whether a shard has acted on no newer state than was found.
+    /// Returns whether the shard is known not to have acted on a newer state than the one found, because its
+    /// primary has not restarted.
     fn knows(&self, survey: &Survey, shard: ShardId) -> bool {
         let primary = self.last.shards.get(&shard).and_then(|shard| survey.accounts.get(&shard.primary));
         primary.is_some_and(|account| account.has_lived_on)
     }
 }
 
-/// Why nothing should be restored.
+/// Returns the reason not to restore the state, if there is one.
 fn objection(survey: &Survey) -> Option<String> {
     let found = &survey.newest.topology;
     if found.shards.is_empty() || survey.accounts.is_empty() {
         return Some("no node was found that knows of a shard: name another".to_owned());
     }
-    // What has begun is finished, even if the old group is back.
+    // An adoption that has begun is finished, even if the old group is back.
     let has_begun = survey.strangers().len() < survey.accounts.len();
     survey.accounts.iter().find_map(|(node, account)| {
         let name = survey.newest.address(*node);
@@ -175,14 +184,14 @@ fn members(shard: &ShardRow) -> impl Iterator<Item = NodeId> {
     shard.replicas.iter().copied().chain([shard.primary])
 }
 
-/// The versions of slots in the longest log of a shard.
+/// Returns the slot versions recorded in the shard's most advanced log.
 fn logged(survey: &Survey, shard: ShardId) -> impl Iterator<Item = (Slot, SlotVersion)> {
     let account = survey.newest.topology.shards.get(&shard).and_then(|row| furthest(survey, row));
     let runs = account.into_iter().flat_map(|(_, account)| &account.versions);
     runs.flat_map(|(run, version)| run.slots().map(|slot| (slot, *version)))
 }
 
-/// The member with the longest log of a shard.
+/// Returns the member with the most advanced log of the shard, and its report.
 fn furthest<'a>(survey: &'a Survey, shard: &ShardRow) -> Option<(NodeId, &'a Account)> {
     let heard = members(shard).filter_map(|node| Some((node, survey.accounts.get(&node)?)));
     heard
@@ -199,7 +208,7 @@ mod tests {
 
     const OTHER: ShardId = ShardId([8; 20]);
 
-    /// Of a node that has restarted, with these keys.
+    /// Returns the report of a restarted node that has `keys`.
     fn account(shard: ShardId, epoch: u64, keys: &[u8]) -> Account {
         let filled = SlotRange::of(&keys.chunks(1).map(Slot::of_key).collect());
         let position = Position { epoch: ShardEpoch(epoch), batch: BatchNumber(9) };
@@ -220,7 +229,8 @@ mod tests {
         assert_eq!([1, 2].map(primary), [Ok(PRIMARY), Ok(REPLICA)]);
     }
 
-    /// Two shards that have restarted. The first owns the slots of "a" and "b", and the second has keys in both.
+    /// Returns a survey of two restarted shards. The first owns the slots of "a" and "b", and the second has
+    /// keys in both.
     fn two_shards(is_moving: bool) -> Survey {
         let mut survey = survey(account(OTHER, 1, b"ab"));
         assert!(RecoveredState::of(&survey).is_err_and(|why| why.contains("no cluster state explains")));
@@ -238,14 +248,15 @@ mod tests {
         survey
     }
 
-    /// A node's log has this version of the slot of "a".
+    /// Records a version of the slot of "a" in the log of `node`.
     fn logs(mut survey: Survey, node: NodeId, released: u32, acquired: u32) -> Survey {
         let slots = SlotRange { first: Slot::of_key(b"a"), last: Slot::of_key(b"a") };
         survey.accounts.entry(node).or_default().versions = vec![(slots, SlotVersion { released, acquired })];
         survey
     }
 
-    /// For "a" and "b": who owns the slot, and who frees the keys that it had before any move.
+    /// Returns, for "a" and "b", the slot's owner and the shard, if any, that must free the keys that it had
+    /// there before any move.
     fn outcome(survey: &Survey) -> [(ShardId, Option<ShardId>); 2] {
         let last = RecoveredState::of(survey).expect("no objection").last;
         [b"a", b"b"].map(|key| Slot::of_key(key)).map(|slot| {

@@ -1,6 +1,8 @@
-//! Every data node that can be found is asked: those that are named, and all that the newest state so far knows of.
+//! Queries every data node that can be found: those on the command line, and all nodes in the newest cluster
+//! state seen so far.
 //!
-//! A member of a shard that does not answer may know or hold more than all others: only the operator can do without it.
+//! A shard member that does not respond may have a newer state or more data than all others, so only the
+//! operator can exclude it.
 
 use crate::admin::peer::{Account, PEER_PORT_OFFSET, Peer, Request};
 use crate::admin::view::{View, address};
@@ -13,12 +15,13 @@ use capstan_proto::topology::{Addresses, NodeRow, Topology};
 use std::collections::BTreeMap;
 
 pub(super) struct Survey {
-    /// Who adopts.
+    /// The adopting meta group.
     pub(super) group: GroupId,
+    /// The newest cluster state found so far.
     pub(super) newest: View,
-    /// Of the nodes in that state that have answered.
+    /// The reports of the nodes in `newest` that have responded.
     pub(super) accounts: BTreeMap<NodeId, Account>,
-    /// Where they have.
+    /// The addresses at which they responded.
     places: BTreeMap<NodeId, Addresses>,
 }
 
@@ -35,7 +38,7 @@ impl Survey {
                 addresses(name).ok_or_else(|| Ended::usage(format!("'{name}' is not a node's HOST:PORT")))?;
             named.push((name, survey.hear(&args.ask, &at, None).await?));
         }
-        // By address too: a newer state may know a better one.
+        // Failures are keyed by address too, because a newer state may have another address for the node.
         let mut failed = BTreeMap::new();
         let key = |row: &NodeRow| (row.id, address(&row.addresses));
         let is_wanted = |row: &&NodeRow| !args.without.contains(&key(row).1);
@@ -97,18 +100,18 @@ impl Survey {
         self.newest.topology.nodes.values().filter(|row| !self.accounts.contains_key(&row.id))
     }
 
-    /// Those who have not answered, and may hold data.
+    /// Returns the nodes that have not responded and may hold data.
     pub(super) fn missed(&self) -> impl Iterator<Item = &NodeRow> {
         self.absent().filter(|row| row.shard.is_some() && !is_given_up(&self.newest.topology, row))
     }
 
-    /// Those who have answered, and do not obey the group yet.
+    /// Returns the nodes that have responded but are not bound to the adopting group yet.
     pub(super) fn strangers(&self) -> Vec<NodeId> {
         let others = self.accounts.iter().filter(|(_, it)| it.adopter.or(it.group) != Some(self.group));
         others.map(|(node, _)| *node).collect()
     }
 
-    /// They obey it from now on.
+    /// Binds the unbound nodes to the adopting group. `servers` is its comma-separated list of addresses.
     pub(super) async fn bind(&self, ask: &Ask, servers: &str) -> Result<(), Ended> {
         let obey = Request::Obey(self.group, servers.to_owned());
         for (node, at) in self.strangers().iter().filter_map(|node| self.places.get_key_value(node)) {

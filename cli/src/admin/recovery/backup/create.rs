@@ -1,5 +1,8 @@
-//! `capstan backup create`: all primaries are copied until each is level with its log, stand still together, and give the rest up
-//! to there. Each vouches for its own slots under its own lease, so a failover or a migration ends a try and cannot spoil it.
+//! `capstan backup create`: copies every primary until each copy has caught up with its log, pauses all
+//! primaries together to fix a consistent cut, and then copies the remaining writes up to that cut.
+//!
+//! Each primary copies its own slots under its own lease, so a failover or a migration aborts an attempt but
+//! cannot corrupt it.
 
 use super::directory::Draft;
 use super::manifest::{Data, Manifest};
@@ -17,11 +20,11 @@ use capstan_proto::env::{Clock, RealClock};
 use serde_json::json;
 use std::time::Duration;
 
-/// A backup begins so often at most.
+/// Maximum number of attempts at a backup.
 const TRIES_MAX: u32 = 5;
-/// What has ended a try is in the cluster state after so long.
+/// The delay before a retry, long enough for the cause of the failure to appear in the cluster state.
 const NEWS_TAKE: Duration = Duration::from_secs(1);
-/// For how long primaries wait for each other, hold after hold.
+/// The longest that primaries stay paused while waiting for each other, for each successive attempt at a cut.
 const HOLD_LIMITS_MS: [u64; 6] = [50, 100, 250, 500, 1000, 1000];
 
 pub(super) async fn run(args: &TakeArgs, ask: &Ask) -> Result<(), Ended> {
@@ -42,7 +45,7 @@ pub(super) async fn run(args: &TakeArgs, ask: &Ask) -> Result<(), Ended> {
     Ok(())
 }
 
-/// A backup, and for how long it held clients.
+/// A backup's manifest and the longest client pause, which is `None` for a topology-only backup.
 type Taken = (Manifest, Option<Duration>);
 
 async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, Ended> {
@@ -72,7 +75,7 @@ async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, En
     }
 }
 
-/// From the primary of each shard that has slots.
+/// Makes one attempt at a backup, from the primary of each shard that has slots.
 async fn copy(ask: &Ask, view: &View, draft: &mut Draft) -> Result<Taken, Ended> {
     let mut peers = peer::primaries(ask, view).await?;
     let mut manifest = Manifest::of(view, RealClock.wall());
@@ -91,7 +94,8 @@ async fn copy(ask: &Ask, view: &View, draft: &mut Draft) -> Result<Taken, Ended>
     Ok((manifest, Some(longest)))
 }
 
-/// Who is level goes on following his log until all are. One reply is in memory at a time.
+/// Copies until all primaries have caught up with their logs. Those that catch up early keep streaming new
+/// writes. Only one reply is in memory at a time.
 async fn until_level(peers: &mut [Peer], draft: &mut Draft, meter: &mut Meter) -> Result<Vec<Data>, Ended> {
     loop {
         for peer in &mut *peers {
@@ -111,7 +115,8 @@ async fn until_level(peers: &mut [Peer], draft: &mut Draft, meter: &mut Meter) -
     }
 }
 
-/// What each held while all stood still, and the longest that any did.
+/// Pauses all primaries at the same time. Returns each one's position and key count at that instant, and the
+/// longest pause of all attempts.
 async fn cut(peers: &mut [Peer]) -> Result<(Vec<Reply>, Duration), Ended> {
     let mut longest = Duration::ZERO;
     for limit in HOLD_LIMITS_MS.map(Duration::from_millis) {

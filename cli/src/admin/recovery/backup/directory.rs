@@ -1,5 +1,6 @@
-//! A backup on disk: a file of blocks for each shard, and the manifest. That is called `unfinished` until all is synced, so a
-//! directory with a `manifest` was whole once. Only its owner can read any of it.
+//! A backup on disk: a file of blocks for each shard, and the manifest. The manifest is named `unfinished`
+//! until everything is synced, so a directory with a `manifest` was once complete. Only the owner can read
+//! the files.
 
 use super::manifest::{Data, Manifest, Tally};
 use crate::admin::peer::wire;
@@ -28,7 +29,7 @@ fn create(path: &Path) -> Result<fs::File, Ended> {
     fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
 }
 
-/// The backups in a directory, itself included, finished or not.
+/// Returns the finished and unfinished backups among `dir` and its direct subdirectories.
 pub(super) fn all_in(dir: &Path) -> Result<Vec<PathBuf>, Ended> {
     let inside = fs::read_dir(dir).map_err(at(dir))?.flatten().map(|entry| entry.path());
     let mut all: Vec<PathBuf> = inside.chain([dir.to_owned()]).collect();
@@ -37,7 +38,7 @@ pub(super) fn all_in(dir: &Path) -> Result<Vec<PathBuf>, Ended> {
     Ok(all)
 }
 
-/// The manifest of a backup whose files are all there, as long as they were.
+/// Reads a backup's manifest, and checks that every file exists with its recorded size.
 pub(crate) fn manifest(dir: &Path) -> Result<Manifest, Ended> {
     if dir.join(UNFINISHED).exists() {
         return Err(at(dir)("unfinished: it is being written, or was abandoned and can be removed"));
@@ -57,7 +58,7 @@ pub(crate) fn manifest(dir: &Path) -> Result<Manifest, Ended> {
     Ok(manifest)
 }
 
-/// A backup in the making. Dropped, its files are removed.
+/// A backup being written. Dropping it before `finish` removes its files.
 pub(super) struct Draft {
     dir: PathBuf,
     manifest: fs::File,
@@ -77,7 +78,7 @@ impl Draft {
         Ok(Self { dir: dir.to_owned(), manifest: create(&dir.join(UNFINISHED))?, files: Vec::new() })
     }
 
-    /// Empty files for these shards, in the place of any before.
+    /// Creates an empty file for each of `shards`, and removes the files of an earlier call.
     pub(super) fn open(&mut self, shards: impl IntoIterator<Item = u32>) -> Result<(), Ended> {
         self.files.drain(..).try_for_each(|(path, ..)| fs::remove_file(&path).map_err(at(&path)))?;
         for path in shards.into_iter().map(|shard| file_of(&self.dir, shard)) {
@@ -87,7 +88,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Appends effects to the so-manieth file, and says what that holds then.
+    /// Appends `load` as one block to the file at `index`, in the order given to `open`. Returns the file's
+    /// updated tally.
     pub(super) async fn append(&mut self, place: usize, load: &[u8]) -> Result<Tally, Ended> {
         let (path, file, tally) = &mut self.files[place];
         if !load.is_empty() {
@@ -112,21 +114,21 @@ impl Draft {
         fs::rename(self.dir.join(UNFINISHED), self.dir.join(MANIFEST))?;
         self.files.clear();
         folder.sync_all()?;
-        // The directory may be new itself, and lie in one that is not ours to read.
+        // Sync the parent too, because the directory may be new. Skip that if the parent is not readable.
         fs::File::open(self.dir.join("..")).map_or(Ok(()), |above| above.sync_all())
     }
 }
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        // What cannot be removed stays marked.
+        // If the files cannot be removed, keep the `unfinished` marker.
         if self.open([]).is_ok() {
             let _ = fs::remove_file(self.dir.join(UNFINISHED));
         }
     }
 }
 
-/// A shard's file, checked as it is read.
+/// Reads a shard's file and verifies it along the way.
 pub(super) struct Reader {
     path: PathBuf,
     file: BufReader<File>,
@@ -149,7 +151,8 @@ impl Reader {
         Ok(Self { path, file, read: Tally::default(), whole: data.file })
     }
 
-    /// Shows the effects of the next block. False: there is none, and the file is what the manifest says.
+    /// Calls `each` for every effect of the next block. Returns `false` at the end of the file, after
+    /// checking the file against the manifest.
     pub(super) async fn next(&mut self, mut each: impl FnMut(Slot, &[u8])) -> Result<bool, Ended> {
         let offset = self.read.bytes;
         if offset >= self.whole.bytes {

@@ -1,6 +1,7 @@
-//! The libraries of functions in a backup, which are part of its cluster state. Pure.
+//! Restores the function libraries of a backup, which are part of its cluster state. Pure.
 //!
-//! A restore adds them to those of the cluster, and deletes none: an older backup says nothing about libraries.
+//! A restore adds them to the cluster's libraries and deletes none, because an older backup has no
+//! information about libraries.
 
 use super::manifest::Manifest;
 use crate::admin::view::View;
@@ -8,7 +9,8 @@ use crate::output::Ended;
 use capstan_proto::library::{Conflict, LibraryChange, Policy, Scope};
 use capstan_proto::rpc::v1::verb::Verb;
 
-/// The request for the libraries that the cluster lacks, and the same in words.
+/// Returns the request that loads the libraries that the cluster lacks, with a description of it, or `None`
+/// if it lacks none.
 pub(super) fn request(
     manifest: &Manifest,
     view: &View,

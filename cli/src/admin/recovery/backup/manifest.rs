@@ -1,4 +1,5 @@
-//! What a backup says of itself: a line with version and checksum, then JSON (docs/reference/formats.md). Pure.
+//! The manifest of a backup: a line with the format version and a checksum, followed by JSON
+//! (docs/reference/formats.md). Pure.
 
 use crate::admin::peer::slots_of;
 use crate::admin::view::View;
@@ -14,27 +15,28 @@ const BEGINNING: &str = "capstan backup 1 ";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    /// The time of the cut, on the subcommand's machine.
+    /// The time of the cut, by the clock of the machine that ran the subcommand.
     pub(super) taken: String,
     pub(super) software: String,
     pub(super) group: Option<String>,
     pub(super) version: String,
-    /// The whole cluster state as a node keeps it, in hex.
+    /// The complete cluster state in the format in which a node stores it, hex-encoded.
     #[serde(default)]
     pub(super) state: String,
-    /// Those that somebody has set.
+    /// The settings that have been changed from their defaults.
     pub(super) settings: BTreeMap<String, String>,
     pub(super) shards: Vec<Shard>,
-    /// Made of another backup and the logs: it need not be a cut, and its keys were counted while they changed.
+    /// Set if the backup was built by `--until` from another backup and the WALs. It may then not be a
+    /// consistent cut, and its key counts are approximate.
     #[serde(default)]
     pub(super) until: Option<Until>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Until {
-    /// When the other one was taken.
+    /// When the base backup was taken.
     pub(super) from: String,
-    /// All that was acknowledged before this time is in it.
+    /// Every write acknowledged before this time is included.
     pub(super) complete: String,
 }
 
@@ -43,23 +45,24 @@ pub(super) struct Shard {
     pub(super) number: u32,
     pub(super) id: String,
     pub(super) slots: Vec<SlotRange>,
-    /// Their addresses, the primary's first.
+    /// The addresses of its nodes, primary first.
     pub(super) nodes: Vec<String>,
-    /// None without slots, and in a backup of the topology.
+    /// `None` for a shard without slots, and in a topology-only backup.
     pub(super) data: Option<Data>,
 }
 
-/// What a shard's file holds.
+/// Describes the contents of a shard's file.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Data {
-    /// The node that gave it.
+    /// The address of the node from which the data was copied.
     pub(super) from: String,
     pub(super) position: String,
     pub(super) keys: u64,
     pub(super) file: Tally,
 }
 
-/// Tells a file from one whose blocks are all sound, and others or in another order.
+/// A file's size, longest block and combined checksum. It detects blocks that are valid individually but
+/// reordered or from another file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Tally {
     pub(super) bytes: u64,
@@ -76,7 +79,7 @@ impl Tally {
 }
 
 impl Manifest {
-    /// Of the topology only.
+    /// Builds a topology-only manifest, without data.
     pub(super) fn of(view: &View, now: UnixMs) -> Self {
         let shard = |row: &ShardRow| Shard {
             number: row.number,
@@ -131,7 +134,7 @@ impl Manifest {
         self.shards.iter().filter_map(|shard| Some((shard.number, shard.data.as_ref()?)))
     }
 
-    /// None in a backup of the topology.
+    /// Returns the total number of keys, or `None` for a topology-only backup.
     pub(super) fn keys(&self) -> Option<u64> {
         self.files().map(|(_, data)| data.keys).reduce(u64::saturating_add)
     }

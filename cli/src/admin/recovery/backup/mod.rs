@@ -1,7 +1,7 @@
-//! `capstan backup` (decision 0024).
+//! `capstan backup` (`docs/internals/decisions/0024-a-backup-is-one-instant.md`).
 //!
-//! [`create`] and [`restore`] work in rounds, each a bounded step on every primary's peer port. A backup is a [`directory`] with
-//! a [`manifest`]. `list` and `verify`, which only read one, are here.
+//! [`create`] and [`restore`] work in rounds, each a bounded step on every primary's peer port. A backup is a
+//! [`directory`] with a [`manifest`]. This file has `list` and `verify`, which only read backups.
 
 mod create;
 pub(super) mod directory;

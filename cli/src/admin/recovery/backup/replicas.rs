@@ -1,4 +1,5 @@
-//! The replicas' part in a restore: it does not begin if one would stall it, and is not over before each has all of it for good.
+//! Checks on replicas during a restore. A restore does not start if a replica would stall it, and does not
+//! finish until every replica has all the data durably.
 
 use crate::admin::client::Client;
 use crate::admin::peer::{LOOK_EVERY, Peer, Request, owners};
@@ -15,7 +16,8 @@ fn living(view: &View, shard: ShardId) -> impl Iterator<Item = &NodeRow> {
     replicas.filter_map(|node| view.topology.nodes.get(node)).filter(|row| !row.dead)
 }
 
-/// Each step waits for whoever may be promoted (rule `target-has-all-data`).
+/// Fails if a replica that could be promoted is unreachable, because each step of a restore waits for those
+/// replicas (rule `target-has-all-data`).
 pub(super) async fn are_there(ask: &Ask, view: &View) -> Result<(), Ended> {
     for row in owners(view).iter().flat_map(|shard| living(view, shard.id)).filter(|row| row.whole) {
         let absent = |ended: Ended| {
@@ -26,7 +28,8 @@ pub(super) async fn are_there(ask: &Ask, view: &View) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Returns when all that run may be promoted, and have their shard's log up to its end here, synced where they keep one.
+/// Waits until every running member is promotable and has its shard's log up to the position in `ends`,
+/// fsynced if it keeps a WAL. Fails at the deadline `until`.
 pub(super) async fn have(
     client: &mut Client,
     ask: &Ask,
@@ -52,7 +55,7 @@ pub(super) async fn have(
 
 async fn all_have(client: &mut Client, ask: &Ask, shard: ShardId, end: Position) -> Result<(), Ended> {
     let view = View::now(client).await?;
-    // The primary may be another by now.
+    // Check the primary too, because it may have changed.
     let primary = view.topology.shards.get(&shard).map(|shard| shard.primary);
     for row in living(&view, shard).chain(primary.and_then(|node| view.topology.nodes.get(&node))) {
         let is_in_sync = row.whole || Some(row.id) == primary;

@@ -1,6 +1,8 @@
-//! `capstan backup restore`: settings, the shape if there is none, and each effect to the primary that has its slot now.
+//! `capstan backup restore`: applies the backup's settings, forms its shards if the cluster is not formed
+//! yet, and sends each effect to the current primary of its slot.
 //!
-//! No key changes before the whole backup was read, checked and built up beside the data, and has as many keys as at its cut.
+//! No key changes until the whole backup has been read, verified and staged beside the existing data, and its
+//! key count matches the manifest.
 
 use super::directory::{self, Reader};
 use super::manifest::Manifest;
@@ -25,7 +27,7 @@ use capstan_proto::slot::{SLOTS, SlotRange};
 use serde_json::json;
 use std::time::Duration;
 
-/// Effects are sent on when so many bytes of them were read.
+/// The number of bytes of effects to read before sending them to the primaries.
 const ROUND_BYTES: u64 = 16 << 20;
 
 pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
@@ -94,7 +96,8 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Returns the warnings of the primaries. `changed` says what a failure leaves behind before the first key is replaced.
+/// Restores the keys and returns the primaries' warnings. `changed` describes what has already changed, for
+/// errors that occur before the first key is replaced.
 async fn restore_keys(
     client: &mut Client,
     (manifest, keys): (&Manifest, u64),
@@ -117,7 +120,8 @@ async fn restore_keys(
         },
     )?;
     warnings.iter().for_each(|warning| StatusLines::new(ask.json).say(&format!("warning: {warning}")));
-    // While the connections are open no other restore can begin, whose mark this would clear.
+    // Clear the marker before closing the connections. While they are open no other restore can start, so
+    // this cannot clear another restore's marker.
     unfinished::end(client).await.map_err(|ended| Ended::Badly {
             code: Code::Unknown,
             message: format!(
@@ -127,13 +131,13 @@ async fn restore_keys(
             ),
         })?;
     drop(peers);
-    // A first copy is less work than all this was.
+    // Allow twice the time spent so far: a replica's full sync is less work than the restore was.
     let limit = 2 * RealClock.boot().since(began) + Duration::from_secs(ask.timeout);
     replicas::have(client, ask, &ends, RealClock.boot().after(limit)).await?;
     Ok(warnings)
 }
 
-/// What the meta group is asked for, and the same in words.
+/// Returns the requests to send to the meta group, and the lines that describe them to the operator.
 fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Verb>, Vec<String>), Ended> {
     let (mut requests, mut said) = (Vec::new(), Vec::new());
     for (name, value) in manifest.settings.clone() {
@@ -143,7 +147,8 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         }
     }
     let policy = if args.replace { Policy::Replace } else { Policy::Append };
-    // The backup of `--until` has the libraries of the moment at which it was first made, perhaps by a dry run.
+    // Skip libraries for `--until`: its backup has those of the moment at which it was first built, perhaps
+    // by a dry run.
     if args.until.is_none()
         && let Some((request, words)) = libraries::request(manifest, view, policy)?
     {
@@ -176,7 +181,7 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
     Ok((requests, said))
 }
 
-/// How many keys are there, if they may be removed.
+/// Returns the number of existing keys. Fails if there are any and `--replace` was not given.
 fn consent(primaries: &[Peer], args: &RestoreArgs) -> Result<u64, Ended> {
     match primaries.iter().map(|peer| peer.greeting.keys).sum() {
         there if there == 0 || args.replace => Ok(there),
@@ -187,14 +192,15 @@ fn consent(primaries: &[Peer], args: &RestoreArgs) -> Result<u64, Ended> {
     }
 }
 
-/// A restore replaces only the slots that a shard owns. Keys in others would stay, and `repair` would add them to the backup's.
+/// Fails if a shard has keys in slots that it does not own. A restore would leave those keys, and `repair`
+/// would later merge them into the restored data.
 async fn all_keys_are_explained(client: &mut Client, view: &View) -> Result<(), Ended> {
     let view = unexplained::counted_in(client, view.clone()).await?;
     let found = Unexplained::all(&view).next().map(|keys| keys.finding().what);
     found.map_or(Ok(()), |what| Err(Ended::refused(format!("{what}: run `capstan repair` first"))))
 }
 
-/// The primaries, once each has all of its slots beside its data.
+/// Sends the backup to the primaries, which stage it beside their data. Returns the open connections.
 async fn send(
     client: &mut Client,
     manifest: &Manifest,
@@ -206,7 +212,8 @@ async fn send(
     consent(&peers, args)?;
     all_keys_are_explained(client, &view).await?;
     replicas::are_there(ask, &view).await?;
-    // A slot that has lost its owner a moment ago goes to the first, who refuses it.
+    // Maps each slot to an index into `peers`. A slot that has just lost its owner goes to the first primary,
+    // which rejects it.
     let mut places = vec![0; usize::from(SLOTS)];
     for (place, (peer, shard)) in peers.iter_mut().zip(owners(&view)).enumerate() {
         let slots = slots_of(&view, shard.id);
@@ -217,7 +224,7 @@ async fn send(
     let (mut meter, mut read, mut keys) = (Meter::new("sent", manifest.bytes(), ask.json), 0, 0);
     while !readers.is_empty() {
         let (mut loads, enough) = (vec![Vec::new(); peers.len()], read + ROUND_BYTES);
-        // The files take turns, so that several nodes have work.
+        // Read the files round-robin, so that several nodes have work.
         while read < enough
             && let Some(mut reader) = readers.pop_front()
         {
@@ -247,7 +254,8 @@ async fn send(
     (Some(keys) == manifest.keys() || manifest.until.is_some()).then_some(peers).ok_or_else(differs)
 }
 
-/// Puts the keys into their slots. Returns the position at which each shard's log has them, and the warnings of the primaries.
+/// Moves the staged keys into their slots. Returns the position at which each shard's log has them all, and
+/// the primaries' warnings.
 async fn put(
     peers: &mut [Peer],
     args: &RestoreArgs,

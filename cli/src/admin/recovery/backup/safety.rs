@@ -1,7 +1,8 @@
-//! Strict mode in a restore. Pure.
+//! Strict-mode checks for a restore. Pure.
 //!
-//! A shard takes a backup's keys as it takes writes. One that refuses writes would stall the restore after the first keys were
-//! replaced, so that is found out before anything changes, and with the settings that the backup brings.
+//! A shard accepts restored keys as it accepts writes, so one that refuses writes would stall the restore
+//! after the first keys were replaced. This is therefore checked before anything changes, using the settings
+//! that the restore will apply.
 
 use super::manifest::Manifest;
 use crate::admin::in_sync;
@@ -15,11 +16,11 @@ use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{Row, Topology};
 use std::collections::BTreeMap;
 
-/// What a restore does to `write-safety`.
+/// The `write-safety` configuration that results from a restore.
 pub(super) struct Safety {
-    /// The cluster, with the settings that it has afterwards.
+    /// The cluster state with the backup's settings applied.
     after: Topology,
-    /// The backup's shards that have a `write-safety` of their own, by number.
+    /// The `write-safety` overrides of the backup's shards, by shard number.
     pub(super) owns: BTreeMap<u32, WriteSafety>,
     has_keys: bool,
 }
@@ -38,7 +39,8 @@ impl Safety {
         Self { after, owns, has_keys: manifest.keys().is_some() && !args.topology_only }
     }
 
-    /// For a cluster that keeps its shards, and they their modes: a note for each strict shard whose keys come to another mode.
+    /// Checks that a formed cluster, whose shards keep their modes, would accept the keys. Returns a note for
+    /// each strict shard of the backup whose slots now belong to an asynchronous shard.
     pub(super) fn of_formed(&self, manifest: &Manifest, view: &View) -> Result<Vec<String>, Ended> {
         for shard in owners(view) {
             let name = format!("shard {}", shard.number);
@@ -55,7 +57,8 @@ impl Safety {
         Ok(weakened.map(|shard| format!("the backup's shard {} {note}", shard.number)).collect())
     }
 
-    /// For a cluster that gets the backup's shards, with these members: their modes in words.
+    /// Checks that the backup's shards, formed from `members`, would accept the keys. Returns a line for each
+    /// `write-safety` override.
     pub(super) fn of_new(&self, manifest: &Manifest, members: &[Vec<NodeId>]) -> Result<Vec<String>, Ended> {
         for (shard, nodes) in manifest.shards.iter().zip(members).filter(|(it, _)| !it.slots.is_empty()) {
             let (name, own) = (format!("the backup's shard {}", shard.number), self.owns.get(&shard.number));

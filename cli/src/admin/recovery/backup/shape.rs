@@ -1,7 +1,8 @@
-//! How a cluster that is not formed yet gets the shape of a backup. Pure.
+//! Forms the shards of a backup in a cluster that is not formed yet. Pure.
 //!
-//! Who gets which part follows from the nodes that are registered, and slots are given last: so whoever is interrupted finds the
-//! cluster not formed, comes to the same parts, and asks for what is missing.
+//! The assignment depends only on the registered nodes, and slots are assigned last. After an interruption
+//! the cluster therefore still counts as not formed, and a rerun computes the same assignment and sends only
+//! the missing requests.
 
 use super::manifest::Manifest;
 use crate::admin::view::{View, address};
@@ -17,12 +18,13 @@ use std::collections::BTreeMap;
 const OTHERWISE: &str =
     "the cluster is partly formed, with another layout than the backup's: assign every slot first";
 
-/// Whether every slot of the backup has an owner.
+/// Returns whether every slot of the backup has an owner in the cluster.
 pub(super) fn is_formed(manifest: &Manifest, view: &View) -> bool {
     manifest.slots().flat_map(SlotRange::slots).all(|slot| view.topology.owner(slot).is_some())
 }
 
-/// The members of each shard, its founder first: those at the same addresses if all are there, else all nodes, spread over the machines.
+/// Returns the members of each shard, primary first. They are the nodes at the backup's addresses if all of
+/// those are running. Otherwise all running nodes are spread over the shards by machine.
 pub(super) fn members(manifest: &Manifest, view: &View) -> Result<Vec<Vec<NodeId>>, String> {
     let living = view.topology.nodes.values().filter(|row| !row.dead);
     let living: BTreeMap<String, &NodeRow> = living.map(|row| (address(&row.addresses), row)).collect();
@@ -43,13 +45,13 @@ pub(super) fn members(manifest: &Manifest, view: &View) -> Result<Vec<Vec<NodeId
     Ok(parts.iter().map(|part| part.iter().map(|at| nodes[*at].id).collect()).collect())
 }
 
-/// The nodes that a restore would put into shards.
+/// Returns the unassigned nodes that a restore would put into shards.
 pub(super) fn joining(manifest: &Manifest, view: &View) -> Vec<NodeId> {
     let members = members(manifest, view).ok().filter(|_| !is_formed(manifest, view));
     admission::free(view, members.into_iter().flatten().flatten())
 }
 
-/// All that is still to be asked for, in its order.
+/// Returns the requests that are still needed to form the shards, in order.
 pub(super) fn requests(
     manifest: &Manifest,
     view: &View,
@@ -57,7 +59,8 @@ pub(super) fn requests(
     fresh: impl Fn() -> ShardId,
 ) -> Result<Vec<Verb>, &'static str> {
     let shard_of = |node: &NodeId| view.topology.nodes.get(node).and_then(|row| row.shard);
-    // Within one group no shard begins twice: its positions would mean two things.
+    // Reuse the backup's shard ids only in a different meta group. Within one group, a reused id would make
+    // log positions ambiguous.
     let keeps_names = view.topology.group.map(|group| group.to_string()) != manifest.group;
     let (mut joins, mut slots) = (Vec::new(), Vec::new());
     for (shard, nodes) in manifest.shards.iter().zip(members) {

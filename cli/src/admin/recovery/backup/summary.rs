@@ -7,7 +7,7 @@ use crate::progress::Meter;
 use serde_json::json;
 use std::path::Path;
 
-/// Reads every block and every effect.
+/// Verifies the backup by reading every block and every effect.
 pub(super) async fn check(dir: &Path, manifest: &Manifest, json: bool) -> Result<(), Ended> {
     let (mut meter, mut read) = (Meter::new("read", manifest.bytes(), json), 0);
     for mut reader in Reader::all(dir, manifest).await? {
@@ -18,7 +18,7 @@ pub(super) async fn check(dir: &Path, manifest: &Manifest, json: bool) -> Result
     Ok(())
 }
 
-/// The last word about a backup; programs get `more` in the place of `what`.
+/// Prints the final line about a backup, ending in `what`. JSON output has the fields of `more` instead.
 pub(super) fn tell(manifest: &Manifest, what: &str, mut more: serde_json::Value, json: bool) {
     if json {
         (more["keys"], more["backup"]) = (json!(manifest.keys()), json!(manifest));

@@ -1,7 +1,8 @@
-//! The mark of a restore that has begun to replace keys and has not finished.
+//! The marker for a restore that has begun to replace keys and has not finished.
 //!
-//! It is committed before the first key changes and cleared after the last, so it outlasts the subcommand however that ends. Until a
-//! restore completes, or an operator accepts the mixture by `capstan backup accept-partial`, `check` and `status` report it.
+//! It is committed before the first key changes and cleared after the last, so it persists however the
+//! subcommand exits. `check` and `status` report it until a restore completes, or an operator accepts the
+//! mixed data with `capstan backup accept-partial`.
 
 use super::manifest::Manifest;
 use crate::admin::change::{self, Change};
@@ -17,12 +18,12 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::settings::UNFINISHED_RESTORE;
 
-/// `taken_ms` is the time of the backup; 0 clears the mark.
+/// Builds the request that sets the marker to `taken_ms`, the time of the backup. 0 clears it.
 fn request(taken_ms: u64) -> Verb {
     Verb::SetSetting(v1::Setting { name: UNFINISHED_RESTORE.to_owned(), value: taken_ms.to_string() })
 }
 
-/// Commits the mark. A cluster that still has servers of an earlier release cannot keep one.
+/// Commits the marker. Does nothing if the cluster's feature level is too low to store it.
 pub(super) async fn begin(client: &mut Client, manifest: &Manifest) -> Result<(), Ended> {
     if View::now(client).await?.topology.level >= Level::SIXTH {
         let taken_ms = time::parse(&manifest.taken).map_or(0, |taken| taken.0);
@@ -31,7 +32,7 @@ pub(super) async fn begin(client: &mut Client, manifest: &Manifest) -> Result<()
     Ok(())
 }
 
-/// Clears the mark.
+/// Clears the marker.
 pub(super) async fn end(client: &mut Client) -> Result<(), Ended> {
     if unfinished_restore(&View::now(client).await?).is_some() {
         change::ask(client, None, request(0)).await?;
@@ -39,7 +40,7 @@ pub(super) async fn end(client: &mut Client) -> Result<(), Ended> {
     Ok(())
 }
 
-/// `capstan backup accept-partial`
+/// Runs `capstan backup accept-partial`.
 pub(super) async fn accept(steps: Steps, ask: &Ask) -> Result<(), Ended> {
     let mut client = connect(ask)?;
     let view = View::now(&mut client).await?;

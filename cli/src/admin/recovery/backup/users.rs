@@ -1,7 +1,7 @@
-//! The ACL users in a backup, which are part of its cluster state. Pure.
+//! Restores the ACL users of a backup, which are part of its cluster state. Pure.
 //!
-//! A cluster that has users of its own keeps them unless `--replace` is given: a restore must not bring back a revoked
-//! password unasked. It deletes no user.
+//! A cluster that already has users keeps them unless `--replace` is given, so that a restore cannot silently
+//! bring back a revoked password. A restore never deletes a user.
 
 use super::manifest::Manifest;
 use crate::admin::view::View;
@@ -9,7 +9,8 @@ use crate::args::recovery::RestoreArgs;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::users::{Stage, UserChange};
 
-/// Adds the request for the users that differ from the cluster's, and the same in words.
+/// Appends the request that restores the users that differ from the cluster's, with a description, or a note
+/// on why they are skipped.
 pub(super) fn plan(
     manifest: &Manifest,
     view: &View,

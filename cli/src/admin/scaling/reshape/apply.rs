@@ -1,8 +1,9 @@
-//! `capstan apply`: the cluster becomes what a file says, by the steps that lie between the two.
+//! `capstan apply`: plans and runs the steps that make the cluster match a file.
 //!
-//! Shards have no names in the file: each is the one that has most of its nodes. Free nodes get their copies before others
-//! are given up, and a shard ends only when its slots have left, so no file loses data. A node that changes shards may leave one
-//! without a replica, which a note says.
+//! Shards have no names in the file, so each is matched to the existing shard that has most of its nodes.
+//! Unassigned nodes sync before other copies are removed, and a shard is removed only after its slots have
+//! moved, so no file can lose data. A node that changes shards may leave a shard without a replica; the plan
+//! has a note for that.
 
 use super::declared::{self, Declared, Safety, Shard};
 use super::keys::Primaries;
@@ -88,7 +89,7 @@ pub(super) fn plan<'v>(
     Ok(shaping.plan)
 }
 
-/// A note on a shard whose copies are all on one machine, in a cluster that has others.
+/// Returns a note if all nodes of `shard` are on one machine although the cluster has others.
 fn crowded(view: &View, shard: &Shard) -> Option<String> {
     let nodes = &view.topology.nodes;
     let host = machine(nodes.get(shard.nodes.get(1)?)?);
@@ -99,7 +100,8 @@ fn crowded(view: &View, shard: &Shard) -> Option<String> {
     })
 }
 
-/// Which shard of the cluster each one of the file is; none: a new one. Having its primary counts first among equals.
+/// Matches each declared shard to the existing shard with the most nodes in common, or to `None` if it is
+/// new. In a tie, a match that includes the existing primary wins.
 fn matched(view: &View, declared: &[Shard]) -> Vec<Option<ShardId>> {
     let mut pairs = BTreeSet::new();
     for (at, shard) in declared.iter().enumerate() {
@@ -118,13 +120,13 @@ fn matched(view: &View, declared: &[Shard]) -> Vec<Option<ShardId>> {
     ids
 }
 
-/// A plan on its way to what is declared.
+/// Builds the plan that leads to the declared layout.
 struct Shaping<'v, 'd> {
     plan: Plan<'v>,
     shards: &'d [(ShardId, &'d Shard)],
-    /// The shard that each node was last put in.
+    /// The shard to which each node was last assigned.
     places: BTreeMap<NodeId, ShardId>,
-    /// Who leads the declared shards after the steps so far.
+    /// The primaries of the declared shards after the steps so far.
     leaders: BTreeSet<NodeId>,
 }
 
@@ -145,13 +147,15 @@ impl Shaping<'_, '_> {
         Ok(from)
     }
 
-    /// Nodes go to their shards, as far as that can be done now: by where they are, and where they are to be.
+    /// Adds steps that make nodes replicas of their declared shards. Only nodes for which
+    /// `can_move(current_shard, declared_shard)` holds are moved in this call.
     fn follow(&mut self, now: impl Fn(Option<ShardId>, ShardId) -> bool) -> Result<(), String> {
         let view = self.plan.view;
         for &(shard, declared) in self.shards {
             for &node in &declared.nodes {
                 let (from, step) = (self.places.get(&node).copied(), Step::Follow { node, shard });
-                // An interrupted plan may have begun this copy: it is complete before another is given up.
+                // An interrupted plan may have started this full sync. Wait for it before another copy is
+                // removed.
                 let begun = from == Some(shard)
                     && lives(view, node)
                     && view.topology.nodes.get(&node).is_some_and(|row| row.shard == from && !row.whole);
@@ -165,7 +169,7 @@ impl Shaping<'_, '_> {
         Ok(())
     }
 
-    /// Primaries that do not stay in their shards hand them over.
+    /// Adds a failover for each primary that does not stay in its shard.
     fn hand_over(&mut self) -> Result<(), String> {
         let view = self.plan.view;
         for (shard, declared) in self.shards {
@@ -181,7 +185,8 @@ impl Shaping<'_, '_> {
         Ok(())
     }
 
-    /// The nodes of a new shard are free, or replicas by now: with one of a shard that ends it would be that shard.
+    /// Adds steps that create the new shards. Their nodes are unassigned or replicas by now, because a
+    /// declared shard that included a node of a shard being removed would have been matched to that shard.
     fn found(&mut self) -> Result<(), String> {
         let known = &self.plan.view.topology.shards;
         for &(shard, declared) in self.shards.iter().filter(|(id, _)| !known.contains_key(id)) {
@@ -195,7 +200,8 @@ impl Shaping<'_, '_> {
         Ok(())
     }
 
-    /// Before slots move, so that those of a strict shard are never in an asynchronous one on their way.
+    /// Adds steps that set `write-safety` overrides. They precede slot moves, so that slots of a strict shard
+    /// are never temporarily in an asynchronous one.
     fn set_safety(&mut self) {
         for &(shard, declared) in self.shards {
             let now = self.plan.view.topology.shards.get(&shard).and_then(|row| row.safety.own);
@@ -209,7 +215,8 @@ impl Shaping<'_, '_> {
 
     fn share(&mut self) -> Result<(), String> {
         let (plan, mut rest) = (&mut self.plan, Slot::all().collect::<BTreeSet<_>>());
-        // Who gave a slot up has kept its keys, and would free them once it is another's.
+        // The former owner of an unassigned slot still has its keys, and would free them once another shard
+        // owns the slot.
         let keys = plan.view.leader_is_new || plan.view.reports.values().any(|it| it.health.keys > 0);
         if keys && !plan.view.topology.shards.is_empty() && plan.view.unassigned_slots() > 0 {
             return Err(
@@ -226,7 +233,7 @@ impl Shaping<'_, '_> {
         Ok(())
     }
 
-    /// Who is to lead does, and who is not named leaves.
+    /// Adds steps that promote the declared primaries and remove the nodes that the file does not list.
     fn finish(&mut self, stays: impl Fn(ShardId) -> bool) {
         for &(shard, declared) in self.shards {
             if let Some(node) = declared.primary.filter(|node| !self.leaders.contains(node)) {

@@ -1,6 +1,6 @@
-//! The file that says what a cluster is to be: read, and written from one that runs. Pure.
+//! The TOML file of `capstan apply`: parses it, or generates it from a running cluster. Pure.
 //!
-//! Whatever is not understood is an error: a misspelt word must not read as "this is to go".
+//! Anything unrecognized is an error, so that a typo is never taken as a request to remove something.
 
 use super::plan::{Plan, members};
 use crate::admin::maintenance::settings;
@@ -14,38 +14,37 @@ use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 use toml_edit::{Array, DocumentMut, Item, Table, Value};
 
-/// What a file says.
+/// The desired state that a file declares.
 #[derive(Debug, Default)]
 pub(super) struct Declared {
-    /// Every setting in its canonical form; none if the file does not speak of settings.
+    /// Every cluster setting with its canonical value, or empty if the file has no `[settings]`.
     pub(super) settings: BTreeMap<&'static str, String>,
-    /// Every shard; none if the file does not speak of shards.
+    /// Every shard, or empty if the file has no `[[shard]]`.
     pub(super) shards: Vec<Shard>,
-    /// What is taken otherwise than it is written.
+    /// Notes on values that do not take effect as written.
     pub(super) notes: Vec<String>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Shard {
-    /// At least one, and in no other shard.
+    /// The shard's nodes: at least one, and none of them in another shard.
     pub(super) nodes: Vec<NodeId>,
-    /// One of them; none: whichever.
+    /// One of `nodes`, or `None` if any of them may be the primary.
     pub(super) primary: Option<NodeId>,
-    /// Those that it has by name.
+    /// The slots that are explicitly assigned to the shard.
     pub(super) slots: BTreeSet<Slot>,
-    /// Its share of those that nobody has by name.
+    /// The shard's relative share of the slots that are not explicitly assigned.
     pub(super) weight: u32,
-    /// Its own `write-safety`.
     pub(super) safety: Safety,
 }
 
-/// What a file says of a shard's own `write-safety`.
+/// A shard's `write-safety` override, as declared in the file.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) enum Safety {
-    /// Nothing: an older file must not end strict mode.
+    /// Not mentioned. The override is kept, so that an older file cannot turn off strict mode.
     #[default]
     Unchanged,
-    /// This; none: the cluster's.
+    /// Set the override, or with `None` use the cluster's value.
     Own(Option<WriteSafety>),
 }
 
@@ -86,7 +85,7 @@ pub(super) fn read(text: &str, view: &View) -> Result<Declared, String> {
     }
 }
 
-/// A single value, as it would stand on a command line.
+/// Converts a scalar TOML value to the string that would be passed on a command line.
 fn plain(key: &str, item: &Item) -> Result<String, String> {
     match item.as_value() {
         Some(Value::String(text)) => Ok(text.value().clone()),
@@ -149,8 +148,9 @@ fn shard(table: &Table, view: &View) -> Result<Shard, String> {
     }
 }
 
-/// A file that changes nothing. It names no primary, so that it stays true over failovers, and slots only if they are not
-/// shared evenly, so that a shard more or less is all that has to be written.
+/// Generates a file that describes the cluster as it is. It omits primaries, so that it stays valid across
+/// failovers. It lists slots only if they are unevenly distributed, so that adding or removing a shard needs
+/// no other edit.
 pub(super) fn write(view: &View) -> String {
     let mut lines =
         vec!["# For `capstan apply -f`. Settings that are not named have their defaults.".to_owned()];
@@ -161,7 +161,7 @@ pub(super) fn write(view: &View) -> String {
     let mut evened = Plan::new(view);
     let equal: Vec<_> = view.shards().iter().map(|shard| (shard.id, WEIGHT_ONE)).collect();
     evened.share(&Slot::all().collect::<Vec<_>>(), &equal, 0.0);
-    // Another node may listen where a lost one did.
+    // Fall back to the id if the address is ambiguous: another node may listen where a lost one did.
     let name = |node: NodeId| match names::node(view, &view.address(node)) == Ok(node) {
         true => view.address(node),
         false => names::short(node),

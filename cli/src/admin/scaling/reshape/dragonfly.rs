@@ -1,17 +1,19 @@
-//! Dragonfly's cluster configuration as a file of `capstan apply`. Pure.
+//! Reads Dragonfly's JSON cluster configuration as input for `capstan apply`. Pure.
 
 use super::declared::{Declared, Shard};
 use crate::admin::view::View;
 use capstan_proto::layout::{LayoutShard, json};
 use capstan_proto::slot::Slot;
 
-/// Whether a file is JSON. A TOML file may begin with a bracket too, but then a name or a second bracket follows.
+/// Returns whether `text` is JSON. A TOML file may start with a bracket too, but a name or a second bracket
+/// follows it.
 pub(super) fn is_json(text: &str) -> bool {
     let mut marks = text.chars().filter(|mark| !mark.is_whitespace() && *mark != '\u{feff}');
     matches!((marks.next(), marks.next()), (Some('{'), _) | (Some('['), Some('{' | ']')))
 }
 
-/// Every shard has its slots by name, those of `migrations` at their target, and its master as its primary.
+/// Parses the configuration. All slots are assigned explicitly, those in `migrations` to their target, and
+/// each master becomes its shard's primary.
 pub(super) fn read(text: &str, view: &View) -> Result<Declared, String> {
     let layout = json::read(text.as_bytes()).map_err(|bad| bad.0)?;
     let mut nodes = layout.shards().iter().flat_map(LayoutShard::nodes);

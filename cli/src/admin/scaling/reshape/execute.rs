@@ -1,7 +1,8 @@
-//! Shows a plan, asks, and carries it out: one step after the other, and moves between different shards side by side.
+//! Shows a plan, asks for confirmation and executes it. Steps run in order, except that slot moves between
+//! different shards run concurrently.
 //!
-//! What is refused or undone has changed nothing, and is tried again after a pause that grows: a failover or an election in the
-//! middle of a plan costs time and nothing else.
+//! A step that is refused or rolled back has changed nothing, and is retried with backoff. A failover or an
+//! election during a plan therefore only delays it.
 
 use super::keys::{Primaries, Trouble};
 use super::plan::Plan;
@@ -21,34 +22,37 @@ use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const SAY_EVERY: Duration = Duration::from_secs(1);
-/// Between the first try and the second; doubled each time.
+/// The delay before the first retry. It doubles with each retry.
 const PAUSE_FIRST: Duration = Duration::from_millis(250);
-/// Their pauses add up to 32 s: several leases and elections.
+/// Maximum tries of one action. Their delays add up to 32 s, enough for several leases and elections.
 const TRIES_MAX: u32 = 8;
 
 /// A step that is not done yet.
 struct Pending<'c> {
     step: &'c Step,
-    /// With its number.
+    /// The step's number and description.
     said: String,
-    /// What was last tried for it, how often, and why that came to nothing.
+    /// The last action tried for this step. `tries` counts its consecutive attempts.
     tried: Option<Next>,
     tries: u32,
+    /// Why the last attempt failed, if it turns out to need a retry.
     vain: String,
     not_before: Boot,
-    /// The migration that was last seen to work for it, and at which index.
+    /// The migration last seen moving this step's slots, and the cluster state index at that time.
     under_way: Option<(MigrationId, u64)>,
 }
 
-/// What came of a look at a step.
+/// The result of polling a step.
 enum Look {
     Done,
-    /// Something was asked for: what was seen of the cluster is old.
+    /// An action was attempted, so the view of the cluster is stale.
     Asked,
+    /// The step is waiting for the given reason, or with `None` for another migration to finish.
     Waits(Option<String>),
 }
 
-/// All that is left to do for a subcommand that has its plan. `idle` is what it means that there is no step in it.
+/// Shows `plan`, asks for confirmation and executes it. `idle` explains to the operator what an empty plan
+/// means.
 pub(super) async fn run(
     (client, primaries): (&mut Client, &Primaries),
     plan: &Plan<'_>,
@@ -153,7 +157,7 @@ impl<'c> Pending<'c> {
     async fn look(&mut self, client: &mut Client, primaries: &Primaries, view: &View) -> Result<Look, Ended> {
         let stopped = |why: &str| Ended::refused(format!("stopped at step {}: {why}", self.said));
         let (next, clock) = (self.step.next(view).map_err(|why| stopped(&why))?, Env::real().clock);
-        // What an operator has cancelled is not begun again.
+        // Do not restart a migration that an operator has cancelled.
         if let Some((id, seen)) = self.under_way.take_if(|(id, _)| !view.topology.migrations.contains_key(id))
             && next != Next::Done
         {
@@ -210,7 +214,7 @@ impl<'c> Pending<'c> {
     }
 }
 
-/// Asks the meta group, and says why that was in vain: nobody reads it unless it has to be asked for again.
+/// Proposes `verb`, and returns the failure reason to show if the step turns out to need a retry.
 async fn ask(client: &mut Client, verb: &Verb) -> Result<String, Ended> {
     let reply = client.propose(request_id(None), &author(), verb.clone()).await?;
     Ok(match reply.done {

@@ -1,4 +1,5 @@
-//! What only data nodes know and do, asked of them as a client would: how much is in a slot, and keys sent one by one.
+//! A minimal RESP client for what only data nodes can do: measure the contents of slots, and move keys with
+//! MIGRATE.
 
 use super::plan::Loads;
 use super::step::Duplicates;
@@ -16,18 +17,18 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 const DIAL_LIMIT: Duration = Duration::from_secs(10);
-/// For one MIGRATE.
 const SEND_LIMIT_MS: u64 = 60_000;
-/// For any answer: MIGRATE gives up first.
+/// The timeout for any reply. It is longer than MIGRATE's, so that MIGRATE times out first.
 const ANSWER_LIMIT: Duration = Duration::from_millis(SEND_LIMIT_MS + 10_000);
-/// Keys of one MIGRATE, and questions whose answers were not read yet.
+/// Maximum number of keys in one MIGRATE, and of pipelined requests.
 const BATCH: usize = 100;
-/// A primary that has not heard of the last move is asked again after this, and so often: for ten seconds.
+/// The delay before querying a primary again that has not seen the latest slot move. `SLOT_STATS_TRIES_MAX`
+/// tries take ten seconds.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 const ASKS_MAX: u32 = 100;
-/// A line of an answer.
+/// Maximum length of one line of a reply.
 const LINE_MAX: u64 = 64 * 1024;
-/// The values of an answer: SLOT-STATS has five for each slot.
+/// Maximum number of values in a reply. SLOT-STATS returns five per slot.
 const WORDS_MAX: usize = 100_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -43,19 +44,19 @@ pub(super) enum Trouble {
     Duplicates { at: String, key: String },
 }
 
-/// The values of an answer one after the other, whatever lists they stand in; or the error that it is.
+/// A reply's values with nested arrays flattened, or the text of an error reply.
 type RespReply = Result<Vec<Vec<u8>>, String>;
 
-/// The way to the data nodes.
+/// The credentials for connecting to the client ports of data nodes.
 #[derive(Default)]
 pub(super) struct Primaries {
     pub(super) password: Option<String>,
-    /// For nodes that have a TLS port.
+    /// The connector for nodes that have a TLS port.
     pub(super) tls: Option<Connector>,
 }
 
 impl Primaries {
-    /// What each slot weighs at its owner.
+    /// Queries the load of each slot from its owner.
     pub(super) async fn loads(&self, view: &View, by: Measure) -> Result<Loads, Trouble> {
         let mut loads = Loads { by, ..Loads::default() };
         let metric: &[u8] = match by {
@@ -70,7 +71,7 @@ impl Primaries {
         Ok(loads)
     }
 
-    /// How many keys a node has in each of these slots, whoever owns them.
+    /// Returns the number of keys that `node` has in each of `slots`, whether or not it owns them.
     pub(super) async fn count(&self, view: &View, node: NodeId, slots: &[Slot]) -> Result<Vec<u64>, Trouble> {
         let (mut line, mut counts) = (self.dial(view, node).await?, Vec::new());
         for some in slots.chunks(BATCH) {
@@ -84,7 +85,7 @@ impl Primaries {
         Ok(counts)
     }
 
-    /// Has one node send another all that it has in an open slot.
+    /// Migrates all keys of an open slot from node `from` to node `to`.
     pub(super) async fn send(
         &self,
         view: &View,
@@ -110,7 +111,7 @@ impl Primaries {
             match line.hear().await? {
                 Ok(_) => {}
                 Err(why) if !why.contains("BUSYKEY") => return Err(line.failed(why)),
-                // The answer does not say which.
+                // BUSYKEY does not name the key, so continue one key at a time.
                 Err(_) if keys.len() > 1 => batch = 1,
                 Err(_) if duplicates == Duplicates::IsDropped => {
                     line.must(&[b"ASKING"]).await?;
@@ -143,7 +144,7 @@ impl Primaries {
     }
 }
 
-/// A connection to one node.
+/// A RESP connection to one node.
 struct Line {
     at: String,
     stream: BufReader<Stream>,
@@ -159,7 +160,7 @@ impl Line {
         }
     }
 
-    /// What the slots of its shard weigh, once it knows of them all.
+    /// Queries the load of each slot of `shard`, retrying until the node's slots agree with `view`.
     async fn loads(
         &mut self,
         view: &View,
@@ -168,7 +169,7 @@ impl Line {
     ) -> Result<BTreeMap<Slot, u64>, Trouble> {
         for _ in 0..ASKS_MAX {
             let words = self.must(&[b"CLUSTER", b"SLOT-STATS", b"SLOTSRANGE", b"0", b"16383"]).await?;
-            // A slot, then names with a number each.
+            // The reply has a slot number, then pairs of metric name and value, for each slot.
             let (mut words, mut slot, mut told) = (words.iter(), None, BTreeMap::new());
             while let Some(word) = words.next() {
                 if let Some(number) = number(word) {
@@ -201,7 +202,8 @@ impl Line {
         self.hear().await?.map_err(|why| self.failed(why))
     }
 
-    /// Memory grows with what has come, not with what is announced (I12).
+    /// Sends the queued commands and reads one reply. Memory grows with the bytes received, not with the
+    /// announced lengths (I12).
     async fn exchange(&mut self) -> io::Result<RespReply> {
         self.stream.write_all(&std::mem::take(&mut self.unsent)).await?;
         let garbled = || io::Error::other("it closed the connection, or does not speak RESP");
@@ -229,7 +231,8 @@ impl Line {
     }
 }
 
-/// Whether a primary has told of just the slots that a view gives its shard. Those on their way may be on either side.
+/// Returns whether `reported` has exactly the slots that `view` assigns to `shard`. Migrating slots may be on
+/// either side.
 pub(super) fn agrees(view: &View, shard: ShardId, told: &BTreeMap<Slot, u64>) -> bool {
     let topology = &view.topology;
     Slot::all().all(|slot| {

@@ -1,8 +1,8 @@
 //! `rebalance`, `remove-node`, `repair` and `apply`: the subcommands that change the layout of a cluster.
 //!
-//! Each reads the cluster state once and writes a [`plan`]: a list of [`step`]s. `--dry-run` prints that list, and [`execute`] gets
-//! nothing else, so nothing is done that was not shown. A step tells from the cluster state alone whether it is done. An
-//! interrupted subcommand therefore resumes by planning again.
+//! Each reads the cluster state once and builds a [`plan`]: a list of [`step`]s. `--dry-run` prints that
+//! list, and [`execute`] receives only that list, so nothing is done that was not shown. Whether a step is
+//! done follows from the cluster state alone, so an interrupted subcommand resumes by planning again.
 
 pub(super) mod apply;
 mod balance;

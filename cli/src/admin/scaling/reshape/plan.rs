@@ -1,4 +1,4 @@
-//! A plan while it is written: its steps so far, and who owns which slot once they are done. Pure.
+//! A plan under construction: its steps so far, and the owner of each slot after them. Pure.
 
 use super::balance::{self, Holder};
 use super::step::{Step, lives};
@@ -11,7 +11,7 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::ShardRow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What each slot weighs.
+/// The load of each slot, in the measure `by`.
 #[derive(Debug, Default)]
 pub(super) struct Loads {
     pub(super) by: Measure,
@@ -27,12 +27,12 @@ impl Loads {
     }
 }
 
-/// What is to be done to a cluster, in order.
+/// The ordered steps to apply to a cluster.
 pub(super) struct Plan<'v> {
-    /// The cluster before.
+    /// The cluster before any step.
     pub(super) view: &'v View,
     pub(super) steps: Vec<Step>,
-    /// What whoever agrees should know.
+    /// Notes for the operator to read before confirming.
     pub(super) notes: Vec<String>,
     pub(super) loads: Loads,
     owners: Vec<Option<ShardId>>,
@@ -44,7 +44,7 @@ impl<'v> Plan<'v> {
         Self { view, steps: Vec::new(), notes: Vec::new(), loads: Loads::default(), owners }
     }
 
-    /// Who owns a slot after the steps so far.
+    /// Returns the owner of `slot` after the steps so far.
     pub(super) fn owner(&self, slot: Slot) -> Option<ShardId> {
         self.owners.get(slot.index()).copied().flatten()
     }
@@ -58,7 +58,8 @@ impl<'v> Plan<'v> {
         self.steps.push(step);
     }
 
-    /// Before slots are shared out. Those that are on their way count as arrived: an interrupted plan may have sent them.
+    /// Adds a step for each migration in progress, so that its slots count as moved: an interrupted plan may
+    /// have started it. Call this before distributing slots. Fails if a slot is open or has unexplained keys.
     pub(super) fn let_arrive(&mut self) -> Result<(), String> {
         let topology = &self.view.topology;
         if let Some((slot, _)) = topology.open.keys().next() {
@@ -78,7 +79,8 @@ impl<'v> Plan<'v> {
         Ok(())
     }
 
-    /// Shares these slots out by weight; an owner that has none gives them up.
+    /// Distributes `slots` by `weights`, unless all shards are within `percent` percent of their share. An
+    /// owner without a weight loses those slots.
     pub(super) fn share(&mut self, slots: &[Slot], weights: &[(ShardId, u32)], percent: f64) {
         let mut owners: Vec<Option<ShardId>> = weights.iter().map(|(shard, _)| Some(*shard)).collect();
         let mut holders: Vec<Holder> =
@@ -99,7 +101,7 @@ impl<'v> Plan<'v> {
         }
     }
 
-    /// Gives these slots, and no others, to those of some shards that have the fewest.
+    /// Gives `slots` to the shards among `takers` that have the fewest slots. No other slots move.
     pub(super) fn spread(&mut self, slots: &[Slot], takers: &[ShardId]) {
         let has = |shard: &ShardId| self.owners.iter().filter(|owner| **owner == Some(*shard)).count();
         let mut fewest: BTreeSet<(usize, usize)> = takers.iter().map(has).zip(0..).collect();
@@ -112,7 +114,8 @@ impl<'v> Plan<'v> {
         self.share(slots, &gets, 0.0);
     }
 
-    /// One of these nodes leads the shard: the first that holds a complete copy, else the first that will.
+    /// Adds a failover of `shard` to one of `candidates` and returns that node: the first that is in sync, or
+    /// else the first that is running and not drained.
     pub(super) fn hand_over(&mut self, shard: &ShardRow, heirs: &[NodeId]) -> Result<NodeId, String> {
         let view = self.view;
         let able = heirs.iter().filter(|node| lives(view, **node) && !view.topology.drained.contains(node));
@@ -129,7 +132,7 @@ impl<'v> Plan<'v> {
         Ok(heir.id)
     }
 
-    /// Those of these nodes whose processes have ended are not listed any more.
+    /// Adds a step that removes each dead node among `nodes` from the cluster state.
     pub(super) fn forget(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         let rows = &self.view.topology.nodes;
         let ended = nodes.into_iter().filter(|node| rows.get(node).is_some_and(|row| row.dead));
@@ -137,7 +140,7 @@ impl<'v> Plan<'v> {
     }
 }
 
-/// The nodes of a shard, its primary first.
+/// Returns the nodes of a shard, primary first.
 pub(super) fn members(shard: &ShardRow) -> impl Iterator<Item = NodeId> {
     std::iter::once(shard.primary).chain(shard.replicas.iter().copied())
 }

@@ -1,4 +1,4 @@
-//! `capstan rebalance`: each shard gets its share of the slots, the keys or the bytes.
+//! `capstan rebalance`: gives each shard its share of the slots, keys or bytes.
 
 use super::execute;
 use super::keys::Primaries;
@@ -43,7 +43,7 @@ pub(super) fn plan<'v>(
     Ok(plan)
 }
 
-/// Of every shard. One is named by itself, or by one of its nodes.
+/// Returns the weight of every shard. A name in `given` identifies a shard directly or by one of its nodes.
 fn weights(view: &View, given: &[(String, u32)]) -> Result<Vec<(ShardId, u32)>, String> {
     let mut named = BTreeMap::new();
     for (name, weight) in given {

@@ -1,7 +1,8 @@
-//! `capstan remove-node`: nodes leave the cluster, and all that they hold stays in it.
+//! `capstan remove-node`: removes nodes from the cluster without losing their data.
 //!
-//! A primary hands its shard to a replica that stays; a shard of which nobody stays gives its slots to the others, and ends.
-//! No flag makes this lose data: the word for that is `capstan lost`.
+//! A primary fails over to a replica that stays. A shard that loses all its nodes first migrates its slots to
+//! the other shards, and is then removed. No flag makes this subcommand lose data; `capstan lost` exists for
+//! that.
 
 use super::execute;
 use super::keys::Primaries;
@@ -22,7 +23,7 @@ pub(crate) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
     let view = View::now(&mut client).await?;
     let mut nodes = BTreeSet::new();
     for name in &args.nodes {
-        // A host stands for its dead nodes, too.
+        // A host name also selects the dead nodes on that host.
         let dead = view.topology.nodes.values().filter(|row| {
             row.dead && [&row.addresses.ip, &row.addresses.hostname].contains(&name) && !name.is_empty()
         });
@@ -54,7 +55,8 @@ pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<
         if go.contains(&shard.primary) {
             plan.hand_over(shard, &stay)?;
         }
-        // Incomplete copies first: a complete one would wait for them.
+        // Remove incomplete replicas first, because the removal of a complete one would wait for them to
+        // sync.
         go.sort_by_key(|node| view.topology.nodes.get(node).is_some_and(|row| row.whole));
         go.into_iter().for_each(|node| plan.then(Step::Leave { node }));
         if stay.into_iter().filter(|node| lives(view, *node)).count() < 2 {
@@ -91,7 +93,7 @@ fn empty(plan: &mut Plan<'_>, ending: &[&ShardRow], staying: &[&ShardRow]) -> Re
     Ok(())
 }
 
-/// Of a shard that nobody serves it is not known who has its data.
+/// Fails if the shard has no working primary, because it is then unknown which node has its data.
 pub(super) fn must_be_led(view: &View, shard: &ShardRow) -> Result<(), String> {
     let (number, primary) = (shard.number, view.address(shard.primary));
     match is_led(view, shard) {

@@ -1,8 +1,11 @@
-//! `capstan repair`: mends what `capstan check` finds, as far as that takes no machine and no decision, and names the rest.
+//! `capstan repair`: fixes the problems found by `capstan check` that need neither new machines nor a
+//! decision, and lists the rest.
 //!
-//! A slot without an owner goes to whoever has most of its keys. A move by hand that was left half way is finished, and one
-//! that had not begun is taken back. Keys that nothing explains go to their owner too. So all keys of a slot end there, and clients go on seeing the values that
-//! they saw. Nodes that are lost for good make room for others that have no shard.
+//! * A slot without an owner goes to the shard that has most of its keys.
+//! * A manual slot move is completed if it has begun, and otherwise reverted.
+//! * Unexplained keys move to the owner of their slot. All keys of a slot thus end up at its owner, and
+//!   clients keep seeing the same values.
+//! * Nodes that were declared lost are replaced with unassigned nodes.
 
 use super::execute;
 use super::keys::{Primaries, Trouble};
@@ -21,10 +24,11 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::NodeRow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For each slot that is open, has no owner, or has keys at another shard: the shards that have keys in it, and how many.
+/// For each slot that is open, has no owner, or has keys outside its owner: the number of keys in each shard
+/// that has any.
 pub(super) type Found = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
 
-/// The kinds of findings that the plan mends, or speaks of by itself.
+/// The kinds of findings that the plan repairs or reports itself.
 const MENDED: [&str; 2] = ["ownerless-slots", "replicas-lost"];
 const START_ONE: &str = "start another node, and run `capstan repair` again";
 
@@ -87,7 +91,8 @@ async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
     Ok(found)
 }
 
-/// Primaries and owners first: without them the cluster may be down, and no key could be sent.
+/// Plans the repair. Primaries and slot owners come first, because without them the cluster may be down and
+/// no key could be moved.
 pub(super) fn plan<'v>(view: &'v View, found: &Found, strays: Duplicates) -> Plan<'v> {
     let mut plan = Plan::new(view);
     let idle = |row: &&NodeRow| {
@@ -120,7 +125,8 @@ fn cover(plan: &mut Plan<'_>, found: &Found) {
         };
         given.entry(owner).or_default().insert(slot);
     }
-    // An empty slot goes where the one before it goes, or else the one behind it: what was given up as a run comes back as one.
+    // An empty slot goes to the same shard as the slot before it, or else the slot after it, so that a
+    // contiguous range is reassigned as one.
     for (order, step) in [(empty.clone(), -1), (empty.iter().rev().copied().collect(), 1)] {
         for slot in order {
             let beside = slot.number().checked_add_signed(step).and_then(Slot::new);
@@ -137,7 +143,7 @@ fn cover(plan: &mut Plan<'_>, found: &Found) {
     plan.spread(&empty, &takers);
 }
 
-/// Brings the keys of a slot together, and leaves it open nowhere.
+/// Adds steps that gather the keys of `slot` in one shard and close the slot everywhere.
 fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, strays: Duplicates) {
     let (topology, Some(owner)) = (&plan.view.topology, plan.owner(slot)) else { return };
     let marks = topology.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
@@ -146,7 +152,7 @@ fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, stra
         Some(Mark::Migrating { to }) if open.contains(to) || holders.contains_key(to) => *to,
         Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => owner,
     };
-    // A shard can send only the keys of a slot that is open there.
+    // A shard can migrate keys only from a slot that is open there.
     for &at in holders.keys().filter(|at| ![owner, to].contains(at)) {
         if open.insert(at) {
             plan.then(Step::Open { slot, at, from: Some(owner) });
@@ -176,7 +182,8 @@ fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, stra
     }
 }
 
-/// Shards of which nothing is left are served again: by a replica that was waiting for a copy, or by a node without a shard.
+/// Gives each shard that has no copy left an empty primary: a replica that was waiting for its sync, or else
+/// an unassigned node.
 fn inherit(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
     let view = plan.view;
     for shard in view.shards().into_iter().filter(|shard| is_given_up(view, shard)) {
@@ -188,12 +195,14 @@ fn inherit(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
     }
 }
 
-/// A shard without a second copy gets a node that has no shard, on another machine if there is one.
+/// Gives each shard without a replica an unassigned node, on another machine if possible, and then removes
+/// the shard's lost nodes.
 fn replace(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
     let (view, topology) = (plan.view, &plan.view.topology);
     for shard in view.shards() {
         let Some(primary) = heir(plan, shard.id).or(is_led(view, shard).then_some(shard.primary)) else {
-            // It waits for its last holder. A node that is a member by then gets its copy as soon as that one is back.
+            // The shard waits for its last holder. A node that joins now syncs as soon as that holder is
+            // back.
             let left = members(shard).filter(|node| !is_lost(view, *node)).count();
             if is_lost(view, shard.primary)
                 && left == 1
@@ -209,7 +218,8 @@ fn replace(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
             let here = topology.nodes.get(&primary).map(machine);
             let Some(at) = (0..free.len()).min_by_key(|at| Some(machine(free[*at])) == here) else {
                 plan.notes.push(format!("not repaired: shard {} has no replica; {START_ONE}", shard.number));
-                // Who was lost stays until then, and keeps `status` red.
+                // Lost nodes stay in the shard until they are replaced, so that `status` keeps reporting the
+                // problem.
                 continue;
             };
             plan.then(Step::Follow { node: free.remove(at).id, shard: shard.id });

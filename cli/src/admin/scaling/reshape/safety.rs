@@ -1,4 +1,5 @@
-//! What a plan means for strict shards: which of them refuse writes afterwards, and which slots leave strict mode. Pure.
+//! The effect of a plan on strict shards: which of them refuse writes afterwards, and which slots leave
+//! strict mode. Pure.
 
 use super::plan::Plan;
 use super::step::{Step, lives};
@@ -10,7 +11,7 @@ use capstan_proto::slot::Slot;
 use capstan_proto::topology::Row;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The notes below the plan. `name` says what the plan calls a shard.
+/// Returns the notes to print below the plan. `name` returns a shard's display name.
 pub(super) fn notes(plan: &Plan<'_>, name: impl Fn(&ShardId) -> String) -> Vec<String> {
     let (view, before) = (plan.view, &plan.view.topology);
     let living = before.nodes.values().filter(|row| lives(view, row.id));

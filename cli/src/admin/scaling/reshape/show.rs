@@ -1,4 +1,4 @@
-//! A plan as people and programs read it: what each shard has before and after, and a line for each step.
+//! Formats a plan as text or JSON: each shard's slots and load before and after, and a line for each step.
 
 use super::plan::{Plan, members};
 use super::safety;
@@ -11,14 +11,14 @@ use capstan_proto::slot::{Slot, SlotRange};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The bar of the shard that has most.
+/// The width, in characters, of the bar of the shard with the highest load.
 const BAR: u128 = 24;
-/// People are shown so many runs of a move.
+/// Maximum number of slot ranges listed in the description of a move.
 const RUNS_SHOWN: usize = 3;
 
 #[derive(Serialize)]
 pub(super) struct PlanReport {
-    /// False: this is what would be done.
+    /// `false` for a dry run.
     pub(super) done: bool,
     by: Measure,
     shards: Vec<Shard>,
@@ -28,19 +28,19 @@ pub(super) struct PlanReport {
 
 #[derive(Serialize, Default)]
 struct Shard {
-    /// None: it is founded by this plan.
+    /// `None` for a shard that this plan creates.
     number: Option<u32>,
     primary: String,
-    /// Before and after.
+    /// The number of slots before and after the plan.
     slots: [u64; 2],
-    /// The same, in what is measured.
+    /// The load before and after the plan, in the measure `by`.
     load: [u64; 2],
 }
 
 #[derive(Serialize)]
 pub(super) struct StepEntry {
     kind: &'static str,
-    /// As in a diff: something comes, goes, or changes.
+    /// `+`, `-` or `~`: the step adds, removes or changes something.
     #[serde(skip)]
     sign: char,
     pub(super) said: String,
@@ -101,7 +101,7 @@ impl PlanReport {
     }
 }
 
-/// What stays, then what comes or goes.
+/// Draws a load bar: `#` for the load that stays, then `+` for the load gained or `-` for the load lost.
 fn bar(load: [u64; 2], most: u64) -> String {
     let most = u128::from(most.max(1));
     let [before, after] = load.map(|load| ((u128::from(load) * BAR + most / 2) / most) as usize);

@@ -1,7 +1,8 @@
-//! One step of a plan, and what it needs next. Pure.
+//! One step of a plan, and the action that it needs next. Pure.
 //!
-//! A step names what is to be true, and is held against the cluster as it is each time: whoever leads a shard by then is the
-//! one that is meant, and what has become unsafe since the plan was shown waits, or stops it.
+//! A step declares a goal, which is compared with the current cluster state on every poll. It therefore
+//! addresses whichever node is a shard's primary by then. If the step has become unsafe since the plan was
+//! shown, it waits or fails the plan.
 
 use crate::admin::migration::MigrationProgress;
 use crate::admin::view::View;
@@ -17,75 +18,77 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::collections::BTreeSet;
 
-/// What is to be true.
+/// A goal that the plan is to reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
-    /// A setting has this value, in its canonical form.
+    /// Set a cluster setting. `value` is in canonical form.
     Set { name: &'static str, value: String },
-    /// A shard has this `write-safety` of its own; none: the cluster's.
+    /// Set a shard's `write-safety` override, or clear it with `None`.
     Safety { shard: ShardId, own: Option<WriteSafety> },
-    /// A node without a shard leads a new one.
+    /// Make an unassigned node the primary of a new shard.
     Found { node: NodeId, shard: ShardId },
-    /// A node holds a complete copy of a shard; or is a member, while the shard's primary is lost.
+    /// Make a node an in-sync replica of a shard. While the shard's primary is lost, being a member is
+    /// enough.
     Follow { node: NodeId, shard: ShardId },
-    /// A replica leads its shard.
+    /// Make a replica the primary of its shard.
     Lead { node: NodeId, shard: ShardId },
-    /// An empty node leads a shard whose every copy an operator has declared lost.
+    /// Make an empty node the primary of a shard that has no copy left.
     Inherit { node: NodeId, shard: ShardId },
-    /// A replica belongs to no shard.
+    /// Remove a replica from its shard.
     Leave { node: NodeId },
-    /// A node without a shard, whose process has ended, is in no list.
+    /// Remove a dead, unassigned node from the cluster state.
     Forget { node: NodeId },
-    /// A shard without slots is no more, and its nodes belong to none.
+    /// Remove a shard that has no slots. Its nodes become unassigned.
     Dissolve { shard: ShardId },
-    /// Slots are a shard's, with what is in them; from nobody if they have no owner.
+    /// Move slots with their keys to shard `to`. `from` is `None` for slots without an owner.
     Move { from: Option<ShardId>, to: ShardId, slots: BTreeSet<Slot> },
-    /// A slot is open at a shard for keys of another one; without that it is closed there.
+    /// Mark a slot at shard `at` as importing from `from`, or close it there if `from` is `None`.
     Open { slot: Slot, at: ShardId, from: Option<ShardId> },
-    /// The keys that one shard has in an open slot are at another.
+    /// Migrate the keys that shard `from` has in an open slot to shard `to`.
     Gather { slot: Slot, from: ShardId, to: ShardId, keys: u64, duplicates: Duplicates },
-    /// An open slot whose keys have all left belongs to the shard that has them.
+    /// Assign an open slot to the shard to which all its keys have moved.
     Own { slot: Slot, shard: ShardId },
 }
 
-/// What becomes of a key that is at both shards.
+/// What to do with a key that exists on both the source and the target shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Duplicates {
-    /// The one that comes is the one that clients see: it takes the other's place.
+    /// Overwrite the target's copy, because clients see the source's.
     Replaces,
-    /// Clients see the other, and an operator has said that this one may go.
+    /// Delete the source's copy. Clients see the target's, and the operator has passed `--drop-duplicates`.
     IsDropped,
-    /// Clients see the other: both stay, and somebody has to look.
+    /// Keep both copies and fail, so that the operator can decide. Clients see the target's.
     Stops,
 }
 
-/// What a step needs now.
+/// The action that a step needs next.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Next {
     Done,
-    /// A request to the meta group.
+    /// Send a request to the meta group.
     Ask(Verb),
-    /// The same, once a node is found to have no key in a slot.
+    /// Send `verb` to the meta group, after checking that node `empty` has no keys in `slot`.
     Close {
         slot: Slot,
         empty: NodeId,
         verb: Verb,
     },
-    /// Keys sent from one node to another.
+    /// Migrate the keys of `slot` from one node to another.
     Send {
         slot: Slot,
         from: NodeId,
         to: NodeId,
         duplicates: Duplicates,
     },
-    /// Time, for this.
+    /// Wait for the condition described.
     Await(String),
-    /// The end of another migration of one of its shards.
+    /// Wait for another migration of the source or target shard to end.
     Turn,
 }
 
 impl Step {
-    /// An error if the cluster has changed so that it cannot be done as it was shown.
+    /// Returns the next action, or an error if the cluster has changed so that the step cannot be done as it
+    /// was shown.
     pub(super) fn next(&self, view: &View) -> Result<Next, String> {
         let topology = &view.topology;
         let unless = |done: bool, verb: Verb| if done { Next::Done } else { Next::Ask(verb) };
@@ -159,12 +162,13 @@ fn shard_row(view: &View, shard: ShardId) -> Result<&ShardRow, String> {
     view.topology.shards.get(&shard).ok_or_else(|| "the shard was removed meanwhile".to_owned())
 }
 
-/// Whether a node runs, as far as the meta group hears.
+/// Returns whether the node is neither dead nor unreachable.
 pub(super) fn lives(view: &View, node: NodeId) -> bool {
     view.topology.nodes.get(&node).is_some_and(|row| !row.dead) && view.silent_for(node).is_none()
 }
 
-/// Whether the incarnation that leads a shard still runs: the next one would be empty.
+/// Returns whether the shard's primary still runs the incarnation that was promoted. A later incarnation may
+/// be empty.
 pub(super) fn is_led(view: &View, shard: &ShardRow) -> bool {
     let same =
         view.topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation);
@@ -175,12 +179,13 @@ pub(super) fn is_lost(view: &View, node: NodeId) -> bool {
     view.topology.nodes.get(&node).is_some_and(|row| view.is_lost(row))
 }
 
-/// Whether everybody who had a copy of a shard was declared lost.
+/// Returns whether the shard has no copy left.
 pub(super) fn is_given_up(view: &View, shard: &ShardRow) -> bool {
     health::has_no_copy(view, shard)
 }
 
-/// Whether a primary is the same in two views, in the same incarnation and epoch: then what it said between them is true of its shard.
+/// Returns whether `primary` has the same incarnation, shard and epoch in both views. If so, its replies
+/// between the two are valid for its shard.
 pub(super) fn has_stayed(before: &View, after: &View, primary: NodeId) -> bool {
     let term = |view: &View| {
         let life = view.topology.nodes.get(&primary).map(|row| (row.incarnation, row.dead));
@@ -194,8 +199,8 @@ fn until_served(view: &View, shard: &ShardRow) -> Option<Next> {
     (!served).then(|| Next::Await(format!("shard {} is not being served", shard.number)))
 }
 
-/// A copy is given up only while its shard is served: else it may be the last one. The only complete replica also waits for
-/// one that is being made.
+/// Returns what to wait for before the copy on `node` can be removed. Its shard must be served, or the copy
+/// may be the last one. The only in-sync replica also waits for another replica that is still syncing.
 fn until_spare(view: &View, node: &NodeRow) -> Option<Next> {
     let shard = view
         .topology
@@ -215,7 +220,8 @@ fn until_in_sync(view: &View, node: &NodeRow) -> Option<Next> {
 
 fn follow(view: &View, node: &NodeRow, shard: ShardId) -> Next {
     if node.shard == Some(shard) {
-        // Without a primary there is nobody to copy from, for as long as the shard waits for a disk.
+        // If the primary is lost, there is no node to sync from while the shard waits for a holder, so do not
+        // wait for the sync.
         let has_source = view.topology.shards.get(&shard).is_some_and(|row| !is_lost(view, row.primary));
         return until_in_sync(view, node).filter(|_| has_source).unwrap_or(Next::Done);
     }
@@ -256,7 +262,8 @@ fn leave(view: &View, node: NodeId) -> Result<Next, String> {
     }
 }
 
-/// Without its mark nobody finds the keys that are not at a slot's owner: so there must be none.
+/// Returns the action that closes `slot` at shard `at`. Once it is closed, clients cannot find keys outside
+/// its owner, so there must be none.
 fn close(view: &View, slot: Slot, at: ShardId, verb: Verb) -> Next {
     let topology = &view.topology;
     let away = match topology.open.get(&(slot, at)) {
@@ -272,8 +279,9 @@ fn close(view: &View, slot: Slot, at: ShardId, verb: Verb) -> Next {
     }
 }
 
-/// Keys go only to where their slot is or is going, and only its owner's replace others. A primary that has started anew would
-/// say that none is left.
+/// Returns the action that migrates the keys of `slot`. Keys move only to the slot's owner or its migration
+/// target, and only the owner's keys may replace others. Both shards must be served, because a restarted
+/// primary would wrongly report that no keys are left.
 fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplicates) -> Result<Next, String> {
     let owner = view.topology.owner(slot);
     let goal = match owner.and_then(|owner| view.topology.open.get(&(slot, owner))) {
@@ -288,13 +296,15 @@ fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplica
     Ok(until_served(view, from).or(until_served(view, to)).unwrap_or(send))
 }
 
-/// As CLUSTER FORGET does it, which is said to somebody who lives.
+/// Returns the request that removes `node` from its shard, as CLUSTER FORGET does. It is sent on behalf of
+/// any node that is not dead.
 fn out(view: &View, node: NodeId) -> Result<Next, String> {
     let living = view.topology.nodes.values().find(|row| !row.dead).ok_or("no data node is running")?;
     Ok(Next::Ask(asked(living.id, Ask::Forget(wire(node.0)))))
 }
 
-/// A shard takes part in one migration at a time: its clients are to notice little.
+/// Returns the next action of a slot move. A shard takes part in one migration at a time, to limit the effect
+/// on its clients.
 fn moved(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSet<Slot>) -> Result<Next, String> {
     let topology = &view.topology;
     let left: BTreeSet<Slot> =

@@ -1,4 +1,4 @@
-//! The plans of the four subcommands, as they are shown, on clusters that exist on paper.
+//! Tests the plans of the four subcommands, as they are displayed, on in-memory cluster states.
 
 use super::plan::{Loads, Plan};
 use super::show::PlanReport;
@@ -25,7 +25,8 @@ fn slot(number: u16) -> Slot {
     Slot::new(number).expect("a slot")
 }
 
-/// Shard 1 of h:1 and h:2, shard 2 of h:3 and h:4, with half of the slots each; h:5 and h:6 are free.
+/// Returns a cluster with shard 1 on h:1 and h:2 and shard 2 on h:3 and h:4, each with half of the slots. h:5
+/// and h:6 are unassigned.
 fn cluster() -> View {
     let mut view = View::default();
     for port in 1..=6u8 {

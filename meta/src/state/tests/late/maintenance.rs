@@ -1,4 +1,4 @@
-//! Late duplicates of what the leader does by itself.
+//! Late duplicates of the meta leader's maintenance commands.
 
 use super::{Case, Then, next_life};
 use crate::state::tests::builders::{node, register};

@@ -1,9 +1,9 @@
-//! Late duplicates of every kind of command: the same request, and the same content under another request id, after the state
-//! has moved on.
+//! Late duplicates of every kind of command, which arrive after the state has changed further.
 //!
-//! The same request is answered as the first time and does nothing, whoever leads by then. The same content is refused by the
-//! epoch, incarnation or attempt that it names, or is so already. Four kinds name none of these, since they are an operator's
-//! wish and the last one counts: of those only the request id tells a duplicate from a new wish.
+//! A duplicate with the same request id gets the original answer and changes nothing, under any leader. The
+//! same content under a new request id is either rejected because of the epoch, incarnation or attempt that
+//! it names, or has no effect. Some commands name none of these, because they are an operator's requests and
+//! the last one wins. For those, only the request id distinguishes a duplicate from a new request.
 
 mod maintenance;
 mod moving;
@@ -17,18 +17,18 @@ use capstan_proto::ids::{AttemptId, GroupId};
 use capstan_proto::rules::{Rule, Rules};
 use std::collections::BTreeSet;
 
-/// What the same content gets under another request id, after the state has moved on.
+/// The expected result of the same content under a new request id, after the state has changed further.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Then<'a> {
-    /// What it names stands in the way; the code of the refusal.
+    /// The command is stale and is rejected with this code.
     Refused(&'a str),
-    /// It is so already.
+    /// The command is accepted but changes nothing.
     Nothing(Done),
-    /// It names nothing that has passed: it is a new wish.
+    /// The command names nothing stale, so it counts as a new request.
     Wish,
 }
 
-/// A command, the state that it is for, and how that moves on.
+/// A test case: a command with its setup, and the changes that follow before the duplicate arrives.
 struct Case {
     what: &'static str,
     command: fn(&mut Bench) -> Body,
@@ -66,7 +66,7 @@ const KINDS: [&str; 27] = [
     "Users",
 ];
 
-/// A new kind of command has no name here until it has a case below.
+/// Returns the name of the command's kind. A new kind needs a name here and a test case below.
 fn kind(body: &Body) -> &'static str {
     match body {
         Body::Found { .. } => "Found",
@@ -96,7 +96,7 @@ fn kind(body: &Body) -> &'static str {
         Body::Access(_) => "Access",
         Body::Libraries(_) => "Libraries",
         Body::Users(_) => "Users",
-        // One of the others in another form.
+        // Another encoding of one of the other kinds.
         Body::Message(_) => "Message",
     }
 }
@@ -115,7 +115,7 @@ fn promoted(bench: &mut Bench, n: u8) {
     bench.done(Body::Promote(promote));
 }
 
-/// Shard 1 is promoted away from node 1, and back.
+/// Fails shard 1 over from node 1 to a replica, and back.
 fn away_and_back(bench: &mut Bench) {
     promoted(bench, 2);
     bench.whole(1);
@@ -366,7 +366,8 @@ fn cases() -> Vec<Case> {
     [lives(), members(), failovers(), maintenance::cases(), moving::cases()].into_iter().flatten().collect()
 }
 
-/// The state after a command was done and the world went on, the command, and its answer.
+/// Applies the case's command and its later changes. Returns the resulting state, the command and its
+/// outcome.
 fn moved_on(case: &Case) -> (Bench, Command, Outcome) {
     let mut bench = Bench::cluster();
     let body = (case.command)(&mut bench);
@@ -383,7 +384,7 @@ fn moved_on(case: &Case) -> (Bench, Command, Outcome) {
     (bench, command, first)
 }
 
-/// What is wrong with the answer to the same request, sent again under any leader, if anything.
+/// Retries the same request under each leader, and returns an error if an answer is wrong.
 fn same_request(case: &Case, switches: Switches) -> Result<(), String> {
     let (bench, command, first) = moved_on(case);
     let bytes = bench.state.encode_with(switches).expect("plain data");

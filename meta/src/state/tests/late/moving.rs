@@ -1,4 +1,4 @@
-//! Late duplicates of what moves slots.
+//! Late duplicates of the commands that move slots.
 
 use super::{Case, Then, promoted};
 use crate::state::tests::builders::{node, range, shard};

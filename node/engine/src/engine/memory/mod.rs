@@ -1,4 +1,5 @@
-//! The node's one view of `maxmemory`: what counts against it, how far eviction goes, and whether incoming data is admitted.
+//! The single place that interprets `maxmemory`: what counts against it, how far eviction goes, and whether
+//! incoming data is admitted.
 //!
 //! | Memory | Counts | Is bounded by |
 //! | --- | --- | --- |
@@ -9,7 +10,8 @@
 //! | Slots that wait for their release, and deleted values that wait to be freed | no | having counted before |
 //! | The log, and the buffers of replication and clients | no | their own settings |
 //!
-//! A shadow can be refused or interrupted, and an eviction cannot be undone. So no key is evicted and no write is
+//! A shadow can be refused or interrupted, and an eviction cannot be undone. So no key is evicted and no
+//! write is
 //! refused for a shadow: it counts from the moment at which the node serves it (`store/accounts.rs`).
 //! `node/src/eviction.rs` performs the evictions, whenever the node may write.
 
@@ -22,12 +24,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// A cache can exceed its limit by `1 / EXCESS_DIVISOR` of it while eviction is held up, and so can its backup.
+/// A cache, and therefore its backup, can exceed its limit by `1 / EXCESS_DIVISOR` of the limit while
+/// eviction is delayed.
 const EXCESS_DIVISOR: usize = 8;
 /// The counted memory can rise by `1 / SETTLING_DIVISOR` of the limit without a write, when lanes report their last changes.
 const SETTLING_DIVISOR: usize = 128;
 
-/// Data that asks to be admitted.
+/// Incoming data that must be admitted against `maxmemory`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Incoming {
     /// The slots of a migration.
@@ -51,12 +54,13 @@ pub struct Headroom {
     pub kept_bytes: usize,
 }
 
-/// Judges the node's memory against `maxmemory`.
+/// Accounts for the node's memory against `maxmemory`.
 #[allow(missing_debug_implementations)]
 pub struct MemoryBudget {
     config: Arc<Config>,
     lanes: Arc<Lanes>,
-    /// The size of the backup whose keys are entering their slots, at least 1; 0 at all other times.
+    /// The size of the backup whose keys are being moved into their slots (at least 1), or 0 if there is
+    /// none.
     placing_bytes: AtomicUsize,
     /// The counted memory at the end of the last restore, plus the margin of [`SETTLING_DIVISOR`]; 0 after the next eviction.
     restored_bytes: AtomicUsize,
@@ -123,7 +127,7 @@ impl MemoryBudget {
         limit.saturating_sub(self.startup_bytes())
     }
 
-    /// Returns the bytes by which clients may take the data above its limit while eviction is held up.
+    /// Returns the bytes by which writes may exceed the limit while eviction is delayed.
     #[must_use]
     pub fn excess_max(&self) -> usize {
         self.limit().unwrap_or(usize::MAX) / EXCESS_DIVISOR
@@ -136,12 +140,13 @@ impl MemoryBudget {
         self.counted() > threshold
     }
 
-    /// Returns whether keys should be evicted although no command asks for memory.
+    /// Returns whether keys should be evicted even though no command needs memory.
     ///
-    /// After a restore, nothing is evicted until a write needs room, more data arrives or `maxmemory` changes.
+    /// After a restore, nothing is evicted until a write needs memory, more data arrives or `maxmemory`
+    /// changes.
     #[must_use]
     pub fn needs_background_eviction(&self) -> bool {
-        // The threshold is read first: a restore records what it has left before it lowers the threshold.
+        // Read the threshold first: a restore records its final size before it lowers the threshold.
         self.is_above_threshold()
             && (self.counted() > self.restored_bytes.load(Relaxed)
                 || self.limit() != Some(self.restored_under.load(Relaxed)))
@@ -164,7 +169,7 @@ impl MemoryBudget {
         let (total, kept_bytes) = match incoming {
             Incoming::Slots { .. } if evicts_any_key => (limit, 0),
             Incoming::Slots { staged_bytes } => (limit, self.lanes.memory().saturating_sub(staged_bytes)),
-            // A node with this limit can have held that much when the backup was taken.
+            // A node with this limit may have held this much data when the backup was taken.
             Incoming::Backup { largest_write_bytes } => {
                 let excess = self.excess_max().saturating_add(largest_write_bytes.min(limit));
                 (limit.saturating_add(excess), self.counted())
@@ -180,7 +185,8 @@ impl MemoryBudget {
     }
 }
 
-/// The phase of a restore in which its keys enter their slots. A node runs one restore at a time.
+/// A guard for the phase of a restore in which keys are moved into their slots. A node runs one restore at a
+/// time.
 pub(crate) struct Placing(Arc<MemoryBudget>);
 
 impl Drop for Placing {

@@ -1,12 +1,16 @@
-//! The one door through which a connection's bytes leave.
+//! The outbox: the only writer to a client's socket.
 //!
-//! Whatever a client is told is put into its [`Outbox`]: whole replies, in the order in which they come, from whichever thread. Only
-//! the outbox writes to the socket, and it ends what it has begun before it begins anything else: nothing can land inside a reply that
-//! is half written. When replies leave is a matter of what they depend on (their [`Stamp`]) and of who else is answered: at once,
-//! when the worker parks (`flush.rs`), or when their batch was sent to the replicas (`release.rs`). Each time the lease is
-//! looked at once more (rule `reply-under-lease`): replies to commands that executed under a lease that has ended never leave, though the next one is
-//! held, and their connection is closed, since their outcome must stay unknown. A socket that takes no more is left to its connection, which reads nothing
-//! meanwhile (I12). An outbox that is empty takes over the buffer of a reply as it is: that costs one lock that nobody else wants.
+//! Any thread may put complete replies into a client's [`Outbox`]. They are written in order, and a partly
+//! written reply is finished first, so nothing can be interleaved with it. Depending on its [`Stamp`], a
+//! reply is sent immediately, when the worker parks (`flush.rs`), or when its batch has been sent to the
+//! replicas (`release.rs`).
+//!
+//! The lease is checked again before each reply is sent (rule `reply-under-lease`). If the lease under which
+//! a command ran has ended, its reply is never sent, even if the node holds a newer lease. The connection is
+//! closed instead, because the outcome must remain unknown.
+//!
+//! When the socket is full, the connection's task takes over writing, and reads nothing meanwhile (I12). An
+//! empty outbox adopts a reply's buffer without copying, so the common case costs one uncontended lock.
 
 mod pushes;
 
@@ -27,22 +31,23 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
 use tokio::net::TcpStream;
 
-/// While so many bytes of replies wait, nothing more is read from the client.
+/// The connection stops reading from the client while this many bytes of replies are pending.
 pub const WAITING_MAX: usize = 2 * FLUSH_BYTES;
 
-/// What replies depend on when they leave.
+/// The conditions under which replies may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stamp {
-    /// The batch that must have been sent; 0: none.
+    /// The batch that must be sent first, or 0 if there is none.
     pub batch: u64,
-    /// Some command touched data under the lease (rule `reply-under-lease`).
+    /// Whether any of the commands accessed data under the lease (rule `reply-under-lease`).
     pub under_lease: bool,
-    /// The lease under which they executed, without a break since.
+    /// The uninterrupted lease period in which the commands ran.
     pub tenure: Tenure,
 }
 
 impl Stamp {
-    /// In strict mode a reply also waits for every write that its commands may have seen (I8, rule `primary-expires-keys`).
+    /// In strict mode, extends the stamp to cover every write that its commands may have read (I8, rule
+    /// `primary-expires-keys`).
     #[inline]
     fn with_reads(self, core: &Engine) -> Self {
         if !(self.under_lease
@@ -55,7 +60,7 @@ impl Stamp {
         if seen > core.log.leaves_up_to() { Self { batch: self.batch.max(seen), ..self } } else { self }
     }
 
-    /// Whether these replies may leave now, as far as lease and epoch go (rule `reply-under-lease`).
+    /// Returns whether lease and epoch still allow sending these replies (rule `reply-under-lease`).
     #[must_use]
     pub fn may_leave(&self, core: &Engine) -> bool {
         let serving = &core.serving;
@@ -65,14 +70,14 @@ impl Stamp {
     }
 }
 
-/// Why an outbox needs its connection.
+/// A condition of the outbox that the connection's task must handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
-    /// The socket takes no more: wait for it, then [`Outbox::write`].
+    /// The socket is full. Wait until it is writable, then call [`Outbox::write`].
     Blocked,
-    /// Replies may not leave any more (rule `reply-under-lease`): close.
+    /// The lease of pending replies has ended (rule `reply-under-lease`). Close the connection.
     LeaseLost,
-    /// The client has left too many pushes unread: close.
+    /// The client has too many unread pushes. Close the connection.
     Overflow,
     /// The socket failed.
     Failed(io::ErrorKind),
@@ -80,40 +85,41 @@ pub enum Trouble {
 
 struct Mark {
     stamp: Stamp,
-    /// The newest batch that holds a write of these commands. The stamp's batch also covers what they have read.
+    /// The newest batch that holds a write of these commands. The stamp's batch also covers their reads.
     wrote: u64,
-    /// Behind the last of its bytes, counted from the beginning of the buffer.
+    /// The offset in the buffer at which these replies end.
     end: usize,
 }
 
 #[derive(Default)]
 struct Inner {
     buffer: Vec<u8>,
-    /// So many of its bytes have left.
+    /// Bytes at the start of `buffer` that were written to the socket.
     gone: usize,
-    /// So many may leave.
+    /// Bytes at the start of `buffer` that are cleared for sending, including those already sent.
     ready: usize,
     marks: VecDeque<Mark>,
     trouble: Option<Trouble>,
     waker: Option<Waker>,
-    /// The newest batch for which the outbox stands in the node's queue.
+    /// The newest batch for which this outbox is in the node's release queue.
     queued_for: u64,
-    /// The connection waits for no more than this to wait.
+    /// Wakes the connection when the buffer has drained to this many bytes.
     wanted_most: Option<usize>,
     pushes: Pushes,
 }
 
-/// The replies of one connection that have not left yet.
+/// The unsent replies and pushes of one connection.
 pub struct Outbox {
     stream: Arc<TcpStream>,
-    /// Encrypts what leaves, if the client speaks TLS.
+    /// The TLS session, if the client uses TLS.
     tls: Option<Box<Session>>,
     inner: Mutex<Inner>,
-    /// The client's commands run, and their replies are not in here yet.
+    /// Whether the client's commands are running, and their replies are not in the outbox yet.
     is_in_turn: AtomicBool,
-    /// The connection may have taken the answer of a command that answers later.
+    /// Whether the connection may have received the result of a deferred command, whose reply is not in the
+    /// outbox yet.
     is_answering: AtomicBool,
-    /// Pushes have come meanwhile.
+    /// Whether pushes were set aside while the client's commands ran.
     has_set_aside: AtomicBool,
 }
 
@@ -124,13 +130,13 @@ impl std::fmt::Debug for Outbox {
 }
 
 impl Outbox {
-    /// For a connection.
+    /// Creates an outbox for a plain-text connection.
     #[must_use]
     pub fn new(stream: Arc<TcpStream>) -> Self {
         Self::with_tls(stream, None)
     }
 
-    /// For a connection that may have finished a TLS handshake.
+    /// Creates an outbox for a connection, with its TLS session if it has one.
     #[must_use]
     pub fn with_tls(stream: Arc<TcpStream>, tls: Option<Box<Session>>) -> Self {
         Self {
@@ -143,14 +149,14 @@ impl Outbox {
         }
     }
 
-    /// The TLS state of the connection, which also reads through it.
+    /// Returns the TLS session, which the connection also reads through.
     #[inline]
     #[must_use]
     pub fn tls(&self) -> Option<&Session> {
         self.tls.as_deref()
     }
 
-    /// Tells a TLS client that nothing follows.
+    /// Notifies a TLS client that no more data follows.
     pub fn close_tls(&self) {
         if let Some(tls) = &self.tls {
             tls.close(&self.stream);
@@ -166,14 +172,15 @@ impl Outbox {
         }
     }
 
-    /// Bytes that have not left.
+    /// Returns the number of unsent bytes.
     #[must_use]
     pub fn waiting(&self) -> usize {
         let inner = self.inner.lock();
         inner.buffer.len() - inner.gone
     }
 
-    /// Takes over whole replies. Whether all is well; if not, the connection has to see to it before it goes on.
+    /// Queues complete replies. Returns `false` if the connection must handle an [`OutboxError`] before it
+    /// continues.
     pub fn put(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: Stamp) -> bool {
         self.put_locked(self.inner.lock(), core, bytes, stamp)
     }
@@ -204,13 +211,13 @@ impl Outbox {
         is_well
     }
 
-    /// Lets the replies go whose batch is not above `batch`.
+    /// Sends the replies whose batch is at most `batch`.
     pub fn release(&self, core: &Engine, batch: u64) {
         self.inner.lock().release(core, self, batch);
     }
 
-    /// What waits was executed under an epoch that is over: closes the connection if anything does.
-    /// Says whether it did.
+    /// Closes the connection if any pending reply belongs to a lease or epoch that has ended. Returns whether
+    /// it did.
     pub(super) fn sweep(&self, core: &Engine) -> bool {
         let mut inner = self.inner.lock();
         let swept = inner.marks.iter().any(|mark| !mark.stamp.may_leave(core));
@@ -220,7 +227,7 @@ impl Outbox {
         swept
     }
 
-    /// What cannot leave now never will.
+    /// Sends the replies that can be sent now, and closes the connection if any remain.
     pub(super) fn abandon(&self, core: &Engine) {
         let mut inner = self.inner.lock();
         inner.release(core, self, core.log.leaves_up_to());
@@ -229,7 +236,7 @@ impl Outbox {
         }
     }
 
-    /// Writes what may leave, after [`Trouble::Blocked`]. Whether the socket took it all.
+    /// Resumes writing after [`OutboxError::Blocked`]. Returns `false` if the socket is full again.
     pub fn write(&self, core: &Engine) -> bool {
         let mut inner = self.inner.lock();
         if inner.trouble == Some(Trouble::Blocked) {
@@ -241,7 +248,7 @@ impl Outbox {
         inner.trouble != Some(Trouble::Blocked)
     }
 
-    /// Returns when the outbox needs its connection, or when no more than `most` bytes wait.
+    /// Polls until the outbox has an error, or at most `most` bytes are pending (`None`).
     pub fn poll_at_most(&self, most: usize, context: &mut Context<'_>) -> Poll<Option<Trouble>> {
         let mut inner = self.inner.lock();
         match inner.trouble {
@@ -254,7 +261,7 @@ impl Outbox {
         Poll::Pending
     }
 
-    /// Returns when the outbox needs its connection.
+    /// Polls until the outbox has an error.
     pub fn poll_trouble(&self, context: &mut Context<'_>) -> Poll<Trouble> {
         let mut inner = self.inner.lock();
         if let Some(trouble) = inner.trouble {
@@ -266,7 +273,8 @@ impl Outbox {
 }
 
 impl Inner {
-    /// Says whether the outbox has to be put into the node's queue for the batch, if that was not sent yet.
+    /// Appends replies. Returns `true` if their batch is newer than any that the outbox is already in the
+    /// release queue for.
     fn add(&mut self, bytes: Vec<u8>, stamp: Stamp, wrote: u64) -> bool {
         if self.buffer.is_empty() {
             output::give_back(std::mem::replace(&mut self.buffer, bytes));
@@ -286,14 +294,14 @@ impl Inner {
                 return self.end(Trouble::LeaseLost);
             }
             if !core.log.in_sync().has_enough_copies(mark.wrote) {
-                // The write has run and is on too few replicas: its outcome stays unknown.
+                // The write has run but is on too few replicas, so its outcome must remain unknown.
                 return self.end(Trouble::Failed(io::ErrorKind::ConnectionAborted));
             }
             self.ready = mark.end;
             self.marks.pop_front();
         }
         if self.marks.is_empty() {
-            // It needs no place in the queue, and the numbers of a new epoch may begin lower.
+            // The outbox no longer needs a queue entry, and batch numbers may restart lower in a new epoch.
             self.queued_for = 0;
         }
         if self.trouble.is_none() {
@@ -330,7 +338,7 @@ impl Inner {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.trouble = Some(Trouble::Blocked);
                     self.pushes.unsent = self.pushes.unsent.min(self.buffer.len() - self.gone);
-                    // Pushes keep coming, so the buffer of a slow reader may never run empty.
+                    // Pushes keep arriving, so the buffer of a slow reader may never become empty.
                     if self.pushes.unsent > 0 && self.gone > self.buffer.len() / 2 {
                         self.drop_sent(core);
                     }
@@ -345,7 +353,7 @@ impl Inner {
         }
     }
 
-    /// Counts the bytes that have left, and takes them out of the buffer.
+    /// Adds the sent bytes to the statistics, and removes them from the buffer.
     #[inline]
     fn drop_sent(&mut self, core: &Engine) {
         core.stats.bytes_out.fetch_add(self.gone as u64, Relaxed);

@@ -1,8 +1,9 @@
-//! Pushes: whole RESP values that any thread sends to a client which has not asked for them.
+//! Pushes: complete RESP values that any thread can send to a client without a request.
 //!
-//! A push goes behind everything that the outbox holds. While the client's own commands run, their replies are not in the
-//! outbox yet, so pushes are set aside and follow those replies. Nobody waits for the receiver: above the `pubsub` class of
-//! `client-output-buffer-limit` it is disconnected. A push does not wait for the log, just as a read does not.
+//! A push is queued after everything in the outbox. While the client's own commands run, their replies are
+//! not in the outbox yet, so pushes are set aside and follow those replies. A sender never waits for the
+//! receiver: a client that exceeds the `pubsub` class of `client-output-buffer-limit` is disconnected. Like a
+//! read, a push does not wait for the log.
 
 use super::{Inner, Outbox, Stamp, Trouble};
 use crate::engine::{Engine, flush, output};
@@ -15,28 +16,29 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// The sender itself writes once so many bytes wait. That bounds the memory of subscribers that keep up.
+/// The sender writes to the socket itself once this many bytes are pending. That bounds the memory of
+/// subscribers that keep up.
 const WRITE_AT: usize = 16 * 1024;
-/// The fan-out task writes to so many sockets before other tasks of its worker run.
+/// The number of sockets that the fan-out task writes to before it yields.
 const WRITES_IN_A_ROW: usize = 32;
-/// It writes to more in a row if a round would have more steps than this. Busy publishers run between the steps, and would
-/// make the last subscriber of a long round wait for seconds.
+/// Maximum steps in a fan-out round; a larger round takes larger steps. Busy publishers run between steps,
+/// and could otherwise delay the last subscriber of a long round by seconds.
 const STEPS_MAX: usize = 16;
-/// The fan-out task rests for so long after a round, so that the next one has more for each socket.
+/// The fan-out task's pause after each round, which lets more data accumulate for each socket.
 const REST: Duration = Duration::from_millis(1);
 
-/// What an outbox knows about its pushes.
+/// The push-related state of an outbox.
 #[derive(Default)]
 pub(super) struct Pushes {
-    /// They came while the client's commands ran.
+    /// Pushes that arrived while the client's commands ran.
     set_aside: Vec<u8>,
-    /// At most so many bytes of the outbox's buffer are pushes.
+    /// An upper bound on the bytes of pushes in the outbox's buffer.
     pub(super) unsent: usize,
-    /// How many bytes the last scheduled write had: the room that the next buffer starts with.
+    /// The size in bytes of the last scheduled write, used as the initial capacity of the next buffer.
     last_round: usize,
     resp: Resp,
     is_subscriber: bool,
-    /// A worker or the fan-out task will write.
+    /// Whether a worker or the fan-out task is due to write this outbox.
     is_scheduled: bool,
     is_closed: bool,
     /// The client's blocked command has run, and pushes are set aside until its reply is in the outbox.
@@ -50,7 +52,7 @@ impl Pushes {
     }
 }
 
-/// RESP2 has no push type: it gets an array.
+/// Appends a push to `buffer`. RESP2 has no push type, so there it becomes an array.
 fn append(buffer: &mut Vec<u8>, bytes: &[u8], resp: Resp) {
     let at = buffer.len();
     buffer.extend_from_slice(bytes);
@@ -62,7 +64,8 @@ fn append(buffer: &mut Vec<u8>, bytes: &[u8], resp: Resp) {
 }
 
 impl Outbox {
-    /// Sends one RESP value; a leading `>` becomes `*` in RESP2. False if the client is gone or has been cut off.
+    /// Sends one RESP value; a leading `>` becomes `*` in RESP2. Returns `false` if the client is gone or was
+    /// disconnected.
     pub fn push(self: &Arc<Self>, core: &Arc<Engine>, bytes: &[u8]) -> bool {
         self.push_chosen(core, |_| bytes)
     }
@@ -116,13 +119,13 @@ impl Outbox {
         }
         inner.pushes.unsent += bytes.len() - written;
         if let Some(last) = inner.marks.back_mut() {
-            // It leaves with the replies in front of it.
+            // The push is sent together with the pending replies before it.
             last.end = inner.buffer.len();
             return true;
         }
         inner.ready = inner.buffer.len();
         if inner.trouble.is_some() {
-            // The connection waits for the socket, and writes.
+            // The connection's task writes when the socket becomes writable.
         } else if backlog >= WRITE_AT {
             inner.write(core, self);
         } else if !std::mem::replace(&mut inner.pushes.is_scheduled, true) {
@@ -134,8 +137,9 @@ impl Outbox {
         true
     }
 
-    /// Writes a long push from the sender's bytes, without a copy, and says how much the socket took. The caller holds the
-    /// lock of an empty outbox. An error shows again when the rest is written.
+    /// Writes a long push directly from the sender's bytes, and returns how many bytes the socket accepted.
+    /// The caller holds the lock, and the outbox is empty. Errors are ignored here because they recur when
+    /// the rest is written.
     fn write_directly(&self, core: &Engine, bytes: &[u8], resp: Resp) -> usize {
         let (first, rest): (&[u8], _) = match bytes {
             [b'>', rest @ ..] if resp == Resp::Two => (b"*", rest),
@@ -146,7 +150,7 @@ impl Outbox {
         written
     }
 
-    /// The scheduled write.
+    /// Performs the scheduled write of pushes.
     pub(in crate::engine) fn write_pushes(&self, core: &Engine) {
         let mut inner = self.inner.lock();
         inner.pushes.is_scheduled = false;
@@ -156,21 +160,23 @@ impl Outbox {
         }
     }
 
-    /// The client's commands are about to run: pushes are set aside until [`Self::end_turn`].
+    /// Sets pushes aside until [`Self::end_turn`]. Called before the client's commands run.
     ///
-    /// A relaxed store is enough. A sender that knows of one of these commands has taken a lock after it.
+    /// A relaxed store is enough: a sender that has observed one of these commands has acquired a lock after
+    /// the store.
     #[inline]
     pub fn begin_turn(&self) {
         self.is_in_turn.store(true, Relaxed);
     }
 
-    /// Whether commands of the client run, or have run and their replies are not in here yet.
+    /// Returns whether the client has commands that are running, or whose replies are not in the outbox yet.
     #[must_use]
     pub fn awaits_replies(&self) -> bool {
         self.is_in_turn.load(Relaxed) || self.is_answering.load(Acquire)
     }
 
-    /// Waits for the answer of a command that answers later. Its reply is owed from the poll that ends the wait, until [`Self::answered`].
+    /// Polls the result of a deferred command. Once it is ready, its reply counts as outstanding until
+    /// [`Self::answered`] is called.
     pub fn poll_answer<T>(
         &self,
         answer: Pin<&mut (impl Future<Output = T> + ?Sized)>,
@@ -182,7 +188,7 @@ impl Outbox {
         polled
     }
 
-    /// As [`Self::put`], for the reply that [`Self::poll_answer`] has left owed.
+    /// Like [`Self::put`], for the reply that is outstanding after [`Self::poll_answer`].
     pub fn answered(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: Stamp) -> bool {
         let has_room = if bytes.is_empty() {
             output::give_back(bytes);
@@ -199,7 +205,8 @@ impl Outbox {
         self.inner.lock().pushes.is_held = true;
     }
 
-    /// Ends [`Self::hold_pushes`], and sends the pushes that were set aside. Returns what [`Self::put`] does.
+    /// Ends [`Self::hold_pushes`], and sends the pushes that were set aside. The result is as for
+    /// [`Self::put`].
     pub fn release_pushes(self: &Arc<Self>, core: &Arc<Engine>) -> bool {
         let mut inner = self.inner.lock();
         let was_held = std::mem::take(&mut inner.pushes.is_held);
@@ -211,7 +218,7 @@ impl Outbox {
         self.put_locked(inner, core, pushes, Stamp::default())
     }
 
-    /// As [`Self::put`], for the replies of a turn. The pushes that were set aside follow them.
+    /// Like [`Self::put`], for the replies of a turn. The pushes that were set aside follow them.
     pub fn end_turn(self: &Arc<Self>, core: &Arc<Engine>, mut bytes: Vec<u8>, stamp: Stamp) -> bool {
         let mut inner = self.inner.lock();
         self.is_in_turn.store(false, Relaxed);
@@ -235,7 +242,7 @@ impl Outbox {
         std::mem::take(&mut inner.pushes.set_aside)
     }
 
-    /// Moves the pushes that were set aside behind the replies of the turn so far, which must be whole.
+    /// Appends the pushes that were set aside to `out`, which must end with a complete reply.
     #[inline]
     pub fn take_pushes(&self, out: &mut Reply) {
         if self.has_set_aside.load(Relaxed) {
@@ -243,7 +250,8 @@ impl Outbox {
         }
     }
 
-    /// Pushes use this protocol version from now on. Returns those that were set aside in the other one.
+    /// Sets the protocol version for future pushes. Returns the pushes that were set aside in the previous
+    /// version.
     pub fn set_resp(&self, resp: Resp) -> Vec<u8> {
         let mut inner = self.inner.lock();
         inner.pushes.resp = resp;
@@ -260,20 +268,20 @@ impl Outbox {
         self.inner.lock().pushes.close();
     }
 
-    /// Bytes of pushes that have not left.
+    /// Returns the number of unsent bytes of pushes.
     #[must_use]
     pub fn unsent_pushes(&self) -> usize {
         let inner = self.inner.lock();
         inner.pushes.unsent + inner.pushes.set_aside.len()
     }
 
-    /// Whether the client was cut off for the pushes that it has not read.
+    /// Returns whether the client was disconnected for too many unread pushes.
     #[must_use]
     pub fn has_overflowed(&self) -> bool {
         self.inner.lock().trouble == Some(Trouble::Overflow)
     }
 
-    /// Returns when the outbox no longer waits for its socket.
+    /// Polls until the outbox is no longer blocked on its socket.
     pub fn poll_unblocked(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut inner = self.inner.lock();
         if inner.trouble != Some(Trouble::Blocked) {
@@ -284,8 +292,8 @@ impl Outbox {
     }
 }
 
-/// Outboxes whose pushes are written by a task, beside the publishers. The messages that are published during one round
-/// share one write per subscriber in the next. An outbox is listed at most once.
+/// Outboxes whose pushes a background task writes, concurrently with the publishers. Messages published
+/// during one round share one write per subscriber in the next. An outbox is listed at most once.
 #[derive(Debug, Default)]
 pub struct FanOut {
     queue: Mutex<Queue>,
@@ -307,7 +315,7 @@ impl FanOut {
         }
     }
 
-    /// The outboxes of the next round. Without any, the task has to end.
+    /// Takes the outboxes of the next round. Returns `None` if there are none; the task must then exit.
     fn next_round(&self) -> Option<Vec<Arc<Outbox>>> {
         let mut queue = self.queue.lock();
         queue.is_running = !queue.outboxes.is_empty();
@@ -319,7 +327,7 @@ async fn fan_out(core: Arc<Engine>) {
     while let Some(round) = core.fan_out.next_round() {
         for outboxes in round.chunks(WRITES_IN_A_ROW.max(round.len().div_ceil(STEPS_MAX))) {
             tokio::task::yield_now().await;
-            // This worker does not park during a round, so its replies leave here.
+            // This worker does not park during a round, so flush its gathered replies here.
             flush::depart();
             outboxes.iter().for_each(|outbox| outbox.write_pushes(&core));
         }

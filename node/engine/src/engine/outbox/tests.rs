@@ -1,4 +1,4 @@
-//! Replies over real sockets: what waits, in which order it leaves, and what never leaves.
+//! Tests of the outbox over real sockets: which replies wait, their order, and which are never sent.
 
 use super::*;
 use crate::config::Config;
@@ -15,7 +15,7 @@ use std::sync::atomic::AtomicU64;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-/// A clock that stands still until it is moved.
+/// A clock that advances only when the test sets it.
 #[derive(Default)]
 struct Still(AtomicU64);
 
@@ -58,7 +58,7 @@ impl Scene {
         Self { core, clock, outbox: Arc::new(Outbox::new(stream)), client: client.expect("a connection") }
     }
 
-    /// A write, and its reply.
+    /// Executes a write and queues its reply.
     fn write(&self, key: &[u8], reply: &[u8]) {
         let slot = Slot::of_key(key);
         take_logged();
@@ -72,7 +72,7 @@ impl Scene {
         self.outbox.put(&self.core, reply.to_vec(), stamp);
     }
 
-    /// What the batcher does.
+    /// Performs one round of the batcher.
     fn drain(&self) {
         self.core.log.drain();
         self.core.releases.release(&self.core, self.core.log.sent());
@@ -106,7 +106,7 @@ async fn a_reply_leaves_once_its_batch_was_sent_and_those_behind_it_not_before_i
     scene.drain();
     scene.reads(b"123").await;
     assert!(scene.outbox.waiting() == 0 && scene.core.releases.is_empty());
-    // What waits for a batch that was sent already does not wait.
+    // A reply whose batch was already sent does not wait.
     scene.answer(b"4", Stamp { batch: 1, ..Stamp::default() });
     scene.reads(b"4").await;
 }
@@ -147,7 +147,7 @@ async fn a_reply_does_not_leave_when_the_lease_has_ended_and_its_connection_is_c
 async fn replies_of_an_epoch_that_has_ended_never_leave_though_a_new_lease_is_held() {
     let mut scene = Scene::new(Rules::ALL).await;
     scene.write(b"a", b"1");
-    // Promoted again before the batcher came by: the outcome of what was executed before is unknown.
+    // The node is promoted again before the batcher runs, so the outcome of the earlier write is unknown.
     scene.core.serving.set_epoch(ShardEpoch(3));
     scene.core.serving.set_until(Boot(u64::MAX - 1));
     scene.drain();
@@ -187,7 +187,8 @@ async fn replies_of_writes_wait_while_nobody_hears_their_primary_and_leave_in_or
         scene.write(b"a", b"1");
         scene.drain();
         scene.reads(b"1").await;
-        // No replica has answered that, and no heartbeat was granted since. The process may have been paused meanwhile.
+        // No replica has acknowledged the batch, and no lease was granted since. The process may have been
+        // paused meanwhile.
         scene.clock.0.store(300 * MS, Relaxed);
         scene.write(b"b", b"2");
         scene.answer(b"3", Stamp::default());
@@ -200,7 +201,7 @@ async fn replies_of_writes_wait_while_nobody_hears_their_primary_and_leave_in_or
         scene.core.log.is_granted(Boot(200 * MS));
         scene.drain();
         scene.reads(b"23").await;
-        // Nobody answers until the lease is over.
+        // The primary stays isolated until the lease expires.
         scene.clock.0.store(999 * MS, Relaxed);
         scene.write(b"c", b"4");
         scene.drain();
@@ -266,7 +267,7 @@ async fn what_another_thread_sends_does_not_land_inside_a_reply_that_is_half_wri
     assert!(!scene.outbox.put(&scene.core, big.clone(), Stamp::default()), "the socket does not take it all");
     let Scene { core, outbox, mut client, .. } = scene;
     std::thread::scope(|threads| {
-        // While the rest waits, and while it leaves.
+        // Send both while the rest of the reply is blocked and while it is being written.
         threads.spawn(|| outbox.put(&core, b"+message\r\n".to_vec(), Stamp::default()));
     });
     let reader = tokio::spawn(async move {
@@ -318,7 +319,7 @@ async fn a_connection_that_has_written_before_a_failover_is_answered_though_batc
     assert!(is_new, "it waits");
     scene.outbox.release(&scene.core, 100);
     scene.reads(b"1").await;
-    // The next primary has not received the last batches; it gives their numbers anew.
+    // The new primary never received the last batches, so it reuses their numbers.
     scene.write(b"a", b"2");
     scene.reads_nothing();
     scene.drain();
@@ -333,7 +334,7 @@ async fn a_second_reply_of_a_batch_that_was_sent_before_everybody_fell_silent_le
     scene.write(b"a", b"1");
     scene.drain();
     scene.reads(b"1").await;
-    // Nobody has answered since.
+    // The primary has been isolated since.
     scene.clock.0.store(300 * MS, Relaxed);
     scene.write(b"b", b"2");
     scene.drain();

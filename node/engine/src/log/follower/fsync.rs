@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll, Waker};
 
 impl Slot {
-    /// Queues `request` behind `batch`, unless an earlier request covers that batch.
+    /// Queues `request` after `batch`, unless an earlier request covers that batch.
     ///
-    /// A replica fsyncs only what it has applied when the request arrives. So nothing is sent while the batch is not queued
-    /// yet, or during a full sync, and the caller tries again.
+    /// A replica fsyncs only what it has applied when the request arrives. So nothing is sent while the batch
+    /// is not queued yet, or during a full sync, and the caller tries again.
     fn request_fsync(&self, batch: u64, request: &Bytes) {
         if self.synced.load(SeqCst).max(self.fsync_requested.load(SeqCst)) >= batch {
             return;

@@ -1,9 +1,10 @@
-//! A replica that follows this node's log: how far it was sent and has acknowledged, and the frames that go to it.
+//! The primary's state for each connected replica (a follower): its progress, and the frames queued for it.
 //!
-//! While it catches up its session reads the log and sends by itself; once it is level the batcher writes each new frame
-//! to its socket directly, without waiting. What the socket does not take stays queued, bounded by [`QUEUE_MAX`], and the
-//! session finishes it; a follower whose queue is full is no longer level and reads the log again. A follower that blocks
-//! is not waited for by anybody but those who ask for acknowledgements.
+//! While a follower catches up, its session reads the log and sends the frames. Once it has caught up it is
+//! *streaming*: the batcher writes each new frame to its socket directly, without waiting. Bytes that the
+//! socket does not accept are queued, up to [`QUEUE_BYTES_MAX`], and the session finishes writing them. If
+//! the queue overflows, the follower stops streaming and its session reads the log again. A blocked follower
+//! delays only callers that wait for acknowledgements.
 
 mod fsync;
 
@@ -23,14 +24,14 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 
-/// Bytes of frames that may wait for a level follower's socket.
+/// Maximum bytes of frames queued for a streaming follower's socket.
 pub(crate) const QUEUE_MAX: usize = 16 << 20;
 
-/// The write half of a follower's connection: its session and the batcher both send through it, each in its turn.
+/// The write half of a follower's connection, shared by its session and the batcher.
 #[derive(Clone)]
 pub struct FollowerOut {
     shared: Arc<Mutex<Out>>,
-    /// What asks the replica for an acknowledgement.
+    /// The encoded message that requests an acknowledgement from the replica.
     ask: Bytes,
 }
 
@@ -46,7 +47,7 @@ struct Out {
     queued: usize,
     /// The newest batch that was queued.
     newest: u64,
-    /// The newest batch that the socket took to its last byte.
+    /// The newest batch that was completely written to the socket.
     sent: u64,
     failed: Option<io::ErrorKind>,
 }
@@ -58,7 +59,7 @@ impl Out {
         self.queue.push_back((bytes, number));
     }
 
-    /// Writes what waits, until nothing does or the socket takes no more.
+    /// Writes queued bytes until the queue is empty or the socket is full.
     fn write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(kind) = self.failed {
             return Poll::Ready(Err(kind.into()));
@@ -94,7 +95,7 @@ impl Out {
 }
 
 impl FollowerOut {
-    /// Over the write half of a connection.
+    /// Wraps the write half of a connection.
     #[must_use]
     pub fn new(sink: impl AsyncWrite + Send + Unpin + 'static) -> Self {
         let out =
@@ -102,50 +103,51 @@ impl FollowerOut {
         Self { shared: Arc::new(Mutex::new(out)), ask: Bytes::new() }
     }
 
-    /// With the message that asks the replica for an acknowledgement.
+    /// Sets the message that requests an acknowledgement from the replica.
     #[must_use]
     pub fn asking_with(self, ask: Bytes) -> Self {
         Self { ask, ..self }
     }
 
-    /// Sends bytes that are no frame of the log, and waits until the socket has taken them and what was queued before.
+    /// Sends bytes other than a log frame, and waits until they and all earlier bytes are written to the
+    /// socket.
     pub async fn send(&self, bytes: Bytes) -> io::Result<()> {
         self.shared.lock().add(bytes, 0);
         self.flush().await
     }
 
-    /// Sends a frame that was read from the log, and waits as [`Self::send`].
+    /// Sends a frame that was read from the log, and waits like [`Self::send`].
     pub async fn send_frame(&self, frame: &Frame) -> io::Result<()> {
         self.shared.lock().add(frame.bytes().clone(), frame.number());
         self.flush().await
     }
 
-    /// Waits until the socket has taken everything that is queued. May be given up at any point and begun again.
+    /// Waits until everything queued is written to the socket. Cancel safe.
     pub async fn flush(&self) -> io::Result<()> {
         poll_fn(|context| self.shared.lock().write(context)).await
     }
 
-    /// Bytes that wait for the socket.
+    /// Returns the number of queued bytes.
     #[must_use]
     pub fn queued(&self) -> usize {
         self.shared.lock().queued
     }
 }
 
-/// What became of a frame that the batcher has for a follower.
+/// The outcome of pushing a frame to a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pushed {
-    /// The socket took it.
+    /// The frame was written to the socket.
     Taken,
-    /// It waits behind what the socket did not take yet.
+    /// The frame is queued, and the session must finish writing it.
     Blocked,
-    /// The follower is not level: its session reads the log.
+    /// The follower is not streaming; its session reads the log.
     NotLevel,
-    /// Too much waits, or the connection failed: not level any more.
+    /// The queue is full or the connection failed, so the follower has stopped streaming.
     Fallen,
 }
 
-/// One follower, as the log sees it.
+/// The state of one follower, shared by the log and the follower's session.
 pub(crate) struct Slot {
     who: NodeId,
     incarnation: Incarnation,
@@ -153,15 +155,15 @@ pub(crate) struct Slot {
     level: AtomicBool,
     ended: AtomicBool,
     acked: AtomicU64,
-    /// The newest batch that it has synced.
+    /// The newest batch that the replica has fsynced.
     synced: AtomicU64,
-    /// The newest batch that it was asked to fsync.
+    /// The newest batch that the replica was asked to fsync.
     fsync_requested: AtomicU64,
-    /// The newest that it has applied while its disk was sick.
+    /// The newest batch that the replica has applied in memory while its disk had failed.
     holds: AtomicU64,
-    /// When it last acknowledged anything, on this node's clock; 0: never.
+    /// The time of the last acknowledgement on this node's clock, or 0 if there was none.
     heard: AtomicU64,
-    /// Its own clock at its last acknowledgement.
+    /// The replica's clock in its last acknowledgement.
     clock_ms: AtomicU64,
     changed: Notify,
 }
@@ -184,14 +186,15 @@ impl Slot {
         }
     }
 
-    /// Hands a frame to the socket if the follower is level. Never waits.
+    /// Writes or queues a frame if the follower is streaming. Never waits.
     pub(super) fn push(&self, frame: &Frame) -> Pushed {
         if !self.level.load(SeqCst) {
             return Pushed::NotLevel;
         }
         let mut out = self.out.shared.lock();
         if frame.number() <= out.newest {
-            // It became level a moment ago, with this frame among what it had missed.
+            // The follower has just started streaming, and this frame was queued with those that it had
+            // missed.
             return Pushed::Blocked;
         }
         debug_assert_eq!(frame.number(), out.newest + 1, "a level follower has everything before");
@@ -202,7 +205,7 @@ impl Slot {
         }
         out.add(frame.bytes().clone(), frame.number());
         if waits {
-            // The session waits for the socket with a waker of its own, which must not be replaced.
+            // The session is waiting on the socket with its own waker, which must not be replaced.
             return Pushed::Blocked;
         }
         match out.write(&mut Context::from_waker(Waker::noop())) {
@@ -215,7 +218,8 @@ impl Slot {
         }
     }
 
-    /// Asks for an answer at once, if nothing waits in front: else there is none to be had at once.
+    /// Sends `request` if the follower is streaming and its queue is empty. Otherwise a prompt answer is
+    /// impossible, and nothing is sent.
     fn ask(&self, words: &Bytes) {
         let mut out = self.out.shared.lock();
         if !self.level.load(SeqCst) || !out.queue.is_empty() {
@@ -231,44 +235,42 @@ impl Slot {
         self.who == who
     }
 
-    /// Wakes the session.
+    /// Wakes the follower's session.
     pub(super) fn tell(&self) {
         self.changed.notify_one();
     }
 
-    /// The log has a hole: what follows it has to be copied.
+    /// Stops streaming and wakes the session, for example because the log has a gap.
     pub(super) fn fall(&self) {
         self.level.store(false, SeqCst);
         self.tell();
     }
 
-    /// This node is no primary any more.
+    /// Ends the session, because this node is no longer the primary or the replica has reconnected.
     pub(super) fn end(&self) {
         self.ended.store(true, SeqCst);
         self.fall();
     }
 }
 
-/// How a follower stands, for INFO, ROLE and the commands that count acknowledgements.
+/// A snapshot of a follower's progress, for INFO, ROLE and the commands that count acknowledgements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FollowerStatus {
-    /// Which node.
     pub who: NodeId,
-    /// In which life.
     pub incarnation: Incarnation,
-    /// The newest batch that its socket took.
+    /// The newest batch that was written to its socket.
     pub sent: u64,
     /// The newest batch that it has acknowledged.
     pub acked: u64,
-    /// The newest that it has applied, and cannot acknowledge because its disk is sick.
+    /// The newest batch that it has applied in memory but cannot acknowledge, because its disk has failed.
     pub holds: u64,
-    /// When it last acknowledged; `None`: never.
+    /// The time of its last acknowledgement, if any.
     pub heard: Option<Boot>,
-    /// Whether it gets new frames at once.
+    /// Whether the batcher sends it new frames directly.
     pub is_level: bool,
 }
 
-/// A registered replica; dropped, it is gone.
+/// A session's handle to a registered replica. Dropping it unregisters the replica.
 pub struct Follower {
     log: Arc<Log>,
     slot: Arc<Slot>,
@@ -292,7 +294,8 @@ impl Follower {
         Self { log, slot }
     }
 
-    /// The replica has everything up to this batch, and its clock shows that. Never counts more than there is.
+    /// Records an acknowledgement of all batches up to `number`, sent at `clock_ms` on the replica's clock.
+    /// `number` is capped at the newest sent batch.
     pub fn acked(&self, number: u64, clock_ms: u64) {
         let number = number.min(self.log.sent.load(SeqCst));
         self.slot.acked.fetch_max(number, SeqCst);
@@ -303,32 +306,33 @@ impl Follower {
         self.log.progress.notify_waiters();
     }
 
-    /// A power cut would leave the replica everything up to this batch.
+    /// Records that the replica has fsynced all batches up to `number`.
     pub fn synced(&self, number: u64) {
         self.slot.synced.store(number, SeqCst);
         self.log.progress.notify_waiters();
     }
 
-    /// The replica's disk is sick; its memory has everything up to this batch.
+    /// Records that the replica, whose disk has failed, has all batches up to `number` in memory.
     pub fn holds(&self, number: u64) {
         self.slot.holds.store(number.min(self.log.sent()), SeqCst);
         self.log.progress.notify_waiters();
     }
 
-    /// The way to it.
+    /// Returns the write half of the replica's connection.
     #[must_use]
     pub fn out(&self) -> FollowerOut {
         self.slot.out.clone()
     }
 
-    /// The replica's own clock at its last acknowledgement, to be sent back to it.
+    /// Returns the replica's clock from its last acknowledgement, to be echoed back to it.
     #[must_use]
     pub fn clock_ms(&self) -> u64 {
         self.slot.clock_ms.load(SeqCst)
     }
 
-    /// The session has sent everything up to `position`: from here on the batcher sends. What is missing up to now is
-    /// queued first; if that is too much, `Ok(false)`: go on reading.
+    /// Hands sending over to the batcher, after the session has sent everything up to `position`. Any later
+    /// frames are queued first. Returns `Ok(false)` if they do not fit the queue or the follower has ended;
+    /// streaming then does not start.
     pub fn level_from(&self, position: Position) -> Result<bool, Gone> {
         let shared = self.log.shared.lock();
         let missing = shared.ring.read_after(position, QUEUE_MAX)?;
@@ -348,31 +352,33 @@ impl Follower {
         Ok(true)
     }
 
-    /// Whether the batcher sends new frames by itself. If not, the session has to read the log.
+    /// Returns whether the batcher sends new frames directly. If not, the session must read the log.
     #[must_use]
     pub fn is_level(&self) -> bool {
         self.slot.level.load(SeqCst)
     }
 
-    /// Whether this node has stopped being the primary: the session ends.
+    /// Returns whether the session must end, because this node is no longer the primary or the replica has
+    /// reconnected.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.slot.ended.load(SeqCst)
     }
 
-    /// Returns when there is something for the session to do: frames to read while it is not level, frames that the
-    /// socket did not take ([`FollowerOut::flush`]), or its end. May return without a reason.
+    /// Waits until the session has work: frames to read while it is not streaming, queued bytes to write
+    /// ([`FollowerOut::flush`]), or its end. May wake spuriously.
     pub async fn changed(&self) {
         self.slot.changed.notified().await;
     }
 
-    /// The newest batch whose last byte the socket took.
+    /// Returns the newest batch that was completely written to the socket.
     #[must_use]
     pub fn sent(&self) -> u64 {
         self.slot.out.shared.lock().sent
     }
 
-    /// The newest batch that is queued or sent: where reading goes on for a follower that has fallen.
+    /// Returns the newest batch that is queued or sent. A follower that stopped streaming resumes reading
+    /// after it.
     #[must_use]
     pub fn queued_up_to(&self) -> BatchNumber {
         BatchNumber(self.slot.out.shared.lock().newest)
@@ -380,13 +386,13 @@ impl Follower {
 }
 
 impl Log {
-    /// The newest batch that was handed to the replicas that take it.
+    /// Returns the newest batch that was handed to the streaming replicas.
     #[must_use]
     pub fn sent(&self) -> u64 {
         self.sent.load(SeqCst)
     }
 
-    /// Everybody who follows.
+    /// Returns the status of every follower.
     #[must_use]
     pub fn followers(&self) -> Vec<FollowerStatus> {
         let shared = self.shared.lock();
@@ -402,21 +408,21 @@ impl Log {
         shared.followers.iter().map(standing).collect()
     }
 
-    /// How many followers have acknowledged this batch. Who is being copied to has not even what was written before the
-    /// first batch.
+    /// Returns the number of followers that have acknowledged `batch`. A follower in a full sync has
+    /// acknowledged nothing, and does not count even for batch 0.
     #[must_use]
     pub fn count_acked(&self, batch: u64) -> usize {
         let shared = self.shared.lock();
         shared.followers.iter().filter(|slot| slot.acked.load(SeqCst) >= batch.max(1)).count()
     }
 
-    /// How many have synced it.
+    /// Returns the number of followers that have fsynced `batch`.
     #[must_use]
     pub fn count_synced(&self, batch: u64) -> usize {
         self.have_synced(batch).len()
     }
 
-    /// Who.
+    /// Returns the followers that have fsynced `batch`.
     pub(crate) fn have_synced(&self, batch: u64) -> Vec<NodeId> {
         let shared = self.shared.lock();
         shared
@@ -427,13 +433,14 @@ impl Log {
             .collect()
     }
 
-    /// Says this to every follower that can hear it at once.
+    /// Sends `request` to every streaming follower whose queue is empty.
     pub(crate) fn ask_all(&self, words: &Bytes) {
         self.shared.lock().followers.iter().for_each(|slot| slot.ask(words));
     }
 
-    /// Returns once a condition on the acknowledgements of a batch holds. Whoever lacks it is asked for one, once it was
-    /// sent: by themselves replicas acknowledge only now and then.
+    /// Waits until `condition` on the acknowledgements of `batch` returns a value. Once the batch is sent,
+    /// requests an acknowledgement from each follower that lacks it, because replicas otherwise acknowledge
+    /// only periodically.
     pub async fn until_acked<T>(&self, batch: u64, mut condition: impl FnMut(&Self) -> Option<T>) -> T {
         let mut asked = false;
         self.until(|log| {
@@ -452,12 +459,13 @@ impl Log {
         .await
     }
 
-    /// Returns once a condition on the log or its followers holds; asked again after each change.
+    /// Waits until `condition` returns a value, re-evaluating it after each change to the log or its
+    /// followers.
     pub async fn until<T>(&self, mut condition: impl FnMut(&Self) -> Option<T>) -> T {
         loop {
             let changed = self.progress.notified();
             tokio::pin!(changed);
-            // Enlist first, then look: a change in between cannot be missed.
+            // Register before checking, so that no change in between is missed.
             changed.as_mut().enable();
             if let Some(found) = condition(self) {
                 return found;

@@ -1,4 +1,4 @@
-//! Followers over pipes in memory: what is sent to them, what waits, what they acknowledge.
+//! Tests of followers over in-memory pipes: sending, queueing and acknowledgements.
 
 use super::*;
 use crate::log::tests::{frames, primary, write};
@@ -19,7 +19,7 @@ async fn a_level_follower_is_sent_each_batch_by_the_drain_itself() {
     write(&lanes, b"a", b"1");
     log.drain();
     assert_eq!(follower.sent(), 0, "not before it is level");
-    // The session has sent everything up to the epoch's first batch; what is missing is queued.
+    // The session has sent everything up to the epoch's first batch; the missing frames are queued.
     let opened = frames(&log)[0].position();
     assert_eq!(follower.level_from(opened), Ok(true));
     follower.changed().await;

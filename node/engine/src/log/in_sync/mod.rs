@@ -1,6 +1,7 @@
-//! The gate of strict mode: replies leave when the in-sync set has acknowledged their batch (I7, I8).
+//! The gate of strict mode: replies are sent only when the in-sync set has acknowledged their batch (I7, I8).
 //!
-//! The [`Tracker`] decides; this file keeps what it has decided where a reply can read it with one load.
+//! The [`Tracker`] makes the decisions. This module publishes them in atomics, so that a reply can check them
+//! with one load.
 
 mod tracker;
 
@@ -13,16 +14,17 @@ use capstan_proto::rules::Rules;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 
-/// Strict mode on this node.
+/// The strict-mode state of this node.
 #[derive(Debug)]
 pub struct InSync {
     tracker: Mutex<Tracker>,
     is_strict: AtomicBool,
     gate: AtomicU64,
-    /// Writes after this batch are on fewer replicas than `min-in-sync`.
+    /// Writes in later batches are on fewer replicas than `min-in-sync`. `u64::MAX` if there are enough
+    /// replicas.
     short_after: AtomicU64,
     refuses_writes: AtomicBool,
-    /// This node's shard is strict, whatever its role.
+    /// Whether this node's shard is in strict mode, whatever the node's role.
     is_of_strict_shard: AtomicBool,
 }
 
@@ -38,46 +40,47 @@ impl InSync {
         }
     }
 
-    /// Whether this node leads a strict shard.
+    /// Returns whether this node is the primary of a strict shard.
     #[inline]
     #[must_use]
     pub fn is_strict(&self) -> bool {
         self.is_strict.load(SeqCst)
     }
 
-    /// The newest batch that the in-sync set has acknowledged; [`u64::MAX`] if nobody is waited for.
+    /// Returns the newest batch that the in-sync set has acknowledged, or [`u64::MAX`] if no replica is
+    /// waited for.
     #[inline]
     #[must_use]
     pub fn gate(&self) -> u64 {
         self.gate.load(SeqCst)
     }
 
-    /// Whether a write in this batch, which has passed the gate, is on as many replicas as `min-in-sync` asks for.
+    /// Returns whether a write in `batch`, which has passed the gate, is on at least `min-in-sync` replicas.
     #[inline]
     #[must_use]
     pub fn has_enough_copies(&self, batch: u64) -> bool {
         batch <= self.short_after.load(SeqCst)
     }
 
-    /// Whether fewer replicas than `min-in-sync` keep up.
+    /// Returns whether writes must be refused because fewer than `min-in-sync` replicas keep up.
     #[inline]
     #[must_use]
     pub fn refuses_writes(&self) -> bool {
         self.refuses_writes.load(Relaxed)
     }
 
-    /// Whether clients of this replica's primary wait for its acknowledgements.
+    /// Returns whether this node's shard is strict. On a replica, that means that the primary's clients wait
+    /// for its acknowledgements.
     #[must_use]
     pub fn is_of_strict_shard(&self) -> bool {
         self.is_of_strict_shard.load(Relaxed)
     }
 
-    /// Records that.
     pub fn set_of_strict_shard(&self, is_strict: bool) {
         self.is_of_strict_shard.store(is_strict, Relaxed);
     }
 
-    /// What the next heartbeat proposes.
+    /// Returns the in-sync set that the next heartbeat should propose, if any, with the primary's epoch.
     #[must_use]
     pub fn proposal(&self) -> Option<(ShardEpoch, InSyncSet)> {
         self.tracker.lock().proposal()
@@ -85,21 +88,21 @@ impl InSync {
 }
 
 impl Log {
-    /// Strict mode on this node.
     #[inline]
     #[must_use]
     pub const fn in_sync(&self) -> &InSync {
         &self.in_sync
     }
 
-    /// Takes over what a newer cluster state says, before any command goes by that state.
+    /// Applies the strict-mode parameters of a new cluster state. Must be called before any command runs
+    /// under that state.
     pub fn follow_in_sync(&self, orders: Option<Orders>) {
         if orders.is_some() || self.in_sync.is_strict() {
             self.look_at_in_sync(|tracker| tracker.follow(orders));
         }
     }
 
-    /// Looks for replicas that have stalled or caught up.
+    /// Checks for replicas that have stalled or caught up.
     pub fn review_in_sync(&self) {
         self.look_at_in_sync(|_| ());
     }
@@ -110,7 +113,7 @@ impl Log {
         first(&mut tracker);
         tracker.look(&self.followers(), self.lanes.tagging().newest().max(self.sent()), self.clock.boot());
         let (before, gate) = (cells.gate(), tracker.gate());
-        // Each of the two limits tightens before the other loosens.
+        // Order the stores so that one limit tightens before the other loosens.
         if tracker.is_short() {
             cells.short_after.fetch_min(before.min(self.sent()), SeqCst);
         }
@@ -122,20 +125,22 @@ impl Log {
         cells.is_strict.store(tracker.is_strict(), SeqCst);
         drop(tracker);
         if gate > before {
-            // The batcher writes what has waited.
+            // The batcher sends the replies that have waited.
             self.lanes.tagging().schedule();
             self.progress.notify_waiters();
         }
     }
 
-    /// A replica has acknowledged a batch on a link of this epoch. Says whether more replies may leave now.
+    /// Records that a replica has acknowledged `batch` on a connection of `epoch`. Returns whether more
+    /// replies may now be sent.
     pub(crate) fn count_in_sync(&self, epoch: ShardEpoch, member: Member, batch: u64) -> bool {
         let cells = &self.in_sync;
         if !cells.is_strict() {
             return false;
         }
         let mut tracker = cells.tracker.lock();
-        // It can come before the batcher has noted that the batch was sent, and an idle replica does not repeat it soon.
+        // The acknowledgement can arrive before the batcher has marked the batch as sent. It must count,
+        // because an idle replica does not repeat it soon.
         tracker.acked(epoch, member, batch.min(self.lanes.tagging().newest()));
         let gate = tracker.gate();
         cells.gate.swap(gate, SeqCst) < gate

@@ -1,45 +1,42 @@
-//! Why the files of the WAL cannot be used.
+//! Errors in reading the WAL and checkpoint files.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Where a file does not hold what it should.
+/// The location and description of corruption in a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path} at offset {offset}: {why}")]
 pub struct Damage {
-    /// The file.
     pub path: PathBuf,
-    /// Up to here it is sound.
+    /// The file is valid up to this byte offset.
     pub offset: u64,
-    /// How that was seen.
+    /// How the corruption was detected.
     pub why: String,
 }
 
-/// Why the data on disk is not loaded.
+/// Why the data on disk could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    /// Something that was synced is not there.
+    /// Data that was fsynced is missing or corrupt.
     #[error("the data is damaged: {damage}. Nothing was changed. {remedy}")]
     Damaged {
-        /// What and where.
         damage: Damage,
-        /// What can be done.
+        /// Advice for the operator.
         remedy: String,
     },
-    /// The disk said no.
+    /// An I/O error.
     #[error("{path} cannot be read: {error}")]
     Io {
-        /// Which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
         error: io::Error,
     },
-    /// The files are sound, and this node cannot take them.
+    /// The files are intact, but this node cannot use them.
     #[error("{0}")]
     Refused(String),
 }
 
-/// What is left to do where the files at hand give no state that ever was.
+/// The advice for when no consistent state can be recovered from the files.
 pub(crate) const LAST_RESORT: &str = "put the file back from a backup, or move the `data` directory away: the node then starts empty or from its dump, and \
                            a replica gets a full sync from its primary";
 
@@ -49,14 +46,15 @@ impl From<Damage> for DiskError {
     }
 }
 
-/// A step that the crash model leaves out, to show that it would notice.
+/// A durability step that the crash model can disable, to prove that it would detect the omission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Care {
-    /// The name of a new segment is synced with its first batch.
+    /// The directory entry of a new segment is fsynced with its first batch.
     SyncNames,
-    /// A manifest waits until the log is synced as far as its checkpoint has seen it.
+    /// A manifest is written only when the WAL is fsynced up to the last batch that its checkpoint reflects.
     AwaitLog,
-    /// What a killed process had only written is synced before the next one builds on it.
+    /// Data that a killed process wrote but did not fsync is fsynced before the next incarnation builds on
+    /// it.
     SyncInherited,
 }
 

@@ -1,8 +1,8 @@
-//! Checks the files that a start would need: the system lets a node write and sync on into a file that somebody
-//! has removed or replaced.
+//! Checks that the files needed for recovery still exist. The OS lets a node keep writing and fsyncing a file
+//! that was removed or replaced.
 //!
-//! A file is known by a few bytes that it must have at some place, read by its name. If one does not answer, memory has the only
-//! copy, and another history begins.
+//! Each file is opened by name, and identified by a few bytes that it must have at known offsets. If a check
+//! fails, memory has the only copy of the data, and a new WAL stream begins.
 
 use super::Journal;
 use super::error::DiskError;
@@ -12,17 +12,18 @@ use crate::log::Frame;
 use crate::store::frame::HEAD;
 use std::io;
 
-/// Where a frame begins, and how.
+/// The offset and header of a frame.
 type Sample = (u64, [u8; HEAD]);
 
-/// A file of frames.
+/// The expected contents of a segment or checkpoint.
 #[derive(Debug, Clone)]
 struct Entry {
     name: Name,
-    /// It is no shorter.
+    /// The minimum length in bytes.
     len: u64,
     newest: Option<Sample>,
-    /// The newest at the last call: an older copy that is put into the very file gets the next frames behind a hole.
+    /// The newest sample at the previous check. It detects a file that was overwritten in place with an older
+    /// copy, where later frames follow a hole.
     earlier: Option<Sample>,
 }
 
@@ -45,7 +46,7 @@ impl Entry {
     }
 }
 
-/// The files of one history.
+/// The files that recovery needs for one WAL stream.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NeededFiles {
     manifest: Option<Manifest>,
@@ -53,13 +54,14 @@ pub(crate) struct NeededFiles {
 }
 
 impl NeededFiles {
-    /// The folder shows this manifest, synced or not.
+    /// Records that `manifest` is now visible in the directory, whether or not that is durable, and forgets
+    /// the segments before it.
     pub(crate) fn base(&mut self, manifest: &Manifest) {
         self.segments.retain(|segment| manifest.first_of(segment.name) > Some(manifest.from.batch.0));
         self.manifest = Some(manifest.clone());
     }
 
-    /// The next frames were written or recovered, with which a segment may begin.
+    /// Records frames that were written or recovered. `begins` is the segment that starts with them, if any.
     pub(crate) fn add(&mut self, begins: Option<Name>, frames: &[Frame]) {
         self.segments.extend(begins.map(|name| Entry::new(name, HEADER as u64)));
         let Some(segment) = self.segments.last_mut() else { return };
@@ -69,7 +71,8 @@ impl NeededFiles {
         }
     }
 
-    /// The first file that is not as it was written. What the disk cannot tell at present is asked again the next time.
+    /// Returns the first file that is missing or changed. Other I/O errors are ignored, and the next check
+    /// retries.
     fn missing(&self, folder: &Folder, is_marked: bool) -> Option<Name> {
         let (manifest, listing) = (self.manifest.as_ref()?, folder.list().ok()?);
         let checkpoint =
@@ -88,7 +91,8 @@ impl NeededFiles {
     }
 }
 
-/// Says whether all are there. No checkpoint is under way. Blocks.
+/// Returns whether all needed files are intact, and starts a new WAL stream if not. Must not run during a
+/// checkpoint. Blocking.
 pub(crate) fn call(journal: &Journal, folder: &Folder) -> bool {
     let (stream, needed, is_marked) = {
         let ledger = &mut journal.state.lock().ledger;

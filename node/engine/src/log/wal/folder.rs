@@ -1,4 +1,5 @@
-//! The folder of log and checkpoints: what is in it, how a manifest takes the place of the last, and what goes then. Blocks.
+//! The `data/` directory with the WAL and checkpoints: listing it, replacing the manifest, and finding
+//! obsolete files. All calls are blocking.
 
 use super::error::{Damage, DiskError};
 use super::format::{self, Manifest, Name};
@@ -11,27 +12,28 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// No manifest is longer, and no more of one is read (I12).
+/// Maximum bytes read from a small file such as the manifest, which is never longer (I12).
 const SMALL_MAX: u64 = 64 * 1024;
 
-/// The files, with their lengths.
+/// File names with their lengths in bytes.
 pub(crate) type Listing = BTreeMap<Name, u64>;
 
 #[derive(Clone)]
 pub(crate) struct Folder {
     pub(crate) files: Arc<dyn Files>,
     pub(crate) dir: PathBuf,
-    /// What was there when nobody could tell which manifest the medium has: it stays until that is known again.
+    /// The files that existed when the manifest was replaced. They must not be deleted until the replacement
+    /// is known to be durable.
     in_doubt: Arc<Mutex<Listing>>,
 }
 
 impl Folder {
-    /// Within the folder of a node.
+    /// Returns the WAL directory inside the data directory `dir`.
     pub(crate) fn within(files: Arc<dyn Files>, dir: &Path) -> Self {
         Self { files, dir: dir.join("data"), in_doubt: Arc::default() }
     }
 
-    /// Nothing if the node has no place for one.
+    /// Returns the node's WAL directory, or `None` if it has no data directory or file system.
     pub(crate) fn of(env: &Env, config: &Config) -> Option<Self> {
         let dir = Some(config.text(Key::Dir)).filter(|dir| !dir.is_empty())?;
         Some(Self::within(env.disk.files()?, Path::new(&*dir)))
@@ -51,12 +53,12 @@ impl Folder {
         Ok(all.into_iter().filter_map(|(name, len)| Some((Name::parse(&name)?, len))).collect())
     }
 
-    /// What is wrong with a file as a whole.
+    /// Describes damage that concerns a whole file.
     pub(crate) fn damage(&self, name: Name, why: impl Into<String>) -> Damage {
         Damage { path: self.path(name), offset: 0, why: why.into() }
     }
 
-    /// All of a small file.
+    /// Reads a small file, or returns `None` if it is not in `listing`.
     pub(crate) fn read(&self, listing: &Listing, name: Name) -> Result<Option<Vec<u8>>, DiskError> {
         let Some(len) = listing.get(&name) else { return Ok(None) };
         let (path, mut bytes) = (self.path(name), vec![0; SMALL_MAX.min(*len) as usize]);
@@ -64,7 +66,8 @@ impl Folder {
         read.map(|()| Some(bytes)).map_err(|error| DiskError::Io { path, error })
     }
 
-    /// Nothing if there never was one: the mark is written only behind the first.
+    /// Reads the manifest, or returns `None` if there never was one. The sync mark is written only after the
+    /// first manifest, so a mark without a manifest is damage.
     pub(crate) fn manifest(&self, listing: &Listing) -> Result<Option<Manifest>, DiskError> {
         let read = match self.read(listing, Name::Manifest)? {
             Some(bytes) => format::unseal(&bytes).map(Some),
@@ -74,8 +77,8 @@ impl Folder {
         read.map_err(|why| self.damage(Name::Manifest, why).into())
     }
 
-    /// Writes a part of a file once more, and syncs it. After a sync that failed in an earlier life, the cache can show bytes that
-    /// no later sync would put on the medium.
+    /// Rewrites a range of a file and fsyncs it. If an fsync failed in an earlier incarnation, the page cache
+    /// can hold bytes that no later fsync would write to disk.
     pub(crate) fn write_again(&self, name: Name, part: Range<u64>) -> io::Result<()> {
         let (from, to) = (self.files.read(&self.path(name))?, self.files.write(&self.path(name))?);
         for at in part.clone().step_by(SMALL_MAX as usize) {
@@ -86,14 +89,15 @@ impl Folder {
         to.sync()
     }
 
-    /// Puts a manifest in the place of the last; its files are synced. Until [`Self::confirm`] a power cut leaves either.
+    /// Replaces the manifest. The files that it names must already be fsynced. Until [`Self::confirm`], a
+    /// power failure may leave either manifest.
     pub(crate) fn commit(&self, manifest: &Manifest) -> io::Result<()> {
         let next = self.path(Name::NextManifest);
         self.files.remove(&next)?;
         let file = self.files.write(&next)?;
         file.write_at(&mut [IoSlice::new(&format::seal(manifest)?)], 0)?;
         file.sync()?;
-        // Names reach the medium in any order: first those that the manifest points to.
+        // Directory entries reach the disk in any order, so first persist those that the manifest refers to.
         self.sync()?;
         self.dir.parent().map_or(Ok(()), |above| self.files.sync_folder(above))?;
         let there = self.list().map_err(io::Error::other)?;
@@ -102,13 +106,13 @@ impl Folder {
         Ok(())
     }
 
-    /// Puts that manifest in force.
+    /// Makes the manifest from [`Self::commit`] durable.
     pub(crate) fn confirm(&self) -> io::Result<()> {
         self.sync().map(|()| self.in_doubt.lock().clear())
     }
 
-    /// What neither the manifest needs nor the history that is being written, which is asked for once the folder was read. No
-    /// checkpoint is under way.
+    /// Lists the files that neither the manifest nor the current stream needs. `writing` returns the id of
+    /// the current stream, and is called after the directory was read. Must not run during a checkpoint.
     pub(crate) fn needless(&self, writing: impl FnOnce() -> u64) -> io::Result<Listing> {
         let mut listing = self.list().map_err(io::Error::other)?;
         let manifest = self.manifest(&listing).map_err(io::Error::other)?;
@@ -124,7 +128,7 @@ impl Folder {
         });
         listing.retain(|name, _| !self.in_doubt.lock().contains_key(name));
         if !listing.is_empty() {
-            // The manifest that was read may not be on the medium yet.
+            // The manifest that was read may not be durable yet.
             self.sync()?;
         }
         Ok(listing)

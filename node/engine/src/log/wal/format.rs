@@ -1,4 +1,4 @@
-//! Names and bytes of the files, as docs/reference/formats.md promises them. Pure.
+//! The names and encodings of the WAL and checkpoint files, as specified in docs/reference/formats.md. Pure.
 
 use crate::log::EpochStart;
 use capstan_proto::codec;
@@ -11,10 +11,11 @@ use std::{fmt, io};
 const VERSION: u8 = 1;
 /// Bytes before the first frame of a file.
 pub(crate) const HEADER: usize = 24;
-/// Follows the last frame of a segment, so that nothing older in the file is taken for the next.
+/// Follows the last frame of a segment, so that stale bytes in a reused file are not mistaken for the next
+/// frame.
 pub(crate) const END: [u8; 8] = [0; 8];
 
-/// What a file is, by its name.
+/// The parsed name of a file in the WAL directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Name {
     Manifest,
@@ -37,7 +38,7 @@ impl fmt::Display for Name {
 }
 
 impl Name {
-    /// Nothing for a file that is not ours.
+    /// Returns `None` for a name that Capstan does not use.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-').skip(1);
         let id = parts.next().and_then(|id| u64::from_str_radix(id, 16).ok()).unwrap_or(0);
@@ -53,7 +54,8 @@ impl Name {
         .find(|name| name.to_string() == text)
     }
 
-    /// What a file of frames begins with: its name once more, so every byte of it is known to its reader.
+    /// Returns the header of a segment or checkpoint. It repeats the file's name, so a reader can verify
+    /// every byte.
     pub(crate) fn header(self) -> Vec<u8> {
         let (id, first) = match self {
             Self::Segment { stream, first } => (stream, first),
@@ -64,11 +66,11 @@ impl Name {
     }
 }
 
-/// What a checkpoint's file holds.
+/// The size and checksum of a checkpoint's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Tally {
     pub(crate) pieces: u64,
-    /// Of all pieces.
+    /// The total size of all pieces.
     pub(crate) bytes: u64,
     /// CRC-32C over the checksums of all pieces.
     pub(crate) sum: u32,
@@ -82,20 +84,21 @@ impl Tally {
     }
 }
 
-/// Which files are the data.
+/// Names the checkpoint and the WAL stream that together hold the node's data.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) stream: u64,
     pub(crate) shard: Option<ShardId>,
-    /// The log is needed behind this.
+    /// Recovery needs the WAL after this position.
     pub(crate) from: Position,
-    /// And up to this batch at least: the last piece was taken behind it.
+    /// The batch after which the checkpoint's last piece was taken. Recovery needs the WAL at least up to
+    /// here.
     pub(crate) to: u64,
     /// Epochs and their first batches.
     pub(crate) epochs: Vec<(u64, u64)>,
     pub(crate) checkpoint: u64,
     pub(crate) tally: Tally,
-    /// Those of a slot that began again count twice.
+    /// The number of keys copied. Keys of a slot whose copy restarted count twice.
     pub(crate) keys: u64,
     pub(crate) began: UnixMs,
 }
@@ -106,19 +109,20 @@ impl Manifest {
         self.epochs.iter().map(start).collect()
     }
 
-    /// The first batch of a file, if it is a segment of this history.
+    /// Returns the first batch of a file, if it is a segment of this manifest's stream.
     pub(crate) fn first_of(&self, name: Name) -> Option<u64> {
         let Name::Segment { stream, first } = name else { return None };
         (stream == self.stream).then_some(first)
     }
 
-    /// The segment before those that are needed: it is kept for replicas that are a little behind, and for a rewind.
+    /// Returns the last segment before those that recovery needs. It is kept for replicas that are slightly
+    /// behind, and for rewinds.
     pub(crate) fn recent(&self, names: impl Iterator<Item = Name>) -> Option<Name> {
         names.filter(|name| self.first_of(*name).is_some_and(|first| first <= self.from.batch.0)).max()
     }
 }
 
-/// What holds of everything that was acknowledged.
+/// What is guaranteed for all acknowledged writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Promise {
     Nothing,
@@ -126,7 +130,8 @@ pub(crate) enum Promise {
     Synced,
 }
 
-/// How far the log was synced at least: what tells damage from a tail that a power cut has torn.
+/// The sync mark (the file `synced`): the WAL was fsynced at least up to `batch`. It distinguishes corruption
+/// from a tail torn by a power failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {
     pub(crate) stream: u64,
@@ -144,7 +149,8 @@ impl Mark {
         unpad(bytes)
     }
 
-    /// Whether the files hold everything that was acknowledged, for who reads them in this boot.
+    /// Returns whether the files are guaranteed to hold every acknowledged write, when read during the OS
+    /// boot `boot`.
     pub(crate) fn vouches(&self, boot: Option<&String>) -> bool {
         match self.promise {
             Promise::Nothing => false,
@@ -154,10 +160,10 @@ impl Mark {
     }
 }
 
-/// What is written in place lies within one sector, and is always so long.
+/// The fixed size of a record that is overwritten in place. It fits within one sector.
 pub(crate) const PADDED: usize = 128;
 
-/// A length, the sealed value, zeros.
+/// Encodes a fixed-size record: a length byte, the sealed value, and zero padding.
 pub(crate) fn pad(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut bytes = seal(value)?;
     bytes.insert(0, bytes.len() as u8);
@@ -170,7 +176,7 @@ pub(crate) fn unpad<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     unseal(rest.get(..usize::from(*len))?).ok()
 }
 
-/// Version, value, and the CRC-32C of both.
+/// Encodes the version, the value, and a CRC-32C of both.
 pub(super) fn seal(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut bytes = codec::encode(VERSION, value).map_err(io::Error::other)?;
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
@@ -180,6 +186,6 @@ pub(super) fn seal(value: &impl Serialize) -> io::Result<Vec<u8>> {
 pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let sound =
         bytes.split_last_chunk().filter(|(body, sum)| crc32c::crc32c(body) == u32::from_le_bytes(**sum));
-    let (body, _) = sound.ok_or("its checksum does not fit")?;
+    let (body, _) = sound.ok_or("checksum mismatch")?;
     codec::decode(VERSION, body).map_err(|error| format!("{error}: a newer capstan may have written it"))
 }

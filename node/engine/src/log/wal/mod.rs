@@ -1,9 +1,10 @@
-//! The log on disk as the rest of the node sees it: frames go in, and a gate says what may be acknowledged.
+//! The write-ahead log (WAL) writer. Frames go in, and a gate reports the newest batch that may be
+//! acknowledged.
 //!
-//! There are two jobs, writing and syncing, each done by one at a time and never under a lock. A write to the page cache costs
-//! less than waking a thread, so the worker that has the frames does it, unless the disk has given a sign of being
-//! slow. Two threads do all the rest. A write that fails is tried again; a sync that fails has lost pages for good, so another
-//! history begins.
+//! There are two jobs, writing and fsyncing. Each is done by one thread at a time, and never under a lock. A
+//! write to the page cache costs less than waking a thread, so the worker that has the frames writes them,
+//! unless the disk has recently been slow. Two background threads do everything else. A failed write is
+//! retried. A failed fsync has lost pages for good, so a new WAL stream begins.
 
 pub mod error;
 pub(crate) mod file_check;
@@ -24,44 +25,45 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use watermarks::{Footing, Ledger, Policy, Round, Run};
 
-/// A call that lasts longer is a sign of a slow disk.
+/// A disk call that takes longer than this marks the disk as slow.
 const SLOW: Duration = Duration::from_millis(10);
-/// Workers leave writing to the threads for so long after a slow write.
+/// After a slow write or a failure, workers leave writing to the background threads for this long.
 const WARY: Duration = Duration::from_secs(2);
-/// And if more than this waits.
+/// A worker writes inline only if at most this many bytes are queued.
 const INLINE_MAX: usize = 1 << 20;
-/// What has failed is tried again after this.
+/// The delay before a failed write or fsync is retried.
 const AGAIN: Duration = Duration::from_millis(100);
-/// With so many segments open they are synced, whatever the policy.
+/// When this many segments are unsynced, they are fsynced whatever the policy.
 const UNSYNCED_MAX: usize = 16;
 
-/// How one kind of work goes.
+/// The status of one kind of disk operation.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Work {
-    /// When the call began that is under way.
+    /// The start of the call in progress, if any.
     pub(crate) since: Option<Boot>,
-    /// Why the last one failed.
+    /// The error of the last call, if it failed.
     pub(crate) failure: Option<String>,
 }
 
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) ledger: Ledger,
-    /// Whoever does the job has taken these.
+    /// `appender` and `syncer` are `None` while a thread is using them for a job.
     appender: Option<Appender>,
     syncer: Option<Syncer>,
     unsynced: Unsynced,
     pub(crate) writing: Work,
     pub(crate) syncing: Work,
-    /// Checkpoints, and why one is needed.
+    /// The status of checkpoint I/O. Its failure may also be the error that made a checkpoint necessary.
     pub(crate) basing: Work,
-    /// `appendwrite`.
+    /// Whether `appendwrite` lets workers write inline.
     pub(crate) workers_write: bool,
-    /// And nobody stands in for it.
+    /// Whether a worker is in a write, and the watchdog has not replaced it.
     pub(crate) worker_is_writing: bool,
-    /// When the last write began whose worker got a stand-in.
+    /// The start of the last write whose worker the watchdog replaced.
     pub(crate) stood_in: Option<Boot>,
-    /// Replicas that have synced what writers wait for here (`persistence/stall_detector.rs`), and when there were any last.
+    /// The replicas that have fsynced batches that are still waiting for this node's disk
+    /// (`persistence/stall_detector.rs`). `outrun_at` is the last time that there were any.
     pub(crate) outrun_by: Vec<NodeId>,
     pub(crate) outrun_at: Option<Boot>,
     wary_until: Boot,
@@ -76,7 +78,7 @@ pub(crate) enum Job {
 
 impl State {
     fn write_due(&self) -> Option<Boot> {
-        // What comes during a sync that everybody waits for is written in one go behind it.
+        // Under `appendfsync always`, frames that arrive during an fsync are written together after it.
         let gathers = self.ledger.policy == Policy::Always && self.syncer.is_none();
         (self.appender.is_some() && self.ledger.next_begins().is_some() && !gathers)
             .then_some(self.rests_until)
@@ -88,7 +90,7 @@ impl State {
         self.syncer.as_ref().and(due).map(|due| due.max(self.rests_until))
     }
 
-    /// When there is a job next.
+    /// Returns when the next job is due, if there is one.
     pub(super) fn due(&self) -> Option<Boot> {
         self.write_due().into_iter().chain(self.sync_due()).min()
     }
@@ -123,25 +125,25 @@ impl State {
     }
 }
 
-/// The log on disk.
+/// The WAL writer.
 #[allow(missing_debug_implementations)]
 pub struct Journal {
     clock: Arc<dyn Clock>,
-    /// Taken after the locks of the log in memory.
+    /// Lock order: after the locks of the in-memory log.
     pub(crate) state: Mutex<State>,
-    /// What the ledger says, for those who take no lock.
+    /// `on` and `gate` mirror the watermarks, for reading without the lock.
     on: AtomicBool,
     gate: AtomicU64,
     jobs: Condvar,
-    /// Anything has changed.
+    /// Notified on every change.
     progress: Notify,
-    /// Something that `persistence/maintenance.rs` should see at once.
+    /// Wakes `persistence/maintenance.rs` for an event that it must handle immediately.
     pub(crate) alarm: watch::Sender<()>,
     pub(crate) health: watch::Sender<Option<String>>,
 }
 
 impl Journal {
-    /// Switched off.
+    /// Creates a disabled WAL.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
@@ -155,7 +157,7 @@ impl Journal {
         }
     }
 
-    /// Where it writes once it is on, and a random number.
+    /// Sets the directory to write to once the WAL is enabled. `stream` is a random seed for stream ids.
     pub(crate) fn prepare(&self, folder: &Folder, stream: u64) {
         let mut state = self.state.lock();
         (state.appender, state.syncer) =
@@ -163,50 +165,54 @@ impl Journal {
         state.ledger.next_stream = stream;
     }
 
-    /// Whether there is a log on disk.
+    /// Returns whether the WAL is enabled.
     #[inline]
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.on.load(SeqCst)
     }
 
-    /// Up to which batch anything may be acknowledged, as far as the disk goes.
+    /// Returns the newest batch that may be acknowledged, as far as the disk is concerned.
     #[inline]
     #[must_use]
     pub fn gate(&self) -> u64 {
         self.gate.load(SeqCst)
     }
 
-    /// The newest batch that a power cut leaves; nothing while the disk does not hold this history.
+    /// Returns the newest batch that would survive a power failure, or `None` while no manifest names the
+    /// current stream.
     #[must_use]
     pub fn durable(&self) -> Option<u64> {
         self.state.lock().ledger.durable()
     }
 
-    /// Why nothing can be written at present.
+    /// Returns why the disk currently counts as failed, or `None` if it is healthy.
     #[must_use]
     pub fn sickness(&self) -> Option<String> {
         self.health.borrow().clone()
     }
 
-    /// The same, whenever it changes, or anything else that the meta group should hear of at once.
+    /// Subscribes to [`Self::disk_failure`]. The channel also fires for other disk events that the meta group
+    /// should learn of immediately.
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Option<String>> {
         self.health.subscribe()
     }
 
-    /// The replicas whose disks have outrun this one, and when any had last.
+    /// Returns the replicas whose disks are ahead of this node's stalled disk, and the last time that there
+    /// were any.
     pub fn outrun(&self) -> (Vec<NodeId>, Option<Boot>) {
         let state = self.state.lock();
         (state.outrun_by.clone(), state.outrun_at)
     }
 
-    /// Whether a worker is within a call of the disk.
+    /// Returns whether a worker is inside a WAL write.
     pub(crate) fn holds_a_worker(&self) -> bool {
         self.state.lock().worker_is_writing
     }
 
-    /// The log is that of a shard from now on. If the manifest does not say so, the next one will.
+    /// Assigns the WAL to `shard`. If that is a change, a new stream begins, whose manifest will name the
+    /// shard.
     pub fn belongs_to(&self, shard: ShardId) {
         self.change(|State { ledger, .. }| {
             if ledger.shard.replace(shard) != Some(shard) {
@@ -215,7 +221,7 @@ impl Journal {
         });
     }
 
-    /// The next frame of the log. [`Self::flush`] follows.
+    /// Queues the next frame of the log. The caller must then call [`Self::flush`].
     #[inline]
     pub(crate) fn push(&self, frame: &Frame) {
         if self.is_on() {
@@ -223,16 +229,18 @@ impl Journal {
         }
     }
 
-    /// The log goes on behind a position that its frames did not lead to.
+    /// Starts a new stream after `last`, because the frames in the WAL do not lead to the data at that
+    /// position.
     pub(crate) fn break_off(&self, last: Position) {
         self.change(|state| state.ledger.break_off(last));
     }
 
-    /// Has what was pushed written: here and now if that is quick.
+    /// Gets the queued frames written: on this thread if the disk is fast, and otherwise by a background
+    /// thread.
     #[inline]
     pub(crate) fn flush(&self, send_replies: fn()) {
         if self.is_on() {
-            // The write may not return: replies that this thread has gathered would stay with it.
+            // The write may hang, so first send the replies that this thread has gathered.
             send_replies();
             self.write_or_wake();
         }
@@ -249,7 +257,7 @@ impl Journal {
             self.perform(job);
             state = self.state.lock();
         }
-        // The batch that opens an epoch has made a sync due when it was pushed.
+        // A batch that opens an epoch made an fsync due already when it was pushed.
         let is_news = state.write_due().is_some()
             || state.sync_due().is_some_and(|due| due <= now || Some(due) != sync_was_due);
         drop(state);
@@ -266,14 +274,15 @@ impl Journal {
         self.gate.store(state.ledger.gate(), SeqCst);
         if stream != state.ledger.history.stream {
             self.on.store(state.ledger.footing != Footing::Off, SeqCst);
-            // Those frames are gone, so nothing would ever tell that they can be written again.
+            // The failed frames are gone, so no later write would clear their error. The next checkpoint
+            // clears it instead.
             state.basing.failure = state.writing.failure.take().or(state.basing.failure.take());
             self.alarm.send_replace(());
         }
         done
     }
 
-    /// A rare change, of which everybody hears.
+    /// Applies an infrequent change to the state, and wakes all threads and waiters.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let done = self.note(change);
         self.jobs.notify_all();
@@ -281,7 +290,7 @@ impl Journal {
         done
     }
 
-    /// Waits for a job; nothing at the end. For the threads.
+    /// Blocks a background thread until a job is due. Returns `None` at shutdown.
     pub(crate) fn next_job(&self) -> Option<Job> {
         let mut state = self.state.lock();
         while !state.has_ended {
@@ -300,7 +309,7 @@ impl Journal {
         None
     }
 
-    /// Blocks.
+    /// Runs a job. Blocking.
     pub(crate) fn perform(&self, job: Job) {
         match job {
             Job::Write(appender, run, began) => self.write(appender, run, began),
@@ -351,16 +360,16 @@ impl Journal {
             }
             state.rest(self.clock.boot());
         });
-        // This thread lets the replies go now: the other one keeps the disk busy meanwhile.
+        // This thread goes on to release replies, so wake the other one to keep the disk busy.
         if self.state.lock().write_due().is_some() {
             self.jobs.notify_one();
         }
     }
 
-    /// Returns once a condition holds; asked again after each change.
+    /// Waits until `condition` returns a value, re-evaluating it after each change.
     pub async fn until<T>(&self, mut condition: impl FnMut(&Self) -> Option<T>) -> T {
         loop {
-            // Made first, it is told of whatever happens behind the look.
+            // Create the future before checking, so that no change in between is missed.
             let changed = self.progress.notified();
             if let Some(found) = condition(self) {
                 return found;
@@ -369,14 +378,14 @@ impl Journal {
         }
     }
 
-    /// Has a batch synced as soon as it is written, whatever the policy.
+    /// Requests an fsync as soon as `batch` is written, whatever the policy.
     pub(crate) fn urge(&self, batch: u64) {
         if self.state.lock().ledger.history.urged < batch {
             self.change(|state| state.ledger.history.urged = state.ledger.history.urged.max(batch));
         }
     }
 
-    /// Returns when a power cut would leave a batch, and has it synced for that. False: there is no log on disk.
+    /// Requests an fsync of `batch`, and waits until it is durable. Returns `false` if the WAL is disabled.
     pub async fn until_durable(&self, batch: u64) -> bool {
         self.until(|journal| {
             journal.urge(batch);
@@ -385,7 +394,8 @@ impl Journal {
         .await
     }
 
-    /// Returns when the replies of a batch wait for the disk no more: they may leave, or never will.
+    /// Waits until the replies of `batch` no longer wait for the disk: the batch has passed the gate, or the
+    /// disk has failed or stalled.
     pub async fn until_passed(&self, batch: u64) {
         let is_given_up = || self.sickness().is_some() || !self.outrun().0.is_empty();
         self.until(|journal| (journal.gate() >= batch || is_given_up()).then_some(())).await;

@@ -1,4 +1,5 @@
-//! The calls that put the log on the medium: frames into segments, and the mark behind their sync. Blocks; decides nothing.
+//! The WAL's file I/O: appends frames to segments, fsyncs them, and writes the sync mark. All calls are
+//! blocking; the decisions are in `watermarks.rs`.
 
 use super::error::Care;
 use super::folder::Folder;
@@ -8,18 +9,19 @@ use capstan_proto::env::File;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
-/// A busy segment grows by so many zeros at a time. Frames that are written over them cost half, and so does their sync, since the
-/// file has its pages, blocks and length already. Unit tests see that happen.
+/// A busy segment is extended by this many zero bytes at a time. Overwriting zeros halves the cost of a write
+/// and of its fsync, because the file already has its pages, blocks and length. Unit tests use a small value
+/// to exercise this.
 const STEP: usize = if cfg!(test) { 512 } else { 256 << 10 };
 static ZEROS: [u8; STEP / 16] = [0; _];
 
-/// Writes frames.
+/// Appends frames to the current segment.
 pub(crate) struct Appender {
     folder: Folder,
     file: Option<Arc<dyn File>>,
-    /// Behind the last frame that was written whole.
+    /// The offset after the last completely written frame.
     offset: u64,
-    /// Up to here the file needs no zeros.
+    /// The file needs no zero-filling up to this offset.
     paved: u64,
 }
 
@@ -28,12 +30,14 @@ impl Appender {
         Self { folder, file: None, offset: 0, paved: 0 }
     }
 
-    /// Says into which file. What an error leaves behind, the next try writes over.
+    /// Writes a run of frames and returns the file that it went to. After an error, the retry overwrites any
+    /// partial data.
     pub(crate) fn append(&mut self, run: &Run) -> io::Result<Arc<dyn File>> {
         if let Some(name) = run.begins {
             let (files, path) = (&self.folder.files, self.folder.path(name));
             if let Some(spare) = run.spare {
-                // Pages that a file has already are cheaper to write and to sync; a new file will do, too.
+                // Reusing a file's existing pages makes writes and fsyncs cheaper. If the rename fails, a new
+                // file works too.
                 let _ = files.rename(&self.folder.path(spare), &path);
             }
             (self.file, self.offset) = (Some(files.write(&path)?), 0);
@@ -51,21 +55,21 @@ impl Appender {
         Ok(file)
     }
 
-    /// Ahead of a short write that leaves what is paved: the step in which it ends.
+    /// Before a short write that passes the preallocated range, zero-fills the step in which the write ends.
     fn pave(&mut self, file: &dyn File, len: usize) {
         let end = self.offset + len as u64;
         if end > self.paved {
             self.paved = end.next_multiple_of(STEP as u64);
             let from = self.paved - STEP as u64;
             if len < STEP && (self.offset..SEGMENT).contains(&from) {
-                // A disk that has no room for them may still have it for the frames.
+                // Ignore errors: a disk without space for the zeros may still have space for the frames.
                 let _ = file.write_at(&mut [IoSlice::new(&ZEROS); STEP / ZEROS.len()], from);
             }
         }
     }
 }
 
-/// What was written since the last sync began.
+/// The files written since the last fsync began.
 #[derive(Default)]
 pub(crate) struct Unsynced {
     pub(crate) files: Vec<Arc<dyn File>>,
@@ -81,7 +85,7 @@ impl Unsynced {
     }
 }
 
-/// Syncs them.
+/// Fsyncs segments and writes the sync mark.
 pub(crate) struct Syncer {
     folder: Folder,
     boot: Option<String>,
@@ -98,7 +102,8 @@ impl Syncer {
         if unsynced.has_new_name && Care::SyncNames.is_taken() { self.folder.sync() } else { Ok(()) }
     }
 
-    /// A mark that is lost leaves an older one, which is true as well: only a new promise is worth a sync.
+    /// Writes the sync mark. If the write is lost, the older mark is still true, so the mark is fsynced only
+    /// when its promise changes.
     pub(super) fn mark(&mut self, round: Round) -> io::Result<()> {
         let Some((stream, batch, promise)) = round.mark else { return Ok(()) };
         let Folder { files, dir, .. } = &self.folder;

@@ -1,7 +1,10 @@
-//! How far the log on disk has come, what may be acknowledged by that, and what is to be written or synced next. Pure.
+//! Tracks how far the WAL is written and fsynced, which batches may therefore be acknowledged, and what to
+//! write or fsync next. Pure.
 //!
-//! The intuition: what is synced can always be acknowledged. What is only written can be once the mark on disk says that this
-//! is done here, so that the next life knows what a reboot may have cost. Nothing can while no manifest names this history.
+//! A fsynced batch can always be acknowledged. A batch that is only written can be acknowledged once the sync
+//! mark on disk records that policy, so that the next incarnation knows that a reboot may have lost writes.
+//! Nothing can be acknowledged while the stream waits for its first manifest, unless the WAL was only just
+//! enabled.
 
 use super::file_check::NeededFiles;
 use super::format::{Name, Promise};
@@ -11,15 +14,16 @@ use capstan_proto::ids::{Position, ShardId};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A segment ends with the frame that takes it beyond this. Unit tests see many.
+/// A segment ends with the frame that reaches this size. Unit tests use a small value to get many segments.
 pub(crate) const SEGMENT: u64 = if cfg!(test) { 2048 } else { 16 << 20 };
-/// Under `everysec` a sync begins so long after a write, and has the rest of the second.
+/// Under `everysec`, an fsync starts this long after a write, which leaves it the rest of the second.
 const SYNC_AFTER: Duration = Duration::from_millis(900);
-/// Frames of one write: the kernel takes 1024 parts.
+/// Maximum frames per write. The kernel accepts 1024 buffers per vectored write.
 const FRAMES_A_WRITE: usize = 1000;
-/// Bytes of one write, beside its last frame.
+/// Maximum bytes per write, not counting its last frame.
 const BYTES_A_WRITE: usize = 4 << 20;
-/// More never waits for the disk, beside the newest frame: a checkpoint has to make up for it.
+/// Maximum bytes queued for the WAL writer, not counting the newest frame. Beyond it the WAL has a gap, which
+/// the next checkpoint closes.
 const QUEUED_MAX: usize = 1 << 30;
 
 /// `appendfsync`.
@@ -31,64 +35,66 @@ pub(crate) enum Policy {
     No,
 }
 
-/// How the history stands that is being written.
+/// The state of the current WAL stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Footing {
-    /// There is none.
+    /// The WAL is disabled.
     #[default]
     Off,
-    /// It was switched on under way: nobody waits for its first checkpoint.
+    /// The WAL was enabled at runtime. Replies do not wait for its first checkpoint.
     Joining,
-    /// Its first checkpoint is waited for.
+    /// Replies wait for the stream's first checkpoint.
     Anew,
-    /// The manifest names it.
+    /// The manifest names this stream.
     Based,
 }
 
-/// Frames that follow each other in one segment.
+/// Consecutive frames that are written to one segment in one call.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) stream: u64,
-    /// The segment that begins with them.
+    /// The segment that starts with these frames, if any.
     pub(crate) begins: Option<Name>,
-    /// A file that may become it.
+    /// An obsolete segment file to reuse for the new segment.
     pub(super) spare: Option<Name>,
     pub(super) frames: Vec<Frame>,
 }
 
-/// What one sync is for.
+/// The plan for one fsync.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Round {
     stream: u64,
     up_to: u64,
-    /// Stream, batch and promise of the mark that is written behind it.
+    /// The stream, batch and promise of the sync mark to write after the fsync.
     pub(crate) mark: Option<(u64, u64, Promise)>,
-    /// The promise is a new one: the mark is synced too.
+    /// Whether the promise has changed, so that the mark must be fsynced too.
     pub(super) promises: bool,
 }
 
-/// One history. `synced <= written <= last`; the frames between the last two are queued, or being written.
+/// A WAL stream: a gapless sequence of batches, identified by `stream`. `synced <= written <= last`; frames
+/// between `written` and `last` are queued or being written.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) stream: u64,
     pub(crate) last: Position,
     written: u64,
     pub(crate) synced: u64,
-    /// Where this life took it up: segments before may hold frames of a future that was lost, and are never used again.
+    /// The batch at which this incarnation took over the stream. Earlier segments may contain stale frames
+    /// that were lost in a crash, so their files are never reused.
     pub(crate) inherited: u64,
     /// The batch that opened the newest epoch (rule `batch-opens-epoch`).
     opened: u64,
-    /// Somebody waits for this one to be synced.
+    /// The newest batch for which an fsync was requested.
     pub(super) urged: u64,
-    /// Up to here replies have left without a look at the disk.
+    /// Replies up to this batch were sent without waiting for the disk.
     unguarded: u64,
     unsynced_since: Option<Boot>,
-    /// Each with whether it begins a segment.
+    /// Frames to write, each with whether it starts a segment.
     queue: VecDeque<(Frame, bool)>,
     pub(crate) queued: usize,
-    /// What the newest segment still takes.
+    /// Bytes that the newest segment still accepts.
     room: u64,
-    /// Bytes of log behind the checkpoint.
+    /// Bytes of WAL since the checkpoint.
     pub(crate) grown: u64,
     pub(crate) spares: Vec<Name>,
     pub(crate) needed: NeededFiles,
@@ -107,36 +113,39 @@ pub(crate) struct Ledger {
     pub(crate) policy: Policy,
     pub(crate) shard: Option<ShardId>,
     pub(crate) history: History,
-    /// Drawn for each life, and counted on.
+    /// The id of the latest stream. It starts at a random value in each incarnation, and is incremented for
+    /// each new stream.
     pub(super) next_stream: u64,
-    /// The history that the manifest names, and how far it is synced.
+    /// The stream that the manifest names, and the batch up to which it is fsynced.
     kept: Option<(u64, u64)>,
-    /// What the mark on the medium promises of which history, if that is known.
+    /// The stream and promise of the sync mark on disk, if known.
     said: Option<(u64, Promise)>,
-    /// Nothing has happened since recovery: the mark of the last life stays, and with it the doubt that it leaves.
+    /// Whether nothing has changed since recovery. The previous incarnation's mark then stays, so that it
+    /// still shows whether writes may have been lost.
     untouched: bool,
 }
 
 impl Ledger {
-    /// Goes on with a history that was recovered, and is synced.
+    /// Continues a recovered stream, which is fsynced up to `last`.
     pub(crate) fn resume(&mut self, stream: u64, last: Position, grown: u64) {
         self.history = History { grown, ..History::new(stream, last) };
         (self.footing, self.kept, self.untouched) = (Footing::Based, Some((stream, last.batch.0)), true);
     }
 
-    /// It is synced only so far, and cannot go on.
+    /// Abandons the recovered stream, which is fsynced only up to `synced`, and starts a new one.
     pub(crate) fn give_up(&mut self, synced: u64) {
         self.kept = self.kept.map(|(stream, batch)| (stream, batch.min(synced)));
         self.break_off(self.history.last);
     }
 
-    /// Another history begins behind a position, or none.
+    /// Starts a new stream after `last`, or disables the WAL if the phase is `Off`.
     pub(crate) fn begin(&mut self, footing: Footing, last: Position) {
         self.next_stream = self.next_stream.wrapping_add(1);
         (self.footing, self.history, self.untouched) = (footing, History::new(self.next_stream, last), false);
     }
 
-    /// The log on disk does not lead to the data at this position.
+    /// Starts a new stream if the WAL is enabled, because the frames on disk do not lead to the data at
+    /// `last`.
     pub(crate) fn break_off(&mut self, last: Position) {
         match self.footing {
             Footing::Off => {}
@@ -162,12 +171,13 @@ impl Ledger {
         self.untouched = false;
     }
 
-    /// A checkpoint begins, and so does a segment with the next frame.
+    /// Makes the next frame start a new segment. Called when a checkpoint begins.
     pub(crate) const fn end_segment(&mut self) {
         self.history.room = 0;
     }
 
-    /// A manifest is in force, which has made so many bytes of log needless.
+    /// Records that a manifest for `stream` is durable. Its checkpoint ends at batch `to`, and has made
+    /// `obsolete_bytes` of the WAL obsolete.
     pub(crate) fn commit(&mut self, stream: u64, to: u64, needless: u64) {
         let history = &mut self.history;
         if stream != history.stream {
@@ -181,7 +191,7 @@ impl Ledger {
         (self.footing, self.kept) = (Footing::Based, Some((stream, history.synced)));
     }
 
-    /// Up to which batch anything may be acknowledged.
+    /// Returns the newest batch that may be acknowledged.
     pub(crate) fn gate(&self) -> u64 {
         match self.footing {
             Footing::Off | Footing::Joining => u64::MAX,
@@ -197,7 +207,8 @@ impl Ledger {
             || self.said != Some((self.history.stream, Promise::Written))
     }
 
-    /// The newest batch that a power cut leaves.
+    /// Returns the newest batch that would survive a power failure, or `None` while no manifest names the
+    /// current stream.
     pub(crate) fn durable(&self) -> Option<u64> {
         (self.footing == Footing::Based).then_some(self.history.synced)
     }
@@ -212,12 +223,12 @@ impl Ledger {
         }
     }
 
-    /// Replies will leave without a look at the disk.
+    /// Withdraws the mark's promise, because replies are about to be sent without waiting for the disk.
     pub(crate) const fn withdraw_promise(&mut self) {
         (self.history.unguarded, self.untouched) = (u64::MAX, false);
     }
 
-    /// Whether this life has put a mark on the medium.
+    /// Returns whether this incarnation has written a sync mark.
     pub(super) const fn is_marked(&self) -> bool {
         self.said.is_some()
     }
@@ -226,12 +237,12 @@ impl Ledger {
         !self.untouched && self.kept.is_some_and(|(stream, _)| self.said != Some((stream, self.promise())))
     }
 
-    /// Whether there is nothing left to do.
+    /// Returns whether everything is fsynced and the sync mark's promise is current.
     pub(crate) fn is_settled(&self) -> bool {
         self.history.synced == self.history.last.batch.0 && !self.owes_promise()
     }
 
-    /// Whether the next write begins a segment; nothing if there is none.
+    /// Returns whether the next write starts a segment, or `None` if no frame is queued.
     pub(super) fn next_begins(&self) -> Option<bool> {
         self.history.queue.front().map(|(_, begins)| *begins)
     }
@@ -251,7 +262,7 @@ impl Ledger {
         Some(Run { stream: *stream, begins, spare: begins.and_then(|_| spares.pop()), frames })
     }
 
-    /// A run that was begun then is written.
+    /// Records that `run` was written, by a call that started at `began`.
     pub(super) fn wrote(&mut self, run: &Run, began: Boot) {
         let history = &mut self.history;
         if run.stream == history.stream {
@@ -262,7 +273,7 @@ impl Ledger {
         }
     }
 
-    /// It is to be written once more, at the same place.
+    /// Requeues a run whose write failed, to be retried at the same offset.
     pub(super) fn put_back(&mut self, run: Run) {
         if run.stream == self.history.stream {
             for (at, frame) in run.frames.into_iter().enumerate().rev() {
@@ -271,7 +282,7 @@ impl Ledger {
         }
     }
 
-    /// When the next sync is due.
+    /// Returns when the next fsync is due, if one is needed.
     pub(super) fn sync_due(&self) -> Option<Boot> {
         const AT_ONCE: Option<Boot> = Some(Boot(0));
         if self.owes_promise() {
@@ -295,7 +306,7 @@ impl Ledger {
         Round { stream, up_to, mark, promises }
     }
 
-    /// The log is synced; `marked`: and its mark written.
+    /// Records a completed fsync. `marked` is whether the sync mark was written too.
     pub(crate) fn synced(&mut self, round: Round, marked: bool) {
         if round.stream == self.history.stream {
             self.history.synced = round.up_to;

@@ -1,4 +1,4 @@
-//! Moves under writes: whatever dies or breaks, and whenever, nothing is lost, doubled or resurrected.
+//! Migrations under concurrent writes: no failure in any phase loses, duplicates or resurrects a key.
 
 use super::shards::{FROM, Shards, TO};
 use crate::replication::Receiver;
@@ -48,7 +48,7 @@ async fn slots_move_under_writes_and_every_key_is_where_its_slot_is() {
     }
 }
 
-/// When something breaks.
+/// The phase of the migration in which a failure is injected.
 #[derive(Debug, Clone, Copy)]
 enum Phase {
     Copying,

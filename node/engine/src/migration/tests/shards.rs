@@ -1,4 +1,4 @@
-//! The two shards, what the meta group would decide for them, and clients that write whatever happens.
+//! The test fixture: two shards, a stand-in for the meta group, and clients that keep writing.
 
 use super::super::{Imports, release};
 use crate::engine::{run_batcher, slot_handoff};
@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 pub(super) const FROM: ShardId = ShardId([0xa1; 20]);
 pub(super) const TO: ShardId = ShardId([0xb2; 20]);
 
-/// Slots that the first shard has at the beginning, and the half of them that moves.
+/// The first shard starts with `OWNED` slots, of which `MOVING` are migrated.
 const OWNED: u16 = SLOTS / 2;
 const MOVING: u16 = OWNED / 2;
 
@@ -48,9 +48,9 @@ pub(super) struct Node {
     tasks: JoinSet<()>,
 }
 
-/// What clients see of the nodes, and what they have written.
+/// The clients' view of the nodes, and a model of what they have written.
 pub(super) struct World {
-    /// Held by whoever writes; taken whole when everybody has to wait.
+    /// Writers hold this shared. Taking it exclusively pauses all of them.
     gate: RwLock<()>,
     cores: Mutex<BTreeMap<u8, Arc<Services>>>,
     model: Lanes,
@@ -64,7 +64,7 @@ pub(super) struct Shards {
     pub(super) topology: Topology,
     pub(super) world: Arc<World>,
     pub(super) undone: u32,
-    /// For so long clients may wait before a move is undone for the first time.
+    /// How long clients may be paused before the first attempt is aborted.
     pub(super) hold_limit: Duration,
 }
 
@@ -171,7 +171,7 @@ impl Shards {
         }
     }
 
-    /// A node hears of the newest state, and does what `control/install.rs` does with it.
+    /// Installs the newest cluster state on a node, as `control/install.rs` does.
     pub(super) async fn tell(&mut self, byte: u8) {
         let topology = Arc::new(self.topology.clone());
         let each = self.nodes.get_mut(&byte).expect("it lives");
@@ -216,7 +216,7 @@ impl Shards {
         each.imports.follow(&each.core.migrations, duty.lead());
     }
 
-    /// A migration of half of the first shard's slots begins.
+    /// Starts migrating half of the first shard's slots.
     pub(super) async fn begin(&mut self) -> MigrationId {
         let row = self.topology.shards[&FROM].clone();
         let attempt = row.last_attempt.next();
@@ -233,7 +233,7 @@ impl Shards {
         source.core.engine.report.let_go(source.duty.lead()).iter().any(|(let_go, _)| *let_go == id)
     }
 
-    /// The target's primary says that everything is there.
+    /// Returns whether the target's primary reports that it has all the data.
     pub(super) fn is_whole(&self, id: MigrationId) -> bool {
         let target = &self.nodes[&self.primary(TO)];
         let epoch = self.topology.shards[&FROM].epoch;
@@ -241,7 +241,7 @@ impl Shards {
         taken.iter().any(|(it, taken)| *it == id && taken.source == epoch && taken.whole_at.is_some())
     }
 
-    /// What the planner of the meta group does, until the slots have moved. `dice` says who hears of it first.
+    /// Acts as the planner until the slots have moved. `dice` picks which node sees each change first.
     pub(super) async fn finish(&mut self, mut id: MigrationId, dice: &mut Dice) {
         let clock = Env::real().clock;
         let (began, mut let_go) = (clock.boot(), None);
@@ -261,7 +261,8 @@ impl Shards {
         }
     }
 
-    /// A planner gives up what clients wait for. A machine on which that comes too soon is given longer each time.
+    /// Returns how long clients may be paused before the attempt is aborted. It grows with each abort, for
+    /// slow machines.
     fn patience(&self) -> Duration {
         self.hold_limit.saturating_mul(1 << self.undone.min(6))
     }
@@ -278,7 +279,7 @@ impl Shards {
         }
     }
 
-    /// A primary dies while everybody waits and its replica has everything; the replica takes over.
+    /// Kills a primary while all writers are paused and its replica has everything, and promotes the replica.
     pub(super) async fn kill(&mut self, shard: ShardId) {
         let world = self.world.clone();
         let old = self.primary(shard);
@@ -313,7 +314,7 @@ impl Shards {
         self.tell_all().await;
     }
 
-    /// What a migration has left is freed, as the end of one has it.
+    /// Frees the keys that a finished migration has left behind.
     pub(super) async fn free(&self) {
         for shard in [FROM, TO] {
             let Node { core, duty, .. } = &self.nodes[&self.primary(shard)];
@@ -323,7 +324,8 @@ impl Shards {
         }
     }
 
-    /// Every key is where its slot is, as it was written last, and nowhere else; replicas have the same.
+    /// Checks that each key has its last written value, exists only at its slot's owner, and is the same on
+    /// the replicas.
     pub(super) async fn check(&self) {
         let model = contents_of(&self.world.model);
         assert!(model.len() > 100, "{} keys: this tests nothing", model.len());
@@ -363,7 +365,7 @@ impl Shards {
 }
 
 impl World {
-    /// A client writes: where the slot is served, once it is.
+    /// Writes as a client would, waiting until some node serves the slot.
     pub(super) fn write(&self, key: &[u8], change: Change<'_>) {
         let slot = Slot::of_key(key);
         let effect = Effect { slot, db: 0, key, change };
@@ -388,7 +390,7 @@ impl World {
         }
     }
 
-    /// Some client writes its own keys until the world ends.
+    /// Starts a client that writes its own keys until [`Self::end`] is called.
     pub(super) fn client(self: &Arc<Self>, number: u64, mut dice: Dice) -> std::thread::JoinHandle<()> {
         let world = Arc::clone(self);
         std::thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! The keys of an entry, as the bytes of an RDB file. The data does not change while they are taken. Blocks.
+//! Encodes the keys of a set-aside entry as an RDB file. The data does not change meanwhile. All calls are
+//! blocking.
 
 use super::Loss;
 use super::entries::Reason;
@@ -14,18 +15,19 @@ use capstan_proto::settings::FAILOVER_MAX_LOSS;
 use std::collections::BTreeSet;
 use std::io;
 
-/// The keys of a tail are gathered in memory up to this size. Beyond it all keys are set aside, piece by piece.
+/// Maximum size of a tail's keys that is collected in memory. For a larger tail, all of the node's keys are
+/// set aside piece by piece.
 const GATHERED_MAX: usize = 64 << 20;
 
 /// What goes into an entry.
 pub(super) struct Content {
     pub(super) reason: Reason,
-    /// The whole file; none if it is all keys of the node.
+    /// The complete file, or `None` if the entry consists of all keys of the node.
     gathered: Option<Vec<u8>>,
 }
 
 impl Content {
-    /// Nothing if the loss concerns no key that is here: a tail of deletions, or one without writes.
+    /// Returns `None` if the loss affects no existing key, as for a tail with only deletions or no writes.
     pub(super) fn of(core: &Persistence, loss: Loss, was_primary: bool) -> Option<Self> {
         let fork = match loss {
             Loss::All(reason) => return Some(Self { reason, gathered: None }),
@@ -38,7 +40,7 @@ impl Content {
         (tail.keys > 0).then_some(Self { reason, gathered: Some(tail.file) })
     }
 
-    /// Shows the file from its first byte to its last.
+    /// Passes the file to `each` in consecutive pieces.
     pub(super) fn pieces(
         &self,
         core: &Persistence,
@@ -55,16 +57,18 @@ impl Content {
     }
 }
 
-/// The keys that the end of the log has written, as they are now. All other keys are as they were at the fork.
+/// The current values of the keys that the log's tail has written. All other keys are unchanged since the
+/// fork.
 struct Tail {
     file: Vec<u8>,
     keys: u64,
-    /// It is no more than an asynchronous failover may lose: of one epoch, within `failover-max-loss`, and without FLUSHALL.
+    /// Whether the tail is no more than an asynchronous failover may lose: one epoch, within
+    /// `failover-max-loss`, and without FLUSHALL.
     is_short: bool,
 }
 
 impl Tail {
-    /// Nothing if the log in memory cannot tell the keys, or they are too large.
+    /// Returns `None` if the keys cannot be determined from the backlog, or are too large.
     fn after(core: &Persistence, fork: Position) -> Option<Self> {
         let frames = core.engine.log.read_after(fork, usize::MAX).ok().filter(|frames| !frames.is_empty())?;
         let bytes: u64 = frames.iter().map(|frame| frame.bytes().len() as u64).sum();

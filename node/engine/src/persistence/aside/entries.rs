@@ -1,7 +1,9 @@
-//! The entries that a node has set aside: listed, exported and deleted, by the node or by `capstan aside` while it runs. Blocks.
+//! Lists, exports and deletes set-aside entries, for the node or for `capstan aside` while the node runs. All
+//! calls are blocking.
 //!
-//! An entry is one RDB file that never changes, and its name says all that is known of it, so no lock is needed. Those that the
-//! node writes lie in `aside/`. A dump that a start has passed over lies beside `aside/`, with the ending that it got then.
+//! An entry is one immutable RDB file whose name holds all its metadata, so no lock is needed. Entries that
+//! the node writes are in `aside/`. A dump that was skipped at startup stays in the data directory, with the
+//! extension that it was given then.
 
 use crate::config::Key;
 use crate::persistence::Persistence;
@@ -19,22 +21,22 @@ const ASIDE: &str = "aside";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reason {
-    /// The last writes of a primary, which an asynchronous failover has lost. Only these go by age.
+    /// The last writes of a primary, lost in an asynchronous failover. Only these entries are deleted by age.
     Tail,
-    /// Any other writes behind the point where the node's log parts from its primary's.
+    /// Any other writes after the point where the node's log diverged from its primary's.
     Writes,
     /// All keys, before a full sync from a primary that may lack them.
     Replaced,
-    /// All keys, before those of a shard that the node has left were dropped.
+    /// All keys, before the node dropped them because it left their shard.
     Left,
-    /// A dump that was not read, or not all of it.
+    /// A dump that was not loaded, or only in part.
     Dump,
 }
 
 impl Reason {
     const WRITTEN: [Self; 4] = [Self::Tail, Self::Writes, Self::Replaced, Self::Left];
 
-    /// The reason of the entry with this name, if that is the name of one.
+    /// Returns the reason encoded in `name`, or `None` if that is not the name of an entry.
     #[must_use]
     pub fn of(name: &str) -> Option<Self> {
         Entry::written(name, 0).or_else(|| Entry::dump(name, 0)).map(|entry| entry.reason)
@@ -50,7 +52,7 @@ impl Reason {
         }
     }
 
-    /// What such an entry holds.
+    /// Describes the contents of such an entry, for messages.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -68,20 +70,19 @@ impl Reason {
 pub struct Entry {
     /// The name of the file.
     pub name: String,
-    /// Its size.
+    /// The file size.
     pub bytes: u64,
-    /// Why it was set aside.
     pub reason: Reason,
-    /// When, in Unix milliseconds; 0 for a dump.
+    /// When it was set aside, in Unix milliseconds; 0 for a dump.
     pub time_ms: u64,
 }
 
-/// The name of an entry that the node writes.
+/// Returns the file name for an entry that the node writes.
 pub(super) fn name(time: UnixMs, reason: Reason, id: u32) -> String {
     format!("{}-{}-{id:08x}.rdb", time.0 / 1000, reason.word())
 }
 
-/// The size of all of them.
+/// Returns the total size of `entries`.
 pub(super) fn bytes(entries: &[Entry]) -> u64 {
     entries.iter().map(|entry| entry.bytes).fold(0, u64::saturating_add)
 }
@@ -114,7 +115,7 @@ impl Entry {
     }
 }
 
-/// The directory of a node.
+/// A node's data directory, for access to its set-aside entries.
 #[allow(missing_debug_implementations)]
 pub struct Directory {
     pub(super) files: Arc<dyn Files>,
@@ -122,30 +123,30 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// On this machine.
+    /// Refers to the data directory `dir` on the real file system.
     #[must_use]
     pub fn at(dir: &Path) -> Self {
         Self { files: Arc::new(RealFiles), dir: dir.to_owned() }
     }
 
-    /// Nothing if the node has none.
+    /// Returns `None` if the node has no data directory.
     pub(crate) fn of(core: &Persistence) -> Option<Self> {
         let dir = Some(core.engine.config.text(Key::Dir)).filter(|dir| !dir.is_empty())?;
         Some(Self { files: core.engine.env.disk.files()?, dir: PathBuf::from(&*dir) })
     }
 
-    /// Where the next entry is written.
+    /// Returns the temporary path at which the next entry is written.
     pub(super) fn part(&self) -> PathBuf {
         self.dir.join(ASIDE).join("part")
     }
 
-    /// Puts the names of the entries on the medium, and that of their directory.
+    /// Fsyncs `aside/` and its parent, so that the names of the entries are durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.files.sync_folder(&self.dir.join(ASIDE))?;
         self.files.sync_folder(&self.dir)
     }
 
-    /// Where an entry lies.
+    /// Returns the path of an entry.
     #[must_use]
     pub fn path(&self, entry: &Entry) -> PathBuf {
         if entry.reason == Reason::Dump {
@@ -155,7 +156,7 @@ impl Directory {
         }
     }
 
-    /// All entries, the oldest first.
+    /// Lists all entries, oldest first.
     pub fn list(&self) -> io::Result<Vec<Entry>> {
         let (written, dumps) = (self.files.list(&self.dir.join(ASIDE))?, self.files.list(&self.dir)?);
         let written = written.iter().filter_map(|(name, bytes)| Entry::written(name, *bytes));
@@ -165,12 +166,11 @@ impl Directory {
         Ok(all)
     }
 
-    /// Deletes an entry.
     pub fn delete(&self, entry: &Entry) -> io::Result<()> {
         self.files.remove(&self.path(entry))
     }
 
-    /// Copies an entry to a new file on this machine, checks the copy, and says how many keys it has.
+    /// Copies an entry to the new file `to`, verifies the copy, and returns its number of keys.
     pub fn export(&self, entry: &Entry, to: &Path) -> io::Result<u64> {
         let mut from = std::fs::File::open(self.path(entry))?;
         let mut file = std::fs::File::options().write(true).create_new(true).mode(0o640).open(to)?;

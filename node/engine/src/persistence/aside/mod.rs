@@ -1,11 +1,15 @@
-//! Data that may exist nowhere else is set aside before the node replaces or drops it (rule `set-aside-only-copy`, I13).
+//! Sets aside data that may exist nowhere else, before the node replaces or drops it (rule
+//! `set-aside-only-copy`, I13).
 //!
 //! 1. `replication/replaced.rs` decides what would be lost, and calls [`begin`].
-//! 2. `content.rs` takes those keys from memory: memory has them whether or not the node keeps a WAL.
-//! 3. `writing.rs` stores them as one RDB file in `aside/`. Until that is synced, the caller leaves the data as it is.
-//! 4. [`entries`] lists, exports and deletes such files; `tend` tells the heartbeat of them, and removes old failover tails.
+//! 2. `content.rs` takes those keys from memory, which has them whether or not the node keeps a WAL.
+//! 3. `writing.rs` stores them as one RDB file in `aside/`. The caller leaves the data unchanged until that
+//!    file is fsynced.
+//! 4. [`entries`] lists, exports and deletes these files. `review_periodically` lists them for the heartbeat,
+//!    and deletes old failover tails.
 //!
-//! A file gets its name only when it is complete and synced, so a crash leaves the old data or the entry, and perhaps both.
+//! A file gets its final name only when it is complete and fsynced, so a crash leaves the old data, the
+//! entry, or both.
 
 mod content;
 pub mod entries;
@@ -25,15 +29,15 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// An operator may delete entries at any time: the directory is listed this often.
+/// How often the directory is listed, since an operator may delete entries at any time.
 const LIST_EVERY: Duration = Duration::from_secs(1);
-/// A heartbeat names so many entries.
+/// Maximum number of entries named in a heartbeat.
 const TOLD_MAX: usize = 8;
 
 /// What a node is about to lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Loss {
-    /// The writes behind this position.
+    /// The writes after this position.
     After(Position),
     /// All keys.
     All(Reason),
@@ -42,22 +46,22 @@ pub(crate) enum Loss {
 /// A position in the log of a shard.
 pub(crate) type Origin = (ShardId, Position);
 
-/// One loss that is being set aside, or has been.
+/// A handle to the current or most recent set-aside job.
 struct Job {
     id: u32,
     is_abandoned: Arc<AtomicBool>,
-    /// The data may be changed.
+    /// Becomes `true` when the data may be changed.
     is_passed: watch::Receiver<bool>,
 }
 
 #[derive(Default)]
 struct State {
     job: Option<Job>,
-    /// What the data is a copy of while the log has no position.
+    /// The position that the data corresponds to, for use while the log has no position.
     origin: Option<Origin>,
     /// The last epoch in which this node was the primary.
     led: Option<(ShardId, ShardEpoch)>,
-    /// Stands for data that has no position, until that changes.
+    /// A random id for data that has no position. It is cleared when the data changes.
     token: Option<u64>,
     entries: Vec<Entry>,
     blocked: String,
@@ -66,7 +70,7 @@ struct State {
 /// What a node has set aside, and what it is setting aside now.
 pub struct Aside {
     state: Mutex<State>,
-    /// One job writes at a time.
+    /// Lets one job write at a time.
     turn: Semaphore,
 }
 
@@ -77,31 +81,33 @@ impl Default for Aside {
 }
 
 impl Aside {
-    /// The log is about to lose its position, or never had one; the data is still that of this origin.
+    /// Records the position that the data corresponds to, when the log is about to lose its position or never
+    /// had one.
     pub(crate) fn remember(&self, origin: Option<Origin>) {
         self.state.lock().origin = origin;
     }
 
-    /// The data has been replaced or dropped.
+    /// Records that the data has been replaced or dropped.
     pub fn has_changed(&self) {
         let mut state = self.state.lock();
         (state.origin, state.token) = (None, None);
     }
 
-    /// This node is the primary of an epoch, and so changes its data.
+    /// Records that this node is the primary of `shard` in `epoch`, and so changes its data.
     pub fn leads(&self, shard: ShardId, epoch: ShardEpoch) {
         self.has_changed();
         self.state.lock().led = Some((shard, epoch));
     }
 
-    /// Nobody is going to replace the data after all: what waits to be set aside is given up.
+    /// Cancels the pending job, because the data will not be replaced after all.
     pub(crate) fn abandon(&self) {
         if let Some(job) = self.state.lock().job.take() {
             job.is_abandoned.store(true, SeqCst);
         }
     }
 
-    /// Returns when the data may be changed. False: the job has ended without setting it aside, since the node stops.
+    /// Waits until the data may be changed. Returns `false` if the job ended without saving the data, as when
+    /// the node is stopping.
     pub async fn until_passed(&self) -> bool {
         let Some(mut is_passed) = self.state.lock().job.as_ref().map(|job| job.is_passed.clone()) else {
             return true;
@@ -114,7 +120,7 @@ impl Aside {
     }
 }
 
-/// The position that the data in memory is known to have.
+/// Returns the shard and position that the data in memory is known to correspond to.
 pub(crate) fn origin(core: &Persistence) -> Option<Origin> {
     let (last, shard) = (core.engine.log.last(), core.engine.log.journal().state.lock().ledger.shard);
     match last == Position::default() {
@@ -123,7 +129,8 @@ pub(crate) fn origin(core: &Persistence) -> Option<Origin> {
     }
 }
 
-/// Begins to set aside what would be lost, unless that is done or under way. [`Aside::until_passed`] follows.
+/// Starts setting aside the data of `loss`, unless that is done or in progress. The caller then awaits
+/// [`Aside::until_safe_to_replace`].
 pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
     let aside = &core.aside;
     let is_wanted =
@@ -143,7 +150,8 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
         return aside.abandon();
     };
     let (origin, mut state) = (origin(core), aside.state.lock());
-    // A position names its data (I6), in the next incarnation too: a crash does not make a second entry of it.
+    // A position identifies its data (I6), even across restarts, so a crash does not produce a duplicate
+    // entry.
     let token = origin.is_none().then(|| *state.token.get_or_insert_with(|| core.engine.env.random.u64()));
     let id = crc32c::crc32c(format!("{origin:?} {token:?} {loss:?}").as_bytes());
     if state.job.as_ref().is_some_and(|job| job.id == id) {
@@ -162,7 +170,7 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
     core.engine.spawn(job.run());
 }
 
-/// For the heartbeat. Calls no disk.
+/// Returns the set-aside status for the heartbeat. Does no disk I/O.
 pub fn told(core: &Persistence) -> Option<v1::SetAside> {
     let state = core.aside.state.lock();
     if state.entries.is_empty() && state.blocked.is_empty() {
@@ -185,7 +193,8 @@ pub fn told(core: &Persistence) -> Option<v1::SetAside> {
     })
 }
 
-/// Removes failover tails that have reached their age, and notes the rest for the heartbeat. Blocks.
+/// Deletes failover tails older than `set-aside-tail-age`, and records the remaining entries for the
+/// heartbeat. Blocking.
 fn review(core: &Persistence, directory: &Directory) {
     let Ok(mut all) = directory.list() else { return };
     let (age_ms, now) =
@@ -202,7 +211,7 @@ fn review(core: &Persistence, directory: &Directory) {
         }
         !is_gone
     });
-    // Tails never push another entry out of the heartbeat.
+    // Sort tails last, so that they never displace other entries from the heartbeat.
     all.sort_by_key(|entry| (entry.reason == Reason::Tail, std::cmp::Reverse(entry.bytes)));
     core.aside.state.lock().entries = all;
 }

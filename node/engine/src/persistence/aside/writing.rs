@@ -1,7 +1,8 @@
-//! Writes one entry within the limit of space, and tries again until that works or nobody needs it any more.
+//! Writes one set-aside entry within the space limit, retrying until it succeeds or is no longer needed.
 //!
-//! The node waits for every entry, with one exception: a failover tail that a failing disk does not take stays in memory until
-//! the disk is back, and the replica goes on. Its primary may need it, and a sick disk is why many failovers happen.
+//! The node waits for every entry, with one exception: if a failing disk cannot take a failover tail, the
+//! tail stays in memory until the disk recovers, and the replica proceeds. Its primary may need the replica,
+//! and a failed disk is the cause of many failovers.
 
 use super::content::Content;
 use super::entries::{self, Directory, Reason};
@@ -16,13 +17,13 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A replica waits so long for a disk that does not answer to take a failover tail.
+/// How long a replica waits for an unresponsive disk to store a failover tail.
 const TAIL_PATIENCE: Duration = Duration::from_secs(2);
-/// A job that waits looks this often whether an operator has made room.
+/// How often a waiting job checks whether an operator has freed space.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// If nobody has, the pause before the next try is so many times what the last one took.
+/// Unless an operator acts, the delay before a retry is this multiple of the last attempt's duration.
 const REST: u32 = 20;
-/// So many bytes are synced at a time: syncs of the WAL wait behind no more.
+/// The file is fsynced after this many bytes, which bounds how long the WAL's fsyncs wait behind it.
 const SYNC_BYTES: u64 = 4 << 20;
 
 /// Why an entry was not written.
@@ -36,7 +37,7 @@ enum Failure {
     Disk(#[from] io::Error),
 }
 
-/// One loss on its way into an entry.
+/// The task that writes one set-aside entry.
 pub(super) struct Job {
     pub(super) core: Arc<Persistence>,
     pub(super) directory: Directory,
@@ -44,7 +45,7 @@ pub(super) struct Job {
     pub(super) loss: Loss,
     pub(super) was_primary: bool,
     pub(super) is_abandoned: Arc<AtomicBool>,
-    /// Says that the data may be changed.
+    /// Set to `true` when the data may be changed.
     pub(super) pass: watch::Sender<bool>,
 }
 
@@ -66,12 +67,13 @@ impl Job {
         }
     }
 
-    /// Once the data may have changed, the entry is the only copy, and is given up with the process only.
+    /// Returns whether the job should stop. Once the data may have changed, the entry is the only copy, and
+    /// only a shutdown stops the job.
     fn is_over(&self) -> bool {
         !*self.pass.borrow() && self.is_abandoned.load(SeqCst) || self.core.engine.stopping.has_begun()
     }
 
-    /// False if the job was given up.
+    /// Writes the entry, retrying on failure. Returns `false` if the job was cancelled.
     async fn store(self: &Arc<Self>, content: Arc<Content>) -> bool {
         let (core, is_tail, mut said) = (&self.core, content.reason == Reason::Tail, String::new());
         while !self.is_over() {
@@ -112,21 +114,22 @@ impl Job {
         false
     }
 
-    /// What an operator changes to end a wait.
+    /// Returns the values that an operator can change to unblock the job: `set-aside`, `set-aside-limit`, and
+    /// the bytes in use.
     fn room(&self) -> [u64; 3] {
         let (config, used) =
             (&self.core.engine.config, entries::bytes(&self.core.aside.state.lock().entries));
         [config.size(Key::SetAside), config.size(Key::SetAsideLimit), used]
     }
 
-    /// Blocks.
+    /// Writes the entry unless it already exists, and makes it durable. Blocking.
     fn write(&self, content: &Content) -> Result<(), Failure> {
         let (core, directory) = (&self.core, &self.directory);
         let (files, all) = (&directory.files, directory.list()?);
         if !all.iter().any(|entry| entry.has_id(self.id)) {
             let (part, name) =
                 (directory.part(), entries::name(core.engine.wall_time(), content.reason, self.id));
-            // A crash may have left one.
+            // A crash may have left a partial file.
             files.remove(&part)?;
             let filled = self.fill(&part, content, entries::bytes(&all));
             let bytes = filled.inspect_err(|_| drop(files.remove(&part)))?;
@@ -143,10 +146,10 @@ impl Job {
         Ok(())
     }
 
-    /// Says how long the file is. Blocks.
+    /// Writes `content` to `path` and returns the file size. Blocking.
     fn fill(&self, path: &Path, content: &Content, used: u64) -> Result<u64, Failure> {
         let (files, limit) = (&self.directory.files, self.core.engine.config.size(Key::SetAsideLimit));
-        // The other half is left to the checkpoint of the data that comes next.
+        // Leave the other half of the free space for the checkpoint of the new data.
         let free = files.room(&self.directory.dir).map_or(u64::MAX, |free| free / 2);
         let (file, mut end) = (files.write(path)?, 0);
         let written = content.pieces(&self.core, |piece| {
@@ -155,7 +158,7 @@ impl Job {
             if end > free.min(limit.saturating_sub(used)) {
                 return Err(io::Error::other("it would take more than half of the free space of the disk"));
             }
-            // Asked after each piece was taken: the data may have changed under a job that is over.
+            // Check after each piece was taken, because the data may have changed once the job is cancelled.
             if self.is_over() {
                 return Err(io::ErrorKind::Interrupted.into());
             }

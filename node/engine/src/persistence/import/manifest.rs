@@ -1,14 +1,14 @@
-//! The manifest of an append-only folder of Redis 7: a line a file, pairs of a word and its value. Pure.
+//! Parses the manifest of a Redis 7 append-only directory. Each line describes one file with key-value pairs.
 
 use crate::resp::args::Args;
 use crate::resp::inline;
 use std::collections::BTreeSet;
 
-/// The names of the files that hold the data, in the order in which they are read: the base, then what came after it.
-/// `there`: what the folder holds, by which a manifest is known that has lost whole lines.
+/// Returns the names of the data files in load order: the base file, then the incremental files.
+/// `dir_entries` lists the directory, and is used to detect a manifest that has lost whole lines.
 pub(super) fn read(text: &[u8], mut there: BTreeSet<String>) -> Result<Vec<String>, String> {
     if !text.ends_with(b"\n") {
-        return Err("it ends within a line".into());
+        return Err("the last line is incomplete".into());
     }
     let (mut base, mut later) = (None, Vec::new());
     let lines = (1..).zip(text.split(|byte| *byte == b'\n'));
@@ -16,19 +16,19 @@ pub(super) fn read(text: &[u8], mut there: BTreeSet<String>) -> Result<Vec<Strin
         match file(line).inspect(|(name, _)| _ = there.remove(name)) {
             Some((name, b'b')) if base.is_none() => base = Some(name),
             Some((name, b'i')) if !later.contains(&name) => later.push(name),
-            // History: it waits to be removed.
+            // A history file, which Redis has yet to delete.
             Some((_, b'h')) => {}
-            Some(_) | None => return Err(format!("line {number} names no further file of this directory")),
+            Some(_) | None => return Err(format!("line {number} is not a valid entry for another file in this directory")),
         }
     }
     if let Some(name) = there.iter().find(|name| name.ends_with(".incr.aof")) {
-        return Err(format!("it says nothing of {name}, which lies beside it"));
+        return Err(format!("it does not list {name}, which is in the same directory"));
     }
     let names: Vec<String> = base.into_iter().chain(later).collect();
     if names.is_empty() { Err("it names no file".into()) } else { Ok(names) }
 }
 
-/// Name and type.
+/// Parses one line into the file's name and type letter.
 fn file(line: &[u8]) -> Option<(String, u8)> {
     let (mut spans, mut bytes) = (Vec::new(), Vec::new());
     inline::split(line, &mut spans, &mut bytes).ok()?;

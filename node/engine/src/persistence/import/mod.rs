@@ -1,8 +1,9 @@
-//! Which files of Redis a starting node reads.
+//! Chooses which dump or Redis append-only file a node loads at startup.
 //!
-//! A log that holds keys comes before any of them, and even an empty one before a dump of our own, unless that dump
-//! was written after the log had been switched off. Once the log has what they held they get another name: no later start brings back what was deleted since. A node without a log
-//! reads its dump at every start, as Redis does.
+//! A WAL that holds keys takes precedence over all of these files, and even an empty WAL takes precedence
+//! over a Capstan dump. The exception is a dump that was written after the WAL was switched off. Once the WAL
+//! holds the imported data, files from Redis are renamed, so that a later start cannot bring back keys that
+//! were deleted since. A node without a WAL loads its dump at every start, as Redis does.
 
 mod manifest;
 pub mod reading;
@@ -21,30 +22,30 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// So many files of one name can be put aside.
+/// Highest numeric suffix that `free_name` tries.
 const ASIDE_MAX: u32 = 1000;
 
-/// Why a node does not start with these files.
+/// Why the files in the data directory prevent the node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
-    /// One of them cannot be read.
+    /// A file cannot be read.
     #[error("{0}: {1}")]
     File(PathBuf, Unreadable),
-    /// They hold more than this node can.
+    /// The file has keys that this node cannot store.
     #[error("{0} has keys that cannot be kept here: {1}")]
     Unknown(PathBuf, String),
-    /// Their libraries of functions cannot be added to those of this node.
+    /// The file's function libraries cannot be added to those of this node.
     #[error("the function libraries in {0} cannot be imported: {1}")]
     Libraries(PathBuf, super::libraries::ChangeError),
-    /// The node would go back in time.
+    /// Loading the dump could roll back writes that are in the WAL.
     #[error(
         "{0} may be older than the log in {1}, which is not read with `appendonly no`: start with --appendonly yes, or take one of the two away"
     )]
     Older(PathBuf, PathBuf),
-    /// The node has ended meanwhile.
-    #[error("the node stops")]
+    /// The node began to shut down during the import.
+    #[error("the node is shutting down")]
     Stopping,
-    /// Nobody knows which is newer.
+    /// There is both an append-only file and a Capstan dump, and it is unknown which is newer.
     #[error("both {0} and {1} may be the data: take one of the two away")]
     Either(PathBuf, PathBuf),
 }
@@ -55,26 +56,26 @@ impl From<Refusal> for DiskError {
     }
 }
 
-/// What the node's own log has brought.
+/// What the node's own WAL provided at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Own {
     /// `appendonly no`
     Off,
-    /// There is none yet.
+    /// No WAL exists yet.
     Missing,
     Empty,
     Keys,
 }
 
-/// Whether the log that was read ends where it once did.
+/// Whether the recovered WAL is as long as it once was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogEnd {
     Whole,
-    /// It was cut for damage, or is an older copy: any dump may have more.
+    /// The WAL was truncated because of damage, or is an older copy, so any dump may hold more data.
     Short,
 }
 
-/// Which of them is read. Pure.
+/// Returns the source to load, if any. `all` is in order of preference.
 pub(super) fn choose(own: Own, all: &[Source]) -> Option<&Source> {
     match own {
         Own::Off => all.iter().find(|source| !source.is_brought()).or(all.first()),
@@ -84,22 +85,23 @@ pub(super) fn choose(own: Own, all: &[Source]) -> Option<&Source> {
     }
 }
 
-/// What a start has done with them.
+/// The result of the import at startup.
 #[derive(Debug, Default)]
 pub(crate) struct Brought {
-    /// The node holds their keys, and nothing else.
+    /// A source was loaded, and the node holds only the keys of that source.
     pub(crate) was_read: bool,
-    /// They are a dump of our own, which says this of itself.
+    /// The stamp of the loaded source, if it is a Capstan dump.
     pub(crate) stamp: Option<Stamp>,
     aside: Renames,
 }
 
-/// Which files get another ending, and which.
+/// Files to rename, each with the extension to append.
 pub(super) type Renames = Vec<(PathBuf, &'static str)>;
 
-/// Reads what is to be read, behind the node's own log, which lies in `log`. Blocks.
+/// Chooses a source and loads it. Runs after the recovery of the node's own WAL, which is in the directory
+/// `log`. Blocking.
 pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Result<Brought, Refusal> {
-    // A simulated node has no folder on this machine.
+    // A simulated node has no directory on this machine.
     let Some(dump) = saving::path(core).filter(|_| !core.engine.env.disk.inline()) else {
         return Ok(Brought::default());
     };
@@ -121,7 +123,8 @@ pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Res
         let older = Refusal::Older(dump.to_owned(), log.to_owned());
         match core.engine.mode {
             Mode::Emulated => return Err(older),
-            // Its shard may have a copy, and nobody may be there to choose.
+            // Start without the dump: the shard may have another copy, and there may be no operator to
+            // choose.
             Mode::Cluster => tracing::warn!("nothing is read: {older}"),
         }
         chosen = None;
@@ -134,7 +137,7 @@ pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Res
     }
     if let Some(source) = chosen {
         if own == Own::Keys {
-            // The dump has what became of the log's keys.
+            // The dump is newer than the WAL and replaces its keys.
             core.engine.lanes.apply_node_wide(NodeWide::FlushAll);
         }
         core.frontend.upgrade().ok_or(Refusal::Stopping)?.import(source)?;
@@ -149,7 +152,8 @@ pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Res
     Ok(Brought { was_read: chosen.is_some(), stamp: stamp.filter(|_| chosen == ours), aside })
 }
 
-/// Keeps a dump that the next one would replace though the node may lack some of its keys, and says which of dump and log has won.
+/// Preserves a dump that the next save would overwrite although the node may lack some of its keys. Logs
+/// whether the dump or the WAL was used.
 fn protect_dump(dump: Option<&Source>, chosen: Option<&Source>, (own, age): (Own, Option<Age>), log: &Path) {
     match dump {
         Some(Source::OurDump(dump)) if chosen.is_none() && own != Own::Keys && age != Some(Age::Same) => {
@@ -176,12 +180,12 @@ fn protect_dump(dump: Option<&Source>, chosen: Option<&Source>, (own, age): (Own
 }
 
 impl Brought {
-    /// No log has what was read: the files keep their names until a checkpoint has it.
+    /// Defers the renames until a checkpoint holds the imported data, because no WAL holds it yet.
     pub(crate) fn postpone(&mut self, core: &Persistence) {
         core.unrenamed.lock().append(&mut self.aside);
     }
 
-    /// The log has all that was read. Blocks.
+    /// Renames the files and enables saving. Call this once the WAL holds all imported data. Blocking.
     pub(crate) fn finish(self, core: &Persistence) -> Result<(), Refusal> {
         for (path, ending) in self.aside {
             match rename(&path, ending) {
@@ -195,10 +199,11 @@ impl Brought {
     }
 }
 
-/// A checkpoint has what became of the files that a start without a log has left under their names. Blocks.
+/// Performs the renames that a start without a WAL deferred. Call this once a checkpoint holds the data.
+/// Blocking.
 pub(super) fn rename_postponed(core: &Persistence) {
     let mut aside = std::mem::take(&mut *core.unrenamed.lock());
-    // SAVE may have replaced one of them.
+    // SAVE may have overwritten one of the files.
     let all = saving::path(core).map(Source::all).unwrap_or_default();
     aside.retain(|(path, _)| all.iter().any(|source| source.is_brought() && source.path() == path));
     for (path, ending) in aside {
@@ -211,7 +216,7 @@ pub(super) fn rename_postponed(core: &Persistence) {
 fn rename(path: &Path, ending: &str) -> io::Result<()> {
     let to = free_name(path, ending)?;
     dump::rename(path, &to)?;
-    tracing::info!("{} is {} now, which no start reads", path.display(), to.display());
+    tracing::info!("renamed {} to {}, so that it is not loaded again", path.display(), to.display());
     Ok(())
 }
 
@@ -224,7 +229,8 @@ pub(super) fn free_name(path: &Path, ending: &str) -> io::Result<PathBuf> {
     names.find(|name| !name.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
 }
 
-/// Gives a dump a second name unless it has one: it may hold more than the next, which takes its place.
+/// Hard-links `dump` under a second name, unless it already has one. It may hold keys that the next dump,
+/// which replaces it, lacks.
 fn keep(dump: &Path) {
     if dump.metadata().is_ok_and(|facts| facts.nlink() == 1)
         && let Err(error) = free_name(dump, "kept").and_then(|to| std::fs::hard_link(dump, to))

@@ -1,8 +1,9 @@
-//! Takes a file of Redis apart: a dump, commands, or the one behind the other. No more of it is in memory than twice its
-//! largest value or transaction.
+//! Streaming parser for Redis files: an RDB dump, commands, or a dump followed by commands. It buffers at
+//! most twice the size of the largest value or transaction.
 //!
-//! A transaction counts only with its EXEC. What a crash leaves at the end, a command that is not complete or zeros, is told
-//! and not read; whether that may be is for the caller to say. Commands have no checksum: only their form can be judged.
+//! A transaction counts only if its EXEC is present. A torn end left by a crash (an incomplete command, or
+//! zeros) is skipped and reported, and the caller decides whether that is acceptable. Commands have no
+//! checksum, so only their syntax can be checked.
 
 use crate::key::Span;
 use crate::rdb::file::{Found, Reading, Trouble};
@@ -13,30 +14,29 @@ use crate::store::hash::Hasher;
 use crate::store::raw::LENGTH_MAX;
 use std::io::{self, Read};
 
-/// So much is read at a time, unless a value needs more.
+/// Size of one read, unless a value needs more.
 const READ_BYTES: usize = if cfg!(test) { 16 } else { 1 << 20 };
-/// At so many places of a torn end a command is looked for.
+/// Maximum number of offsets in a torn end that are checked for a complete command.
 const LOOKS_MAX: usize = 100;
 const LIMITS: Limits = Limits { bulk_max: LENGTH_MAX as i64, request_max: LENGTH_MAX, authenticated: true };
 
-/// Why a file was not read to its end.
+/// Why a file could not be read to its end.
 #[derive(Debug, thiserror::Error)]
 pub enum Unreadable {
-    /// The disk said no.
     #[error(transparent)]
     Disk(#[from] io::Error),
-    /// Its dump is damaged, or too new.
+    /// The RDB data is damaged, or its format is too new.
     #[error("{0}. {advice}", advice = advice(.0))]
     Dump(#[from] Trouble),
-    /// Its commands are damaged.
+    /// The commands are damaged at this byte offset.
     #[error(
-        "byte {0}: no whole command stands here, and more follows. Put another copy in its place, or see `redis-check-aof`"
+        "byte {0}: malformed command, followed by more data. Put another copy in its place, or see `redis-check-aof`"
     )]
     Commands(u64),
-    /// A command cannot be repeated here.
+    /// The command at this byte offset cannot be replayed.
     #[error("byte {0}: {1}. After BGREWRITEAOF the Redis that wrote it has files that need no such command")]
     Refused(u64, String),
-    /// It should say which files there are.
+    /// The manifest of an append-only directory is missing or invalid.
     #[error("{0}. Copy the whole directory again")]
     Manifest(String),
 }
@@ -50,34 +50,35 @@ const fn advice(trouble: &Trouble) -> &'static str {
     }
 }
 
-/// What a file says next.
+/// An item that the parser reports to its visitor.
 pub enum Item<'a> {
     /// An item of an RDB file.
     Found(Found<'a>),
-    /// Commands follow, in the first database.
+    /// Marks the start of the commands, which begin in database 0.
     Commands,
     /// A command of an append-only file.
     Command(Args<'a>),
-    /// So many more were read.
+    /// Progress: this many more bytes were read from the file.
     Bytes(usize),
 }
 
-/// Who is told. It may say why it cannot take a command, and takes all else.
+/// The callback that receives each item. It may reject a command with a reason, and must accept all other
+/// items.
 pub type Show<'s> = &'s mut dyn FnMut(Item<'_>) -> Result<(), String>;
 
-/// The part of a file that is looked at.
+/// A parser that holds a sliding window of a file in memory.
 pub struct Window<'s, R> {
     show: Show<'s>,
     file: R,
     bytes: Vec<u8>,
-    /// So many of them are done with.
+    /// Number of leading `bytes` that have been parsed.
     done: usize,
-    /// The same of the file.
+    /// File offset of the first unparsed byte.
     at: u64,
 }
 
 impl<'s, R: Read> Window<'s, R> {
-    /// Starts to read a file.
+    /// Creates a parser and reads the first chunk of `file`.
     pub fn open(file: R, show: Show<'s>) -> io::Result<Self> {
         let mut window = Self { show, file, bytes: Vec::new(), done: 0, at: 0 };
         window.widen().map(|_| window)
@@ -92,7 +93,8 @@ impl<'s, R: Read> Window<'s, R> {
         self.at += bytes as u64;
     }
 
-    /// Says whether there was more. It doubles, so that a large value is not begun again and again.
+    /// Reads more of the file, and returns `false` at its end. The window doubles, so that parsing of a large
+    /// value restarts only a few times.
     fn widen(&mut self) -> io::Result<bool> {
         self.bytes.drain(..std::mem::take(&mut self.done));
         let more = self.bytes.len().max(READ_BYTES);
@@ -115,7 +117,7 @@ impl<'s, R: Read> Window<'s, R> {
         Ok(())
     }
 
-    /// Reads an append-only file. Says where an end begins that is not complete.
+    /// Reads an append-only file. Returns the offset of its torn end, if it has one.
     pub fn appended(&mut self, hasher: &Hasher) -> Result<Option<u64>, Unreadable> {
         if self.rest().first().is_some_and(u8::is_ascii_uppercase) {
             self.dump(hasher)?;
@@ -149,12 +151,14 @@ impl<'s, R: Read> Window<'s, R> {
         Ok(transaction.map(|(at, _)| at).or(torn))
     }
 
-    /// What is left has to be the beginning of a command, with nothing but zeros behind it.
+    /// Checks that the remaining bytes are the start of one command, followed only by zeros. Returns their
+    /// offset, or `None` if no bytes remain.
     fn torn_end(&mut self) -> Result<Option<u64>, Unreadable> {
         loop {
             let written = self.rest().iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             let from = |at| front(&self.rest()[at..written], &mut Vec::new());
-            // A length that is damaged can reach beyond all that follows.
+            // A corrupt length can span all later commands and look like a torn end, so search for a complete
+            // command inside.
             let mut within = memchr::memmem::find_iter(self.rest(), b"\r\n*").take(LOOKS_MAX);
             if from(0) != Front::Part || within.any(|at| matches!(from(at + 2), Front::Whole(_))) {
                 return Err(Unreadable::Commands(self.at));
@@ -166,10 +170,10 @@ impl<'s, R: Read> Window<'s, R> {
     }
 }
 
-/// What bytes begin with.
+/// What a buffer starts with.
 #[derive(Debug, PartialEq, Eq)]
 enum Front {
-    /// A command of this length, or a remark, which has no words.
+    /// A complete command of this many bytes, or a comment line, which has no arguments.
     Whole(usize),
     Part,
     Wrong,

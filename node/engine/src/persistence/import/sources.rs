@@ -1,4 +1,4 @@
-//! The dumps and append-only files that lie in a folder, each read from its first file to its last. Blocks.
+//! Finds the dumps and append-only files in a directory and reads them. All of this blocks on disk I/O.
 
 use super::reading::{Item, Show, Unreadable, Window};
 use super::{Refusal, manifest};
@@ -12,21 +12,21 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// What Redis 7 calls its folder, and the servers before it their file.
+/// The names of the append-only directory of Redis 7, and of the single file of earlier versions.
 const APPENDED: [&str; 2] = ["appendonlydir", "appendonly.aof"];
-/// How an RDB file begins.
+/// The possible first bytes of an RDB file.
 const MAGICS: [&[u8]; 2] = [b"REDIS0", b"VALKEY0"];
-/// The facts about a dump stand within so many bytes.
+/// Number of leading bytes of a dump that are searched for auxiliary fields.
 const FACTS_BYTES: u64 = 512;
-/// But for the last one, which may have some 35 bytes for each slot.
+/// The search limit for the last auxiliary field, which can take about 35 bytes per slot.
 const LONG_FACTS_BYTES: u64 = 1 << 20;
-/// A manifest has a few lines.
+/// Read limit for a manifest, which normally has a few lines.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
-/// Something that can be read.
+/// A file or directory from which a node can load data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// A file or a folder.
+    /// An append-only file or directory of Redis.
     Appended(PathBuf),
     /// An RDB file of another server.
     Dump(PathBuf),
@@ -34,13 +34,14 @@ pub enum Source {
     OurDump(PathBuf),
 }
 
-/// Says of which file something is said.
+/// Returns a function that attaches `path` to a read error.
 pub(super) fn at<E: Into<Unreadable>>(path: &Path) -> impl FnOnce(E) -> Refusal {
     move |why| Refusal::File(path.to_owned(), why.into())
 }
 
 impl Source {
-    /// This dump and what lies beside it, in the order in which a Redis with `appendonly yes` prefers them.
+    /// Returns the existing sources in the directory of `dump`, in the order that Redis with `appendonly yes`
+    /// prefers: append-only data, then `dump`.
     pub fn all(dump: PathBuf) -> Vec<Self> {
         let appended = APPENDED.iter().map(|name| dump.with_file_name(name)).filter(|path| is_there(path));
         let mut all: Vec<Self> = appended.map(Self::Appended).collect();
@@ -51,7 +52,7 @@ impl Source {
         all
     }
 
-    /// The file, or the manifest.
+    /// Returns the path of the file or the append-only directory.
     pub fn path(&self) -> &Path {
         let (Self::Appended(path) | Self::Dump(path) | Self::OurDump(path)) = self;
         path
@@ -61,7 +62,7 @@ impl Source {
         !matches!(self, Self::OurDump(_))
     }
 
-    /// Whether it is a dump that this node wrote.
+    /// Returns whether this is a dump written by `node`.
     pub(crate) fn is_written_by(&self, node: NodeId) -> bool {
         !self.is_brought() && Stamp::new(&fact(self.path(), dump::BEHIND).unwrap_or_default()).is_of(node)
     }
@@ -70,12 +71,13 @@ impl Source {
         if self.path().is_dir() { listed(self.path()) } else { Ok(vec![self.path().to_owned()]) }
     }
 
-    /// The size of all its files.
+    /// Returns the total size of the source's files.
     pub fn bytes(&self) -> Result<u64, Refusal> {
         self.files()?.iter().map(|path| path.metadata().map(|facts| facts.len()).map_err(at(path))).sum()
     }
 
-    /// Shows all that it holds. Only its last file may have a torn end, of which it tells.
+    /// Passes every item of the source to `visit`. Only the last file may have a torn end, in which case a
+    /// warning text is returned.
     pub fn read(&self, hasher: &Hasher, show: Show<'_>) -> Result<Option<String>, Refusal> {
         let mut torn: Option<(PathBuf, u64)> = None;
         for path in self.files()? {
@@ -97,25 +99,26 @@ impl Source {
     }
 }
 
-/// A link that leads nowhere is there, and so is what the disk says nothing of.
+/// Returns `false` only if `path` is known not to exist. A dangling symlink or an I/O error counts as
+/// present.
 fn is_there(path: &Path) -> bool {
     !path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
-/// A pipe would be waited for, and a device may never end.
+/// Opens `path` if it is a regular file. A pipe would block, and a device may never end.
 fn open(path: &Path) -> io::Result<File> {
     match path.metadata()?.is_file() {
         true => File::open(path),
-        false => Err(io::Error::other("it is no regular file: put one in its place, or take it away")),
+        false => Err(io::Error::other("not a regular file: put one in its place, or take it away")),
     }
 }
 
-/// What a dump says of itself.
+/// Returns the value of the auxiliary field `name` of a dump.
 pub(super) fn fact(dump: &Path, name: &str) -> Option<Vec<u8>> {
     stated(&beginning(dump, FACTS_BYTES).ok()?, name)
 }
 
-/// The same for the last fact, which may be long.
+/// Like `aux_field`, for the last field, which may be long.
 pub(crate) fn long_fact(dump: &Path, name: &str) -> Option<Vec<u8>> {
     stated(&beginning(dump, LONG_FACTS_BYTES).ok()?, name)
 }
@@ -125,15 +128,15 @@ fn beginning(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     open(path)?.take(most).read_to_end(&mut bytes).map(|_| bytes)
 }
 
-/// Of all that is in a folder, in order.
+/// Returns the sorted names of all entries of `dir`.
 pub(crate) fn names(dir: &Path) -> io::Result<BTreeSet<String>> {
     std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-/// The files of an append-only folder, in their order.
+/// Returns the files of an append-only directory in load order.
 fn listed(dir: &Path) -> Result<Vec<PathBuf>, Refusal> {
     let mut all = names(dir).map_err(at(dir))?;
-    // What Redis has not finished writing.
+    // Skip the files that Redis has not finished writing.
     all.retain(|name| !name.starts_with("temp-"));
     let manifests: Vec<_> =
         all.iter().filter(|name| name.ends_with(".manifest")).map(|name| dir.join(name)).collect();
@@ -148,7 +151,7 @@ fn listed(dir: &Path) -> Result<Vec<PathBuf>, Refusal> {
     Ok(names.iter().map(|name| dir.join(name)).collect())
 }
 
-/// What a source holds. Whether its commands can be repeated only a start finds out.
+/// A summary of a source's contents. Only a real start shows whether its commands can be replayed.
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub(crate) keys: u64,
@@ -157,7 +160,7 @@ pub(crate) struct Checked {
     pub(crate) torn: Option<String>,
 }
 
-/// Reads a file or an append-only folder, and keeps none of it.
+/// Parses a file or an append-only directory and counts its contents, without storing them.
 pub(crate) fn check(path: PathBuf) -> Result<Checked, Refusal> {
     let mut checked = Checked::default();
     let torn = Source::Appended(path).read(&Hasher::seeded(0), &mut |item| {
@@ -172,7 +175,7 @@ pub(crate) fn check(path: PathBuf) -> Result<Checked, Refusal> {
     Ok(Checked { torn, ..checked })
 }
 
-/// The names of all that a folder has, whatever `dbfilename` may be.
+/// Returns the names of all dumps and append-only data in `dir`, regardless of `dbfilename`.
 pub(crate) fn within(dir: &Path) -> io::Result<Vec<String>> {
     let is_dump = |name: &str| {
         let has_magic = || {

@@ -1,4 +1,5 @@
-//! What is set aside under power cuts, at the limit of space, with the passing of time, and without rule `set-aside-only-copy`.
+//! Tests of set-aside data: power failures, the space limit, expiry by age, and the effect of disabling rule
+//! `set-aside-only-copy`.
 
 use super::Machine;
 use crate::config::load::load;
@@ -19,7 +20,8 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A primary without a WAL that has written `early` and then `late`, and the position between the two.
+/// Returns a primary without a WAL that has written `early` and then `late`, and the position between the two
+/// writes.
 fn primary(machine: &Arc<Machine>, rules: Rules) -> (Arc<Services>, Position) {
     let config = load(None, |_| None, [("dir".to_owned(), "/node".to_owned())]).expect("settings");
     let env = Env { disk: machine.clone(), clock: machine.clone(), rules, ..Env::real() };
@@ -41,7 +43,8 @@ fn configure(core: &Services, name: &str, value: &str) {
         .apply(core.engine.config.plan(&[(name.as_bytes(), value.as_bytes())]).expect("a setting"));
 }
 
-/// The reason of each entry, and whether it has `early` and `late`. Each is a complete file.
+/// Returns the reason of each entry, and whether it contains `early` and `late`. Each entry must be a
+/// complete file.
 fn entries(core: &Services) -> Vec<(Reason, [bool; 2])> {
     let directory = Directory::of(&core.disk).expect("it has one");
     let read = |entry: Entry| {
@@ -72,7 +75,7 @@ async fn data_is_given_up_only_when_its_entry_survives_a_power_cut() {
         let (core, _) = primary(&machine, Rules::ALL);
         machine.files.fail_after(Some(calls));
         aside::begin(&core.disk, all);
-        // The disk is inline: the job has made its first try when this task runs again.
+        // The disk is inline, so the job has made its first attempt by the time this task resumes.
         tokio::task::yield_now().await;
         let is_passed = !is_blocked(&core);
         if is_passed {

@@ -1,11 +1,13 @@
-//! The crash model (I11): life after life of the shipped code on one medium, each ended at a seeded point.
+//! The crash model (I11): runs successive incarnations of the real code on one simulated disk, and crashes
+//! each at a seeded point.
 //!
-//! A life recovers, leads or follows, is rewound, writes checkpoints and meets a disk that fails; a seed says in which order all
-//! that takes its steps. It ends within any call of the disk, killed or with the power. The next one must find exactly the data of
-//! some position, and no earlier one than was promised. `CAPSTAN_CRASHES=10000` is the long form, `SEED` the first seed.
+//! An incarnation recovers, acts as primary or replica, is rewound, writes checkpoints and meets disk
+//! failures. The seed decides how these steps interleave. It ends in the middle of any disk operation, by a
+//! kill or a power failure. The next incarnation must find exactly the data of some position, and not an
+//! earlier one than was promised. Set `CAPSTAN_CRASHES=10000` for a long run, and `SEED` for the first seed.
 //!
-//! Whom it follows is a second node, which takes over from some earlier batch: its session and this node's intake settle between them
-//! whether the log goes on, is rewound by keys or copied whole.
+//! As a replica it follows a second node, which takes over from some earlier batch. The real session and
+//! intake code decide between partial sync, rewind and full sync.
 
 use super::super::obey;
 use super::{Care, LEFT_OUT, Machine, UnderWay, poll};
@@ -32,12 +34,12 @@ const KEYS: u64 = 12;
 const LIVES: u64 = 10;
 const POLICIES: [&str; 3] = ["always", "everysec", "no"];
 
-/// Two in each slot.
+/// Returns a test key. Each slot has two.
 fn key(number: u64) -> Vec<u8> {
     format!("{{{}}}{number}", number / 2).into_bytes()
 }
 
-/// All the data, as the effects that would build it.
+/// Returns all data, encoded as the effects that would build it.
 fn data(core: &Services) -> Vec<u8> {
     let mut all = Vec::new();
     for key in (0..KEYS).map(key) {
@@ -58,7 +60,7 @@ fn apply(core: &Services, mut effects: &[u8]) {
     }
 }
 
-/// The newest position of a log that is not behind a batch.
+/// Returns the newest position in the log that is not after `batch`.
 fn up_to(core: &Services, batch: u64) -> Position {
     let batch = BatchNumber(batch).min(core.engine.log.last().batch);
     let epochs = core.engine.log.epochs();
@@ -69,16 +71,16 @@ fn up_to(core: &Services, batch: u64) -> Position {
         .unwrap_or_default()
 }
 
-/// How often a link has come to follow, by the answer that it began with.
+/// How many links have caught up with each sync method.
 type Ways = BTreeMap<&'static str, u64>;
 
-/// What the world outside the machine knows.
+/// What an observer outside the machine knows.
 #[derive(Default)]
 struct Witness {
     data: BTreeMap<Position, Vec<u8>>,
     epoch: u64,
     acknowledged: Position,
-    /// What a power cut must leave.
+    /// The position that must survive a power failure.
     safe: Position,
 }
 
@@ -87,13 +89,13 @@ struct Life<'a> {
     witness: &'a mut Witness,
     ways: &'a mut Ways,
     core: &'a Arc<Services>,
-    /// The other node of the shard, which never ends.
+    /// The other node of the shard, which never crashes.
     peer: &'a Arc<Services>,
     policy: &'static str,
     link: Option<Link<'a>>,
-    /// The answer that it has got, until it follows.
+    /// The sync method that the primary chose, until the link has caught up.
     way: Option<&'static str>,
-    /// Taken by a thread, and not done yet.
+    /// Jobs that a disk thread has taken and not finished yet.
     jobs: Vec<Job>,
     checkpoint: Option<UnderWay>,
     has_failed: bool,
@@ -127,7 +129,7 @@ impl Life<'_> {
         self.look();
     }
 
-    /// Most tell whether they were applied twice, or out of order.
+    /// Returns a random effect. Most kinds reveal whether they were applied twice or out of order.
     fn effect(&self) -> Vec<u8> {
         let below = |end| self.machine.below(end);
         let (number, value, mut bytes) =
@@ -154,7 +156,7 @@ impl Life<'_> {
         self.look();
     }
 
-    /// The replica takes in the next thing that has come.
+    /// Lets the replica process the next message or frame.
     fn receive(&mut self) {
         let core = self.core;
         let mut link = self.link.take().unwrap_or_else(|| Link::new(Arc::clone(self.peer), core));
@@ -168,7 +170,7 @@ impl Life<'_> {
                 Answer::Refused(why) => panic!("{why}"),
             });
         }
-        // A long command stops a batch half way, and a checkpoint tries to come between.
+        // A long command stops a batch halfway, and a checkpoint tries to take a piece at that point.
         let is_applied = self.way.is_none()
             && matches!(&received, Received::Frame(frame) if frame.kind() == Kind::Effects);
         let mut long = is_applied.then(|| {
@@ -203,7 +205,7 @@ impl Life<'_> {
         self.machine.work(self.core);
         let folder = self.machine.folder();
         let _ = poll(pin!(high_water_mark::attest(&self.core.engine, &folder)));
-        // A sound disk gives no false alarm.
+        // A healthy disk must not be reported as failed.
         assert!(
             self.checkpoint.is_some()
                 || file_check::call(self.core.engine.log.journal(), &folder)
@@ -228,7 +230,7 @@ impl Life<'_> {
         self.core.engine.log.begin(Wanted::No);
     }
 
-    /// The other node takes over with what it had of this one's log.
+    /// Makes the other node the primary, starting from the part of this node's log that it has.
     fn follow(&mut self) {
         self.step_down();
         let (core, peer, last) = (self.core, self.peer, self.core.engine.log.last());
@@ -247,7 +249,7 @@ impl Life<'_> {
         self.seal();
     }
 
-    /// Notes the primary's data at a new position, and what may be acknowledged by now.
+    /// Records the primary's data at a new position, and what may have been acknowledged so far.
     fn look(&mut self) {
         let (core, last) = (self.core, self.primary().engine.log.last());
         if !self.witness.data.contains_key(&last) {
@@ -261,7 +263,7 @@ impl Life<'_> {
         if self.policy == "always" {
             witness.safe = witness.safe.max(passed);
         } else if passed.epoch == self.core.engine.log.leads() {
-            // rule `batch-opens-epoch`
+            // See rule `batch-opens-epoch`.
             witness.safe = witness.safe.max(Position { batch: BatchNumber(0), ..passed });
         }
     }
@@ -289,7 +291,7 @@ impl Life<'_> {
     }
 }
 
-/// One machine through all its lives; an error says which promise was broken.
+/// Runs all incarnations of one machine. The error names the guarantee that was violated.
 fn run(seed: u64, ways: &mut Ways) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let _never_driven = runtime.enter();
@@ -300,7 +302,7 @@ fn run(seed: u64, ways: &mut Ways) -> Result<(), String> {
         let broken = |what: String| format!("SEED={seed}, life {life}: {what}");
         let (policy, lanes) = (POLICIES[machine.below(3) as usize], (1 << machine.below(4)).to_string());
         machine.files.fail_after(Some(machine.below([6, 60, 200, 200][machine.below(4) as usize])));
-        // Setting data aside needs a runtime that runs; `aside.rs` cuts the power under that.
+        // Setting data aside needs a running runtime, so `aside.rs` tests that under power failures instead.
         let settings =
             [("meta", "127.0.0.1:1"), ("appendfsync", policy), ("lanes", &lanes), ("set-aside", "no")];
         let core = machine.start(&settings);

@@ -1,4 +1,5 @@
-//! The files as such: those of each release are opened for ever, damage is told, and old ones go or are used again.
+//! Tests of the WAL and checkpoint files: old formats stay readable, damage is reported, and old files are
+//! removed or reused.
 
 use super::super::recovery::{Consent, Found};
 use super::super::{log_end, log_ends, maintenance, verify};
@@ -225,7 +226,7 @@ fn what_a_start_could_not_sync_is_not_missed_after_a_power_cut() {
 
 #[test]
 fn any_file_that_is_removed_or_cut_under_a_node_is_noticed_and_made_up_for() {
-    // Manifest, mark, checkpoint, an inherited segment, a full one, and the one that is written to.
+    // Manifest, sync mark, checkpoint, an inherited segment, a full segment, and the active segment.
     for (which, is_cut) in (0..6).flat_map(|which| [(which, false), (which, true)]) {
         let machine = Machine::new(1);
         let core = machine.start(&[ALWAYS]).expect("empty");
@@ -309,7 +310,8 @@ fn a_dump_knows_a_log_that_never_got_the_last_writes() {
     }
 }
 
-/// Stops a node that has a write which is not on disk. Each event comes while the stop waits.
+/// Stops a node that has a write which is not on disk yet, and checks that nothing is lost. Each of `events`
+/// happens while the shutdown is waiting.
 fn assert_a_stop_keeps_everything(has_checkpoint: bool, events: &[fn(&Services)]) {
     let machine = Machine::new(1);
     let (core, folder) = (machine.start(&[ALWAYS]).expect("started"), machine.folder());

@@ -1,4 +1,5 @@
-//! The disk under crashes, damage and the passing of releases: nodes on a machine whose time, chance and medium a test moves.
+//! Tests of persistence under crashes, damage and upgrades. The nodes run on a simulated machine whose clock,
+//! randomness and disk the test controls.
 
 mod aside;
 mod crashes;
@@ -90,7 +91,7 @@ impl Machine {
         Folder::within(Arc::new(self.files.clone()), Path::new("/node"))
     }
 
-    /// A life that has recovered. It has neither threads nor tasks: the test does their jobs.
+    /// Starts an incarnation and recovers its data. It has no threads or tasks, so the test runs their jobs.
     fn start(self: &Arc<Self>, flags: &[(&str, &str)]) -> Result<Arc<Services>, DiskError> {
         let flags = [("dir", "/node"), ("appendonly", "yes"), ("lanes", "4")].iter().chain(flags);
         let config = load(None, |_| None, flags.map(|(name, value)| (name.to_string(), value.to_string())));
@@ -99,7 +100,7 @@ impl Machine {
         start::open(&core.disk, &self.folder()).map(|_| core)
     }
 
-    /// Does every job that is due.
+    /// Runs every disk job that is due.
     fn work(&self, core: &Services) {
         let journal = core.engine.log.journal();
         std::iter::from_fn(|| journal.state.lock().take(self.boot())).for_each(|job| journal.perform(job));

@@ -1,10 +1,10 @@
-//! A frame's effects become data: in groups, so that their cache misses overlap, and those of a large
-//! frame by all workers, each with lanes of its own.
+//! Applies a frame's effects to the lanes. Effects are handled in groups so that their cache misses overlap.
+//! A large frame is split by lane among all workers.
 //!
-//! Three passes over each group: decode, hash and ask for the slots' heads; ask for the entries; apply. A lane is kept for
-//! as long as effects of one lane follow each other, so what a transaction did is seen by readers all at once. Batches are
-//! applied one after the other: the next is begun when every lane has had its part of the one before, so a position
-//! says as much as it does on the primary (I6).
+//! Each group takes three passes: decode, hash and prefetch the slots; prefetch the entries; apply. A lane
+//! stays locked across consecutive effects in that lane, so readers see a transaction atomically. A batch
+//! starts only after every lane has applied the previous one, so a position means the same as on the primary
+//! (I6).
 
 use super::snapshot::hold;
 use crate::store::codec::{self, DecodeError};
@@ -16,15 +16,15 @@ use crate::store::{Busy, Change, Effect, Held, Lane, Lanes};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
-/// So many effects are looked up before the first is applied.
+/// The number of effects that are prefetched together.
 const GROUP: usize = 32;
-/// A part of a body is worth a worker of its own from this size on: waking one costs as much as a hundred effects.
+/// Minimum size of a part that gets its own worker. Waking a worker costs as much as a hundred effects.
 const PART_MIN: usize = 32 * 1024;
 
-/// Why a body is not applied as a whole.
+/// Why a frame's body was not applied completely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unfinished {
-    /// It holds something that this program does not know.
+    /// The body has an entry that this version cannot decode.
     #[error(transparent)]
     Entry(#[from] DecodeError),
     /// The process is stopping, or a worker has failed.
@@ -32,7 +32,8 @@ pub(crate) enum Unfinished {
     Ended,
 }
 
-/// Applies the effects of a body. When this returns, nothing of it is still under way.
+/// Applies the effects in a frame's `body`. No part is still being applied when this returns, even after an
+/// error.
 pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), Unfinished> {
     if body.len() < 2 * PART_MIN {
         return in_order(lanes, body).await;
@@ -46,7 +47,8 @@ pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), Unfinish
         let lanes = Arc::clone(lanes);
         tokio::spawn(async move { in_order(&lanes, &body).await })
     };
-    // All are tasks, also the one that this worker will run: it runs what was spawned last, which nobody can steal.
+    // Spawn every part, including this worker's own. A worker runs the task that it spawned last, which
+    // cannot be stolen.
     let under_way: Vec<_> = split(lanes, body, parts)?.into_iter().map(part).collect();
     let mut outcome = Ok(());
     for part in under_way {
@@ -56,12 +58,13 @@ pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), Unfinish
     outcome
 }
 
-/// How many workers apply a body of this length.
+/// Returns how many workers should apply a body of `len` bytes.
 fn parts(len: usize, workers: usize) -> usize {
     workers.min(len / PART_MIN).max(1)
 }
 
-/// Bodies that can be applied side by side: all effects of a lane are in one of them, in their order.
+/// Splits `body` into parts that can be applied in parallel. All effects of a lane stay in one part, in
+/// order.
 fn split(lanes: &Lanes, body: &[u8], parts: usize) -> Result<Vec<Vec<u8>>, DecodeError> {
     let mut bodies = vec![Vec::with_capacity(body.len() / parts * 5 / 4); parts];
     let mut rest = body;
@@ -73,7 +76,7 @@ fn split(lanes: &Lanes, body: &[u8], parts: usize) -> Result<Vec<Vec<u8>>, Decod
     Ok(bodies)
 }
 
-/// Applies a body from its first effect to its last; waits where a long command holds a lane.
+/// Applies the effects of `body` in order, and waits whenever a long command holds a lane.
 async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), Unfinished> {
     let mut at = 0;
     loop {
@@ -88,8 +91,8 @@ async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), Unfinished> {
     }
 }
 
-/// Applies the next effect, which is this room: it is made off the workers, while no lane is held. Says in which batch it is, or
-/// that it was not applied.
+/// Applies the next effect, which is the large allocation `room`. It is allocated off the I/O workers while
+/// no lane is held. Returns the batch in which the effect was logged, or `None` if it was not applied.
 async fn make_room(
     lanes: &Lanes,
     (body, at): (&[u8], &mut usize),
@@ -110,16 +113,16 @@ async fn make_room(
     Ok(applied.await.map(|()| take_logged()))
 }
 
-/// Why the application of a frame stopped.
+/// Why applying a frame was interrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 enum Stop {
-    /// A long command holds the lane of the next effect: wait for its turn, then go on.
+    /// A long command holds the lane of the next effect. Wait for the lane, then continue.
     #[error("lane {} is busy", .0.lane)]
     Busy(Busy),
-    /// The next effect is room that takes long to make.
+    /// The next effect allocates a large blank value, which is slow.
     #[error("room has to be made")]
     Room(Room),
-    /// The next entry is none that this program knows.
+    /// The next entry cannot be decoded.
     #[error(transparent)]
     Entry(#[from] DecodeError),
 }
@@ -128,11 +131,11 @@ struct Item<'a> {
     effect: Effect<'a>,
     hash: u64,
     lane: usize,
-    /// Behind it in the body.
+    /// The offset in the body just after this effect.
     end: usize,
 }
 
-/// Applies the effects of a body from `at` on, and moves `at` behind each one that was applied.
+/// Applies the effects of `body` from offset `at`, and advances `at` past each applied effect.
 fn effects(lanes: &Lanes, body: &[u8], at: &mut usize) -> Result<(), Stop> {
     let mut held: Option<Held<'_>> = None;
     let mut group = Vec::with_capacity(GROUP);
@@ -142,9 +145,11 @@ fn effects(lanes: &Lanes, body: &[u8], at: &mut usize) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Applies a body for a primary that takes in what another shard sends: a lane is let go after each group, since clients want
-/// it too, and `may` says under its lock whether its slot is still to be changed. Says the newest batch that holds any of
-/// it, or that it was not all applied.
+/// Applies a body on the target primary of a migration. The lane is released after each group, because
+/// clients need it too. `is_allowed` is called under the lane lock and returns whether the slot may still be
+/// changed.
+///
+/// Returns the newest batch that contains any of the effects, or `None` if not all were applied.
 pub(crate) async fn as_guest(
     lanes: &Lanes,
     body: &[u8],
@@ -152,9 +157,9 @@ pub(crate) async fn as_guest(
 ) -> Result<Option<u64>, DecodeError> {
     let (mut at, mut newest, mut group) = (0, 0, Vec::with_capacity(GROUP));
     while at < body.len() {
-        // What somebody else has logged on this thread is no matter of this body.
+        // Discard the batch number that other work on this thread has left behind.
         take_logged();
-        // Effects of one slot that follow each other are applied under one hold: it is asked once.
+        // Consecutive effects of one slot are applied under one hold of the lock, so one check is enough.
         let mut asked = None;
         let once = |lane: &Lane, slot| asked.replace(slot) == Some(slot) || may(lane, slot);
         let applied = next_group(lanes, body, &mut at, (&mut None, &mut group), once);
@@ -173,7 +178,7 @@ pub(crate) async fn as_guest(
     Ok(Some(newest))
 }
 
-/// Looks up some effects together, then applies them. False: one may not be.
+/// Prefetches and applies the next group of effects. Returns `false` if `is_allowed` rejects one.
 fn next_group<'a, 'l>(
     lanes: &'l Lanes,
     body: &'a [u8],
@@ -190,7 +195,7 @@ fn next_group<'a, 'l>(
         let lane = match &mut *held {
             Some(lane) if lane.number() == item.lane => lane,
             stale => {
-                // Let go of one before the next is taken: nobody can wait for us in a circle.
+                // Release one lane before locking the next, which rules out deadlock.
                 *stale = None;
                 stale.insert(lanes.enter(item.lane).map_err(Stop::Busy)?)
             }
@@ -203,7 +208,7 @@ fn next_group<'a, 'l>(
         {
             return Err(Stop::Room(room));
         }
-        // A marker belongs to a copy that is not ours.
+        // Skip markers, which belong to another node's copy.
         if !matches!(item.effect.change, Change::Key(KeyChange::Marker { .. })) {
             lane.apply_hashed(item.hash, &item.effect);
         }

@@ -1,4 +1,5 @@
-//! Order, lanes that are busy, damage, and the same data whether one worker applies it or several.
+//! Tests of applying frames: order, busy lanes, damaged entries, and equal results with one worker or
+//! several.
 
 use super::*;
 use capstan_proto::slot::Slot;
@@ -58,7 +59,8 @@ fn an_unknown_entry_is_an_error() {
     assert_eq!(effects(&lanes, &damaged, &mut 0), Err(Stop::Entry(DecodeError::Op(63))));
 }
 
-/// A deletion, or a value that grows with the number of the change, of one of so many keys.
+/// Encodes one effect per pick: a deletion of the picked key, or a value whose size depends on the effect's
+/// index.
 fn changes(picks: &[(u16, bool)]) -> Vec<u8> {
     let mut body = Vec::new();
     for (n, (key, deletes)) in picks.iter().enumerate() {
@@ -164,7 +166,7 @@ fn a_part_waits_for_its_lane_while_the_others_go_on_and_the_body_for_all() {
         let free = (0..lanes.count()).filter(|number| *number % 4 != lane % 4);
         free.map(|number| lanes.lock(number).databases()[0].keys as usize).sum()
     };
-    // Some thousand looks are usual.
+    // A few thousand polls are normal.
     assert!(
         (0..100_000_000).any(|_| seen() >= others || {
             std::thread::yield_now();

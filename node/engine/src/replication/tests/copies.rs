@@ -1,4 +1,5 @@
-//! Whole copies: under load, interrupted, beside other replicas, and without rule `marker-begins-copy`.
+//! Tests of full syncs: under load, interrupted, alongside other replicas, and without rule
+//! `marker-begins-copy`.
 
 use super::pair::*;
 use crate::store::{Change, NodeWide};
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const BACKLOG: u64 = 64 << 20;
 
-/// Changes keys until it is told to stop; says how many changes there were.
+/// Changes keys until it is stopped, and returns the number of changes.
 fn load(
     core: &Arc<crate::services::Services>,
     stop: &Arc<AtomicBool>,
@@ -45,7 +46,7 @@ async fn a_whole_copy_of_200_000_keys_under_load_equals_the_data() {
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     fill(shard.core(1), 200_000);
-    // The copy that was begun on the empty data is forgotten: this replica has nothing.
+    // Forget the sync that began while the primary was empty, so that the replica has no position.
     shard.core(2).engine.log.start_over(Default::default(), Vec::new());
     let stop = Arc::new(AtomicBool::new(false));
     let writing = load(shard.core(1), &stop, 220_000, Dice::cast().below(u64::MAX));
@@ -61,7 +62,7 @@ async fn a_whole_copy_of_200_000_keys_under_load_equals_the_data() {
     shard.stop().await;
 }
 
-/// Copies often enough under load that a wrong copy is seen; says whether one was.
+/// Runs up to `tries` full syncs under load, and returns whether any differed from the primary.
 async fn some_copy_differs(rules: Rules, tries: u32) -> bool {
     let mut dice = Dice::cast();
     for _ in 0..tries {
@@ -98,7 +99,7 @@ async fn markers_under_the_hold_make_every_copy_right() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(debug_assertions)]
 async fn without_markers_that_begin_the_copy_a_copy_is_wrong() {
-    // rule `marker-begins-copy` off: markers are written after what they mark.
+    // With rule `marker-begins-copy` off, a marker is logged some time after its piece was taken.
     assert!(some_copy_differs(Rules::ALL.without(Rule::MarkerBeginsCopy), 20).await);
 }
 
@@ -119,7 +120,7 @@ async fn an_interrupted_copy_starts_over_and_the_old_data_answers_meanwhile() {
         })
         .await;
         if !is_whole(&replica) {
-            // The copy may be swapped in under the first look: then the second one finds all of it.
+            // The copy may be swapped in during the first count. The second count then sees all of it.
             let keys = || contents(&replica).len();
             assert!(keys() == 1 || keys() == 60_001, "a half copy is seen");
             let says = replica.engine.report.told().whole_of;

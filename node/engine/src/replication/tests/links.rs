@@ -1,4 +1,4 @@
-//! The live stream: cuts, continuation, promotions, and who is served.
+//! Tests of streaming replication: broken links, partial syncs, promotions and admission.
 
 use super::super::admission::judge;
 use super::super::receiver::{Link, LinkError, Target};
@@ -34,7 +34,7 @@ async fn a_replica_under_random_writes_and_cuts_ends_up_equal_and_its_log_is_a_p
         writing.await.expect("no panic");
     }
     shard.level(1, 2).await;
-    // The cuts may have let no copy end before the last write.
+    // The cuts may have kept every full sync from finishing before the last write.
     set(shard.core(1), "last", b"behind any copy");
     shard.level(1, 2).await;
     let (primary, replica) = (shard.core(1), shard.core(2));
@@ -58,7 +58,8 @@ async fn a_replica_that_applies_large_batches_with_all_its_workers_ends_up_equal
             let (core, mut own) = (shard.core(1).clone(), Dice::of(dice.below(u64::MAX)));
             tokio::task::spawn_blocking(move || {
                 for turn in 0..100u8 {
-                    // Alone more than two parts of a batch; what follows is spread over the lanes.
+                    // This value alone is enough to split the batch. The following writes are spread over the
+                    // lanes.
                     set(&core, &format!("large{}", turn % 40), &[writer ^ turn; 70_000]);
                     (0..50).for_each(|_| change(&core, &mut own, 500));
                 }
@@ -101,7 +102,7 @@ async fn a_replica_that_falls_out_of_the_log_is_copied_anew_and_answers_from_the
     receiver.stop_and_join().await;
     for batch in 0..30 {
         (0..100).for_each(|n| set(shard.core(1), &format!("key{batch}:{n}"), &[7; 100]));
-        // Left to the batcher, they may all be one.
+        // Seal explicitly, because the batcher might put all writes into one batch.
         let _ = shard.core(1).engine.log.seal();
     }
     let needed = shard.core(2).engine.log.last().batch.0 + 1;
@@ -121,7 +122,7 @@ async fn a_promoted_replica_goes_on_and_the_old_primary_with_a_tail_is_copied_wh
     (0..500).for_each(|n| set(shard.core(1), &format!("key{n}"), b"epoch 1"));
     shard.level(1, 2).await;
     shard.level(1, 3).await;
-    // The replicas are gone; what the primary writes now nobody else has.
+    // Stop the replicas, so that only the primary has the next writes.
     for at in [1, 2] {
         let receiver = shard.nodes[at].receiver.take().expect("it follows");
         receiver.stop_and_join().await;
@@ -166,7 +167,7 @@ async fn a_replica_is_promoted_while_a_long_read_goes_on_and_logs_what_is_writte
     shard.stop().await;
 }
 
-/// All has come already, and its network never makes the replica wait.
+/// All data has already arrived, so the replica never has to wait for the network.
 #[tokio::test]
 async fn a_replica_that_has_much_to_take_in_answers_its_clients_meanwhile() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
@@ -223,7 +224,7 @@ async fn a_receiver_that_is_stopped_has_applied_everything_that_was_acknowledged
         let acked = shard.core(1).engine.log.followers().iter().map(|follower| follower.acked).max();
         let last = shard.core(2).engine.log.last();
         assert!(acked.is_none_or(|acked| acked <= last.batch.0), "{acked:?} acknowledged, {last} there");
-        // Its data is exactly what its log says: nothing is applied any more.
+        // The data matches the log exactly, and nothing more is applied.
         let before = contents(shard.core(2));
         writing.await.expect("no panic");
         assert_eq!(shard.core(2).engine.log.last(), last);
@@ -320,7 +321,7 @@ async fn a_primary_of_an_older_epoch_is_not_followed_and_its_replica_is_not_coun
     shard.level(1, 3).await;
     shard.promote(2, 2).await;
     shard.level(2, 3).await;
-    // Node 1 was not told the truth of epoch 2 by its own log; whoever still knows epoch 1 only is refused by node 2.
+    // Node 2 refuses a replica that still knows only epoch 1.
     let view = shard.core(2).engine.view_snapshot();
     let late = Hello { node: node(3), incarnation: life(3), ..hello() };
     assert_eq!(judge(&late, &view), Err(Refusal::OtherEpoch));
@@ -334,14 +335,14 @@ async fn a_replica_that_hears_of_a_promotion_first_is_taken_in_when_its_primary_
     set(shard.core(1), "key", b"value");
     shard.level(1, 2).await;
     shard.decide(2, 2);
-    // It dials nobody any more, and still knows the old state only.
+    // The new primary stops following, but still has only the old cluster state.
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     shard.hear(1, 2, 2).await;
     let made = shard.net.made.load(Relaxed);
     shard.follow(1, 2, 2);
     until("node 1 dials", || shard.net.made.load(Relaxed) > made).await;
-    // A refusal would come at once, and a second try after the first pause.
+    // A refusal would come immediately, and a retry after the first backoff.
     tokio::time::sleep(Duration::from_millis(60)).await;
     shard.hear(2, 2, 2).await;
     shard.level(2, 1).await;
@@ -357,7 +358,7 @@ async fn the_positions_of_another_shard_mean_nothing() {
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     let core = shard.core(2);
-    // By chance both shards can have a batch of this epoch and number.
+    // Two shards can have a batch with the same epoch and number by coincidence.
     assert_ne!(core.engine.log.last(), Position::default());
     let elsewhere =
         super::super::Receiver::start(&core.replication, ShardId([0xb2; 20]), node(1), ShardEpoch(1));

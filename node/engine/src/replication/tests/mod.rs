@@ -1,4 +1,4 @@
-//! Two or three nodes in one process, a primary and its replicas, over a network that can be cut.
+//! Replication tests: a primary and one or two replicas in one process, on a network that can be cut.
 
 mod copies;
 mod links;

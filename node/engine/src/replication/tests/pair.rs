@@ -1,4 +1,4 @@
-//! The nodes, the network between them, and what is compared in the end.
+//! Fixtures for replication tests: the nodes, the network between them, and the comparison of their data.
 
 use super::super::receiver::Receiver;
 use crate::config::Config;
@@ -38,7 +38,7 @@ pub(crate) fn life(byte: u8) -> Incarnation {
     Incarnation { counter: 1, token: SpawnToken([byte; 16]) }
 }
 
-/// The machine's network, but every connection that it makes can be cut.
+/// The real network, except that the test can cut every connection made through it.
 pub(crate) struct CuttableNet {
     cuts: watch::Sender<u64>,
     pub(crate) made: AtomicU64,
@@ -49,7 +49,7 @@ impl CuttableNet {
         Arc::new(Self { cuts: watch::Sender::new(0), made: AtomicU64::new(0) })
     }
 
-    /// Breaks every connection, with whatever is on its way.
+    /// Breaks every connection, and drops the data in flight.
     pub(crate) fn cut(&self) {
         self.cuts.send_modify(|cuts| *cuts += 1);
     }
@@ -78,14 +78,14 @@ impl Net for CuttableNet {
     }
 }
 
-/// One node and what runs on it.
+/// A node and its tasks.
 pub(crate) struct Node {
     pub(crate) core: Arc<Services>,
     pub(crate) receiver: Option<Receiver>,
     tasks: JoinSet<()>,
 }
 
-/// A shard of a primary (node 1) and some replicas (2, 3, …), all of whose connections can be cut.
+/// A shard with a primary (node 1) and some replicas (2, 3, …), whose connections can be cut.
 pub(crate) struct Shard {
     pub(crate) nodes: Vec<Node>,
     pub(crate) net: Arc<CuttableNet>,
@@ -115,7 +115,7 @@ pub(super) fn row(byte: u8, peer_port: u16) -> Row {
     })
 }
 
-/// The shard of so many nodes.
+/// Returns the row of a shard with `all` nodes, of which node `byte` is the primary in `epoch`.
 pub(super) fn led_by(byte: u8, epoch: u64, all: u8) -> Row {
     Row::Shard(ShardRow {
         id: SHARD,
@@ -169,7 +169,8 @@ impl Shard {
         &self.nodes[usize::from(byte) - 1].core
     }
 
-    /// Makes a node the primary of an epoch, in the order of `view/role.rs`; all others follow it.
+    /// Makes node `byte` the primary of `epoch`, in the order of steps of `view/role.rs`. All other nodes
+    /// follow it.
     pub(crate) async fn promote(&mut self, byte: u8, epoch: u64) {
         self.decide(byte, epoch);
         let all = 1..=self.nodes.len() as u8;
@@ -181,13 +182,13 @@ impl Shard {
         }
     }
 
-    /// A node is the primary of an epoch, which nobody has heard of yet.
+    /// Records in the topology that node `byte` is the primary of `epoch`, without informing any node.
     pub(crate) fn decide(&mut self, byte: u8, epoch: u64) {
         let all = self.nodes.len() as u8;
         self.topology.set(led_by(byte, epoch, all));
     }
 
-    /// One node hears what was decided.
+    /// Installs the decided topology on node `other`.
     pub(crate) async fn hear(&mut self, other: u8, byte: u8, epoch: u64) {
         let topology = Arc::new(self.topology.clone());
         let each = &mut self.nodes[usize::from(other) - 1];
@@ -200,7 +201,7 @@ impl Shard {
         let installed = tokio::task::spawn_blocking(move || {
             if other == byte {
                 if !followed {
-                    // It may have led before.
+                    // The node may have been the primary before.
                     core.engine.log.step_down();
                 }
                 core.engine.log.open_epoch(ShardEpoch(epoch));
@@ -219,21 +220,22 @@ impl Shard {
         installed.await.expect("no panic");
     }
 
-    /// A node follows the primary of an epoch.
+    /// Makes node `other` follow node `byte`, the primary of `epoch`.
     pub(crate) fn follow(&mut self, other: u8, byte: u8, epoch: u64) {
         let each = &mut self.nodes[usize::from(other) - 1];
         each.receiver = Some(Receiver::start(&each.core.replication, SHARD, node(byte), ShardEpoch(epoch)));
     }
 
-    /// Waits until a replica has everything that its primary has, and it is in force.
+    /// Waits until `replica` has applied everything that `primary` has.
     pub(crate) async fn level(&self, primary: u8, replica: u8) {
         let (primary, who, replica) = (self.core(primary), node(replica), self.core(replica));
         let epoch = primary.engine.log.last().epoch;
-        // A batch is in the replica's log a moment before it is applied; acknowledged it is afterwards.
+        // A replica logs a batch just before it applies it, and acknowledges it afterwards, so wait for the
+        // acknowledgement.
         let acked = || primary.engine.log.followers().iter().find(|it| it.who == who).map(|it| it.acked);
         until("the replica is level", || {
             let whole = replica.engine.report.told().whole_of.is_some_and(|whole| whole.epoch == epoch);
-            // In this order: what is drained behind one look is seen by the next.
+            // The order matters: effects that are drained after the first check are seen by the next one.
             let drained = is_drained(primary);
             let last = primary.engine.log.last();
             whole && drained && replica.engine.log.last() == last && acked() == Some(last.batch.0)
@@ -251,13 +253,13 @@ impl Shard {
     }
 }
 
-/// Everything that was recorded is in the log.
+/// Returns whether all recorded effects are in the log.
 fn is_drained(core: &Services) -> bool {
     let tagging = core.engine.lanes.tagging();
     !tagging.has_something() && core.engine.log.last().batch.0 + 1 == tagging.open()
 }
 
-/// Waits for a condition; a minute is a failure.
+/// Waits for `condition`, and fails after a minute.
 pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let limit = tokio::time::timeout(Duration::from_secs(60), async {
         while !condition() {
@@ -267,15 +269,15 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     assert!(limit.await.is_ok(), "not within a minute: {what}");
 }
 
-/// What each key is rebuilt from.
+/// For each database and key: the effects that rebuild its value, and its expiry.
 pub(crate) type Contents = BTreeMap<(u8, Vec<u8>), (Vec<String>, Option<UnixMs>)>;
 
-/// Every key with its value and expiry.
+/// Returns every key with its value and expiry.
 pub(crate) fn contents(core: &Services) -> Contents {
     contents_of(&core.engine.lanes)
 }
 
-/// The same of lanes without a node.
+/// Like `contents`, for lanes without a node.
 pub(crate) fn contents_of(lanes: &Lanes) -> Contents {
     let mut found = Contents::new();
     for number in 0..lanes.count() {
@@ -293,7 +295,7 @@ pub(crate) fn contents_of(lanes: &Lanes) -> Contents {
     found
 }
 
-/// Compares all keys; says the first that differs rather than all of them.
+/// Compares all keys, and reports only the first difference.
 pub(crate) fn assert_equal(primary: &Services, replica: &Services) {
     let (ours, theirs) = (contents(primary), contents(replica));
     if let Some(difference) = first_difference(&ours, &theirs) {
@@ -322,11 +324,11 @@ pub(crate) fn set(core: &Services, key: &str, value: &[u8]) {
     apply(core, key.as_bytes(), Change::set(value, None));
 }
 
-/// A seeded stream of numbers (SplitMix64): a failing run is run again with the seed that it has printed.
+/// A seeded random number generator (SplitMix64). To repeat a failed run, use the seed that it printed.
 pub(crate) struct Dice(u64);
 
 impl Dice {
-    /// A seed from the environment, or a new one; printed.
+    /// Creates a generator with the seed from the environment, or a new seed, and prints the seed.
     pub(crate) fn cast() -> Self {
         let given = std::env::var("SEED").ok().and_then(|text| text.parse().ok());
         let seed = given.unwrap_or_else(|| Env::real().random.u64());
@@ -334,7 +336,7 @@ impl Dice {
         Self(seed)
     }
 
-    /// This seed.
+    /// Creates a generator with the given seed.
     pub(crate) const fn of(seed: u64) -> Self {
         Self(seed)
     }
@@ -348,7 +350,7 @@ impl Dice {
     }
 }
 
-/// One random change of one of `keys` keys; now and then a change of the whole node.
+/// Makes a random change to one of `keys` keys, or occasionally a node-wide change.
 pub(crate) fn change(core: &Services, dice: &mut Dice, keys: u64) {
     let key = format!("key{}", dice.below(keys));
     let value = vec![dice.below(256) as u8; dice.below(120) as usize];

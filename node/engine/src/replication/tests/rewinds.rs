@@ -1,4 +1,5 @@
-//! Tails that the next primary never had: rewound by keys, copied whole where that cannot be, and without rule `rewind-diverged-log`.
+//! Tests of diverged replicas: rewinds, the fallback to a full sync, and the effect of disabling rule
+//! `rewind-diverged-log`.
 
 use super::pair::*;
 use crate::services::Services;
@@ -10,7 +11,7 @@ use capstan_proto::rules::{Rule, Rules};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Changes that must be applied exactly once, to the right value.
+/// Makes changes that give the right result only if each is applied exactly once, to the right value.
 fn write(core: &Services, dice: &mut Dice, count: u32) {
     for _ in 0..count {
         let (key, value) = (format!("key{}", dice.below(300)), dice.below(u64::MAX).to_le_bytes());
@@ -31,7 +32,8 @@ fn write(core: &Services, dice: &mut Dice, count: u32) {
     }
 }
 
-/// Node 1 writes a tail, node 2 takes over, does `then` and goes on writing. How many whole copies it made, and what differs.
+/// Node 1 writes a tail. Node 2 then takes over, runs `then` and continues to write. Returns the number of
+/// full syncs that node 2 made, and the first difference in the data.
 async fn after(rules: Rules, tail: fn(&Services), then: fn(&Services)) -> (u64, Option<String>) {
     let (mut shard, mut dice) = (Shard::start(1, 64 << 20, rules).await, Dice::cast());
     shard.topology.level = Level::FIFTH;

@@ -1,5 +1,5 @@
-//! A primary's session and a replica's intake, which move only when a test says so. It needs a runtime that nobody drives: no
-//! time passes for them.
+//! A primary's session and a replica's intake that the test advances step by step. They need a runtime that
+//! is never driven, so that no time passes.
 
 use super::super::intake::Intake;
 use super::super::receiver::{LinkError, Target};
@@ -18,12 +18,12 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::Semaphore;
 
-/// One step of something.
+/// Polls `future` once.
 pub(crate) fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// Makes a node the primary that a [`Link`] can follow.
+/// Makes a node a primary that a [`Link`] can follow.
 pub(crate) fn promote(core: &Services, epoch: u64) {
     let (mut topology, cluster) =
         (Topology::default(), Row::Cluster { group: GROUP, config_epoch: ConfigEpoch(1) });
@@ -67,7 +67,7 @@ impl<'a> Link<'a> {
             position: Some(replica.engine.log.last()).filter(|last| *last != Position::default()),
             starts: replica.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect(),
         }));
-        // As a replica with a sick disk may at any time, also ahead of the keys of its tail.
+        // A replica with a failed disk may send this at any time, even before the keys of its tail.
         link.say(&Message::Holds(0));
         link
     }
@@ -76,7 +76,7 @@ impl<'a> Link<'a> {
         assert!(poll(pin!(self.wire.write_all(&message.to_bytes().expect("small")))).is_ready());
     }
 
-    /// The session takes a step; the next thing that it has sent.
+    /// Polls the session, and returns the next message or frame that it has sent.
     pub(crate) fn next(&mut self) -> Option<Received> {
         if let Poll::Ready(why) = poll(self.session.as_mut()) {
             panic!("the session has ended: {why}");
@@ -85,7 +85,8 @@ impl<'a> Link<'a> {
         self.inbox.pop().expect("sound")
     }
 
-    /// The replica takes it in. False: the link has ended, since keys cannot mend its tail.
+    /// Lets the replica process `received`. Returns `false` if the link has ended because a rewind is
+    /// impossible.
     pub(crate) async fn take(&mut self, received: Received) -> bool {
         match self.intake.take(received).await {
             Err(LinkError::NoRewind(_)) => return false,
@@ -95,7 +96,7 @@ impl<'a> Link<'a> {
         true
     }
 
-    /// What the replica would acknowledge now.
+    /// Returns the batch that the replica would acknowledge now.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.intake.ack().number
     }

@@ -1,10 +1,12 @@
-//! What the two primaries of a migration say to each other: bodies of messages of the peer protocol
-//! (`replication/wire.rs`). Pure.
+//! The messages between the two primaries of a slot migration. They are part of the peer protocol
+//! (`replication/wire/`). No I/O.
 //!
-//! The target dials and says its [`Wish`]. The source refuses it, or says how much there is and then sends effects, in the
-//! order in which they are to be applied; the target says up to where it has them for good. The source's end mark comes when
-//! it has stopped serving the slots. Sent only where the cluster state has a migration, which it has at
-//! [`capstan_proto::level::Level::THIRD`] at the earliest.
+//! The target connects and sends a [`MigrationRequest`]. The source refuses it, or announces the size and
+//! then sends effects in the order in which they must be applied. The target acknowledges the bytes that it
+//! has safely replicated. The source sends `End` once it has stopped serving the slots.
+//!
+//! These messages are sent only if the cluster state has a migration, which requires
+//! [`capstan_proto::level::Level::THIRD`].
 
 use crate::replication::wire::WireError;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -13,7 +15,7 @@ use capstan_proto::ids::{AttemptId, GroupId, Incarnation, NodeId, ShardEpoch, Sh
 use capstan_proto::migration::MigrationId;
 use serde::{Deserialize, Serialize};
 
-/// The version byte of [`Wish`] and [`Refusal`].
+/// The version byte of [`MigrationRequest`] and [`Refusal`].
 const FORMAT: u8 = 1;
 
 pub(crate) const WISH: u16 = 8;
@@ -24,89 +26,88 @@ const STILL: u16 = 12;
 const END: u16 = 13;
 pub(crate) const TAKEN: u16 = 14;
 
-/// What a target's primary says first.
+/// The first message from the target's primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Wish {
-    /// The meta group that it obeys.
+    /// The target's meta group.
     pub group: GroupId,
     /// The shard that owns the slots.
     pub source: ShardId,
-    /// Its newest epoch, as far as the target knows.
+    /// The newest epoch of `source` that the target knows.
     pub source_epoch: ShardEpoch,
-    /// Which migration of that shard.
+    /// Identifies the migration within `source`.
     pub attempt: AttemptId,
-    /// The shard that is to own them.
+    /// The shard that will own the slots.
     pub target: ShardId,
-    /// The epoch under which the asking node leads it.
+    /// The epoch in which the requesting node leads `target`.
     pub target_epoch: ShardEpoch,
-    /// Who asks.
+    /// The requesting node.
     pub node: NodeId,
-    /// In which life.
     pub incarnation: Incarnation,
 }
 
 impl Wish {
-    /// The migration that it is about.
+    /// Returns the id of the requested migration.
     #[must_use]
     pub(crate) const fn id(&self) -> MigrationId {
         MigrationId { source: self.source, attempt: self.attempt }
     }
 }
 
-/// Why a target gets nothing.
+/// Why a source refuses a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// Another cluster, or none.
+    /// The node belongs to another cluster, or to none.
     #[error("the two nodes belong to different meta groups")]
     OtherGroup,
-    /// This node does not lead the slots' owner, as far as it knows.
+    /// This node is not the primary of the source shard, as far as it knows.
     #[error("the node that was asked is not the primary of the slots' owner")]
     NotPrimary,
-    /// One of both has not heard of the newest promotion of one of the shards.
+    /// One of the two nodes does not know the newest epoch of one of the shards.
     #[error("the two nodes know different epochs of their shards")]
     OtherEpoch,
     /// There is no such migration, or it has another target.
     #[error("the node that was asked knows of no such migration")]
     NoMigration,
-    /// The source has stopped serving the slots for an earlier connection: only the cluster state says how that ends.
-    #[error("the owner has let the slots go already")]
+    /// The source has already stopped serving the slots for an earlier connection. Only the cluster state
+    /// decides how that migration ends.
+    #[error("the owner has already stopped serving the slots")]
     LetGo,
-    /// As many as there may be are served already.
+    /// The limit of concurrent sessions is reached.
     #[error("too many peers are served already")]
     Full,
 }
 
-/// A message of a migration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Moving {
-    /// The target's first.
+    /// The target's first message.
     Wish(Wish),
-    /// The source's answer, and its last word.
+    /// The source refuses the request, and sends nothing more.
     Refused(Refusal),
-    /// The source's answer: about so much will come.
+    /// The source accepts the request, and announces the approximate size of the data.
     Begin {
-        /// Keys.
         keys: u64,
-        /// What they occupy.
+        /// The memory that the keys occupy.
         bytes: u64,
     },
-    /// Effects to apply, one after the other.
+    /// Effects to apply in order.
     Part {
-        /// So many keys were copied so far.
+        /// The number of keys copied so far.
         keys: u64,
-        /// As `store/codec.rs` writes them.
+        /// Encoded by `store/codec/`.
         effects: Bytes,
     },
-    /// The source lives, and has nothing to say.
+    /// Sent by a source that has nothing else to send.
     Still,
-    /// Everything was sent, and nothing more will be: the source serves these slots no more.
+    /// The source has sent everything, and no longer serves the slots.
     End {
-        /// Bytes of effects in all.
+        /// The total bytes of effects sent.
         bytes: u64,
     },
-    /// So many bytes of effects are applied here and at every replica that may be promoted.
+    /// Acknowledges effects that are applied on the target's primary and on every replica that may be
+    /// promoted.
     Taken {
-        /// In all.
+        /// The total bytes of effects acknowledged so far.
         bytes: u64,
     },
 }
@@ -124,12 +125,12 @@ impl Moving {
         }
     }
 
-    /// Whether a message of this kind is one of these.
+    /// Returns whether `kind` is a migration message.
     pub(crate) fn has(kind: u16) -> bool {
         (WISH..=TAKEN).contains(&kind)
     }
 
-    /// Whether a source has reason to send it.
+    /// Returns whether `kind` is a message that a source sends.
     pub(crate) const fn is_of_source(kind: u16) -> bool {
         matches!(kind, REFUSED | BEGIN | PART | STILL | END)
     }

@@ -1,12 +1,15 @@
-//! What two data nodes say to each other on the peer port, as bytes. Pure.
+//! The wire format of the peer port, which connects data nodes. No I/O.
 //!
-//! Everything begins with eight bytes, little-endian: version u8, magic u8, kind u16, length of what follows u32. Frames of
-//! the log travel as they are: theirs begin the same way, with a magic of their own (`store/frame.rs`). The replica dials and
-//! sends [`Hello`]; the primary answers with [`Answer`], then pieces and frames; the replica says how far it came by
-//! [`Ack`]. What both sides have to authenticate before is in `capstan_proto::auth`.
+//! Every message starts with eight bytes, little-endian: version `u8`, magic `u8`, kind `u16`, and the length
+//! of the body `u32`. Log frames are sent unchanged. They start the same way, with their own magic
+//! (`store/frame.rs`).
 //!
-//! A length is believed only as far as bytes come: a header reserves at most [`RESERVE_MAX`] (I12), and each side takes
-//! only the kinds that the other has reason to send.
+//! The replica connects and sends [`Hello`]. The primary sends [`Answer`], followed by pieces and frames, and
+//! the replica reports its progress with [`Ack`]. The authentication that precedes this is in
+//! `capstan_proto::auth`.
+//!
+//! Declared lengths are not trusted: a header alone reserves at most [`RESERVE_MAX`] bytes (I12). Each side
+//! accepts only the message kinds that the other side should send.
 
 pub(crate) mod migration;
 
@@ -21,165 +24,166 @@ use serde::{Deserialize, Serialize};
 
 /// The version of the peer protocol.
 pub(crate) const VERSION: u8 = 2;
-/// Tells messages from frames.
+/// Distinguishes messages from frames.
 const MAGIC: u8 = 0xC9;
-/// Before every message.
+/// The length of a message header, in bytes.
 const PREFIX: usize = 8;
 /// The version byte of [`Hello`] and [`Answer`].
 const FORMAT: u8 = 1;
-/// What a header alone makes us reserve.
+/// The most bytes that are reserved for a message before its body arrives.
 pub(crate) const RESERVE_MAX: usize = 1 << 20;
-/// How much is read at a time.
+/// The usual size of a read on a replica or a migration target.
 pub(crate) const READ: usize = 256 * 1024;
-/// A message that is no piece is not longer.
+/// The length limit for message kinds that have no limit of their own.
 const SHORT_MAX: usize = 64 * 1024;
-/// The names of the keys of a tail are not longer: some 150,000 of them.
+/// The length limit for the list of keys that a tail has touched. It allows about 150,000 keys.
 pub(super) const TOUCHED_MAX: usize = 4 << 20;
 
 /// An epoch and the number of its first batch.
 pub(crate) type Start = (u64, u64);
 
-/// What a replica says first.
+/// A replica's first message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    /// The meta group that it obeys.
+    /// The replica's meta group.
     pub group: GroupId,
-    /// Its shard.
     pub shard: ShardId,
-    /// Who it is.
+    /// The replica's id.
     pub node: NodeId,
-    /// In which life.
     pub incarnation: Incarnation,
-    /// The newest epoch of the shard that it knows (I5).
+    /// The newest epoch of the shard that the replica knows (I5).
     pub epoch: ShardEpoch,
-    /// How far its own log goes; nothing if it holds no complete copy.
+    /// The end of the replica's log, or `None` if it has no complete copy.
     pub position: Option<Position>,
-    /// The epochs that its log has passed, oldest first.
+    /// The epochs in the replica's log, oldest first.
     pub starts: Vec<Start>,
 }
 
-/// Why a replica is not served.
+/// Why a primary refuses a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// Another cluster, or none.
+    /// The node belongs to another cluster, or to none.
     #[error("the two nodes belong to different meta groups")]
     OtherGroup,
-    /// This node does not lead that shard, as far as it knows.
+    /// This node is not the primary of that shard, as far as it knows.
     #[error("the node that was asked is not the primary of this shard")]
     NotPrimary,
-    /// One of both has not heard of the newest epoch yet (I5).
+    /// One of the two nodes does not know the newest epoch yet (I5).
     #[error("the two nodes know different epochs of this shard")]
     OtherEpoch,
-    /// No replica of this shard, or in another life.
+    /// The peer is not a replica of this shard, or has a different incarnation than the cluster state
+    /// records.
     #[error("this incarnation of the asking node is not a replica of this shard")]
     NoReplica,
-    /// As many as there may be are served already.
+    /// The limit of concurrent sessions is reached.
     #[error("too many replicas are served already")]
     Full,
 }
 
-/// What the primary says to it.
+/// The primary's answer to a [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// Your log is a prefix of mine: here is what follows.
+    /// Partial sync: the replica's log is a prefix of the primary's, and the missing frames follow.
     Continue {
-        /// Who applies everything up to here has a complete copy of this epoch.
+        /// The replica is in sync for this epoch once it has applied everything up to this position.
         level: Position,
     },
-    /// Here is everything, piece by piece, and the log from `from` on.
+    /// Full sync: all keys follow in pieces, along with the log after `from`.
     Copy {
-        /// Which copy: its markers and pieces bear this number.
+        /// The id of this copy, which its markers and pieces carry.
         copy: u64,
-        /// The first frame comes right behind this.
+        /// The position just before the first frame.
         from: Position,
-        /// The epochs that the log has passed up to there.
+        /// The epochs in the log up to `from`.
         starts: Vec<Start>,
-        /// About how many keys will come.
+        /// The approximate number of keys.
         keys: u64,
     },
-    /// Nothing.
     Refused(Refusal),
-    /// Your log has a tail that mine has not: say which keys it touched (rule `rewind-diverged-log`). From the fifth level on.
+    /// Rewind: the replica's log has diverged, and the replica should list the keys that its tail touched
+    /// (rule `rewind-diverged-log`). Requires feature level 5.
     Forked(Fork),
 }
 
-/// Where two logs part.
+/// The point where two logs diverge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fork {
-    /// The last batch that both have.
+    /// The last batch that both logs have.
     pub at: Position,
-    /// The number that markers and pieces of the keys will bear.
+    /// The copy id that the rewind's markers and pieces will carry.
     pub copy: u64,
-    /// Who applies everything up to here has a complete copy of this epoch.
+    /// The replica is in sync for this epoch once it has applied everything up to this position.
     pub level: Position,
 }
 
-/// A part of a copy. It waits until its marker is reached in the log (rule `marker-begins-copy`).
+/// A part of a copy. The receiver buffers it until its marker is reached in the log (rule
+/// `marker-begins-copy`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Piece {
-    /// Which copy.
+    /// The id of the copy.
     pub copy: u64,
-    /// Counted from 0.
+    /// The index of the piece within the copy, from 0.
     pub number: u64,
-    /// Slots that begin with it.
+    /// The slots whose copy begins with this piece.
     pub begins: Vec<Slot>,
-    /// The effects that build its keys, as `store/codec.rs` writes them.
+    /// The effects that build the piece's keys, encoded by `store/codec/`.
     pub effects: Bytes,
 }
 
-/// How far a replica has come.
+/// A replica's report of its progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Ack {
-    /// The newest batch that is in its log and applied.
+    /// The newest batch that the replica has logged and applied.
     pub number: u64,
-    /// Its own clock, milliseconds: the primary sends it back.
+    /// The replica's clock in milliseconds, which the primary echoes.
     pub clock_ms: u64,
-    /// Bytes of pieces that it has taken in so far, in this copy.
+    /// Bytes of pieces that the replica has applied in the current full sync.
     pub copied: u64,
 }
 
-/// A message.
+/// A message of the peer protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Message {
-    /// The replica's first.
+    /// The replica's first message.
     Hello(Hello),
-    /// The primary's first.
+    /// The primary's first message.
     Answer(Answer),
     /// A part of a copy.
     Piece(Piece),
-    /// The copy has so many pieces, and no more.
+    /// All pieces of a copy have been sent.
     CopyEnd {
-        /// Which copy.
+        /// The id of the copy.
         copy: u64,
-        /// How many pieces.
+        /// The total number of pieces.
         pieces: u64,
     },
-    /// How far the replica has come.
+    /// The replica's progress.
     Ack(Ack),
-    /// The newest batch that the replica has synced. From level 5 on.
+    /// The newest batch that the replica has fsynced. Requires feature level 5.
     Synced(u64),
-    /// The replica is to sync what it has. From level 5 on.
+    /// Asks the replica to fsync what it has. Requires feature level 5.
     Urge,
-    /// The newest batch that a replica has applied whose disk is sick. From level 5 on.
+    /// The newest batch that a replica with a failed disk has applied. Requires feature level 5.
     Holds(u64),
-    /// The newest clock that the primary has heard from the replica, sent while its lease is valid and as a sign of life.
+    /// Returns the replica's clock value while the primary's lease is valid. Also serves as a keepalive.
     Echo {
-        /// 0 if it has heard none, or has no lease.
+        /// 0 if there is no value to echo, or the primary has no lease.
         clock_ms: u64,
     },
-    /// The pause between echoes that the replica wants, in milliseconds. From level 6 on.
+    /// The interval between echoes that the replica wants, in milliseconds. Requires feature level 6.
     EchoEvery(u64),
-    /// Somebody waits for the replica's acknowledgement: it comes at once, and not with the next that is due.
+    /// Requests an immediate acknowledgement, because something is waiting for it.
     Ask,
-    /// The keys that a replica's tail has touched, as effects that delete them.
+    /// The keys that a replica's tail has touched, encoded as effects that delete them.
     Touched(Bytes),
-    /// It cannot tell them, and wants everything.
+    /// The replica cannot list those keys, and asks for a full sync.
     WantsCopy,
-    /// A change of the script cache. From level 6 on.
+    /// A change to the script cache. Requires feature level 6.
     Script(ScriptUpdate),
-    /// About slots on their way to another shard.
+    /// A message of a slot migration.
     Moving(Moving),
-    /// An admin verb's first: all behind it is as `backup/wire.rs` says.
+    /// The first message from an admin command. The rest of the connection uses the protocol in
+    /// `backup/wire.rs`.
     Verb,
 }
 
@@ -198,36 +202,34 @@ const KIND_HOLDS: u16 = 39;
 const KIND_VERB: u16 = 48;
 const KIND_ECHO_EVERY: u16 = 70;
 
-/// Why bytes are no message.
+/// Why a message could not be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireError {
-    /// Neither a message nor a frame of a version that this program knows.
-    #[error("no message of version {VERSION} of the peer protocol")]
+    /// Neither a message nor a frame of a known version.
+    #[error("not a message of version {VERSION} of the peer protocol")]
     Foreign,
-    /// A kind that the other side has no reason to send.
-    #[error("a message of kind {0} is out of place here")]
+    /// A message kind that the other side should not send.
+    #[error("unexpected message of kind {0}")]
     OutOfPlace(u16),
-    /// Too long for its kind.
+    /// The message exceeds the length limit for its kind.
     #[error("a message of kind {kind} with {length} bytes")]
     TooLong {
-        /// Which kind.
         kind: u16,
-        /// How long it says it is.
+        /// The declared length of the body, in bytes.
         length: usize,
     },
-    /// It ends too early, or too late.
+    /// The body is too short or too long for its kind.
     #[error("a message of kind {0} has the wrong length")]
     Length(u16),
-    /// A piece was damaged.
-    #[error("the checksum of a piece does not fit")]
+    /// The checksum of a piece, a migration part or a script does not match.
+    #[error("checksum mismatch in a message")]
     Sum,
-    /// A slot that does not exist.
     #[error("slot {0} does not exist")]
     Slot(u16),
-    /// A frame that is none.
+    /// A malformed frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The fields of a hello or an answer.
+    /// The fields of a serialized message, such as a hello or an answer, are invalid.
     #[error(transparent)]
     Fields(#[from] CodecError),
 }
@@ -254,7 +256,7 @@ impl Message {
         }
     }
 
-    /// As bytes.
+    /// Encodes the message, including its header.
     pub(crate) fn to_bytes(&self) -> Result<Bytes, WireError> {
         let mut out = BytesMut::with_capacity(64);
         out.put_u8(VERSION);
@@ -317,7 +319,8 @@ impl Message {
     }
 }
 
-/// The longest message of a kind. A piece holds one large value at most beside its budget, and grows as its bytes come.
+/// Returns the maximum body length for a message kind. A piece can exceed its budget by one large value, and
+/// its buffer grows only as its bytes arrive.
 const fn most(kind: u16) -> usize {
     match kind {
         KIND_PIECE | migration::PART => u32::MAX as usize,
@@ -327,7 +330,8 @@ const fn most(kind: u16) -> usize {
     }
 }
 
-/// `copy u64 | number u64 | CRC32C of the rest u32 | slots that begin: count u32, u16 each | effects`.
+/// Encodes a piece: `copy u64 | number u64 | CRC32C of the rest u32 | slots that begin: count u32, u16 each |
+/// effects`.
 fn put_piece(piece: &Piece, out: &mut BytesMut) {
     out.reserve(PIECE_HEAD + 4 + 2 * piece.begins.len() + piece.effects.len());
     out.put_u64_le(piece.copy);
@@ -363,14 +367,14 @@ fn read_piece(mut body: Bytes) -> Result<Piece, WireError> {
     Ok(Piece { copy, number, begins: begins.collect::<Result<_, _>>()?, effects: body })
 }
 
-/// Which side reads: it takes only what the other has reason to send.
+/// The role of the reading side, which determines the message kinds that it accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// The one that was dialled: first words and acknowledgements.
+    /// The node that accepted the connection. It reads opening messages and acknowledgements.
     Primary,
-    /// The one that dialled as a replica: everything else of a shard.
+    /// A node that connected as a replica.
     Replica,
-    /// The one that dialled for slots of another shard.
+    /// A node that connected as the target of a migration.
     Target,
 }
 
@@ -401,45 +405,43 @@ impl Side {
     }
 }
 
-/// What was read.
+/// A decoded frame or message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Received {
-    /// A frame of the log, checked.
+    /// A log frame that has passed validation.
     Frame(Frame),
-    /// A message.
     Message(Message),
 }
 
-/// Bytes that came, to be read as messages. What is read shares their memory.
+/// A receive buffer that is parsed into messages and frames, which share its memory.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     side: Side,
     bytes: BytesMut,
-    /// How much the message at the front still lacks, if its header was seen.
+    /// Bytes still missing from the first message, or 0 if its header has not arrived.
     lacks: usize,
 }
 
 impl Inbox {
-    /// Nothing yet.
     #[must_use]
     pub(crate) fn new(side: Side) -> Self {
         Self { side, bytes: BytesMut::new(), lacks: 0 }
     }
 
-    /// Where the next bytes go, with room for some.
+    /// Returns the buffer to read into, after ensuring that it has spare capacity.
     pub(crate) fn room(&mut self) -> &mut BytesMut {
         let usual = match self.side {
             Side::Primary => 1024,
             Side::Replica | Side::Target => READ,
         };
-        // The room that is left is used up first: frames that are kept should not each pin a buffer of their own.
+        // Use up the remaining capacity first, so that retained frames do not each pin a buffer of their own.
         if self.bytes.capacity() - self.bytes.len() < (usual / 8).max(self.lacks.min(usual)) {
             self.bytes.reserve(self.lacks.clamp(usual, RESERVE_MAX));
         }
         &mut self.bytes
     }
 
-    /// The next message or frame, if all of it has come.
+    /// Returns the next message or frame, or `None` until one has arrived completely.
     pub(crate) fn pop(&mut self) -> Result<Option<Received>, WireError> {
         self.lacks = 0;
         let Some(prefix) = self.bytes.first_chunk::<PREFIX>() else { return Ok(None) };
@@ -467,7 +469,7 @@ impl Inbox {
             return Err(WireError::Foreign);
         }
         let Some(head) = self.bytes.first_chunk::<HEAD>() else {
-            // A stranger is told apart by the first bytes, not only once there are as many as a header has.
+            // Reject another protocol by its first bytes, without waiting for a full frame header.
             return if is_frame_like(&self.bytes) { Ok(None) } else { Err(WireError::Foreign) };
         };
         let length = Head::parse(head)?.frame_len();

@@ -1,4 +1,5 @@
-//! What was written reads back however it is cut, and garbage is refused without memory.
+//! Tests that messages decode however the byte stream is split, and that garbage is rejected without large
+//! allocations.
 
 use super::*;
 use crate::log::ring::EPOCHS_MAX;
@@ -27,7 +28,7 @@ fn piece(slots: u16, effects: Vec<u8>) -> Message {
     Message::Piece(Piece { copy: 7, number: 8, begins, effects: effects.into() })
 }
 
-/// One of each kind.
+/// Returns one message of each kind.
 fn all() -> Vec<Message> {
     vec![
         hello(Some(at(1, 2))),
@@ -104,7 +105,7 @@ fn a_header_that_promises_four_gigabytes_reserves_at_most_one_megabyte() {
     inbox.room().extend_from_slice(&header);
     assert_eq!(inbox.pop(), Ok(None));
     assert!(inbox.room().capacity() <= RESERVE_MAX + READ, "{}", inbox.room().capacity());
-    // And the side that is dialled takes nothing of the sort.
+    // The accepting side rejects this message kind outright.
     let mut inbox = Inbox::new(Side::Primary);
     let header = [&[VERSION, MAGIC][..], &KIND_HELLO.to_le_bytes(), &u32::MAX.to_le_bytes()].concat();
     inbox.room().extend_from_slice(&header);

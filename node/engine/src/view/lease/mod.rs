@@ -1,10 +1,16 @@
-//! Until when this node may serve, as the node itself counts it (docs/internals/leases.md).
+//! The node's side of the lease: until when it may serve, by its own clock (docs/internals/leases.md).
 //!
-//! It decides what a grant is worth: it counts from the instant at which the heartbeat was *sent* (rule `leader-counts-longer`), is used only by
-//! the life, shard and epoch that it names, and only once the version that it was computed from is in force here (rule `grant-waits-for-version`).
-//! A version is in force when whoever takes a lane from then on goes by it; it is settled, and may be confirmed, when every
-//! lane was taken once since, so that nothing that was let in before still runs (rule `check-under-lane-lock`). No lease waits for that. The intuition: whatever is late, lost or repeated can only make a lease shorter than the meta leader believes. It
-//! refuses to read clocks, to send anything and to touch a lane: `control.rs` and `control/heartbeat.rs` do.
+//! A grant counts from the instant at which its heartbeat was *sent* (rule `leader-counts-longer`). It is
+//! used only by the incarnation, shard and epoch that it names, and only once its version is in force here
+//! (rule `grant-waits-for-version`). As a result, a late, lost or repeated message can only make the lease
+//! shorter than the meta leader assumes.
+//!
+//! A version is *in force* when the next holder of any lane sees it. It is *settled*, and may be confirmed,
+//! when every lane has been locked once since, so that no command admitted earlier is still running (rule
+//! `check-under-lane-lock`). A lease does not wait for that.
+//!
+//! This module reads no clock, sends nothing and touches no lane. `control/mod.rs` and `control/heartbeat.rs`
+//! do that.
 
 use capstan_proto::env::Boot;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId, Version};
@@ -16,26 +22,27 @@ use std::time::Duration;
 #[cfg(test)]
 mod tests;
 
-/// How many unanswered heartbeats are remembered. A lease holds ten heartbeats, so an older one is worth nothing.
+/// Maximum number of unanswered heartbeats to remember. A lease lasts ten heartbeats, so a grant for an older
+/// one would have expired.
 pub const PENDING_MAX: usize = 32;
-/// How many grants may wait for their version. Each is at most one TTL old.
+/// Maximum number of grants that wait for their version. Each is at most one TTL old.
 pub const EARLY_MAX: usize = 16;
 
-/// One connection to a meta server, numbered by the node; answers of another one are not for us.
+/// The node's number for one connection to a meta server. A reply must arrive on the connection of its
+/// heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct StreamNumber(pub u64);
 
-/// The shard that this node's copy of the state makes it the primary of, in its present life.
+/// The shard and epoch of which this incarnation is the primary, according to its copy of the cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lead {
-    /// The shard.
     pub shard: ShardId,
-    /// Since which promotion.
     pub epoch: ShardEpoch,
 }
 
 impl Lead {
-    /// Reads off a copy of the cluster state what a life of a node leads: nothing if another life was promoted.
+    /// Returns what `incarnation` of `node` leads in `topology`. `None` if it is not a primary, including
+    /// when another incarnation was promoted.
     #[must_use]
     pub fn of(topology: &Topology, node: NodeId, incarnation: Incarnation) -> Option<Self> {
         let row = topology.nodes.get(&node).filter(|row| row.incarnation == incarnation && !row.dead)?;
@@ -44,35 +51,34 @@ impl Lead {
     }
 }
 
-/// A grant as it came from a meta server.
+/// A grant as received from a meta server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Grant {
-    /// For which node.
     pub node: NodeId,
-    /// For which of its lives.
     pub incarnation: Incarnation,
-    /// For which shard and epoch.
+    /// The shard and epoch that the grant is for.
     pub lead: Lead,
-    /// How long, from the instant at which the heartbeat was sent.
+    /// The length of the lease, counted from when the heartbeat was sent.
     pub duration: Duration,
-    /// The version of the cluster state that it was computed from.
+    /// The version of the cluster state from which the grant was computed.
     pub version: Version,
 }
 
-/// What became of a grant.
+/// The result of processing a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Worth {
-    /// The lease lasts at least until then.
+    /// The grant was accepted, and the lease lasts at least until this instant.
     Used(Boot),
-    /// It waits for its version to be in force here (rule `grant-waits-for-version`).
+    /// The grant waits for its version to be in force here (rule `grant-waits-for-version`).
     Early,
-    /// It answers no heartbeat that is open.
+    /// The grant matches no pending heartbeat.
     Unasked,
-    /// It is for another node, life, shard or epoch than this node's own copy says.
+    /// The grant names a different node, incarnation, shard or epoch than this node's cluster state does.
     NotOurs,
-    /// It was over before it could be used.
+    /// The grant had already expired when it arrived.
     Over,
-    /// The node has given its lease up: it does not move, or has handed over (rule `commit-ends-attempt`).
+    /// The node has given up its lease, because it is stalled or has handed over (rule
+    /// `commit-ends-attempt`).
     GivenUp,
 }
 
@@ -89,14 +95,17 @@ struct Early {
     until: Boot,
 }
 
-/// The lease of one life of a node.
+/// The lease of one incarnation of a node.
 ///
 /// # Invariants
-/// - `until` comes from a grant for exactly `lead` in this life, computed from a version at or below `in_force`.
-/// - `settled <= in_force <= reached`; `lead` and `attempt` are what the copy at `reached` says.
-/// - While `handed_over` is set, it is `attempt`, and `until` is not set: only the committed end of the attempt brings a
-///   lease back (rule `commit-ends-attempt`).
-/// - When `lead` changes, `until` and all early grants are void: a new epoch begins with a fresh lease.
+///
+/// * `until` comes from a grant for exactly `lead` and this incarnation, computed from a version at or below
+///   `in_force`.
+/// * `settled <= in_force <= reached`. `lead` and `attempt` reflect the cluster state at `reached`.
+/// * While `handed_over` is set, it equals `attempt`, and `until` is `None`. Only the committed end of the
+///   attempt allows a new lease (rule `commit-ends-attempt`).
+/// * When `lead` changes, `until` and all early grants are discarded, so a new epoch begins with a fresh
+///   lease.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct NodeLease {
     node: NodeId,
@@ -117,7 +126,7 @@ pub struct NodeLease {
 }
 
 impl NodeLease {
-    /// A life that has just registered: it holds nothing and knows nothing.
+    /// Creates the state of an incarnation that has just registered, without a lease or a cluster state.
     #[must_use]
     pub const fn new(node: NodeId, incarnation: Incarnation, rules: Rules) -> Self {
         Self {
@@ -139,7 +148,8 @@ impl NodeLease {
         }
     }
 
-    /// Notes that a heartbeat is about to be sent, and numbers it. Must be called *before* the bytes leave (rule `leader-counts-longer`).
+    /// Records that a heartbeat is about to be sent, and returns its sequence number. Must be called *before*
+    /// sending (rule `leader-counts-longer`).
     pub fn send(&mut self, stream: StreamNumber, now: Boot) -> u64 {
         self.sequence += 1;
         if self.pending.len() == PENDING_MAX {
@@ -149,32 +159,35 @@ impl NodeLease {
         self.sequence
     }
 
-    /// What the next heartbeat claims to lead. A node that has given up claims nothing.
+    /// Returns the leadership that the next heartbeat claims. A stalled node claims none.
     #[must_use]
     pub fn claim(&self) -> Option<Lead> {
         self.lead.filter(|_| !self.given_up)
     }
 
-    /// The version that this node confirms to the meta group: every affected lane was taken once since (rule `check-under-lane-lock`).
+    /// Returns the version that this node confirms to the meta group. Every affected lane has been locked
+    /// once since (rule `check-under-lane-lock`).
     #[must_use]
     pub fn confirmed(&self) -> Version {
         if self.rules.on(Rule::CheckUnderLaneLock) { self.settled } else { self.reached }
     }
 
-    /// When the newest heartbeat was sent that a leader with a quorum has answered with a grant for this primary (rule `isolation-withholds-replies`).
+    /// Returns the send time of the newest heartbeat that a meta leader with a quorum answered with a grant
+    /// for this primary (rule `isolation-withholds-replies`).
     #[must_use]
     pub const fn heard(&self) -> Option<Boot> {
         self.heard
     }
 
-    /// The version that this node's copy of the state has reached, in force or not.
+    /// Returns the newest version of the cluster state that this node has received, whether or not it is in
+    /// force.
     #[must_use]
     pub const fn reached(&self) -> Version {
         self.reached
     }
 
-    /// The answer to a heartbeat has come. `None`: it was refused, or there was nothing to grant; a lease that is held
-    /// lasts until its end all the same, the leader counts it.
+    /// Processes the reply to a heartbeat. `grant` is `None` if the leader refused or had nothing to grant.
+    /// The current lease then still runs to its end, because the leader keeps counting it.
     pub fn answered(
         &mut self,
         stream: StreamNumber,
@@ -226,8 +239,9 @@ impl NodeLease {
         self.early.push(early);
     }
 
-    /// This node's copy has reached a version, by which it leads `lead`; the lanes do not know yet. A role that is left
-    /// loses its lease here, so before any lane changes. Returns whether the lease was lost.
+    /// Records that the node's cluster state has reached `version`, in which it leads `lead`. The lanes do
+    /// not see that version yet, so a lost role ends the lease before any lane changes. Returns whether the
+    /// lease was lost.
     pub fn reach(&mut self, version: Version, lead: Option<Lead>) -> bool {
         if version < self.reached {
             return false;
@@ -241,7 +255,8 @@ impl NodeLease {
         self.until.take().is_some()
     }
 
-    /// Whoever takes a lane from now on goes by this version: grants that waited for it are used (rule `grant-waits-for-version`).
+    /// Records that the next holder of any lane sees `version`, and applies the grants that waited for it
+    /// (rule `grant-waits-for-version`).
     pub fn in_force(&mut self, version: Version) {
         self.in_force = self.in_force.max(version.min(self.reached));
         let in_force = self.in_force;
@@ -252,14 +267,17 @@ impl NodeLease {
         }
     }
 
-    /// Every lane that this version affects was taken once since it came into force (rule `check-under-lane-lock`).
+    /// Records that every lane affected by `version` has been locked once since it came into force (rule
+    /// `check-under-lane-lock`).
     pub fn settled(&mut self, version: Version) {
         self.settled = self.settled.max(version.min(self.in_force));
     }
 
-    /// Whether the node's own machinery moves: `stuck_since` is when the first of its parts that have work (log writer,
-    /// batcher, watch) stopped moving. After half a TTL the lease is given up, and none is taken until all move again.
-    /// Returns whether the node holds itself fit to serve.
+    /// Gives up the lease if the node has been stalled for half of `ttl`, and refuses grants until it
+    /// recovers. Returns whether the node is fit to serve.
+    ///
+    /// `stuck_since` is the earliest time at which a component with pending work (log writer, batcher, watch)
+    /// stopped making progress.
     pub fn note_health(&mut self, stuck_since: Option<Boot>, ttl: Duration, now: Boot) -> bool {
         self.given_up = stuck_since.is_some_and(|since| now.since(since) >= ttl / 2);
         if self.given_up {
@@ -268,15 +286,16 @@ impl NodeLease {
         !self.given_up
     }
 
-    /// Ends the lease at once, for instance because the process stops. Answers that are under way are worth nothing.
+    /// Ends the lease immediately, for example at shutdown. Replies to heartbeats in flight will be ignored.
     pub fn give_up(&mut self) {
         self.until = None;
         self.early.clear();
         self.pending.clear();
     }
 
-    /// This primary has handed over under an attempt: it serves nothing more, and takes no grant, until it sees that the
-    /// attempt has ended by a committed command (rule `commit-ends-attempt`). `false`: it has seen that already, and keeps its lease.
+    /// Gives up the lease for the planned failover `attempt`. The node accepts no grant until it sees a
+    /// committed command end the attempt (rule `commit-ends-attempt`). Returns `false`, and keeps the lease,
+    /// if it has already seen that.
     #[must_use]
     pub fn hand_over(&mut self, attempt: AttemptId) -> bool {
         if self.attempt != Some(attempt) {
@@ -287,8 +306,8 @@ impl NodeLease {
         true
     }
 
-    /// By the newest copy of the state this attempt is under way, or none: what was handed over under another one has
-    /// come to its end.
+    /// Records the attempt that is running according to the newest cluster state, if any. A hand-over under
+    /// any other attempt has ended.
     pub fn attempt_is(&mut self, attempt: Option<AttemptId>) {
         self.attempt = attempt;
         if self.handed_over != attempt {
@@ -296,25 +315,26 @@ impl NodeLease {
         }
     }
 
-    /// The attempt under which this primary has handed over, as long as it stands.
+    /// Returns the attempt under which this primary has handed over, until that attempt ends.
     #[must_use]
     pub const fn handed_over(&self) -> Option<AttemptId> {
         self.handed_over
     }
 
-    /// The instant from which nothing may be executed or answered any more; `None`: already so.
+    /// Returns the instant from which the node must neither execute commands nor reply, or `None` if it has
+    /// no lease.
     #[must_use]
     pub fn until(&self) -> Option<Boot> {
         self.until
     }
 
-    /// Whether a command may be executed now.
+    /// Returns whether the lease allows executing a command at `now`.
     #[must_use]
     pub fn holds(&self, now: Boot) -> bool {
         self.until.is_some_and(|until| now < until)
     }
 
-    /// What this node leads by its newest copy, whether it holds a lease or not.
+    /// Returns what this node leads according to its newest cluster state, with or without a lease.
     #[must_use]
     pub const fn lead(&self) -> Option<Lead> {
         self.lead

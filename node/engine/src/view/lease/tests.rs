@@ -1,4 +1,5 @@
-//! The node's lease in virtual time: late, lost and repeated answers, early grants, roles that change, parts that stick.
+//! Tests of the node's lease in virtual time: late, lost and repeated replies, early grants, role changes and
+//! stalls.
 
 use super::*;
 use capstan_proto::ids::SpawnToken;
@@ -27,7 +28,7 @@ fn grant(epoch: u64, index: u64) -> Grant {
     Grant { node: ME, incarnation: life(1), lead: lead(epoch), duration: TTL, version: version(index) }
 }
 
-/// A primary in epoch 1 whose lanes have version 1.
+/// Returns the lease state of a primary in epoch 1 with version 1 in force.
 fn primary() -> NodeLease {
     let mut lease = NodeLease::new(ME, life(1), Rules::ALL);
     lease.reach(version(1), Some(lead(1)));
@@ -199,7 +200,8 @@ fn a_node_that_does_not_move_for_half_a_ttl_gives_its_lease_up_until_it_moves_ag
 
 #[test]
 fn the_node_stops_before_a_leader_with_a_faster_clock_counts_its_lease_as_over() {
-    // Real time in node nanoseconds; the leader's clock runs 1 % faster and heard of it after `way`.
+    // Times are nanoseconds on the node's clock. The leader's clock runs 1% faster, and the heartbeat takes
+    // `delay` to arrive.
     for way in [0, 1, 777_777, 900_000_000] {
         let mut lease = primary();
         let sent = ms(1000);
@@ -221,7 +223,8 @@ fn a_primary_that_has_handed_over_takes_no_grant_until_the_attempt_has_ended_by_
     assert!(lease.holds(ms(1002)), "it serves what is left until it hands over");
     assert!(lease.hand_over(AttemptId(7)));
     assert!(!lease.holds(ms(1003)));
-    // rule `commit-ends-attempt`: neither time nor a grant that the leader gave before it knew ends the attempt.
+    // By rule `commit-ends-attempt`, neither time nor a grant issued before the leader knew of the hand-over
+    // ends the attempt.
     let sequence = lease.send(STREAM, ms(1100));
     assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(1101)), Some(Worth::GivenUp));
     lease.attempt_is(Some(AttemptId(7)));
@@ -240,7 +243,8 @@ fn a_primary_that_knows_the_end_of_an_attempt_does_not_give_its_lease_up_for_it_
     let sequence = lease.send(STREAM, ms(1000));
     lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(1001));
     lease.attempt_is(Some(AttemptId(7)));
-    // The candidate's last acknowledgement comes when the end of the attempt is known, and the lanes go by it a moment later.
+    // The candidate's last acknowledgement arrives after the node knows that the attempt has ended, but
+    // before the lanes see that.
     for newest in [None, Some(AttemptId(8))] {
         lease.attempt_is(newest);
         assert!(!lease.hand_over(AttemptId(7)), "nobody would ever take that back");

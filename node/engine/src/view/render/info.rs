@@ -1,32 +1,33 @@
-//! `CLUSTER INFO`: `field:value` lines. Fields about gossip are there because clients read them, and are 0: nodes here
-//! do not gossip.
+//! `CLUSTER INFO`: `field:value` lines. The gossip fields exist because clients read them. They are always 0,
+//! because nodes do not gossip.
 
 use crate::view::View;
 use capstan_proto::slot::SLOTS;
 use std::collections::BTreeSet;
 
-/// Whether this node serves at this moment, which its lease decides (docs/internals/leases.md).
+/// Whether this node's lease is currently valid (docs/internals/leases.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
-    /// It covers now, or none is needed.
+    /// The lease is valid, or none is needed.
     Covers,
-    /// It is over: this node serves nothing.
+    /// The lease has expired, and the node serves nothing.
     Over,
 }
 
-/// Whether `cluster_state` is `ok`: the cluster serves, and so does this node if it leads a shard with slots.
+/// Returns whether `cluster_state` is `ok`: the cluster is up and, if this node is a primary, its lease is
+/// valid.
 #[must_use]
 pub(crate) fn is_ok(view: &View, lease: Lease) -> bool {
     let leads = view.shard().is_some_and(|shard| shard.primary == view.me());
     view.is_up() && !(leads && lease == Lease::Over)
 }
 
-/// The whole text.
+/// Returns the text of `CLUSTER INFO`.
 #[must_use]
 pub fn text(view: &View, lease: Lease) -> String {
     let coverage = view.coverage();
     let owners: BTreeSet<_> = view.runs().iter().filter_map(|run| run.owner).collect();
-    // A node without a shard is a cluster of its own, with what it will bring along.
+    // A node without a shard appears as a cluster of its own, with its staged slots.
     let staged: u64 =
         view.staged().into_iter().flat_map(|staged| &staged.slots).map(|run| u64::from(run.count())).sum();
     let served = u64::from(coverage.assigned - coverage.failed.min(coverage.assigned));

@@ -1,4 +1,4 @@
-//! What clients are told about the cluster, to the byte. Pure: a view in, bytes out.
+//! Renders the replies to CLUSTER commands from a view, byte for byte as clients expect them. No I/O.
 
 pub mod info;
 pub mod nodes;

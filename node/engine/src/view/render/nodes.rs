@@ -1,4 +1,5 @@
-//! `CLUSTER NODES`: one line a node, every line ends with a line feed (redis-cli ignores one that does not).
+//! `CLUSTER NODES`: one line per node. Every line ends with a line feed, because redis-cli ignores a line
+//! without one.
 //!
 //! `id ip:port@peer-port[,hostname] flags primary ping pong config-epoch link slots...`
 
@@ -7,7 +8,7 @@ use capstan_proto::migration::Mark;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::fmt::Write;
 
-/// The whole text.
+/// Returns the text of `CLUSTER NODES`.
 #[must_use]
 pub(crate) fn text(view: &View, reached: &Reached<'_>) -> String {
     let mut text = String::new();
@@ -18,7 +19,7 @@ pub(crate) fn text(view: &View, reached: &Reached<'_>) -> String {
     text
 }
 
-/// One node, without the line feed: `CLUSTER REPLICAS` shows these too.
+/// Appends the line of one node, without the line feed. `CLUSTER REPLICAS` uses this too.
 pub fn line(view: &View, node: &NodeRow, reached: &Reached<'_>, out: &mut String) {
     let shard = view.shard_of(node);
     let primary = view.shown_primary_of(node);
@@ -53,7 +54,8 @@ pub fn line(view: &View, node: &NodeRow, reached: &Reached<'_>, out: &mut String
         }
         None => out.push_str(" -"),
     }
-    // Nobody pings here: the meta group watches. The last word heard of a node is the version that this view shows.
+    // Nodes do not ping each other, because the meta group monitors them. The pong time is when this view was
+    // installed.
     let heard = if is_me { 0 } else { view.installed().0 };
     // A failed old primary shows no epoch, so that no two primaries share one.
     let of_shard = shard.filter(|shard| primary.is_some() || shard.primary == node.id);
@@ -71,7 +73,7 @@ pub fn line(view: &View, node: &NodeRow, reached: &Reached<'_>, out: &mut String
     }
 }
 
-/// Slots whose keys are on their way, one by one: by the primaries of the other side.
+/// Appends the shard's MIGRATING and IMPORTING slots, each with the primary on the other side.
 fn open_slots(view: &View, shard: &ShardRow, out: &mut String) {
     let primary = |shard| view.topology().shards.get(shard).map(|shard| shard.primary);
     for ((slot, _), mark) in view.topology().open.iter().filter(|((_, at), _)| *at == shard.id) {

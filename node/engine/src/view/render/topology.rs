@@ -4,8 +4,8 @@ use crate::resp::Reply;
 use crate::view::{Reached, View};
 use capstan_proto::topology::{EndpointType, NodeRow, SlotRun};
 
-/// `CLUSTER SLOTS`: one entry a run of slots, sorted by start: first, last, the primary, then the replicas that hold
-/// the data.
+/// Writes `CLUSTER SLOTS`: one entry per run of slots, sorted by first slot. An entry has the first and last
+/// slot, the primary, and the replicas that are in sync and have not failed.
 pub(crate) fn slots(view: &View, reached: &Reached<'_>, out: &mut Reply) {
     let entry = |run: &SlotRun| {
         let shard = view.topology().shards.get(&run.owner?)?;
@@ -43,8 +43,8 @@ fn slots_node(view: &View, node: &NodeRow, reached: &Reached<'_>, out: &mut Repl
     }
 }
 
-/// `CLUSTER SHARDS`: one map a shard, with its slots as a flat list of firsts and lasts, and its nodes. `own` is this
-/// node's address and replication offset.
+/// Writes `CLUSTER SHARDS`: one map per shard, with its nodes and its slots as a flat list of range bounds.
+/// `own` is this node's address and replication offset.
 pub(crate) fn shards(view: &View, own: (&str, u64), out: &mut Reply) {
     let shards = view.shards();
     if shards.is_empty() {
@@ -68,7 +68,7 @@ pub(crate) fn shards(view: &View, own: (&str, u64), out: &mut Reply) {
     }
 }
 
-/// A node that no shard has taken in shows itself, with the slots that it will bring along.
+/// Writes the reply of a node that has not joined a shard: only itself, with its staged slots.
 fn singleton(view: &View, own: (&str, u64), out: &mut Reply) {
     let Some(me) = view.node(view.me()) else { return out.array(0) };
     out.array(1);

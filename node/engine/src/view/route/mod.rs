@@ -1,7 +1,9 @@
-//! What a client is told about a slot that this node does not serve: Redis' decision order and Redis' words.
+//! Chooses the reply for a slot that this node does not serve, with Redis' order of checks and its error
+//! texts.
 //!
-//! The fast path asks one byte under the lane lock; only what is not plainly served comes here. Keys in different slots
-//! were refused before (CROSSSLOT). [`decide`] is pure: view, command, connection in, error out.
+//! The fast path checks one byte under the lane lock, and only slots that are not simply served get here.
+//! Keys in different slots have already been refused with CROSSSLOT. [`decide`] is a pure function of the
+//! view, the command and the connection.
 
 use super::{Reached, View};
 use crate::resp::Error;
@@ -9,43 +11,42 @@ use crate::store::Access;
 use capstan_proto::migration::Mark;
 use capstan_proto::slot::Slot;
 
-/// What a command does to data, as far as routing cares.
+/// Whether a command reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Intent {
-    /// Only reads.
     Read,
-    /// Writes, or may.
+    /// The command writes, or may write.
     Write,
 }
 
-/// What the connection said about replicas.
+/// Whether the connection allows reads from replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wish {
     /// READONLY: reads may come from a replica.
     ReadReplicas,
-    /// Only primaries.
+    /// The default, or READWRITE.
     PrimariesOnly,
 }
 
-/// Why a command does not run here.
+/// Why a command cannot run on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// Nobody owns the slot.
+    /// No shard owns the slot.
     Unowned,
     /// The cluster is down, or this node has no lease.
     Down,
-    /// The cluster is down and would answer reads.
+    /// The cluster is down, and only reads are allowed.
     DownForWrites,
-    /// The primary of the slot's shard serves it.
+    /// MOVED to this node, the primary of the slot's shard.
     Moved(capstan_proto::ids::NodeId),
-    /// The slot is open: this primary has what is not here.
+    /// The slot is open and the keys are not here: ASK this primary.
     Ask(capstan_proto::ids::NodeId),
-    /// The slot is open, and some of the keys are here.
+    /// The slot is open, and only some of the keys are here.
     Split,
 }
 
 impl Refusal {
-    /// In Redis' words.
+    /// Converts the refusal into Redis' error reply.
     #[must_use]
     pub fn error<'a>(self, view: &View, slot: Slot, reached: impl Into<Reached<'a>>) -> Error {
         let Reached { ip, is_tls } = reached.into();
@@ -56,7 +57,7 @@ impl Refusal {
             Self::Split => Error::TryAgain,
             Self::Moved(to) | Self::Ask(to) => match view.topology().nodes.get(&to) {
                 Some(node) => {
-                    // An empty host: the client keeps the one that it used.
+                    // An empty host makes the client reuse the host that it connected to.
                     let (host, port) = (
                         view.endpoint(node, &ip).unwrap_or_default().into(),
                         node.addresses.port_for(is_tls),
@@ -72,11 +73,12 @@ impl Refusal {
     }
 }
 
-/// Redis' order: unowned, cluster down, served by a replica if the connection wishes, moved.
+/// Decides in Redis' order: unowned slot, cluster down, read on a replica if the connection allows it, MOVED.
 pub fn decide(view: &View, slot: Slot, access: Access, intent: Intent, wish: Wish) -> Result<(), Refusal> {
     let Some(shard) = view.owner(slot) else { return Err(Refusal::Unowned) };
     let is_primary_here = view.leads(shard);
-    // Without a lease this node is as good as down for its own slots; for those of others it still knows the way.
+    // A primary gets here for its own slot only if it cannot serve it, for example without a lease. That
+    // counts as down. It can still redirect for other slots.
     if !view.is_up() || is_primary_here {
         return match (view.reads_when_down(), intent, is_primary_here) {
             (false, _, _) => Err(Refusal::Down),
@@ -95,11 +97,12 @@ fn elsewhere(
     intent: Intent,
     wish: Wish,
 ) -> Result<(), Refusal> {
-    // A replica that holds no complete copy would answer "missing" for keys that are there.
+    // A replica without a complete copy would report existing keys as missing.
     let reads_here = intent == Intent::Read && wish == Wish::ReadReplicas && view.is_whole_replica();
     match access {
         Access::Replica if reads_here && shard.replicas.contains(&view.me()) => Ok(()),
-        // An earlier life of this node is the primary: until the promotion of this one there is nowhere to go.
+        // An earlier incarnation of this node is the primary. There is nowhere to redirect until this one is
+        // promoted.
         _ if shard.primary == view.me() => Err(Refusal::Down),
         Access::Replica
         | Access::Elsewhere
@@ -112,19 +115,20 @@ fn elsewhere(
     }
 }
 
-/// What of a command's keys is here.
+/// Which of a command's keys exist on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Found {
-    /// One at least.
+    /// At least one key exists here.
     pub some_here: bool,
-    /// One at least is not.
+    /// At least one key does not exist here.
     pub some_missing: bool,
-    /// There are different ones.
+    /// The command has several distinct keys.
     pub are_several: bool,
 }
 
-/// What becomes of a command on an open slot: its owner serves what it still has, and its next owner those who were sent on to
-/// it, unless only a part of several keys is here.
+/// Decides a command on an open slot. The owner serves the keys that it still has. The importing node serves
+/// clients that were redirected to it (`asking`). A command with several keys gets TRYAGAIN if they may be
+/// split between the two.
 pub fn decide_open(
     view: &View,
     slot: Slot,
@@ -149,7 +153,7 @@ pub fn decide_open(
             let next = view.topology().shards.get(to);
             Err(next.map_or(Refusal::Down, |shard| Refusal::Ask(shard.primary)))
         }
-        // Without a mark it has been closed at this moment.
+        // Without a mark, the slot has just been closed.
         Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => Err(Refusal::Split),
     }
 }

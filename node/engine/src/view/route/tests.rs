@@ -1,4 +1,4 @@
-//! The order in which Redis decides, case by case, in Redis' words.
+//! Tests of routing decisions against Redis' order of checks and its error texts.
 
 use super::*;
 use crate::view::samples::{change, cluster, node, seen_by, set, slot, unassign};
@@ -6,7 +6,7 @@ use capstan_proto::ids::{Incarnation, SpawnToken};
 use capstan_proto::settings::{FULL_COVERAGE, READS_WHEN_DOWN};
 use capstan_proto::topology::{EndpointType, Topology};
 
-/// What a client reads, or nothing if the command runs here.
+/// Returns the error that a client gets, or `None` if the command runs here.
 fn answer(byte: u8, topology: Topology, at: u16, intent: Intent, wish: Wish) -> Option<String> {
     let view = seen_by(byte, topology);
     let slot = slot(at);

@@ -1,4 +1,4 @@
-//! JSON text as Lua values.
+//! Decodes JSON text into Lua values.
 
 use super::tokens::{Token, Tokens};
 use super::{ARRAY_MARK, DEPTH_MAX, Settings, Switch};
@@ -38,7 +38,7 @@ enum Place {
 }
 
 impl<'a> Decoder<'a> {
-    /// Reads one value. The open tables are in a list, so that nesting takes no native stack.
+    /// Reads one value. Open tables are kept in a `Vec`, so that nesting does not use the native stack.
     fn document(&mut self) -> Result<Value> {
         let mut open: Vec<(Table, Place)> = Vec::new();
         let mut token = self.tokens.next();
@@ -83,7 +83,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Stores a value, and gives the place of the next one unless the table ends.
+    /// Stores `value` at `place`. Returns the place of the next value, or `None` if the table ends.
     fn store(&mut self, table: &Table, place: Place, value: Value) -> Result<Option<Place>> {
         match place {
             Place::Index(index) => {
@@ -108,7 +108,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// A key, and the colon after it.
+    /// Takes `token` as an object key, and reads the colon after it.
     fn key(&mut self, token: &Token<'a>) -> Result<Place> {
         let Token::String(key) = token else { return Err(self.unexpected("object key string", token)) };
         match self.tokens.next() {

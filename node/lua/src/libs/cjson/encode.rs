@@ -1,4 +1,4 @@
-//! Lua values as JSON text.
+//! Encodes Lua values as JSON text.
 
 use super::{ARRAY_MARK, DEPTH_MAX, INT_MAX, Settings, Switch};
 use crate::call::{Call, number, type_name};
@@ -27,7 +27,7 @@ struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    /// Writes one value. The open tables are in a list, so that nesting takes no native stack.
+    /// Writes one value. Open tables are kept in a `Vec`, so that nesting does not use the native stack.
     fn document(&mut self, mut value: Value) -> Result<()> {
         let mut open: Vec<(Table, Progress)> = Vec::new();
         loop {
@@ -51,7 +51,8 @@ impl Encoder<'_> {
         }
     }
 
-    /// Writes what stands before the table's next value and gives that value, or closes the table.
+    /// Writes the comma and key that precede the table's next value, and returns that value. At the end,
+    /// closes the table and returns `None`.
     fn advance(&mut self, table: &Table, progress: &mut Progress) -> Result<Option<Value>> {
         match progress {
             Progress::Array { written, length } if written == length => self.out.push(b']'),
@@ -73,7 +74,7 @@ impl Encoder<'_> {
         Ok(None)
     }
 
-    /// `None` if the table is an object.
+    /// Returns the table's length if it is encoded as an array, or `None` if it is encoded as an object.
     fn array_length(&self, table: &Table, depth: i64) -> Result<Option<i64>> {
         let (settings, run) = (self.settings, self.call.run);
         if depth > settings.encode_max_depth.min(DEPTH_MAX) {

@@ -1,4 +1,4 @@
-//! `cjson`: the module table and its settings. A setting lasts for the run that makes it.
+//! `cjson`: the module table and its settings. A changed setting lasts until the end of the current run.
 
 mod decode;
 mod encode;
@@ -9,7 +9,8 @@ use mlua::{MultiValue, Result, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// The deepest nesting, whatever the settings say. Each open table takes two of the 8,000 references that mlua can hold.
+/// Maximum nesting depth, regardless of the settings. Each open table takes two of the 8,000 references that
+/// mlua can hold.
 const DEPTH_MAX: i64 = 3000;
 /// The key in a metatable that makes an empty table an array.
 const ARRAY_MARK: &str = "__is_cjson_array";
@@ -30,7 +31,7 @@ struct Settings {
     encode_max_depth: i64,
     decode_max_depth: i64,
     precision: i64,
-    /// Reported back, without any effect.
+    /// Stored and returned, but has no effect.
     keep_buffer: Switch,
     encode_invalid_numbers: Switch,
     decode_invalid_numbers: Switch,
@@ -55,7 +56,7 @@ const BOOLEAN: &[(&str, Switch)] = &[("off", Switch::Off), ("on", Switch::On)];
 const BOOLEAN_OR_NULL: &[(&str, Switch)] =
     &[("off", Switch::Off), ("on", Switch::On), ("null", Switch::Null)];
 
-/// Changes settings by the call's arguments, and gives their values.
+/// A function that updates settings from the call's arguments, and returns their new values.
 type Configure = fn(&Call<'_>, &mut Settings) -> Result<Vec<Value>>;
 
 const CONFIGURE: [(&str, Configure); 8] = [
@@ -87,7 +88,7 @@ const CONFIGURE: [(&str, Configure); 8] = [
     }),
 ];
 
-/// The settings of one module table, and the serial number of the run that made them.
+/// The settings of one module table, and the serial number of the run that changed them.
 #[derive(Clone)]
 struct Stored(Rc<Cell<(u64, Settings)>>);
 

@@ -1,4 +1,4 @@
-//! The tokens of JSON text, as leniently as Redis reads them: numbers are whatever C's `strtod` takes.
+//! A JSON tokenizer that is as lenient as Redis: it accepts any number that C's `strtod` accepts.
 
 use crate::errors::until_nul;
 use std::borrow::Cow;
@@ -19,7 +19,7 @@ pub(super) enum Token<'a> {
 }
 
 impl Token<'_> {
-    /// How an error message calls it.
+    /// Returns the token's name for error messages.
     pub(super) const fn name(&self) -> &'static str {
         match self {
             Self::ObjectBegin => "T_OBJ_BEGIN",
@@ -41,7 +41,7 @@ impl Token<'_> {
 pub(super) struct Tokens<'a> {
     text: &'a [u8],
     at: usize,
-    /// Where the last token began, or where it went wrong.
+    /// The offset of the last token, or of the error within it.
     pub(super) start: usize,
     /// Whether hexadecimal numbers, `inf`, `nan`, a leading `+` and leading zeros are allowed.
     is_lenient: bool,
@@ -121,7 +121,7 @@ impl<'a> Tokens<'a> {
     }
 }
 
-/// `\uXXXX`, or two of them that form a surrogate pair.
+/// Decodes `\uXXXX`, or two such escapes that form a surrogate pair.
 fn unicode_escape(text: &[u8]) -> Option<char> {
     let units = text.chunks_exact(6).map_while(|escape| {
         let digits = escape.strip_prefix(b"\\u")?;
@@ -140,7 +140,7 @@ fn starts_with_word(text: &[u8], word: &str) -> bool {
     text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Whether the text starts with a number that C reads and JSON forbids.
+/// Returns whether `text` starts with a number that C accepts and JSON forbids.
 fn is_outside_json(text: &[u8]) -> bool {
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
     text.starts_with(b"+")
@@ -149,7 +149,7 @@ fn is_outside_json(text: &[u8]) -> bool {
         || starts_with_word(unsigned, "nan")
 }
 
-/// The number at the start of the text, and its length.
+/// Returns the number at the start of `text`, and its length in bytes.
 fn leading_number(text: &[u8]) -> Option<(f64, usize)> {
     let sign = usize::from(matches!(text, [b'+' | b'-', ..]));
     let digits = &text[sign..];
@@ -181,14 +181,15 @@ fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     Some((value * scale, mantissa.len() + exponent.len()))
 }
 
-/// Digits with at most one point; `None` without a digit.
+/// Returns the length of the leading digits, with at most one point. Returns `None` if there is no digit.
 fn mantissa_length(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<usize> {
     let whole = count(text, is_digit);
     let fraction = text[whole..].strip_prefix(b".").map(|rest| count(rest, is_digit));
     (whole + fraction.unwrap_or(0) > 0).then(|| whole + fraction.map_or(0, |digits| digits + 1))
 }
 
-/// The letter, an optional sign and at least one digit; 0 if they are not there.
+/// Returns the length of a leading exponent (`letter`, an optional sign and at least one digit), or 0 if
+/// there is none.
 fn exponent_length(text: &[u8], letter: u8) -> usize {
     if text.first().map(u8::to_ascii_lowercase) != Some(letter) {
         return 0;

@@ -4,7 +4,7 @@
 use crate::numbers::extended;
 use std::sync::LazyLock;
 
-/// Every eighth power of ten, from this one on, is tabulated.
+/// The table holds every eighth power of ten, starting with this exponent.
 const POWER_MIN: i32 = -348;
 const POWER_STEP: i32 = 8;
 const POWER_COUNT: i32 = 87;
@@ -14,8 +14,8 @@ static POWERS: LazyLock<Vec<(u64, i32)>> = LazyLock::new(|| {
     (0..POWER_COUNT).map(|at| extended::power_of_ten(POWER_MIN + at * POWER_STEP)).collect()
 });
 
-/// A power of ten that scales a number with this binary exponent so that 32 to 60 of its bits lie behind the point.
-/// Returns its mantissa, that number of bits, and its decimal exponent.
+/// Finds a power of ten that scales a number with this binary `exponent` so that it has 32 to 60 fractional
+/// bits. Returns the power's mantissa, the number of fractional bits, and the power's decimal exponent.
 fn scale_for(exponent: i32) -> (u64, u32, i32) {
     let estimate = (f64::from(-(exponent + POWER_COUNT)) * std::f64::consts::LOG10_2) as i32;
     let mut at = (estimate - POWER_MIN) / POWER_STEP;
@@ -29,10 +29,11 @@ fn scale_for(exponent: i32) -> (u64, u32, i32) {
     }
 }
 
-/// The digits of a finite double above zero, and the power of ten that they are multiplied with.
+/// Returns the digits of a finite, positive double, and the power of ten by which to multiply them.
 pub(super) fn digits(value: f64) -> (Vec<u8>, i32) {
     let (biased, fraction) = ((value.to_bits() >> 52) as i32, value.to_bits() & ((1 << 52) - 1));
-    // Two more bits hold the midpoints to its neighbours. Below a power of two the neighbour is nearer.
+    // Two extra bits represent the midpoints to the neighbouring doubles. The neighbour below a power of two
+    // is closer.
     let middle = (fraction | u64::from(biased > 0) << 52) << 2;
     let (lower, upper) = (middle - if fraction == 0 { 1 } else { 2 }, middle + 2);
     let shift = upper.leading_zeros();
@@ -41,7 +42,7 @@ pub(super) fn digits(value: f64) -> (Vec<u8>, i32) {
     let upper = scaled(upper) - 1;
     let (mut width, mut distance) = (upper - scaled(lower) - 1, upper - scaled(middle));
 
-    // The digits of the upper bound, until the rest lies within the bounds.
+    // Generate digits of the upper bound until the truncated number is within the bounds.
     let (mut number, mut rest, mut place, mut unit) = (0, upper, 9, 1_000_000_000u128 << point);
     loop {
         (number, rest) = (number * 10 + rest / unit, rest % unit);
@@ -55,7 +56,7 @@ pub(super) fn digits(value: f64) -> (Vec<u8>, i32) {
         }
         place -= 1;
     }
-    // Then down towards the value itself.
+    // Then step the last digit down towards the exact value.
     while rest < distance && width - rest >= unit && 2 * rest + unit < 2 * distance {
         (number, rest) = (number - 1, rest + unit);
     }

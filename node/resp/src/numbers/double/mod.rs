@@ -1,19 +1,20 @@
-//! Doubles in text: the shortest digits that read back as the same double, laid out as Redis 7.2 lays them out.
+//! Doubles as text: the shortest digits that parse back to the same double, formatted as in Redis 7.2.
 //!
-//! Reading refuses what Redis refuses: blanks around the number, not-a-number, and anything left over.
+//! Parsing rejects what Redis rejects: surrounding whitespace, NaN and trailing characters.
 
 mod grisu;
 
-/// Whole numbers below this are written in full, as Redis does with what fits into half of a 64-bit integer's range.
+/// Whole numbers below this, half of `i64::MAX`, are written without an exponent, as in Redis.
 const PLAIN_MAX: f64 = (i64::MAX / 2) as f64;
 
-/// The integer whose digits are the text of this double, if there is one. Negative zero has none.
+/// Returns `value` as an integer if it is formatted as one. Returns `None` for negative zero.
 pub(crate) fn whole(value: f64) -> Option<i64> {
     let number = value as i64;
     ((number as f64).to_bits() == value.to_bits() && value.abs() < PLAIN_MAX).then_some(number)
 }
 
-/// Appends a double as replies show it (`fpconv_dtoa` of Redis 7.2): `3`, `0.1`, `1e+25`, `inf`, `-inf`, `nan`.
+/// Appends a double in the format of replies (`fpconv_dtoa` in Redis 7.2): `3`, `0.1`, `1e+25`, `inf`,
+/// `-inf`, `nan`.
 pub(crate) fn write(out: &mut Vec<u8>, value: f64) {
     if value.is_nan() {
         out.extend_from_slice(b"nan");
@@ -34,7 +35,7 @@ pub(crate) fn write(out: &mut Vec<u8>, value: f64) {
     lay_out(out, &digits, exponent);
 }
 
-/// A double as text, for values that are kept as text.
+/// Returns `value` as text, in the format of `write`.
 #[must_use]
 pub fn text(value: f64) -> Vec<u8> {
     let mut out = Vec::with_capacity(24);
@@ -42,7 +43,8 @@ pub fn text(value: f64) -> Vec<u8> {
     out
 }
 
-/// A double with exactly the digits that Redis 8 gives it, for a text that Redis has stored as a double.
+/// Formats `value` with exactly the digits that Redis 8 produces. Used for strings that Redis has stored as
+/// doubles.
 #[must_use]
 pub fn grisu_text(value: f64) -> Vec<u8> {
     if value == 0.0 || !value.is_finite() {
@@ -57,16 +59,17 @@ pub fn grisu_text(value: f64) -> Vec<u8> {
     out
 }
 
-/// Reads a double as Redis reads a score: the whole text, without blanks; `inf`, `+inf`, `-inf` allowed, NaN not.
+/// Parses a double as Redis parses a score: the whole text, without whitespace. Accepts `inf`, `+inf` and
+/// `-inf`, but not NaN.
 #[must_use]
 pub fn read(text: &[u8]) -> Option<f64> {
     let value: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     let named = text.iter().any(u8::is_ascii_alphabetic) && value.is_infinite();
-    // Digits that overflow are an error in C (ERANGE); the word infinity is not.
+    // A number that overflows is an error in C (ERANGE), but a spelled-out infinity is not.
     (!value.is_nan() && (value.is_finite() || named && !text.iter().any(u8::is_ascii_digit))).then_some(value)
 }
 
-/// The shortest digits `d1 d2 …` and the exponent `e` with value = 0.d1d2… * 10^e shifted: value = digits * 10^e.
+/// Returns the shortest `digits` and the `scale` for which `value` is `digits * 10^scale`.
 fn shortest(value: f64) -> (Vec<u8>, i32) {
     let text = format!("{value:e}");
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
@@ -76,7 +79,7 @@ fn shortest(value: f64) -> (Vec<u8>, i32) {
     (digits, scale)
 }
 
-/// `digits * 10^scale` plainly while that is short, else with an exponent.
+/// Appends `digits * 10^scale` in plain notation if that is short, and otherwise with an exponent.
 fn lay_out(out: &mut Vec<u8>, digits: &[u8], scale: i32) {
     let count = digits.len() as i32;
     let exponent = scale + count - 1;

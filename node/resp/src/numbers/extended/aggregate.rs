@@ -1,37 +1,38 @@
-//! What arrays need of extended numbers: conversions, their order, and C's format `%.17Lg`.
+//! The operations on extended numbers that array aggregation needs: conversions, ordering, and C's `%.17Lg`
+//! format.
 
 use super::{Big, EXPONENT_MIN, Extended, round};
 
-/// The significant digits that are shown.
+/// The number of significant digits that are printed.
 const DIGITS: usize = 17;
 
 impl Extended {
     fn exactly(negative: bool, mantissa: u64, exponent: i32) -> Self {
-        // 64 bits with the exponent of a double always fit.
+        // A 64-bit mantissa with a double's exponent is always in range.
         let zero = Self { negative, mantissa: 0, exponent: EXPONENT_MIN };
         round(negative, mantissa.into(), exponent, false).unwrap_or(zero)
     }
 
-    /// An integer.
+    /// Converts an integer exactly.
     #[must_use]
     pub fn of_int(value: i64) -> Self {
         Self::exactly(value < 0, value.unsigned_abs(), 0)
     }
 
-    /// A finite double.
+    /// Converts a finite double exactly.
     #[must_use]
     pub fn of_double(value: f64) -> Self {
         let (biased, fraction) = ((value.to_bits() >> 52) as i32 & 0x7ff, value.to_bits() & ((1 << 52) - 1));
         Self::exactly(value.is_sign_negative(), fraction | u64::from(biased > 0) << 52, biased.max(1) - 1075)
     }
 
-    /// Whether it has a minus sign.
+    /// Returns whether the sign is negative, which includes negative zero.
     #[must_use]
     pub const fn is_negative(self) -> bool {
         self.negative
     }
 
-    /// A key that orders numbers by value. Both zeros have the same.
+    /// Returns a key that sorts numbers by value. Positive and negative zero have the same key.
     #[must_use]
     pub fn rank(self) -> i128 {
         let size = i128::from(self.exponent - EXPONENT_MIN) << 64 | i128::from(self.mantissa);
@@ -42,7 +43,7 @@ impl Extended {
         }
     }
 
-    /// The number without its fraction, if that fits.
+    /// Returns the integer part, or `None` if it does not fit in an `i64`.
     #[must_use]
     pub fn truncated(self) -> Option<i64> {
         let shift = u32::try_from(-self.exponent).ok()?;
@@ -50,7 +51,8 @@ impl Extended {
         i64::try_from(if self.negative { -whole } else { whole }).ok()
     }
 
-    /// Seventeen significant digits without trailing zeros, with an exponent if the number is very large or small.
+    /// Formats the number like `%.17Lg`: 17 significant digits without trailing zeros, with an exponent if
+    /// the number is very large or small.
     #[must_use]
     pub fn general_text(self) -> String {
         let sign = if self.negative { "-" } else { "" };
@@ -69,11 +71,11 @@ impl Extended {
         }
     }
 
-    /// [`DIGITS`] digits, rounded with ties to even, and the power of ten of the first one.
+    /// Returns [`DIGITS`] digits, rounded with ties to even, and the decimal exponent of the first.
     fn significant(self) -> (String, i32) {
         let mut big = Big::from(self.mantissa);
         big.shift_left(self.exponent.max(0).unsigned_abs());
-        // To divide by two is to multiply by five and move the point.
+        // Dividing by two equals multiplying by five and moving the decimal point.
         (self.exponent..0).for_each(|_| big.multiply_add(5, 0));
         let mut all = big.decimal();
         let power = all.len() as i32 - 1 + self.exponent.min(0);
@@ -88,7 +90,8 @@ impl Extended {
     }
 }
 
-/// The mantissa and the binary exponent of a power of ten, correctly rounded; zeros beyond the range of the type.
+/// Returns the mantissa and binary exponent of `10^power`, correctly rounded, or `(0, 0)` if it is out of
+/// range.
 pub(in crate::numbers) fn power_of_ten(power: i32) -> (u64, i32) {
     super::from_decimal(false, &[1], power).map_or((0, 0), |number| (number.mantissa, number.exponent))
 }

@@ -1,25 +1,25 @@
-//! The 80-bit floating-point numbers of the x87, in which Redis adds for INCRBYFLOAT and HINCRBYFLOAT.
+//! The 80-bit x87 floating-point numbers that Redis uses for INCRBYFLOAT and HINCRBYFLOAT.
 //!
-//! A double would show 0.1 + 0.2 as 0.30000000000000004 where Redis shows 0.3, and two servers that keep one
-//! counter must agree to the digit. So the sum is made here as the x87 makes it: a mantissa of 64 bits, rounded to
-//! the nearest, ties to even. Text is read and written exactly. Pure arithmetic; never loops longer than the longest
-//! accepted text (5 KiB) and the exponent's range ask for.
+//! With doubles, 0.1 + 0.2 would give 0.30000000000000004 where Redis gives 0.3, and two servers that keep
+//! the same counter must agree on every digit. So this module adds as the x87 does: with a 64-bit mantissa,
+//! rounding to nearest, ties to even. Conversions to and from text are exact. All loops are bounded by the
+//! longest accepted text (5 KiB) and the exponent's range.
 
 mod aggregate;
 
 pub(super) use aggregate::power_of_ten;
 
-/// Texts from this length on are refused, as Redis refuses them.
+/// Text of this length or more is rejected, as in Redis.
 const TEXT_MAX: usize = 5 * 1024;
-/// The largest exponent of the last mantissa bit that is still finite: 2^16384 is the first infinite power.
+/// The largest exponent of a finite number, counted at the mantissa's lowest bit. 2^16384 overflows.
 const EXPONENT_MAX: i32 = 16384 - 64;
-/// The exponent of the last mantissa bit of the smallest numbers (denormal).
+/// The exponent of the smallest (denormal) numbers, counted at the mantissa's lowest bit.
 const EXPONENT_MIN: i32 = -16445;
-/// Ten to the digits behind the point that are printed.
+/// 10^17, because 17 digits are printed after the decimal point.
 const SHOWN: u128 = 100_000_000_000_000_000;
 
-/// A finite number: `mantissa * 2^exponent`, negative or not. The mantissa's top bit is set, or it is zero, or the
-/// exponent is the smallest there is.
+/// A finite number: `mantissa * 2^exponent`, with a sign. The mantissa's top bit is set, unless the number is
+/// zero or denormal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Extended {
     negative: bool,
@@ -27,19 +27,18 @@ pub struct Extended {
     exponent: i32,
 }
 
-/// What a text turned out to be.
+/// The result of parsing text as an extended number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Read {
-    /// A number.
     Finite(Extended),
-    /// The word infinity, with or without a sign.
+    /// `inf` or `infinity`, with an optional sign.
     Infinite,
-    /// No number, or one that does not fit.
+    /// Not a number, or out of range.
     Invalid,
 }
 
-/// Reads text as C's strtold does: sign, digits with an optional point, optional exponent, in decimal or after `0x` in
-/// hexadecimal; no blanks.
+/// Parses text as C's `strtold` does: a sign, digits with an optional point, and an optional exponent, in
+/// decimal or (after `0x`) hexadecimal. Whitespace is not allowed.
 #[must_use]
 pub fn read(text: &[u8]) -> Read {
     if text.len() >= TEXT_MAX {
@@ -62,7 +61,7 @@ pub fn read(text: &[u8]) -> Read {
     }
 }
 
-/// What follows `0x`: digits with an optional point, and after `p` a power of two.
+/// Parses the text after `0x`: digits with an optional point, and an optional binary exponent after `p`.
 fn hexadecimal(negative: bool, text: &[u8]) -> Option<Extended> {
     let (digits, power) = match text.iter().position(|byte| byte.eq_ignore_ascii_case(&b'p')) {
         Some(at) => (&text[..at], std::str::from_utf8(&text[at + 1..]).ok()?.parse::<i32>().ok()?),
@@ -86,11 +85,11 @@ fn hexadecimal(negative: bool, text: &[u8]) -> Option<Extended> {
         }
     }
     let number = round(negative, head, exponent, sticky).filter(|_| seen_digit)?;
-    // What is too small to be told from zero is out of range.
+    // A nonzero number that rounds to zero is out of range.
     (head == 0 || number.mantissa != 0).then_some(number)
 }
 
-/// The digits of a decimal text, and the power of ten that they are to be multiplied with.
+/// Parses decimal text into its digits and the power of ten by which to multiply them.
 fn decimal(text: &[u8]) -> Option<(Vec<u8>, i32)> {
     let mut digits = Vec::with_capacity(text.len());
     let (mut at, mut power, mut seen_point, mut seen_digit) = (0, 0i32, false, false);
@@ -117,7 +116,7 @@ fn decimal(text: &[u8]) -> Option<(Vec<u8>, i32)> {
             if plain.is_empty() || !plain.bytes().all(|b| b.is_ascii_digit()) {
                 return None;
             }
-            // Far beyond any number that fits: the sign of the overflow is all that still matters.
+            // An exponent this large is far out of range, so only its sign matters.
             let far = if exponent.starts_with('-') { -100_000 } else { 100_000 };
             Some((digits, power + exponent.parse().unwrap_or(far).clamp(-100_000, 100_000)))
         }
@@ -125,7 +124,8 @@ fn decimal(text: &[u8]) -> Option<(Vec<u8>, i32)> {
     }
 }
 
-/// `digits * 10^power`, rounded once. Nothing if it does not fit: too large, or not zero and rounded to zero.
+/// Returns `digits * 10^power`, rounded once. Returns `None` if the result overflows, or is nonzero and
+/// rounds to zero.
 fn from_decimal(negative: bool, digits: &[u8], power: i32) -> Option<Extended> {
     let significant = digits.iter().position(|&d| d != 0).map_or(&[][..], |first| &digits[first..]);
     if significant.is_empty() {
@@ -145,7 +145,7 @@ fn from_decimal(negative: bool, digits: &[u8], power: i32) -> Option<Extended> {
     if power >= 0 {
         (0..power).for_each(|_| big.multiply_add(10, 0));
     } else {
-        // As many more bits as the division takes away (10 < 2^3.33), and 130 to round from.
+        // Add the bits that the division removes (10 < 2^3.33), plus 130 for rounding.
         let shift = (-power * 10 / 3 + 130) as u32;
         big.shift_left(shift);
         exponent -= shift as i32;
@@ -155,13 +155,14 @@ fn from_decimal(negative: bool, digits: &[u8], power: i32) -> Option<Extended> {
     round(negative, head, exponent + dropped, inexact || rest).filter(|number| number.mantissa != 0)
 }
 
-/// Rounds `head * 2^exponent` (plus a little, if `sticky`) to 64 bits of mantissa, ties to even.
+/// Rounds `head * 2^exponent` to a 64-bit mantissa, ties to even. `sticky` means that nonzero bits below
+/// `head` were dropped. Returns `None` on overflow.
 fn round(negative: bool, head: u128, exponent: i32, sticky: bool) -> Option<Extended> {
     if head == 0 {
         return Some(Extended { negative, mantissa: 0, exponent: EXPONENT_MIN });
     }
     let bits = 128 - head.leading_zeros() as i32;
-    // Down to 64 bits, or further where the number is so small that fewer bits are left for it.
+    // Cut to 64 bits, or to fewer for a denormal result.
     let cut = (bits - 64).max(EXPONENT_MIN - exponent);
     if cut <= 0 {
         let up = (-cut).min(head.leading_zeros() as i32 - 64).max(0);
@@ -185,7 +186,7 @@ fn finite(negative: bool, mantissa: u64, exponent: i32) -> Option<Extended> {
     (exponent <= EXPONENT_MAX || mantissa == 0).then_some(Extended { negative, mantissa, exponent })
 }
 
-/// The sum, rounded once; nothing if it is infinite.
+/// Returns the sum, rounded once, or `None` on overflow.
 #[must_use]
 pub fn add(a: Extended, b: Extended) -> Option<Extended> {
     let (big, small) = if a.magnitude() >= b.magnitude() { (a, b) } else { (b, a) };
@@ -193,7 +194,8 @@ pub fn add(a: Extended, b: Extended) -> Option<Extended> {
         let negative = big.negative && (big.mantissa != 0 || small.negative);
         return Some(Extended { negative, ..big });
     }
-    // 62 bits below the larger mantissa, of which the last is sticky: more than rounding looks at.
+    // Keep 62 guard bits below the larger mantissa, which is more than rounding needs. `lost` is the sticky
+    // bit.
     let head = u128::from(big.mantissa) << 62;
     let apart = (big.exponent - small.exponent) as u32;
     let wide = u128::from(small.mantissa) << 62;
@@ -203,7 +205,8 @@ pub fn add(a: Extended, b: Extended) -> Option<Extended> {
     if big.negative == small.negative {
         return round(big.negative, head + moved, exponent, lost);
     }
-    // Taking away slightly more than `moved`: one less, and a little on top of that.
+    // If bits were lost, slightly more than `moved` is subtracted: subtract one more, and let the sticky bit
+    // stand for the remainder.
     let difference = head - moved - u128::from(lost);
     round(big.negative && difference != 0, difference, exponent, lost)
 }
@@ -213,7 +216,8 @@ impl Extended {
         (self.mantissa != 0, self.exponent, self.mantissa)
     }
 
-    /// The number as Redis keeps it: up to 17 digits behind the point, trailing zeros cut, never an exponent.
+    /// Formats the number as Redis stores it: up to 17 digits after the point, without trailing zeros or an
+    /// exponent.
     #[must_use]
     pub fn text(self) -> Vec<u8> {
         let mut text = if self.exponent >= 0 {
@@ -230,7 +234,7 @@ impl Extended {
     }
 
     fn text_with_fraction(self) -> Vec<u8> {
-        // At most 64 + 57 bits: fits.
+        // The product has at most 64 + 57 bits, so it cannot overflow.
         let scaled = u128::from(self.mantissa) * SHOWN;
         let cut = self.exponent.unsigned_abs();
         let rounded = if cut > 125 {
@@ -245,7 +249,8 @@ impl Extended {
     }
 }
 
-/// An unsigned integer of any length, least significant word first; just the operations that text needs.
+/// An arbitrary-precision unsigned integer, least significant word first. It has only the operations that
+/// text conversion needs.
 #[derive(Debug, Clone, Default)]
 struct Big(Vec<u32>);
 
@@ -268,7 +273,7 @@ impl Big {
         }
     }
 
-    /// Divides and gives the remainder.
+    /// Divides in place and returns the remainder.
     fn divide(&mut self, by: u32) -> u32 {
         let mut rest = 0u64;
         for word in self.0.iter_mut().rev() {
@@ -287,7 +292,7 @@ impl Big {
         self.0.splice(0..0, std::iter::repeat_n(0, bits as usize / 32));
     }
 
-    /// The 128 most significant bits, how many bits below them were left out, and whether one of those is set.
+    /// Returns the top four words, the number of bits below them, and whether any of those bits is set.
     fn top128(&self) -> (u128, i32, bool) {
         let words = &self.0[..self.0.iter().rposition(|&w| w != 0).map_or(0, |last| last + 1)];
         let from = words.len().saturating_sub(4);
@@ -323,7 +328,7 @@ mod tests {
         String::from_utf8(add(number(a), number(b)).expect("finite").text()).expect("ascii")
     }
 
-    // What redis-server 7.0.15 on x86-64 answers to SET a, INCRBYFLOAT b.
+    // The expected values are the replies of redis-server 7.0.15 on x86-64 to `SET a` and `INCRBYFLOAT b`.
     #[test]
     fn hexadecimal_is_read_as_c_reads_it() {
         for (text, value) in
@@ -405,7 +410,7 @@ mod tests {
             let (a, b) = (number(&format!("{}.{:03}", a / 1000, a.abs() % 1000)), number(&format!("{b}e-4")));
             let minus = Extended { negative: !b.negative, ..b };
             let back = add(add(a, b).expect("finite"), minus).expect("finite");
-            // 17 digits are shown of numbers below 10^3: 64 bits hold them to the 16th.
+            // The numbers are below 10^3, so 64 bits keep 16 of the 17 printed digits exact.
             let (x, y) = (String::from_utf8_lossy(&back.text()).parse::<f64>(), String::from_utf8_lossy(&a.text()).parse::<f64>());
             prop_assert!((x.expect("number") - y.expect("number")).abs() < 1e-14);
         }

@@ -1,6 +1,8 @@
-//! Dragonfly's cluster commands, which only the admin port takes: DFLYCLUSTER, and REPLICAOF in a cluster.
+//! Dragonfly's cluster commands, which are accepted only on the admin port: DFLYCLUSTER, and REPLICAOF in a
+//! cluster.
 //!
-//! `DFLYCLUSTER CONFIG` checks its text here and passes it to the meta group, which keeps one plan for the whole cluster.
+//! `DFLYCLUSTER CONFIG` validates its JSON here and proposes it to the meta group, which keeps one plan for
+//! the whole cluster.
 
 pub(crate) mod replicaof;
 mod slots;
@@ -21,9 +23,11 @@ use capstan_proto::topology::Topology;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A new node answers PING before it has registered. A command waits this long for that.
+/// How long a command waits for this node to register with the meta group. A new node answers PING before it
+/// has registered.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
-/// A new configuration is answered when it is in force, or after this long: less than the usual timeouts of clients.
+/// How long DFLYCLUSTER CONFIG waits for a new configuration to take effect before it replies anyway. Shorter
+/// than typical client timeouts.
 const IN_FORCE_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -37,7 +41,6 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "dflycluster",
     container: "",
@@ -99,7 +102,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         flags: BASE.flags.union(Flags::WHOLE_NODE),
         complexity: "O(n), n = slots that move",
-        summary: "Returns the state of the last configuration's moves from and to this shard",
+        summary: "Returns the state of this shard's slot migrations from the last configuration",
         args: &[Arg::string("node-id").optional()],
         tips: &["nondeterministic_output"],
         run: Handler::Node(slots::migrations),
@@ -107,7 +110,8 @@ static SUBCOMMANDS: &[Spec] = &[
     },
 ];
 
-/// Whether the command has come through the admin port. A session without a connection is the node's own.
+/// Returns whether the command arrived on the admin port. A session without a connection is internal to the
+/// node, and also qualifies.
 fn is_on_admin_port(ctx: &Ctx<'_>) -> bool {
     ctx.session.client.as_ref().is_none_or(|client| Some(client.to.port()) == ctx.core.config().admin_port())
 }
@@ -123,7 +127,8 @@ fn require_admin_port(ctx: &Ctx<'_>) -> Outcome {
     Err(Error::err(format!("DFLYCLUSTER commands require the admin port: {remedy}")))
 }
 
-/// Answers with the reply that `work` ends with. It goes on if the client leaves.
+/// Defers the reply until the future returned by `work` completes with the encoded reply. The future keeps
+/// running if the client disconnects.
 fn later<F>(ctx: &mut Ctx<'_>, work: impl FnOnce(Arc<NodeCore>) -> F) -> Outcome
 where
     F: Future<Output = Result<String, Error>> + Send + 'static,
@@ -134,7 +139,7 @@ where
     Ok(())
 }
 
-/// Polls until a condition holds, and returns whether it did in time.
+/// Polls until `holds` returns true or `limit` has passed. Returns whether the condition was met.
 async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
     let waiting = async move {
         while !holds() {
@@ -144,7 +149,8 @@ async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
     tokio::time::timeout(limit, waiting).await.is_ok()
 }
 
-/// The way to the meta group, once the node has loaded its data and has heard from it.
+/// Returns the `Proposer`, after waiting for the node to load its data and receive the cluster state from the
+/// meta group.
 async fn registered(core: &NodeCore) -> Result<Arc<Proposer>, Error> {
     let has_heard =
         || core.control.admin.get().is_some() && core.engine.view_now().standing() != ViewSource::Saved;
@@ -155,7 +161,8 @@ async fn registered(core: &NodeCore) -> Result<Arc<Proposer>, Error> {
     })
 }
 
-/// `DFLYCLUSTER MYID`. A node of a cluster reads its id from its directory after it has begun to listen.
+/// `DFLYCLUSTER MYID`. May have to wait, because a cluster node starts listening before it reads its id from
+/// its data directory.
 fn myid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     require_admin_port(ctx)?;
     if let Some(id) = ctx.core.engine.id() {
@@ -176,7 +183,7 @@ fn config(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if ctx.core.engine.mode != Mode::Cluster {
         return Err(Error::err("Cluster is disabled. Use --cluster_mode=yes and --meta to enable."));
     }
-    // One byte more than the limit is enough to be refused.
+    // Copy at most one byte more than the limit, which is enough for the parser to reject an oversized text.
     let text = args.at(2)[..args.at(2).len().min(json::TEXT_MAX + 1)].to_vec();
     later(ctx, |core| async move {
         let read = tokio::task::spawn_blocking(move || json::read(&text)).await;
@@ -201,7 +208,7 @@ fn config(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     })
 }
 
-/// Whether slots were moved by other means after the last configuration had come into force.
+/// Returns whether slots were moved by other means after the last configuration took effect.
 fn has_drifted(topology: &Topology) -> bool {
     let finished = topology.layout.as_deref().filter(|plan| !plan.is_active());
     finished.is_some_and(|plan| !plan.misplaced(topology).is_empty())

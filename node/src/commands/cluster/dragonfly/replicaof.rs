@@ -1,7 +1,9 @@
-//! REPLICAOF on the admin port. It never discards data: what would, is refused or becomes a planned failover.
+//! REPLICAOF on the admin port. It never discards data: a request that would is refused, or turned into a
+//! planned failover.
 //!
-//! A node that is to be followed and has no shard founds one without slots. A primary that is told to follow its own replica,
-//! and a replica that is told `NO ONE`, swap their roles in a planned failover, and are answered when it is over.
+//! If the node to be replicated is in no shard, a new shard without slots is created for it. REPLICAOF from a
+//! primary to its own replica, and `REPLICAOF NO ONE` on a replica, swap the roles with a planned failover.
+//! The reply is sent when the failover ends.
 
 use super::{is_on_admin_port, later, registered, wait_until};
 use crate::commands::{Args, Ctx, Outcome};
@@ -16,13 +18,13 @@ use capstan_proto::rpc::v1::{self, asked::Ask, verb::Verb as Wire};
 use capstan_proto::topology::{ShardRow, Topology};
 use std::time::Duration;
 
-/// A replica has this long to catch up and take over.
+/// How long to retry a rejected failover request, and then how long to wait for the failover to finish.
 const FAILOVER_WITHIN: Duration = Duration::from_secs(10);
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// The longest host name.
+/// Maximum length of a host name, in bytes.
 const HOST_MAX: usize = 255;
 
-/// Whether REPLICAOF is taken on this connection.
+/// Returns whether REPLICAOF is accepted on this connection.
 pub(in crate::commands) fn is_allowed(ctx: &Ctx<'_>) -> bool {
     ctx.core.engine.mode == Mode::Cluster && is_on_admin_port(ctx)
 }
@@ -67,7 +69,8 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
         (Some(own), Some(theirs)) if own.id == theirs.id && own.primary == me => {
             return fail_over(core, admin, own.id, primary).await;
         }
-        // After a failover the named node may be a replica too: this one follows their primary already.
+        // This node already replicates that shard's primary. After a failover the named node may itself be a
+        // replica.
         (Some(own), Some(theirs)) if own.id == theirs.id => return Ok(()),
         (_, Some(theirs)) if theirs.primary != primary => {
             let name = topology.node_name(theirs.primary);
@@ -79,7 +82,8 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
             ));
         }
         (Some(own), _) if own.primary != me => {}
-        // The copy of a shard that it has just left is about to be dropped.
+        // Keys copied from a shard that this node has just left do not count, because they are about to be
+        // dropped.
         _ if core.engine.has_keys() && (own.is_some() || core.engine.report.told().whole_of.is_none()) => {
             return Err(refused(
                 "this node is not empty, and a replica would not serve its keys: flush it first",
@@ -94,7 +98,8 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
     admin.change(Verb::Replicate { node: me, shard }).await.map(drop)
 }
 
-/// The new shard of a node that had none. Another replica may have asked for it at the same time.
+/// Creates a shard for `primary`, which is in none, and returns its id. Also succeeds if another replica
+/// created the shard concurrently.
 async fn found_shard(core: &NodeCore, admin: &Proposer, primary: NodeId) -> Result<ShardId, AdminError> {
     let [node, new_shard] = [primary.0, fresh_shard(&core.control).0].map(|id| Bytes::copy_from_slice(&id));
     let joined = admin.change(Verb::Direct(Wire::Join(v1::JoinVerb { node, shard: None, new_shard }))).await;
@@ -103,7 +108,8 @@ async fn found_shard(core: &NodeCore, admin: &Proposer, primary: NodeId) -> Resu
     led().ok_or_else(|| joined.err().unwrap_or_else(|| refused("that node has left its shard again")))
 }
 
-/// `NO ONE`: a replica takes its shard over, or leaves one that has no slots.
+/// Handles `REPLICAOF NO ONE`: a replica becomes its shard's primary, or leaves the shard if the shard has no
+/// slots.
 async fn lead(core: &NodeCore, admin: &Proposer) -> Result<(), AdminError> {
     let view = core.engine.view_now();
     let Some(shard) = view.shard().filter(|shard| shard.primary != view.me()) else { return Ok(()) };
@@ -113,7 +119,8 @@ async fn lead(core: &NodeCore, admin: &Proposer) -> Result<(), AdminError> {
     fail_over(core, admin, shard.id, view.me()).await
 }
 
-/// Asks for a planned failover until one has begun, and waits for its end. An automatic one to the same node is as good.
+/// Requests a planned failover to `to`, retrying until one starts, and waits for it to end. An automatic
+/// failover to the same node also counts as success.
 async fn fail_over(core: &NodeCore, admin: &Proposer, shard: ShardId, to: NodeId) -> Result<(), AdminError> {
     let leads = || core.engine.view_now().topology().led_by(to).is_some();
     let is_steady = || core.engine.view_now().shard().is_none_or(|own| own.phase.planned().is_none());

@@ -24,7 +24,8 @@ fn range(first: &[u8], last: &[u8]) -> Result<SlotRange, Error> {
     Ok(range)
 }
 
-/// The keys and the bytes of every slot, by its number. Nothing if a lane is taken: the command is then run again.
+/// Returns the key count and the memory in bytes of every slot, indexed by slot number. Returns `None` if a
+/// lane is locked; the command is then retried.
 fn sizes(ctx: &mut Ctx<'_>) -> Option<Vec<(usize, usize)>> {
     let mut sizes = vec![(0, 0); SLOTS.into()];
     for number in 0..ctx.core.lanes().count() {
@@ -35,8 +36,8 @@ fn sizes(ctx: &mut Ctx<'_>) -> Option<Vec<(usize, usize)>> {
     Some(sizes)
 }
 
-/// `DFLYCLUSTER GETSLOTINFO SLOTS slot|first-last [...]`. Reads and writes are not counted by slot; their fields are there
-/// because clients read the reply by position.
+/// `DFLYCLUSTER GETSLOTINFO SLOTS slot|first-last [...]`. Reads and writes are not counted per slot, but
+/// their fields are sent as zeros because clients parse the reply by position.
 pub(super) fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     require_admin_port(ctx)?;
     if !args.is(2, "SLOTS") {
@@ -69,7 +70,8 @@ pub(super) fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The slots that a shard is giving away, or is about to. A script for Dragonfly takes their keys for leftovers.
+/// Returns the slots that `shard` is migrating away or is about to. A script written for Dragonfly would
+/// mistake their keys for leftovers and flush them.
 fn leaving(topology: &Topology, shard: ShardId) -> Vec<SlotRange> {
     let plan =
         topology.layout.iter().filter(|plan| plan.is_active()).flat_map(|plan| plan.misplaced(topology));
@@ -80,8 +82,9 @@ fn leaving(topology: &Topology, shard: ShardId) -> Vec<SlotRange> {
     planned.chain(migrating).chain(open).filter(|run| topology.owner(run.first) == Some(shard)).collect()
 }
 
-/// `DFLYCLUSTER FLUSHSLOTS start end [...]`: deletes key by key, so that replicas, watchers and subscribers hear of each. Slots
-/// that this node does not serve are left alone: their keys may be on their way here.
+/// `DFLYCLUSTER FLUSHSLOTS start end [...]`. Deletes key by key, so that replicas, WATCH and subscribers see
+/// each deletion. Slots that this node does not serve are skipped, because their keys may be migrating to
+/// this node.
 pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     require_admin_port(ctx)?;
     if !args.len().is_multiple_of(2) {
@@ -100,7 +103,7 @@ pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
              here when the move has finished"
         )));
     }
-    // Ranges may overlap: each slot is visited once.
+    // The ranges may overlap; `next` ensures that each slot is visited once.
     let mut next = 0;
     for range in ranges {
         for slot in (range.first.number().max(next)..=range.last.number()).filter_map(Slot::new) {
@@ -122,8 +125,8 @@ pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `DFLYCLUSTER SLOT-MIGRATION-STATUS [node-id]`: the moves of the last configuration, finished ones included. A script waits
-/// for FINISHED, and relies on the next configuration to clear the list.
+/// `DFLYCLUSTER SLOT-MIGRATION-STATUS [node-id]`. Lists the migrations of the last configuration, including
+/// finished ones: scripts wait for FINISHED, and rely on the next configuration to clear the list.
 pub(super) fn migrations(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     require_admin_port(ctx)?;
     if args.len() > 3 {
@@ -140,7 +143,8 @@ pub(super) fn migrations(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut shown = Vec::new();
     for planned in &plan.moves {
         for (side, direction) in [(0, "out"), (1, "in")] {
-            // The shard of a source may have ended since.
+            // The source's shard may have been removed since, so a node without a shard is matched by its
+            // node id.
             let is_own =
                 Some(planned.shards[side]) == own || own.is_none() && planned.primaries[side] == view.me();
             if is_own && is_wanted(planned.primaries[1 - side]) {
@@ -165,7 +169,7 @@ pub(super) fn migrations(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// A move's state in Dragonfly's words, and its error: `0` if there is none.
+/// Returns a migration's state as Dragonfly names it, and its error text, which is `0` if there is no error.
 fn state<'p>(topology: &Topology, plan: &'p LayoutPlan, planned: &PlannedMove) -> (&'static str, &'p str) {
     let mut slots = planned.slots.iter().flat_map(SlotRange::slots);
     let has_arrived = slots.all(|slot| topology.owner(slot) == Some(planned.shards[1]));

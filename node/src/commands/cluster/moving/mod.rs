@@ -1,7 +1,8 @@
-//! Atomic moves of slots in the words of Redis 8.4 and of Valkey 9: what the two have in common.
+//! Code shared by the atomic slot migration commands of Redis 8.4 and Valkey 9.
 //!
-//! Both begin, show and cancel the migrations that `capstan move-slots` makes, whoever has begun them. A move is answered
-//! when it is committed as begun. It is one record, so cancelled on either side it is over on both.
+//! Both sets of commands start, list and cancel the same migrations as `capstan move-slots`, regardless of
+//! how a migration was started. The client gets its reply once the start is committed. A migration is a
+//! single record in the cluster state, so cancelling it on either side ends it on both.
 
 pub(super) mod redis;
 pub(super) mod valkey;
@@ -21,15 +22,16 @@ use capstan_proto::slot::SlotRange;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Who asks about moves waits so long for the history, and is answered without it then.
+/// How long a status command waits for the history before it replies without it.
 const HISTORY_WITHIN: Duration = Duration::from_secs(1);
 
-/// Forty digits, as tools expect them: most of the source's id, and the attempt.
+/// Formats a migration id as the 40 hex digits that tools expect: the first 24 digits of the source shard's
+/// id, then the attempt number.
 fn name(id: MigrationId) -> String {
     format!("{:.24}{:016x}", id.source.to_string(), id.attempt.0)
 }
 
-/// With both ends, also of a single slot.
+/// Formats slot ranges as `first-last`, even a range of a single slot.
 fn listed(slots: &[SlotRange]) -> String {
     slots.iter().map(|run| format!("{}-{}", run.first, run.last)).collect::<Vec<_>>().join(" ")
 }
@@ -38,7 +40,8 @@ fn is_replica(view: &View) -> bool {
     view.shard().is_some_and(|shard| shard.primary != view.me())
 }
 
-/// What is wrong with a move, as far as this node knows; empty if nothing is.
+/// Returns the error message of a migration, as far as this node knows it, or an empty string if there is
+/// none.
 fn trouble(core: &Engine, shown: &Move) -> String {
     match shown.fate {
         Fate::Arrived => String::new(),
@@ -57,7 +60,7 @@ fn trouble(core: &Engine, shown: &Move) -> String {
     }
 }
 
-/// The value of a field that is shown.
+/// The value of one field in a status reply.
 enum Field<'a> {
     Text(&'a str),
     Number(i64),
@@ -74,7 +77,8 @@ fn show(out: &mut Reply, fields: &[(&str, Field<'_>)]) {
     }
 }
 
-/// Answers with a list of moves. The cluster state does not say why one was undone, so the history is asked, once for each.
+/// Replies with the migrations that match `wanted`, each written by `each`. The cluster state does not record
+/// why a migration was aborted, so the cause is fetched from the history and cached.
 fn show_all(
     ctx: &mut Ctx<'_>,
     wanted: impl Fn(&Move) -> bool,
@@ -109,7 +113,8 @@ fn show_all(
     })
 }
 
-/// Answers once the meta group has, with the reply that `asking` ends with.
+/// Defers the reply until the future returned by `asking` completes with the encoded reply. `verb` names the
+/// subcommand in errors.
 fn later<F>(ctx: &mut Ctx<'_>, verb: &'static str, asking: impl FnOnce(Arc<Proposer>) -> F) -> Outcome
 where
     F: Future<Output = Result<String, AdminError>> + Send + 'static,
@@ -126,19 +131,20 @@ async fn begin(admin: &Proposer, verb: Verb) -> Result<MigrationId, AdminError> 
     match admin.change(verb).await? {
         Done::Begun(id) => Ok(id),
         Done::AsAsked | Done::Epoch { .. } => {
-            Err(AdminError::Unknown("the meta group does not say which migration has begun".to_owned()))
+            Err(AdminError::Unknown("the meta group did not report which migration was started".to_owned()))
         }
     }
 }
 
-/// Those that a client of this node may cancel.
+/// Returns the running migrations that match `wanted`. The list is empty on a replica, whose clients may not
+/// cancel any.
 fn cancellable(core: &Engine, wanted: impl Fn(&Move) -> bool) -> Vec<MigrationId> {
     let leads = !is_replica(&core.view_now());
     let moves = core.moves().such(|it| leads && it.fate == Fate::UnderWay && wanted(it));
     moves.iter().map(|it| it.migration.id).collect()
 }
 
-/// Says how many of them had not ended before.
+/// Cancels `moves`, and returns how many of them were still running.
 async fn cancel(admin: &Proposer, moves: &[MigrationId]) -> Result<usize, AdminError> {
     let mut cancelled = 0;
     for id in moves {

@@ -1,4 +1,4 @@
-//! CLUSTER MIGRATION, which is said to the primary that is to have the slots.
+//! Redis' CLUSTER MIGRATION, whose IMPORT is sent to the primary that will receive the slots.
 
 use super::super::slots;
 use super::Field::{Number, Text};
@@ -81,7 +81,7 @@ fn status(core: &Engine, out: &mut Reply, shown: &Move) {
     let state = match shown.fate {
         Fate::UnderWay => under_way,
         Fate::Arrived => "completed",
-        // Tools go on waiting for one that has "failed", since Redis tries that again.
+        // Never report "failed": Redis retries failed migrations, so tools would keep waiting.
         Fate::Undone => "canceled",
     };
     let fields = [

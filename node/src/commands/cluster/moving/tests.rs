@@ -1,4 +1,4 @@
-//! Refusals, as Redis 8.8 and Valkey 9.1 were heard to word them.
+//! Checks the error replies against those observed from Redis 8.8 and Valkey 9.1.
 
 use super::super::change::tests::on;
 use super::{redis, valkey};
@@ -7,7 +7,8 @@ use crate::view::samples::{moving, node, seen_by, unassign};
 
 const ARITY: &str = "wrong number of arguments for 'cluster|migration' command";
 
-/// Why a node refuses a line while slot 200 moves and nobody has 300. `#2` is the id of node 2.
+/// Returns the error with which node `byte` refuses `line`, while slot 200 is migrating and slot 300 has no
+/// owner. `#2` in `line` stands for the id of node 2.
 fn refused(byte: u8, line: &str) -> String {
     let mut topology = moving(1);
     unassign(&mut topology, 300);
@@ -55,7 +56,7 @@ fn an_export_is_refused_in_valkeys_words() {
         (2, "1 2 NODE #1 SLOTSRANGE 2 3 NODE #1", "Slot ranges in migrations overlap"),
         (1, "199 201 NODE #2", "I am already migrating slot 200."),
         (4, "100 101 NODE #2", "Slot migration can only be used on primary nodes."),
-        // Valkey says OK to this one.
+        // Valkey accepts this command.
         (2, "1 2 NODE #4", "Target node is not a primary."),
     ] {
         for word in ["SLOTSRANGE", "SLOTSRANGE\0"] {

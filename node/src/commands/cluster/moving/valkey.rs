@@ -1,4 +1,5 @@
-//! CLUSTER MIGRATESLOTS and its kin, which are said to the primary that has the slots.
+//! Valkey's CLUSTER MIGRATESLOTS, CANCELSLOTMIGRATIONS and GETSLOTMIGRATIONS. A migration is started and
+//! cancelled on the primary that owns the slots.
 
 use super::super::{named, slots};
 use super::Field::{Number, Text};
@@ -22,7 +23,7 @@ pub(in crate::commands::cluster) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -
     later(ctx, "MIGRATESLOTS", |admin| async move { begin_all(&admin, verbs).await.map(|()| OK.to_owned()) })
 }
 
-/// Each is a commit of its own: if one is refused, those before it are taken back.
+/// Starts each migration with a separate commit. If one is refused, cancels those already started.
 async fn begin_all(admin: &Proposer, verbs: Vec<Verb>) -> Result<(), AdminError> {
     let mut begun = Vec::new();
     for verb in verbs {
@@ -61,9 +62,9 @@ pub(super) fn exports(view: &View, args: Args<'_>) -> Result<Vec<Verb>, Error> {
     Ok(verbs)
 }
 
-/// Reads SLOTSRANGE and the numbers behind it.
+/// Parses SLOTSRANGE and the slot numbers that follow it, and advances `at` past them.
 fn ranges(args: Args<'_>, at: &mut usize) -> Result<BTreeSet<Slot>, Error> {
-    // valkey-cli 9.1 sends the word with its terminating zero, which Valkey accepts.
+    // valkey-cli 9.1 sends the keyword with its terminating NUL, and Valkey accepts that.
     if !args.is(*at, "SLOTSRANGE") && !args.is(*at, "SLOTSRANGE\0") {
         return Err(Error::Syntax);
     }
@@ -90,7 +91,7 @@ fn ranges(args: Args<'_>, at: &mut usize) -> Result<BTreeSet<Slot>, Error> {
     if all.is_empty() { Err(Error::err("No slot ranges specified")) } else { Ok(all) }
 }
 
-/// This node's shard, if it owns them all.
+/// Returns this node's shard, or an error unless that shard owns all of `slots`.
 fn source(view: &View, slots: &BTreeSet<Slot>) -> Result<ShardId, Error> {
     let owners: BTreeSet<_> = slots.iter().map(|slot| view.topology().owner(*slot)).collect();
     if owners.iter().flatten().count() > 1 {
@@ -157,7 +158,7 @@ fn job(core: &Engine, out: &mut Reply, shown: &Move) {
         ("last_ack_time", Number(changed)),
         ("state", Text(state)),
         ("message", Text(&trouble(core, shown))),
-        // Nothing forks, and no buffer is kept for a move.
+        // Capstan neither forks nor keeps a buffer for a migration.
         ("cow_size", Number(0)),
         ("remaining_repl_size", Number(0)),
     ];

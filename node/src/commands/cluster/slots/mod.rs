@@ -1,7 +1,9 @@
-//! Who owns which slot, and which are open: ADDSLOTS, DELSLOTS and their kin, FLUSHSLOTS, SETSLOT.
+//! The CLUSTER subcommands that assign and open slots: ADDSLOTS, DELSLOTS, their RANGE forms, FLUSHSLOTS and
+//! SETSLOT.
 //!
-//! A slot has one owner, whatever is asked of whom. Giving up what belongs to another shard changes nothing; taking it is said
-//! as Redis' tools say it, in one transaction, and leaves its keys where they are, for them to fetch.
+//! A slot never has more than one owner, whichever node receives the command. DELSLOTS of another shard's
+//! slot changes nothing. To take such a slot, Redis' tools send DELSLOTS and ADDSLOTS in one transaction.
+//! That changes the owner but leaves the keys where they are, for the tool to migrate.
 
 use super::change::{Asked, Deed};
 use crate::commands::Args;
@@ -17,18 +19,18 @@ use capstan_proto::rpc::v1::{self, asked::Ask};
 use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whose a slot is, as a node sees it.
+/// The owner of a slot, relative to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Holder {
     Nobody,
-    /// This node's shard, or this node once it joins.
+    /// This node's shard owns the slot, or the slot is staged for this node to own once it joins.
     Here,
     Elsewhere(ShardId),
 }
 
 fn holder(view: &View, slot: Slot) -> Holder {
     let here = view.shard().map(|shard| shard.id);
-    // Runs are in order.
+    // The runs are sorted, so binary search works.
     let is_staged = || {
         let runs = view.staged().map(|staged| &staged.slots[..]).unwrap_or_default();
         runs.get(runs.partition_point(|run| run.last < slot)).is_some_and(|run| run.has(slot))
@@ -41,12 +43,12 @@ fn holder(view: &View, slot: Slot) -> Holder {
     }
 }
 
-/// All slots that a node has, or will bring along.
+/// Returns the slots that this node's shard owns, or that are staged for this node until it joins.
 pub(super) fn own(view: &View) -> BTreeSet<Slot> {
     Slot::all().filter(|slot| holder(view, *slot) == Holder::Here).collect()
 }
 
-/// All slots that are in a migration.
+/// Returns all slots that are part of a migration.
 pub(super) fn moving(view: &View) -> BTreeSet<Slot> {
     view.topology().migrations.values().flat_map(|it| &it.slots).flat_map(SlotRange::slots).collect()
 }
@@ -56,7 +58,8 @@ pub(super) fn read(text: &[u8]) -> Result<Slot, Error> {
     number.and_then(Slot::new).ok_or_else(|| Error::err("Invalid or out of range slot"))
 }
 
-/// The slots of a command line, as they come: each by itself, or the two ends of each range.
+/// Parses the slot arguments in the order given: single slots for ADDSLOTS and DELSLOTS, pairs of bounds for
+/// the RANGE forms.
 fn listed(asked: &Asked<'_>) -> Result<Vec<SlotRange>, Error> {
     let args = asked.args;
     let [one, range] = [["ADDSLOTS", "DELSLOTS"], ["ADDSLOTSRANGE", "DELSLOTSRANGE"]];
@@ -73,7 +76,7 @@ fn listed(asked: &Asked<'_>) -> Result<Vec<SlotRange>, Error> {
     ranges(args, 2)
 }
 
-/// The two ends of each range, from an argument to the last.
+/// Parses the arguments from index `from` onwards as pairs of first and last slot.
 pub(super) fn ranges(args: Args<'_>, from: usize) -> Result<Vec<SlotRange>, Error> {
     let ends = (from..args.len()).step_by(2).map(|at| {
         let (first, last) = (read(args.at(at))?, read(args.at(at + 1))?);
@@ -88,7 +91,7 @@ pub(super) fn ranges(args: Args<'_>, from: usize) -> Result<Vec<SlotRange>, Erro
     ends.collect()
 }
 
-/// The slots that are named, each once, if every one of them passes.
+/// Returns the slots in the request's arguments. Fails if a slot is repeated or `check` rejects it.
 fn named(
     asked: &Asked<'_>,
     judge: impl Fn(Slot, Holder) -> Result<(), Error>,
@@ -96,7 +99,8 @@ fn named(
     each_once(&listed(asked)?, |slot| judge(slot, holder(asked.view, slot)))
 }
 
-/// The same for any ranges. A slot that comes again ends the loop, so it runs at most once a slot.
+/// Expands `ranges` into a set. Fails if a slot is repeated or `check` rejects it. Stopping at the first
+/// repeat bounds the loop by the number of slots.
 pub(super) fn each_once(
     ranges: &[SlotRange],
     judge: impl Fn(Slot) -> Result<(), Error>,
@@ -158,14 +162,14 @@ pub(super) fn flush(asked: &Asked<'_>) -> Result<Deed, Error> {
     }
     let slots = own(asked.view);
     Ok(match asked.view.topology().led_by(asked.view.me()).filter(|_| !slots.is_empty()) {
-        // Clients go on writing until the slots are held.
+        // Clients can still write until the slots are paused, so `Vacate` checks for keys again.
         Some(led) => Deed::Ask(vec![Verb::Vacate { slots: SlotRange::of(&slots), from: led.id, refusal }]),
         None => given_up_here(asked, slots),
     })
 }
 
-/// The same slots given up and taken, one behind the other: they are this node's then, whoever had them. Nothing if the two
-/// do not name the same.
+/// Validates a DELSLOTS (`given`) followed by an ADDSLOTS (`taken`), which together assign the slots to this
+/// node whatever their current owner. Returns `None` unless both commands validly list the same slots.
 pub(super) fn take(given: &Asked<'_>, taken: &Asked<'_>) -> Option<Deed> {
     let slots = named(given, |_, _| Ok(())).ok()?;
     if named(taken, |_, _| Ok(())).ok()? != slots {
@@ -224,7 +228,7 @@ pub(super) fn set(asked: &Asked<'_>) -> Result<Deed, Error> {
         }),
         5 if args.is(3, "NODE") => {
             let (node, shard) = primary(asked, "Unknown node")?;
-            // Who is told of a move that has come to its end has nothing to do.
+            // The slot already has that owner and is not open here, so there is nothing to change.
             if mark.is_none() && shard.is_some() && view.topology().owner(slot) == shard {
                 return Ok(Deed::Done(Done::AsAsked));
             }
@@ -238,8 +242,12 @@ pub(super) fn set(asked: &Asked<'_>) -> Result<Deed, Error> {
     }
 }
 
-/// The slot whose keys `redis-cli --cluster fix` brings together after such a verb: it closes one side of a slot that is open on
-/// several, or names a single slot to DELSLOTS, which it says to the next owner and to whoever else has keys.
+/// Returns the slot whose keys `redis-cli --cluster fix` may move to one node after this subcommand, if any.
+/// There are two cases:
+///
+/// * SETSLOT STABLE for a slot that is open on another shard.
+/// * DELSLOTS of a single slot, which the tool sends to the next owner and to every other node that has keys
+///   in the slot.
 pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
     let closes = args.len() == 4 && args.is(1, "SETSLOT") && args.is(3, "STABLE");
     let gives_up = args.len() == 3 && args.is(1, "DELSLOTS");
@@ -249,7 +257,8 @@ pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
     (gives_up || is_open_elsewhere()).then_some(slot)
 }
 
-/// The primary that is named last, and its shard.
+/// Returns the id and the shard of the node named in the last argument of SETSLOT. Fails if the node is a
+/// replica, or with the text `unknown` if it is not known.
 fn primary(asked: &Asked<'_>, unknown: &str) -> Result<(NodeId, Option<ShardId>), Error> {
     let id = asked.args.at(4);
     let text = String::from_utf8_lossy(&id[..id.len().min(128)]);

@@ -1,4 +1,4 @@
-//! Slots as a client asks for them, compared with Redis word by word.
+//! Tests of the slot subcommands, including Redis' exact error texts.
 
 use super::super::change::tests::{judged, on};
 use super::*;
@@ -14,7 +14,7 @@ fn told(byte: u8, topology: &Topology, line: &str) -> String {
     judged(byte, topology, line).expect_err("nothing is asked")
 }
 
-/// What the meta group is asked of this node, if that is one thing.
+/// Returns the single change that `line` proposes to the meta group for this node.
 fn asked(byte: u8, topology: &Topology, line: &str) -> Ask {
     match judged(byte, topology, line).map(|mut verbs| verbs.pop()) {
         Ok(Some(Verb::Ask { ask, .. })) => ask,

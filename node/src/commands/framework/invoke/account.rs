@@ -1,8 +1,9 @@
-//! What commands cost: how often each ran and for how long, for INFO, SLOWLOG and LATENCY.
+//! Counts the calls and the execution time of commands, for INFO, SLOWLOG and LATENCY.
 //!
-//! A chunk of a pipeline is counted as cheaply as can be: runs of equal commands are one addition, and one chunk in
-//! [`SAMPLE_EVERY`] is timed for all. Where commands may take long (off the I/O workers, within EXEC), or where somebody asks for
-//! short times, each is timed for itself. What was refused or queued has not run, and costs nothing here.
+//! A chunk of pipelined commands is counted cheaply: a run of identical commands costs one atomic addition,
+//! and only one chunk in [`SAMPLE_EVERY`] is timed, with its time scaled up. Commands are timed individually
+//! where they may be slow (off the I/O workers, or inside EXEC), or when the settings need precise times.
+//! Refused and queued commands have not run, and are not counted here.
 
 use super::stopwatch::Stopwatch;
 use crate::commands::framework::lookup::Command;
@@ -13,21 +14,23 @@ use crate::engine::stats::SAMPLE_EVERY;
 use capstan_proto::env::{Boot, UnixMs};
 use std::sync::atomic::Ordering;
 
-/// Counts commands that run one after the other.
+/// Accumulates the statistics of commands that run consecutively.
 pub(crate) struct Account<'c> {
     core: &'c NodeCore,
     watch: Stopwatch,
-    /// When the chunk began, if its time stands for those that are not timed.
+    /// The start time of the chunk, if it was chosen as the timing sample for the untimed chunks.
     sampled: Option<Boot>,
-    /// How often each command counts in the histograms of the metrics port.
+    /// The weight of each command in the histograms of the metrics port, or 0 if this chunk is not sampled
+    /// for them.
     weight: u64,
-    /// The last command, and how often it has run in a row.
+    /// The id of the last command. `calls` is the number of its consecutive calls that have not been added to
+    /// the shared counters yet.
     id: usize,
     calls: u64,
 }
 
 impl<'c> Account<'c> {
-    /// For commands that are timed together.
+    /// Starts accounting for a chunk whose commands are normally timed together.
     #[inline]
     pub(crate) fn of_chunk(core: &'c NodeCore, now: Boot) -> Self {
         let mut watch = Stopwatch::start(core, now);
@@ -37,25 +40,25 @@ impl<'c> Account<'c> {
         Self { core, watch, sampled, weight, id: 0, calls: 0 }
     }
 
-    /// For commands that are timed one by one.
+    /// Starts accounting for commands that are timed individually.
     pub(crate) fn of_each(core: &'c NodeCore, now: Boot) -> Self {
         let mut watch = Stopwatch::start(core, now);
         watch.each = true;
         Self { core, watch, sampled: None, weight: core.sampled_times.weight(now, true), id: 0, calls: 0 }
     }
 
-    /// The next command begins only now: what it has waited for its lanes is not its own time.
+    /// Restarts the timer for the next command, so that its wait for lanes is not counted.
     pub(crate) const fn begins(&mut self, now: Boot) {
         self.watch.since = now;
     }
 
-    /// The size from which a request or a reply may belong in COMMANDLOG.
+    /// Returns the size in bytes from which a request or a reply may qualify for COMMANDLOG.
     #[inline]
     pub(super) const fn large_from(&self) -> u64 {
         self.watch.thresholds.large
     }
 
-    /// A command has run.
+    /// Records a command that has just finished.
     #[inline(always)]
     pub(super) fn ran(&mut self, session: &Session, command: Command, args: Args<'_>) {
         if command.id != self.id {
@@ -84,20 +87,21 @@ impl<'c> Account<'c> {
         }
     }
 
-    /// The last command has run.
+    /// Adds the pending counts to the shared counters. Call this after the last command.
     #[inline]
     pub(crate) fn close(mut self) {
         let any = self.calls > 0;
         self.add();
         if let Some(since) = self.sampled.filter(|_| any) {
-            // It goes to the last command.
+            // The time of the whole chunk is attributed to its last command.
             let spent = self.core.now().since(since).as_nanos() as u64;
             let share = spent.saturating_mul(u64::from(SAMPLE_EVERY));
             self.core.engine.stats.command(self.id).nanos.fetch_add(share, Ordering::Relaxed);
         }
     }
 
-    /// As [`close`](Self::close), for a chunk: these are its commands. `began`: when it did, on the wall.
+    /// Like [`close`](Self::close), but also checks whether the chunk of `commands` was slow. `began` is its
+    /// wall-clock start time.
     #[inline]
     pub(crate) fn close_chunk<'a>(
         self,

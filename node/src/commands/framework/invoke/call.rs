@@ -20,30 +20,29 @@ use crate::resp::{Error, Reply};
 use crate::store::{Busy, Unanswered};
 use std::sync::atomic::Ordering;
 
-/// A command that was read.
+/// A parsed command.
 #[derive(Debug, Clone, Copy)]
 pub struct Call<'a> {
-    /// Its row; nothing if there is no such command.
+    /// The command's row, or `None` if the command is unknown.
     pub command: Option<Command>,
-    /// Its arguments.
     pub args: Args<'a>,
-    /// Its keys.
     pub keys: &'a [KeyAt],
 }
 
-/// Who asks for a command.
+/// The context in which a command runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Within {
-    /// A client.
+    /// Directly for a client.
     Connection,
-    /// EXEC, which holds the lanes of all that it runs.
+    /// Inside EXEC, which holds the lanes of all queued commands.
     Exec,
-    /// A script, which has taken the lanes of the command.
+    /// Inside a script, which has locked the command's lanes.
     Script,
 }
 
 impl Within {
-    /// Whether the command may answer later. Nothing waits while the lanes of others are held.
+    /// Returns whether the command may block or defer its reply. Inside EXEC or a script it may not, because
+    /// the lanes of other commands are held.
     #[inline]
     #[must_use]
     pub const fn may_wait(self) -> bool {
@@ -54,7 +53,8 @@ impl Within {
     }
 }
 
-/// What can be judged without a lane: known, arity, login and permissions, allowed in MULTI, same slot, memory, disk, replicas.
+/// Performs the checks that need no lane: command name, arity, authentication and permissions, use in MULTI,
+/// cross-slot keys, memory, disk health and replica count.
 #[inline]
 pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Result<Command, Error> {
     let Some(command) = call.command else { return Err(unknown(call.args)) };
@@ -89,7 +89,7 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     if session.receives_pushes || spec.flags.contains(Flags::PUBSUB) {
         pubsub::admit(core, session, spec, call.args)?;
     }
-    // EXEC does what its queue does.
+    // For EXEC, check the combined flags of the queued commands.
     let queued = session.multi.as_ref().filter(|_| spec.flags.contains(Flags::EXEC));
     let does = queued.map_or(spec.flags, |multi| multi.flags);
     if does.contains(Flags::DENYOOM) && !expiry::make_room(core) {
@@ -108,7 +108,7 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     Ok(())
 }
 
-/// A wrong number of arguments, or a container without (such) a subcommand.
+/// Builds the error for a wrong number of arguments, or for a missing or unknown subcommand.
 #[cold]
 fn misfit(spec: &'static Spec, call: &Call<'_>) -> Error {
     if !spec.subcommands.is_empty()
@@ -120,7 +120,8 @@ fn misfit(spec: &'static Spec, call: &Call<'_>) -> Error {
     Error::WrongArity(spec.full_name().into())
 }
 
-/// Redis shows the name and the first arguments, 128 bytes of each kind at most.
+/// Builds the error for an unknown command. Like Redis, it quotes up to 128 bytes of the name and up to 128
+/// bytes of the arguments.
 #[cold]
 fn unknown(args: Args<'_>) -> Error {
     let shown =
@@ -139,7 +140,7 @@ fn unknown(args: Args<'_>) -> Error {
     Error::UnknownCommand(text.into())
 }
 
-/// EXEC's answer when it is refused for what it would have done.
+/// Wraps the `error` for which EXEC was refused in an EXECABORT error.
 #[cold]
 fn discarded(error: &Error) -> Error {
     let text = error.to_string();
@@ -147,7 +148,8 @@ fn discarded(error: &Error) -> Error {
     Error::Custom(format!("EXECABORT Transaction discarded because of: {text}").into())
 }
 
-/// Answers a command that does not run with an error. It aborts the transaction that is open; EXEC itself ends it.
+/// Replies with `error` to a command that will not run. An open transaction is marked as aborted, or is ended
+/// if the command is EXEC.
 #[cold]
 pub(crate) fn refuse(
     core: &NodeCore,
@@ -170,8 +172,11 @@ pub(crate) fn refuse(
     out.error(error);
 }
 
-/// Runs a command whose lanes are held, and which may touch what is in them. Its reply, or its error, is in `ctx.out` then.
-/// `Err`, for a client's own command only: it looks at one lane after the other, and could not have this one. Nothing has happened.
+/// Runs a command whose lanes are locked and whose access has been checked. Writes its reply or its error to
+/// `ctx.out`.
+///
+/// Returns `Err` only for a command sent directly by a client that visits lanes one at a time and found one
+/// busy. The command has then had no effect.
 #[inline(always)]
 pub(crate) fn call(
     ctx: &mut Ctx<'_>,
@@ -179,7 +184,7 @@ pub(crate) fn call(
     command: Command,
     args: Args<'_>,
 ) -> Result<(), Busy> {
-    // EXEC leaves `ctx.within` changed.
+    // Save `ctx.within`, because EXEC changes it and does not restore it.
     let (before, within) = (ctx.out.len(), ctx.within);
     ctx.data.set_touching(!ctx.session.no_touch);
     let is_monitored = ctx.core.monitors.any();
@@ -222,7 +227,7 @@ pub(crate) fn call(
     Ok(())
 }
 
-/// The error takes the place of what the command has written.
+/// Replaces whatever the command has written since offset `before` with `error`, and counts the failure.
 #[cold]
 fn fail(ctx: &mut Ctx<'_>, before: usize, command: Command, error: &Error) {
     ctx.core.note_error(error);

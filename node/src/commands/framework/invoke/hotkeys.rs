@@ -12,7 +12,7 @@ pub(crate) fn reading(core: &NodeCore) -> Reading {
     Reading { at: core.now(), user: process.cpu_user, system: process.cpu_system }
 }
 
-/// Ends a session whose duration has passed, and says whether it is still active.
+/// Stops `session` if its duration has elapsed, and returns whether it is still active.
 pub(crate) fn goes_on(core: &NodeCore, session: &Session, now: Boot) -> bool {
     let deadline = session.options.duration.map(|duration| session.start.at.after(duration));
     if let Some(at) = deadline.filter(|at| *at <= now && session.end.get().is_none()) {
@@ -21,7 +21,8 @@ pub(crate) fn goes_on(core: &NodeCore, session: &Session, now: Boot) -> bool {
     session.end.get().is_none()
 }
 
-/// Counts a command that has run. A script counts as one command, and a transaction as its commands.
+/// Records the cost of a completed command, whose reply had `reply` bytes. A script counts as one command,
+/// while the commands of a transaction count individually.
 #[cold]
 pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: Boot, reply: usize) {
     if ctx.within == Within::Script || spec.flags.contains(Flags::EXEC) {
@@ -38,11 +39,12 @@ pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: Boot, repl
         }
         _ => Scope::Sampled,
     };
-    // The request as RESP: a line with each length, and each argument with its line end.
+    // Compute the request's size in RESP: a header line for the array and for each argument, and each
+    // argument with its CRLF.
     let line = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + 4;
     let request = line(args.len()) + args.from(0).map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>();
     let cost = Cost { nanos: now.since(began).as_nanos() as u64, bytes: (request + reply) as u64 };
-    // A shard channel is routed like a key, but is none.
+    // A shard channel is routed like a key, but is not a key.
     let keys = args.keys().take(if spec.flags.contains(Flags::PUBSUB) { 0 } else { usize::MAX });
     session.add(scope, cost, first.map_or(0, |key| key.hash), keys);
 }

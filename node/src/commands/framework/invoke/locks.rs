@@ -1,5 +1,5 @@
-//! Which lanes a command needs, and whether it may touch what is in them: owner, role and lease, under the lane lock
-//! (rule `check-under-lane-lock`).
+//! Locks the lanes that a command needs, and checks owner, role and lease while holding them (rule
+//! `check-under-lane-lock`).
 
 use crate::commands::framework::session::{Session, own_ip};
 use crate::commands::framework::{Flags, Spec};
@@ -24,7 +24,7 @@ pub(crate) struct LaneSet([u64; LANES_MAX / 64]);
 impl LaneSet {
     pub(crate) const NONE: Self = Self([0; LANES_MAX / 64]);
 
-    /// Those of some keys.
+    /// Returns the set of lanes that contain `keys`.
     pub(crate) fn of<'k>(core: &NodeCore, keys: impl IntoIterator<Item = &'k KeyAt>) -> Self {
         let mut set = Self::NONE;
         keys.into_iter().for_each(|key| set.add(core.lanes().of(key.slot)));
@@ -44,8 +44,8 @@ impl LaneSet {
     }
 }
 
-/// Takes several lanes in ascending order, so that no two commands wait for each other. A worker that meets a long
-/// command lets all of them go.
+/// Locks the lanes in `set` in ascending order, which prevents deadlock. If an I/O worker finds a lane held
+/// by a long command, it releases all the lanes and returns `Busy`.
 pub(crate) fn claim_set<'c>(
     core: &'c NodeCore,
     set: &LaneSet,
@@ -58,7 +58,7 @@ pub(crate) fn claim_set<'c>(
     Ok(Locked::Many((0..core.lanes().count()).map(wanted).collect::<Result<_, _>>()?))
 }
 
-/// Takes the lanes of a command with several keys.
+/// Locks the lanes of `keys`, which must not be empty.
 pub(crate) fn claim_keys<'c>(
     core: &'c NodeCore,
     keys: &[KeyAt],
@@ -71,7 +71,8 @@ pub(crate) fn claim_keys<'c>(
     claim_set(core, &LaneSet::of(core, keys), patience)
 }
 
-/// Checks keys whose lanes are held. Says so if one of them is in an open slot.
+/// Applies `may_touch` to each of `keys`, whose lanes are locked. Returns the access of an open slot if any
+/// key is in one, and `Access::Mine` otherwise.
 pub(crate) fn may_touch_all(
     core: &NodeCore,
     session: &Session,
@@ -90,9 +91,11 @@ pub(crate) fn may_touch_all(
     Ok(all)
 }
 
-/// Whether this node may run a command on a key: it is the slot's primary and its lease holds, or the exact reason
-/// why not. The lane is held, so what is found here stays true while the command runs (rule `check-under-lane-lock`). In an open slot it depends on
-/// what is there, too: see `open.rs`.
+/// Checks that this node may run a command on `key`, normally as the slot's primary with a valid lease.
+/// Returns the slot's access, or the exact reason for the refusal.
+///
+/// The lane is locked, so the result stays valid while the command runs (rule `check-under-lane-lock`). In an
+/// open slot the decision also depends on which keys exist: see `open.rs`.
 #[inline(always)]
 pub(crate) fn may_touch(
     core: &NodeCore,
@@ -105,7 +108,8 @@ pub(crate) fn may_touch(
     match lane.slot(key.slot).access() {
         access if access.is_served() && core.engine.serving.covers(now.boot) => {
             if lane.is_stale() {
-                // The lease may know of what the lane does not: taken again, it does.
+                // The lease may be based on a newer cluster state than the lane. Locking the lane again
+                // updates it.
                 return Err(Busy { lane: lane.number() }.into());
             }
             if let Some(way) = lane.moving.way_of(key.hash, now.boot)
@@ -118,7 +122,8 @@ pub(crate) fn may_touch(
         }
         Access::Mine if !core.engine.env.rules.on(Rule::CheckUnderLaneLock) => Ok(Access::Mine),
         Access::Mine | Access::Migrating | Access::Held => Err(not_now(core, now, Some(key.slot))),
-        // Handed over, and where to is not ready for clients yet; or on its way here.
+        // The slot was handed over and its new owner is not ready for clients yet, or the slot is migrating
+        // to this node.
         Access::Replica | Access::Elsewhere | Access::Staged | Access::Importing
             if core.engine.hold.patience_at(now.boot, Some(key.slot)) == hold::Patience::Wait =>
         {
@@ -129,7 +134,8 @@ pub(crate) fn may_touch(
         | Access::Staged
         | Access::Importing
         | Access::Unassigned) => {
-            // A replica does not call the keys of a slot missing that has left: its primary knows where they are.
+            // If the slot may have moved away, a replica must not report its keys as missing. It redirects to
+            // its primary, which knows the new owner.
             let table = lane.slot(key.slot);
             let may_have_left =
                 || table.is_freed || access == Access::Replica && core.engine.report.copy_may_be_ahead();
@@ -142,13 +148,15 @@ pub(crate) fn may_touch(
     }
 }
 
-/// A script may write to any key of its lanes, and cannot wait for MIGRATE once it holds them: it waits before.
+/// Makes a script wait while MIGRATE is transferring any key of `lane`. The wait must come first: a script
+/// may write any key of its lanes, and cannot wait once it holds them.
 #[inline]
 pub(crate) fn has_no_moving_keys(lane: &Held<'_>, now: Now) -> Result<(), Refused> {
     lane.moving.any_way(now.boot).map_or(Ok(()), |way| Err(Stop::Moving(way.clone()).into()))
 }
 
-/// Whether a command that goes on may still touch a slot: this node may do with it what it could when the command began.
+/// Checks that a resuming command may still access `slot`: the lease must be valid, and the slot's access
+/// must be equivalent to `before`, the access when the command started.
 pub(crate) fn may_go_on(
     core: &NodeCore,
     lane: &Held<'_>,
@@ -173,7 +181,8 @@ pub(crate) fn may_go_on(
     }
 }
 
-/// A slot of this node's own that it may not serve at this moment: its clients are held, or there is no lease.
+/// Returns the refusal for a slot that this node owns but cannot serve right now, because clients are paused
+/// or the node has no lease.
 #[cold]
 pub(crate) fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused {
     match core.engine.hold.patience_at(now.boot, slot) {
@@ -185,15 +194,16 @@ pub(crate) fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused 
     }
 }
 
-/// Takes every lane.
+/// Locks all lanes.
 pub(crate) fn claim_whole(core: &NodeCore, patience: Patience) -> Result<Locked<'_>, Busy> {
     let mut set = LaneSet::NONE;
     (0..core.lanes().count()).for_each(|lane| set.add(lane));
     claim_set(core, &set, patience)
 }
 
-/// Whether a command may write to the whole node: it needs the lease, and no slot may be held, nor may one be about to arrive
-/// that is complete here: what is in it is another shard's until then.
+/// Checks that a node-wide write such as FLUSHALL may run. The lease must be valid, no slot may be paused,
+/// and no fully copied slot may be about to be handed to this node, because its keys belong to another shard
+/// until then.
 pub(crate) fn may_write_whole(core: &NodeCore, locked: &Locked<'_>, now: Now) -> Result<(), Refused> {
     let has = |access| match locked {
         Locked::Many(lanes) => {
@@ -209,20 +219,19 @@ pub(crate) fn may_write_whole(core: &NodeCore, locked: &Locked<'_>, now: Now) ->
         return stale.map_or(Ok(()), |lane| Err(Busy { lane: lane.number() }.into()));
     }
     if core.engine.mode == Mode::Cluster && core.engine.view().shard().is_none() {
-        // Nobody is served by a node without a shard, and nobody else has what it was left with.
+        // A node that is in no shard serves no clients, and no other node shares its leftover keys.
         return Ok(());
     }
     let refused = not_now(core, now, None);
     if matches!(refused, Refused::Error(Error::ClusterDown)) && has(Access::Replica) {
-        // No lease will come while this node follows another.
+        // A replica never gets a lease, so READONLY is the accurate error.
         return Err(Error::ReadOnly.into());
     }
     Err(refused)
 }
 
-/// Whether a command on a slot may run here all the same, given what the lane says about the slot; else the exact
-/// error. For everything but a slot that is [`Access::Mine`] under a lease that covers now: a slot that is `Mine` and
-/// comes here has lost its lease.
+/// Decides whether a command may run on `slot` even though this node is not serving it as the primary, as for
+/// a READONLY read on a replica. Otherwise returns the redirection or error for `access`.
 #[cold]
 fn check_route(
     core: &NodeCore,
@@ -239,12 +248,12 @@ fn check_route(
         .map_err(|refusal| refusal.error(&view, slot, &own_ip))
 }
 
-/// The times that a chunk of commands is judged by.
+/// The timestamps that a chunk of commands uses for its checks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now {
-    /// For expiry.
+    /// Wall-clock time, for key expiry.
     pub wall: UnixMs,
-    /// For the lease.
+    /// Monotonic time, for the lease.
     pub boot: Boot,
 }
 
@@ -253,7 +262,9 @@ impl Now {
         Self { wall: core.engine.wall_time(), boot: core.now() }
     }
 
-    /// The lanes are held. Who may have waited for them is judged by the time at which it begins (rule `check-under-lane-lock`); a worker never has.
+    /// Reads the clocks again after the lanes have been locked, if the caller may have blocked on them. The
+    /// lease must be checked at the time that the command starts (rule `check-under-lane-lock`). I/O workers
+    /// do not wait for long commands, so they skip this.
     #[inline]
     pub(crate) fn renew(&mut self, core: &NodeCore, patience: Patience) {
         if patience == Patience::Blocks {
@@ -265,21 +276,21 @@ impl Now {
 /// What a command has to wait for before it can run.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// The lane's turn.
+    /// A lane that is currently locked.
     Busy(Busy),
-    /// The end of the hold on its slot.
+    /// The end of the pause on the command's slot.
     Held,
-    /// The end of the way that a key of it is on.
+    /// The end of the MIGRATE that is transferring one of the command's keys.
     Moving(Arc<Way>),
-    /// A thread for long commands.
+    /// A thread for long commands, because the command is too slow for an I/O worker.
     Long,
 }
 
 /// Why a command did not run.
 pub(crate) enum Refused {
-    /// Try again when it can run.
+    /// The command must wait and then be retried.
     Stop(Stop),
-    /// Answer this.
+    /// Reply with this error.
     Error(Error),
 }
 

@@ -1,4 +1,5 @@
-//! How one command is run, for a connection as for EXEC: its checks, its lanes, the call and what is counted.
+//! Runs a single command, for a connection or for EXEC: admission checks, lane locking, the call itself and
+//! its statistics.
 
 pub(crate) mod account;
 pub(crate) mod call;

@@ -6,11 +6,12 @@ use super::call::Within;
 use crate::commands::framework::{Args, Ctx, Flags, Group, Spec, secrets};
 use std::io::Write;
 
-/// A line shows this many bytes of arguments. Escaping can make them four times as long, and a longer line would
+/// Maximum bytes of arguments in one line. Escaping can make them four times as long, and a longer line would
 /// disconnect every monitor at the default output limit.
 const SHOWN_MAX: usize = 4 << 20;
 
-/// Shows a script's command before it runs, so that it precedes the commands that it calls.
+/// Sends a command that runs a script to the monitors before it runs, so that it precedes the commands that
+/// the script calls.
 #[cold]
 pub(crate) fn before(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     if spec.flags.contains(Flags::SKIP_MONITOR) && spec.group == Group::Scripting {
@@ -18,7 +19,7 @@ pub(crate) fn before(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     }
 }
 
-/// Shows any other command once it has run, unless it is administrative.
+/// Sends a command to the monitors after it has run, unless it is flagged `ADMIN` or `SKIP_MONITOR`.
 #[cold]
 pub(crate) fn after(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     if !spec.flags.intersects(Flags::ADMIN.union(Flags::SKIP_MONITOR)) {
@@ -43,7 +44,8 @@ fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     ctx.core.monitors.each(|monitor| _ = monitor.push(&ctx.core.engine, &line));
 }
 
-/// Appends quoted arguments until `room` bytes are used. An argument takes one byte more than it has, so that empty ones count.
+/// Appends quoted arguments until `budget` bytes are used. Each argument costs its length plus one, so that
+/// empty ones count too.
 fn append_arguments<'a>(
     line: &mut Vec<u8>,
     mut args: impl ExactSizeIterator<Item = &'a [u8]>,

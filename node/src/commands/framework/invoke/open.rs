@@ -1,7 +1,8 @@
-//! A command on a slot whose keys are on their way, one by one (CLUSTER SETSLOT, MIGRATE): who has a key serves it.
+//! Routes a command on an open slot, whose keys are migrating one by one (CLUSTER SETSLOT, MIGRATE). The node
+//! that has a key serves it.
 //!
-//! Only a slot that its lane calls open comes here, so all others pay nothing. What is found under the lane's lock stays true
-//! while the command runs.
+//! Only slots that their lane marks as open take this path, so other slots pay nothing for it. The lane is
+//! locked, so the result stays valid while the command runs.
 
 use super::locks::{Now, Refused, Stop};
 use crate::commands::framework::session::{self, Session};
@@ -12,10 +13,12 @@ use crate::store::{Access, Busy, Lane, Locked};
 use crate::view::hold::Patience;
 use crate::view::route::{self, Found, Refusal};
 
-/// The command that moves them: whoever is told to has to find them where they are.
+/// The command that moves the keys. It is never redirected, because it must run on the node that it was sent
+/// to.
 const MOVES_KEYS: &str = "migrate";
 
-/// Whether a command may run here with these keys, which are in one open slot. Without a command: EXEC, with all that is queued.
+/// Checks whether a command may run on this node with `keys`, which are all in one open slot. `spec` is
+/// `None` for EXEC, which is checked with all its queued commands.
 #[cold]
 pub(crate) fn may_run<'k>(
     core: &NodeCore,
@@ -46,7 +49,7 @@ pub(crate) fn may_run<'k>(
     let (gathered, patience) =
         (core.engine.hold.gathers(slot), core.engine.hold.patience_at(now.boot, Some(slot)));
     if lane.is_stale() {
-        // A hold may have ended since the lane was taken, and the slot be closed.
+        // A pause may have ended since the lane was locked, and the slot may now be closed.
         return Err(Busy { lane: lane.number() }.into());
     }
     let decide = |access, sent_on| route::decide_open(&view, slot, access, found, sent_on);
@@ -56,7 +59,8 @@ pub(crate) fn may_run<'k>(
         core.engine.gatherings.gets_on(slot);
     }
     if gathered && (brings_keys || session.gathering.as_ref().is_some_and(|own| own.slot == slot)) {
-        // Who gathers does not wait for himself: for him the slot is what the cluster state says.
+        // The client that is gathering the slot's keys must not wait for itself. It sees the slot as the
+        // cluster state describes it.
         let stated = view.access(slot);
         let is_closed_here = (access, stated) == (Access::Migrating, Access::Mine);
         return decide(if is_closed_here { stated } else { access }, sent_on && stated.is_served())
@@ -64,7 +68,8 @@ pub(crate) fn may_run<'k>(
     }
     let decided = if gathered && found.some_missing { Err(Refusal::Split) } else { decide(access, sent_on) };
     decided.map_err(|refusal| match patience {
-        // It is about to be this node's own, or to leave it: who is sent away now would be sent back.
+        // The slot is about to move to or from this node, so a client that is redirected now would be
+        // redirected back.
         Patience::Wait => Refused::Stop(Stop::Held),
         Patience::Over(_) | Patience::NoHold => in_words(refusal),
     })

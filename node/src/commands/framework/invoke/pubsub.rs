@@ -13,7 +13,7 @@ use crate::view::hold::Patience;
 use crate::view::route::Refusal;
 use capstan_proto::slot::Slot;
 
-/// The commands whose replies a RESP2 subscriber can tell from messages.
+/// The commands allowed in subscriber mode. A RESP2 client can distinguish their replies from messages.
 const IN_SUBSCRIBER_MODE: [&str; 9] = [
     "ping",
     "subscribe",
@@ -26,7 +26,8 @@ const IN_SUBSCRIBER_MODE: [&str; 9] = [
     "reset",
 ];
 
-/// Judges a pub/sub command, or any command of a client that receives pushes, before it runs or is queued.
+/// Checks shard channel routing and subscriber mode before a command is run or queued. Called for pub/sub
+/// commands, and for all commands of a client that receives pushes.
 #[inline(never)]
 pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
     check_command(core, session, spec, args)?;
@@ -50,7 +51,7 @@ fn check_command(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>
     check(core, session, args.from(1).take(usize::try_from(last).unwrap_or(usize::MAX)))
 }
 
-/// Checks that these channels have one slot, and that this node serves it.
+/// Checks that all `channels` hash to the same slot, and that this node serves that slot.
 pub(crate) fn check<'n>(
     core: &NodeCore,
     session: &Session,
@@ -67,7 +68,8 @@ pub(crate) fn check<'n>(
     let view = core.engine.view();
     let is_served = match Relation::of(&view, slot) {
         Relation::Own => true,
-        // The move is being committed, and its source may have heard of that first: it would send the client back here.
+        // While the migration is being committed, the source may see the commit first and would redirect the
+        // client back here.
         Relation::Arriving => {
             session.asking || core.engine.hold.patience_at(core.now(), Some(slot)) == Patience::Wait
         }

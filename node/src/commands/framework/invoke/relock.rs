@@ -1,7 +1,8 @@
-//! A command that has let go of its lanes, to wait for another server, takes them again.
+//! Locks the lanes again for a command that released them to wait for another server.
 //!
-//! It may touch a slot only if this node may do with it what it could when the command began, under a lease that covers this
-//! very moment (rule `check-under-lane-lock`). Blocks: not for I/O workers.
+//! The command may access a slot only if this node has the same access to it as when the command started, and
+//! holds a lease that is valid now (rule `check-under-lane-lock`). This blocks, so it must not run on an I/O
+//! worker.
 
 use super::locks::{self, LaneSet, Now, Refused};
 use crate::core::NodeCore;
@@ -10,16 +11,17 @@ use crate::store::log::take_logged;
 use crate::store::{Access, Data, Patience};
 use capstan_proto::slot::Slot;
 
-/// Why a command does not go on.
+/// Why a command cannot resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stopped {
-    /// Its slots are held: try again when they are not.
+    /// The slots are temporarily unavailable, for example paused. Try again later.
     ForNow,
-    /// This node serves them no more.
+    /// This node no longer serves the slots.
     ForGood,
 }
 
-/// Does something with keys of these slots, with which this node could do that before. Says what the reply depends on.
+/// Locks the lanes of `slots` and runs `act` on them. Each slot is paired with the access that it had when
+/// the command started. Returns the result of `act`, and the `Stamp` that the reply depends on.
 pub(crate) fn go_on<T>(
     core: &NodeCore,
     db: u8,
@@ -42,7 +44,7 @@ pub(crate) fn go_on<T>(
     }
     let mut data = Data::new(core.lanes(), locked, db, now.wall);
     let done = act(&mut data);
-    // Which batch holds it is known once the lanes are free.
+    // The effects get their batch number only when the lanes are released.
     drop(data);
     Ok((done, Stamp { batch: take_logged(), under_lease: true, tenure }))
 }

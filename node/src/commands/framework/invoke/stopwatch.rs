@@ -1,4 +1,4 @@
-//! Times commands for SLOWLOG and LATENCY: see `metrics/slow.rs` for what that costs and what it measures.
+//! Times commands for SLOWLOG and LATENCY. `metrics/slow.rs` describes what is measured and what that costs.
 
 use crate::commands::framework::session::Session;
 use crate::commands::framework::{Args, Ctx, Flags, Spec, secrets};
@@ -7,19 +7,19 @@ use crate::metrics::slow::{LogKind, Slow, Thresholds};
 use capstan_proto::env::{Boot, UnixMs};
 use std::time::Duration;
 
-/// Runs while commands do.
+/// Times a sequence of commands, either individually or as a whole.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stopwatch {
-    /// What the settings ask for.
+    /// The thresholds from the current settings.
     pub thresholds: Thresholds,
-    /// When the command began that runs now, or the first of those that are timed together.
+    /// The start time of the current command, or of the first command if they are timed together.
     pub since: Boot,
-    /// Every command is timed for itself.
+    /// Whether each command is timed individually.
     pub each: bool,
 }
 
 impl Stopwatch {
-    /// The first command begins.
+    /// Starts timing the first command at `now`.
     #[inline]
     #[must_use]
     pub(crate) fn start(core: &NodeCore, now: Boot) -> Self {
@@ -27,7 +27,8 @@ impl Stopwatch {
         Self { thresholds, since: now, each: thresholds.want_each() }
     }
 
-    /// A command has ended, and the next one begins. Says how long it took.
+    /// Returns the duration of the command that just finished, logs it if it was slow, and restarts the timer
+    /// for the next command.
     pub(crate) fn lap(
         &mut self,
         core: &NodeCore,
@@ -42,7 +43,8 @@ impl Stopwatch {
         spent
     }
 
-    /// The last of the commands that began with the watch has ended. `began`: when, on the wall.
+    /// Finishes timing `commands` that were timed together, and logs them if they were slow. `began` is their
+    /// wall-clock start time. The precise clock is read only if the coarse clock has advanced since then.
     #[inline]
     pub(crate) fn stop<'a>(
         &self,
@@ -67,7 +69,7 @@ impl Stopwatch {
         if !self.thresholds.are_met(spent) {
             return;
         }
-        // What MULTI has queued has not run yet.
+        // Commands that MULTI has queued have not run yet.
         let has_run = |spec: &Spec| session.multi.is_none() || spec.flags.contains(Flags::UNQUEUED);
         let commands: Vec<_> = commands.filter(|(spec, _)| has_run(spec)).collect();
         let had_more_to_do = commands.iter().find(|(spec, _)| !spec.flags.contains(Flags::FAST));
@@ -91,19 +93,21 @@ impl Stopwatch {
     }
 }
 
-/// The address and the name of a session's client.
+/// Returns the address and the name of the session's client.
 pub(crate) fn client_of(session: &Session) -> (String, String) {
     session.client.as_ref().map(|client| (client.from.to_string(), client.names().name)).unwrap_or_default()
 }
 
-/// What SLOWLOG and LATENCY need to know of a command.
+/// Builds the record of a command for SLOWLOG and LATENCY. `others` is the number of commands that were timed
+/// together with it, and `at` is in Unix seconds.
 pub(crate) fn slow<'a>((spec, args): (&Spec, Args<'a>), others: usize, spent: Duration, at: u64) -> Slow<'a> {
     let (is_fast, is_skipped) = (spec.flags.contains(Flags::FAST), spec.flags.contains(Flags::SKIP_SLOWLOG));
     let secrets = secrets::positions(spec, args);
     Slow { name: spec.full_name(), is_fast, is_skipped, secrets, args, others, spent, at }
 }
 
-/// Logs a command that has run, if its arguments or its reply of `reply` bytes reach their thresholds.
+/// Logs a completed command if the size of its arguments or of its reply (`reply` bytes) reaches the
+/// respective threshold.
 #[cold]
 pub(super) fn note_sizes(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, reply: usize) {
     let command = slow((spec, args), 0, Duration::ZERO, ctx.now.0 / 1000);

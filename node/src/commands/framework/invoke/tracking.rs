@@ -6,13 +6,13 @@ use crate::commands::framework::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Key;
 use crate::store::observe;
 
-/// Runs a command of a client that has tracking on: its writes are attributed to it, and its reads are remembered while their
-/// lanes are still held.
+/// Runs a command of a client that has tracking on. Attributes its writes to the client, and records the keys
+/// that it reads while their lanes are still held.
 #[inline(never)]
 pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
     let (id, within) = (ctx.session.tracking.as_ref().map(|tracking| tracking.id), ctx.within);
     let outcome = observe::as_writer(id, || spec.run.call(ctx, args));
-    // A script's own commands come through here, so the keys that it only declares are left out.
+    // The commands that a script calls also pass through here, so keys that it only declares are not tracked.
     if spec.flags.contains(Flags::READONLY)
         && !spec.flags.contains(Flags::SCRIPT)
         && let Some(tracking) = ctx.session.tracking.as_ref().filter(|tracking| tracking.remembers())
@@ -22,14 +22,14 @@ pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
             ctx.data.lane(key.slot).watchers.tracked.remember(key, tracking.id, most);
         }
     }
-    // As in Redis, other CLIENT subcommands do not use it up.
+    // As in Redis, CLIENT subcommands do not consume a preceding CLIENT CACHING.
     if within == Within::Connection && spec.container != "client" {
         end_caching(ctx.session);
     }
     outcome
 }
 
-/// CLIENT CACHING has had its command, unless that is part of a transaction.
+/// Clears CLIENT CACHING after the command that it applies to, unless a transaction is still open.
 pub(super) fn end_caching(session: &mut Session) {
     if session.multi.is_none()
         && let Some(tracking) = &mut session.tracking

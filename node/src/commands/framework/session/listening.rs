@@ -1,12 +1,15 @@
-//! When a connection is told what is on the node's board (`view/notices.rs`): at once, or in front of a reply.
+//! Decides when a connection is sent the node's maintenance notifications (`view/notices.rs`): immediately,
+//! or just before a reply.
 //!
-//! Libraries that keep idle connections in a pool read a push only with their next reply, and are harmed by one that lies
-//! in the socket until then: they take a closed connection for an open one, and threads of redis-py 8.1 can lock each other
-//! out when one finds it in front of CLUSTER SLOTS. They are told in front of replies about data only. Of a beginning they
-//! hear only while they are held, since the time limit that they take then would cut a long BLPOP short.
+//! Libraries that pool idle connections read a push only with their next reply, and an unread push in the
+//! socket harms them: they mistake a closed connection for an open one, and threads of redis-py 8.1 can
+//! deadlock when one finds a push before the reply to CLUSTER SLOTS. These libraries get notifications only
+//! before replies to data commands. They get SMIGRATING and FAILING_OVER only while they are paused, because
+//! the timeout that they apply afterwards would cut a long BLPOP short.
 //!
-//! node-redis is told nothing, and follows MOVED. At SMIGRATED its version 6.4 fails every command that still waits on the
-//! source five seconds later, whatever its slot, and raises an error if it knows the destination as a replica.
+//! node-redis gets no notifications, and follows MOVED instead. On SMIGRATED, its version 6.4 fails every
+//! command that is still waiting on the source five seconds later, whatever its slot, and raises an error if
+//! it knows the destination as a replica.
 
 use crate::commands::framework::Flags;
 use crate::commands::framework::lookup::Command;
@@ -18,45 +21,47 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How the names of such libraries begin.
+/// Name prefixes of the client libraries that pool idle connections.
 const POOLING: [&str; 3] = ["redis-py", "go-redis", "jedis"];
-/// How the names of libraries begin that any notice would harm.
+/// Name prefixes of the client libraries that any notification would harm.
 const SPARED: [&str; 1] = ["node-redis"];
-/// A library asks for notices first, and says its name within so long.
+/// How long to wait for the library's name. Libraries enable notifications before they send their name.
 const NAMED_WITHIN: Duration = Duration::from_secs(1);
-/// A client that has said nothing while it was told so often may not be reading: it hears the rest when it speaks.
+/// Maximum number of times that a client is notified without sending a command. It may not be reading, so
+/// further notifications wait for its next command.
 const UNANSWERED_MAX: u32 = 128;
 
-/// When a client reads.
+/// When a client may be sent notifications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reads {
-    /// Whenever something comes, unless it turns out otherwise before this moment.
+    /// At any time. Pushes to an idle client wait until `from`, in case its library name arrives and changes
+    /// the mode.
     Always { from: Boot },
-    /// While it waits for a reply.
+    /// Only just before a reply.
     Replies,
-    /// It is better off without notices.
     Never,
 }
 
-/// A connection that has asked for notices.
+/// The state of a connection that has enabled maintenance notifications.
 pub struct Listening {
     clock: Arc<dyn Clock>,
     board: watch::Receiver<Board>,
     heard: Heard,
     reads: Reads,
     unanswered: u32,
-    /// The turn in which it has asked is not over.
+    /// Whether the replies to the pipeline that enabled notifications have yet to be sent.
     is_new: bool,
 }
 
 impl std::fmt::Debug for Listening {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Listening").field("reads", &self.reads).finish_non_exhaustive()
+        f.debug_struct("NoticeSubscription").field("when", &self.reads).finish_non_exhaustive()
     }
 }
 
 impl Listening {
-    /// From now on; what is under way is news to it.
+    /// Subscribes to notifications. The client is also notified of migrations and failovers that are already
+    /// in progress.
     pub(crate) fn new(core: &NodeCore, is_tls: bool) -> Self {
         let mut board = core.control.notices.subscribe();
         board.mark_changed();
@@ -66,7 +71,7 @@ impl Listening {
         Self { clock: Arc::clone(&core.engine.env.clock), board, heard, reads, unanswered: 0, is_new: true }
     }
 
-    /// What the client calls its library; empty if it has not said.
+    /// Chooses when to notify the client from the name of its library. An empty `name` changes nothing.
     pub(crate) fn library_is(&mut self, name: &str) {
         if SPARED.iter().any(|spared| name.starts_with(spared)) {
             self.reads = Reads::Never;
@@ -77,7 +82,8 @@ impl Listening {
         }
     }
 
-    /// Pushes for a client that waits for no reply, once there may be any. Nothing is lost if this is given up.
+    /// Waits until there may be new notifications for an idle client, and returns them as encoded pushes.
+    /// Cancel safe.
     pub(crate) async fn unasked(&mut self) -> Vec<u8> {
         let Reads::Always { from } = self.reads else { return std::future::pending().await };
         if self.unanswered >= UNANSWERED_MAX || self.board.changed().await.is_err() {
@@ -92,10 +98,11 @@ impl Listening {
         self.pushes(false)
     }
 
-    /// Pushes that go in front of the replies of a turn.
+    /// Returns the pushes to send before the replies to a pipeline, if any. `last_command` is the id of the
+    /// pipeline's last command.
     pub(crate) fn ahead_of(&mut self, last_command: Option<Command>, is_held: bool) -> Option<Vec<u8>> {
         self.unanswered = 0;
-        // HELLO 3 may be among the replies of the first.
+        // The first replies may include the one to HELLO 3, which no push may precede.
         if std::mem::take(&mut self.is_new) || self.reads == Reads::Never {
             return None;
         }

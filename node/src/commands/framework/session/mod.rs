@@ -1,4 +1,4 @@
-//! What a connection remembers between commands. Pure state: who changes it are the commands and `dispatch`.
+//! The state that a connection keeps between commands. The commands and `dispatch` modify it.
 
 pub(crate) mod listening;
 pub(crate) mod sync;
@@ -21,74 +21,81 @@ use sync::Pouring;
 /// The state of one connection.
 #[derive(Debug, Default)]
 pub struct Session {
-    /// Its record among the clients; nothing for a session without a connection (tests).
+    /// The connection's entry in the client registry. `None` for a session without a connection, as in tests.
     pub client: Option<Arc<Client>>,
     /// The selected database.
     pub db: u8,
     /// The protocol version.
     pub resp: Resp,
-    /// It may do more than HELLO and AUTH.
+    /// Whether the client may run commands other than HELLO and AUTH.
     pub authenticated: bool,
-    /// The user it acts as.
+    /// The ACL user of the connection.
     pub login: super::login::Login,
-    /// READONLY was said: reads may be served from a replica.
+    /// Set by READONLY: a replica may serve reads.
     pub readonly: bool,
-    /// ASKING was said: holds for the next command.
+    /// Set by ASKING, for the next command only.
     pub asking: bool,
-    /// The slot whose keys this connection brings together.
+    /// The slot that this connection keeps open on this node while a tool such as `redis-cli --cluster fix`
+    /// collects its keys.
     pub gathering: Option<Gathering>,
-    /// MULTI was said.
+    /// The open transaction, after MULTI.
     pub multi: Option<Box<Multi>>,
-    /// All that the transactions do which have run since the disk was last minded.
+    /// The combined flags of the commands that transactions and scripts have run. `dispatch` takes them to
+    /// find out whether there was a write.
     pub executed: Flags,
-    /// What `dispatch` and the scripts of the current command tell each other.
+    /// State shared between `dispatch` and the scripts that the current command runs.
     pub scripts: ScriptState,
     /// The keys under WATCH.
     pub watched: Watched,
-    /// CLIENT TRACKING is on.
+    /// The CLIENT TRACKING state, if tracking is on.
     pub tracking: Option<Box<crate::clients::tracking::Tracking>>,
-    /// CLIENT REPLY.
+    /// The CLIENT REPLY mode.
     pub reply: ReplyMode,
-    /// CLIENT NO-TOUCH: reads leave the access clock alone.
+    /// Set by CLIENT NO-TOUCH: reads do not update a key's access time.
     pub no_touch: bool,
     /// CLIENT PAUSE has stopped the next command.
     pub is_paused: bool,
-    /// MONITOR was said.
+    /// Set while the connection is in MONITOR mode.
     pub monitoring: Option<crate::clients::monitors::Monitoring>,
-    /// It has asked for pushes at some time. Those that come while a command runs follow that command's reply.
+    /// Whether the client has ever asked for pushes. Pushes that arrive while a command runs are sent after
+    /// its reply.
     pub receives_pushes: bool,
-    /// It has subscribed in this turn, whose replies wait until the other nodes know of that.
+    /// Whether the current pipeline has subscribed. Its replies are then delayed until the other nodes know
+    /// of the subscription.
     pub has_subscribed: bool,
-    /// CLIENT MAINT_NOTIFICATIONS is on.
+    /// Set while CLIENT MAINT_NOTIFICATIONS is on.
     pub listening: Option<Box<Listening>>,
-    /// The answer of the last command comes later: no command of this connection runs before it is there.
+    /// The deferred reply of the last command. The connection runs no further command until it is ready.
     pub later: Option<Later>,
-    /// What the file of SYNC will contain.
+    /// What to include in the RDB file that SYNC sends.
     pub sync_contents: sync::Contents,
-    /// A file follows the last answer, and then nothing any more.
+    /// The RDB file that SYNC streams after the last reply. Nothing else is sent after it.
     pub pouring: Option<Box<Pouring>>,
-    /// How often in a row the next command has found a lane taken.
+    /// The number of consecutive times that the next command has found a lane locked.
     pub tries: u32,
-    /// The newest batch that holds something this connection has written, and the epoch that made it: what WAIT waits for.
+    /// The position of the newest batch that contains a write of this connection. WAIT waits for this
+    /// position.
     pub written: Position,
-    /// Close when the replies written so far have left (QUIT, a protocol error).
+    /// Whether to close the connection once the pending replies are sent, as after QUIT or a protocol error.
     pub closing: bool,
 }
 
 impl Session {
-    /// What it has heard of notices, if it wants them and may be told now.
+    /// Returns the subscription to maintenance notifications, unless CLIENT REPLY or an open transaction
+    /// suppresses them.
     #[inline]
     pub(crate) fn listens(&mut self) -> Option<&mut Listening> {
         self.listening.as_deref_mut().filter(|_| self.reply == ReplyMode::On && self.multi.is_none())
     }
 
-    /// Whether it is a RESP2 subscriber.
+    /// Returns whether the client is a RESP2 subscriber.
     #[inline]
     pub(crate) fn is_in_subscriber_mode(&self) -> bool {
         self.receives_pushes && self.client.as_ref().is_some_and(|client| client.is_in_subscriber_mode())
     }
 
-    /// Writes the pushes that have come during this turn behind its replies so far, which must be whole.
+    /// Appends the pushes that arrived while the client's commands ran to `out`, which must end with a
+    /// complete reply.
     #[inline]
     pub(crate) fn take_pushes(&self, out: &mut Reply) {
         if self.receives_pushes
@@ -100,20 +107,22 @@ impl Session {
         }
     }
 
-    /// Whether the last command has not answered yet.
+    /// Returns whether the reply to the last command is still outstanding.
     #[must_use]
     pub const fn answers_later(&self) -> bool {
         self.later.is_some() || self.pouring.is_some()
     }
 
-    /// Something of this connection is in that batch; 0: nothing is in any.
+    /// Records that `batch` contains a write of this connection. A `batch` of 0 means that nothing was
+    /// logged.
     pub fn note_written(&mut self, epoch: ShardEpoch, batch: u64) {
         if batch > 0 {
             self.written = self.written.max(Position { epoch, batch: BatchNumber(batch) });
         }
     }
 
-    /// Whether the client wants the answer that has been waited for. CLIENT REPLY SKIP has had its one answer then.
+    /// Returns whether a deferred reply should be sent to the client. This consumes a pending CLIENT REPLY
+    /// SKIP.
     pub fn wants_late_answer(&mut self) -> bool {
         let mode = self.reply;
         if mode == ReplyMode::SkipNext {
@@ -126,29 +135,28 @@ impl Session {
 /// The commands queued since MULTI.
 #[derive(Debug, Default)]
 pub struct Multi {
-    /// In the order in which they came.
+    /// The commands, in order of arrival.
     pub queue: Vec<(Command, OwnedArgs)>,
-    /// One was refused: EXEC will abort.
+    /// Whether a command was rejected, which makes EXEC abort.
     pub aborted: bool,
-    /// What the queue occupies.
+    /// The size of the queue in bytes.
     pub size: usize,
-    /// All that its commands do.
+    /// The combined flags of the queued commands.
     pub flags: Flags,
 }
 
-/// What CLIENT REPLY asked for.
+/// The mode set by CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReplyMode {
-    /// Every reply.
     #[default]
     On,
-    /// No reply.
     Off,
-    /// CLIENT REPLY SKIP was just said: no reply to the next command, then `On`.
+    /// After CLIENT REPLY SKIP: suppress the next command's reply, then return to `On`.
     SkipNext,
 }
 
-/// The address that a client reached, for a node that knows no other of its own, and whether it speaks TLS.
+/// Returns the local IP address of the client's connection, and whether it uses TLS. The address is the
+/// fallback for a node that does not know its own.
 #[must_use]
 pub(crate) fn own_ip(session: &Session) -> Reached<'static> {
     let reached = session.client.as_ref().map(|client| client.to.ip());
@@ -157,16 +165,18 @@ pub(crate) fn own_ip(session: &Session) -> Reached<'static> {
     Reached { ip: ip.unwrap_or_default().into(), is_tls }
 }
 
-/// What `dispatch` and the scripts of a command tell each other.
+/// Per-connection state that is shared between `dispatch` and the scripts that a command runs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ScriptState {
     /// Memory was over its limit before the command, and eviction did not help.
     pub(crate) is_out_of_memory: bool,
-    /// The connection must yield before its next command: this thread may be no worker any more, or much time has passed.
+    /// The connection must yield before its next command, because this thread may no longer be a worker or a
+    /// script ran for long.
     pub(crate) gives_way: bool,
-    /// A script took a slot on demand under the lease.
+    /// A script locked a slot on demand that this node serves under its lease, so the reply depends on the
+    /// lease.
     pub(crate) under_lease: bool,
-    /// When a script last read the clock.
+    /// The time of a script's last reading of the clock.
     pub(crate) until: Boot,
     /// The digest of the current EVAL's source, if `dispatch` has computed it.
     pub(crate) source_digest: Option<capstan_node_lua::Sha>,

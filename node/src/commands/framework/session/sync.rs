@@ -1,7 +1,7 @@
-//! SYNC: the node's data as a file that Redis reads, for `redis-cli --rdb` and backups.
+//! SYNC: sends the node's data as an RDB file, for `redis-cli --rdb` and backups.
 //!
-//! Nothing is held while the client takes what was copied, and no more than a piece waits for it.
-//! There is no stream of changes behind the file: the connection ends with it.
+//! No lock is held while the client reads, and the file is produced piece by piece, only as fast as the
+//! client reads it. No replication stream follows the file: the connection closes after it.
 
 use crate::core::NodeCore;
 use crate::persistence::dump::Dump;
@@ -9,12 +9,13 @@ use crate::resp::{Error, Reply};
 use capstan_proto::env::UnixMs;
 use std::sync::Arc;
 
-/// What stands around a file whose length is not known before: so many letters, which nobody can put into a value.
+/// The length of the random marker that delimits a file of unknown length. Clients cannot guess it, so they
+/// cannot put it into a value.
 const MARK: usize = 40;
 /// An error shows at most this many bytes of an unknown filter.
 const SHOWN_BYTES_MAX: usize = 128;
 
-/// A file on its way to a client.
+/// An RDB file that is being streamed to a client.
 #[derive(Debug)]
 pub struct Pouring {
     mark: String,
@@ -64,7 +65,7 @@ impl Pouring {
         Self { mark, dump }
     }
 
-    /// The next piece, and what comes behind it.
+    /// Returns the next piece of the file and the remaining transfer, or `None` at the end.
     pub async fn next(mut self: Box<Self>, core: Arc<NodeCore>) -> Option<(Vec<u8>, Box<Self>)> {
         if self.dump.has_ended() {
             return None;

@@ -1,8 +1,9 @@
-//! Going through the keyspace: SCAN, KEYS, RANDOMKEY.
+//! Keyspace iteration: SCAN, KEYS and RANDOMKEY.
 //!
-//! Each lane is held only while it is looked through, so what KEYS shows is not one instant of the whole node. SCAN and
-//! RANDOMKEY do not wait for a lane that a long command holds: SCAN may end a call before it, and any other key is as
-//! random. Keys that have expired are not shown; removing them is left to those who ask for them and to the sweep.
+//! Each lane is locked only while it is visited, so the result of KEYS is not a snapshot of the whole node.
+//! SCAN and RANDOMKEY avoid waiting for a lane that a long command holds: SCAN may end the call before that
+//! lane, and RANDOMKEY tries another. Expired keys are skipped but not removed; that is left to the commands
+//! that access them and to the background sweep.
 
 pub(super) mod slots;
 
@@ -15,19 +16,17 @@ use crate::store::{Access, Entry, Lane, SlotTable};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{SLOTS, Slot};
 
-/// COUNT when nothing is said.
 const COUNT_DEFAULT: u64 = 10;
-/// However large COUNT is, one call looks at about so many entries: less than a millisecond.
+/// The cap on COUNT, which keeps one call below a millisecond.
 const COUNT_MAX: u64 = 8192;
-/// A table of at most so many buckets is visited in one go.
+/// A table with at most this many buckets is visited in one call.
 const WHOLE_BUCKETS: usize = 128;
-/// Buckets that one call looks at, beside ten for each key of COUNT.
+/// The number of buckets that one call may examine, plus ten per unit of COUNT.
 const LOOKS: u64 = 2048;
 
-/// What SCAN was asked for.
+/// The MATCH, TYPE and COUNT options of a scan.
 struct Filter<'a> {
     pattern: Option<&'a [u8]>,
-    /// What TYPE named.
     kind: Wanted,
     count: u64,
 }
@@ -56,14 +55,12 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// Keys of which types are shown.
+/// The TYPE option of a scan.
 #[derive(Debug, Clone, Copy)]
 enum Wanted {
-    /// All.
     Any,
-    /// One.
     Only(Kind),
-    /// A type that no key has was asked for.
+    /// The type name is unknown, so no key matches.
     None,
 }
 
@@ -77,7 +74,7 @@ impl Wanted {
     }
 }
 
-/// What one call has seen and found so far.
+/// The progress and the results of one scan call.
 struct Walk<'a> {
     filter: Filter<'a>,
     db: u8,
@@ -103,7 +100,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
         let number = ctx.core.lanes().of(slot);
         if ctx.core.lanes().keys_of(number, db) == 0 {
-            // Nothing in the rest of this lane either.
+            // The lane has no keys in this database, so skip its remaining slots.
             cursor = Cursor::at((cursor.place / slots_per_lane + 1) * slots_per_lane);
             walk.looks += 1;
             continue;
@@ -112,7 +109,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             if cursor == began {
                 return Ok(());
             }
-            // The next call begins with this lane.
+            // The lane is busy. Reply with the keys found so far; the next call starts at this lane.
             ctx.data.has_answer();
             break;
         };
@@ -130,10 +127,10 @@ impl Walk<'_> {
         self.seen >= self.filter.count || self.looks >= LOOKS + 10 * self.filter.count
     }
 
-    /// Looks at a slot from the cursor on; returns where to go on.
+    /// Scans `slot` from `cursor`, and returns the cursor at which to continue.
     fn visit(&mut self, lane: &Lane, slot: Slot, cursor: Cursor) -> Cursor {
         let next = Cursor::at(cursor.place + 1);
-        // A glance: all slots together take less than a tenth of a millisecond.
+        // This check is not counted as work: doing it for all slots takes less than 0.1 ms.
         if lane.slot(slot).is_empty() || !readable(lane.slot(slot)) {
             return next;
         }
@@ -188,7 +185,8 @@ pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `RANDOMKEY`: a random place among all entries, then the next bucket that holds a key of this database.
+/// `RANDOMKEY`. Picks a random position among all entries, and returns the next key from there that is in
+/// this database.
 pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let (db, now) = (ctx.data.db(), ctx.now);
     let keys_by_lane: Vec<u64> = ctx.core.lanes().by_lane(db.into()).map(|database| database.keys).collect();
@@ -211,12 +209,13 @@ pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
             return Ok(());
         }
     }
-    // If a lane was busy this is no answer yet: there may be a key in it.
+    // If a lane was busy, this reply is discarded and the command is retried, because that lane may have a
+    // key.
     ctx.out.null();
     Ok(())
 }
 
-/// A key of the lane, from a place among its entries on that a random number chooses.
+/// Returns the first unexpired key of database `db` in `lane`, searching from a position chosen by `random`.
 fn random_entry(lane: &Lane, db: u8, now: UnixMs, random: u64) -> Option<&[u8]> {
     let total: usize = lane.slots().map(|(_, slot)| slot.len()).sum();
     let mut skip = usize::try_from(random % total.max(1) as u64).unwrap_or(0);
@@ -226,7 +225,7 @@ fn random_entry(lane: &Lane, db: u8, now: UnixMs, random: u64) -> Option<&[u8]> 
         skip -= if here { 0 } else { slot.len() };
         here
     })?;
-    // The first slot is entered at a random bucket, and its beginning comes last.
+    // Start at a random bucket of the first slot, and visit that slot's earlier buckets last.
     let entered = (random >> 32) as usize;
     for i in 0..=all.len() {
         let (_, slot) = all[(begin + i) % all.len()];
@@ -247,12 +246,13 @@ fn random_entry(lane: &Lane, db: u8, now: UnixMs, random: u64) -> Option<&[u8]> 
     None
 }
 
-/// The entries of the slots that this node has to do with.
+/// Iterates over the entries of the readable slots in `lane`.
 fn entries(lane: &Lane) -> impl Iterator<Item = &Entry> {
     lane.slots().filter(|(_, slot)| readable(slot)).flat_map(|(_, slot)| slot.entries())
 }
 
-/// A planned change holds clients who name a key. Who goes through all of them must not take held slots for empty ones.
+/// Returns whether a scan includes the keys of `slot`. Paused slots are included: a planned change pauses
+/// only commands that name a key, and a scan must not mistake those slots for empty ones.
 fn readable(slot: &SlotTable) -> bool {
     slot.access().is_served() || matches!(slot.access(), Access::Held | Access::Replica)
 }

@@ -1,7 +1,8 @@
-//! CLUSTERSCAN: one iteration over the keys of the whole cluster, slot by slot.
+//! CLUSTERSCAN: iterates over the keys of the whole cluster, slot by slot.
 //!
-//! A cursor is `fingerprint-{tag}-position`. The tag hashes to the slot that comes next, so a client routes the cursor like
-//! a key. A position means something only to the process with that fingerprint: any other begins the slot again.
+//! A cursor has the form `fingerprint-{tag}-position`. The tag hashes to the next slot, so a client routes
+//! the cursor like a key. The position is valid only in the process with that fingerprint; any other process
+//! restarts the slot.
 
 use super::{Filter, Walk, readable};
 use crate::commands::framework::session::own_ip;
@@ -17,7 +18,6 @@ use capstan_proto::slot::{SLOTS, Slot};
 use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "clusterscan",
     arity: -2,
@@ -27,7 +27,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     categories: Some(Categories::KEYSPACE),
     since: "9.1.0",
     complexity: "O(n), n = keys looked at",
-    summary: "Goes through the keys of the whole cluster, with a cursor that clients route",
+    summary: "Scans the keys of the whole cluster with a cursor that clients route like a key",
     args: &[
         Arg::string("cursor"),
         Arg::new("pattern", ArgKind::Pattern).with_token("MATCH").optional(),
@@ -40,7 +40,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     ..Spec::DEFAULT
 }];
 
-/// For each slot, a number whose digits hash to it.
+/// For each slot, a number whose decimal form hashes to that slot.
 static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     let (mut tags, mut missing, mut number) = (vec![0; SLOTS.into()], SLOTS, 0u32);
     while missing > 0 {
@@ -54,14 +54,15 @@ static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     tags
 });
 
-/// The slot of a cursor, and the position in it.
+/// Parses a cursor into its slot and the position within that slot. The position is reset if the cursor has
+/// another `fingerprint`.
 fn parse(text: &[u8], fingerprint: &str) -> Option<(Slot, Cursor)> {
     let (made_by, rest) = std::str::from_utf8(text).ok()?.split_once("-{")?;
     let position = Cursor { place: 0, ..Cursor::decode(rest.split_once("}-")?.1.parse().ok()?) };
     Some((Slot::of_key(text), if made_by == fingerprint { position } else { Cursor::default() }))
 }
 
-/// The slot of the option SLOT.
+/// Parses the SLOT option, if present.
 fn only_slot(args: Args<'_>) -> Result<Option<Slot>, Error> {
     let Some(at) = (2..args.len()).step_by(2).rfind(|at| args.is(*at, "SLOT")) else { return Ok(None) };
     let slot = args.int(at + 1).ok().and_then(|number| Slot::new(number.try_into().ok()?));
@@ -75,7 +76,7 @@ fn clusterscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (db, now, bulks) = (ctx.data.db(), ctx.now, Reply::over(Vec::new(), ctx.out.resp()));
     let mut walk = Walk { filter, db, now, seen: 0, looks: 0, found: 0, bulks };
     let next = if args.at(1) == b"0" {
-        // Any node answers the first call, with a cursor that leads to the right one.
+        // Any node can answer the first call. The returned cursor routes the client to the right node.
         only.or(Slot::new(0)).map(|slot| (slot, Cursor::default()))
     } else {
         let began = parse(args.at(1), &fingerprint).ok_or_else(|| Error::err("Invalid cursor"))?;
@@ -97,7 +98,8 @@ fn clusterscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Walks through consecutive slots of this node, and returns where to go on.
+/// Scans consecutive slots of this node. Returns the slot and position at which to continue, or `None` at the
+/// end.
 fn advance(
     ctx: &mut Ctx<'_>,
     walk: &mut Walk<'_>,
@@ -107,7 +109,8 @@ fn advance(
     let mut next = Some(began);
     while let Some((slot, cursor)) = next.filter(|_| !walk.is_over()) {
         let Some(lane) = ctx.data.visit(ctx.core.lanes().of(slot)) else {
-            // Without an answer, the command runs again when the lane is free.
+            // The lane is busy. If no slot has been scanned yet, leave the command unanswered so that it is
+            // retried when the lane is free.
             if slot != began.0 {
                 ctx.data.has_answer();
             }
@@ -143,7 +146,7 @@ mod tests {
     use crate::commands::test_harness::Desk;
     use std::collections::BTreeSet;
 
-    /// The keys of a whole iteration.
+    /// Runs a complete iteration, and returns its keys.
     fn scan(desk: &mut Desk, options: &str) -> BTreeSet<String> {
         let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
         loop {
@@ -164,7 +167,7 @@ mod tests {
         (0..300).for_each(|n| _ = desk.say(&format!("MSET key{n} v {{b}}{n} v")));
         assert_eq!(scan(&mut desk, "COUNT 20").len(), 600);
         assert_eq!(scan(&mut desk, "MATCH key1? TYPE string").len(), 10);
-        // The tag b is in slot 3300.
+        // The hash tag `b` maps to slot 3300.
         assert_eq!(scan(&mut desk, "SLOT 3300").len(), 300);
         assert_eq!(desk.say("CLUSTER FLUSHSLOT 3300 ASYNC"), "+OK\\r\\n");
         assert_eq!(scan(&mut desk, "").len(), 300);

@@ -1,7 +1,8 @@
-//! SORT and SORT_RO: the elements of a list, a set or a sorted set in another order.
+//! SORT and SORT_RO, which sort the elements of a list, a set or a sorted set.
 //!
-//! BY and GET patterns read keys that the command does not declare. In a cluster these keys must be in the slot of the sorted
-//! key, whose lane is held. On a standalone node they may be anywhere, and the caller takes every lane ([`needs_all_lanes`]).
+//! BY and GET patterns read keys that the command does not declare. In a cluster these keys must be in the
+//! slot of the sorted key, whose lane is locked. On a standalone node they may be in any slot, and the caller
+//! then locks every lane ([`needs_all_lanes`]).
 
 mod pattern;
 
@@ -26,14 +27,14 @@ enum Variant {
     ReadOnly,
 }
 
-/// What is shown of each element.
+/// What one GET option returns for each element.
 #[derive(Debug, Clone, Copy)]
 enum Get<'a> {
-    /// The element.
+    /// The element itself (`GET #`).
     Itself,
-    /// Nothing: a pattern without a place for the element names no key.
+    /// Null, because a pattern without `*` names no key.
     Null,
-    /// The value that a pattern names.
+    /// The value of the key or hash field that the pattern names.
     Lookup(Pattern<'a>),
 }
 
@@ -129,7 +130,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Which of so many elements are shown, as begin and exclusive end.
+    /// Returns the start and the exclusive end of the range that LIMIT selects from `len` elements.
     fn window(&self, len: usize) -> (usize, usize) {
         let begin = usize::try_from(self.offset.max(0)).unwrap_or(usize::MAX).min(len);
         let count = usize::try_from(self.count).unwrap_or(usize::MAX);
@@ -168,7 +169,7 @@ pub(crate) fn needs_all_lanes(core: &NodeCore, spec: &Spec, args: Args<'_>) -> b
         && (3..args.len()).any(leaves_slot)
 }
 
-/// The key that follows the last STORE.
+/// Returns the position of the key that follows the last STORE.
 pub(super) fn destination(args: Args<'_>) -> Option<u32> {
     let (mut i, mut store) = (2, None);
     while i < args.len() {
@@ -197,7 +198,7 @@ pub(super) fn sort_ro(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
     let mut options = Options::read(ctx, args, variant)?;
-    // Lists and sorted sets have an order of their own, which has a direction.
+    // Lists and sorted sets have an inherent order, so DESC reverses them even when BY disables sorting.
     let turns = !options.sorts && options.descending;
     let mut elements: Vec<Box<[u8]>> = match ctx.data.read(args.key(0)).map(Value::of) {
         None => Vec::new(),
@@ -253,7 +254,7 @@ fn put_in_order(ctx: &mut Ctx<'_>, elements: &mut Vec<Box<[u8]>>, options: &Opti
     }
     let number = |element: &[u8]| {
         let text = element.trim_ascii_start();
-        // As C's strtod reads it: nothing at all is 0.
+        // As with C's `strtod`, an empty string parses as 0.
         if text.is_empty() { Some(0.0) } else { parse_float(text) }
     };
     let mut weighed = Vec::with_capacity(elements.len());
@@ -271,7 +272,7 @@ fn put_in_order(ctx: &mut Ctx<'_>, elements: &mut Vec<Box<[u8]>>, options: &Opti
     Ok(())
 }
 
-/// The destination is a list of what would have been shown, or is gone if that is nothing.
+/// Stores the result as a list in the destination key, or deletes that key if the result is empty.
 fn store(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

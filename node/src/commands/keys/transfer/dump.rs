@@ -1,4 +1,4 @@
-//! DUMP: a value as bytes that any Redis from 7.0 on can restore.
+//! DUMP: serializes a value so that Redis 7.0 or later can restore it.
 
 use crate::commands::{Args, Ctx, Outcome};
 use crate::rdb::payload;

@@ -1,4 +1,5 @@
-//! Values on their way between servers: DUMP, RESTORE and MIGRATE, in the form that Redis gives them ([`crate::rdb`]).
+//! Commands that transfer values between servers in Redis' serialization format ([`crate::rdb`]): DUMP,
+//! RESTORE and MIGRATE.
 
 mod dump;
 mod migrate;

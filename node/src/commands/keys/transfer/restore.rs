@@ -1,4 +1,4 @@
-//! RESTORE: a key gets the value that a payload holds, whole and in one step.
+//! RESTORE: atomically sets a key to the value in a DUMP payload.
 
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, Ctx, Outcome};
@@ -11,13 +11,12 @@ use crate::store::{Change, rebuild};
 use capstan_proto::env::UnixMs;
 use std::time::Duration;
 
-/// So many bytes of a text are copied as fast as an element of usual size is found.
+/// The number of string bytes that cost as much work as one typical collection element.
 const BYTES_AN_ELEMENT: usize = 32;
 
-/// What a command line asks for beside the value.
 struct Options {
     replace: bool,
-    /// The time to live is a point in time.
+    /// ABSTTL: the TTL argument is a Unix time in milliseconds.
     absolute: bool,
     idle: Option<Duration>,
     frequency: Option<u8>,
@@ -51,7 +50,7 @@ impl Options {
         Ok(options)
     }
 
-    /// When the key expires, if ever.
+    /// Returns the key's expiry time, if it has one.
     fn expiry(&self, args: Args<'_>, now: UnixMs) -> Result<Option<UnixMs>, Error> {
         let ttl = u64::try_from(args.int(2)?).map_err(|_| Error::err("Invalid TTL value, must be >= 0"))?;
         Ok(match ttl {
@@ -98,7 +97,8 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// As Redis says it; what Redis would have taken is named.
+/// Converts a payload error to Redis' error text. Adds the reason if the value's type is unsupported rather
+/// than corrupt.
 fn refused(refusal: Refusal) -> Error {
     match refusal {
         Refusal::Frame => Error::err("DUMP payload version or checksum are wrong"),
@@ -109,10 +109,10 @@ fn refused(refusal: Refusal) -> Error {
     }
 }
 
-/// How much there is to read.
+/// Estimates the work of RESTORE from the size of the payload.
 pub(super) fn work(args: Args<'_>, _: &Value<'_>) -> usize {
     let payload = args.at(3);
-    // An element of a collection may take two bytes, and fewer where elements repeat.
+    // A collection element may take as little as two bytes, or less if elements repeat.
     let is_text = payload.first() == Some(&form::TEXT);
     if is_text { payload.len() / BYTES_AN_ELEMENT } else { payload.len() }
 }
@@ -122,7 +122,7 @@ mod tests {
     use crate::commands::test_harness::Desk;
     use crate::rdb::crc64;
 
-    /// What DUMP answers, without the reply around it.
+    /// Returns the payload that DUMP replies with, without the RESP framing.
     fn dumped(desk: &mut Desk, key: &[u8]) -> Vec<u8> {
         let reply = desk.run(&[b"DUMP", key]);
         let from = reply.iter().position(|byte| *byte == b'\n').expect("a length") + 1;

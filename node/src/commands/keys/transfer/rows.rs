@@ -1,4 +1,4 @@
-//! The rows of the commands that carry values between servers.
+//! Command table rows for DUMP, RESTORE and MIGRATE.
 
 use super::{dump, migrate, restore};
 use crate::commands::framework::table::{
@@ -6,7 +6,7 @@ use crate::commands::framework::table::{
 };
 use crate::commands::framework::work;
 
-/// What RESTORE and its twin have in common.
+/// The row of RESTORE, which is also the base for RESTORE-ASKING.
 const RESTORE: Spec = Spec {
     name: "restore",
     arity: -4,
@@ -15,7 +15,7 @@ const RESTORE: Spec = Spec {
     since: "2.6.0",
     categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
     complexity: "O(n), n = bytes of the value",
-    summary: "Makes a key with the value that DUMP has told, here or elsewhere",
+    summary: "Creates a key from a value serialized by DUMP on this or another server",
     args: &[
         Arg::key("key"),
         Arg::integer("ttl"),
@@ -31,7 +31,6 @@ const RESTORE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "dump",
@@ -40,7 +39,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::READS,
         since: "2.6.0",
         complexity: "O(n), n = bytes of the value",
-        summary: "Tells a value as bytes that RESTORE takes, here and on any Redis from 7.0 on",
+        summary: "Serializes a value for RESTORE on Capstan or on Redis 7.0 and later",
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output"],
         work: Some(work::all),
@@ -96,7 +95,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: RESTORE.flags.union(Flags::ASKING).union(Flags::SYSTEM),
         group: Group::Server,
         since: "3.0.0",
-        summary: "RESTORE into a slot that is on its way here: what MIGRATE sends",
+        summary: "Like RESTORE, for a slot that this node is importing; sent by MIGRATE",
         ..RESTORE
     },
 ];

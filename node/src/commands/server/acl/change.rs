@@ -1,7 +1,7 @@
 //! ACL SETUSER, DELUSER, LOAD and SAVE.
 //!
-//! In a cluster this node computes the new users, and the meta group commits them if nobody has changed the same ones
-//! meanwhile. Otherwise they are computed again.
+//! In a cluster, this node computes the new users, and the meta group commits them unless the same users have
+//! changed meanwhile. In that case the node computes them again.
 
 use crate::acl::table::{Table, UserMap};
 use crate::acl::user::{User, check_name};
@@ -19,11 +19,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A change is tried again for this long, while the node registers or other changes come first.
+/// How long a change is retried while the node has not registered, or conflicts with other changes.
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// What a client asks for.
+/// The change that a client requests.
 enum Wish {
     Set(OwnedArgs),
     Delete(OwnedArgs),
@@ -31,7 +31,7 @@ enum Wish {
 }
 
 impl Wish {
-    /// The users afterwards, and the reply.
+    /// Returns the resulting users and the encoded reply.
     fn apply(&self, acl: &Acl, table: &Table) -> Result<(UserMap, Vec<u8>), Error> {
         let ok = b"+OK\r\n".to_vec();
         match self {
@@ -124,7 +124,8 @@ fn change(ctx: &mut Ctx<'_>, wish: Wish) -> Outcome {
     Ok(())
 }
 
-/// Returns the reply once no node executes commands by the old users.
+/// Commits the change through the meta group. Returns the reply once no node runs commands under the old
+/// users.
 async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> {
     let began = core.now();
     loop {
@@ -152,7 +153,8 @@ async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> 
     }
 }
 
-/// Has CONFIG REWRITE write the users of a standalone node without an `aclfile`, and protects a file that gets a password.
+/// Prepares for CONFIG REWRITE. On a standalone node without an `aclfile`, copies the users into the `user`
+/// setting. Restricts the file's permissions if it will contain a password.
 pub(crate) fn before_rewrite(core: &NodeCore) {
     let (acl, config, table) = (&core.acl, core.config(), core.acl.table());
     if core.engine.mode == Mode::Emulated && acl.file().is_none() {
@@ -161,7 +163,8 @@ pub(crate) fn before_rewrite(core: &NodeCore) {
         if !file::read_setting(&config.text(Key::User), &acl.reader())
             .is_ok_and(|users| written(users) == all)
         {
-            // A line that only repeats `requirepass` would keep today's password in force after that setting is edited.
+            // A line that only repeats `requirepass` would keep the current password in force after that
+            // setting is edited.
             let implied = written(UserMap::new());
             let lines = Vec::from_iter(all.lines().filter(|line| *line != implied)).join("\n");
             config.apply(vec![Change { key: Key::User, value: Value::Text(lines), raised_from: None }]);

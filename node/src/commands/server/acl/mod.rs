@@ -11,7 +11,7 @@ use crate::acl::catalog::{Catalog, Entry};
 use crate::commands::framework::categories::Categories;
 use crate::commands::framework::lookup::{Command, CommandTable};
 
-/// The command table as rules see it.
+/// Builds the ACL catalog from the command table.
 pub(crate) fn catalog(table: &CommandTable) -> Catalog {
     let entry = |row: &Command| Entry {
         name: row.spec.full_name(),

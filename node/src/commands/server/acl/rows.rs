@@ -1,4 +1,4 @@
-//! The rows of ACL.
+//! The command table rows of ACL and its subcommands.
 
 use super::{change, show};
 use crate::commands::framework::help;
@@ -6,14 +6,15 @@ use crate::commands::{Arg, Flags, Group, Handler, Spec};
 
 const ANYONE: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE);
 const ADMIN: Flags = ANYONE.union(Flags::ADMIN);
-/// Clients send a change to every node. In a cluster the first one does it all, and the others find it done.
+/// Tips that make clients send a change to every node. In a cluster, the first node commits it, and the
+/// others find nothing left to do.
 const TO_ALL: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
-/// What the rows of this family have in common.
+/// The defaults for the rows of this family.
 const BASE: Spec =
     Spec { container: "acl", arity: 2, flags: ADMIN, group: Group::Server, since: "6.0.0", ..Spec::DEFAULT };
 
-/// The family.
+/// The command table rows of this family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "acl",
     container: "",
@@ -31,7 +32,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         flags: ANYONE,
         complexity: "O(n), n = commands",
-        summary: "Lists the categories, or the commands of one",
+        summary: "Lists the ACL categories, or the commands in one category",
         args: &[Arg::string("category").optional()],
         run: Handler::Node(show::cat),
         ..BASE
@@ -51,7 +52,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "dryrun",
         arity: -4,
         since: "7.0.0",
-        summary: "Tells whether a user may run a command, without running it",
+        summary: "Checks whether a user may run a command, without running it",
         args: &[Arg::string("username"), Arg::string("command"), Arg::string("arg").optional().multiple()],
         run: Handler::Node(show::dryrun),
         ..BASE

@@ -6,13 +6,13 @@ use crate::commands::framework::permit::check;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::{Error, Reply};
 
-/// ACL GENPASS gives this many bits unless it is told otherwise, and at most the second number.
+/// The default and the maximum number of bits for ACL GENPASS.
 const BITS: i64 = 256;
 const BITS_MAX: i64 = 4096;
-/// ACL LOG shows this many entries unless it is told otherwise.
+/// The default number of entries that ACL LOG shows.
 const LOG_SHOWN: i64 = 10;
 
-/// The one optional argument of a subcommand.
+/// Returns a subcommand's single optional argument, or an error if there are more.
 fn optional(args: Args<'_>) -> Result<Option<&[u8]>, Error> {
     if args.len() > 3 {
         let name = String::from_utf8_lossy(args.at(1));

@@ -1,36 +1,36 @@
-//! Which clients CLIENT KILL and CLIENT LIST mean. Pure.
+//! Parses and evaluates the filters of CLIENT KILL and CLIENT LIST. Performs no I/O.
 
 use crate::clients::Client;
 use crate::commands::Args;
 use crate::resp::Error;
 
-/// A client matches when it matches all that is set.
+/// A client matches if it meets every criterion that is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Filter {
     ids: Option<Vec<u64>>,
     from: Option<String>,
     to: Option<String>,
     user: Option<String>,
-    /// A kind of client that this node has none of (replicas).
+    /// Set for the types MASTER, SLAVE and REPLICA, which no client connection has.
     nobody: bool,
     is_subscriber: Option<bool>,
     skip_me: Option<bool>,
 }
 
 impl Filter {
-    /// `CLIENT KILL ip:port`.
+    /// Builds the filter for the old form `CLIENT KILL ip:port`.
     #[must_use]
     pub(crate) fn from_address(address: &[u8]) -> Self {
         Self { from: Some(String::from_utf8_lossy(address).into()), skip_me: Some(false), ..Self::default() }
     }
 
-    /// `ID …`: one of these.
+    /// Builds the filter for `ID ...`, which matches any of `ids`.
     #[must_use]
     pub(crate) fn of_ids(ids: Vec<u64>) -> Self {
         Self { ids: Some(ids), ..Self::default() }
     }
 
-    /// `TYPE …`.
+    /// Builds the filter for `TYPE kind`.
     pub(crate) fn of_type(kind: &[u8]) -> Result<Self, Error> {
         let is = |word: &str| kind.eq_ignore_ascii_case(word.as_bytes());
         if is("normal") || is("pubsub") {
@@ -42,7 +42,7 @@ impl Filter {
         Err(Error::err(format!("Unknown client type '{}'", String::from_utf8_lossy(kind))))
     }
 
-    /// The options of `CLIENT KILL`, from argument 2 on.
+    /// Parses the options of `CLIENT KILL`, starting at argument 2.
     pub(crate) fn read(args: Args<'_>, users: &crate::acl::table::Table) -> Result<Self, Error> {
         let mut filter = Self::default();
         let mut at = 2;
@@ -79,7 +79,7 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Whether it means this client; the caller is looked at by [`Self::spares_caller`].
+    /// Returns whether `client` matches. SKIPME is not applied here: see [`Self::spares_caller`].
     #[must_use]
     pub(crate) fn takes(&self, client: &Client) -> bool {
         !self.nobody
@@ -90,7 +90,7 @@ impl Filter {
             && self.user.as_ref().is_none_or(|user| *user == client.names().user)
     }
 
-    /// Whether the one who kills stays: unless it said otherwise.
+    /// Returns whether CLIENT KILL skips the calling client, which is the default (SKIPME YES).
     #[must_use]
     pub(crate) fn spares_caller(&self) -> bool {
         self.skip_me.unwrap_or(true)

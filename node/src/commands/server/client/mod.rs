@@ -1,4 +1,4 @@
-//! CLIENT: connections, as seen and managed from one of them.
+//! CLIENT: inspects and manages connections.
 
 mod filter;
 pub(crate) mod pause;
@@ -26,7 +26,8 @@ const TYPES: &[Arg] = &[
     Arg::word("pubsub", "PUBSUB"),
 ];
 
-/// CLIENT LIST was taught types when replicas had their name already.
+/// The client types of CLIENT LIST. Unlike `TYPES`, it omits SLAVE: the TYPE filter arrived in the same Redis
+/// version as the name REPLICA.
 const LISTED_TYPES: &[Arg] = &[
     Arg::word("normal", "NORMAL"),
     Arg::word("master", "MASTER"),
@@ -34,7 +35,7 @@ const LISTED_TYPES: &[Arg] = &[
     Arg::word("pubsub", "PUBSUB"),
 ];
 
-/// What every row of this family has in common.
+/// Defaults for the CLIENT rows.
 pub(super) const BASE: Spec = Spec {
     container: "client",
     arity: 2,
@@ -44,14 +45,13 @@ pub(super) const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "client",
     container: "",
     arity: -2,
     flags: Flags::empty(),
     complexity: "That of the subcommand",
-    summary: "Shows, names and ends connections",
+    summary: "Inspects, configures and closes client connections",
     subcommands: SUBCOMMANDS,
     ..BASE
 }];
@@ -71,7 +71,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "getname",
         since: "2.6.9",
-        summary: "Tells the name that SETNAME gave this connection",
+        summary: "Returns the connection name set by CLIENT SETNAME",
         run: Handler::Node(getname),
         ..BASE
     },
@@ -87,7 +87,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "id",
         since: "5.0.0",
-        summary: "Tells this connection's number",
+        summary: "Returns the id of this connection",
         run: Handler::Node(id),
         ..BASE
     },
@@ -104,7 +104,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -3,
         flags: ADMIN,
         complexity: "O(n), n = connections",
-        summary: "Ends connections by address, number, type or user",
+        summary: "Closes connections by address, id, type or user",
         args: &[Arg::one_of(
             "filter",
             &[
@@ -134,7 +134,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         flags: ADMIN,
         complexity: "O(n), n = connections",
-        summary: "Shows the connections, a line each",
+        summary: "Lists client connections, one per line",
         args: &[
             Arg::one_of("client-type", LISTED_TYPES).with_token("TYPE").since("5.0.0").optional(),
             Arg::block("id", &[Arg::integer("client-id").multiple()])
@@ -150,7 +150,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "maint_notifications",
         arity: -3,
         since: "8.0.0",
-        summary: "Has this connection told when slots move and when its shard fails over",
+        summary: "Notifies this connection of slot migrations and of failovers of its shard",
         args: &[
             Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
             Arg::string("type").with_token("MOVING-ENDPOINT-TYPE").optional(),
@@ -163,7 +163,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: 3,
         flags: ADMIN,
         since: "7.0.0",
-        summary: "Spares this connection when memory for clients runs short",
+        summary: "Exempts this connection from eviction at the client memory limit",
         args: ON_OFF,
         run: Handler::Node(no_evict),
         ..BASE
@@ -172,7 +172,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "no-touch",
         arity: 3,
         since: "7.2.0",
-        summary: "Lets this connection look at keys without making them seem used",
+        summary: "Stops this connection's commands from updating the LRU and LFU data of keys",
         args: ON_OFF,
         run: Handler::Node(no_touch),
         ..BASE
@@ -182,7 +182,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -3,
         flags: ADMIN,
         since: "2.9.50",
-        summary: "Suspends all commands, or all writes, for some milliseconds",
+        summary: "Suspends all commands, or only writes, for a given number of milliseconds",
         args: &[
             Arg::integer("timeout"),
             Arg::one_of("mode", &[Arg::word("write", "WRITE"), Arg::word("all", "ALL")])
@@ -197,7 +197,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "reply",
         arity: 3,
         since: "3.2.0",
-        summary: "Turns answers off and on, or leaves out the next one",
+        summary: "Turns replies on or off, or skips the next reply",
         args: &[Arg::one_of(
             "action",
             &[Arg::word("on", "ON"), Arg::word("off", "OFF"), Arg::word("skip", "SKIP")],
@@ -209,7 +209,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "setinfo",
         arity: 4,
         since: "7.2.0",
-        summary: "Tells the server which client library this is, for CLIENT LIST",
+        summary: "Sets the client library name or version shown by CLIENT LIST",
         args: &[Arg::one_of(
             "attr",
             &[
@@ -225,7 +225,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "setname",
         arity: 3,
         since: "2.6.9",
-        summary: "Names this connection, for CLIENT LIST",
+        summary: "Sets the connection name shown by CLIENT LIST",
         args: &[Arg::string("connection-name")],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         run: Handler::Node(setname),
@@ -238,7 +238,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -3,
         flags: ADMIN,
         since: "5.0.0",
-        summary: "Ends another connection's wait for an element",
+        summary: "Unblocks another connection that is waiting in a blocking command",
         args: &[
             Arg::integer("client-id"),
             Arg::one_of("unblock-type", &[Arg::word("timeout", "TIMEOUT"), Arg::word("error", "ERROR")])
@@ -252,13 +252,14 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: ADMIN,
         since: "6.2.0",
         complexity: "O(n), n = paused connections",
-        summary: "Ends the pause that CLIENT PAUSE began",
+        summary: "Ends a pause started by CLIENT PAUSE",
         run: Handler::Node(pause::unpause),
         ..BASE
     },
 ];
 
-/// The connection's own record. Every connection has one; only a session made by a test has not.
+/// Returns the `Client` record of the calling connection. Fails for a session that has no connection, as in
+/// tests.
 pub(super) fn own(ctx: &Ctx<'_>) -> Result<Arc<Client>, Error> {
     ctx.session.client.clone().ok_or_else(|| Error::err("this session has no connection"))
 }
@@ -268,7 +269,8 @@ fn shown(ctx: &Ctx<'_>, client: &Client) -> String {
     line::of(client, ctx.core.now(), name)
 }
 
-/// Unknown capabilities are ignored, as in Valkey. Its only one, `redirect`, asks for what a cluster node does anyway.
+/// Accepts and ignores all capabilities. Valkey also ignores unknown ones, and the only one it knows,
+/// `redirect`, asks for what a cluster node does anyway.
 fn capa(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.out.ok();
     Ok(())
@@ -296,7 +298,8 @@ fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The record is written after a batch; the one who asks must be seen as it is now.
+/// Updates the caller's `Client` record. It is normally updated only after a batch of commands, but CLIENT
+/// INFO and CLIENT LIST must show the caller's current state.
 fn note_own(ctx: &Ctx<'_>, client: &Client, args: Args<'_>) {
     let header = |count: usize| "*\r\n".len() + count.to_string().len();
     let bulks = args.from(0).map(|arg| header(arg.len()) + arg.len() + "\r\n".len());
@@ -326,7 +329,7 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let mut text = String::new();
     let here = ctx.core.clients.list();
-    // One that was cut off a moment ago is gone for whoever asks, though its connection may still be ending.
+    // Skip clients that were just killed, even if their connections are still closing.
     for client in here.iter().filter(|client| !client.is_killed() && filter.takes(client)) {
         text.push_str(&shown(ctx, client));
         text.push('\n');
@@ -342,13 +345,13 @@ fn kill(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         if old_form { Filter::from_address(args.at(2)) } else { Filter::read(args, &ctx.core.acl.table())? };
     let mut killed = 0;
     let here = ctx.core.clients.list();
-    // One that was cut off a moment ago is gone for whoever asks, though its connection may still be ending.
+    // Skip clients that were just killed, even if their connections are still closing.
     for client in here.iter().filter(|client| !client.is_killed() && filter.takes(client)) {
         if Some(client.id) == me {
             if filter.spares_caller() {
                 continue;
             }
-            // The answer leaves first.
+            // Close the caller's own connection only after the reply has been sent.
             ctx.session.closing = true;
         } else {
             client.kill();
@@ -419,7 +422,8 @@ fn on_or_off(args: Args<'_>) -> Result<bool, Error> {
     }
 }
 
-/// The type of endpoint is that of MOVING, which no node sends: addresses are told as in MOVED.
+/// `CLIENT MAINT_NOTIFICATIONS`. The endpoint type is validated and ignored, because it applies to the MOVING
+/// notification, which nodes never send. Notifications give addresses in the same form as MOVED.
 fn maint_notifications(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     const ENDPOINTS: [&str; 5] = ["internal-ip", "internal-fqdn", "external-ip", "external-fqdn", "none"];
     let names_type = args.len() == 5
@@ -466,7 +470,7 @@ fn reply(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     } else if args.is(2, "off") {
         ctx.session.reply = ReplyMode::Off;
     } else if args.is(2, "skip") {
-        // While replies are off, skipping one changes nothing.
+        // SKIP has no effect while replies are off.
         if ctx.session.reply != ReplyMode::Off {
             ctx.session.reply = ReplyMode::SkipNext;
         }

@@ -57,8 +57,8 @@ pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Takes and releases each lane from `first` on, which waits out the commands that began before the pause. Stops at a lane
-/// that a long command holds.
+/// Locks and releases each lane from `first` on, to wait for commands that began before the pause. Returns
+/// the first lane that a long command holds, if any.
 fn first_busy(core: &NodeCore, first: usize) -> Option<Busy> {
     (first..core.lanes().count()).find_map(|lane| core.lanes().claim(lane, Patience::Worker).err())
 }
@@ -73,8 +73,8 @@ pub(super) fn unpause(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Stops a command that the pause applies to. Any other runs during a pause with the returned guard, so that it deletes no
-/// expired key. The caller holds the command's lanes.
+/// Returns `Err` if CLIENT PAUSE applies to the command. For a command that may run during the pause, returns
+/// a guard that keeps it from deleting expired keys. The caller must hold the command's lanes.
 #[inline(always)]
 pub(crate) fn check(
     core: &NodeCore,
@@ -104,7 +104,7 @@ fn check_paused(
     if session.is_paused { Err(Stop::Held) } else { Ok(Some(KeepExpired::begin())) }
 }
 
-/// Whether Redis would count the command as one that may reach its replicas.
+/// Returns whether Redis would treat the command as one that may be propagated to replicas.
 pub(crate) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> bool {
     match (spec.container, spec.name) {
         ("", "eval" | "evalsha" | "fcall") => {
@@ -118,7 +118,7 @@ pub(crate) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> boo
     }
 }
 
-/// The fields of `INFO clients`, as Valkey names them.
+/// Returns the pause fields of `INFO clients`, under Valkey's names.
 pub(crate) fn info_fields(pause: Option<(Mode, Duration)>) -> [(&'static str, String); 3] {
     let (reason, actions, left) = match pause {
         None => ("none", "none", Duration::ZERO),

@@ -9,14 +9,15 @@ use crate::resp::Error;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-/// A client has at most so many prefixes. Each is compared with all its others, and with every changed key.
+/// Maximum prefixes per client. Each prefix is compared with the client's other prefixes, and with every
+/// changed key.
 const PREFIXES_MAX: usize = 1024;
 
 pub(super) const CACHING: Spec = Spec {
     name: "caching",
     arity: 3,
     since: "6.0.0",
-    summary: "Says whether the keys of the next command are tracked",
+    summary: "Sets whether the keys of the next command are tracked",
     args: &[Arg::one_of("mode", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])],
     run: Handler::Node(caching),
     ..BASE
@@ -76,7 +77,7 @@ fn tracking(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The arguments after ON or OFF.
+/// The parsed arguments after ON or OFF.
 #[derive(Default)]
 struct Words<'a> {
     redirect: Option<(u64, Weak<Client>)>,
@@ -121,7 +122,7 @@ impl<'a> Words<'a> {
         Ok(words)
     }
 
-    /// The options that follow the `old` ones.
+    /// Validates these arguments against the client's `old` options, and returns its new options.
     fn options(self, old: Option<&Options>) -> Result<Options, Error> {
         let switch = |what: &str| {
             Error::err(format!(

@@ -1,14 +1,15 @@
-//! How a command's row is shown: the ten elements of COMMAND INFO and the map of COMMAND DOCS.
+//! Formats a command's row for COMMAND INFO (an array of ten elements) and COMMAND DOCS (a map).
 //!
-//! Everything here derives from the row; what the row does not say is not shown. go-redis refuses an entry with any
-//! other number of elements, redis-cli takes its hints from the arguments, redis-py takes key positions from both.
+//! All output is derived from the row. Clients depend on the details: go-redis rejects an entry with any
+//! other number of elements, redis-cli builds its hints from the arguments, and redis-py reads key positions
+//! from both replies.
 
 use crate::commands::framework::table::{
     Arg, ArgKind, Categories, Flags, KeySpec, KeyUse, Keys, Place, Shown, Spec,
 };
 use crate::resp::Reply;
 
-/// The entry of COMMAND and COMMAND INFO.
+/// Writes one entry of COMMAND or COMMAND INFO.
 pub(crate) fn entry(out: &mut Reply, spec: &Spec) {
     out.array(10);
     out.bulk(spec.full_name().as_bytes());
@@ -31,7 +32,8 @@ pub(crate) fn entry(out: &mut Reply, spec: &Spec) {
     spec.subcommands.iter().for_each(|sub| entry(out, sub));
 }
 
-/// What is done to the keys, where they begin, and how to find them from there.
+/// Writes a key specification: its flags, where the search for keys begins, and how to find the keys from
+/// there.
 fn key_spec(out: &mut Reply, spec: &KeySpec) {
     out.map(3);
     out.bulk(b"flags");
@@ -54,7 +56,7 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
     out.bulk(b"find_keys");
     match spec.place {
         Place::Run { first, last, step } => {
-            // Counted from the first key, unless counted from the end.
+            // `lastkey` is relative to the first key, or to the end of the command if negative.
             let last = if last < 0 { last.into() } else { i64::from(last) - i64::from(first) };
             range(out, last, step.into());
         }
@@ -77,7 +79,8 @@ fn range(out: &mut Reply, last: i64, step: i64) {
     kind_and_spec(out, "range", &[("lastkey", last), ("keystep", step), ("limit", 0)]);
 }
 
-/// The word is looked for from an argument on; if that is counted from the end, towards the beginning.
+/// Writes a `begin_search` of type `keyword`. The search for `word` starts at argument `from`; a negative
+/// `from` counts from the end and searches backwards.
 fn behind_word(out: &mut Reply, word: &str, from: i64) {
     out.map(2);
     out.bulk(b"type");
@@ -90,7 +93,8 @@ fn behind_word(out: &mut Reply, word: &str, from: i64) {
     out.int(from);
 }
 
-/// What is done to a key, as a set of words. One more may say how sure that is.
+/// Writes the flags of a key as a set. `extra_flag` is appended if present, for example `incomplete` or
+/// `variable_flags`.
 pub(crate) fn key_use(out: &mut Reply, usage: KeyUse, sure: Option<&'static str>) {
     let words = usage.words().chain(sure);
     out.set(words.clone().count());
@@ -109,7 +113,7 @@ fn kind_and_spec(out: &mut Reply, kind: &str, numbers: &[(&str, i64)]) {
     }
 }
 
-/// The name and the map of COMMAND DOCS.
+/// Writes the command's name and its COMMAND DOCS map.
 pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
     out.bulk(spec.full_name().as_bytes());
     let (history, args, subs) = (spec.history, spec.args, spec.subcommands);
@@ -163,8 +167,8 @@ pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
     }
 }
 
-/// Which of the command's key specifications an argument belongs to. The keys are told in their order; if there are
-/// more than specifications, the last one is about them all.
+/// Returns the index of the key specification that `arg` belongs to. Key arguments are matched to
+/// specifications in order, counted in `keys_seen`, and any surplus keys belong to the last specification.
 fn key_spec_of(arg: &Arg, keys: Keys, keys_seen: &mut usize) -> Option<usize> {
     let is_hidden = |spec: &KeySpec| matches!(spec.place, Place::Hidden);
     let specs = keys.specs().iter();

@@ -1,4 +1,4 @@
-//! COMMAND: the table of commands, told to clients.
+//! COMMAND: describes the command table to clients.
 
 mod describe;
 
@@ -14,7 +14,7 @@ const NAMES: &[Arg] = &[Arg::string("command-name").optional().multiple()];
 const COMMAND_LINE: &[Arg] = &[Arg::string("command"), Arg::string("arg").optional().multiple()];
 const TIPS: &[&str] = &["nondeterministic_output_order"];
 
-/// What every row of this family has in common.
+/// Defaults for the COMMAND rows.
 const BASE: Spec = Spec {
     container: "command",
     arity: 2,
@@ -25,7 +25,6 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "command",
     container: "",
@@ -39,13 +38,13 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
 }];
 
 static SUBCOMMANDS: &[Spec] = &[
-    Spec { name: "count", summary: "Tells how many commands there are", run: Handler::Node(count), ..BASE },
+    Spec { name: "count", summary: "Returns the number of supported commands", run: Handler::Node(count), ..BASE },
     Spec {
         name: "docs",
         arity: -2,
         since: "7.0.0",
         complexity: "O(n), n = commands asked for",
-        summary: "Explains commands: what they do, cost and take",
+        summary: "Returns the summary, complexity and arguments of commands",
         args: NAMES,
         tips: TIPS,
         run: Handler::Node(docs),
@@ -55,7 +54,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "getkeys",
         arity: -3,
         complexity: "O(n), n = arguments",
-        summary: "Picks the keys out of a command line",
+        summary: "Returns the key arguments of a command line",
         args: COMMAND_LINE,
         run: Handler::Node(getkeys),
         ..BASE
@@ -65,7 +64,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -3,
         since: "7.0.0",
         complexity: "O(n), n = arguments",
-        summary: "Picks the keys out of a command line and says what happens to each",
+        summary: "Returns the key arguments of a command line with their access flags",
         args: COMMAND_LINE,
         run: Handler::Node(getkeysandflags),
         ..BASE
@@ -93,7 +92,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         since: "7.0.0",
         complexity: "O(n), n = commands",
-        summary: "Names the commands, all or those of a category or pattern",
+        summary: "Lists command names, optionally filtered by category or pattern",
         args: &[Arg::one_of(
             "filterby",
             &[
@@ -111,12 +110,12 @@ static SUBCOMMANDS: &[Spec] = &[
     },
 ];
 
-/// The rows that are no subcommands.
+/// Iterates over the rows of all commands, without their subcommands.
 fn top_level(table: &CommandTable) -> impl Iterator<Item = &'static Spec> + Clone {
     table.all().iter().map(|command| command.spec).filter(|spec| spec.container.is_empty())
 }
 
-/// The row of `get` or of `client|kill`.
+/// Looks up the row for a name such as `get` or `client|kill`.
 fn named(table: &CommandTable, name: &[u8]) -> Option<&'static Spec> {
     let mut parts = name.splitn(2, |&b| b == b'|');
     let command = table.command(parts.next()?)?;
@@ -186,7 +185,8 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The keys of the command line that begins at argument 2, and what it does to each.
+/// Returns the position and use of each key in the command line that starts at argument 2. Positions are
+/// relative to that command line.
 fn keys_of(table: &CommandTable, args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, Error> {
     let line = args.tail(2);
     let command = table.command(line.at(0)).ok_or_else(|| Error::err("Invalid command specified"))?;

@@ -1,6 +1,8 @@
-//! DEBUG DIGEST-VALUE: what a value comes to in 20 bytes, the same for equal values and the same as in Redis.
+//! DEBUG DIGEST-VALUE: computes a 20-byte digest of a value. Equal values have equal digests, which match
+//! those of Redis.
 //!
-//! Order counts in a list, a stream and an array only: what the elements of another collection come to is added up by XOR.
+//! Element order matters only in lists, streams and arrays. For other collections the digests of the elements
+//! are combined with XOR.
 
 use super::sha1::{Digest, sha1};
 use crate::commands::{Args, Ctx, Outcome};
@@ -11,13 +13,14 @@ use crate::store::object::{Array, Value};
 use crate::store::{Entry, Lane};
 use capstan_proto::slot::Slot;
 
-/// What an expiry comes to, whenever that is.
+/// Mixed into the digest of a key that has an expiry. The deadline itself is not included.
 const EXPIRES: &[u8] = b"!!expire!!";
 const FIELD_EXPIRES: &[u8] = b"!!hexpire!!";
-/// So many indexes without a value take about a fifth of a second.
+/// Maximum number of empty array indexes that are digested as Redis does. This many take about 0.2 s.
 const GAPS_MAX: u64 = 1_000_000;
 
-/// `DEBUG DIGEST-VALUE key ...`: forty zeros for a key that is not there. Looks at what is here, whoever serves the slot.
+/// `DEBUG DIGEST-VALUE key ...`. Replies with 40 zeros for a missing key. Reads the local data, even if
+/// another node serves the slot.
 pub(super) fn of_values(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (db, now, lanes) = (ctx.data.db(), ctx.now, ctx.data.lanes());
     ctx.out.array(args.len() - 2);
@@ -32,18 +35,18 @@ pub(super) fn of_values(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Adds bytes wherever they stand.
+/// Mixes `bytes` into `digest` so that the order of calls does not matter.
 fn add(digest: &mut Digest, bytes: &[u8]) {
     digest.iter_mut().zip(sha1(bytes)).for_each(|(sum, byte)| *sum ^= byte);
 }
 
-/// Adds bytes behind all that was added.
+/// Mixes `bytes` into `digest` so that the order of calls matters.
 fn append(digest: &mut Digest, bytes: &[u8]) {
     add(digest, bytes);
     *digest = sha1(digest);
 }
 
-/// Two texts that belong together.
+/// Returns the digest of an ordered pair, such as a field and its value.
 fn pair(first: &[u8], second: &[u8]) -> Digest {
     let mut digest = [0; 20];
     append(&mut digest, first);
@@ -51,8 +54,9 @@ fn pair(first: &[u8], second: &[u8]) -> Digest {
     digest
 }
 
-/// Redis adds every index without a value too, which may take for ever. An array with more than [`GAPS_MAX`] gets a digest of
-/// its own here, from indexes and values.
+/// Mixes an array into `digest`. Redis also digests every empty index, which can take practically forever. An
+/// array with more than [`GAPS_MAX`] empty indexes is therefore digested from its indexes and values, and its
+/// digest differs from Redis'.
 fn append_array(digest: &mut Digest, array: &Array) {
     let (is_like_redis, mut next) = (array.length() - array.count() as u64 <= GAPS_MAX, 0);
     for (index, value) in array.iter() {
@@ -68,7 +72,7 @@ fn append_array(digest: &mut Digest, array: &Array) {
 
 fn of_entry(entry: &Entry) -> Digest {
     let mut digest = [0; 20];
-    // The types by their numbers in Redis.
+    // The digest starts with Redis' number for the type.
     let mut begin = |kind: u32| append(&mut digest, &kind.to_be_bytes());
     match Value::of(entry) {
         Value::Text(text) => {
@@ -102,7 +106,7 @@ fn of_entry(entry: &Entry) -> Digest {
             begin(7);
             append_array(&mut digest, array);
         }
-        // As in Redis, groups do not count.
+        // As in Redis, consumer groups are not included.
         Value::Stream(stream) => {
             begin(6);
             for record in stream.entries.from(Id::MIN) {

@@ -9,20 +9,19 @@ use crate::config::Key;
 use crate::resp::Error;
 use rustix::process::{Signal, getpid, kill_process};
 
-/// What every row of this family has in common.
+/// Defaults for the DEBUG rows.
 const BASE: Spec = Spec {
     group: Group::Server,
     flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     ..Spec::DEFAULT
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "debug",
     arity: -2,
     flags: BASE.flags.union(Flags::SYSTEM),
     complexity: "That of the subcommand",
-    summary: "Looks into the server, where enable-debug-command allows it",
+    summary: "Runs debugging subcommands, if enable-debug-command allows it",
     subcommands: &[
         Spec {
             name: "digest-value",
@@ -30,7 +29,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             arity: -2,
             flags: BASE.flags.union(Flags::LONG).union(Flags::WHOLE_NODE),
             complexity: "O(n), n = bytes of the values",
-            summary: "Tells a digest of each value, by which copies are compared",
+            summary: "Returns a digest of each key's value, for comparing copies",
             args: &[Arg::string("key").optional().multiple()],
             run: Handler::Node(digest_value),
             ..BASE
@@ -47,7 +46,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             name: "segfault",
             container: "debug",
             arity: 2,
-            summary: "Ends the server's process as a fault in memory would",
+            summary: "Crashes the server process as a segmentation fault would",
             run: Handler::Node(segfault),
             ..BASE
         },
@@ -65,17 +64,17 @@ fn show_help(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     help::show(&mut ctx.narrow(), args)
 }
 
-/// For tests of what comes after.
+/// Crashes the process with SIGSEGV, for testing crash handling.
 fn segfault(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     allowed(ctx)?;
-    // The first signal may only take away the handler that looks for overflows of the stack.
+    // Send the signal twice: the first one may only uninstall Rust's stack overflow handler.
     for _ in 0..2 {
         let _ = kill_process(getpid(), Signal::SEGV);
     }
     std::process::abort()
 }
 
-/// Whether this client may look.
+/// Fails unless `enable-debug-command` allows DEBUG for this client.
 fn allowed(ctx: &Ctx<'_>) -> Outcome {
     let is_local =
         || ctx.session.client.as_ref().is_none_or(|client| client.from.ip().to_canonical().is_loopback());
@@ -111,7 +110,7 @@ mod tests {
         ] {
             desk.say(line);
         }
-        // What Redis 7.0.15 says after the same commands.
+        // The replies of Redis 7.0.15 after the same commands.
         let digests = [
             "2ce3f57ae020966eb041fa6a47e5221ee0d42d6b",
             "09eb1fc9381ee92790d59930ab462945f8cd948b",

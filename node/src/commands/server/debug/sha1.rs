@@ -1,13 +1,11 @@
-//! SHA-1 (RFC 3174), for digests that have to equal those of Redis. It protects nothing.
+//! SHA-1 (RFC 3174), for digests that must equal those of Redis. It is not used for security.
 
-/// What a digest has.
 pub(super) type Digest = [u8; 20];
 
-/// The bytes of a block, and where in the last one the length of everything stands.
+/// The block size in bytes. `LENGTH_AT` is the offset of the message length in the last block.
 const BLOCK: usize = 64;
 const LENGTH_AT: usize = 56;
 
-/// The digest of some bytes.
 pub(super) fn sha1(bytes: &[u8]) -> Digest {
     let mut state = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0];
     let (blocks, rest) = bytes.as_chunks::<BLOCK>();
@@ -58,7 +56,7 @@ fn digests_are_those_of_the_standard_at_every_length_around_a_block() {
     let two_blocks = b"abcdbcdecdefdefgefghfghighijhijkijkljklmklmnlmnomnopnopq";
     assert_eq!(hex(sha1(two_blocks)), "84983e441c3bd26ebaae4aa1f95129e5e54670f1");
     assert_eq!(hex(sha1(&vec![b'a'; 1_000_000])), "34aa973cd4c4daa4f61eeb2bdbad27316534016f");
-    // Digests of digests, for lengths from 0 to 130: computed elsewhere.
+    // The digest of the digests for lengths 0 to 130. The expected value was computed independently.
     let all: Vec<u8> = (0..=130).flat_map(|len| sha1(&vec![b'x'; len])).collect();
     assert_eq!(hex(sha1(&all)), "c8aae94427ef2bc2653160a5197170068f5fc9fd");
 }

@@ -1,7 +1,9 @@
-//! A change of the libraries in a cluster: the meta group commits it, and answers when every live member has it.
+//! Changes the function libraries of a cluster. The meta group commits the change, and replies once every
+//! live member has it.
 //!
-//! A node without a shard shows no libraries and changes none, so a spare node cannot alter a live cluster. It accepts those
-//! that the cluster has already, because `redis-cli --cluster add-node` restores them before the node joins.
+//! A node that is in no shard neither lists nor changes libraries, so a spare node cannot alter a live
+//! cluster. It does accept libraries that the cluster already has, because `redis-cli --cluster add-node`
+//! restores them before the node joins.
 
 use crate::clients::answer::{Answer, IfLeft, Later};
 use crate::commands::{Ctx, Outcome};
@@ -13,13 +15,13 @@ use capstan_proto::level::Level;
 use capstan_proto::library::{Conflict, Libraries, LibraryChange, Policy, Scope};
 use std::time::Duration;
 
-/// A node that has just started waits so long for the cluster state, and looks so often.
+/// How long a node that has just started waits for the cluster state.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Answers with `reply` once the change is in force.
+/// Proposes `change`, and sends `reply` once it has taken effect.
 pub(super) fn change(ctx: &mut Ctx<'_>, change: LibraryChange, reply: Vec<u8>) -> Outcome {
-    // What is too large by itself would not fit into a Raft entry.
+    // Reject a change that exceeds the size limit on its own, because it would not fit in a Raft entry.
     Libraries::default().after(&change, Scope::Cluster).map_err(refused)?;
     if is_void(ctx.core, &change) {
         ctx.out.raw(&reply);
@@ -38,7 +40,7 @@ fn refused(conflict: Conflict) -> Error {
     Error::err(conflict.to_string())
 }
 
-/// Whether a change does nothing, whatever the meta group knows.
+/// Returns whether `change` has no effect regardless of the meta group's state.
 fn is_void(core: &NodeCore, change: &LibraryChange) -> bool {
     let LibraryChange::Load { libraries, policy } = change else { return false };
     let view = core.engine.view();

@@ -1,7 +1,7 @@
-//! FUNCTION: loads, lists and deletes libraries of functions.
+//! FUNCTION: loads, lists and deletes function libraries.
 //!
-//! [`parse`] turns a command into a change, and compiles its libraries. A standalone node applies the change itself; in a
-//! cluster [`cluster`] has the meta group commit it.
+//! [`parse`] turns a command into a `LibraryChange` and compiles its libraries. A standalone node applies the
+//! change itself. In a cluster, [`cluster`] proposes it to the meta group.
 
 mod cluster;
 pub(crate) mod parse;
@@ -23,7 +23,7 @@ use capstan_node_lua::LOAD_TIME_MAX;
 use capstan_proto::library::{Library, LibraryChange, Policy};
 use std::sync::Arc;
 
-/// So many bytes of an argument are shown in an error.
+/// Maximum number of bytes of an argument that an error message quotes.
 const SHOWN_MAX: usize = 128;
 
 fn shown(argument: &[u8]) -> std::borrow::Cow<'_, str> {
@@ -60,12 +60,15 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
 }
 
-/// Whether `used_memory` exceeds `maxmemory` even without keys. The check of `dispatch` passes on a node that has no keys.
+/// Returns whether `used_memory` would exceed `maxmemory` even without keys. The usual check in `dispatch`
+/// misses this case, because it passes on a node that has no keys.
 fn is_over_limit_without_keys(core: &NodeCore) -> bool {
     (1..core.engine.memory.startup_bytes() as u64).contains(&core.config().size(Key::Maxmemory))
 }
 
-/// Redis words this conflict of FUNCTION RESTORE without the quotes that FUNCTION LOAD has.
+/// Fails if FUNCTION RESTORE APPEND would overwrite a library. In a cluster, an identical library is not a
+/// conflict. The check is made here because Redis' error for RESTORE lacks the quotes that the one for LOAD
+/// has.
 fn refuse_taken(core: &NodeCore, libraries: &[Arc<Library>]) -> Outcome {
     let present = core.engine.libraries.load();
     let is_taken = |library: &&Arc<Library>| {

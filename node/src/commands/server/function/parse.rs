@@ -1,4 +1,5 @@
-//! From the arguments of FUNCTION LOAD, DELETE, FLUSH and RESTORE to a change of the libraries. Blocks while Lua compiles.
+//! Parses the arguments of FUNCTION LOAD, DELETE, FLUSH and RESTORE into a `LibraryChange`. This blocks while
+//! Lua compiles.
 
 use super::shown;
 use crate::commands::Args;
@@ -10,10 +11,10 @@ use capstan_proto::library::{Conflict, Function, Library, LibraryChange, Policy,
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Checks the source of a library, and finds its functions.
+/// Validates the source code of a library and discovers its functions.
 pub(crate) struct Compiler<'a> {
     core: &'a NodeCore,
-    /// How long the body of one library may run.
+    /// Time limit for running the top-level code of one library.
     limit: Duration,
 }
 
@@ -23,7 +24,8 @@ impl<'a> Compiler<'a> {
     }
 
     pub(crate) fn compile(&self, code: &[u8]) -> Result<Arc<Library>, Error> {
-        // Clients send the same library to every primary, and again whenever they start.
+        // Reuse an identical library: clients send the same one to every primary, and again whenever they
+        // start.
         if let Some(known) = self.core.engine.libraries.load().iter().find(|library| library.code == code) {
             return Ok(Arc::clone(known));
         }
@@ -40,7 +42,7 @@ impl<'a> Compiler<'a> {
     }
 }
 
-/// What a command asks for.
+/// Parses a FUNCTION LOAD, DELETE, FLUSH or RESTORE, and compiles any libraries in it.
 pub(crate) fn change(args: Args<'_>, compiler: &Compiler<'_>) -> Result<LibraryChange, Error> {
     match args.len() {
         3.. if args.is(1, "LOAD") => load(args, compiler),
@@ -87,7 +89,7 @@ fn restore(args: Args<'_>, compiler: &Compiler<'_>) -> Result<LibraryChange, Err
     let (mut libraries, mut bytes) = (Vec::new(), 0);
     for code in functions::read(args.at(2)).map_err(bad)? {
         let library = compiler.compile(&code.map_err(bad)?)?;
-        // A small payload may expand to much more.
+        // Check the size after each library, because a small payload can decompress to a large one.
         bytes += library.bytes();
         if bytes > STANDALONE_BYTES_MAX {
             return Err(Error::err(Conflict::TooLarge { bytes, most: STANDALONE_BYTES_MAX }.to_string()));

@@ -1,4 +1,4 @@
-//! The rows of FUNCTION.
+//! Command table rows for FUNCTION.
 
 use super::{change, dump, list};
 use crate::commands::framework::help;
@@ -14,7 +14,8 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// A change runs off the I/O workers: it compiles Lua, and a standalone node syncs a file.
+/// Defaults for the subcommands that change libraries. They run off the I/O workers, because they compile Lua
+/// and, on a standalone node, fsync a file.
 const CHANGE: Spec = Spec {
     flags: Flags::WRITE.union(Flags::NOSCRIPT).union(Flags::LONG),
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
@@ -22,7 +23,6 @@ const CHANGE: Spec = Spec {
     ..BASE
 };
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "function",
     container: "",

@@ -17,18 +17,19 @@ use std::time::Duration;
 
 const SECONDS_MAX: u64 = 1_000_000;
 
-/// Whether a session is active.
+/// Returns whether a tracking session is running.
 fn is_active(core: &NodeCore) -> bool {
     core.hotkeys.session().as_ref().is_some_and(|session| goes_on(core, session, core.now()))
 }
 
-/// An argument from 1 to `most`, or else this error.
+/// Parses argument `at` as an integer in `1..=most`, or fails with the message `otherwise`.
 fn positive(args: Args<'_>, at: usize, most: u64, otherwise: &str) -> Result<u64, Error> {
     let number = args.int_from(at, 1, otherwise)?.unsigned_abs();
     if number <= most { Ok(number) } else { Err(Error::err(otherwise)) }
 }
 
-/// `METRICS count [CPU] [NET]`: the default options with these metrics, and where the next option begins.
+/// Parses `METRICS count [CPU] [NET]`. Returns the default options with these metrics, and the position of
+/// the next option.
 fn metrics(args: Args<'_>) -> Result<(Options, usize), Error> {
     if args.len() < 4 || !args.is(2, "METRICS") {
         return Err(Error::err("METRICS parameter is required"));
@@ -48,7 +49,7 @@ fn metrics(args: Args<'_>) -> Result<(Options, usize), Error> {
     Ok((Options { by_cpu, by_net, count: 10, duration: None, ratio: 1, slots: None }, end))
 }
 
-/// The slots of this node's shard; all on a standalone node.
+/// Returns the slots of this node's shard, or all slots on a standalone node.
 fn own_slots(core: &NodeCore) -> SlotSet {
     let (view, mut slots) = (core.engine.view_now(), SlotSet::default());
     let shard = view.shard().map(|shard| shard.id);
@@ -59,7 +60,7 @@ fn own_slots(core: &NodeCore) -> SlotSet {
     slots
 }
 
-/// `count slot ...` from an argument on.
+/// Parses `count slot ...`, starting at argument `at`.
 fn slots(core: &NodeCore, args: Args<'_>, at: usize) -> Result<SlotSet, Error> {
     if core.engine.mode != Mode::Cluster {
         return Err(Error::err("SLOTS parameter cannot be used in non-cluster mode"));
@@ -116,7 +117,7 @@ fn start(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `HOTKEYS STOP`: null if no session is active.
+/// `HOTKEYS STOP`. Replies with null if no session is active.
 fn stop(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let (core, session) = (ctx.core, ctx.core.hotkeys.session());
     match is_active(core) && session.as_ref().is_some_and(|session| core.hotkeys.stop(session, reading(core)))

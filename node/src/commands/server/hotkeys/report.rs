@@ -7,7 +7,7 @@ use crate::resp::Reply;
 use crate::store::slot_set::SlotSet;
 use capstan_proto::slot::SlotRange;
 
-/// `HOTKEYS GET`: null if there is no session.
+/// `HOTKEYS GET`. Replies with null if there is no session.
 pub(super) fn get(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let (core, out) = (ctx.core, &mut *ctx.out);
     let current = core.hotkeys.session();
@@ -34,7 +34,7 @@ pub(super) fn get(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The totals that apply to a session, in Redis' order.
+/// Returns the names and values of the totals that apply to `session`, in Redis' order.
 fn figures(session: &Session, end: Reading) -> Vec<(&'static str, u64)> {
     let (options, start) = (&session.options, session.start);
     let [all, selected, sampled] =
@@ -62,7 +62,7 @@ fn write_figure(out: &mut Reply, name: &[u8], figure: u64) {
     out.int(i64::try_from(figure).unwrap_or(i64::MAX));
 }
 
-/// Each range as its first and last slot, or as its only one.
+/// Writes each slot range as an array of its first and last slot, or of one slot if they are equal.
 fn write_slots(out: &mut Reply, slots: &SlotSet) {
     let ranges = SlotRange::of(&slots.slots().collect());
     out.array(ranges.len());

@@ -1,4 +1,4 @@
-//! The rows of HOTKEYS.
+//! Command table rows for HOTKEYS.
 
 use crate::commands::framework::help;
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, Spec};
@@ -16,7 +16,6 @@ const METRICS: &[Arg] =
     &[Arg::integer("count"), Arg::word("cpu", "CPU").optional(), Arg::word("net", "NET").optional()];
 const SLOTS: &[Arg] = &[Arg::integer("count"), Arg::integer("slot").multiple()];
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "hotkeys",
     container: "",
@@ -47,14 +46,14 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "reset",
-        summary: "Forgets the results of the last session",
+        summary: "Discards the results of the last session",
         run: Handler::Node(super::reset),
         ..BASE
     },
     Spec {
         name: "start",
         arity: -2,
-        summary: "Starts to track keys",
+        summary: "Starts tracking hot keys",
         args: &[
             Arg::block("metrics", METRICS).with_token("METRICS"),
             Arg::integer("k").with_token("COUNT").optional(),

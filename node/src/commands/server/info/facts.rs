@@ -1,4 +1,4 @@
-//! Everything that INFO prints, collected at one instant.
+//! A snapshot of all values that INFO reports.
 
 use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::config::{Key, Mode};
@@ -10,64 +10,64 @@ use crate::store::lane::{DatabaseCount, LaneStats};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// One command's counters.
+/// The counters of one command, for the Commandstats section.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CommandFacts {
-    /// Its full name.
+    /// The full name, such as `client|list`.
     pub name: String,
-    /// How often it ran.
     pub calls: u64,
-    /// Estimated time in it.
+    /// The estimated total execution time.
     pub time: Duration,
-    /// Refused before it ran.
+    /// The number of calls that were refused before execution.
     pub rejected: u64,
-    /// Ran and answered an error.
+    /// The number of calls that ran and returned an error.
     pub failed: u64,
 }
 
-/// The clients together.
+/// Statistics over all client connections.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ClientFacts {
-    /// How many.
+    /// The number of connected clients.
     pub count: u64,
-    /// How many there may be.
+    /// The `maxclients` setting.
     pub most: u64,
-    /// How many wait for elements, or for the end of CLIENT PAUSE.
+    /// The number of clients in a blocking command or suspended by CLIENT PAUSE.
     pub blocked: u64,
-    /// The timeouts and keys of those that wait for elements.
+    /// Counts of the timeouts and keys of the clients in a blocking command.
     pub waits: crate::clients::blocking::counts::Counts,
-    /// Bytes in all their buffers.
+    /// The total size of all client buffers, in bytes.
     pub buffers: u64,
-    /// The largest request buffer and the largest reply buffer ever seen.
+    /// The peak sizes in bytes of a single client's request buffer and reply buffer.
     pub largest: (u64, u64),
 }
 
-/// Memory, in bytes.
+/// Memory usage, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MemoryFacts {
-    /// Entries and tables.
+    /// Memory of the entries and their hash tables.
     pub data: u64,
     /// The part of `data` that does not count against `maxmemory`.
     pub transient: u64,
-    /// Deleted, and still to be given back.
+    /// Memory of deleted values that has not been freed yet.
     pub freeing: u64,
     /// The fixed size of the empty store.
     pub startup: u64,
-    /// That, data, clients' buffers and what is still to be given back.
+    /// The sum of `startup`, `data`, `freeing` and the client buffers.
     pub used: u64,
-    /// The most that was seen in use.
+    /// The highest observed value of `used`.
     pub peak: u64,
-    /// `maxmemory`.
+    /// The `maxmemory` setting.
     pub limit: u64,
-    /// The in-memory log, which is not in `used`.
+    /// The replication backlog, which is not included in `used`.
     pub backlog: u64,
 }
 
-/// What an idle node may have allocated beside its data: stacks, buffers, the allocator's first pages.
+/// The allowance in bytes for what an idle node allocates besides its data: stacks, buffers and the
+/// allocator's first pages.
 const IDLE_HEAP: u64 = 64 << 20;
 
 impl MemoryFacts {
-    /// The resident size compared with what explains it: as a ratio, and as a difference.
+    /// Compares the resident size with the expected size. Returns their ratio, and their difference in bytes.
     pub(crate) fn fragmentation(&self, process: &Process) -> (f64, i64) {
         // The log, the program's code and what an idle process allocates are resident too, and are not fragmentation.
         let other = self.backlog + process.code + IDLE_HEAP;
@@ -86,16 +86,16 @@ pub(crate) struct TotalFacts {
     pub bytes_out: u64,
     pub errors: u64,
     pub logins_refused: u64,
-    /// Commands that ACL rules have refused: as such, for a key, and for a channel.
+    /// The number of ACL denials by cause: command, key, channel.
     pub denied: [u64; 3],
     pub cut_for_query: u64,
     pub cut_for_output: u64,
     pub evicted_clients: u64,
-    /// Time above `maxmemory`: this time, and in all.
+    /// Time spent above `maxmemory`: in the current episode, and in total.
     pub exceeded: (Duration, Duration),
 }
 
-/// Everything.
+/// All values that INFO reports.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Facts {
     pub unix_micros: u64,
@@ -116,9 +116,9 @@ pub(crate) struct Facts {
     pub rates: Rates,
     pub replication: ReplicationFacts,
     pub lanes: LaneStats,
-    /// Deleted values that wait to be freed in the background.
+    /// The number of deleted values that are waiting to be freed in the background.
     pub objects_pending: u64,
-    /// Deleted values that have been freed that way.
+    /// The number of deleted values that have been freed in the background.
     pub objects_freed: u64,
     pub disk: Vec<(&'static str, String)>,
     pub dumps: Vec<(&'static str, String)>,
@@ -127,7 +127,7 @@ pub(crate) struct Facts {
     pub targets_kept: u64,
     pub databases: Vec<DatabaseCount>,
     pub commands: Vec<CommandFacts>,
-    /// Left empty by [`Facts::collect`], because it reads every histogram.
+    /// Left empty by [`Facts::collect`], because computing it reads every histogram.
     pub latencies: Vec<(String, String)>,
     pub errors: Vec<(String, u64)>,
     pub scripts: crate::commands::server::script::info::ScriptFacts,
@@ -135,7 +135,8 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    /// Collects them. `lanes` are the sums over all lanes, which only the caller may lock.
+    /// Collects the values. The caller passes in the per-lane sums `lanes` and `databases`, because only the
+    /// caller may lock the lanes.
     #[must_use]
     pub(crate) fn collect(
         core: &NodeCore,

@@ -1,13 +1,14 @@
-//! INFO: what a node tells about itself, in sections of `field:value` lines.
+//! INFO: reports the node's state in sections of `field:value` lines.
 //!
-//! [`facts`] collects everything at one instant, [`text`] prints it. Fields are those that redis_exporter, redis-py
-//! and redis-cli read; a field that Redis has is left out where Capstan could only make a number up.
+//! [`facts`] collects all values at one instant, and [`text`] formats them. The fields are those that
+//! redis_exporter, redis-py and redis-cli read. A Redis field is omitted if Capstan has no meaningful value
+//! for it.
 
 pub(crate) mod facts;
 pub(crate) mod replication;
 pub(crate) mod text;
 
-/// A section, in the order in which they are printed.
+/// A section of INFO. The variants are in output order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Section {
     Server,
@@ -26,7 +27,7 @@ pub(crate) enum Section {
 }
 
 impl Section {
-    /// All of them.
+    /// All sections, in output order.
     pub(crate) const ALL: [Self; 13] = [
         Self::Server,
         Self::Clients,
@@ -43,7 +44,7 @@ impl Section {
         Self::Keyspace,
     ];
 
-    /// As it stands in the heading; without regard to case it is also what INFO is asked with.
+    /// Returns the section's heading, which is also its case-insensitive name in INFO's arguments.
     #[must_use]
     pub(crate) const fn heading(self) -> &'static str {
         match self {
@@ -63,14 +64,14 @@ impl Section {
         }
     }
 
-    /// Whether INFO without an argument shows it.
+    /// Returns whether INFO without arguments includes this section.
     #[must_use]
     pub(crate) const fn is_default(self) -> bool {
         !matches!(self, Self::Commandstats | Self::Latencystats)
     }
 }
 
-/// Which sections were asked for, in the order of printing. A name that does not exist asks for nothing.
+/// Returns the sections that the arguments `names` select, in output order. Unknown names are ignored.
 #[must_use]
 pub(crate) fn wanted<'a>(names: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Section> {
     if names.len() == 0 {

@@ -6,7 +6,7 @@ use crate::replication::status::CopyProgress;
 use crate::view::role::Role;
 use std::time::Duration;
 
-/// The section.
+/// Appends the section's fields to `text`.
 pub(super) fn print(text: &mut Text, facts: &ReplicationFacts) {
     text.field("role", facts.role.word_of_old());
     if let Role::Replica { host, port } = &facts.role {
@@ -52,7 +52,7 @@ fn link(text: &mut Text, facts: &ReplicationFacts, host: &str, port: u16) {
     text.field("slave_read_repl_offset", facts.offset);
     text.field("slave_repl_offset", facts.offset);
     if let Some(CopyProgress { keys, keys_expected, bytes }) = facts.copying {
-        // How many bytes there will be is not known: the share of the keys is.
+        // The total size is unknown, so progress is reported as the fraction of keys received.
         text.field("master_sync_total_bytes", -1);
         text.field("master_sync_read_bytes", bytes);
         text.field("master_sync_left_bytes", -1);

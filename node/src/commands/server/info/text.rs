@@ -1,4 +1,5 @@
-//! Prints the facts as INFO does: `# Section`, then `field:value` lines, each ended by CRLF, a blank line between.
+//! Formats the INFO reply. Each section is a `# Section` heading followed by `field:value` lines. Lines end
+//! with CRLF, and a blank line separates sections.
 
 use super::Section;
 use super::facts::Facts;
@@ -8,12 +9,12 @@ use crate::config::memory::human;
 use capstan_proto::env::UnixMs;
 use std::fmt::{Display, Write};
 
-/// The sections, one after another.
+/// Formats `sections` in the given order.
 #[must_use]
 pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
     let mut text = Text(String::with_capacity(4096));
     for section in sections {
-        // A node has no modules: Redis prints an empty section then, too.
+        // The Modules section is printed without fields, as in a Redis that has no modules.
         if !text.0.is_empty() {
             text.0.push_str("\r\n");
         }
@@ -37,7 +38,7 @@ pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
     text.0
 }
 
-/// The text so far.
+/// The INFO reply under construction.
 pub(super) struct Text(String);
 
 impl Text {
@@ -80,7 +81,8 @@ fn server(text: &mut Text, facts: &Facts) {
 fn clients(text: &mut Text, facts: &Facts) {
     let clients = &facts.clients;
     text.fields(&[
-        // As in Redis, a replica counts the link to its primary. Clients that pick the least busy node rely on that.
+        // As in Redis, a replica counts the link to its primary. Clients that pick the least busy node rely
+        // on this.
         ("connected_clients", clients.count + u64::from(facts.replication.link_up)),
         ("cluster_connections", 0),
         ("maxclients", clients.most),
@@ -212,13 +214,15 @@ fn commandstats(text: &mut Text, facts: &Facts) {
 
 fn errorstats(text: &mut Text, facts: &Facts) {
     for (code, count) in &facts.errors {
-        // A script chooses its error codes. As in Redis, they cannot end the field's name or its line.
+        // Scripts can choose any error code. As in Redis, replace the characters that would break the line
+        // format.
         let code = code.replace(['#', ':', '\r', '\n'], "_");
         text.field(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
-/// A database without keys has no line: redis-cli --cluster takes `db0:` for "not empty".
+/// Writes the Keyspace section. An empty database gets no line, because `redis-cli --cluster` treats any
+/// `db0:` line as "not empty".
 fn keyspace(text: &mut Text, facts: &Facts) {
     for (number, database) in facts.databases.iter().enumerate().filter(|(_, database)| database.keys > 0) {
         let average_ttl = database.average_ttl_ms(UnixMs(facts.unix_micros / 1000));

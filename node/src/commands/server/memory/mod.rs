@@ -1,4 +1,4 @@
-//! MEMORY: what a key and the node occupy, and giving free memory back to the system at once.
+//! MEMORY: reports the memory usage of a key or of the node, and returns free memory to the OS.
 
 mod report;
 
@@ -7,18 +7,16 @@ use crate::commands::framework::table::{KeySpec, KeyUse};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Keys, Outcome, Spec};
 use crate::resp::Error;
 
-/// What every row of this family has in common.
 const BASE: Spec = Spec { group: Group::Server, since: "4.0.0", ..Spec::DEFAULT };
 
 const REPORT_TIPS: &[&str] =
     &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[Spec {
     name: "memory",
     arity: -2,
     complexity: "That of the subcommand",
-    summary: "Tells what keys occupy, and gives free memory back",
+    summary: "Reports memory usage and releases free memory",
     subcommands: &[
         Spec {
             name: "doctor",
@@ -44,7 +42,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             container: "memory",
             arity: 2,
             complexity: "O(1)",
-            summary: "Answers that the allocator has no statistics",
+            summary: "Reports that the allocator provides no statistics",
             tips: REPORT_TIPS,
             run: Handler::Node(report::malloc_stats),
             ..BASE
@@ -54,7 +52,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             container: "memory",
             arity: 2,
             complexity: "O(n), n = free pages",
-            summary: "Gives free memory back to the system now rather than later",
+            summary: "Releases free memory to the operating system immediately",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             run: Handler::Node(purge),
             ..BASE
@@ -64,7 +62,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             container: "memory",
             arity: 2,
             complexity: "O(n), n = clients",
-            summary: "Tells what the memory of this node is used for",
+            summary: "Returns a breakdown of this node's memory usage",
             tips: REPORT_TIPS,
             run: Handler::Node(report::stats),
             ..BASE
@@ -75,7 +73,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             arity: -3,
             flags: Flags::READONLY,
             keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
-            summary: "Tells how many bytes a key occupies with its whole value",
+            summary: "Returns the number of bytes used by a key and its entire value",
             args: &[Arg::key("key"), Arg::integer("count").with_token("SAMPLES").optional()],
             run: Handler::Node(usage),
             ..BASE
@@ -84,10 +82,11 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     ..BASE
 }];
 
-/// What a table of entries needs for each: its pointer and its control byte.
+/// Bytes that the hash table needs for each entry: a pointer and a control byte.
 const IN_TABLE: usize = size_of::<usize>() + 1;
 
-/// `MEMORY USAGE key [SAMPLES count]`: what is accounted for the key, collections whole.
+/// `MEMORY USAGE key [SAMPLES count]`: the memory accounted to the key. Collections are counted in full, not
+/// sampled.
 fn usage(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match args.len() {
         3 => {}
@@ -101,7 +100,7 @@ fn usage(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `MEMORY PURGE`: the background thread gives free memory back now rather than a while after the last garbage.
+/// `MEMORY PURGE`: makes the background thread return free memory to the OS now, without its usual delay.
 fn purge(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.core.lanes().give_memory_back();
     ctx.out.ok();

@@ -4,12 +4,13 @@ use crate::commands::server::info::facts::Facts;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::memory::human;
 
-/// Below this much memory in use, fixed costs outweigh anything that DOCTOR could find.
+/// Minimum bytes in use for DOCTOR to give a diagnosis. Below this, fixed costs outweigh anything that it
+/// could find.
 const DIAGNOSED_MIN: u64 = 5 << 20;
-/// DOCTOR reports fragmentation from this ratio on, if it wastes at least [`WASTED_MIN`] bytes.
+/// DOCTOR reports fragmentation above this ratio, if more than [`WASTED_BYTES_MIN`] bytes are wasted.
 const FRAGMENTED: f64 = 1.4;
 const WASTED_MIN: i64 = 10 << 20;
-/// DOCTOR reports clients whose buffers average more than this.
+/// DOCTOR reports client buffers that average more than this many bytes per client.
 const CLIENT_BUFFERS_MAX: u64 = 200 * 1024;
 
 fn collect(ctx: &Ctx<'_>) -> Facts {
@@ -61,7 +62,7 @@ pub(super) fn doctor(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `MEMORY MALLOC-STATS`: what Redis answers when it is built without jemalloc.
+/// `MEMORY MALLOC-STATS`: replies as a Redis built without jemalloc does.
 pub(super) fn malloc_stats(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.out.bulk(b"Stats not supported for the current allocator");
     Ok(())

@@ -13,8 +13,9 @@ use crate::pubsub::Kind;
 use crate::resp::Error;
 use crate::resp::glob::{self, Case};
 
-/// The most bytes that may follow the first `*` of a pattern. A match may compare each of them with each byte of a channel name,
-/// and runs on a worker: for PUBLISH, for a keyspace event, and for a message from another node.
+/// Maximum bytes after the first `*` of a pattern. Matching may compare each of them with each byte of a
+/// channel name, and it runs on an I/O worker for every PUBLISH, keyspace event and message from another
+/// node.
 const AFTER_STAR_MAX: usize = 256;
 
 /// Refuses a pattern that could take too long to match.

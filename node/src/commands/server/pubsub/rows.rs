@@ -1,4 +1,4 @@
-//! The rows of the pub/sub commands.
+//! Command table rows for the pub/sub commands.
 
 use super::subscribe::{subscribe, unsubscribe};
 use super::{channels, numpat, numsub, publish, spublish};
@@ -20,7 +20,6 @@ const PATTERN: Arg = Arg::new("pattern", ArgKind::Pattern);
 const SHARD_CHANNEL: Keys = Keys::channels(&[KeySpec::at(1, KeyUse::CHANNEL)]);
 const SHARD_CHANNELS: Keys = Keys::channels(&[KeySpec::from(1, KeyUse::CHANNEL)]);
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "psubscribe",
@@ -49,7 +48,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "punsubscribe",
-        summary: "Ends the subscriptions to some or all patterns",
+        summary: "Unsubscribes from the given patterns, or from all",
         args: &[PATTERN.optional().multiple()],
         run: Handler::Node(|ctx, args| unsubscribe(ctx, args, Kind::Pattern)),
         ..UNSUBSCRIBING
@@ -84,14 +83,14 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "sunsubscribe",
         since: "7.0.0",
         keys: SHARD_CHANNELS,
-        summary: "Ends the subscriptions to some or all shard channels",
+        summary: "Unsubscribes from the given shard channels, or from all",
         args: &[Arg::string("shardchannel").optional().multiple()],
         run: Handler::Node(|ctx, args| unsubscribe(ctx, args, Kind::Shard)),
         ..UNSUBSCRIBING
     },
     Spec {
         name: "unsubscribe",
-        summary: "Ends the subscriptions to some or all channels",
+        summary: "Unsubscribes from the given channels, or from all",
         args: &[Arg::string("channel").optional().multiple()],
         run: Handler::Node(|ctx, args| unsubscribe(ctx, args, Kind::Channel)),
         ..UNSUBSCRIBING

@@ -60,7 +60,7 @@ pub(super) fn function_kill(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     kill(ctx, Kind::Function)
 }
 
-/// Kills the scripts of a kind that are past `busy-reply-threshold`; if none is, the oldest.
+/// Kills the scripts of `kind` that have run past `busy-reply-threshold`, or the oldest one if none has.
 fn kill(ctx: &mut Ctx<'_>, kind: Kind) -> Outcome {
     let core = ctx.core;
     let (mut meant, others): (Vec<_>, Vec<_>) =
@@ -81,7 +81,7 @@ fn kill(ctx: &mut Ctx<'_>, kind: Kind) -> Outcome {
     Ok(())
 }
 
-/// `FUNCTION STATS`: of several running functions it shows the oldest.
+/// `FUNCTION STATS`. If several functions are running, reports the oldest.
 pub(super) fn function_stats(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let (core, out) = (ctx.core, &mut *ctx.out);
     out.map(2);

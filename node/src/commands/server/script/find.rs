@@ -1,7 +1,7 @@
-//! Finds a script or a library in the form that the interpreter takes.
+//! Looks up scripts and libraries in the form that the interpreter needs.
 //!
-//! The node's cache and its libraries decide what exists. Each thread remembers what it has looked up, so that a call takes
-//! no lock; an entry counts only while the node still has it.
+//! The node's script cache and libraries are authoritative. Each thread caches its lookups, so that a call
+//! needs no lock. A thread's entry is valid only while the node still has that script or library.
 
 use super::long;
 use crate::commands::{Args, Ctx, Spec};
@@ -15,12 +15,13 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
-/// Hashing and compiling a longer source is too much work for an I/O worker.
+/// A source longer than this many bytes is too expensive to hash and compile on an I/O worker.
 pub(super) const LONG_SOURCE: usize = 64 * 1024;
-/// A thread remembers so many scripts, and so many bytes of them; then it starts again.
+/// Maximum number of scripts, and of source bytes, in a thread's cache. The cache is cleared when it reaches
+/// either limit.
 const REMEMBERED_MAX: (usize, usize) = (4096, 16 << 20);
 
-/// A script as the node's cache has it, and as the interpreter takes it.
+/// A script's entry in the node's cache, together with its code for the interpreter.
 pub(super) struct Found {
     pub(super) cached: Arc<Script>,
     pub(super) code: lua::Script,
@@ -28,7 +29,7 @@ pub(super) struct Found {
 
 #[derive(Default)]
 struct Remembered {
-    /// The node that they belong to: one process may run several.
+    /// The node that the cached scripts belong to. One process may run several nodes.
     node: Weak<NodeCore>,
     scripts: HashMap<Sha, Rc<Found>>,
     bytes: usize,
@@ -69,13 +70,13 @@ pub(super) fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<Found>> {
     })
 }
 
-/// The script with this digest in hexadecimal.
+/// Looks up a script by its SHA-1 digest in hexadecimal.
 #[inline]
 pub(super) fn by_sha(core: &NodeCore, hex: &[u8]) -> Option<Rc<Found>> {
     by_digest(core, Sha::parse(hex)?)
 }
 
-/// The script of an EVAL. A new one is compiled and cached.
+/// Looks up the script of an EVAL. A new script is compiled and cached.
 pub(super) fn by_source(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Rc<Found>, Error> {
     leave_worker_for(ctx, source);
     let sha = ctx.session.scripts.source_digest.take().unwrap_or_else(|| Sha::of(source));
@@ -102,7 +103,8 @@ fn add(core: &NodeCore, source: &[u8], origin: Origin) -> Result<Rc<Found>, Erro
     Ok(remember(core, cached.map_err(|full| Error::Custom(full.to_string().into()))?, script))
 }
 
-/// A library that is ready to be called. Loading it counts as part of the function's run.
+/// Returns `library` ready to call, loading it into this thread's interpreter if necessary. Loading counts as
+/// part of the function's run.
 pub(super) fn loaded(
     current: &Libraries,
     library: &Arc<Library>,
@@ -122,7 +124,7 @@ pub(super) fn loaded(
     Ok(loaded)
 }
 
-/// The flags that a function was registered with.
+/// Returns the flags that `function` was registered with.
 pub(super) fn flags_of(function: &Function) -> Flags {
     let all = [
         Flags::NO_WRITES,
@@ -135,7 +137,8 @@ pub(super) fn flags_of(function: &Function) -> Flags {
     function.flags.iter().filter_map(named).fold(Flags::empty(), |flags, flag| flags | flag)
 }
 
-/// The flags of the script that a command calls. `None` if it has no shebang line, or cannot be called.
+/// Returns the flags of the script or function that a command calls. Returns `None` if it has no shebang line
+/// or cannot be called.
 pub(crate) fn declared_flags(core: &NodeCore, spec: &Spec, args: Args<'_>) -> Option<Flags> {
     let called = args.at(1);
     match spec.name {

@@ -1,9 +1,9 @@
-//! What INFO says about scripts and functions.
+//! The INFO fields for scripts and functions.
 
 use crate::config::memory::human;
 use crate::core::NodeCore;
 
-/// The numbers, collected at one moment.
+/// A snapshot of the statistics of scripts and functions.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ScriptFacts {
     interpreters: u64,
@@ -33,7 +33,8 @@ impl ScriptFacts {
         self.evicted
     }
 
-    /// The fields of `INFO memory`. Scripts and functions share their interpreters, which count as those of EVAL.
+    /// Returns the fields of `INFO memory`. Scripts and functions share interpreters, whose memory is
+    /// reported under EVAL.
     pub(crate) fn memory_fields(&self) -> [(&'static str, String); 13] {
         let sources = self.script_bytes + self.library_bytes;
         [

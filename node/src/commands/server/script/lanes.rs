@@ -1,8 +1,9 @@
-//! The lanes and slots of keys that a script has not declared.
+//! Locks the lanes and checks the slots of keys that a script has not declared.
 //!
-//! A lane is taken when a command first needs it, and is held until the script ends. Owner, role and lease are checked once
-//! for each slot, under its lane's lock (rule `check-under-lane-lock`). While a slot is paused or its keys are being moved, the script waits without
-//! that lane. A planned failover is the exception: it waits for a script that has a slot already, so that script goes on.
+//! A lane is locked when a command first needs it, and is held until the script ends. Owner, role and lease
+//! are checked once for each slot, under its lane's lock (rule `check-under-lane-lock`). While a slot is
+//! paused or its keys are being moved, the script waits without holding that lane. A planned failover is the
+//! exception: it waits for any script that already holds a slot, so such a script continues.
 
 use super::long;
 use super::run::Run;
@@ -22,24 +23,27 @@ use capstan_proto::slot::Slot;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long a worker waits for a lock before it hands its other connections over.
+/// How long a worker waits for a lock before it hands its other connections to another thread.
 const BRIEF_WAIT: Duration = Duration::from_micros(500);
-/// How often a script that waits looks whether it may go on, or was killed.
+/// How often a waiting script checks whether it can continue or has been killed.
 const POLL: Duration = Duration::from_millis(1);
-/// How long a script waits for the gate while the gate's holder waits for its first lanes and no script holds them.
+/// Maximum wait for the gate while the gate's holder is itself waiting for a lane that no long script holds.
+/// This breaks deadlocks that cannot be detected.
 const STALL_MAX: Duration = Duration::from_secs(1);
 
-/// The slots that a script may touch on a node of a cluster.
+/// The slots that a script has been admitted to, on a cluster node.
 pub(super) struct Slots<'r, 'c> {
     /// The cached script, which records whether a run has left its slot. `None` for a function.
     pub(super) script: Option<&'r Script>,
-    /// That of the declared keys, else of the first key that it touched.
+    /// The slot of the declared keys or, if there are none, of the first key that the script accessed.
     first: Option<Slot>,
-    /// Further ones, for a script with `allow-cross-slot-keys` or without a `#!` line.
+    /// The other slots accessed. `None` if the script may use only one slot: it has a `#!` line without
+    /// `allow-cross-slot-keys`.
     others: Option<BTreeSet<Slot>>,
-    /// Those among them that a planned failover has paused. Their lanes show them as served until the script ends.
+    /// The accessed slots that a planned failover has paused. Their lanes mark them as served until the
+    /// script ends.
     paused: Vec<Slot>,
-    /// The gate, if the script itself took it.
+    /// The guard of the gate, if the script took it rather than `dispatch`.
     gate: Option<GateGuard<'c>>,
 }
 
@@ -61,7 +65,7 @@ impl Slots<'_, '_> {
         }
     }
 
-    /// Whether the script holds a slot that this node serves as a primary.
+    /// Returns whether the script holds a slot that this node serves as the primary.
     #[inline]
     pub(super) fn is_primary_for(&self, ctx: &Ctx<'_>) -> bool {
         self.first.and_then(|slot| access(ctx, slot)).is_some_and(Access::is_served)
@@ -73,15 +77,17 @@ fn access(ctx: &Ctx<'_>, slot: Slot) -> Option<Access> {
     ctx.data.locked().lane(ctx.core.lanes().of(slot)).map(|lane| lane.slot(slot).access())
 }
 
-/// Whether a script may touch a slot although its lane is stale or shows it as paused.
+/// Returns whether a script may access `slot` although its lane is stale or marks it as paused.
 ///
-/// The lane is held, so a change that came after it was taken waits for the script: a slot that it shows as served can go to
-/// nobody else meanwhile. If the script `has_slot`, it was admitted before any planned failover sealed the log, which takes
-/// every lane at once; so the successor gets all its writes. A migration needs only the lanes of its own slots, and may
-/// have handed a paused slot over already.
+/// The lane is held, so any later change waits for the script: a slot that the lane marks as served cannot
+/// move to another node meanwhile. If `has_slot` is true, the script was admitted before any planned failover
+/// sealed the log, because sealing locks all lanes at once. The new primary therefore gets all of the
+/// script's writes. A migration locks only the lanes of its own slots, so it may already have handed over a
+/// paused slot.
 #[cold]
 fn is_still_ours(core: &NodeCore, lane: &Held<'_>, slot: Slot, has_slot: bool, now: Now) -> bool {
-    // The lease first: the view is at least as new as the state that the lease was granted for.
+    // Check the lease before loading the view, so that the view is at least as new as the state for which the
+    // lease was granted.
     if !core.engine.serving.covers(now.boot) {
         return false;
     }
@@ -103,7 +109,7 @@ fn is_still_ours(core: &NodeCore, lane: &Held<'_>, slot: Slot, has_slot: bool, n
 }
 
 impl<'c> Run<'_, 'c> {
-    /// The script has ended: the slots that were paused for everybody else are so again.
+    /// Pauses the slots again that were unpaused for this script alone. Called when the script ends.
     #[inline]
     pub(super) fn restore_paused_slots(&mut self) {
         while let Some(slot) = self.slots.paused.pop() {
@@ -111,7 +117,7 @@ impl<'c> Run<'_, 'c> {
         }
     }
 
-    /// Makes sure that a command's lanes are held, and that it may touch its keys.
+    /// Locks the lanes that a command needs, and checks that it may access its keys.
     #[inline]
     pub(super) fn take_lanes(
         &mut self,
@@ -119,7 +125,7 @@ impl<'c> Run<'_, 'c> {
         args: Args<'_>,
         keys: &[KeyAt],
     ) -> Result<(), Error> {
-        // INFO reads counters only.
+        // INFO only reads counters, so it needs no lanes.
         if (spec.flags.contains(Flags::WHOLE_NODE) && spec.name != "info")
             || sort_needs_all_lanes(self.ctx.core, spec, args)
         {
@@ -151,7 +157,7 @@ impl<'c> Run<'_, 'c> {
         }
     }
 
-    /// SPUBLISH has a slot, but no key.
+    /// Checks the routing of SPUBLISH, which has a slot but no key.
     fn route_channel(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
         let routed =
             (spec.name == "spublish").then(|| pubsub::admit(self.ctx.core, self.ctx.session, spec, args));
@@ -175,7 +181,8 @@ impl<'c> Run<'_, 'c> {
         }
         self.take_slot(spec, key)?;
         if access(self.ctx, key.slot) == Some(Access::Held) {
-            // In a paused slot expired keys are not removed, and a write would build on them.
+            // A paused slot does not remove expired keys, so a write would build on them. Unpause it while
+            // the script runs.
             self.ctx.data.lane(key.slot).set_access(key.slot, Access::Mine);
             self.slots.paused.push(key.slot);
         }
@@ -187,13 +194,15 @@ impl<'c> Run<'_, 'c> {
         Ok(())
     }
 
-    /// In a slot that moves key by key, a key that is missing may be on the other node. Declared keys were here at the start.
+    /// Checks access to undeclared keys in an open slot, where a missing key may be on the other node.
+    /// Declared keys were checked when the script started.
     #[cold]
     fn may_touch_open(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
         let ctx = &*self.ctx;
         let undeclared =
             || args.keys().filter(|key| !self.args.keys().any(|declared| declared.bytes == key.bytes));
-        // A key that has not left cannot leave while its lane is held, whatever else has changed in the cluster.
+        // A key that is still here cannot be migrated while its lane is held, whatever else has changed in
+        // the cluster.
         let has_not_left = |key: Key<'_>| {
             let Some(lane) = ctx.data.locked().lane(ctx.core.lanes().of(key.slot)) else { return false };
             lane.slot(key.slot).access() == Access::Migrating
@@ -207,7 +216,7 @@ impl<'c> Run<'_, 'c> {
             .map_err(in_script)
     }
 
-    /// Checks a key's slot under its lane, and holds the lane from now on.
+    /// Locks the lane of `key` and checks its slot. On success, the lane stays locked until the script ends.
     fn take_slot(&mut self, spec: &'static Spec, key: &KeyAt) -> Result<(), Error> {
         let core = self.ctx.core;
         let number = core.lanes().of(key.slot);
@@ -243,7 +252,7 @@ impl<'c> Run<'_, 'c> {
             let has_waited = match &stop {
                 Stop::Held => long::block_on(core.engine.hold.passed(&*core.engine.env.clock)),
                 Stop::Moving(way) => long::block_on(way.passed(&*core.engine.env.clock)),
-                // The lane was stale: it is up to date when it is taken again.
+                // The lane was stale. It will be up to date when it is locked again.
                 Stop::Busy(_) | Stop::Long => true,
             };
             if !has_waited {
@@ -269,7 +278,8 @@ impl<'c> Run<'_, 'c> {
         }
         let is_leased = core.engine.serving.covers(core.now());
         self.ctx.session.scripts.under_lease |= is_leased;
-        // It may hold writes that its in-sync set lacks (I8).
+        // Without a lease, the node may have writes that its in-sync set lacks, which strict mode must not
+        // expose (I8).
         if !is_leased && core.engine.log.in_sync().is_strict() { Err(Error::ClusterDown) } else { Ok(()) }
     }
 
@@ -278,7 +288,8 @@ impl<'c> Run<'_, 'c> {
         self.keep_new_locks();
     }
 
-    /// Waits for a lane. The lanes that are held stay held: whoever has the wanted one and meets them gives way.
+    /// Waits for lane `number` without releasing the lanes already held. A command that holds lane `number`
+    /// and needs one of those backs off.
     fn lock(&mut self, number: usize) -> Result<Held<'c>, Error> {
         let core = self.ctx.core;
         let gate = &core.running_scripts.gate;
@@ -305,7 +316,8 @@ impl<'c> Run<'_, 'c> {
         lane
     }
 
-    /// Takes the gate. On a standalone node `dispatch` has done so; in a cluster its holder may wait for a lane of this script.
+    /// Takes the gate. On a standalone node, `dispatch` has already taken it. In a cluster, this fails if the
+    /// gate's holder is waiting for one of this script's lanes.
     fn take_gate(&mut self) -> Result<(), Error> {
         let core = self.ctx.core;
         let gate = &core.running_scripts.gate;
@@ -318,8 +330,8 @@ impl<'c> Run<'_, 'c> {
                 self.keep_new_locks();
                 break;
             }
-            // The gate's holder can also wait for this script indirectly: in a lane's line, behind a command that needs
-            // several lanes. That cycle is not visible from here, so a time limit ends it.
+            // The gate's holder can also wait for this script indirectly, queued for a lane behind a command
+            // that needs several lanes. That deadlock cannot be detected here, so a time limit breaks it.
             let (now, locked) = (core.now(), self.ctx.data.locked());
             let is_stalled = locked.all().next().is_some()
                 && gate.awaits(|_| true)
@@ -343,7 +355,8 @@ fn not_local() -> Error {
     Error::err("Script attempted to access a non local key in a cluster node")
 }
 
-/// A refusal as a script gets it. It must not be a redirection: the script may have written, and must not run again elsewhere.
+/// Converts a refusal into the error that a script sees. The error is never a redirection, because the script
+/// may have written and must not be retried on another node.
 #[cold]
 fn in_script(refused: Refused) -> Error {
     match refused {

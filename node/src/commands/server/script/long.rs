@@ -1,7 +1,9 @@
-//! A script that takes its time: it leaves its worker, keeps its lanes, and can be seen and killed.
+//! Long-running scripts. Such a script hands off its I/O worker, keeps its lanes, and is listed so that it
+//! can be killed.
 //!
-//! A script starts inline, because nobody knows how long it will run, and it cannot move to another thread once it has
-//! started. So the worker moves instead: its queue of connections goes to a new thread, and the script keeps the old one.
+//! A script starts inline, because its running time is unknown, and it cannot move to another thread once it
+//! has started. So the worker moves instead: its queue of connections goes to a new thread, and the script
+//! keeps the old thread.
 
 use super::run::Run;
 use crate::clients::scripts::{GATE, Kind, LongScript};
@@ -20,34 +22,36 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// A script runs inline for so long.
+/// How long a script runs on the I/O worker before it counts as long.
 pub(crate) const INLINE_MAX: Duration = Duration::from_millis(1);
 /// The longest wait for a thread to take over the worker.
 const HANDOFF_MAX: Duration = Duration::from_millis(10);
-/// The hand-off is repeated at least so often: see [`leave_worker`].
+/// Maximum interval between repeated hand-offs (see [`leave_worker`]). Also the polling interval of this
+/// module's waits.
 const REPEAT_MAX: Duration = Duration::from_millis(100);
-/// Replication or a promotion waits so long for a script before it counts as blocked.
+/// A script counts as blocking a promotion once it has run this long, and as blocking replication once that
+/// has waited this long.
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
 
-/// How far a script has come.
+/// The timing, write status and kill status of a running script.
 pub(super) struct Progress<'c> {
     kind: Kind,
-    /// That of the source; a function has none.
+    /// The digest of the script's source. `None` for a function.
     pub(super) sha: Option<Sha>,
     /// The error text, if the node itself has killed the script.
     pub(super) killed_because: Option<&'static str>,
     began: Boot,
     /// The last reading of the clock.
     now: Boot,
-    /// When it next leaves its worker.
+    /// When the script next hands off its worker.
     due: Boot,
     wrote: bool,
-    /// How many commands it has run.
+    /// The number of commands that the script has run.
     pub(super) commands: u64,
     long: Option<Listed<'c>>,
 }
 
-/// A script is among the long ones until this is dropped.
+/// Keeps a script in the node's list of long scripts until dropped.
 struct Listed<'c> {
     core: &'c NodeCore,
     script: Arc<LongScript>,
@@ -83,7 +87,8 @@ impl Progress<'_> {
         self.long.as_ref().is_some_and(|long| long.script.is_killed())
     }
 
-    /// The script is about to write, and cannot be killed from now on.
+    /// Records that the script is about to write, after which it cannot be killed. Fails if it has already
+    /// been killed.
     #[inline]
     pub(super) fn begin_writing(&mut self) -> Result<(), Error> {
         if self.long.as_ref().is_some_and(|long| !long.script.begin_writing()) {
@@ -98,7 +103,7 @@ impl Progress<'_> {
         self.killed_because.map_or_else(by_user, Error::err)
     }
 
-    /// The script has ended.
+    /// Records the finished script in the session and in the node's statistics.
     pub(super) fn end(self, ctx: &mut Ctx<'_>) {
         ctx.session.scripts.until = self.now;
         if self.wrote {
@@ -117,29 +122,29 @@ const fn container(kind: Kind) -> &'static str {
     }
 }
 
-/// The answer to a command that needs what a script of this kind has held for too long.
+/// Returns the BUSY error for a command that is blocked by an overdue script of `kind`.
 pub(crate) fn busy(kind: Kind) -> Error {
     let text = "BUSY Redis is busy running a script. You can only call";
     Error::Custom(format!("{text} {} KILL or SHUTDOWN NOSAVE.", container(kind)).into())
 }
 
-/// `busy-reply-threshold`; `None` if it is switched off.
+/// Returns `busy-reply-threshold`, or `None` if it is disabled.
 pub(crate) fn threshold(core: &NodeCore) -> Option<Duration> {
     Some(Duration::from_millis(core.config().size(Key::BusyReplyThreshold))).filter(|limit| !limit.is_zero())
 }
 
-/// Whether a script has run for longer than `busy-reply-threshold`.
+/// Returns whether `script` has run past `busy-reply-threshold`.
 pub(crate) fn is_overdue(core: &NodeCore, script: &LongScript) -> bool {
     threshold(core).is_some_and(|limit| core.now().since(script.began) >= limit)
 }
 
-/// BUSY, if an overdue script holds a lane of which this is true.
+/// Returns BUSY if an overdue script holds a lane for which `is_wanted` is true.
 pub(crate) fn overdue_holder(core: &NodeCore, is_wanted: impl Fn(usize) -> bool) -> Option<Error> {
     let script = core.running_scripts.holder(is_wanted)?;
     is_overdue(core, &script).then(|| busy(script.kind))
 }
 
-/// BUSY, if any script is overdue.
+/// Returns BUSY if any script is overdue.
 pub(crate) fn any_overdue(core: &NodeCore) -> Option<Error> {
     let oldest = core.running_scripts.list().into_iter().next()?;
     is_overdue(core, &oldest).then(|| busy(oldest.kind))
@@ -155,7 +160,8 @@ pub(crate) async fn until_overdue(core: &NodeCore) -> Error {
     }
 }
 
-/// For a node that hands its shard over before it stops: kills overdue scripts that have not written. Never returns.
+/// Repeatedly kills overdue scripts that have not written, while the node hands over its shard before
+/// shutdown. Never returns.
 pub(crate) async fn kill_overdue(core: &NodeCore) {
     loop {
         let all = core.running_scripts.list();
@@ -171,8 +177,8 @@ pub(crate) fn kill_all(core: &NodeCore) -> Option<String> {
     left.first().map(|script| script.name.clone())
 }
 
-/// For a node that stops: returns once every client that is left runs an overdue script that has written. Such a script cannot
-/// be killed. It never releases its lanes, so none of its changes reach the log.
+/// Waits, during shutdown, until every remaining client is running an overdue script that has written. Such a
+/// script cannot be killed. It never releases its lanes, so none of its changes reach the log.
 pub(crate) async fn until_only_stuck_clients(core: &NodeCore) {
     loop {
         let all = core.running_scripts.list();
@@ -184,7 +190,8 @@ pub(crate) async fn until_only_stuck_clients(core: &NodeCore) {
     }
 }
 
-/// What TIME answers. As in Redis 7.2 it stands still in a script, until `busy-reply-threshold` has passed.
+/// Returns the time that TIME reports. As in Redis 7.2, the time is frozen in a script until
+/// `busy-reply-threshold` has passed.
 pub(crate) fn wall_time(ctx: &Ctx<'_>) -> UnixMs {
     let wall = ctx.core.engine.wall_time();
     let passed = Duration::from_millis(wall.0.saturating_sub(ctx.now.0));
@@ -193,7 +200,7 @@ pub(crate) fn wall_time(ctx: &Ctx<'_>) -> UnixMs {
 }
 
 impl Run<'_, '_> {
-    /// Notes the time, and goes long when it is due.
+    /// Records the current time, and hands off the worker if a hand-off is due.
     #[inline]
     pub(super) fn look_at_clock(&mut self, now: Boot) {
         self.progress.now = now;
@@ -202,21 +209,23 @@ impl Run<'_, '_> {
         }
     }
 
-    /// The script is about to do something long.
+    /// Marks the script as long and hands off the worker, unless that is already done. Called before a slow
+    /// operation.
     pub(super) fn go_long(&mut self) {
         if self.progress.long.is_none() {
             self.step_aside();
         }
     }
 
-    /// The script is about to block for a moment. An error if it has been killed.
+    /// Prepares the script to block briefly. Fails if the script has been killed.
     pub(super) fn wait(&mut self) -> Result<(), Error> {
         self.go_long();
         self.look_at_clock(self.ctx.core.now());
         if self.progress.is_killed() { Err(self.progress.killed()) } else { Ok(()) }
     }
 
-    /// The same before a wait for a lane or the gate. BUSY if its holder is overdue, unless this script has written.
+    /// Prepares the script to wait for lane `wanted`, or for the gate. Fails if the script has been killed,
+    /// or with BUSY if the holder is overdue and this script has not written.
     pub(super) fn wait_for(&mut self, wanted: usize) -> Result<(), Error> {
         self.wait()?;
         if self.progress.wrote {
@@ -246,7 +255,7 @@ impl Run<'_, '_> {
         self.give_way_to_replication(now);
     }
 
-    /// Kills a script whose lanes a replica needs: to apply its primary's writes, or to be promoted.
+    /// Kills this script if a replica needs its lanes to apply the primary's writes or to be promoted.
     fn give_way_to_replication(&mut self, now: Boot) {
         let core = self.ctx.core;
         let Some(Listed { script, .. }) = &self.progress.long else { return };
@@ -267,7 +276,7 @@ impl Run<'_, '_> {
         }
     }
 
-    /// If the script is long, lets everybody know what it holds now.
+    /// If the script is long, publishes the locks that it now holds and marks them as long-held.
     #[inline]
     pub(super) fn keep_new_locks(&mut self) {
         if let Some(long) = &self.progress.long {
@@ -279,7 +288,8 @@ impl Run<'_, '_> {
     }
 }
 
-/// Whether a promotion is being installed, or has been since the command took its lanes as a replica's.
+/// Returns whether this node is being promoted, or has been promoted since the command locked its lanes as a
+/// replica.
 fn is_promoted(ctx: &Ctx<'_>) -> bool {
     let mut slots = ctx.data.locked().all().flat_map(|lane| lane.slots());
     let copied = slots.find(|(_, table)| table.access() == Access::Replica);
@@ -287,7 +297,7 @@ fn is_promoted(ctx: &Ctx<'_>) -> bool {
         || copied.is_some_and(|(slot, _)| ctx.core.engine.view().access(slot).is_served())
 }
 
-/// No worker waits for the lanes or the gate that this command holds.
+/// Marks the lanes and the gate that this command holds as long-held, so that no I/O worker waits for them.
 pub(super) fn keep_locks(ctx: &mut Ctx<'_>) {
     ctx.data.keep_lanes();
     let gate = &ctx.core.running_scripts.gate;
@@ -300,7 +310,8 @@ fn runtime_with_workers() -> Option<Handle> {
     Handle::try_current().ok().filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
-/// Blocks until an event, but briefly enough to notice a kill. False where no other thread could bring the event about.
+/// Blocks until `event` completes, but at most for `REPEAT_MAX`, so that a kill is noticed. Returns `false`
+/// without waiting if the runtime has no other thread that could complete the event.
 pub(super) fn block_on(event: impl Future<Output = ()>) -> bool {
     let Some(runtime) = runtime_with_workers() else { return false };
     let limited = async { _ = tokio::time::timeout(REPEAT_MAX, event).await };
@@ -308,11 +319,12 @@ pub(super) fn block_on(event: impl Future<Output = ()>) -> bool {
     true
 }
 
-/// Has another thread take over as this worker. Does nothing much on a thread that is none.
+/// Makes another thread take over as this tokio worker. This is harmless on a thread that is not a worker.
 ///
-/// `block_in_place` offers the worker to the pool of blocking threads, and takes it back afterwards unless a thread has
-/// accepted it. The pool takes its jobs in order, so once a later job has run, the offer has been picked up. That thread may
-/// still lose the race, and tokio does not tell: a long script calls this again at growing intervals.
+/// `block_in_place` offers the worker to the pool of blocking threads, and takes it back afterwards unless a
+/// thread has accepted it. The pool starts its jobs in order, so once a later job has run, the offer has been
+/// picked up. That thread may still lose the race, and tokio does not report the outcome, so a long script
+/// calls this again at growing intervals.
 pub(super) fn leave_worker(ctx: &mut Ctx<'_>) {
     ctx.session.scripts.gives_way = true;
     flush::suspend();

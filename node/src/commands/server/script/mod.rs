@@ -1,8 +1,9 @@
 //! Lua scripts and functions: EVAL, EVALSHA, FCALL, their read-only forms, and SCRIPT.
 //!
-//! `dispatch` has taken the lanes of the declared keys when these run. `find` looks the code up, `run` connects the
-//! interpreter to the commands, `lanes` takes further lanes on demand, and `long` moves a script that takes its time out of
-//! the way of other connections. `reach` tells `dispatch` which scripts need the gate from their start.
+//! `dispatch` has already locked the lanes of the declared keys when these commands run. `find` looks up the
+//! code, `run` connects the interpreter to the commands, `lanes` locks further lanes on demand, and `long`
+//! keeps a slow script from blocking other connections. `reach` decides which scripts must take the gate (a
+//! node-wide lock) before they start.
 
 mod admin;
 mod find;

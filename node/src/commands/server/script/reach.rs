@@ -53,7 +53,8 @@ pub(crate) fn of_transaction(core: &NodeCore, session: &Session) -> Reach {
     reaches.max_by_key(width).unwrap_or(Reach::OneSlot)
 }
 
-/// Whether a script's first run goes ahead without the gate, so that a long script does not block new scripts on other lanes.
+/// Returns whether a script's first run proceeds without the gate, so that a long script does not block new
+/// scripts on other lanes.
 pub(crate) fn first_run_skips_gate(core: &NodeCore) -> bool {
     core.running_scripts.gate_blocker().is_some_and(|holder| {
         core.now().since(holder.began) >= FIRST_RUN_WAIT_MAX || long::is_overdue(core, &holder)

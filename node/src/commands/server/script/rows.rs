@@ -1,4 +1,4 @@
-//! The rows of EVAL, FCALL, their relatives, and SCRIPT.
+//! Command table rows for EVAL, FCALL, their variants, and SCRIPT.
 
 use super::{Form, admin, eval, evalsha, fcall};
 use crate::commands::framework::help;
@@ -35,7 +35,6 @@ const BY_SOURCE: &[Arg] = &call_args("script");
 const BY_SHA: &[Arg] = &call_args("sha1");
 const BY_NAME: &[Arg] = &call_args("function");
 
-/// The family.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "eval",
@@ -111,7 +110,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "exists",
         arity: -3,
         complexity: "O(n), n = digests given",
-        summary: "Says which scripts are in the cache",
+        summary: "Checks which of the given scripts are cached",
         args: &[Arg::string("sha1").multiple()],
         tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
         run: Handler::Node(admin::exists),
@@ -141,7 +140,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "kill",
         flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
-        summary: "Ends a running script that has not written",
+        summary: "Stops a running script that has not written any data",
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         run: Handler::Node(admin::script_kill),
         ..SUB
@@ -162,16 +161,14 @@ static SUBCOMMANDS: &[Spec] = &[
 const OF_FUNCTION: Spec =
     Spec { container: "function", flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY), since: "7.0.0", ..SUB };
 
-/// The row of FUNCTION KILL.
 pub(crate) const FUNCTION_KILL: Spec = Spec {
     name: "kill",
-    summary: "Ends a running function that has not written",
+    summary: "Stops a running function that has not written any data",
     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
     run: Handler::Node(admin::function_kill),
     ..OF_FUNCTION
 };
 
-/// The row of FUNCTION STATS.
 pub(crate) const FUNCTION_STATS: Spec = Spec {
     name: "stats",
     summary: "Shows the running function, and counts libraries and functions",

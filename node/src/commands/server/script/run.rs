@@ -1,7 +1,7 @@
-//! One run of a script: what it may do, and the commands that it calls.
+//! One run of a script: the checks on what it may do, and the execution of the commands that it calls.
 //!
-//! The checks and their order are those of Redis 7.2. Whether memory is exhausted is decided once, before the script starts,
-//! and no limit refuses a command after the script's first write.
+//! The checks and their order are those of Redis 7.2. The memory limit is checked once, before the script
+//! starts, and no limit rejects a command after the script's first write.
 
 use super::Form;
 use super::lanes::Slots;
@@ -22,12 +22,12 @@ use capstan_proto::slot::Slot;
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
 
-/// Not writes, but they reach replicas: read-only scripts may not call them.
+/// Commands that are not writes but are propagated to replicas. Read-only scripts may not call them.
 const REPLICATED: [&str; 3] = ["publish", "spublish", "pfcount"];
-/// Room for more keys than this is not kept for the next script.
+/// Key buffers with a larger capacity than this are not reused by the next script.
 const KEYS_KEPT: usize = 1024;
 
-/// Reused room for the keys of a command.
+/// Reusable buffers for the keys of a command.
 #[derive(Default)]
 struct KeyRoom {
     found: Vec<u32>,
@@ -38,24 +38,25 @@ thread_local! {
     static KEY_ROOM: Cell<KeyRoom> = Cell::default();
 }
 
-/// A script that runs.
+/// A running script.
 pub(super) struct Run<'r, 'c> {
     pub(super) ctx: &'r mut Ctx<'c>,
-    /// The EVAL or FCALL.
+    /// The arguments of the EVAL or FCALL.
     pub(super) args: Args<'r>,
     pub(super) progress: Progress<'c>,
     pub(super) slots: Slots<'r, 'c>,
     account: Account<'c>,
     room: KeyRoom,
     is_read_only: bool,
-    /// Commands that need memory are refused until the first write.
+    /// Whether `DENYOOM` commands are rejected until the script's first write.
     is_out_of_memory: bool,
-    /// The last command failed, and its error is counted.
+    /// Whether the last command failed. Its error has already been counted in the statistics.
     has_failed: bool,
 }
 
 impl<'r, 'c> Run<'r, 'c> {
-    /// Checks whether a script with these flags may start. `None`: it has no shebang line.
+    /// Checks that the script may start, and prepares its run. `declared` is `None` if the script has no
+    /// shebang line.
     pub(super) fn begin(
         ctx: &'r mut Ctx<'c>,
         args: Args<'r>,
@@ -98,7 +99,8 @@ impl<'r, 'c> Run<'r, 'c> {
         })
     }
 
-    /// Runs the script, which writes its own reply. What it selects (database, protocol) ends with it.
+    /// Runs the script, which writes its own reply. Restores the session's database and protocol version
+    /// afterwards.
     pub(super) fn execute(
         mut self,
         interpret: impl FnOnce(&mut Self, &mut Reply) -> Result<lua::Outcome, Error>,
@@ -128,7 +130,8 @@ impl<'r, 'c> Run<'r, 'c> {
         outcome.map(drop)
     }
 
-    /// Counts a script that ended in an error. The error of a command that it passed on is counted already.
+    /// Counts a failed script in the statistics. An error that it passed on from a command is not counted
+    /// twice.
     #[cold]
     fn count_failure(&self, reply: &[u8]) {
         let core = self.ctx.core;
@@ -141,7 +144,7 @@ impl<'r, 'c> Run<'r, 'c> {
         }
     }
 
-    /// Checks a command, takes its lanes and runs it. Its reply is in `ctx.out` then.
+    /// Checks a command, locks its lanes and runs it. The reply is written to `ctx.out`.
     fn attempt(&mut self, command: Command, args: Args<'_>, keys: &[KeyAt]) -> Result<(), Error> {
         let (core, spec) = (self.ctx.core, command.spec);
         self.admit(command, args, keys)?;
@@ -155,7 +158,7 @@ impl<'r, 'c> Run<'r, 'c> {
         }
         if spec.flags.contains(Flags::WRITE) {
             self.progress.begin_writing()?;
-            // A dump that is being written gets none of the script's changes.
+            // A dump that is in progress must contain none of the script's changes.
             let keep = |ctx: &Ctx<'_>, patience| {
                 core.disk.saves.frozen.keep(core.lanes(), ctx.data.locked(), args.keys(), patience)
             };
@@ -169,12 +172,12 @@ impl<'r, 'c> Run<'r, 'c> {
         self.account.begins(now);
         let done = call::call(self.ctx, &mut self.account, command, args);
         debug_assert!(done.is_ok(), "nothing waits for a lane in here: {done:?}");
-        // It may have been SELECT.
+        // The command may have been SELECT.
         self.ctx.data.set_db(self.ctx.session.db);
         Ok(())
     }
 
-    /// The checks that need no lane.
+    /// Performs the checks that need no lane.
     fn admit(&self, command: Command, args: Args<'_>, keys: &[KeyAt]) -> Result<(), Error> {
         let (spec, flags) = (command.spec, command.spec.flags);
         if !is_complete(spec, args) {
@@ -252,7 +255,8 @@ impl KeyRoom {
     }
 }
 
-/// A refused EXEC would end the caller's WATCH.
+/// Returns whether a rejection is attributed to this command. EXEC is excluded, because rejecting it would
+/// clear the caller's WATCH.
 fn is_counted(row: &Command) -> bool {
     !row.spec.flags.contains(Flags::EXEC)
 }
@@ -274,7 +278,7 @@ fn is_replica(ctx: &Ctx<'_>) -> bool {
     ctx.core.engine.mode == Mode::Cluster && ctx.core.engine.role() != Role::Primary
 }
 
-/// Whether the disk and the replicas allow writes.
+/// Checks that the state of the disk and the number of replicas allow writes.
 #[inline]
 fn may_write(ctx: &Ctx<'_>, keys: &[KeyAt]) -> Result<(), Error> {
     if ctx.core.disk.is_troubled() {

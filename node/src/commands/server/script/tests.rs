@@ -1,4 +1,4 @@
-//! SCRIPT DEBUG. `tests/compat/lua.rs` compares the other commands of scripts with Redis.
+//! Tests for SCRIPT DEBUG. `tests/compat/lua.rs` compares the other scripting commands with Redis.
 
 use crate::commands::test_harness::Desk;
 

@@ -1,8 +1,8 @@
 //! Transactions: MULTI, EXEC, DISCARD, WATCH, UNWATCH.
 //!
-//! `dispatch` queues what comes after MULTI, and has every lane locked that the queue and the watched keys live in
-//! when [`exec`] runs: nothing else runs on these lanes between the look at the watched keys and the last command. A
-//! command that fails does not undo the others, as in Redis.
+//! `dispatch` queues the commands after MULTI. Before [`exec`] runs, it locks the lanes of all queued and
+//! watched keys, so nothing else runs on these lanes between the check of the watched keys and the last
+//! command. As in Redis, a command that fails does not undo the others.
 
 mod rows;
 
@@ -41,7 +41,7 @@ pub(super) fn discard(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let multi = ctx.session.multi.take().ok_or(Error::ExecWithoutMulti)?;
     if multi.aborted {
-        // No lane was taken for it.
+        // No lanes are locked for an aborted transaction.
         ctx.data.unwatch(&mut ctx.session.watched);
         return Err(Error::ExecAborted);
     }
@@ -71,7 +71,7 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
             ctx.out.error(&error);
             continue;
         }
-        // SELECT may have been one of them.
+        // The previous command may have been SELECT.
         ctx.data.set_db(ctx.session.db);
         let done = call(ctx, &mut account, *command, args.args());
         debug_assert!(done.is_ok(), "nothing waits for a lane in here: {done:?}");
@@ -91,7 +91,7 @@ pub(super) fn watch(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::err("watched keys exceed client-query-buffer-limit"));
     }
     for key in args.keys() {
-        // A primary removes a key that has expired before it is watched: its end is no change.
+        // A primary deletes an already expired key first, so that its deletion does not count as a change.
         ctx.data.peek(key);
         ctx.data.watch(key, &mut ctx.session.watched);
     }

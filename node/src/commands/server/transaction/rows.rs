@@ -1,8 +1,7 @@
-//! The rows of the transaction family.
+//! Command table rows for the transaction commands.
 
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "discard",
@@ -16,7 +15,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Transactions,
         since: "2.0.0",
         complexity: "O(n), n = commands queued",
-        summary: "Drops what was queued since MULTI",
+        summary: "Discards the commands queued since MULTI",
         run: Handler::Node(super::discard),
         ..Spec::DEFAULT
     },
@@ -32,7 +31,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Transactions,
         since: "1.2.0",
         complexity: "That of the commands",
-        summary: "Runs what was queued since MULTI as one, unless a watched key has changed",
+        summary: "Runs the commands queued since MULTI atomically, unless a watched key changed",
         run: Handler::Node(super::exec),
         ..Spec::DEFAULT
     },
@@ -61,7 +60,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .union(Flags::ALLOW_BUSY),
         group: Group::Transactions,
         since: "2.2.0",
-        summary: "Forgets what WATCH was told",
+        summary: "Stops watching all keys that this connection watches",
         run: Handler::Node(super::unwatch),
         ..Spec::DEFAULT
     },
@@ -78,7 +77,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Transactions,
         since: "2.2.0",
         complexity: "O(n), n = keys given",
-        summary: "Lets the next EXEC run only if these keys stay as they are",
+        summary: "Watches keys, so that the next EXEC aborts if any of them changes",
         args: &[Arg::key("key").multiple()],
         run: Handler::Node(super::watch),
         ..Spec::DEFAULT

@@ -1,4 +1,4 @@
-//! AROP: one result from the elements of a range. Numbers have the 80 bits that Redis calculates with.
+//! AROP: aggregates the elements of a range. Arithmetic uses 80-bit floats, as in Redis.
 
 use super::{Span, typed, work_between, wrong_arity};
 use crate::commands::framework::work;
@@ -8,9 +8,9 @@ use crate::numbers::text::parse_int;
 use crate::resp::Error;
 use crate::store::object::array::text_of_double;
 
-/// To read a fraction takes as long as to copy so many elements.
+/// The cost of parsing one element as a number, relative to copying one element.
 const NUMBER_WORK: usize = 8;
-/// Redis keeps no longer text as a double.
+/// Maximum length in bytes of a value that Redis stores as a double.
 const DOUBLE_TEXT_MAX: usize = 32;
 
 #[derive(Debug, Clone, Copy)]
@@ -62,7 +62,8 @@ impl Number {
     }
 }
 
-/// The value of a text that Redis keeps as a double, and so calculates with after rounding it to 53 bits.
+/// Parses `text` as a double if Redis would store it as one, and thus calculate with only 53 bits of
+/// precision. Returns `None` otherwise.
 fn double(text: &[u8]) -> Option<Extended> {
     if text.len() > DOUBLE_TEXT_MAX || !text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-')) {
         return None;
@@ -72,7 +73,8 @@ fn double(text: &[u8]) -> Option<Extended> {
         .then(|| Extended::of_double(value))
 }
 
-/// A value without its fraction, if it is a number that fits 64 bits.
+/// Parses `text` as a number and truncates it. Returns `None` if it is not a number or does not fit in an
+/// `i64`.
 fn integer(text: &[u8]) -> Option<i64> {
     parse_int(text).or_else(|| match Number::read(text)? {
         Number::Finite(number) => number.truncated(),
@@ -99,7 +101,8 @@ const OPERATIONS: [(&str, Operation); 8] = [
     ("USED", Operation::Used),
 ];
 
-/// `AROP key start end SUM | MIN | MAX | AND | OR | XOR | MATCH value | USED`: what is no number is passed over.
+/// `AROP key start end SUM | MIN | MAX | AND | OR | XOR | MATCH value | USED`. The numeric and bitwise
+/// operations skip elements that are not numbers.
 pub(super) fn arop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let span = Span::read(args, 2)?;
     let known = OPERATIONS.into_iter().find(|(name, _)| args.is(4, name));
@@ -125,7 +128,7 @@ pub(super) fn arop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The work of AROP.
+/// Estimates the work of AROP.
 pub(super) fn work(args: Args<'_>, value: &work::Value<'_>) -> usize {
     let counts_only = args.is(4, "USED") || args.is(4, "MATCH");
     work_between(args, value).saturating_mul(if counts_only { 1 } else { NUMBER_WORK })

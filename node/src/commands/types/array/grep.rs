@@ -1,4 +1,4 @@
-//! ARGREP: the elements of a range that meet some predicates.
+//! ARGREP: finds the elements of a range that match a set of predicates.
 
 use super::read::write_element;
 use super::{Span, index, limit, regex, typed, write_index};
@@ -10,9 +10,9 @@ use crate::store::object::Array;
 use memchr::memmem::Finder;
 
 const PREDICATES_MAX: usize = 250;
-/// All compiled expressions of one command may take so much memory.
+/// Memory limit shared by all compiled regular expressions of one command.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
-/// A regular expression takes as long for an element as so many other predicates.
+/// The cost of matching a regular expression against one element, relative to any other predicate.
 const REGEX_WORK: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ enum Kind {
 const KINDS: [(&str, Kind); 4] =
     [("EXACT", Kind::Exact), ("MATCH", Kind::Contains), ("GLOB", Kind::Glob), ("RE", Kind::Regex)];
 
-/// The arguments behind the range.
+/// The parsed arguments that follow the range.
 struct Query<'a> {
     predicates: Vec<(Kind, &'a [u8])>,
     needs_all: bool,
@@ -90,14 +90,14 @@ impl<'a> Query<'a> {
 
 enum Predicate<'a> {
     Exact(&'a [u8]),
-    /// In lower case if case is ignored.
+    /// A substring search. The needle is in lower case if case is ignored.
     Contains(Box<Finder<'a>>),
     Glob(&'a [u8]),
     Regex(::regex::bytes::Regex),
 }
 
 impl Predicate<'_> {
-    /// `buffer` saves an allocation for each value.
+    /// Returns whether `value` matches. `buffer` is scratch space that avoids an allocation for each value.
     fn holds(&self, value: &[u8], case: Case, buffer: &mut Vec<u8>) -> bool {
         match (self, case) {
             (Self::Exact(text), Case::Exact) => value == *text,
@@ -114,7 +114,7 @@ impl Predicate<'_> {
     }
 }
 
-/// A bound: an index, `-` for 0, or `+` for the array's highest index, which is nothing here.
+/// Parses a range bound: an index, `-` for 0, or `+` for the array's highest index. Returns `None` for `+`.
 fn bound(args: Args<'_>, at: usize) -> Result<Option<u64>, Error> {
     match args.at(at) {
         b"-" => Ok(Some(0)),
@@ -146,7 +146,7 @@ pub(super) fn argrep(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The work of ARGREP. Counted repetitions can make a short expression slow to compile.
+/// Estimates the work of ARGREP. Counted repetitions can make even a short expression slow to compile.
 pub(super) fn work(args: Args<'_>, value: &work::Value<'_>) -> usize {
     let (Ok(start), Ok(end), Ok(query)) = (bound(args, 2), bound(args, 3), Query::read(args)) else {
         return 0;

@@ -1,4 +1,5 @@
-//! The sparse arrays of Redis 8.8. No command spends time on a gap, unless its reply has a null for each index.
+//! The sparse array commands of Redis 8.8. Gaps between elements cost no time, unless the reply has a null
+//! for each missing index.
 
 mod aggregate;
 mod grep;
@@ -18,12 +19,13 @@ use crate::store::Entry;
 use crate::store::object::array::INDEX_MAX;
 use crate::store::object::{Array, Collection, Value};
 
-/// What was found, as an array.
+/// Returns the array in the entry `found`, `None` if the key is missing, or a WRONGTYPE error.
 fn typed(found: Option<&Entry>) -> Result<Option<&Array>, Error> {
     found.map(|entry| Array::of(Value::of(entry)).ok_or(Error::WrongType)).transpose()
 }
 
-/// An argument as an unsigned number. Like Redis, this takes leading blanks, a plus sign and leading zeros.
+/// Parses argument `at` as an unsigned number. Like Redis, accepts leading whitespace, a plus sign and
+/// leading zeros.
 fn unsigned(args: Args<'_>, at: usize) -> Result<u64, Error> {
     let text = std::str::from_utf8(args.at(at).trim_ascii_start()).unwrap_or_default();
     if text == "-0" { Ok(0) } else { text.parse().map_err(|_| invalid_index()) }
@@ -41,13 +43,14 @@ fn wrong_arity(name: &str) -> Error {
     Error::WrongArity(name.into())
 }
 
-/// The argument of LIMIT.
+/// Parses argument `at` as the value of LIMIT, which must be positive.
 fn limit(args: Args<'_>, at: usize) -> Result<usize, Error> {
     let limit = usize::try_from(args.int(at)?).ok().filter(|limit| *limit > 0);
     limit.ok_or_else(|| Error::err("LIMIT must be positive"))
 }
 
-/// An index or a length. One that is no signed integer is a big number in RESP3, and a string in RESP2.
+/// Writes an index or a length. A value above `i64::MAX` is sent as a big number in RESP3, and as a string in
+/// RESP2.
 fn write_index(out: &mut Reply, index: u64) {
     match i64::try_from(index) {
         Ok(index) => out.int(index),
@@ -56,7 +59,7 @@ fn write_index(out: &mut Reply, index: u64) {
     }
 }
 
-/// The indexes from `start` to `end`, both included, which descend if `start` is the higher one.
+/// An inclusive range of indexes. It is traversed in descending order if `start` is greater than `end`.
 #[derive(Debug, Clone, Copy)]
 struct Span {
     start: u64,
@@ -64,7 +67,7 @@ struct Span {
 }
 
 impl Span {
-    /// Two arguments.
+    /// Parses arguments `at` and `at + 1` as the start and the end.
     fn read(args: Args<'_>, at: usize) -> Result<Self, Error> {
         Ok(Self { start: index(args, at)?, end: index(args, at + 1)? })
     }
@@ -73,12 +76,12 @@ impl Span {
         self.start.abs_diff(self.end).saturating_add(1)
     }
 
-    /// At most so many of `count` elements lie in it.
+    /// Returns an upper bound on the number of elements in this span, for an array of `count` elements.
     fn at_most(self, count: usize) -> usize {
         self.width().min(count as u64) as usize
     }
 
-    /// Its elements, in its order.
+    /// Iterates over the indexes and values of the elements in this span, from `start` to `end`.
     fn elements(self, array: Option<&Array>) -> impl Iterator<Item = (u64, &[u8])> {
         let mut all = array.map(|array| array.range(self.start.min(self.end), self.start.max(self.end)));
         std::iter::from_fn(move || match self.start <= self.end {
@@ -100,7 +103,7 @@ impl Span {
     }
 }
 
-/// The work of `key start end ...`: the elements in between.
+/// Estimates the work of a command of the form `key start end ...`, which visits the elements in that range.
 fn work_between(args: Args<'_>, value: &work::Value<'_>) -> usize {
     Span::read(args, 2).map_or(0, |span| value.part(|count| span.at_most(count)))
 }

@@ -7,7 +7,7 @@ use crate::resp::{Error, Reply};
 use crate::store::object::Array;
 use crate::store::object::array::{INDEX_MAX, SLICE_ELEMENTS_MAX};
 
-/// ARGETRANGE answers for at most so many indexes, as in Redis.
+/// Maximum number of indexes in one ARGETRANGE, as in Redis.
 const RANGE_MAX: u64 = 1_000_000;
 
 /// `ARGET key index`
@@ -40,7 +40,7 @@ pub(super) fn argetrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The work of ARGETRANGE, which writes nulls too.
+/// Estimates the work of ARGETRANGE, including the nulls that it writes for gaps.
 pub(super) fn work_of_range(args: Args<'_>, value: &work::Value<'_>) -> usize {
     let width = Span::read(args, 2).map_or(0, |span| span.width().min(RANGE_MAX) as usize);
     work_between(args, value).max(width / 8)
@@ -61,20 +61,21 @@ pub(super) fn arscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The work of ARSCAN.
+/// Estimates the work of ARSCAN.
 pub(super) fn work_of_scan(args: Args<'_>, value: &work::Value<'_>) -> usize {
     let limit = if args.len() == 6 { args.count(5).unwrap_or(0) } else { usize::MAX };
     Span::read(args, 2).map_or(0, |span| value.part(|count| span.at_most(count).min(limit)))
 }
 
-/// A pair of index and value.
+/// Writes an element as an `[index, value]` pair.
 pub(super) fn write_element(out: &mut Reply, (index, value): (u64, &[u8])) {
     out.array(2);
     write_index(out, index);
     out.bulk(value);
 }
 
-/// `ARLASTITEMS key count [REV]`: the indexes before the cursor, and before 0 those at the array's end. Gaps count.
+/// `ARLASTITEMS key count [REV]`. Returns the values at the indexes just before the cursor, wrapping around
+/// from 0 to the end of the array. A gap is returned as a null and counts towards `count`.
 pub(super) fn arlastitems(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let Ok(wanted @ 1..) = u64::try_from(args.int_from(2, i64::MIN, "invalid COUNT")?) else {
         ctx.out.array(0);
@@ -90,7 +91,7 @@ pub(super) fn arlastitems(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
     let (count, length, cursor) = array.map_or((0, 0, 0), |it| (it.count() as u64, it.length(), it.cursor()));
     let count = count.min(wanted);
     let newer = count.min(cursor);
-    // Each run is the index behind it, and its length.
+    // Each run is a pair of its exclusive end index and its length.
     let runs = [(length, count - newer), (cursor, newer)].into_iter().filter(|(_, width)| *width > 0);
     let spans = runs.map(|(behind, width)| Span { start: behind - width, end: behind - 1 });
     ctx.out.array(count as usize);
@@ -102,7 +103,7 @@ pub(super) fn arlastitems(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
     Ok(())
 }
 
-/// The work of ARLASTITEMS.
+/// Estimates the work of ARLASTITEMS.
 pub(super) fn work_of_last(args: Args<'_>, value: &work::Value<'_>) -> usize {
     value.part(|count| args.count(2).unwrap_or(0).min(count))
 }
@@ -119,7 +120,7 @@ pub(super) fn arcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `ARNEXT key`: null if the cursor is exhausted.
+/// `ARNEXT key`. Replies with null if the cursor is past the highest valid index.
 pub(super) fn arnext(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     match typed(ctx.data.read(args.key(0)))?.map_or(0, Array::cursor) {
         cursor @ ..=INDEX_MAX => write_index(ctx.out, cursor),
@@ -128,7 +129,7 @@ pub(super) fn arnext(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `ARINFO key [FULL]`: Redis' fields, with the figures of this layout.
+/// `ARINFO key [FULL]`. Uses Redis' field names, but the values describe Capstan's own array layout.
 pub(super) fn arinfo(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let is_full = args.len() == 3 && args.is(2, "FULL");
     if args.len() > 2 && !is_full {
@@ -172,7 +173,7 @@ pub(super) fn arinfo(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The work of ARINFO, which with FULL visits every slice.
+/// Estimates the work of ARINFO, which visits every slice if FULL is given.
 pub(super) fn work_of_info(args: Args<'_>, value: &work::Value<'_>) -> usize {
     typed(value.entry()).ok().flatten().filter(|_| args.len() > 2).map_or(0, Array::slice_count)
 }

@@ -13,7 +13,7 @@ const CLASSES: [&str; 12] = [
     "xdigit",
 ];
 
-/// Compiles an expression into at most so many bytes.
+/// Compiles the expression `text`. Fails if the compiled form would exceed `bytes_max`.
 pub(super) fn compile(text: &[u8], case: Case, bytes_max: usize) -> Result<Regex, Error> {
     if text.is_empty() {
         return Err(Error::err("regular expression is empty"));
@@ -43,9 +43,9 @@ fn invalid(why: &str) -> Error {
 struct Translation<'a> {
     rest: &'a [u8],
     out: String,
-    /// Groups that are open.
+    /// The number of open groups.
     depth: usize,
-    /// Something precedes that can be repeated. Otherwise a repetition repeats the empty string.
+    /// Whether the previous token can be repeated. If not, a repetition operator applies to the empty string.
     has_atom: bool,
 }
 
@@ -54,7 +54,8 @@ impl<'a> Translation<'a> {
         self.rest.strip_prefix(prefix.as_bytes()).map(|rest| self.rest = rest).is_some()
     }
 
-    /// Takes what stands before `end`, and `end` too.
+    /// Consumes the input up to and including `end`, and returns the part before `end`. Returns `None` if
+    /// `end` does not occur.
     fn until(&mut self, end: &str) -> Option<&'a [u8]> {
         let (taken, rest) = self.rest.split_at(memchr::memmem::find(self.rest, end.as_bytes())?);
         self.rest = &rest[end.len()..];
@@ -85,7 +86,7 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// Behind `(`: a group, `?:` before one, or a switch of case sensitivity.
+    /// Translates what follows `(`: a plain group, a `?:` group, or a flag that switches case sensitivity.
     fn group(&mut self) -> Result<(), Error> {
         let forms = ["?i)", "?-i)", "?i:", "?-i:", "?:"];
         let form = forms.into_iter().find(|form| self.eat(form));
@@ -105,14 +106,14 @@ impl<'a> Translation<'a> {
         } else {
             self.out.push(byte.into());
         }
-        // Whether it is greedy makes no difference to whether it matches.
+        // Drop the lazy modifier `?`: greediness does not affect whether a value matches.
         if !self.eat("?") && matches!(self.rest, [b'*' | b'+', ..]) {
             return Err(invalid("Invalid use of repetition operators"));
         }
         Ok(())
     }
 
-    /// Behind `{`: `n}`, `n,}`, `,m}` or `n,m}`.
+    /// Translates what follows `{`: `n}`, `n,}`, `,m}` or `n,m}`.
     fn counts(&mut self) -> Result<(), Error> {
         let inside = String::from_utf8_lossy(self.until("}").ok_or_else(|| invalid("Missing '}'"))?);
         let malformed = || invalid("Invalid contents of {}");
@@ -131,7 +132,7 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// Behind `[`. A backslash is an ordinary byte here.
+    /// Translates the bracket expression that follows `[`. A backslash is a literal inside brackets.
     fn bracket(&mut self) -> Result<(), Error> {
         let opening = if self.eat("^") { "[^" } else { "[" };
         self.out += opening;
@@ -163,7 +164,7 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// Behind a backslash.
+    /// Translates the escape sequence that follows a backslash.
     fn escape(&mut self) -> Result<(), Error> {
         match *self.rest.split_off_first().ok_or_else(|| invalid("Trailing backslash"))? {
             b'0'..=b'9' => return Err(Error::err("regular expression backreferences are not supported")),

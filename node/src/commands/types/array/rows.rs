@@ -1,11 +1,11 @@
-//! The rows of the array commands.
+//! Command table rows for the array commands.
 
 use super::{aggregate, grep, read, write};
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, Keys, Spec};
 
 const READ: Flags = Flags::READONLY;
 const STORE: Flags = Flags::WRITE.union(Flags::DENYOOM);
-/// A row reads its key unless it says otherwise.
+/// Defaults for the rows below: a read-only command with one key.
 const BASE: Spec =
     Spec { flags: READ, keys: Keys::READS, group: Group::Array, since: "8.8.0", ..Spec::DEFAULT };
 
@@ -48,7 +48,6 @@ const OPERATION: Arg = Arg::one_of(
     ],
 );
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "arcount",
@@ -65,7 +64,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
         complexity: "O(log n) for each index, n = elements",
-        summary: "Deletes the elements at some indexes",
+        summary: "Deletes the elements at the given indexes",
         args: &[KEY, INDEX.multiple()],
         run: Handler::Data(write::ardel),
         ..BASE

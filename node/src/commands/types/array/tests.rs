@@ -1,11 +1,12 @@
-//! Examples for the walk through the table, and what cannot be compared with Redis. `tests/compat/arrays.rs` has the rest.
+//! Example invocations for the tests that walk the command table, and tests of behaviour that cannot be
+//! compared with Redis. The other array tests are in `tests/compat/arrays.rs`.
 
 use super::regex;
 use crate::commands::test_harness::Desk;
 use crate::resp::glob::Case;
 use proptest::prelude::proptest;
 
-/// The key `array` is a ring of four that has wrapped.
+/// Example invocations of each command. The key `array` holds a ring buffer of size four that has wrapped.
 pub(in crate::commands) const EXAMPLES: &[(&str, &[&str])] = &[
     ("arcount", &["ARCOUNT array"]),
     ("ardel", &["ARDEL array 1 9", "ARDEL array 0 1 2 3"]),

@@ -10,7 +10,7 @@ use crate::store::object::array::{Change, INDEX_MAX};
 use crate::store::object::{Array, Done};
 use capstan_proto::level::Level;
 
-/// Stores elements, and replies with the number of those that are new.
+/// Stores `elements`, and replies with the number of indexes that were previously empty.
 fn store<'a>(
     ctx: &mut DataCtx<'_, '_>,
     args: Args<'_>,
@@ -27,7 +27,8 @@ fn store<'a>(
     Ok(())
 }
 
-/// The last of `count` consecutive indexes, if it is valid.
+/// Returns the last of `count` consecutive indexes starting at `first`, or `None` if it would exceed
+/// `INDEX_MAX`.
 fn last_index(first: u64, count: usize) -> Option<u64> {
     first.checked_add(count as u64 - 1).filter(|last| *last <= INDEX_MAX)
 }
@@ -49,7 +50,8 @@ pub(super) fn armset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     store(ctx, args, "armset", pairs.flatten())
 }
 
-/// Deletes the elements of some spans, none of which may be an error, and replies with their number.
+/// Deletes the elements in `spans`, and replies with the number deleted. If any span is an error, nothing is
+/// deleted.
 fn delete(
     ctx: &mut DataCtx<'_, '_>,
     args: Args<'_>,
@@ -89,7 +91,7 @@ pub(super) fn ardelrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     delete(ctx, args, "ardelrange", spans(args))
 }
 
-/// The work of ARDELRANGE, which frees whole slices.
+/// Estimates the work of ARDELRANGE, which frees whole slices.
 pub(super) fn work_of_ranges(args: Args<'_>, value: &work::Value<'_>) -> usize {
     let width = spans(args).flatten().fold(0, |sum, span| span.width().saturating_add(sum));
     value.part(|count| width.min(count as u64) as usize)
@@ -142,13 +144,14 @@ pub(super) fn arring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Whether a ring shrinks, or grows after it has wrapped.
+/// Returns whether ARRING must rearrange `array` for the new `size`: either the ring shrinks, or it grows
+/// after it has wrapped.
 fn is_resized(array: &Array, size: u64) -> bool {
     let length = array.length();
     size < length || size > length && (1..length).contains(&array.cursor())
 }
 
-/// Keeps the newest elements, back to the first gap, and moves them to the indexes from 0 on.
+/// Keeps up to `size` of the newest elements, stopping at the first gap, and renumbers them from index 0.
 fn resize(edit: &mut Edit<'_, '_, Array>, size: u64) {
     let Some(array) = edit.view().filter(|array| array.count() > 0) else { return };
     let length = array.length();
@@ -163,7 +166,7 @@ fn resize(edit: &mut Edit<'_, '_, Array>, size: u64) {
     edit.apply(Change::Seek(kept.len() as u64));
 }
 
-/// The work of ARRING: all elements if the ring is resized.
+/// Estimates the work of ARRING, which visits all elements if the ring is resized.
 pub(super) fn work_of_ring(args: Args<'_>, value: &work::Value<'_>) -> usize {
     match (typed(value.entry()), args.count(2)) {
         (Ok(Some(array)), Ok(size)) if is_resized(array, size as u64) => work::all(args, value),

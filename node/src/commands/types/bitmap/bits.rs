@@ -1,7 +1,9 @@
-//! Bits of strings: counting, searching, combining, integers of any width at any offset. Pure; bit 0 is the highest
-//! bit of the first byte. What lies beyond the end of a string reads as zeros.
+//! Pure bit operations on byte strings: counting, searching, combining, and integers of any width at any
+//! offset.
+//!
+//! Bit 0 is the most significant bit of the first byte. Bits past the end of a string read as zero.
 
-/// How many bits of these bytes are set.
+/// Counts the set bits in `bytes`.
 #[must_use]
 pub(crate) fn count(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
@@ -9,7 +11,7 @@ pub(crate) fn count(bytes: &[u8]) -> u64 {
     words + rest.iter().map(|b| u64::from(b.count_ones())).sum::<u64>()
 }
 
-/// How many bits from the bit `first` to the bit `last`, both included, are set. Both lie inside.
+/// Counts the set bits in the bit range `first..=last`, which must be within `bytes`.
 #[must_use]
 pub(crate) fn count_between(bytes: &[u8], first: u64, last: u64) -> u64 {
     let (from, to) = ((first / 8) as usize, (last / 8) as usize);
@@ -23,13 +25,14 @@ pub(crate) fn count_between(bytes: &[u8], first: u64, last: u64) -> u64 {
     }
 }
 
-/// The first bit with this value from the bit `first` to the bit `last`, both included. Both lie inside.
+/// Returns the offset of the first bit equal to `value` in the bit range `first..=last`, which must be within
+/// `bytes`.
 #[must_use]
 pub(crate) fn position(bytes: &[u8], value: bool, first: u64, last: u64) -> Option<u64> {
     let (from, to) = ((first / 8) as usize, (last / 8) as usize);
     let (head, tail) = edges(first, last);
     let stretch = bytes.get(from..=to)?;
-    // Where ones are searched the edges are cleared, where zeros are searched they are set.
+    // Mask out the bits outside the range. When searching for a zero, invert the byte first.
     let masked = |i: usize, byte: u8| {
         let mask = (if i == 0 { head } else { 0xff }) & (if i == stretch.len() - 1 { tail } else { 0xff });
         if value { byte & mask } else { !byte & mask }
@@ -40,39 +43,39 @@ pub(crate) fn position(bytes: &[u8], value: bool, first: u64, last: u64) -> Opti
     Some((from + i) as u64 * 8 + u64::from(masked(i, byte).leading_zeros()))
 }
 
-/// The bits of the first and of the last byte that lie between two bits.
+/// Returns the masks that select the bits of `first..=last` in its first byte and in its last byte.
 const fn edges(first: u64, last: u64) -> (u8, u8) {
     (0xff >> (first % 8), !(0x7f_u8 >> (last % 8)))
 }
 
-/// One bit.
+/// Returns the bit at `offset`.
 #[must_use]
 pub(crate) fn get(bytes: &[u8], offset: u64) -> bool {
     bytes.get((offset / 8) as usize).is_some_and(|byte| byte >> (7 - offset % 8) & 1 == 1)
 }
 
-/// What BITOP does with strings.
+/// A BITOP operation. Each variant describes when a bit of the result is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Combine {
-    /// Set in all.
+    /// Set in all sources.
     And,
-    /// Set in any.
+    /// Set in any source.
     Or,
-    /// Set in an odd number.
+    /// Set in an odd number of sources.
     Xor,
-    /// Not set in the only one.
+    /// Clear in the single source.
     Not,
-    /// Set in the first and in no other.
+    /// Set in the first source and in no other.
     Diff,
-    /// Set in another and not in the first.
+    /// Clear in the first source and set in at least one other.
     Diff1,
-    /// Set in the first and in another.
+    /// Set in the first source and in at least one other.
     AndOr,
-    /// Set in exactly one.
+    /// Set in exactly one source.
     One,
 }
 
-/// The combination of strings, as long as the longest.
+/// Combines `strings` bit by bit. The result is as long as the longest of them.
 #[must_use]
 pub(crate) fn combine(how: Combine, strings: &[&[u8]]) -> Vec<u8> {
     let longest = strings.iter().map(|s| s.len()).max().unwrap_or(0);
@@ -105,7 +108,8 @@ pub(crate) fn combine(how: Combine, strings: &[&[u8]]) -> Vec<u8> {
     result
 }
 
-/// Combines each byte with that of a string that is not longer, and is padded with zeros.
+/// Applies `operation` in place to each byte of `result` and the corresponding byte of `other`. `other` is
+/// padded with zeros, and must not be longer than `result`.
 fn blend(result: &mut [u8], other: &[u8], operation: impl Fn(u8, u8) -> u8) {
     let (both, rest) = result.split_at_mut(other.len());
     both.iter_mut().zip(other).for_each(|(byte, other)| *byte = operation(*byte, *other));
@@ -115,26 +119,26 @@ fn blend(result: &mut [u8], other: &[u8], operation: impl Fn(u8, u8) -> u8) {
 /// An integer type of BITFIELD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Field {
-    /// Two's complement, or without a sign.
+    /// Whether the integer is signed (two's complement).
     pub signed: bool,
-    /// How many bits: 1 to 64 with a sign, 1 to 63 without.
+    /// The width in bits: 1 to 64 if signed, 1 to 63 if unsigned.
     pub width: u32,
 }
 
-/// What happens to a number that does not fit.
+/// How BITFIELD handles a number that does not fit its field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Overflow {
-    /// Its high bits are cut off.
+    /// Discard the high bits.
     #[default]
     Wrap,
-    /// It becomes the largest or smallest that fits.
+    /// Clamp to the field's minimum or maximum.
     Saturate,
-    /// Nothing is written.
+    /// Skip the write.
     Fail,
 }
 
 impl Field {
-    /// Reads it at a bit.
+    /// Reads the integer that starts at bit `offset`.
     #[must_use]
     pub(crate) fn read(self, bytes: &[u8], offset: u64) -> i64 {
         let from = (offset / 8) as usize;
@@ -146,7 +150,8 @@ impl Field {
         self.wrap((wide >> shift) as i128)
     }
 
-    /// The bytes that hold it after a write, and where they start: what is in them around it is kept.
+    /// Computes the write of `value` at bit `offset`, without changing `bytes`. Returns the index of the
+    /// first affected byte and the new contents of the affected bytes, with neighbouring bits preserved.
     #[must_use]
     pub(crate) fn written(self, bytes: &[u8], offset: u64, value: i64) -> (usize, Vec<u8>) {
         let from = (offset / 8) as usize;
@@ -161,7 +166,8 @@ impl Field {
         (from, wide.to_be_bytes()[16 - len..].to_vec())
     }
 
-    /// The number as it fits: `None` says that it does not and that nothing is to be written.
+    /// Fits `value` into this type according to `overflow`. Returns `None` if it is out of range and the mode
+    /// is FAIL.
     #[must_use]
     pub(crate) fn fit(self, value: i128, overflow: Overflow) -> Option<i64> {
         let (least, most) = self.range();
@@ -175,13 +181,14 @@ impl Field {
         }
     }
 
-    /// A number that a client gave: without a sign its 64 bits are meant, so -1 is the largest there is.
+    /// Interprets a number from a client. For an unsigned field its bits are read as a `u64`, so -1 means
+    /// `u64::MAX`.
     #[must_use]
     pub(crate) fn given(self, number: i64) -> i128 {
         if self.signed { i128::from(number) } else { i128::from(number as u64) }
     }
 
-    /// The smallest and the largest number.
+    /// Returns the minimum and maximum of this type.
     const fn range(self) -> (i128, i128) {
         if self.signed {
             (-(1 << (self.width - 1)), (1 << (self.width - 1)) - 1)
@@ -190,7 +197,7 @@ impl Field {
         }
     }
 
-    /// The low bits as a number of this type.
+    /// Truncates `value` to this type's width, and sign-extends it if the type is signed.
     const fn wrap(self, value: i128) -> i64 {
         let bits = (value as u128 & (u128::MAX >> (128 - self.width))) as u64;
         if self.signed {

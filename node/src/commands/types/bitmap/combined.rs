@@ -1,4 +1,4 @@
-//! BITOP: strings combined bit by bit into another one.
+//! BITOP: combines strings bit by bit and stores the result.
 
 use super::bits::{Combine, combine};
 use crate::commands::types::typed;
@@ -34,12 +34,12 @@ pub(super) fn bitop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let sources: Vec<&[u8]> = sources.iter().map(Vec::as_slice).collect();
     let result = combine(how, &sources);
     let target = args.key(0);
-    // Looked up first, so that a value that has expired is removed as such.
+    // Look up the target first, so that an expired value is removed as an expiry rather than overwritten.
     let existed = ctx.data.peek(target).is_some();
     if !result.is_empty() {
         ctx.data.apply(target, Change::set(&result, None));
         if result.len() <= SHORT_MAX {
-            // OBJECT ENCODING calls it `raw` however short it is.
+            // An empty write makes OBJECT ENCODING report `raw` even for a short result.
             ctx.data.apply(target, Change::write(0, b""));
         }
         ctx.data.notify(Class::STRING, "set", target);

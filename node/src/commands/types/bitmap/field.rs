@@ -9,16 +9,15 @@ use crate::resp::Error;
 use crate::store::Change;
 use crate::store::events::Class;
 
-/// One operation of a BITFIELD.
+/// One GET, SET or INCRBY of a BITFIELD command.
 #[derive(Debug, Clone, Copy)]
 struct Operation {
     field: Field,
-    /// Of its first bit.
+    /// The offset of the field's first bit.
     offset: u64,
     what: What,
 }
 
-/// What is done with an integer.
 #[derive(Debug, Clone, Copy)]
 enum What {
     Get,
@@ -26,7 +25,7 @@ enum What {
     IncrBy(i64, Overflow),
 }
 
-/// Which of the two commands runs.
+/// Distinguishes BITFIELD from BITFIELD_RO.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Variant {
     Full,
@@ -51,7 +50,7 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Outcome {
     let found = if writes { ctx.data.peek_used(key) } else { ctx.data.read(key) };
     let len = typed::text(found)?.map_or(0, |value| value.len() as u64);
     ctx.out.array(operations.len());
-    // Redis makes the string long enough for every write of the command before the first one.
+    // Like Redis, grow the string to fit all writes of the command before performing the first.
     let end = |operation: &Operation| (operation.offset + u64::from(operation.field.width)).div_ceil(8);
     let needed = operations.iter().filter(is_write).map(end).max().unwrap_or(0);
     if needed > len {
@@ -61,7 +60,7 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Outcome {
     }
     let mut has_changed = false;
     for operation in operations {
-        // As in Redis, a write that leaves the bits as they are counts if the string has grown.
+        // As in Redis, a write that changes no bits still counts as a change if the string has grown.
         has_changed |= execute(ctx, key, operation).is_some_and(|differs| differs || needed > len);
     }
     if has_changed {
@@ -70,7 +69,8 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Outcome {
     Ok(())
 }
 
-/// Does one operation, writes its answer. Returns whether the integer differs now, if the operation has written one.
+/// Executes one operation and writes its reply. Returns whether the integer changed, or `None` if the
+/// operation did not write (a GET, or an overflow in FAIL mode).
 fn execute(ctx: &mut DataCtx<'_, '_>, key: crate::key::Key<'_>, operation: Operation) -> Option<bool> {
     let Operation { field, offset, what } = operation;
     let value = ctx.data.peek(key).map(|entry| entry.value()).unwrap_or_default();
@@ -149,7 +149,7 @@ fn overflow_named(args: Args<'_>, i: usize) -> Result<Overflow, Error> {
     }
 }
 
-/// `i5`, `u63`
+/// Parses an integer type such as `i5` or `u63`.
 fn field_type(text: &[u8]) -> Result<Field, Error> {
     let field = match text {
         [b'i', width @ ..] => parse_int(width).map(|width| (true, width)),
@@ -165,7 +165,7 @@ fn field_type(text: &[u8]) -> Result<Field, Error> {
     }
 }
 
-/// A bit, or with `#` the number of a field.
+/// Parses a field's offset. It counts bits, or multiples of the field's width if prefixed with `#`.
 fn field_offset(ctx: &DataCtx<'_, '_>, text: &[u8], field: Field) -> Result<u64, Error> {
     match text {
         [b'#', number @ ..] => offset(ctx, parse_int(number), i64::from(field.width)),

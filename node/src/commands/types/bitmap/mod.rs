@@ -1,5 +1,5 @@
-//! Strings as rows of bits. A write's effect is the bytes that hold the changed bits, so that one bit of a long
-//! string is not logged as the whole string.
+//! The bitmap commands, which treat strings as arrays of bits. The effect of a write contains only the bytes
+//! with changed bits, so that setting one bit of a long string does not log the whole string.
 
 pub(crate) mod bits;
 mod combined;
@@ -13,12 +13,13 @@ use crate::commands::{Args, DataCtx};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
 
-/// An argument as the offset of a bit: no negative one, and none behind the longest value.
+/// Parses a bit offset. Rejects one that is negative or beyond the maximum size of a value.
 fn bit_offset(ctx: &DataCtx<'_, '_>, text: &[u8]) -> Result<u64, Error> {
     offset(ctx, parse_int(text), 1)
 }
 
-/// An offset in units of so many bits.
+/// Converts `number`, counted in units of `unit` bits, to a bit offset and checks its range. `None` (not an
+/// integer) is an error.
 fn offset(ctx: &DataCtx<'_, '_>, number: Option<i64>, unit: i64) -> Result<u64, Error> {
     let bits = number.and_then(|number| number.checked_mul(unit)).and_then(|bits| u64::try_from(bits).ok());
     match bits {
@@ -27,12 +28,11 @@ fn offset(ctx: &DataCtx<'_, '_>, number: Option<i64>, unit: i64) -> Result<u64, 
     }
 }
 
-/// Nothing can be there.
 fn out_of_range() -> Error {
     Error::err("bit offset is not an integer or out of range")
 }
 
-/// Whether a range counts in bits: the word at `i`, if it is there.
+/// Parses the optional `BYTE | BIT` argument at index `i`. Returns `true` for BIT.
 fn counts_bits(args: Args<'_>, i: usize) -> Result<bool, Error> {
     match args.get(i) {
         None => Ok(false),

@@ -1,11 +1,10 @@
-//! The rows of the bitmap family.
+//! Command table rows for the bitmap commands.
 
 use super::{combined, field, single};
 use crate::commands::Args;
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bitcount",
@@ -15,7 +14,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Bitmap,
         since: "2.6.0",
         complexity: "O(n), n = bytes looked at",
-        summary: "Counts the ones in a string or a part of it",
+        summary: "Counts the bits set to 1 in a string or a range of it",
         args: &[
             Arg::key("key"),
             Arg::block(
@@ -125,7 +124,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Bitmap,
         since: "2.6.0",
         complexity: "O(n), n = bytes of all strings",
-        summary: "Combines strings bit by bit into another key",
+        summary: "Applies a bitwise operation to strings and stores the result in a key",
         args: &[Arg::string("operation"), Arg::key("destkey"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(combined::bitop),
@@ -139,7 +138,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Bitmap,
         since: "2.8.7",
         complexity: "O(n), n = bytes looked at",
-        summary: "Finds the first one or zero in a string",
+        summary: "Returns the position of the first 1 or 0 bit in a string",
         args: &[
             Arg::key("key"),
             Arg::integer("bit"),
@@ -185,7 +184,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::Bitmap,
         since: "2.2.0",
-        summary: "Writes one bit of a string, which grows as needed, and tells what it was",
+        summary: "Sets one bit of a string, growing it as needed, and returns the previous bit",
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
         work: Some(work::at_bit),
         run: Handler::Data(single::setbit),
@@ -193,7 +192,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
 ];
 
-/// Only SET and INCRBY write.
+/// Returns how BITFIELD uses its key: it writes only if it has a SET or an INCRBY.
 fn use_by_bitfield(args: Args<'_>) -> KeyUse {
     let writes = |word: &[u8]| word.eq_ignore_ascii_case(b"SET") || word.eq_ignore_ascii_case(b"INCRBY");
     if args.from(2).any(writes) { KeyUse::TELLS_AND_CHANGES } else { KeyUse::READS }

@@ -22,7 +22,7 @@ pub(super) fn setbit(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let there = value.and_then(|value| value.get(at)).copied();
     let mask = 0x80 >> (offset % 8);
     let byte = if on { there.unwrap_or(0) | mask } else { there.unwrap_or(0) & !mask };
-    // A bit that is what it should be changes nothing, unless the string has to grow.
+    // If the bit already has this value and the string need not grow, there is no effect to log.
     if there != Some(byte) {
         ctx.data.apply(key, Change::write(at as u32, &[byte]));
         ctx.data.notify(Class::STRING, "setbit", key);
@@ -44,7 +44,7 @@ pub(super) fn getbit(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 /// `BITCOUNT key [start end [BYTE | BIT]]`
 pub(super) fn bitcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let Some(value) = typed::text(ctx.data.read(args.key(0)))? else {
-        // As in Redis 7: without the key the arguments are not looked at.
+        // As in Redis 7, the other arguments are not validated if the key is missing.
         ctx.out.int(0);
         return Ok(());
     };
@@ -53,7 +53,8 @@ pub(super) fn bitcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         4 | 5 => {
             let (start, end) = (args.int(2)?, args.int(3)?);
             if start < 0 && end < 0 && start > end {
-                // Nothing, however short the value is; Redis does not look at the unit then.
+                // The range is empty for a value of any length. Redis does not validate the unit in this
+                // case.
                 0
             } else {
                 let range = Range::of(value.len(), start, end, counts_bits(args, 4)?);
@@ -74,7 +75,7 @@ pub(super) fn bitpos(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         _ => return Err(Error::err("The bit argument must be 1 or 0.")),
     };
     let Some(value) = typed::text(ctx.data.read(args.key(0)))? else {
-        // A missing key is an endless row of zeros.
+        // A missing key reads as an infinite string of zeros.
         ctx.out.int(if wanted { -1 } else { 0 });
         return Ok(());
     };
@@ -89,21 +90,22 @@ pub(super) fn bitpos(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.out.int(match found {
         None => -1,
         Some(Some(at)) => i64::try_from(at).unwrap_or(i64::MAX),
-        // Nothing but ones, and no end was given: the first zero is behind them.
+        // All bits are ones and no end was given, so the first zero is just past the end of the string.
         Some(None) if !wanted && end.is_none() => value.len() as i64 * 8,
         Some(None) => -1,
     });
     Ok(())
 }
 
-/// Bits of a value, from the first to the last, both inside.
+/// An inclusive range of bit offsets within a value.
 struct Range {
     first: u64,
     last: u64,
 }
 
 impl Range {
-    /// From `start` to `end`, counted in bytes or bits, negative ones from the end; `None` if nothing is in between.
+    /// Resolves `start..=end` against a value of `len` bytes. The bounds count bits if `in_bits`, otherwise
+    /// bytes, and negative bounds count from the end. Returns `None` if the range is empty.
     fn of(len: usize, start: i64, end: i64, in_bits: bool) -> Option<Self> {
         let total = len as i64 * if in_bits { 8 } else { 1 };
         let from_end = |i: i64| if i < 0 { total.saturating_add(i).max(0) } else { i };

@@ -1,10 +1,10 @@
-//! Writes distances and coordinates with the digits of Redis 7.2, without allocating.
+//! Formats distances and coordinates exactly as Redis 7.2 does, without allocating.
 
 use super::grid::Point;
 use crate::commands::types::decimal;
 use crate::resp::Reply;
 
-/// The longest text: a sign, the digits of a `u64` and a point.
+/// Maximum length of a formatted number: a sign, the digits of a `u64` and a decimal point.
 const TEXT_MAX: usize = 22;
 const COORDINATE_PLACES: usize = 17;
 
@@ -24,10 +24,11 @@ pub(super) fn point(out: &mut Reply, point: Point) {
     }
 }
 
-/// At most 180 degrees, rounded to 17 places, without trailing zeros.
+/// Formats `degrees` (at most 180 in magnitude), rounded to 17 decimal places and without trailing zeros.
 fn coordinate(buffer: &mut [u8; TEXT_MAX], degrees: f64) -> &[u8] {
     let bits = degrees.abs().to_bits();
-    // The number is `mantissa / 2^shift`. What is too small for the longest shift rounds to zero all the same.
+    // The number equals `mantissa / 2^shift`. Clamping the shift is harmless, because such tiny numbers round
+    // to zero anyway.
     let (mantissa, shift) =
         (bits & ((1 << 52) - 1) | 1 << 52, 1075u64.saturating_sub(bits >> 52).clamp(1, 127));
     let exact = u128::from(mantissa) * 10u128.pow(COORDINATE_PLACES as u32);
@@ -41,7 +42,7 @@ fn coordinate(buffer: &mut [u8; TEXT_MAX], degrees: f64) -> &[u8] {
     text.strip_suffix(b".").unwrap_or(text)
 }
 
-/// Writes `scaled / 10^places` at the end of the buffer, and returns where it begins.
+/// Writes `scaled / 10^places` at the end of `buffer`, and returns the index at which the text starts.
 fn fixed_point(buffer: &mut [u8; TEXT_MAX], mut scaled: u64, places: usize) -> usize {
     let (point_at, mut at) = (TEXT_MAX - 1 - places, TEXT_MAX);
     while scaled > 0 || at >= point_at {

@@ -1,8 +1,10 @@
-//! Positions as scores, distances, and the scores that a search has to visit. Pure.
+//! Pure geometry: encodes positions as scores, computes distances, and finds the score ranges that a search
+//! must visit.
 //!
-//! A score is a cell of a grid of 2^26 by 2^26, with the bits of column and row interleaved. A search visits the coarser
-//! cell around its centre and that cell's neighbours. Size and order of the cells are those of Redis, because they decide
-//! the order of an unsorted reply and which members `COUNT n ANY` finds.
+//! A score identifies a cell in a grid of 2^26 by 2^26, with the bits of its column and row interleaved. A
+//! search visits the cell of a coarser grid that contains its centre, and that cell's neighbours. The size
+//! and order of the cells match Redis, because they determine the order of an unsorted reply and which
+//! members `COUNT n ANY` finds.
 
 use crate::store::object::Score;
 
@@ -10,13 +12,13 @@ const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
 /// Half the equator in the Mercator projection.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;
 const RADIANS: f64 = std::f64::consts::PI / 180.0;
-/// The greatest longitude and latitude.
+/// The maximum absolute longitude and latitude, in degrees.
 pub(super) const LIMITS: Point = [180.0, 85.051_128_78];
-/// The bits of a column or row in a score.
+/// The number of bits that a score has for the column, and likewise for the row.
 const BITS: u32 = 26;
-/// Steps east and north from the centre's cell, in the order of the search.
+/// The cells that a search visits, in order, as steps east and north from the cell of its centre.
 const CELLS: [[i64; 2]; 9] = [[0, 0], [0, 1], [0, -1], [1, 0], [-1, 0], [1, 1], [-1, 1], [1, -1], [-1, -1]];
-/// Groups of 1, 2, 4 ... 32 bits, with as many zeros between them.
+/// Masks for interleaving: groups of 1, 2, 4 ... 32 ones that alternate with equally long groups of zeros.
 const GROUPS: [u64; 6] = [
     0x5555_5555_5555_5555,
     0x3333_3333_3333_3333,
@@ -29,7 +31,7 @@ const GROUPS: [u64; 6] = [
 /// Longitude and latitude, in degrees.
 pub(super) type Point = [f64; 2];
 
-/// The form of an area. Lengths are in the area's unit.
+/// The shape of a search area. Lengths are in the area's unit (`Area::unit_m` metres).
 #[derive(Debug)]
 pub(super) enum Shape {
     Circle(f64),
@@ -37,7 +39,7 @@ pub(super) enum Shape {
     Polygon(Vec<Point>),
 }
 
-/// What is searched.
+/// The area that a search covers.
 #[derive(Debug)]
 pub(super) struct Area {
     pub(super) centre: Point,
@@ -46,7 +48,7 @@ pub(super) struct Area {
 }
 
 impl Area {
-    /// The metres from the centre to a point that is inside.
+    /// Returns the distance in metres from the centre to `point`, or `None` if `point` is outside the area.
     #[inline]
     pub(super) fn distance_if_inside(&self, point: Point) -> Option<f64> {
         let north_m = meridian_distance(point, self.centre);
@@ -73,7 +75,8 @@ impl Area {
         is_inside.then(|| distance(self.centre, point))
     }
 
-    /// The south-western and north-eastern corners around the shape, and how many metres it reaches from its centre.
+    /// Returns the south-west and north-east corners of the shape's bounding box, and how far the shape
+    /// reaches from its centre, in metres.
     fn extent(&self) -> (Point, Point, f64) {
         let (east, north, reach) = match &self.shape {
             Shape::Circle(radius) => (*radius, *radius, *radius),
@@ -92,11 +95,11 @@ impl Area {
         ([longitude - east, latitude - north], [longitude + east, latitude + north], reach * self.unit_m)
     }
 
-    /// The scores of each cell that is visited: from the first up to the second.
+    /// Returns the half-open score range of each cell that the search visits.
     pub(super) fn score_ranges(&self) -> impl Iterator<Item = (u64, u64)> + use<> {
         let (low, high, reach) = self.extent();
         let mut bits = grid_bits(reach, self.centre[1]);
-        // The centroid of a polygon can lie nearer to a pole than the grid reaches.
+        // The centroid of a polygon can be closer to a pole than the grid extends.
         let [longitude, latitude] = self.centre;
         let centre =
             [longitude, if latitude.abs() > LIMITS[1] { 85f64.copysign(latitude) } else { latitude }];
@@ -113,7 +116,8 @@ impl Area {
                 1 => edge(axis, cell[axis] + 1, bits) > high[axis],
                 _ => false,
             };
-            // A point on the eastern or northern limit has a cell beyond the grid, so only a step wraps around.
+            // A point on the eastern or northern limit falls in a cell beyond the grid, so only the
+            // neighbours wrap around.
             let code = interleave([0, 1].map(|axis| match steps[axis] {
                 0 => cell[axis],
                 step => (cell[axis] + step).rem_euclid(1 << bits),
@@ -128,7 +132,8 @@ impl Area {
     }
 }
 
-/// The bits of a column or row in a grid whose cells are about as large as a search. Cells narrow towards the poles.
+/// Returns the number of bits per axis for a grid whose cells are about as large as `reach_m`. Cells get
+/// narrower towards the poles, so fewer bits are used there.
 fn grid_bits(reach_m: f64, latitude: f64) -> u32 {
     let doublings = (0..32).take_while(|n| reach_m * f64::from(1u32 << *n) < MERCATOR_MAX_M).count() as u32;
     doublings
@@ -136,30 +141,30 @@ fn grid_bits(reach_m: f64, latitude: f64) -> u32 {
         .clamp(1, BITS)
 }
 
-/// The column and the row of a point.
+/// Returns the column and the row of `point`, in a grid with `bits` bits per axis.
 fn cell_of(point: Point, limits: Point, bits: u32) -> [i64; 2] {
     [0, 1].map(|axis| ((point[axis] + limits[axis]) / (2.0 * limits[axis]) * f64::from(1 << bits)) as i64)
 }
 
-/// Where a column (axis 0) or a row (axis 1) begins.
+/// Returns the coordinate in degrees at which column (axis 0) or row (axis 1) `number` begins.
 #[inline]
 fn edge(axis: usize, number: i64, bits: u32) -> f64 {
     -LIMITS[axis] + number as f64 / f64::from(1 << bits) * (2.0 * LIMITS[axis])
 }
 
-/// The column in the odd bits and the row in the even ones.
+/// Interleaves the column into the odd bits and the row into the even bits.
 fn interleave(cell: [i64; 2]) -> u64 {
     let spread =
         |number: i64| (0..5).rfold(number as u64, |bits, n: usize| (bits | bits << (1 << n)) & GROUPS[n]);
     spread(cell[0]) << 1 | spread(cell[1])
 }
 
-/// The score of a point within [`LIMITS`].
+/// Encodes `point`, which must be within [`LIMITS`], as a score.
 pub(super) fn score_of(point: Point) -> Score {
     Score::ONE.times(interleave(cell_of(point, LIMITS, BITS)) as f64)
 }
 
-/// The middle of a score's cell.
+/// Decodes `score` to the centre of its cell.
 #[inline]
 pub(super) fn position(score: Score) -> Point {
     let code = score.value() as i64 as u64;
@@ -170,20 +175,21 @@ pub(super) fn position(score: Score) -> Point {
     })
 }
 
-/// The standard geohash of a point. A score has bits for ten letters, so the eleventh is always `0`.
+/// Returns the standard geohash of `point`. A score has only enough bits for ten characters, so the eleventh
+/// is always `0`.
 pub(super) fn geohash(point: Point) -> [u8; 11] {
     const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let code = interleave(cell_of(point, [180.0, 90.0], BITS));
     std::array::from_fn(|n| if n < 10 { LETTERS[(code >> (47 - 5 * n)) as usize & 31] } else { b'0' })
 }
 
-/// The metres between the latitudes of two points.
+/// Returns the north-south distance between two points, in metres.
 #[inline]
 fn meridian_distance(from: Point, to: Point) -> f64 {
     EARTH_RADIUS_M * (to[1] * RADIANS - from[1] * RADIANS).abs()
 }
 
-/// In metres, by the haversine formula.
+/// Returns the distance between two points in metres, by the haversine formula.
 pub(super) fn distance(from: Point, to: Point) -> f64 {
     let half_sine = |axis: usize| ((to[axis] * RADIANS - from[axis] * RADIANS) / 2.0).sin();
     let east = half_sine(0);
@@ -195,7 +201,7 @@ pub(super) fn distance(from: Point, to: Point) -> f64 {
     2.0 * EARTH_RADIUS_M * haversine.sqrt().min(1.0).asin()
 }
 
-/// The point above the mean of the corners in space.
+/// Averages `corners` as 3D unit vectors, and projects the result back onto the sphere.
 pub(super) fn centroid(corners: &[Point]) -> Point {
     let mut sum = [0.0; 3];
     for [longitude, latitude] in corners.iter().map(|point| point.map(|degrees| degrees * RADIANS)) {

@@ -1,4 +1,5 @@
-//! Geo: sorted sets whose scores are positions. GEOADD, GEOPOS, GEODIST and GEOHASH are here, the searches in [`search`].
+//! The geo commands, which work on sorted sets whose scores encode positions. GEOADD, GEOPOS, GEODIST and
+//! GEOHASH are in this file, and the searches are in [`search`].
 
 mod digits;
 mod grid;
@@ -24,7 +25,8 @@ fn geoadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if from == args.len() || !(args.len() - from).is_multiple_of(3) || (only_new && only_present) {
         return Err(Error::Syntax);
     }
-    // All positions are read before any is used; a single one needs no allocation.
+    // Validate all positions before changing anything. The first is kept separately so that a single position
+    // needs no allocation.
     let score_at = |at| query::point(args, at).map(grid::score_of);
     let first = score_at(from)?;
     let others = (from + 3..args.len()).step_by(3).map(score_at).collect::<Result<Vec<_>, _>>()?;

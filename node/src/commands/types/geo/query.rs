@@ -1,4 +1,4 @@
-//! Reads the arguments of the geo searches, with Redis' errors in Redis' order. Pure.
+//! Parses the arguments of the geo searches, with Redis' error texts and order of checks. Performs no I/O.
 
 use super::grid::{self, Area, LIMITS, Point, Shape};
 use crate::commands::Args;
@@ -6,14 +6,14 @@ use crate::resp::Error;
 use crate::store::object::zset::View;
 use std::ops::Range;
 
-/// How a command states its area.
+/// How a command specifies its search area.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     /// GEORADIUS: `key longitude latitude radius unit`.
     AroundPoint,
     /// GEORADIUSBYMEMBER: `key member radius unit`.
     AroundMember,
-    /// GEOSEARCH: in options.
+    /// GEOSEARCH: with the `FROM...` and `BY...` options.
     Options,
 }
 
@@ -21,18 +21,18 @@ pub(super) enum Form {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stores {
     Never,
-    /// With the option STORE or STOREDIST.
+    /// Only with the option STORE or STOREDIST.
     IfAsked,
-    /// In its first key. The source is the second.
+    /// Always, in the first key. The second key is the source.
     Always,
 }
 
-/// One of the search commands.
+/// Identifies a search command by its syntax and by whether it stores its result.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Command(pub(super) Form, pub(super) Stores);
 
 impl Command {
-    /// The number of the key that is searched.
+    /// Returns the index of the source key among the command's keys.
     pub(super) fn source(self) -> usize {
         usize::from(self.1 == Stores::Always)
     }
@@ -45,7 +45,8 @@ impl Command {
         }
     }
 
-    /// The argument behind the last STORE, or STOREDIST, of a GEORADIUS or GEORADIUSBYMEMBER.
+    /// Returns the position of the key after the last `word` (STORE or STOREDIST) in a GEORADIUS or
+    /// GEORADIUSBYMEMBER. The range is empty if there is none.
     pub(super) fn key_behind(self, args: Args<'_>, word: &str) -> Range<usize> {
         let (mut at, mut found) = (self.options_at(), 0..0);
         while at + 1 < args.len() {
@@ -65,22 +66,22 @@ pub(super) enum Order {
     Farthest,
 }
 
-/// What becomes of the members that are found.
+/// The options that control how the matching members are sorted, limited, and returned or stored.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     pub(super) order: Option<Order>,
     pub(super) count: Option<usize>,
-    /// ANY: the search ends when it has `count` members.
+    /// ANY: stop the search as soon as it has found `count` members.
     pub(super) takes_any: bool,
     pub(super) with_distance: bool,
     pub(super) with_hash: bool,
     pub(super) with_position: bool,
-    /// The number of the key that gets the result.
+    /// The index of the destination key among the command's keys, or `None` if the result is not stored.
     pub(super) destination: Option<usize>,
     pub(super) stores_distance: bool,
 }
 
-/// Where a search has its centre from.
+/// How the centre of a search was specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
     Member,
@@ -88,19 +89,19 @@ enum Origin {
     Polygon,
 }
 
-/// The arguments that have been read so far.
+/// Parser state: the arguments, and the options parsed so far.
 struct Reader<'a> {
     command: Command,
     args: Args<'a>,
     source: Option<View<'a>>,
     origin: Option<Origin>,
     centre: Point,
-    /// With the metres of its unit.
+    /// The shape, and the length of its unit in metres.
     shape: Option<(Shape, f64)>,
     output: Output,
 }
 
-/// Reads a search of this sorted set. If that is missing, the area means nothing.
+/// Parses a search of the sorted set `source`. If `source` is `None`, the returned area is meaningless.
 pub(super) fn read<'a>(
     command: Command,
     args: Args<'a>,
@@ -130,7 +131,7 @@ pub(super) fn read<'a>(
 }
 
 impl Reader<'_> {
-    /// Reads an option, and says how many operands it has.
+    /// Parses the option at `at`, and returns the number of its operands.
     fn read_option(&mut self, at: usize) -> Result<usize, Error> {
         let (args, output) = (self.args, &mut self.output);
         let is = |word: &str, operands: usize| args.is(at, word) && at + operands < args.len();
@@ -153,7 +154,7 @@ impl Reader<'_> {
             output.count = Some(count.ok_or_else(|| Error::err("COUNT must be > 0"))?);
             return Ok(1);
         } else if (is("STORE", 1) || is("STOREDIST", 1)) && self.command.1 == Stores::IfAsked {
-            // The key of STORE, if there is one, comes before that of STOREDIST.
+            // Among the command's keys, the STORE key (if any) comes before the STOREDIST key.
             output.stores_distance = is("STOREDIST", 1);
             output.destination =
                 Some(if output.stores_distance { args.key_count().saturating_sub(1) } else { 1 });
@@ -166,7 +167,8 @@ impl Reader<'_> {
         Ok(0)
     }
 
-    /// The same for an option that states the area. It can be repeated, but not contradicted.
+    /// Like `read_option`, for the options that specify the area. They may be repeated, but conflicting kinds
+    /// are a syntax error.
     fn read_area_option(&mut self, at: usize) -> Result<usize, Error> {
         let args = self.args;
         let is = |word: &str, operands: usize| args.is(at, word) && at + operands < args.len();
@@ -258,7 +260,7 @@ impl Reader<'_> {
     }
 }
 
-/// Two arguments as a longitude and a latitude.
+/// Parses arguments `at` and `at + 1` as a longitude and a latitude.
 pub(super) fn point(args: Args<'_>, at: usize) -> Result<Point, Error> {
     let [longitude, latitude] = [args.float(at)?, args.float(at + 1)?];
     if longitude.abs() > LIMITS[0] || latitude.abs() > LIMITS[1] {
@@ -267,7 +269,7 @@ pub(super) fn point(args: Args<'_>, at: usize) -> Result<Point, Error> {
     Ok([longitude, latitude])
 }
 
-/// The metres of the unit that an argument names.
+/// Parses argument `at` as a unit, and returns its length in metres.
 pub(super) fn unit_m(args: Args<'_>, at: usize) -> Result<f64, Error> {
     let units = [("M", 1.0), ("KM", 1000.0), ("FT", 0.3048), ("MI", 1609.34)];
     let unit = units.into_iter().find_map(|(name, metres)| args.is(at, name).then_some(metres));

@@ -1,4 +1,4 @@
-//! The rows of the geo family.
+//! Command table rows for the geo commands.
 
 use super::query::{Command, Form, Stores};
 use super::{geoadd, geodist, geohash, geopos, search};
@@ -60,7 +60,6 @@ const fn destination(shown: Shown, find: fn(Args<'_>) -> Range<usize>) -> KeySpe
     KeySpec::new(Place::Chosen { shown, find }, KeyUse::REPLACES)
 }
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "geoadd",

@@ -17,11 +17,11 @@ struct Found<'a> {
     member: &'a [u8],
     score: Score,
     metres: f64,
-    /// How many were found before it. That decides between equal distances.
+    /// The position in discovery order, which breaks ties between equal distances.
     number: usize,
 }
 
-/// Answers a search, or stores its result.
+/// Runs a search, and replies with the result or stores it.
 pub(super) fn run(command: Command, ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let source = typed::zset(ctx.data.read(args.key(command.source())))?;
     let (area, output) = query::read(command, args, source)?;
@@ -42,7 +42,7 @@ pub(super) fn run(command: Command, ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -
     Ok(())
 }
 
-/// The rank of the first member whose score is not below a bound.
+/// Returns the rank of the first member whose score is at least `bound`.
 fn rank(zset: View<'_>, bound: u64) -> usize {
     zset.partition(|(_, score)| score.value() < bound as f64)
 }
@@ -98,7 +98,8 @@ fn reply(out: &mut Reply, found: &[Found<'_>], area: &Area, output: &Output) {
     }
 }
 
-/// The work of a search: the members of the cells that it visits, and more for each with a polygon of many corners.
+/// Estimates the work of a search: the members in the cells that it visits, weighted more heavily for a
+/// polygon with many vertices.
 pub(super) fn work(command: Command, args: Args<'_>, value: &Value<'_>) -> usize {
     if value.key.bytes != args.at(1 + command.source()) {
         return 0;

@@ -1,6 +1,6 @@
-//! Deadlines of fields: the HEXPIRE and HTTL families, HPERSIST, HGETEX, HSETEX and HGETDEL.
+//! The commands for hash field expiry: the HEXPIRE and HTTL families, HPERSIST, HGETEX, HSETEX and HGETDEL.
 //!
-//! Effects hold absolute times. A deadline that has already passed deletes the field.
+//! Effects store deadlines as absolute times. Setting a deadline that has already passed deletes the field.
 
 use super::field_args::{self, Expiry, Options, Unit, within};
 use crate::commands::types::typed;
@@ -11,14 +11,15 @@ use crate::store::object::Done;
 use crate::store::object::hash::Change;
 use capstan_proto::level::Level;
 
-/// Replies for one field.
+/// This and the following constants are the per-field reply codes.
 const NO_FIELD: i64 = -2;
 const NO_DEADLINE: i64 = -1;
 const NOT_MET: i64 = 0;
 const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
 
-/// Redis reports a key of another type before it reports wrong arguments.
+/// Returns `parsed`, but replaces its error with WRONGTYPE if the key is not a hash. Redis checks the type
+/// before the arguments.
 fn type_first<T>(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, parsed: Result<T, Error>) -> Result<T, Error> {
     if parsed.is_err() {
         typed::hash(ctx.data.peek(args.key(0)))?;
@@ -26,7 +27,8 @@ fn type_first<T>(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, parsed: Result<T, Er
     parsed
 }
 
-/// Whether this deletes a field at once. A deadline that will be stored needs its feature level.
+/// Returns whether `expiry` deletes the field immediately. Fails if a deadline would be stored but the
+/// feature level does not allow it yet.
 fn deletes(ctx: &DataCtx<'_, '_>, expiry: Expiry) -> Result<bool, Error> {
     match expiry {
         Expiry::At(at) if at <= ctx.now => Ok(true),
@@ -35,7 +37,7 @@ fn deletes(ctx: &DataCtx<'_, '_>, expiry: Expiry) -> Result<bool, Error> {
     }
 }
 
-/// Raises the event of a command that has changed deadlines.
+/// Raises the keyspace event that corresponds to `expiry`.
 fn notify(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, expiry: Expiry) {
     match expiry {
         Expiry::At(at) if at <= ctx.now => ctx.data.notify_removal(Class::HASH, "hdel", args.key(0)),

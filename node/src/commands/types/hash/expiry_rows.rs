@@ -1,4 +1,4 @@
-//! The rows of the commands for expiring hash fields.
+//! Command table rows for the hash field expiry commands.
 
 use super::expiry;
 use super::field_args::Unit;
@@ -22,7 +22,6 @@ const PX: Arg = Arg::integer("milliseconds").with_token("PX");
 const EXAT: Arg = Arg::new("unix-time-seconds", ArgKind::UnixTime).with_token("EXAT");
 const PXAT: Arg = Arg::new("unix-time-milliseconds", ArgKind::UnixTime).with_token("PXAT");
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hexpire",
@@ -30,7 +29,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: WRITES,
         keys: Keys::CHANGES,
         since: "7.4.0",
-        summary: "Makes fields of a hash expire after some seconds",
+        summary: "Sets the time to live of hash fields in seconds",
         args: &[Arg::key("key"), Arg::integer("seconds"), CONDITION, FIELDS],
         run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::EX)),
         ..ROW
@@ -41,7 +40,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: WRITES,
         keys: Keys::CHANGES,
         since: "7.4.0",
-        summary: "Makes fields of a hash expire at a Unix time in seconds",
+        summary: "Sets the expiry of hash fields to a Unix time in seconds",
         args: &[Arg::key("key"), Arg::new("unix-time-seconds", ArgKind::UnixTime), CONDITION, FIELDS],
         run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::EXAT)),
         ..ROW
@@ -52,7 +51,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: READS,
         keys: Keys::READS,
         since: "7.4.0",
-        summary: "Tells when fields of a hash expire, in Unix seconds",
+        summary: "Returns the expiry of hash fields as a Unix time in seconds",
         args: &[Arg::key("key"), FIELDS],
         run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::EXAT)),
         ..ROW
@@ -74,7 +73,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: WRITES,
         keys: Keys::TELLS_AND_CHANGES,
         since: "8.0.0",
-        summary: "Reads fields of a hash and sets or removes their deadlines",
+        summary: "Reads fields of a hash and sets or removes their expiry",
         args: &[
             Arg::key("key"),
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("persist", "PERSIST")]).optional(),
@@ -89,7 +88,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: WRITES,
         keys: Keys::CHANGES,
         since: "7.4.0",
-        summary: "Removes the deadlines of fields of a hash",
+        summary: "Removes the expiry of hash fields",
         args: &[Arg::key("key"), FIELDS],
         run: Handler::Data(expiry::hpersist),
         ..ROW
@@ -100,7 +99,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: WRITES,
         keys: Keys::CHANGES,
         since: "7.4.0",
-        summary: "Makes fields of a hash expire after some milliseconds",
+        summary: "Sets the time to live of hash fields in milliseconds",
         args: &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION, FIELDS],
         run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::PX)),
         ..ROW
@@ -111,7 +110,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: WRITES,
         keys: Keys::CHANGES,
         since: "7.4.0",
-        summary: "Makes fields of a hash expire at a Unix time in milliseconds",
+        summary: "Sets the expiry of hash fields to a Unix time in milliseconds",
         args: &[Arg::key("key"), Arg::new("unix-time-milliseconds", ArgKind::UnixTime), CONDITION, FIELDS],
         run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::PXAT)),
         ..ROW
@@ -122,7 +121,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: READS,
         keys: Keys::READS,
         since: "7.4.0",
-        summary: "Tells when fields of a hash expire, in Unix milliseconds",
+        summary: "Returns the expiry of hash fields as a Unix time in milliseconds",
         args: &[Arg::key("key"), FIELDS],
         run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::PXAT)),
         ..ROW
@@ -133,7 +132,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: READS,
         keys: Keys::READS,
         since: "7.4.0",
-        summary: "Tells how many milliseconds fields of a hash have left",
+        summary: "Returns the remaining time to live of hash fields in milliseconds",
         args: &[Arg::key("key"), FIELDS],
         tips: &["nondeterministic_output"],
         run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::PX)),
@@ -145,7 +144,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: WRITES.union(Flags::DENYOOM),
         keys: Keys::CHANGES,
         since: "8.0.0",
-        summary: "Writes fields of a hash together with their deadline",
+        summary: "Writes fields of a hash together with their expiry",
         args: &[
             Arg::key("key"),
             Arg::one_of("condition", &[Arg::word("fnx", "FNX"), Arg::word("fxx", "FXX")]).optional(),
@@ -161,7 +160,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: READS,
         keys: Keys::READS,
         since: "7.4.0",
-        summary: "Tells how many seconds fields of a hash have left",
+        summary: "Returns the remaining time to live of hash fields in seconds",
         args: &[Arg::key("key"), FIELDS],
         tips: &["nondeterministic_output"],
         run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::EX)),

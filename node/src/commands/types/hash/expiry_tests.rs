@@ -1,11 +1,13 @@
-//! Expiring fields with a clock that the test sets. The replies are those of Redis 8.8.
+//! Tests of hash field expiry, with a clock that the test controls. The expected replies are those of Redis
+//! 8.8.
 
 use crate::commands::test_harness::Desk;
 use crate::store::keep_expired::KeepExpired;
 use crate::store::{Access, Entry, rebuild};
 use capstan_proto::level::Level;
 
-/// Runs lines of the form `command => reply`. Replies are given as words, without the lengths of strings and arrays.
+/// Runs lines of the form `command => reply`, and checks each reply. Replies are written as plain words,
+/// without the lengths of strings and arrays.
 #[track_caller]
 fn check(desk: &mut Desk, lines: &[&str]) {
     for line in lines {
@@ -17,7 +19,7 @@ fn check(desk: &mut Desk, lines: &[&str]) {
     }
 }
 
-/// A node on which `a` of `h`, and the only field of `o`, have just expired.
+/// Returns a node on which field `a` of key `h`, and the only field of key `o`, have just expired.
 fn with_expired() -> Desk {
     let mut desk = Desk::new();
     check(

@@ -1,4 +1,4 @@
-//! The arguments of the commands that take `FIELDS numfields ...`, with the error texts of Redis 8.8.
+//! Parses the arguments of the commands that take `FIELDS numfields ...`, with the error texts of Redis 8.8.
 
 use crate::commands::{Args, DataCtx};
 use crate::resp::Error;
@@ -8,10 +8,11 @@ use std::ops::Range;
 
 /// The latest deadline that a command may set, as in Redis.
 const SETTABLE_MAX: u64 = DEADLINE_MAX.0 >> 2;
-/// An error shows so many bytes of an argument.
+/// Maximum number of bytes of an argument that an error message quotes.
 const SHOWN_MAX: usize = 128;
 
-/// How a time is given or answered.
+/// The format of a time in an argument or a reply: its unit in milliseconds, and whether it is relative to
+/// now.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Unit {
     pub(super) ms: u64,
@@ -29,7 +30,7 @@ impl Unit {
         let time =
             u64::try_from(args.int(at)?).map_err(|_| Error::err("invalid expire time, must be >= 0"))?;
         let ms = time.saturating_mul(self.ms).saturating_add(if self.is_relative { ctx.now.0 } else { 0 });
-        // The files of Valkey may have later ones.
+        // An import is exempt, because Valkey's files may contain later deadlines.
         if ms > SETTABLE_MAX && !ctx.is_import() {
             let name = args.at(0).to_ascii_lowercase();
             return Err(Error::err(format!("invalid expire time in '{}' command", name.escape_ascii())));
@@ -38,12 +39,13 @@ impl Unit {
     }
 }
 
-/// The arguments in a range.
+/// Iterates over the arguments at the positions in `range`.
 pub(super) fn within<'a>(args: Args<'a>, range: &Range<usize>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     args.from(range.start).take(range.len())
 }
 
-/// `key FIELDS numfields field [field ...]` and nothing else.
+/// Parses `key FIELDS numfields field [field ...]` with no other options, and returns the positions of the
+/// fields.
 pub(super) fn only_fields(args: Args<'_>) -> Result<Range<usize>, Error> {
     if !args.is(2, "FIELDS") {
         return Err(Error::err("Mandatory argument FIELDS is missing or not at the right position"));
@@ -59,16 +61,16 @@ fn positive(args: Args<'_>, at: usize, otherwise: &'static str) -> Result<usize,
     count.filter(|count| *count > 0).ok_or_else(|| Error::err(otherwise))
 }
 
-/// Finds the fields among options, which may stand on both sides of them.
+/// Parses the `FIELDS numfields ...` block, which may have options before and after it.
 struct Block {
-    /// Arguments for each field.
+    /// The number of arguments per field: 1, or 2 with values.
     width: usize,
     bad_count: &'static str,
     found: Option<Range<usize>>,
 }
 
 impl Block {
-    /// Reads the block that must begin at `at`; returns the position behind it.
+    /// Parses the block, which must start at `at`, and returns the position after it.
     fn read(&mut self, args: Args<'_>, at: usize) -> Result<usize, Error> {
         if !args.is(at, "FIELDS") {
             let word = args.at(at);
@@ -93,7 +95,8 @@ impl Block {
     }
 }
 
-/// When HEXPIRE replaces a deadline. A field without one counts as expiring last.
+/// The condition under which HEXPIRE replaces a deadline. For GT and LT, a field without a deadline counts as
+/// expiring infinitely late.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     Nx,
@@ -113,7 +116,8 @@ impl Condition {
     }
 }
 
-/// What follows the time of HEXPIRE and its relatives.
+/// Parses the arguments after the time in the HEXPIRE family. Returns the condition and the positions of the
+/// fields.
 pub(super) fn conditional(args: Args<'_>) -> Result<(Option<Condition>, Range<usize>), Error> {
     const WORDS: [(&str, Condition); 4] =
         [("NX", Condition::Nx), ("XX", Condition::Xx), ("GT", Condition::Gt), ("LT", Condition::Lt)];
@@ -137,7 +141,7 @@ pub(super) fn conditional(args: Args<'_>) -> Result<(Option<Condition>, Range<us
     Ok((condition, fields))
 }
 
-/// What HGETEX or HSETEX does to deadlines.
+/// How a command changes the deadlines of its fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Expiry {
     Keep,
@@ -148,7 +152,7 @@ pub(super) enum Expiry {
 /// The arguments of HGETEX or HSETEX.
 pub(super) struct Options {
     pub(super) expiry: Expiry,
-    /// Whether all fields must exist (FXX), or none (FNX).
+    /// `Some(true)` if all fields must exist (FXX), `Some(false)` if none may exist (FNX).
     pub(super) must_exist: Option<bool>,
     pub(super) fields: Range<usize>,
 }

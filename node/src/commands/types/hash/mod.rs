@@ -1,4 +1,5 @@
-//! Hashes. Effects state one field's value or deadline each; when the last field goes, so does the key.
+//! The hash commands. Each effect changes the value or the deadline of one field. Removing the last field
+//! deletes the key.
 
 mod expiry;
 mod expiry_rows;

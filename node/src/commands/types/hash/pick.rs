@@ -1,4 +1,4 @@
-//! Some of the fields: HRANDFIELD, HSCAN.
+//! HRANDFIELD and HSCAN, which return a subset of a hash's fields.
 
 use crate::commands::types::{iterate, sample};
 use crate::commands::{Args, DataCtx, Outcome};
@@ -7,17 +7,19 @@ use crate::store::object::Places;
 use crate::store::object::hash::Live;
 use std::iter::empty;
 
-/// The places of a hash, of which those of expired fields are empty.
+/// The storage positions ("places") of a hash, for sampling and scanning. The place of an expired field
+/// appears empty.
 #[derive(Clone, Copy)]
 struct Pool<'a> {
     hash: Live<'a>,
     count: usize,
-    /// The only places to choose from, if most fields have expired.
+    /// The places of the unexpired fields. Listed only if most fields have expired.
     listed: Option<&'a [usize]>,
 }
 
 impl<'a> Pool<'a> {
-    /// For random choices, which must soon hit a field.
+    /// Builds a pool for random sampling. If most fields have expired, collects the remaining places in
+    /// `list`, so that a random probe soon hits a field.
     fn dense(hash: Live<'a>, list: &'a mut Vec<usize>) -> Self {
         let count = hash.count();
         if 2 * count >= hash.stored.len() {

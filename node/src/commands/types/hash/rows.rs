@@ -1,10 +1,9 @@
-//! The rows of the hash family.
+//! Command table rows for the hash commands.
 
 use super::{pick, read, write};
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, Keys, Spec};
 use crate::commands::framework::work;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hdel",
@@ -27,7 +26,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::LOOKS,
         group: Group::Hash,
         since: "2.0.0",
-        summary: "Says whether a hash has a field",
+        summary: "Checks whether a hash contains a field",
         args: &[Arg::key("key"), Arg::string("field")],
         run: Handler::Data(read::hexists),
         ..Spec::DEFAULT
@@ -52,7 +51,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Hash,
         since: "2.0.0",
         complexity: "O(n), n = fields of the hash",
-        summary: "Reads a whole hash",
+        summary: "Reads all fields and values of a hash",
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
@@ -66,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::Hash,
         since: "2.0.0",
-        summary: "Adds to the integer in a field; a missing one counts as 0",
+        summary: "Adds an integer to a hash field; a missing field counts as 0",
         args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
         run: Handler::Data(write::hincrby),
         ..Spec::DEFAULT
@@ -78,7 +77,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::Hash,
         since: "2.6.0",
-        summary: "Adds a decimal number to that in a field; a missing one counts as 0",
+        summary: "Adds a floating-point number to a hash field; a missing field counts as 0",
         args: &[Arg::key("key"), Arg::string("field"), Arg::new("increment", ArgKind::Double)],
         run: Handler::Data(write::hincrbyfloat),
         ..Spec::DEFAULT
@@ -105,7 +104,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::LOOKS,
         group: Group::Hash,
         since: "2.0.0",
-        summary: "Tells how many fields a hash has",
+        summary: "Counts the fields of a hash",
         args: &[Arg::key("key")],
         run: Handler::Data(read::hlen),
         ..Spec::DEFAULT
@@ -132,7 +131,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Hash,
         since: "2.0.0",
         complexity: "O(n), n = fields given",
-        summary: "Older form of HSET, which answers OK",
+        summary: "Older form of HSET; returns OK instead of a count",
         args: &[
             Arg::key("key"),
             Arg::block("field_value", &[Arg::string("field"), Arg::string("value")]).multiple(),
@@ -148,7 +147,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Hash,
         since: "6.2.0",
         complexity: "O(n), n = fields returned",
-        summary: "Picks fields of a hash by chance",
+        summary: "Returns random fields of a hash",
         args: &[
             Arg::key("key"),
             Arg::block("options", &[Arg::integer("count"), Arg::word("withvalues", "WITHVALUES").optional()])
@@ -167,7 +166,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Hash,
         since: "2.8.0",
         complexity: "O(1) a step, O(n) in all, n = fields of the hash",
-        summary: "Walks through a large hash in small steps",
+        summary: "Scans the fields of a hash incrementally with a cursor",
         args: &[
             Arg::key("key"),
             Arg::integer("cursor"),
@@ -203,7 +202,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::ADDS,
         group: Group::Hash,
         since: "2.0.0",
-        summary: "Writes a field of a hash unless it is there already",
+        summary: "Writes a field of a hash unless the field already exists",
         args: &[Arg::key("key"), Arg::string("field"), Arg::string("value")],
         run: Handler::Data(write::hsetnx),
         ..Spec::DEFAULT
@@ -215,7 +214,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::LOOKS,
         group: Group::Hash,
         since: "3.2.0",
-        summary: "Tells how many bytes a field's value has",
+        summary: "Returns the length of a hash field's value in bytes",
         args: &[Arg::key("key"), Arg::string("field")],
         run: Handler::Data(read::hstrlen),
         ..Spec::DEFAULT

@@ -1,5 +1,5 @@
-//! Changing fields: HSET, HMSET, HSETNX, HDEL, HINCRBY, HINCRBYFLOAT. The effect of an increment is the new value,
-//! with the deadline that the field had.
+//! The commands that change fields: HSET, HMSET, HSETNX, HDEL, HINCRBY and HINCRBYFLOAT. An increment is
+//! logged as the new value, together with the field's existing deadline.
 
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::numbers::extended::{self, Read};
@@ -24,7 +24,7 @@ pub(super) fn hmset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Sets the pairs; how many fields are new.
+/// Sets each field to its value, and returns the number of new fields.
 fn set_pairs(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, command: &str) -> Result<usize, Error> {
     if args.len() % 2 == 1 {
         return Err(Error::WrongArity(command.into()));

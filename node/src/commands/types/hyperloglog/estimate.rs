@@ -1,12 +1,13 @@
-//! The register that an element raises, and the count that registers stand for. Both agree with Redis exactly. Pure.
+//! Pure HyperLogLog arithmetic: maps elements to registers, and estimates the cardinality from the registers.
+//! Both match Redis exactly.
 
 const INDEX_BITS: u32 = 14;
-/// How many registers a HyperLogLog has.
+/// The number of registers in a HyperLogLog.
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
-/// The bits of a hash that are not the index.
+/// The number of hash bits that remain after the register index.
 const RANK_BITS: usize = 50;
 
-/// A register and a value for it, which is below 64.
+/// The index of a register, and a value for it (below 64).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Register {
     pub(super) index: usize,
@@ -14,7 +15,7 @@ pub(super) struct Register {
 }
 
 impl Register {
-    /// What an element sets.
+    /// Returns the register that `element` maps to, with the value derived from its hash.
     #[inline]
     pub(super) fn of(element: &[u8]) -> Self {
         let hash = hash(element);
@@ -40,14 +41,15 @@ fn hash(bytes: &[u8]) -> u64 {
     fold(fold(hash).wrapping_mul(FACTOR))
 }
 
-/// How many registers have each value.
+/// The number of registers with each value.
 #[derive(Debug)]
 pub(super) struct Histogram(pub(super) [u32; 64]);
 
 impl Histogram {
-    /// Counts registers that come four at a time.
+    /// Builds the histogram from registers in groups of four.
     pub(super) fn of(groups: impl Iterator<Item = [u8; 4]>) -> Self {
-        // Neighbours are often equal. With a table each, their increments do not wait for each other.
+        // Adjacent registers are often equal. Using four tables avoids a data dependency between consecutive
+        // increments.
         let mut tables = [[0; 64]; 4];
         for group in groups {
             tables.iter_mut().zip(group).for_each(|(table, value)| table[usize::from(value & 63)] += 1);
@@ -56,7 +58,7 @@ impl Histogram {
     }
 }
 
-/// Ertl's estimator.
+/// Estimates the cardinality with Ertl's estimator.
 pub(super) fn estimate(Histogram(counts): &Histogram) -> i64 {
     let all = REGISTERS as f64;
     let start = all * tau((all - f64::from(counts[RANK_BITS + 1])) / all);
@@ -65,7 +67,7 @@ pub(super) fn estimate(Histogram(counts): &Histogram) -> i64 {
     (0.5 / std::f64::consts::LN_2 * all * all / sum).round() as i64
 }
 
-/// The correction for the share `x` of registers that are zero.
+/// Returns the correction term for the fraction `x` of registers that are zero.
 fn sigma(mut x: f64) -> f64 {
     if x >= 1.0 {
         return f64::INFINITY;
@@ -81,7 +83,7 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
-/// The correction for the share `x` of registers that are not saturated.
+/// Returns the correction term for the fraction `x` of registers that are not saturated.
 fn tau(mut x: f64) -> f64 {
     if x <= 0.0 || x >= 1.0 {
         return 0.0;

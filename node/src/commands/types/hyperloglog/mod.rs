@@ -1,5 +1,5 @@
-//! HyperLogLog: PFADD, PFCOUNT, PFMERGE, PFDEBUG and PFSELFTEST. The value is a string with Redis' bytes, and the effects
-//! are writes of the bytes that change.
+//! The HyperLogLog commands: PFADD, PFCOUNT, PFMERGE, PFDEBUG and PFSELFTEST. The value is a string in Redis'
+//! format, and the effects write only the bytes that change.
 
 mod estimate;
 mod rows;
@@ -20,9 +20,11 @@ use estimate::{Histogram, REGISTERS, Register, estimate};
 use sketch::{CACHE_AT, Registers, STALE, STALE_AT, Sketch, View};
 use std::ops::Range;
 
-/// Up to so many elements are added to a dense value in place, with an effect each. More are added to a copy.
+/// Maximum number of elements that PFADD adds to a dense value in place, with one effect each. For more, it
+/// modifies a copy.
 const IN_PLACE_MAX: usize = 32;
-/// Changed bytes that are closer than this share an effect, which has about so much overhead.
+/// Changed byte ranges that are closer than this are merged into one effect, because an effect has about this
+/// much overhead.
 const GAP_BYTES: usize = 32;
 
 fn view(found: Option<&Entry>) -> Result<Option<View<'_>>, Error> {
@@ -34,7 +36,7 @@ fn pfadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, limit) = (args.key(0), ctx.hll_sparse_bytes_max());
     let mut registers = args.from(2).map(Register::of);
     let old = view(ctx.data.peek_used(key))?;
-    // Most elements change nothing, and then nothing is copied.
+    // Most elements change no register, so look for one that does before copying the value.
     let mut first = None;
     if let Some(old) = old {
         for register in registers.by_ref() {
@@ -78,21 +80,22 @@ fn write_patch(data: &mut Data<'_>, key: Key<'_>, patch: Option<(usize, [u8; 2])
     }
 }
 
-/// Makes a key hold these bytes and keep its expiry. Logs only what differs, unless the value shrinks or doubles.
+/// Sets the value of `key` to `new`, keeping its expiry. Logs only the bytes that differ, unless the value
+/// shrinks or more than doubles.
 fn store(data: &mut Data<'_>, key: Key<'_>, new: &[u8]) {
     let entry = data.peek(key);
     let (old, expires) = (entry.and_then(Entry::text).unwrap_or_default(), entry.and_then(Entry::expires));
     if new.len() < old.len() || new.len() > 2 * old.len() {
         data.apply(key, Change::set(new, expires));
         if new.len() <= SHORT_MAX {
-            // OBJECT ENCODING calls it `raw` however short it is.
+            // An empty write makes OBJECT ENCODING report `raw` even for a short value.
             data.apply(key, Change::write(0, b""));
         }
         return;
     }
     let ranges = differences(old, new);
     if ranges.is_empty() {
-        // An empty write changes no byte, but those who watch the key learn of it.
+        // An empty write changes no bytes, but still marks the key as modified for WATCH.
         data.apply(key, Change::write(0, b""));
     }
     for range in ranges {
@@ -100,7 +103,7 @@ fn store(data: &mut Data<'_>, key: Key<'_>, new: &[u8]) {
     }
 }
 
-/// The ranges of `new` that differ from `old`, which is not longer.
+/// Returns the byte ranges in which `new` differs from `old`. `old` must not be longer than `new`.
 fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     let mut add = |range: Range<usize>| match ranges.last_mut() {
@@ -121,7 +124,8 @@ fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
     ranges
 }
 
-/// Raises the registers to those of all the command's keys, and says whether one of them is dense.
+/// Merges the registers of all the command's keys into `highest`. Returns whether any of the keys uses the
+/// dense encoding.
 fn merge_keys(data: &mut Data<'_>, args: Args<'_>, highest: &mut Registers) -> Result<bool, Error> {
     let mut has_dense = false;
     for key in args.keys() {
@@ -158,8 +162,8 @@ fn count_one(ctx: &mut DataCtx<'_, '_>, key: Key<'_>) -> Result<i64, Error> {
     Ok(count)
 }
 
-/// PFCOUNT is admitted as a read, so it stores its count only where a write would be admitted too. A script may have been
-/// declared read-only.
+/// Returns whether PFCOUNT may store the count in the value. PFCOUNT is admitted as a read, so it writes only
+/// where a write would be admitted too. It never writes in a script, which may have been declared read-only.
 fn may_cache(ctx: &mut DataCtx<'_, '_>, key: Key<'_>) -> bool {
     let lane = ctx.data.lane(key.slot);
     lane.slot(key.slot).access() == Access::Mine
@@ -172,7 +176,7 @@ fn write_cache(data: &mut Data<'_>, key: Key<'_>, count: i64) {
     data.apply(key, Change::write(CACHE_AT as u32, &count.to_le_bytes()));
 }
 
-/// Caches a key's count, as a PFCOUNT in Redis' log has done.
+/// Computes and caches the count of `key`. Used to replay a PFCOUNT from a Redis append-only file.
 pub(crate) fn cache_count(data: &mut Data<'_>, key: Key<'_>) -> Outcome {
     if let Some(count) = view(data.peek(key))?.map(View::count).transpose()? {
         write_cache(data, key, count);
@@ -229,7 +233,8 @@ fn pfdebug(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `PFSELFTEST`: both encodings hold the same registers, and the estimate is within six standard errors.
+/// `PFSELFTEST`. Checks that both encodings hold the same registers, and that the estimate is within six
+/// standard errors.
 fn pfselftest(ctx: &mut DataCtx<'_, '_>, _: Args<'_>) -> Outcome {
     let failed = |why: String| Err(Error::Custom(format!("TESTFAILED {why}").into()));
     let (mut sparse, mut dense) = (Sketch::new(None, 3000)?, Sketch::new(None, 0)?);

@@ -1,11 +1,10 @@
-//! The rows of the HyperLogLog family.
+//! Command table rows for the HyperLogLog commands.
 
 use super::{IN_PLACE_MAX, pfadd, pfcount, pfdebug, pfmerge, pfselftest, view};
 use crate::commands::Args;
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work::Value;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "pfadd",
@@ -72,13 +71,14 @@ pub(crate) static ROWS: &[Spec] = &[
     },
 ];
 
-/// Each element that is added to a sparse value is a walk through its runs.
+/// Estimates the work of PFADD. Each element added to a sparse value needs a scan of its runs.
 fn adding(args: Args<'_>, value: &Value<'_>) -> usize {
     let is_dense = || matches!(view(value.entry()), Ok(Some(value)) if value.is_dense());
     if args.len() < IN_PLACE_MAX || is_dense() { 0 } else { args.len() * 32 }
 }
 
-/// A pass over a key's registers takes as long as finding 128 elements.
+/// Estimates the work per key of PFCOUNT and PFMERGE. One pass over the registers costs about as much as 128
+/// element lookups.
 fn merging(_: Args<'_>, _: &Value<'_>) -> usize {
     128
 }

@@ -1,17 +1,20 @@
-//! The bytes of a HyperLogLog, which are those of Redis. Pure.
+//! The byte format of a HyperLogLog, identical to Redis'. Performs no I/O.
 //!
-//! The header is `HYLL`, the encoding, three unused bytes and the cached count, whose top bit says that it is stale.
-//! Dense: 16,384 registers of six bits, low bits first. Sparse: runs of equal registers, each `00llllll` or
-//! `01llllll llllllll` (zeros) or `1vvvvvll`, with length and value less one.
+//! The header is `HYLL`, the encoding, three unused bytes, and the cached count, whose top bit marks it as
+//! stale. The registers follow in one of two encodings:
+//!
+//! * Dense: 16,384 registers of six bits, low bits first.
+//! * Sparse: runs of equal registers. A run of zeros is `00llllll` or `01llllll llllllll`, and any other run
+//!   is `1vvvvvll`. The length `l` and the value `v` are stored minus one.
 
 use super::estimate::{Histogram, REGISTERS, Register, estimate};
 use crate::resp::Error;
 
 const HEADER: usize = 16;
 const ENCODING_AT: usize = 4;
-/// Where the cached count begins.
+/// The byte offset of the cached count.
 pub(super) const CACHE_AT: usize = 8;
-/// The byte that holds [`STALE`].
+/// The offset of the byte that holds [`STALE`].
 pub(super) const STALE_AT: usize = HEADER - 1;
 /// The bit that marks the cached count as out of date.
 pub(super) const STALE: u8 = 0x80;
@@ -19,25 +22,25 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const DENSE_BYTES: usize = HEADER + REGISTERS * 6 / 8;
 const SPARSE_VALUE_MAX: u8 = 32;
-/// The longest run of registers that are not zero.
+/// Maximum length of a sparse run of non-zero registers.
 const RUN_MAX: usize = 4;
-/// After a change, so many steps are spent on joining the runs around it.
+/// The number of steps spent on merging adjacent runs after a change.
 const JOIN_STEPS: usize = 5;
 
 /// One byte for each register.
 pub(super) type Registers = [u8; REGISTERS];
 
-/// Equal registers in the sparse encoding.
+/// A run of equal registers in the sparse encoding.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     value: u8,
     len: usize,
-    /// Where its bytes begin and end.
+    /// The run is encoded in the bytes `at..end`.
     at: usize,
     end: usize,
 }
 
-/// Where a run begins: its first byte and its first register.
+/// The start of a run: its byte offset and the index of its first register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Position {
     at: usize,
@@ -50,7 +53,8 @@ fn corrupt() -> Error {
     Error::Custom("INVALIDOBJ Corrupted HLL object detected".into())
 }
 
-/// A string with a valid header, and with the right length if it is dense. Runs are checked when they are read.
+/// A borrowed HyperLogLog whose header is valid, and whose length is correct if it is dense. Sparse runs are
+/// validated when they are read.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct View<'a>(&'a [u8]);
 
@@ -71,7 +75,7 @@ impl<'a> View<'a> {
         self.0[ENCODING_AT] == DENSE
     }
 
-    /// The cached count, unless it is stale.
+    /// Returns the cached count, or `None` if it is stale.
     pub(super) fn cached(self) -> Option<i64> {
         let count = i64::from_le_bytes(*self.0[CACHE_AT..].first_chunk()?);
         (count >= 0).then_some(count)
@@ -89,7 +93,8 @@ impl<'a> View<'a> {
         Some(Run { value, len: len + 1, at, end: at + bytes })
     }
 
-    /// Shows each run with its first register. Fails unless the runs cover exactly all registers.
+    /// Calls `visit` with the index of each run's first register, and the run. Fails unless the runs cover
+    /// exactly all registers.
     fn each_run(self, mut show: impl FnMut(usize, Run)) -> Result<(), Error> {
         let Position { mut at, mut index } = START;
         while let Some(run) = self.run_at(at).filter(|run| index + run.len <= REGISTERS) {
@@ -99,7 +104,8 @@ impl<'a> View<'a> {
         if index == REGISTERS && at == self.0.len() { Ok(()) } else { Err(corrupt()) }
     }
 
-    /// Finds a register's run, and returns the position of the run before it, its first register and the run itself.
+    /// Searches from `from` for the run that contains register `index`. Returns the position of the preceding
+    /// run (or `from`), the index of the found run's first register, and the found run.
     #[inline]
     fn find_run(self, from: Position, index: usize) -> Option<(Position, usize, Run)> {
         let (mut before, mut first, mut run) = (from, from.index, self.run_at(from.at)?);
@@ -110,7 +116,7 @@ impl<'a> View<'a> {
         Some((before, first, run))
     }
 
-    /// Whether a register is lower than this.
+    /// Returns whether the stored register at `register.index` is less than `register.value`.
     pub(super) fn is_below(self, register: Register) -> Result<bool, Error> {
         if self.is_dense() {
             return Ok(self.dense_patch(register).is_some());
@@ -118,10 +124,11 @@ impl<'a> View<'a> {
         Ok(self.find_run(START, register.index).ok_or_else(corrupt)?.2.value < register.value)
     }
 
-    /// The offset and the two bytes that raise a dense register, if it is lower.
+    /// Returns the byte offset and the two bytes to write in order to raise a dense register to `value`, or
+    /// `None` if it is already that high.
     #[inline]
     pub(super) fn dense_patch(self, Register { index, value }: Register) -> Option<(usize, [u8; 2])> {
-        // The last register lies within the last byte, so its two bytes begin one earlier.
+        // The last register fits entirely in the last byte, so its two-byte window starts one byte earlier.
         let at = (index * 6 / 8).min(DENSE_BYTES - HEADER - 2);
         let (shift, at) = (index * 6 - at * 8, HEADER + at);
         let (bits, value) = (u16::from_le_bytes([self.0[at], self.0[at + 1]]), u16::from(value));
@@ -129,13 +136,13 @@ impl<'a> View<'a> {
             .then(|| (at, ((bits & !(63 << shift)) | (value << shift)).to_le_bytes()))
     }
 
-    /// The dense registers, four at a time.
+    /// Iterates over the dense registers in groups of four.
     fn dense_groups(self) -> impl Iterator<Item = [u8; 4]> {
         let unpack = |&[a, b, c]: &[u8; 3]| [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2];
         self.0[HEADER..].as_chunks::<3>().0.iter().map(unpack)
     }
 
-    /// Raises each of these registers to at least its own.
+    /// Raises each register in `highest` to at least its value in this HyperLogLog.
     pub(super) fn merge_into(self, highest: &mut Registers) -> Result<(), Error> {
         if self.is_dense() {
             for (highest, values) in highest.as_chunks_mut::<4>().0.iter_mut().zip(self.dense_groups()) {
@@ -150,7 +157,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Estimates the count from the registers, whatever is cached.
+    /// Estimates the count from the registers, ignoring the cached count.
     pub(super) fn count(self) -> Result<i64, Error> {
         if self.is_dense() {
             return Ok(estimate(&Histogram::of(self.dense_groups())));
@@ -160,7 +167,7 @@ impl<'a> View<'a> {
         Ok(estimate(&histogram))
     }
 
-    /// The sparse runs as PFDEBUG DECODE shows them.
+    /// Formats the sparse runs for PFDEBUG DECODE.
     pub(super) fn describe(self) -> Result<String, Error> {
         let mut words = Vec::new();
         self.each_run(|_, run| {
@@ -174,24 +181,26 @@ impl<'a> View<'a> {
     }
 }
 
-/// A HyperLogLog that is valid throughout and can be changed.
+/// An owned, mutable HyperLogLog that has been fully validated.
 #[derive(Debug)]
 pub(super) struct Sketch {
     bytes: Vec<u8>,
     sparse_bytes_max: usize,
-    /// A run at or before the last change. A merge raises registers in order, and searches from here.
+    /// The start of a run at or before the last change. A merge raises registers in order, so the next search
+    /// can resume here.
     resume: Position,
 }
 
 impl Sketch {
-    /// A copy of a value, or an empty HyperLogLog. It turns dense rather than grow beyond `sparse_bytes_max`.
+    /// Copies `old`, or creates an empty HyperLogLog. The sketch converts to dense instead of growing beyond
+    /// `sparse_bytes_max`.
     pub(super) fn new(old: Option<View<'_>>, sparse_bytes_max: usize) -> Result<Self, Error> {
         let bytes = match old {
             Some(old) if old.is_dense() => old.0,
             Some(old) => old.each_run(|_, _| {}).map(|()| old.0)?,
             None => b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7f\xff",
         };
-        // Room for a few splits, so that a short PFADD allocates once.
+        // Reserve space for a few run splits, so that a short PFADD allocates only once.
         let mut copy = Vec::with_capacity(bytes.len() + 32);
         copy.extend_from_slice(bytes);
         Ok(Self { bytes: copy, sparse_bytes_max, resume: START })
@@ -218,7 +227,7 @@ impl Sketch {
         self.bytes.extend(registers.as_chunks::<4>().0.iter().flat_map(pack));
     }
 
-    /// Raises a register to at least this value.
+    /// Raises the register at `register.index` to at least `register.value`.
     #[inline]
     pub(super) fn raise(&mut self, register: Register) {
         if !self.view().is_dense() {
@@ -232,9 +241,10 @@ impl Sketch {
         }
     }
 
-    /// Splits the register's run. `None` if the result does not fit the sparse encoding.
+    /// Raises a register by splitting its run. Returns `None` if the result does not fit the sparse encoding.
     fn raise_sparse(&mut self, Register { index, value }: Register) -> Option<()> {
-        // The search has to pass the run before the register's.
+        // Resume only if the register is after the run at `resume`, because the search must also find the
+        // preceding run.
         let has_passed = self.resume.index + self.view().run_at(self.resume.at)?.len <= index;
         let (before, first, run) =
             self.view().find_run(if has_passed { self.resume } else { START }, index)?;
@@ -274,7 +284,7 @@ impl Sketch {
     }
 }
 
-/// The bytes of a run; none if it is empty.
+/// Encodes a run. Yields no bytes if `len` is 0.
 fn encode_run(value: u8, len: usize) -> impl Iterator<Item = u8> {
     let (bytes, used) = match (value, len.checked_sub(1)) {
         (_, None) => ([0, 0], 0),

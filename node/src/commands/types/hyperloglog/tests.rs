@@ -1,4 +1,5 @@
-//! Properties of the encodings, and what the commands log. `tests/compat` compares the bytes with Redis.
+//! Tests of the encodings, and of the effects that the commands log. `tests/compat` compares the bytes with
+//! those of Redis.
 
 use super::estimate::{Histogram, REGISTERS, Register, estimate};
 use super::sketch::{Sketch, View};

@@ -1,4 +1,4 @@
-//! Waiting for an element: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP.
+//! The blocking list commands: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH and BLMPOP.
 
 use super::ends::{lmpop_options, pop_first, take};
 use super::moves::move_one;
@@ -40,7 +40,8 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End) -> Outcome {
     Ok(())
 }
 
-/// Pops one element, and answers key and element. Whether there was one.
+/// Pops one element and replies with the key and the element. Returns `false`, without replying, if the list
+/// does not exist.
 fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, end: End) -> Result<bool, Error> {
     let mut list = data.edit::<List>(key)?;
     let Some(element) = list.view().map(|list| list.at_end(end)) else { return Ok(false) };

@@ -1,10 +1,9 @@
-//! The rows of the list family that wait for elements.
+//! Command table rows for the blocking list commands.
 
 use super::blocking;
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "blmove",
@@ -13,7 +12,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::List,
         since: "6.2.0",
-        summary: "LMOVE that waits for an element",
+        summary: "Blocking form of LMOVE: waits for an element",
         args: &[
             Arg::key("source"),
             Arg::key("destination"),
@@ -32,7 +31,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::List,
         since: "7.0.0",
         complexity: "O(k+n), k = keys given, n = elements returned",
-        summary: "LMPOP that waits for an element",
+        summary: "Blocking form of LMPOP: waits for an element",
         args: &[
             Arg::new("timeout", ArgKind::Double),
             Arg::integer("numkeys"),
@@ -52,7 +51,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::List,
         since: "2.0.0",
         complexity: "O(k), k = keys given",
-        summary: "Takes the first element of the first list that has one, and waits if none has",
+        summary: "Pops the head of the first non-empty list, blocking while all are empty",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
         run: Handler::Data(blocking::blpop),
@@ -66,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::List,
         since: "2.0.0",
         complexity: "O(k), k = keys given",
-        summary: "Takes the last element of the first list that has one, and waits if none has",
+        summary: "Pops the tail of the first non-empty list, blocking while all are empty",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
         run: Handler::Data(blocking::brpop),
@@ -80,7 +79,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::List,
         since: "2.2.0",
-        summary: "RPOPLPUSH that waits for an element",
+        summary: "Blocking form of RPOPLPUSH: waits for an element",
         args: &[Arg::key("source"), Arg::key("destination"), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
         run: Handler::Data(blocking::brpoplpush),

@@ -1,4 +1,4 @@
-//! The ends of a list: LPUSH, RPUSH, LPUSHX, RPUSHX, LPOP, RPOP, LMPOP.
+//! Commands that push to or pop from a list: LPUSH, RPUSH, LPUSHX, RPUSHX, LPOP, RPOP, LMPOP.
 
 use super::{end, notify_pop, notify_push};
 use crate::commands::{Args, DataCtx, Outcome};
@@ -9,7 +9,7 @@ use crate::store::edit::Edit;
 use crate::store::object::list::{Change, View};
 use crate::store::object::{End, List};
 
-/// Whether a push makes a list where there is none.
+/// What a push does if the key does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Missing {
     Made,
@@ -47,14 +47,14 @@ fn push(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, missing: Missing) -
     for value in args.from(2) {
         list.apply(Change::Push { end, value });
     }
-    // Counted behind the push, which has brought all of a small list into the cache.
+    // Count after the push, which has loaded all of a small list into the CPU cache.
     ctx.out.count(list.view().map_or(0, View::len));
     drop(list);
     notify_push(ctx.data, args.key(0), end);
     Ok(())
 }
 
-/// How long a list is with so many elements more: effects count with 32 bits (I12).
+/// Returns `len + more`, or an error if that exceeds `u32::MAX`: effects use 32-bit counts (I12).
 pub(super) fn room(len: usize, more: usize) -> Result<usize, Error> {
     let new = len.saturating_add(more);
     if u32::try_from(new).is_ok() { Ok(new) } else { Err(Error::err("the list would be too long")) }
@@ -99,7 +99,8 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, command: &str) -> Ou
     Ok(())
 }
 
-/// Writes up to so many elements from an end on, in the order in which they are popped; how many there were.
+/// Writes an array of up to `count` elements, in the order in which they would be popped from `end`. Returns
+/// the number written.
 pub(super) fn show(out: &mut Reply, list: View<'_>, end: End, count: usize) -> usize {
     let len = list.len();
     let count = count.min(len);
@@ -111,7 +112,7 @@ pub(super) fn show(out: &mut Reply, list: View<'_>, end: End, count: usize) -> u
     count
 }
 
-/// Removes elements at an end.
+/// Removes `count` elements from `end`.
 pub(super) fn take(list: &mut Edit<'_, '_, List>, end: End, count: usize) {
     if count > 0 {
         list.apply(Change::Pop { end, count: u32::try_from(count).unwrap_or(u32::MAX) });
@@ -127,7 +128,7 @@ pub(super) fn lmpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The end and the count of LMPOP and BLMPOP, whose number of keys is the `at`th argument.
+/// Parses the end and the count of LMPOP or BLMPOP. `at` is the index of the `numkeys` argument.
 pub(super) fn lmpop_options(args: Args<'_>, at: usize) -> Result<(End, usize), Error> {
     let keys = args.int_from(at, 1, "numkeys should be greater than 0")?;
     let at = usize::try_from(keys).ok().and_then(|keys| keys.checked_add(at + 1));
@@ -136,7 +137,7 @@ pub(super) fn lmpop_options(args: Args<'_>, at: usize) -> Result<(End, usize), E
     Ok((end, mpop_count(args, at + 1)?))
 }
 
-/// `[COUNT count]` from an argument on, as LMPOP and ZMPOP read it.
+/// Parses the optional `COUNT count` of LMPOP and ZMPOP, starting at argument `from`. The default is 1.
 pub(in crate::commands) fn mpop_count(args: Args<'_>, from: usize) -> Result<usize, Error> {
     if args.len() <= from {
         return Ok(1);
@@ -151,7 +152,8 @@ pub(in crate::commands) fn mpop_count(args: Args<'_>, from: usize) -> Result<usi
     Ok(usize::try_from(count).unwrap_or(usize::MAX))
 }
 
-/// Pops from the first of these keys that has a list, and answers key and elements. Whether there was one.
+/// Pops from the first of `keys` that exists, and replies with that key and the elements. Returns `false`,
+/// without a reply, if none exists.
 pub(super) fn pop_first<'k>(
     data: &mut Data<'_>,
     out: &mut Reply,

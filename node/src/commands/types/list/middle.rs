@@ -1,4 +1,4 @@
-//! The middle of a list: LSET, LINSERT, LREM, LTRIM.
+//! Commands that edit a list by index or by value: LSET, LINSERT, LREM, LTRIM.
 
 use super::ends::{room, take};
 use super::read::{between, place};
@@ -80,7 +80,7 @@ pub(super) fn lrem(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `LTRIM key start stop`: what is outside of the range is popped from both ends.
+/// `LTRIM key start stop`: pops the elements outside the range from both ends.
 pub(super) fn ltrim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, stop) = (args.int(2)?, args.int(3)?);
     let mut list = ctx.data.edit::<List>(args.key(0))?;
@@ -88,7 +88,7 @@ pub(super) fn ltrim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (begin, end) = between(len, start, stop);
     take(&mut list, End::Right, len - end);
     take(&mut list, End::Left, begin);
-    // As in Redis this is a change for those who watch the list, whatever was outside.
+    // As in Redis, WATCH sees this as a change even if no element was removed.
     list.touch();
     drop(list);
     if len > 0 {

@@ -1,4 +1,5 @@
-//! Lists. Effects say what happened at which end, or at which index; when the last element goes, so does the key.
+//! The list commands. Each effect describes a change at one end or at an index. Removing the last element
+//! deletes the key.
 
 mod blocking;
 mod blocking_rows;
@@ -21,19 +22,19 @@ use crate::store::Data;
 use crate::store::events::Class;
 use crate::store::object::End;
 
-/// Raises the event of a push.
+/// Raises the keyspace event for a push.
 #[inline]
 fn notify_push(data: &Data<'_>, key: Key<'_>, end: End) {
     data.notify(Class::LIST, if end == End::Left { "lpush" } else { "rpush" }, key);
 }
 
-/// Raises the events of a pop.
+/// Raises the keyspace events for a pop, including `del` if the list is now empty.
 #[inline]
 fn notify_pop(data: &mut Data<'_>, key: Key<'_>, end: End) {
     data.notify_removal(Class::LIST, if end == End::Left { "lpop" } else { "rpop" }, key);
 }
 
-/// An argument that names an end.
+/// Parses argument `i` as LEFT or RIGHT.
 fn end(args: Args<'_>, i: usize) -> Result<End, Error> {
     if args.is(i, "LEFT") {
         Ok(End::Left)

@@ -1,4 +1,4 @@
-//! From one list to another: LMOVE, RPOPLPUSH.
+//! Commands that move an element between lists: LMOVE, RPOPLPUSH.
 
 use super::ends::room;
 use super::{end, notify_pop, notify_push};
@@ -27,7 +27,8 @@ fn moved(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: End, to: End) -> Outco
     Ok(())
 }
 
-/// Moves one element and answers it. Whether there was one.
+/// Moves one element and writes it as the reply. Returns `false`, without a reply, if `source` does not
+/// exist.
 pub(super) fn move_one(
     data: &mut Data<'_>,
     out: &mut Reply,
@@ -40,7 +41,7 @@ pub(super) fn move_one(
     };
     let (pop, push) = (Change::Pop { end: from, count: 1 }, Change::Push { end: to, value: &element });
     if source.bytes == target.bytes {
-        // One edit, so it is never gone in between: the key keeps its expiry.
+        // Use a single edit, so that a one-element list is not deleted in between and keeps its expiry.
         list.apply(pop);
         list.apply(push);
         drop(list);

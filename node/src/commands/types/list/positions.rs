@@ -1,16 +1,16 @@
-//! LPOS: where in a list an element is.
+//! LPOS: finds the indices of an element in a list.
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 
-/// What LPOS was asked for.
 struct Options {
-    /// Which match is the first to be shown; negative: counted from the tail.
+    /// RANK: the first match to return, counted from 1. A negative rank searches from the tail.
     rank: i64,
-    /// How many to show: 0 is all, none is one that is not in an array.
+    /// COUNT: the maximum number of matches, or 0 for all. With `None`, the reply is a single index instead
+    /// of an array.
     count: Option<usize>,
-    /// How many elements to look at; 0 is all.
+    /// MAXLEN: the maximum number of elements to compare, or 0 for no limit.
     looks: usize,
 }
 

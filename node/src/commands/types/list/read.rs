@@ -21,7 +21,8 @@ pub(super) fn lindex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Where an index is that may count from the end.
+/// Converts `index`, which counts from the end if negative, to an offset. Returns `None` if it is out of
+/// range.
 pub(super) fn place(len: usize, index: i64) -> Option<usize> {
     let index = if index < 0 { index.checked_add(i64::try_from(len).ok()?)? } else { index };
     usize::try_from(index).ok().filter(|index| *index < len)
@@ -38,7 +39,8 @@ pub(super) fn lrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// From `start` to `stop`, both included and negative ones counted from the end, as begin and exclusive end.
+/// Converts the inclusive range from `start` to `stop` to half-open offsets `(begin, end)`, clamped to `len`.
+/// Negative indices count from the end.
 pub(in crate::commands) fn between(len: usize, start: i64, stop: i64) -> (usize, usize) {
     let total = i64::try_from(len).unwrap_or(i64::MAX);
     let from_end = |i: i64| if i < 0 { i.saturating_add(total) } else { i };
@@ -46,7 +48,7 @@ pub(in crate::commands) fn between(len: usize, start: i64, stop: i64) -> (usize,
     if start > stop { (0, 0) } else { (start as usize, stop as usize + 1) }
 }
 
-/// `key start stop`: from one place to another.
+/// Estimates `key start stop`: the elements in that index range.
 pub(crate) fn between_places(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
     value.part(|len| {
@@ -55,7 +57,7 @@ pub(crate) fn between_places(args: Args<'_>, value: &Value<'_>) -> usize {
     })
 }
 
-/// `key start stop`: everything but what is between these places.
+/// Estimates `key start stop`: the elements outside that index range.
 pub(super) fn outside_places(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
     value.part(|len| {

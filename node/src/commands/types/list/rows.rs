@@ -1,10 +1,9 @@
-//! The rows of the list family that do not wait.
+//! Command table rows for the non-blocking list commands.
 
 use super::{ends, middle, moves, positions, read};
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "lindex",
@@ -26,7 +25,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::List,
         since: "2.2.0",
         complexity: "O(n), n = elements of the list",
-        summary: "Puts an element before or after another",
+        summary: "Inserts an element before or after a given element of a list",
         args: &[
             Arg::key("key"),
             Arg::one_of("where", &[Arg::word("before", "BEFORE"), Arg::word("after", "AFTER")]),
@@ -43,7 +42,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::List,
-        summary: "Tells how many elements a list has",
+        summary: "Counts the elements of a list",
         args: &[Arg::key("key")],
         run: Handler::Data(read::llen),
         ..Spec::DEFAULT
@@ -55,7 +54,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::List,
         since: "6.2.0",
-        summary: "Takes an element off one list and puts it on another, at the ends you choose",
+        summary: "Moves an element from either end of one list to either end of another",
         args: &[
             Arg::key("source"),
             Arg::key("destination"),
@@ -73,7 +72,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::List,
         since: "7.0.0",
         complexity: "O(k+n), k = keys given, n = elements returned",
-        summary: "Takes elements off the first list that has any",
+        summary: "Pops elements from the first non-empty list",
         args: &[
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
@@ -91,7 +90,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::TAKES,
         group: Group::List,
         complexity: "O(n), n = elements returned",
-        summary: "Takes elements off the head of a list",
+        summary: "Pops elements from the head of a list",
         args: &[Arg::key("key"), Arg::integer("count").since("6.2.0").optional()],
         history: &[("6.2.0", "count")],
         work: Some(work::counted),
@@ -106,7 +105,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::List,
         since: "6.0.6",
         complexity: "O(n), n = elements looked at",
-        summary: "Finds where in a list an element is",
+        summary: "Returns the indexes at which an element occurs in a list",
         args: &[
             Arg::key("key"),
             Arg::string("element"),
@@ -125,7 +124,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::ADDS,
         group: Group::List,
         complexity: "O(n), n = elements given",
-        summary: "Puts elements at the head of a list, the last one foremost",
+        summary: "Pushes elements onto the head of a list; the last one given becomes the head",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
         history: &[("2.4.0", "several elements")],
         run: Handler::Data(ends::lpush),
@@ -139,7 +138,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::List,
         since: "2.2.0",
         complexity: "O(n), n = elements given",
-        summary: "LPUSH for a list that is there already",
+        summary: "Like LPUSH, but only if the list already exists",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
         history: &[("4.0.0", "several elements")],
         run: Handler::Data(ends::lpushx),
@@ -203,7 +202,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::TAKES,
         group: Group::List,
         complexity: "O(n), n = elements returned",
-        summary: "Takes elements off the tail of a list",
+        summary: "Pops elements from the tail of a list",
         args: &[Arg::key("key"), Arg::integer("count").since("6.2.0").optional()],
         history: &[("6.2.0", "count")],
         work: Some(work::counted),
@@ -218,7 +217,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::List,
         since: "1.2.0",
-        summary: "Takes the tail of one list to the head of another",
+        summary: "Moves the last element of one list to the head of another",
         args: &[Arg::key("source"), Arg::key("destination")],
         run: Handler::Data(moves::rpoplpush),
         ..Spec::DEFAULT
@@ -230,7 +229,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::ADDS,
         group: Group::List,
         complexity: "O(n), n = elements given",
-        summary: "Puts elements at the tail of a list, in their order",
+        summary: "Pushes elements onto the tail of a list in the order given",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
         history: &[("2.4.0", "several elements")],
         run: Handler::Data(ends::rpush),
@@ -244,7 +243,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::List,
         since: "2.2.0",
         complexity: "O(n), n = elements given",
-        summary: "RPUSH for a list that is there already",
+        summary: "Like RPUSH, but only if the list already exists",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
         history: &[("4.0.0", "several elements")],
         run: Handler::Data(ends::rpushx),

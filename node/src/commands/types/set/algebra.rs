@@ -1,6 +1,7 @@
-//! Several sets: SINTER, SUNION, SDIFF, their STORE forms, and SINTERCARD.
+//! Operations on several sets: SINTER, SUNION, SDIFF, their STORE forms, and SINTERCARD.
 //!
-//! Results are gathered as texts before anything is written, since the target may be one of the sources.
+//! The resulting members are copied before anything is written, because the destination may be one of the
+//! sources.
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -12,12 +13,11 @@ use crate::store::object::set::{Change, View};
 use crate::store::object::{Places, Set};
 use std::collections::HashSet;
 
-/// So many members of a large set are looked for in the others at a time.
+/// The number of places of a large set that an intersection scans at a time.
 const PORTION: usize = 1024;
 
 type Members = Vec<Box<[u8]>>;
 
-/// What is made of several sets.
 #[derive(Clone, Copy)]
 enum Combine {
     Inter,
@@ -107,7 +107,8 @@ fn combined<'k>(
     }
 }
 
-/// At most `most` members that all sets have: each of the smallest set is looked for in the others.
+/// Returns up to `limit` members of the intersection. Each member of the smallest set is looked up in the
+/// others.
 fn inter<'k>(
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
@@ -122,7 +123,7 @@ fn inter<'k>(
     let Some((1.., smallest)) = sized.next() else { return Ok(Members::new()) };
     let rest: Vec<_> = sized.map(|(_, key)| key).filter(|key| key.bytes != smallest.bytes).collect();
     let (mut members, mut from) = (Members::new(), 0);
-    // In portions: who asks for a few need not wait for all.
+    // Work in chunks, so that a small limit ends the scan early.
     while members.len() < most {
         let Some(set) = typed::set(data.peek(smallest))?.filter(|set| from < set.places()) else { break };
         let mut found = Members::new();
@@ -157,7 +158,7 @@ fn union<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>) -> Result
     Ok(members)
 }
 
-/// The members of the first set that no other one has.
+/// Returns the members of the first set that are in none of the others.
 fn diff<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>) -> Result<Members, Error> {
     let (mut members, mut first) = (Members::new(), true);
     for key in keys {

@@ -1,4 +1,4 @@
-//! Members: SADD, SREM, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SMOVE.
+//! Basic set commands: SADD, SREM, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SMOVE.
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};

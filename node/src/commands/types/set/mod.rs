@@ -1,4 +1,5 @@
-//! Sets. A random command states in its effects what it chose; when the last member goes, so does the key.
+//! Set commands. A command that chooses members at random logs its choice in its effects. Removing the last
+//! member deletes the key.
 
 mod algebra;
 mod members;

@@ -1,4 +1,4 @@
-//! Some of the members: SPOP, SRANDMEMBER, SSCAN.
+//! Commands that sample or scan a set: SPOP, SRANDMEMBER, SSCAN.
 
 use crate::commands::types::{iterate, sample, typed};
 use crate::commands::{Args, DataCtx, Outcome};

@@ -1,10 +1,9 @@
-//! The rows of the set family.
+//! Command table rows for the set commands.
 
 use super::{algebra, members, pick};
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sadd",
@@ -13,7 +12,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::ADDS,
         group: Group::Set,
         complexity: "O(n), n = members given",
-        summary: "Puts members into a set",
+        summary: "Adds members to a set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         history: &[("2.4.0", "several members")],
         run: Handler::Data(members::sadd),
@@ -25,7 +24,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::Set,
-        summary: "Tells how many members a set has",
+        summary: "Counts the members of a set",
         args: &[Arg::key("key")],
         run: Handler::Data(members::scard),
         ..Spec::DEFAULT
@@ -37,7 +36,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
         group: Group::Set,
         complexity: "O(n), n = members of all sets",
-        summary: "Lists what is in the first set and in none of the others",
+        summary: "Lists the members of the first set that are in none of the others",
         args: &[Arg::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
@@ -51,7 +50,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::from(2, KeyUse::READS)]),
         group: Group::Set,
         complexity: "O(n), n = members of all sets",
-        summary: "SDIFF into another key",
+        summary: "Like SDIFF, but stores the result in a key",
         args: &[Arg::key("destination"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(algebra::sdiffstore),
@@ -64,7 +63,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
         group: Group::Set,
         complexity: "O(n*k), n = members of the smallest set, k = sets",
-        summary: "Lists what is in every one of the sets",
+        summary: "Lists the members common to all given sets",
         args: &[Arg::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
@@ -79,7 +78,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Set,
         since: "7.0.0",
         complexity: "O(n*k), n = members of the smallest set, k = sets",
-        summary: "Counts what is in every one of the sets, up to a limit",
+        summary: "Counts the members common to all given sets, up to a limit",
         args: &[
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
@@ -96,7 +95,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::at(1, KeyUse::CHANGES), KeySpec::from(2, KeyUse::READS)]),
         group: Group::Set,
         complexity: "O(n*k), n = members of the smallest set, k = sets",
-        summary: "SINTER into another key",
+        summary: "Like SINTER, but stores the result in a key",
         args: &[Arg::key("destination"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(algebra::sinterstore),
@@ -108,7 +107,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::LOOKS,
         group: Group::Set,
-        summary: "Says whether something is in a set",
+        summary: "Checks whether a set contains a member",
         args: &[Arg::key("key"), Arg::string("member")],
         run: Handler::Data(members::sismember),
         ..Spec::DEFAULT
@@ -120,7 +119,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::READS,
         group: Group::Set,
         complexity: "O(n), n = members of the set",
-        summary: "Lists a whole set",
+        summary: "Lists all members of a set",
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
@@ -135,7 +134,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Set,
         since: "6.2.0",
         complexity: "O(n), n = members given",
-        summary: "Says of several things whether they are in a set",
+        summary: "Checks whether a set contains each of several members",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         run: Handler::Data(members::smismember),
         ..Spec::DEFAULT
@@ -146,7 +145,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
         group: Group::Set,
-        summary: "Takes a member out of one set and puts it into another",
+        summary: "Moves a member between two sets",
         args: &[Arg::key("source"), Arg::key("destination"), Arg::string("member")],
         run: Handler::Data(members::smove),
         ..Spec::DEFAULT
@@ -158,7 +157,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::TAKES,
         group: Group::Set,
         complexity: "O(n), n = members returned",
-        summary: "Takes members out of a set by chance",
+        summary: "Removes and returns random members of a set",
         args: &[Arg::key("key"), Arg::integer("count").since("3.2.0").optional()],
         tips: &["nondeterministic_output"],
         history: &[("3.2.0", "count")],
@@ -173,7 +172,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::READS,
         group: Group::Set,
         complexity: "O(n), n = members returned",
-        summary: "Picks members of a set by chance and leaves them there",
+        summary: "Returns random members of a set without removing them",
         args: &[Arg::key("key"), Arg::integer("count").since("2.6.0").optional()],
         tips: &["nondeterministic_output"],
         history: &[("2.6.0", "count")],
@@ -188,7 +187,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::DROPS,
         group: Group::Set,
         complexity: "O(n), n = members given",
-        summary: "Takes members out of a set",
+        summary: "Removes members from a set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         history: &[("2.4.0", "several members")],
         run: Handler::Data(members::srem),
@@ -202,7 +201,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::Set,
         since: "2.8.0",
         complexity: "O(1) a step, O(n) in all, n = members of the set",
-        summary: "Walks through a large set in small steps",
+        summary: "Scans the members of a set incrementally with a cursor",
         args: &[
             Arg::key("key"),
             Arg::integer("cursor"),
@@ -220,7 +219,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
         group: Group::Set,
         complexity: "O(n), n = members of all sets",
-        summary: "Lists what is in any of the sets",
+        summary: "Lists the members that are in any of the given sets",
         args: &[Arg::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
@@ -234,7 +233,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::from(2, KeyUse::READS)]),
         group: Group::Set,
         complexity: "O(n), n = members of all sets",
-        summary: "SUNION into another key",
+        summary: "Like SUNION, but stores the result in a key",
         args: &[Arg::key("destination"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(algebra::sunionstore),

@@ -15,11 +15,11 @@ use std::cell::Cell;
 const BUFFER_KEPT_MAX: usize = 64 * 1024;
 
 thread_local! {
-    /// Where XADD packs its fields.
+    /// A reusable buffer in which XADD packs its fields.
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// The ID that XADD asks for.
+/// The ID argument of XADD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wish {
     /// `*`
@@ -81,7 +81,7 @@ impl<'a> Options<'a> {
                 break;
             }
         }
-        // An append-only file names the ID that the entry got.
+        // An imported append-only file contains the ID that was generated for the entry.
         if token.is_some() && wish != Wish::Next && !is_import {
             return Err(Error::err("syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
         }

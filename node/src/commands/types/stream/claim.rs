@@ -1,4 +1,4 @@
-//! Taking over pending entries: XCLAIM, XAUTOCLAIM.
+//! Commands that claim pending entries: XCLAIM, XAUTOCLAIM.
 
 use super::group::Member;
 use super::{
@@ -11,24 +11,25 @@ use crate::store::events::Class;
 use crate::store::object::Stream;
 use crate::store::object::stream::{Change, Delivery, Id, Progress};
 
-/// XAUTOCLAIM looks at so many pending entries for each that it may return.
+/// XAUTOCLAIM examines up to COUNT times this many pending entries.
 const ATTEMPTS_AN_ENTRY: usize = 10;
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
-/// Who claims, and how.
+/// The consumer, options and results of one XCLAIM or XAUTOCLAIM.
 struct Claim<'a> {
     member: Member<'a>,
     now: u64,
     idle_min: u64,
     /// The delivery time that a claimed entry gets.
     time: u64,
-    /// Its delivery count, if that is given.
+    /// The delivery count that a claimed entry gets, if RETRYCOUNT is given.
     count: Option<u64>,
     force: bool,
     just_id: bool,
-    /// What was claimed so far, and what was pending although the stream no longer has it.
+    /// The IDs claimed so far.
     claimed: Vec<Id>,
+    /// The IDs that were pending although their entries have been deleted from the stream.
     vanished: Vec<Id>,
 }
 
@@ -101,7 +102,7 @@ impl<'a> Claim<'a> {
         self.claimed.push(id);
     }
 
-    /// Writes the array of what was claimed, and records that the consumer got it.
+    /// Writes the array of claimed entries, and updates the consumer's activity times.
     fn finish(&self, edit: &mut Edit<'_, '_>, out: &mut Reply) {
         self.member.record_attempt(edit, self.now, !self.claimed.is_empty());
         let stream = edit.view().filter(|_| !self.just_id);
@@ -137,7 +138,7 @@ pub(super) fn xclaim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The COUNT of XAUTOCLAIM, and whether it has JUSTID.
+/// Parses the options of XAUTOCLAIM. Returns COUNT, and whether JUSTID is given.
 fn auto_options(args: Args<'_>) -> Result<(usize, bool), Error> {
     let (mut count, mut just_id, mut at) = (COUNT_DEFAULT, false, 6);
     while at < args.len() {
@@ -183,7 +184,7 @@ pub(super) fn xautoclaim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The work of XAUTOCLAIM.
+/// Estimates the work of XAUTOCLAIM.
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let found = with_group(typed(value.entry()).unwrap_or(None), args.at(2)).zip(auto_options(args).ok());
     let Some(((_, group), (count, _))) = found else { return 0 };

@@ -1,4 +1,4 @@
-//! The rows of XGROUP and XINFO.
+//! Command table rows for XGROUP and XINFO.
 
 use super::rows::COUNT;
 use super::{BASE, group, info};
@@ -26,7 +26,6 @@ const HELP: Spec = Spec {
     ..BASE
 };
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xgroup",

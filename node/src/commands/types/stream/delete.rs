@@ -8,19 +8,19 @@ use crate::store::object::stream::{Change, Counters, Id, RawId};
 use crate::store::object::{Done, Stream};
 use std::ops::Range;
 
-/// What XDELEX and XACKDEL answer for each ID.
+/// The per-ID reply codes of XDELEX and XACKDEL.
 const NOT_FOUND: i64 = -1;
 const DELETED: i64 = 1;
 const STILL_REFERENCED: i64 = 2;
 
-/// What a deletion does about the groups that refer to an entry.
+/// How a deletion treats the consumer groups that refer to the entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum References {
     /// KEEPREF: the entry stays pending.
     Keep,
-    /// DELREF: it leaves every pending list.
+    /// DELREF: the entry is removed from every pending list.
     Delete,
-    /// ACKED: it is deleted only if every group has read and acknowledged it.
+    /// ACKED: the entry is deleted only if every group has read and acknowledged it.
     Acknowledged,
 }
 
@@ -31,7 +31,7 @@ impl References {
     }
 }
 
-/// Whether some group has yet to read or to acknowledge an entry.
+/// Returns whether any group has yet to read or acknowledge the entry `id`.
 pub(super) fn is_referenced(stream: &Stream, id: Id) -> bool {
     stream.groups().any(|(_, group)| group.progress.last < id || group.pending().contains_key(&id))
 }
@@ -48,7 +48,7 @@ pub(super) fn forget(edit: &mut Edit<'_, '_>, ids: &[RawId]) {
     }
 }
 
-/// Deletes one entry, and answers as XDELEX does.
+/// Deletes one entry, and returns its XDELEX reply code.
 fn delete(edit: &mut Edit<'_, '_>, id: Id, references: References) -> i64 {
     match references {
         References::Keep => {}
@@ -82,7 +82,7 @@ pub(super) fn xdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `[KEEPREF | DELREF | ACKED] IDS numids id ...`: the mode, and where the IDs stand.
+/// Parses `[KEEPREF | DELREF | ACKED] IDS numids id ...`. Returns the mode and the range of the ID arguments.
 fn options(args: Args<'_>, mut at: usize) -> Result<(References, Range<usize>), Error> {
     let (mut references, mut places) = (None, None);
     while at < args.len() {
@@ -111,7 +111,8 @@ pub(super) fn xackdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     delete_each(ctx, args, Some(args.at(2)))
 }
 
-/// Deletes entries. With a group: those that are pending in it, after acknowledging them.
+/// Deletes the given entries. With a `group`, acknowledges each entry first, and skips entries that are not
+/// pending in that group.
 fn delete_each(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome {
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let (references, places) = options(args, 2 + usize::from(group.is_some()))?;

@@ -16,13 +16,14 @@ fn no_key() -> Error {
     )
 }
 
-/// The stream and the group that a subcommand names.
+/// Returns the stream and the group that a subcommand names.
 fn named<'e>(edit: &'e mut Edit<'_, '_>, args: Args<'_>) -> Result<(&'e Stream, &'e Group), Error> {
     let stream = edit.view().ok_or_else(no_key)?;
     with_group(Some(stream), args.at(3)).ok_or_else(|| no_group(args.at(2), args.at(3)))
 }
 
-/// The options of CREATE and SETID: whether MKSTREAM is among them, and ENTRIESREAD, which they cap at the entries ever added.
+/// Parses the options of CREATE and SETID. Returns whether MKSTREAM is given, and ENTRIESREAD, which the
+/// callers cap at the number of entries ever added.
 fn options(args: Args<'_>) -> Result<(bool, Option<u64>), Error> {
     let (mut may_create, mut read, mut at) = (false, None, 5);
     while at < args.len() {
@@ -120,7 +121,7 @@ pub(super) fn delete_consumer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outc
     Ok(())
 }
 
-/// A consumer of a group, by their names.
+/// A consumer, identified by its group's name and its own.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Member<'a> {
     pub(super) group: &'a [u8],
@@ -128,7 +129,8 @@ pub(super) struct Member<'a> {
 }
 
 impl Member<'_> {
-    /// Records that the consumer has tried to get entries, and whether it got any. Says whether it had to be created.
+    /// Records that the consumer has tried to get entries, and whether it got any. Returns `true` if this
+    /// created the consumer.
     pub(super) fn record_attempt(self, edit: &mut Edit<'_, '_>, now: u64, got_any: bool) -> bool {
         let Self { group, name } = self;
         let before = with_group(edit.view(), group).and_then(|(_, it)| Some(it.consumer(name)?.activity));
@@ -141,7 +143,7 @@ impl Member<'_> {
     }
 }
 
-/// The work of DESTROY and DELCONSUMER, at most.
+/// Returns an upper bound for the work of DESTROY and DELCONSUMER.
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     with_group(typed(value.entry()).unwrap_or(None), args.at(3)).map_or(0, |(_, group)| group.pending().len())
 }

@@ -1,4 +1,4 @@
-//! The rows of the commands that consumers send.
+//! Command table rows for the commands that consumers send.
 
 use super::rows::{BLOCK, COUNT, IDS, REFERENCES, STREAMS};
 use super::{BASE, claim, delete, pending, read, read_group};
@@ -13,7 +13,6 @@ const FORCE: Arg = Arg::word("force", "FORCE").optional();
 const JUST_ID: Arg = Arg::word("justid", "JUSTID").optional();
 const RETRY_COUNT: Arg = Arg::integer("count").with_token("RETRYCOUNT").optional();
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xack",
@@ -45,7 +44,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::DROPS,
         since: "6.2.0",
         complexity: "O(c log n), c = COUNT, n = entries",
-        summary: "Gives a consumer the next pending entries that have been idle for long enough",
+        summary: "Scans for pending entries idle for a minimum time and assigns them to a consumer",
         args: &[KEY, GROUP, CONSUMER, Arg::string("min-idle-time"), Arg::string("start"), COUNT, JUST_ID],
         tips: &["nondeterministic_output"],
         history: &[("7.0.0", "the reply lists pending entries that were deleted")],
@@ -59,7 +58,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         complexity: "O(log n) for each ID, n = entries",
-        summary: "Gives pending entries to another consumer",
+        summary: "Reassigns pending entries to another consumer",
         args: &[
             KEY,
             GROUP,
@@ -105,7 +104,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::READONLY,
         keys: Keys::READS,
         complexity: "O(n), n = entries looked at, or consumers for the summary",
-        summary: "Lists or sums up the pending entries of a consumer group",
+        summary: "Lists or summarizes the pending entries of a consumer group",
         args: &[
             KEY,
             GROUP,
@@ -136,7 +135,7 @@ pub(crate) static ROWS: &[Spec] = &[
             KeyUse::READS,
         )]),
         complexity: "O(m log n) for each stream, n = entries, m = entries returned",
-        summary: "Gives a consumer new entries or its own pending ones, and can wait for new ones",
+        summary: "Reads new entries or a consumer's own pending ones, and can wait for new ones",
         args: &[
             Arg::block("group-block", &[GROUP, CONSUMER]).with_token("GROUP"),
             COUNT,

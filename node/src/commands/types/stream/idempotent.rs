@@ -1,6 +1,6 @@
 //! Idempotent XADD, XCFGSET and XIDMPRECORD. A *token* is what Redis calls an idempotent ID.
 //!
-//! A token that has expired counts for nothing at once, and a later XADD to the stream removes it.
+//! A token is ignored as soon as it expires. A later XADD to the stream removes it.
 
 use super::{Edit, ids, name_at};
 use crate::commands::{Args, DataCtx, Outcome};
@@ -10,10 +10,10 @@ use crate::store::object::stream::{Change, Id, Idempotency};
 use std::borrow::Cow;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-/// One XADD removes at most so many expired tokens. It adds one at most.
+/// Maximum number of expired tokens that one XADD removes. An XADD adds at most one token.
 const FORGOTTEN_MAX: usize = 8;
 
-/// The option IDMP, or without a token IDMPAUTO.
+/// The IDMP option, or IDMPAUTO if `token` is `None`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Token<'a> {
     producer: &'a [u8],
@@ -21,7 +21,8 @@ pub(super) struct Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// Reads the option at this argument if it is one of the two; says how many arguments it has.
+    /// Parses IDMP or IDMPAUTO at argument `at` into `into`. Returns the number of arguments consumed, or
+    /// `None` if it is neither option.
     pub(super) fn read(args: Args<'a>, at: usize, into: &mut Option<Self>) -> Result<Option<usize>, Error> {
         let mut options = [("IDMP", 3), ("IDMPAUTO", 2)].into_iter();
         let Some((name, len)) = options.find(|(name, len)| at + len <= args.len() && args.is(at, name))
@@ -40,7 +41,8 @@ impl<'a> Token<'a> {
         Err(Error::err(format!("syntax error, {problem}")))
     }
 
-    /// Producer and token. That of IDMPAUTO is a hash of the entry's pairs, whatever their order.
+    /// Returns the producer and the token. For IDMPAUTO, the token is an order-independent hash of the
+    /// entry's field-value pairs.
     pub(super) fn resolve(self, args: Args<'_>, fields_at: usize) -> (&'a [u8], Cow<'a, [u8]>) {
         let hashed = || {
             let pairs = (fields_at..args.len()).step_by(2);
@@ -51,7 +53,7 @@ impl<'a> Token<'a> {
     }
 }
 
-/// The entry that a token has added, if it still counts.
+/// Returns the ID of the entry that was added with `token`, unless the token is unknown or has expired.
 pub(super) fn find(stream: &Stream, producer: &[u8], token: &[u8], now: u64) -> Option<Id> {
     let producers = stream.producers();
     producers.get(producer)?.get(token).filter(|id| !producers.idempotency.has_expired(*id, now))
@@ -68,7 +70,7 @@ pub(super) fn count_duplicate(edit: &mut Edit<'_, '_>) {
     update(edit, |it| it.duplicates = it.duplicates.saturating_add(1));
 }
 
-/// Records a token, in the place of the producer's oldest if it has as many as it may.
+/// Records a token. If the producer is at its limit, its oldest token is evicted.
 pub(super) fn record(edit: &mut Edit<'_, '_>, producer: &[u8], token: &[u8], id: Id) {
     let displaced = edit.view().and_then(|stream| {
         let (most, known) = (stream.producers().idempotency.tokens_max, stream.producers().get(producer)?);
@@ -82,7 +84,7 @@ pub(super) fn record(edit: &mut Edit<'_, '_>, producer: &[u8], token: &[u8], id:
     update(edit, |it| it.added = it.added.saturating_add(1));
 }
 
-/// Removes some of the tokens that have expired.
+/// Removes up to `EXPIRED_PER_ADD_MAX` expired tokens.
 pub(super) fn forget_expired(edit: &mut Edit<'_, '_>, now: u64) {
     for _ in 0..FORGOTTEN_MAX {
         let expired = edit.view().and_then(|stream| {

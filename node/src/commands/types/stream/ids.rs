@@ -1,11 +1,11 @@
-//! Entry IDs as arguments. Pure.
+//! Parsing of entry IDs in command arguments.
 
 use crate::commands::Args;
 use crate::resp::Error;
 use crate::store::object::stream::{Id, RawId};
 use std::ops::Range;
 
-/// Redis reads no longer ID, however many of its digits are leading zeros.
+/// Maximum length of an ID in bytes. Redis rejects longer ones, even if the excess is leading zeros.
 const LENGTH_MAX: usize = 127;
 
 pub(super) fn invalid() -> Error {
@@ -16,7 +16,7 @@ pub(super) fn number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok()
 }
 
-/// `ms-seq`, or `ms` alone with this `seq`.
+/// Parses `ms-seq`, or `ms` alone with `seq` as the sequence number.
 pub(super) fn parse(text: &[u8], seq: u64) -> Option<Id> {
     (text.len() <= LENGTH_MAX).then_some(())?;
     match text.iter().position(|byte| *byte == b'-') {
@@ -25,17 +25,17 @@ pub(super) fn parse(text: &[u8], seq: u64) -> Option<Id> {
     }
 }
 
-/// The ID of one entry.
+/// Parses the ID of a single entry. The sequence number defaults to 0.
 pub(super) fn exact(text: &[u8]) -> Result<Id, Error> {
     parse(text, 0).ok_or_else(invalid)
 }
 
-/// The IDs in these arguments.
+/// Parses the IDs in the arguments at `places`.
 pub(super) fn all(args: Args<'_>, places: Range<usize>) -> Result<Vec<RawId>, Error> {
     places.map(|at| exact(args.at(at)).map(Id::raw)).collect()
 }
 
-/// An ID, `-` or `+`.
+/// Parses an ID, `-` or `+`. `seq` is the default sequence number.
 pub(super) fn bound(text: &[u8], seq: u64) -> Result<Id, Error> {
     match text {
         b"-" => Ok(Id::MIN),
@@ -44,13 +44,13 @@ pub(super) fn bound(text: &[u8], seq: u64) -> Result<Id, Error> {
     }
 }
 
-/// The first ID of an interval. `(` excludes the one that is named.
+/// Parses the start of an interval, and returns its first ID. A `(` prefix makes the bound exclusive.
 pub(super) fn start(text: &[u8]) -> Result<Id, Error> {
     let Some(text) = text.strip_prefix(b"(") else { return bound(text, 0) };
     exact(text)?.next().ok_or_else(|| Error::err("invalid start ID for the interval"))
 }
 
-/// The last ID of an interval.
+/// Parses the end of an interval, and returns its last ID. A `(` prefix makes the bound exclusive.
 pub(super) fn end(text: &[u8]) -> Result<Id, Error> {
     let Some(text) = text.strip_prefix(b"(") else { return bound(text, u64::MAX) };
     let id = parse(text, u64::MAX).ok_or_else(invalid)?;

@@ -1,7 +1,7 @@
 //! XINFO.
 //!
-//! The fields that Redis added after 7.2 appear only for a stream or a group that uses what they describe: client libraries
-//! of that time fail on a field that they do not know.
+//! Fields that Redis added after 7.2 appear only if the stream or group uses the feature that they describe,
+//! because older client libraries fail on unknown fields.
 
 use super::{limit, no_group, subcommand_syntax, typed, write_id, write_record, write_records};
 use crate::commands::framework::work::Value;
@@ -10,7 +10,7 @@ use crate::resp::{Error, Reply};
 use crate::store::object::Stream;
 use crate::store::object::stream::{Consumer, Group, Id, Producers};
 
-/// FULL shows so many entries, and so many of each pending list.
+/// The default number of entries that FULL shows, of the stream and of each pending list.
 const COUNT_DEFAULT: usize = 10;
 
 fn number(out: &mut Reply, name: &str, value: impl Into<Option<i64>>) {
@@ -71,7 +71,7 @@ pub(super) fn consumers(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// How much of each list FULL shows, if it is asked for.
+/// Returns the limit on the length of each list if FULL is given, and `None` otherwise.
 fn full(args: Args<'_>) -> Result<Option<usize>, Error> {
     match args.len() {
         3 => Ok(None),
@@ -89,7 +89,7 @@ pub(super) fn stream(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (full, has_producers) = (full(args)?, !stream.producers().is_unused());
     out.map(9 + usize::from(full.is_none()) + if has_producers { 6 } else { 0 });
     number(out, "length", stream.entries.len() as i64);
-    // There is no radix tree: these are the nodes, and one more for their index.
+    // There is no radix tree. Report the number of storage nodes, plus one for their index.
     number(out, "radix-tree-keys", stream.entries.node_count() as i64);
     number(out, "radix-tree-nodes", stream.entries.node_count() as i64 + 1);
     id(out, "last-generated-id", stream.counters.last);
@@ -168,7 +168,7 @@ fn full_consumer(out: &mut Reply, group: &Group, (name, consumer): (&[u8], &Cons
     }
 }
 
-/// The work of XINFO STREAM.
+/// Estimates the work of XINFO STREAM.
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     full(args).ok().flatten().map_or(0, |count| value.part(|len| len.min(count)))
 }

@@ -29,7 +29,6 @@ use crate::store::edit;
 use crate::store::object::stream::{Group, Id, NAME_MAX, Record};
 use crate::store::object::{Collection, Stream, Value};
 
-/// What every row of this family has in common.
 const BASE: Spec = Spec { group: Family::Stream, since: "5.0.0", ..Spec::DEFAULT };
 
 /// The highest delivery count. XNACK FATAL sets it.
@@ -38,52 +37,53 @@ const DELIVERIES_MAX: u64 = i64::MAX as u64;
 /// A stream that is being changed.
 type Edit<'d, 'l> = edit::Edit<'d, 'l, Stream>;
 
-/// What was found, as a stream.
+/// Returns the stream in an entry, or WRONGTYPE if the entry has another type.
 fn typed(found: Option<&Entry>) -> Result<Option<&Stream>, Error> {
     found.map(|entry| Stream::of(Value::of(entry)).ok_or(Error::WrongType)).transpose()
 }
 
-/// The stream and one of its groups, if both exist.
+/// Returns the stream and its group `name`, if both exist.
 fn with_group<'s>(stream: Option<&'s Stream>, name: &[u8]) -> Option<(&'s Stream, &'s Group)> {
     stream.and_then(|stream| Some((stream, stream.group(name)?)))
 }
 
-/// The key or the group does not exist.
+/// Returns the NOGROUP error for a missing key or group.
 fn no_key_or_group(key: &[u8], group: &[u8], ending: &str) -> Error {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     Error::Custom(format!("NOGROUP No such key '{key}' or consumer group '{group}'{ending}").into())
 }
 
-/// The key exists, but the group does not.
+/// Returns the NOGROUP error for a missing group in an existing key.
 fn no_group(key: &[u8], group: &[u8]) -> Error {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     Error::Custom(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
 }
 
-/// The options of a subcommand do not fit it.
+/// Returns the error for a subcommand with invalid options.
 fn subcommand_syntax(args: Args<'_>, container: &str) -> Error {
     let name = String::from_utf8_lossy(args.at(1));
     Error::err(format!("unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."))
 }
 
-/// An argument as an integer, or this error text.
+/// Parses argument `at` as an integer. On failure, the error text is `otherwise`.
 fn int_or(args: Args<'_>, at: usize, otherwise: &str) -> Result<i64, Error> {
     args.int_from(at, i64::MIN, otherwise)
 }
 
-/// The name of a group, a consumer or a producer that the command may create.
+/// Returns argument `at` as the name of a group, consumer or producer that the command may create. Fails if
+/// it is too long.
 fn name_at(args: Args<'_>, at: usize) -> Result<&[u8], Error> {
     let too_long =
         || Error::err(format!("the name of a group, a consumer or a producer has at most {NAME_MAX} bytes"));
     Some(args.at(at)).filter(|name| name.len() <= NAME_MAX).ok_or_else(too_long)
 }
 
-/// A COUNT for which 0 and less mean no limit.
+/// Converts a COUNT to a limit. Zero and negative values mean no limit.
 fn limit(count: i64) -> usize {
     usize::try_from(count).ok().filter(|count| *count > 0).unwrap_or(usize::MAX)
 }
 
-/// A delivery count after one more delivery.
+/// Increments a delivery count, up to `DELIVERIES_MAX`.
 fn one_more(count: u64) -> u64 {
     count.saturating_add(1).min(DELIVERIES_MAX)
 }
@@ -92,7 +92,8 @@ fn write_id(out: &mut Reply, id: Id) {
     out.bulk(id.text(&mut [0; 41]));
 }
 
-/// An entry as an array of ID and fields, with room for so many further items.
+/// Writes an entry as an array of its ID and fields. The caller must append `extra_items` more items to the
+/// array.
 fn write_record(out: &mut Reply, record: Record<'_>, further: usize) {
     out.array(2 + further);
     write_id(out, record.id);
@@ -100,7 +101,7 @@ fn write_record(out: &mut Reply, record: Record<'_>, further: usize) {
     record.texts().for_each(|text| out.bulk(text));
 }
 
-/// An array of entries.
+/// Writes an array of entries.
 fn write_records<'a>(out: &mut Reply, records: impl Iterator<Item = Record<'a>> + Clone) {
     out.array(records.clone().count());
     records.for_each(|record| write_record(out, record, 0));

@@ -25,7 +25,7 @@ pub(super) fn xack(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// What the long form of XPENDING asks for.
+/// The arguments of the extended form of XPENDING.
 struct Filter<'a> {
     idle_min: u64,
     start: Id,
@@ -110,7 +110,7 @@ fn write_summary(out: &mut Reply, group: &Group) {
     }
 }
 
-/// The work of XPENDING. With IDLE it may go through the whole list.
+/// Estimates the work of XPENDING. With IDLE, it may scan the whole pending list.
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let Some((_, group)) = with_group(typed(value.entry()).unwrap_or(None), args.at(2)) else { return 0 };
     match Filter::read(args) {
@@ -120,7 +120,7 @@ pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     }
 }
 
-/// What XNACK makes of a delivery count.
+/// How XNACK changes a delivery count.
 #[derive(Debug, Clone, Copy)]
 enum Recount {
     /// SILENT: the last delivery does not count.
@@ -131,7 +131,8 @@ enum Recount {
     To(u64),
 }
 
-/// The options of XNACK: what becomes of the counts, whether FORCE is among them, and the IDs.
+/// Parses the options of XNACK. Returns the change to the delivery counts, whether FORCE is given, and the
+/// IDs.
 fn release_options(args: Args<'_>) -> Result<(Recount, bool, Vec<RawId>), Error> {
     let modes = [("SILENT", Recount::Less), ("FAIL", Recount::Same), ("FATAL", Recount::To(DELIVERIES_MAX))];
     let mode = modes.into_iter().find_map(|(word, mode)| args.is(3, word).then_some(mode));

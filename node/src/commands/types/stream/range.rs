@@ -49,7 +49,7 @@ fn count(args: Args<'_>) -> Result<usize, Error> {
     Ok(count)
 }
 
-/// The work of XRANGE and XREVRANGE.
+/// Estimates the work of XRANGE and XREVRANGE.
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let (start, end) = if args.is(0, "XRANGE") { (2, 3) } else { (3, 2) };
     let asked = (typed(value.entry()), ids::start(args.at(start)), ids::end(args.at(end)), count(args));

@@ -1,4 +1,4 @@
-//! XREAD, and what XREADGROUP shares with it: options, keys, the reply's frame, and waiting.
+//! XREAD, and the code that it shares with XREADGROUP: options, keys, reply framing and blocking.
 
 use super::group::Member;
 use super::{ids, int_or, limit, name_at, typed, with_group, write_records};
@@ -15,26 +15,26 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A reader with CLAIM looks for idle entries as often as its idle time, but within these bounds in milliseconds.
+/// A blocked reader with CLAIM polls for idle entries once per `min-idle-time`, clamped to these bounds.
 const LOOK_EVERY_MIN: u64 = 10;
 const LOOK_EVERY_MAX: u64 = 100;
 
-/// How entries are read.
+/// The options that control how entries are read from each stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Manner {
     pub(super) count: usize,
     pub(super) no_ack: bool,
-    /// CLAIM: pending entries that have been idle for so long come first.
+    /// CLAIM: pending entries that have been idle for this many milliseconds are returned first.
     pub(super) idle_min: Option<u64>,
 }
 
-/// The options of both commands.
+/// The options of XREAD and XREADGROUP.
 pub(super) struct Options<'a> {
     pub(super) member: Option<Member<'a>>,
     pub(super) manner: Manner,
-    /// BLOCK, in milliseconds; 0 is for ever.
+    /// BLOCK, in milliseconds. Zero means no timeout.
     block: Option<u64>,
-    /// Where the IDs begin.
+    /// The index of the first ID argument.
     pub(super) ids_at: usize,
 }
 
@@ -81,7 +81,8 @@ impl<'a> Options<'a> {
         Ok(Self { ids_at: at + 1 + left / 2, ..it })
     }
 
-    /// Nothing could be read: the client waits if it has asked to and may, and gets a null otherwise.
+    /// Handles a read that found no entries. Blocks the client if BLOCK is given and blocking is allowed, and
+    /// otherwise replies with null.
     pub(super) fn wait(&self, ctx: &mut DataCtx<'_, '_>, args: Args<'_>, attempt: impl FnOnce() -> Attempt) {
         let Some(block) = self.block.filter(|_| ctx.within.may_wait()) else { return ctx.out.null_array() };
         let interval = |idle: u64| Duration::from_millis(idle.clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX));
@@ -101,7 +102,8 @@ fn timeout(args: Args<'_>, at: usize, now: u64) -> Result<u64, Error> {
     u64::try_from(ms).map_err(|_| Error::err("timeout is negative"))
 }
 
-/// Where the keys of both commands stand: nowhere, if the options make no sense.
+/// Returns the range of the key arguments of XREAD or XREADGROUP. The range is empty if the options are
+/// malformed.
 pub(super) fn keys(args: Args<'_>) -> Range<usize> {
     let lengths = [("COUNT", 2), ("BLOCK", 2), ("GROUP", 3), ("NOACK", 1), ("CLAIM", 2)];
     let mut at = 1;
@@ -112,12 +114,12 @@ pub(super) fn keys(args: Args<'_>) -> Range<usize> {
     if left.is_multiple_of(2) { at + 1..at + 1 + left / 2 } else { 0..0 }
 }
 
-/// Begins a reply about so many streams: a map in RESP3, an array of pairs in RESP2.
+/// Begins a reply for `streams` streams: a map in RESP3, an array of pairs in RESP2.
 pub(super) fn begin_reply(out: &mut Reply, streams: usize) {
     if out.resp() == Resp::Two { out.array(streams) } else { out.map(streams) }
 }
 
-/// Begins the part of a reply about one stream. The array of its entries follows.
+/// Begins one stream's part of a reply. The caller then writes the array of its entries.
 pub(super) fn begin_stream(out: &mut Reply, key: Key<'_>) {
     if out.resp() == Resp::Two {
         out.array(2);
@@ -125,7 +127,8 @@ pub(super) fn begin_stream(out: &mut Reply, key: Key<'_>) {
     out.bulk(key.bytes);
 }
 
-/// Replies about those of so many streams for which `write` writes a part; says whether there was one.
+/// Calls `write` for each stream index, and frames the parts that it writes as one reply. `write` returns
+/// whether it wrote a part. Returns `false`, without a reply, if there was no part.
 pub(super) fn reply(
     out: &mut Reply,
     streams: usize,
@@ -148,7 +151,7 @@ pub(super) fn reply(
     Ok(written > 0)
 }
 
-/// The ID after which XREAD reads a stream.
+/// Returns the ID after which XREAD starts reading a stream.
 fn position(text: &[u8], stream: Option<&Stream>) -> Result<Id, Error> {
     match text {
         b"$" => Ok(stream.map_or(Id::MIN, |stream| stream.counters.last)),
@@ -160,7 +163,7 @@ fn position(text: &[u8], stream: Option<&Stream>) -> Result<Id, Error> {
     }
 }
 
-/// Writes a stream's part of the reply if it has entries after an ID.
+/// Writes a stream's part of the reply if it has entries after the ID `after`. Returns whether it has any.
 fn write_after(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, after: Id, count: usize) -> bool {
     let (Ok(Some(stream)), Some(from)) = (typed(data.peek(key)), after.next()) else { return false };
     let records = stream.entries.from(from).take(count);
@@ -193,7 +196,7 @@ pub(super) fn xread(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The work of both commands with one of their streams.
+/// Estimates the work of XREAD or XREADGROUP for one of its streams.
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Ok(Some(stream)), Ok(options)) = (typed(value.entry()), Options::read(args, 0)) else { return 0 };
     let Some(number) = args.keys().position(|key| key.hash == value.key.hash) else { return 0 };

@@ -15,7 +15,8 @@ fn no_group(key: Key<'_>, member: Member<'_>) -> Error {
     no_key_or_group(key.bytes, member.group, " in XREADGROUP with GROUP option")
 }
 
-/// The ID after which the consumer's own pending entries are read; nothing for `>`, which asks for new entries.
+/// Parses an ID argument. Returns the ID after which the consumer's own pending entries are read, or `None`
+/// for `>`, which asks for new entries.
 fn position(text: &[u8]) -> Result<Option<Id>, Error> {
     match text {
         b">" => Ok(None),
@@ -25,7 +26,7 @@ fn position(text: &[u8]) -> Result<Option<Id>, Error> {
              result set.",
             char::from(*sign)
         ))),
-        // Redis takes the highest ID for `>`.
+        // Redis treats the maximum ID like `>`.
         _ => ids::exact(text).map(|id| Some(id).filter(|id| *id != Id::MAX)),
     }
 }
@@ -60,11 +61,11 @@ pub(super) fn xreadgroup(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Asked {
     ByCommand,
-    /// An attempt that finds nothing leaves no trace.
+    /// A retry for a blocked client. If it finds nothing, the consumer is neither created nor updated.
     WhileWaiting,
 }
 
-/// One consumer reads one stream.
+/// One consumer's read of one stream.
 struct Reading<'a> {
     key: Key<'a>,
     member: Member<'a>,
@@ -72,16 +73,16 @@ struct Reading<'a> {
     now: u64,
 }
 
-/// What a consumer was given.
+/// The entries delivered to a consumer by one read.
 #[derive(Default)]
 struct Given {
-    /// Entries that were pending before, each with its new delivery count.
+    /// Entries that were already pending, each with its new delivery count.
     again: Vec<(Id, u64)>,
     new: Vec<RawId>,
 }
 
 impl Reading<'_> {
-    /// Writes the stream's part of the reply, if there is one, and records the deliveries.
+    /// Writes the stream's part of the reply and records the deliveries. Returns whether a part was written.
     fn run(
         &self,
         data: &mut Data<'_>,
@@ -114,7 +115,8 @@ impl Reading<'_> {
         Ok(given.is_some())
     }
 
-    /// The consumer's own pending entries. One that the stream no longer has comes without fields.
+    /// Writes the consumer's own pending entries. An entry that has been deleted from the stream is written
+    /// without fields.
     fn write_history(&self, out: &mut Reply, stream: &Stream, group: &Group, after: Id) -> Given {
         let owned =
             group.consumer(self.member.name).zip(after.next()).map(|(it, from)| it.pending.range(from..));
@@ -135,7 +137,7 @@ impl Reading<'_> {
         given
     }
 
-    /// What CLAIM takes over: entries with their idle times and delivery counts.
+    /// Returns the entries that CLAIM takes over, each with its idle time and delivery count.
     fn claimable<'s>(&self, stream: &'s Stream, group: &Group) -> Vec<(Record<'s>, u64, u64)> {
         let Some(idle_min) = self.manner.idle_min else { return Vec::new() };
         let idle = |time: u64| self.now.saturating_sub(time);
@@ -145,7 +147,8 @@ impl Reading<'_> {
         };
         let Some(first) = stream.entries.first().map(|record| record.id) else { return Vec::new() };
         let untrimmed = group.pending().range(first..);
-        // Trimmed entries stay pending, and are the longest idle. Skip no more of them than there are other pending entries.
+        // Trimmed entries stay pending, and have been idle the longest. Skip at most as many of them as there
+        // are untrimmed pending entries.
         let mut skips_left = untrimmed.clone();
         let mut claimed = Vec::new();
         for candidate in group.longest_idle().take_while(is_due) {
@@ -170,7 +173,8 @@ impl Reading<'_> {
         claimed
     }
 
-    /// Claimed entries, then those that the group has not read yet.
+    /// Writes the claimed entries, followed by entries that the group has not read yet. Returns `None`,
+    /// without writing, if there are none.
     fn write_news(&self, out: &mut Reply, stream: &Stream, group: &Group) -> Option<Given> {
         let claimed = self.claimable(stream, group);
         let unread = group.progress.last.next().map(|from| stream.entries.from(from));

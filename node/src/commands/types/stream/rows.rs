@@ -1,4 +1,4 @@
-//! The rows of the commands that add, read and remove the entries of a stream.
+//! Command table rows for the commands that add, read and remove stream entries.
 
 use super::{BASE, add, delete, idempotent, range, read, trim};
 use crate::commands::framework::table::{Arg, Flags, Handler, KeySpec, KeyUse, Keys, Place, Shown, Spec};
@@ -34,7 +34,6 @@ pub(super) const BLOCK: Arg = Arg::integer("milliseconds").with_token("BLOCK").o
 pub(super) const STREAMS: Arg =
     Arg::block("streams", &[Arg::key("key").multiple(), Arg::string("id").multiple()]).with_token("STREAMS");
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "xadd",
@@ -68,7 +67,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         since: "8.6.0",
-        summary: "Sets how long and how many idempotent IDs a stream remembers",
+        summary: "Sets how many idempotent IDs a stream keeps, and for how long",
         args: &[
             Arg::key("key"),
             Arg::integer("seconds").with_token("IDMP-DURATION").optional(),
@@ -95,7 +94,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::DROPS,
         since: "8.2.0",
         complexity: "O(g log n) for each ID, g = groups, n = entries",
-        summary: "Deletes entries of a stream, with a choice of what becomes of pending ones",
+        summary: "Deletes entries of a stream, with options for handling pending entries",
         args: &[Arg::key("key"), REFERENCES, IDS],
         run: Handler::Data(delete::xdelex),
         ..BASE

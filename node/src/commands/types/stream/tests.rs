@@ -1,11 +1,11 @@
-//! What the comparison with Redis 7.0 cannot check: the newer commands with the replies of Redis 8.8, times, feature
-//! levels, and append-only files.
+//! Stream tests for what the comparison with Redis 7.0 cannot check: newer commands (with the replies of
+//! Redis 8.8), times, feature levels, and append-only files.
 
 use crate::commands::import;
 use crate::commands::test_harness::Desk;
 use crate::persistence::import::reading::Window;
 
-/// For the test of the whole table.
+/// The stream examples for `table_tests.rs`.
 pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
     ("xack", &["XACK stream group 1-1 9-9"]),
     ("xackdel", &["XACKDEL stream group IDS 1 1-1", "XACKDEL stream group ACKED IDS 2 1-1 2-1"]),
@@ -44,7 +44,7 @@ pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
     ("xtrim", &["XTRIM stream MAXLEN 0", "XTRIM stream MINID ~ 9"]),
 ];
 
-/// The reply's texts and numbers, without its structure.
+/// Runs a command, and returns the strings and numbers of its reply without the nesting.
 fn ask(desk: &mut Desk, line: &str) -> String {
     let reply = desk.say(line);
     let items =
@@ -52,7 +52,7 @@ fn ask(desk: &mut Desk, line: &str) -> String {
     items.collect::<Vec<_>>().join(" ")
 }
 
-/// Runs lines of the form `command => reply`. A line `+N` lets N milliseconds pass.
+/// Runs lines of the form `command => reply`. A line `+N` advances the clock by N milliseconds.
 #[track_caller]
 fn check(desk: &mut Desk, script: &str) {
     for line in script.lines().map(str::trim) {
@@ -64,7 +64,8 @@ fn check(desk: &mut Desk, script: &str) {
     }
 }
 
-/// Stream `s` has the entries 1-1 to 4-1, of which consumer `c` of group `g` has read three.
+/// Returns a node whose stream `s` has the entries 1-1 to 4-1. Consumer `c` of group `g` has read three of
+/// them.
 fn prepared() -> Desk {
     let mut desk = Desk::new();
     (1..=4).for_each(|n| check(&mut desk, &format!("XADD s {n}-1 a {n}")));

@@ -9,7 +9,7 @@ use crate::store::events::Class;
 use crate::store::object::Stream;
 use crate::store::object::stream::{Change, Id, Keep, NODE_ENTRIES_MAX, RawId};
 
-/// Approximate trimming removes no more entries at once, unless LIMIT says otherwise.
+/// The default LIMIT: the maximum number of entries that one approximate trim removes.
 const LIMIT_DEFAULT: usize = 100 * NODE_ENTRIES_MAX;
 
 /// The trimming options of a command.
@@ -22,7 +22,8 @@ pub(super) struct Trimming {
 }
 
 impl Trimming {
-    /// Reads the option at this argument if it is one of these; says how many arguments it has.
+    /// Parses a trimming option at argument `at`. Returns the number of arguments consumed, or `None` if it
+    /// is not a trimming option.
     pub(super) fn read(&mut self, args: Args<'_>, at: usize) -> Result<Option<usize>, Error> {
         let (left, is_maxlen) = (args.len() - at - 1, args.is(at, "MAXLEN"));
         if left > 0 && (is_maxlen || args.is(at, "MINID")) {
@@ -51,7 +52,8 @@ impl Trimming {
         Ok(self.references.map(|_| 1))
     }
 
-    /// Checks that the options fit together. An append-only file has `=` in the place of `~`, and keeps the LIMIT.
+    /// Checks that the options are compatible. An imported append-only file may combine LIMIT with `=`,
+    /// because Redis logs `~` as `=` and keeps the LIMIT.
     pub(super) fn check(&self, is_import: bool) -> Outcome {
         if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return Err(Error::err(
@@ -64,7 +66,7 @@ impl Trimming {
         Ok(())
     }
 
-    /// Trims a stream; says how many entries went.
+    /// Trims the stream, and returns the number of entries removed.
     pub(super) fn apply(&self, edit: &mut Edit<'_, '_>) -> usize {
         let Some(keep) = self.keep else { return 0 };
         let Some(stream) = edit.view() else { return 0 };
@@ -100,7 +102,8 @@ fn not_negative(args: Args<'_>, at: usize, option: &str) -> Result<usize, Error>
     usize::try_from(args.int(at)?).map_err(|_| Error::err(format!("The {option} argument must be >= 0.")))
 }
 
-/// The entries up to `end` that trimming removes one by one. As in Redis, it enters no node that might exceed the limit.
+/// Returns the entries up to `end` that trimming removes one by one. As in Redis, it stops before a storage
+/// node whose entries might exceed `limit`.
 fn excess(
     stream: &Stream,
     keep: Keep,
@@ -146,7 +149,8 @@ pub(super) fn xtrim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The work of XTRIM: it frees whole nodes, unless it has to look at the references to each entry.
+/// Estimates the work of XTRIM. It frees whole storage nodes, unless it must check the references to each
+/// entry.
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Ok(Some(stream)), Ok(trimming)) = (super::typed(value.entry()), options(args)) else { return 0 };
     let count = match trimming.keep {

@@ -12,7 +12,7 @@ use crate::store::{Change, Entry};
 use capstan_proto::env::UnixMs;
 use std::cmp::Ordering;
 
-/// The greatest and the least finite number of BYFLOAT.
+/// The largest and smallest finite values for BYFLOAT.
 const FLOAT_MAX: &[u8] = b"0xffffffffffffffffp16320";
 const FLOAT_MIN: &[u8] = b"-0xffffffffffffffffp16320";
 
@@ -25,7 +25,7 @@ struct Request<'a> {
     upper: Option<&'a [u8]>,
     saturates: bool,
     expiry: Expiry,
-    /// ENX: an expiry that the key has already is kept.
+    /// ENX: keep the key's expiry if it already has one.
     keeps_expiry: bool,
 }
 
@@ -42,7 +42,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The stated expiry. Redis checks it after the numbers.
+    /// Returns the requested expiry time, if any. Redis validates it after the numbers.
     fn deadline(&self, args: Args<'_>, now: UnixMs) -> Result<Option<UnixMs>, Error> {
         if self.keeps_expiry && self.expiry == Expiry::Unsaid {
             return Err(Error::err("ENX flag requires an expiration"));
@@ -50,7 +50,8 @@ impl<'a> Request<'a> {
         Options { expiry: self.expiry, ..Options::default() }.deadline(args, "increx", now)
     }
 
-    /// Reads one option and returns how many arguments it took.
+    /// Parses one option, and returns the number of arguments consumed. Returns `None` if the option is
+    /// invalid or repeated.
     fn read_option(&mut self, args: Args<'a>, at: usize) -> Option<usize> {
         let (is_repeated, taken) = if args.is(at, "BYINT") || args.is(at, "BYFLOAT") {
             self.is_float = args.is(at, "BYFLOAT");
@@ -109,7 +110,7 @@ fn add_integer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, request: &Request<'_>)
     Ok(())
 }
 
-/// A finite number with its negative, for subtraction.
+/// A finite number together with its negation, which is used for subtraction.
 #[derive(Debug, Clone, Copy)]
 struct Float {
     value: Extended,
@@ -118,7 +119,7 @@ struct Float {
 }
 
 impl Float {
-    /// Reads a number; `None` for an infinity.
+    /// Parses a number. Returns `None` for an infinity.
     fn read(text: &[u8], name: &str) -> Result<Option<Self>, Error> {
         let (is_negative, negated) = match text {
             [b'-', rest @ ..] => (true, extended::read(rest)),
@@ -133,7 +134,8 @@ impl Float {
         }
     }
 
-    /// Reads a bound. The infinity on its own side is no bound, and the other one leaves no room.
+    /// Parses a bound. Returns `None` if it is absent or is the infinity on its own `side`. The opposite
+    /// infinity is an error, because no value could satisfy it.
     fn bound(text: Option<&[u8]>, name: &str, side: Ordering) -> Result<Option<Self>, Error> {
         let Some(text) = text else { return Ok(None) };
         match Self::read(text, name)? {
@@ -142,7 +144,7 @@ impl Float {
         }
     }
 
-    /// On which side of this number another one lies, to the 17 decimal places that are stored.
+    /// Returns the ordering of `other` relative to `self`, to the 17 decimal places that are stored.
     fn side_of(self, other: Extended) -> Ordering {
         match extended::add(other, self.negated).map(Extended::text).as_deref() {
             Some(b"0") => Ordering::Equal,
@@ -185,7 +187,7 @@ fn add_float(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, request: &Request<'_>) -
     Ok(())
 }
 
-/// Writes the new value with its expiry. A time that has passed deletes the key.
+/// Writes the new value and its expiry. An expiry in the past deletes the key instead.
 fn store(
     ctx: &mut DataCtx<'_, '_>,
     key: Key<'_>,

@@ -1,4 +1,4 @@
-//! Conditions on a string's value or digest, and the commands around them: DIGEST, DELEX and DELIFEQ.
+//! Conditions on a string's value or digest, and the commands DIGEST, DELEX and DELIFEQ.
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -19,7 +19,7 @@ pub(super) enum Comparison {
 }
 
 impl Comparison {
-    /// The comparison that an argument names.
+    /// Parses argument `at` as a comparison keyword.
     pub(super) fn named(args: Args<'_>, at: usize) -> Option<Self> {
         [
             ("IFEQ", Self::Equal),
@@ -31,7 +31,8 @@ impl Comparison {
         .find_map(|(word, comparison)| args.is(at, word).then_some(comparison))
     }
 
-    /// Whether it holds. A missing value is unequal to everything.
+    /// Returns whether the comparison is true for `value` and `operand`. A missing value is unequal to
+    /// everything.
     pub(super) fn holds(self, value: Option<&[u8]>, operand: &[u8]) -> Result<bool, Error> {
         let is_equal = match (self, value) {
             (_, None) => false,
@@ -47,7 +48,7 @@ impl Comparison {
     }
 }
 
-/// The 64-bit XXH3 in hexadecimal. Clients compute it too.
+/// Returns the 64-bit XXH3 hash of `value` in hexadecimal. Clients compute the same digest.
 fn digest_of(value: &[u8]) -> [u8; DIGEST_DIGITS] {
     let hash = xxh3_64(value);
     std::array::from_fn(|n| b"0123456789abcdef"[(hash >> (60 - 4 * n)) as usize & 15])

@@ -1,4 +1,4 @@
-//! The rows of the conditional string commands of Redis 8 and Valkey 9.
+//! Command table rows for the conditional string commands of Redis 8 and Valkey 9.
 
 use super::compare::Comparison;
 use super::{bounded, compare, write};
@@ -17,7 +17,6 @@ const PX: Arg = Arg::integer("milliseconds").with_token("PX");
 const EXAT: Arg = Arg::new("unix-time-seconds", ArgKind::UnixTime).with_token("EXAT");
 const PXAT: Arg = Arg::new("unix-time-milliseconds", ArgKind::UnixTime).with_token("PXAT");
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "delex",
@@ -41,7 +40,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         since: "9.0.0",
         complexity: "O(n), n = bytes compared",
-        summary: "Deletes a string if it has this value",
+        summary: "Deletes a string if it equals the given value",
         args: &[Arg::key("key"), Arg::string("value")],
         run: Handler::Data(compare::delifeq),
         ..Spec::DEFAULT
@@ -95,7 +94,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         since: "8.4.0",
         complexity: "O(n), n = keys given",
-        summary: "Writes several strings with one expiry, all or none",
+        summary: "Writes several strings atomically with one expiry",
         args: &[
             Arg::integer("numkeys"),
             Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple(),
@@ -112,7 +111,7 @@ fn use_by_delex(args: Args<'_>) -> KeyUse {
     if Comparison::named(args, 2).is_some() { KeyUse::DROPS } else { KeyUse::REMOVES }
 }
 
-/// A condition may read all of the value.
+/// Estimates the work of DELEX. With a condition, it may read the whole value.
 fn compared(args: Args<'_>, value: &Value<'_>) -> usize {
     if args.len() > 2 { work::all(args, value) } else { 0 }
 }

@@ -1,4 +1,5 @@
-//! Numbers in strings: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT. The effect is the new value; the expiry stays.
+//! Numeric string commands: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT. They log the new value and keep the
+//! expiry.
 
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
@@ -58,7 +59,7 @@ pub(super) fn incrbyfloat(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
     let (old, increment) = (number(old)?, number(extended::read(args.at(2)))?);
     let sum = match (old, increment) {
         (Some(old), Some(increment)) => extended::add(old, increment),
-        // Redis accepts the words, and refuses what comes of them.
+        // Redis parses infinities, but rejects the resulting sum.
         (None, _) | (_, None) => None,
     };
     let text = sum.ok_or(Error::NanOrInfinity)?.text();
@@ -68,7 +69,7 @@ pub(super) fn incrbyfloat(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
     Ok(())
 }
 
-/// A finite number, `None` for an infinity.
+/// Returns the parsed number, or `None` for an infinity.
 fn number(read: Read) -> Result<Option<Extended>, Error> {
     match read {
         Read::Finite(number) => Ok(Some(number)),

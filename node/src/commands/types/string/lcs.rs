@@ -1,39 +1,39 @@
-//! The longest common subsequence of two strings (LCS): Redis' table and Redis' way back through it, so that of
-//! several equally long ones the same is shown. Pure; the caller bounds the table ([`table_size`]).
+//! The longest common subsequence (LCS) algorithm. It uses the same table and backtracking as Redis, so that
+//! it picks the same result among subsequences of equal length. The caller must limit the table's size
+//! ([`table_size`]).
 
-/// A stretch that both strings have: first and last index in each.
+/// A contiguous range that both strings share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Match {
-    /// In the first string.
+    /// The first and last index in the first string.
     pub a: (usize, usize),
-    /// In the second string.
+    /// The first and last index in the second string.
     pub b: (usize, usize),
 }
 
 impl Match {
-    /// How many bytes it has.
+    /// Returns the length of the match in bytes.
     #[must_use]
     pub(crate) const fn bytes(&self) -> usize {
         self.a.1 - self.a.0 + 1
     }
 }
 
-/// What two strings have in common.
+/// The longest common subsequence of two strings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Common {
-    /// The subsequence.
     pub bytes: Vec<u8>,
-    /// Its contiguous stretches, from the ends of the strings to their beginnings.
+    /// The contiguous ranges of the subsequence, from last to first.
     pub matches: Vec<Match>,
 }
 
-/// The bytes of memory that the table of two strings of these lengths takes.
+/// Returns the size in bytes of the table for strings of lengths `a` and `b`.
 #[must_use]
 pub(crate) const fn table_size(a: usize, b: usize) -> usize {
     (a + 1).saturating_mul(b + 1).saturating_mul(size_of::<u32>())
 }
 
-/// Only how long it is: two rows of the table are enough for that.
+/// Returns only the length of the subsequence, which needs just one row of the table at a time.
 #[must_use]
 pub(crate) fn length(a: &[u8], b: &[u8]) -> usize {
     let mut row = vec![0u32; b.len() + 1];
@@ -48,7 +48,7 @@ pub(crate) fn length(a: &[u8], b: &[u8]) -> usize {
     row[b.len()] as usize
 }
 
-/// The subsequence and its stretches.
+/// Returns the longest common subsequence and its contiguous ranges.
 #[must_use]
 pub(crate) fn common(a: &[u8], b: &[u8]) -> Common {
     let width = b.len() + 1;
@@ -70,7 +70,7 @@ pub(crate) fn common(a: &[u8], b: &[u8]) -> Common {
             found.bytes.push(a[i - 1]);
             i -= 1;
             j -= 1;
-            // Contiguous with the open stretch, since every step aside closes it.
+            // This byte extends the open match, if there is one, because any mismatch closes it.
             open = Some(match open {
                 Some(m) => Match { a: (i, m.a.1), b: (j, m.b.1) },
                 None => Match { a: (i, i), b: (j, j) },

@@ -1,11 +1,10 @@
-//! LCS: what two strings have in common.
+//! The LCS command. The algorithm is in `lcs.rs`.
 
 use super::lcs as table;
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 
-/// What is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Options {
     len: bool,
@@ -46,7 +45,7 @@ pub(super) fn lcs(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         Ok(text) => Ok(text.unwrap_or_default().to_vec()),
         Err(_) => Err(Error::err("The specified keys must contain string values")),
     };
-    // As in Redis, both keys are looked up before either is refused.
+    // As in Redis, both keys are looked up before a wrong type is reported.
     let a = value(ctx.data.read(args.key(0)));
     let b = value(ctx.data.read(args.key(1)));
     let (a, b) = (a?, b?);

@@ -1,5 +1,5 @@
-//! Strings. Each command reads through [`crate::store::Data`], and changes data only by effects that state their
-//! result: INCR applies the new value, not "one more".
+//! String commands. Each reads through [`crate::store::Data`], and changes data only through effects that
+//! contain the result: INCR logs the new value, not the increment.
 
 mod bounded;
 mod compare;

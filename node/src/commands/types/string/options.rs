@@ -1,5 +1,5 @@
-//! The options of SET, MSETEX and GETEX, read as Redis reads them: any order, the last expiry of a kind wins, two kinds do
-//! not go together. Pure.
+//! Parses the options of SET, MSETEX and GETEX as Redis does. They may come in any order. If an expiry option
+//! is repeated the last one wins, and two different expiry options are an error.
 
 use super::compare::Comparison;
 use crate::commands::Args;
@@ -7,7 +7,7 @@ use crate::commands::types::deadline::{From, Stated, Unit};
 use crate::resp::Error;
 use capstan_proto::env::UnixMs;
 
-/// Which command's options are read.
+/// The command whose options are parsed. Each variant lists the options that it accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Of {
     /// NX, XX, comparisons, GET, KEEPTTL, expiries.
@@ -18,47 +18,44 @@ pub(super) enum Of {
     GetEx,
 }
 
-/// When SET writes at all.
+/// The condition under which SET writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Condition {
-    /// In any case.
     #[default]
     Always,
-    /// If the key is missing.
+    /// NX: the key does not exist.
     Missing,
-    /// If the key is there.
+    /// XX: the key exists.
     Present,
-    /// If the old value compares like this with the argument that has this number.
+    /// The comparison holds between the old value and the argument at this index.
     Compares(Comparison, usize),
 }
 
-/// What becomes of the expiry.
+/// The expiry option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Expiry {
-    /// Nothing was said.
     #[default]
     Unsaid,
     /// KEEPTTL.
     Keep,
     /// PERSIST.
     Persist,
-    /// It is the argument with this number, stated in this way.
+    /// EX, PX, EXAT or PXAT: the index of the time argument, its unit, and the instant that it counts from.
     At(usize, Unit, From),
 }
 
-/// All options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Options {
     /// NX, XX or a comparison.
     pub(super) condition: Condition,
-    /// GET: answer the old value.
+    /// GET: reply with the old value.
     pub(super) get: bool,
     /// KEEPTTL, PERSIST, or an expiry.
     pub(super) expiry: Expiry,
 }
 
 impl Options {
-    /// Reads the arguments from the `from`th on.
+    /// Parses the options, starting at argument `from`.
     pub(super) fn read(args: Args<'_>, from: usize, of: Of) -> Result<Self, Error> {
         let mut options = Self::default();
         let mut i = from;
@@ -68,7 +65,7 @@ impl Options {
         Ok(options)
     }
 
-    /// Reads one option and returns how many arguments it took.
+    /// Parses one option, and returns the number of arguments consumed.
     fn read_one(&mut self, args: Args<'_>, i: usize, of: Of) -> Result<usize, Error> {
         let set = of != Of::GetEx;
         if set && args.is(i, "NX") && matches!(self.condition, Condition::Always | Condition::Missing) {
@@ -109,7 +106,8 @@ impl Options {
         }
     }
 
-    /// The same word can be said again, another one cannot.
+    /// Returns whether this expiry option is allowed. An expiry option may be repeated, but not combined with
+    /// a different one.
     fn can_expire(&self, unit: Unit, from: From) -> bool {
         match self.expiry {
             Expiry::Unsaid => true,
@@ -118,7 +116,7 @@ impl Options {
         }
     }
 
-    /// The stated expiry, if one is stated.
+    /// Returns the expiry time given by EX, PX, EXAT or PXAT, if any.
     pub(super) fn deadline(
         &self,
         args: Args<'_>,

@@ -1,5 +1,5 @@
-//! Writing into values: APPEND and SETRANGE. The effect is the bytes that were written and where, so that a long
-//! value is not logged again for every byte that is added to it.
+//! Partial writes to strings: APPEND and SETRANGE. The effect contains only the offset and the bytes written,
+//! so a long value is not logged again on each append.
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -16,7 +16,7 @@ pub(super) fn append(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if len.is_none() {
         ctx.data.apply(key, Change::set(bytes, None));
     } else {
-        // An empty piece changes no byte, but it counts as a change to whoever watches the key.
+        // An empty append changes no bytes, but WATCH still sees it as a change.
         ctx.data.apply(key, Change::write(offset as u32, bytes));
     }
     ctx.data.notify(Class::STRING, "append", key);
@@ -40,7 +40,7 @@ pub(super) fn setrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Where a write ends, if no value is too long then (I12).
+/// Returns the end offset of a write, or an error if the value would exceed the maximum length (I12).
 fn bounded(ctx: &DataCtx<'_, '_>, offset: u64, len: usize) -> Result<u64, Error> {
     let end = offset.saturating_add(len as u64);
     if end > ctx.value_bytes_max() { Err(Error::StringTooLong) } else { Ok(end) }

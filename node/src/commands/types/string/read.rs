@@ -36,7 +36,7 @@ pub(super) fn getrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The bytes from `start` to `end`, both included; negative ones count from the end.
+/// Returns the bytes from `start` to `end`, inclusive. Negative indices count from the end.
 fn range(value: &[u8], start: i64, end: i64) -> &[u8] {
     if start < 0 && end < 0 && start > end {
         return b"";

@@ -1,4 +1,4 @@
-//! The rows of the string family.
+//! Command table rows for the string commands.
 
 use super::compare::Comparison;
 use super::conditional_rows::{IFDEQ, IFDNE, IFEQ, IFNE};
@@ -7,7 +7,6 @@ use crate::commands::Args;
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "append",
@@ -29,7 +28,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
-        summary: "Takes one from a number; a missing key counts as 0",
+        summary: "Subtracts one from an integer; a missing key counts as 0",
         args: &[Arg::key("key")],
         run: Handler::Data(counter::decr),
         ..Spec::DEFAULT
@@ -40,7 +39,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
-        summary: "Takes any integer from a number; a missing key counts as 0",
+        summary: "Subtracts a given amount from an integer; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::integer("decrement")],
         run: Handler::Data(counter::decrby),
         ..Spec::DEFAULT
@@ -124,7 +123,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
-        summary: "Adds one to a number; a missing key counts as 0",
+        summary: "Adds one to an integer; a missing key counts as 0",
         args: &[Arg::key("key")],
         run: Handler::Data(counter::incr),
         ..Spec::DEFAULT
@@ -135,7 +134,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
-        summary: "Adds any integer to a number; a missing key counts as 0",
+        summary: "Adds a given amount to an integer; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::integer("increment")],
         run: Handler::Data(counter::incrby),
         ..Spec::DEFAULT
@@ -147,7 +146,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::TELLS_AND_CHANGES,
         group: Group::String,
         since: "2.6.0",
-        summary: "Adds a decimal number to another; a missing key counts as 0",
+        summary: "Adds a floating-point amount to a number; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::new("increment", ArgKind::Double)],
         run: Handler::Data(counter::incrbyfloat),
         ..Spec::DEFAULT
@@ -160,7 +159,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         since: "7.0.0",
         complexity: "O(n*m), n and m = bytes of the two strings",
-        summary: "Finds the longest text that two strings share, gaps allowed",
+        summary: "Computes the longest common subsequence of two strings",
         args: &[
             Arg::key("key1"),
             Arg::key("key2"),
@@ -208,7 +207,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         since: "1.0.1",
         complexity: "O(n), n = keys given",
-        summary: "Writes several strings, or none if any of the keys is there",
+        summary: "Writes several strings, or none if any of the keys exists",
         args: &[Arg::block("key_value", &[Arg::key("key"), Arg::string("value")]).multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_min"],
         run: Handler::Data(write::msetnx),
@@ -233,7 +232,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TELLS_AND_CHANGES).exactly(use_by_set)]),
         group: Group::String,
-        summary: "Writes a string in place of whatever is there, on conditions if you like",
+        summary: "Writes a string, replacing a value of any type, with optional conditions",
         args: &[
             Arg::key("key"),
             Arg::string("value"),
@@ -305,7 +304,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::String,
         since: "2.2.0",
         complexity: "O(n), n = bytes given",
-        summary: "Writes over a string from an offset on, with zero bytes before it if needed",
+        summary: "Overwrites a string starting at an offset, padding with zero bytes if needed",
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::string("value")],
         work: Some(work::from_byte),
         run: Handler::Data(range::setrange),
@@ -318,7 +317,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::LOOKS,
         group: Group::String,
         since: "2.2.0",
-        summary: "Tells how many bytes a string has",
+        summary: "Returns the length of a string in bytes",
         args: &[Arg::key("key")],
         run: Handler::Data(read::strlen),
         ..Spec::DEFAULT
@@ -338,7 +337,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
 ];
 
-/// Without GET nothing of the old value is told.
+/// Returns how SET uses its key. Only with GET does it reveal the old value.
 fn use_by_set(args: Args<'_>) -> KeyUse {
     if args.from(3).any(|word| word.eq_ignore_ascii_case(b"GET")) {
         KeyUse::TELLS_AND_CHANGES

@@ -1,4 +1,4 @@
-//! Whole values: SET in all its forms, GETSET, GETDEL, GETEX, MSET, MSETNX, MSETEX.
+//! Commands that write whole strings: SET and its variants, GETSET, GETDEL, GETEX, MSET, MSETNX, MSETEX.
 
 use super::options::{Condition, Expiry, Of, Options};
 use crate::commands::types::deadline::{From, Stated, Unit};
@@ -48,12 +48,12 @@ pub(super) fn set(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Sets a key without looking at its old value.
+/// Sets a key without reading its old value.
 #[inline(always)]
 fn overwrite(data: &mut Data<'_>, key: Key<'_>, value: &[u8], expires: Option<UnixMs>) {
     let raises_events = data.raises_events();
     if raises_events {
-        // An old value that has expired raises `expired` first.
+        // If the old value has expired, this raises its `expired` event first.
         data.peek(key);
     }
     data.apply(key, Change::set(value, expires));
@@ -131,7 +131,8 @@ pub(super) fn getex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     };
     let (value, expires) = (typed::text(Some(entry))?.unwrap_or_default(), entry.expires());
-    // The number is looked at only where there is a key, but an error must leave nothing written.
+    // The time is validated only if the key exists, but before the reply is written, so that an error leaves
+    // no partial reply.
     let deadline = options.deadline(args, "getex", ctx.now)?;
     ctx.out.bulk(value);
     let (change, event) = match (options.expiry, deadline) {
@@ -145,7 +146,8 @@ pub(super) fn getex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// A key is gone from the millisecond on in which it expires.
+/// Returns whether the expiry time `at` has been reached. A key is already gone in the millisecond in which
+/// it expires.
 fn has_passed(at: UnixMs, now: UnixMs) -> bool {
     at <= now
 }
@@ -182,7 +184,7 @@ pub(super) fn msetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         let mut place = ctx.data.look_up(key);
         let old_expiry = place.entry().and_then(|entry| entry.expires());
         place.set(args.at(3 + 2 * n), if options.expiry == Expiry::Keep { old_expiry } else { deadline });
-        // Redis raises the two in the opposite order to SET.
+        // Redis raises these two events in the opposite order to SET.
         if deadline.is_some() {
             ctx.data.notify(Class::GENERIC, "expire", key);
         }

@@ -1,4 +1,4 @@
-//! ZADD in all its forms, ZINCRBY.
+//! ZADD and ZINCRBY.
 
 use super::score;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -8,7 +8,7 @@ use crate::store::events::Class;
 use crate::store::object::zset::Change;
 use crate::store::object::{Done, Score, Zset};
 
-/// Which members ZADD may touch, and what it answers.
+/// The flags of ZADD: NX, XX, GT, LT, CH and INCR.
 #[derive(Debug, Clone, Copy, Default)]
 struct Options {
     only_new: bool,
@@ -20,7 +20,7 @@ struct Options {
 }
 
 impl Options {
-    /// Reads the options and says where the scores begin.
+    /// Parses the flags. Also returns the index of the first score argument.
     fn read(args: Args<'_>) -> (Self, usize) {
         let mut options = Self::default();
         let mut i = 2;
@@ -46,7 +46,7 @@ impl Options {
         (options, i)
     }
 
-    /// Whether every score is set as it is given.
+    /// Returns whether every score is set unconditionally, exactly as given.
     const fn sets_any(self) -> bool {
         let Self { only_new, only_present, only_greater, only_less, counts_changed: _, increments } = self;
         !(only_new || only_present || only_greater || only_less || increments)
@@ -67,9 +67,10 @@ impl Options {
     }
 }
 
-/// What became of one member.
+/// The result of ZADD for one member.
 enum Added {
-    /// Nothing: the options forbid it, or the score is what it was.
+    /// No change. Contains the score if it already had that value, and `None` if the options prevented the
+    /// update.
     Nothing(Option<Score>),
     New(Score),
     Updated(Score),
@@ -92,7 +93,7 @@ pub(super) fn zincrby(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: usize, options: Options) -> Outcome {
-    // All are read before any is used; a single one needs no allocation.
+    // Parse all scores before applying any. A single score needs no allocation.
     let first = score(args.at(from))?;
     let others =
         (from + 2..args.len()).step_by(2).map(|i| score(args.at(i))).collect::<Result<Vec<_>, _>>()?;

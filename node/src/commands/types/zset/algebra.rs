@@ -1,5 +1,5 @@
-//! Several sorted sets: ZUNION, ZINTER, ZDIFF, their STORE forms, and ZINTERCARD. A plain set counts as one whose
-//! scores are all 1.
+//! Operations on several sorted sets: ZUNION, ZINTER, ZDIFF, their STORE forms, and ZINTERCARD. A plain set
+//! is treated as a sorted set whose scores are all 1.
 
 use super::{Shown, begin, element, replace};
 use crate::commands::{Args, DataCtx, Outcome};
@@ -10,7 +10,7 @@ use crate::store::object::{Kind, Score, Value};
 use crate::store::{Data, Entry};
 use std::collections::HashMap;
 
-/// What is made of several sorted sets.
+/// The set operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Combine {
     Inter,
@@ -18,7 +18,7 @@ enum Combine {
     Diff,
 }
 
-/// What becomes of the result.
+/// Whether the result is returned, stored or only counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Answered,
@@ -26,7 +26,7 @@ enum Purpose {
     Counted,
 }
 
-/// What becomes of the scores of a member that several sets have.
+/// How to combine the scores of a member that is in several sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Aggregate {
     Sum,
@@ -44,10 +44,10 @@ impl Aggregate {
     }
 }
 
-/// Members with their scores: a map to look them up, and their order of arrival.
+/// Members with their scores, in the order in which they were found.
 type Elements = Vec<(Box<[u8]>, Score)>;
 
-/// What one of these commands is.
+/// Identifies one of this module's commands.
 #[derive(Debug, Clone, Copy)]
 struct Shape {
     combine: Combine,
@@ -55,7 +55,6 @@ struct Shape {
     name: &'static str,
 }
 
-/// Its options.
 struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
@@ -176,7 +175,7 @@ impl Options {
     }
 }
 
-/// Shows every member of a set or a sorted set, unweighted.
+/// Calls `visit` with every member of a set or sorted set and its unweighted score.
 fn each(data: &mut Data<'_>, key: Key<'_>, mut show: impl FnMut(&[u8], Score)) {
     match data.peek(key).map(Value::of) {
         Some(Value::Zset(zset)) => zset.iter().for_each(|(member, score)| show(member, score)),
@@ -221,7 +220,8 @@ fn union<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>, options: 
     elements
 }
 
-/// The members of the smallest, sieved and weighed by one after the other in the order of the keys.
+/// Computes the intersection. Starts with the members of the smallest set, then filters and weights them by
+/// each set in key order.
 fn inter<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>, options: &Options) -> Elements {
     let keys: Vec<(Key<'k>, f64)> = keys.zip(options.weights.iter().copied()).collect();
     let sized = keys.iter().map(|(key, _)| (data.peek(*key).map(Value::of).map_or(0, len), *key));
@@ -240,7 +240,7 @@ fn inter<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>, options: 
     members.into_iter().filter_map(|(member, score)| Some((member, score?))).collect()
 }
 
-/// The elements of the first that no other one has.
+/// Returns the elements of the first set that are in none of the others.
 fn diff<'k>(data: &mut Data<'_>, mut keys: impl Iterator<Item = Key<'k>>) -> Elements {
     let mut elements = Elements::new();
     let Some(first) = keys.next() else { return elements };

@@ -1,4 +1,4 @@
-//! Waiting for a member: BZPOPMIN, BZPOPMAX, BZMPOP.
+//! Blocking pops from sorted sets: BZPOPMIN, BZPOPMAX, BZMPOP.
 
 use super::pop::{Side, pop_first, zmpop_options};
 use super::remove::remove_ranks;
@@ -38,7 +38,8 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
     Ok(())
 }
 
-/// Pops one element, and answers key, member and score. Whether there was one.
+/// Pops one element, and replies with the key, member and score. Returns `false`, without a reply, if the key
+/// does not exist.
 fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, side: Side) -> Result<bool, Error> {
     let mut edit = data.edit::<Zset>(key)?;
     let Some(zset) = edit.view() else { return Ok(false) };

@@ -1,10 +1,9 @@
-//! The rows of the sorted set family that wait for elements.
+//! Command table rows for the blocking sorted set commands.
 
 use super::blocking;
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bzmpop",
@@ -14,7 +13,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "7.0.0",
         complexity: "O(k+m*log(n)), k = keys given, m = members returned, n = members of the set",
-        summary: "ZMPOP that waits for a member",
+        summary: "Blocking form of ZMPOP: waits for a member",
         args: &[
             Arg::new("timeout", ArgKind::Double),
             Arg::integer("numkeys"),
@@ -34,7 +33,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(k+log(n)), k = keys given, n = members of the set",
-        summary: "Takes the highest member of the first set that has one, and waits if none has",
+        summary: "Pops the highest-scored member of the first non-empty sorted set, or blocks",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
         run: Handler::Data(blocking::bzpopmax),
@@ -48,7 +47,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(k+log(n)), k = keys given, n = members of the set",
-        summary: "Takes the lowest member of the first set that has one, and waits if none has",
+        summary: "Pops the lowest-scored member of the first non-empty sorted set, or blocks",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
         run: Handler::Data(blocking::bzpopmin),

@@ -1,18 +1,18 @@
-//! The ends of ranges by score and by member, and where in a sorted set they fall.
+//! Score ranges and lexicographic ranges: parsing, and conversion to ranks.
 
 use crate::numbers::text::parse_float;
 use crate::resp::Error;
 use crate::store::object::Score;
 use crate::store::object::zset::View;
 
-/// From one score to another.
+/// A range of scores.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct ByScore {
     min: Bound<f64>,
     max: Bound<f64>,
 }
 
-/// From one member to another, among members of equal score.
+/// A lexicographic range of members, for a set whose scores are all equal.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct ByLex<'a> {
     min: Lex<'a>,
@@ -29,21 +29,20 @@ struct Bound<T> {
 enum Lex<'a> {
     /// `-`: before every member.
     First,
-    /// A member.
+    /// A bound at a given member.
     At(Bound<&'a [u8]>),
-    /// `+`: behind every member.
+    /// `+`: after every member.
     Last,
 }
 
 impl ByScore {
-    /// Reads both ends.
     pub(super) fn read(min: &[u8], max: &[u8]) -> Result<Self, Error> {
         let both = score_bound(min).zip(score_bound(max));
         let (min, max) = both.ok_or_else(|| Error::err("min or max is not a float"))?;
         Ok(Self { min, max })
     }
 
-    /// The ranks inside, as begin and exclusive end.
+    /// Returns the ranks within the range, as half-open `(begin, end)`.
     pub(super) fn ranks(&self, zset: View<'_>) -> (usize, usize) {
         let Self { min, max } = *self;
         let begin = zset.partition(|(_, score)| {
@@ -56,7 +55,8 @@ impl ByScore {
     }
 }
 
-/// `1.5`, `(1.5`, `-inf`: as C's strtod reads it, to the end of the text; nothing at all is 0.
+/// Parses a bound such as `1.5`, `(1.5` or `-inf` as C's `strtod` does. The whole text must be consumed, and
+/// an empty text means 0.
 fn score_bound(text: &[u8]) -> Option<Bound<f64>> {
     let (exclusive, text) = match text {
         [b'(', rest @ ..] => (true, rest),
@@ -66,21 +66,20 @@ fn score_bound(text: &[u8]) -> Option<Bound<f64>> {
     let value = if text.is_empty() {
         0.0
     } else {
-        // Digits that overflow are infinity here, and an error elsewhere.
+        // A number that overflows is infinity here, although it is an error elsewhere.
         parse_float(text).or_else(|| std::str::from_utf8(text).ok()?.parse().ok())?
     };
     Score::new(value).map(|score| Bound { value: score.value(), exclusive })
 }
 
 impl<'a> ByLex<'a> {
-    /// Reads both ends.
     pub(super) fn read(min: &'a [u8], max: &'a [u8]) -> Result<Self, Error> {
         let both = lex_bound(min).zip(lex_bound(max));
         let (min, max) = both.ok_or_else(|| Error::err("min or max not valid string range item"))?;
         Ok(Self { min, max })
     }
 
-    /// The ranks inside, as begin and exclusive end.
+    /// Returns the ranks within the range, as half-open `(begin, end)`.
     pub(super) fn ranks(&self, zset: View<'_>) -> (usize, usize) {
         let begin = match self.min {
             Lex::First => 0,

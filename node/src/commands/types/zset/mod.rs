@@ -1,4 +1,4 @@
-//! Sorted sets. Effects state a member's score; when the last member goes, so does the key.
+//! Sorted set commands. Effects contain a member's resulting score. Removing the last member deletes the key.
 
 mod add;
 mod algebra;
@@ -25,27 +25,27 @@ use crate::store::events::Class;
 use crate::store::object::zset::{Change, Element};
 use crate::store::object::{Score, Zset};
 
-/// An argument as a score.
+/// Parses a score argument.
 fn score(text: &[u8]) -> Result<Score, Error> {
     parse_float(text).and_then(Score::new).ok_or(Error::NotFloat)
 }
 
-/// How elements are shown.
+/// What a reply contains for each element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Shown {
     /// Members only.
     Members,
-    /// Members with their scores: in RESP2 in turn, in RESP3 as pairs.
+    /// Members with their scores: alternating in RESP2, and as pairs in RESP3.
     Scores,
 }
 
-/// Writes the head of an array of elements.
+/// Writes the header of an array of `len` elements.
 fn begin(out: &mut Reply, len: usize, shown: Shown) {
     let flat = shown == Shown::Scores && out.resp() == Resp::Two;
     out.array(if flat { 2 * len } else { len });
 }
 
-/// Writes an element of such an array.
+/// Writes one element of an array that `begin` has started.
 fn element(out: &mut Reply, (member, score): Element<'_>, shown: Shown) {
     if shown == Shown::Scores && out.resp() == Resp::Three {
         out.array(2);
@@ -56,7 +56,7 @@ fn element(out: &mut Reply, (member, score): Element<'_>, shown: Shown) {
     }
 }
 
-/// The key holds exactly these elements from now on, or is gone if there are none.
+/// Replaces the key's value with `elements`, or deletes the key if `elements` is empty.
 fn replace(data: &mut Data<'_>, key: Key<'_>, event: &'static str, elements: &[(Box<[u8]>, Score)]) {
     let changes = elements.iter().map(|(member, score)| Change::Set { member, score: *score });
     data.notify_store((Class::ZSET, event), key, |data| data.build::<Zset>(key, changes));

@@ -1,4 +1,4 @@
-//! Some of the members: ZRANDMEMBER, ZSCAN.
+//! Commands that sample or scan a sorted set: ZRANDMEMBER, ZSCAN.
 
 use super::{Shown, begin, element};
 use crate::commands::types::{iterate, sample, typed};

@@ -1,4 +1,4 @@
-//! Taking the lowest or the highest: ZPOPMIN, ZPOPMAX, ZMPOP.
+//! Commands that pop the lowest or highest scores: ZPOPMIN, ZPOPMAX, ZMPOP.
 
 use super::remove::remove_ranks;
 use crate::commands::types::list::mpop_count;
@@ -15,17 +15,17 @@ use crate::store::object::zset::View;
 pub(super) enum Side {
     /// The lowest scores.
     Min,
-    /// The highest.
+    /// The highest scores.
     Max,
 }
 
 impl Side {
-    /// Raises the events of a pop at this end.
+    /// Raises the keyspace events for a pop at this end.
     pub(super) fn notify(self, data: &mut Data<'_>, key: Key<'_>) {
         data.notify_removal(Class::ZSET, if self == Self::Min { "zpopmin" } else { "zpopmax" }, key);
     }
 
-    /// The ranks of so many elements at this end.
+    /// Returns the ranks of up to `count` elements at this end, as half-open `(begin, end)`.
     pub(super) fn ranks(self, zset: View<'_>, count: usize) -> (usize, usize) {
         let count = count.min(zset.len());
         match self {
@@ -56,7 +56,8 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
         return Ok(());
     };
     let (begin, end) = side.ranks(zset, count.unwrap_or(1));
-    // One element is two values; a counted answer is pairs where the protocol has them in ZRANGE too.
+    // The reply is a flat array of members and scores. With a count in RESP3 it is an array of pairs, as in
+    // ZRANGE.
     let nested = count.is_some() && ctx.out.resp() == Resp::Three;
     ctx.out.array(if nested { end - begin } else { 2 * (end - begin) });
     show(ctx.out, zset, side, (begin, end), nested);
@@ -68,7 +69,7 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
     Ok(())
 }
 
-/// Writes the elements of some ranks in the order in which they are popped.
+/// Writes the elements with ranks `begin..end` in the order in which they are popped.
 fn show(out: &mut Reply, zset: View<'_>, side: Side, (begin, end): (usize, usize), nested: bool) {
     let mut each = |(member, score): (&[u8], crate::store::object::Score)| {
         if nested {
@@ -93,7 +94,7 @@ pub(super) fn zmpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The side and the count of ZMPOP and BZMPOP, whose number of keys is the `at`th argument.
+/// Parses the side and the count of ZMPOP or BZMPOP. `at` is the index of the `numkeys` argument.
 pub(super) fn zmpop_options(args: Args<'_>, at: usize) -> Result<(Side, usize), Error> {
     let keys = args.int_from(at, 1, "numkeys should be greater than 0")?;
     let at = usize::try_from(keys).ok().and_then(|keys| keys.checked_add(at + 1));
@@ -108,7 +109,8 @@ pub(super) fn zmpop_options(args: Args<'_>, at: usize) -> Result<(Side, usize), 
     Ok((side, mpop_count(args, at + 1)?))
 }
 
-/// Pops from the first key that has a sorted set, and answers key and elements. Whether there was one.
+/// Pops from the first of `keys` that exists, and replies with that key and the elements. Returns `false`,
+/// without a reply, if none exists.
 pub(super) fn pop_first<'k>(
     data: &mut Data<'_>,
     out: &mut Reply,

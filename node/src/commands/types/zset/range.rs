@@ -1,4 +1,4 @@
-//! Ranges: ZRANGE in all its forms, the older commands that are one of them each, ZRANGESTORE.
+//! Range queries: ZRANGE, its older single-purpose variants, and ZRANGESTORE.
 
 use super::bounds::{ByLex, ByScore};
 use super::{Shown, begin, element, replace};
@@ -10,7 +10,7 @@ use crate::resp::Error;
 use crate::store::object::Score;
 use crate::store::object::zset::View;
 
-/// What the two ends of a range are.
+/// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
     Rank,
@@ -18,19 +18,19 @@ enum By {
     Lex,
 }
 
-/// From low to high, or the other way round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Direction {
     Forward,
     Reverse,
 }
 
-/// What a command's name says already; `None` is left to its options.
+/// The options that a command's name implies. A `None` field can be set by the arguments.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Fixed {
     by: Option<By>,
     direction: Option<Direction>,
-    /// It stores its result: the key and the ends stand one argument later, and scores are never shown.
+    /// Whether the command stores its result. The source key and the bounds then come one argument later, and
+    /// WITHSCORES is not allowed.
     stores: bool,
 }
 
@@ -48,7 +48,7 @@ pub(super) const ZREVRANGEBYLEX: Fixed =
 pub(super) const ZRANGESTORE: Fixed = Fixed { by: None, direction: None, stores: true };
 
 impl Fixed {
-    /// How long the range is that is asked for.
+    /// Estimates the work from the length of the requested range.
     pub(super) fn work(self, args: Args<'_>, value: &Value<'_>) -> usize {
         let Ok(asked) = Asked::read(args, self) else { return 0 };
         let Ok(Some(zset)) = typed::zset(value.entry()) else { return 0 };
@@ -57,7 +57,7 @@ impl Fixed {
     }
 }
 
-/// What a range command was asked for.
+/// The parsed arguments of a range command.
 #[derive(Debug)]
 struct Asked<'a> {
     by: By,
@@ -75,7 +75,7 @@ enum Ends<'a> {
     Members(ByLex<'a>),
 }
 
-/// The options, before defaults.
+/// The options, before defaults are applied.
 #[derive(Debug)]
 struct Options {
     by: Option<By>,
@@ -138,7 +138,7 @@ impl<'a> Asked<'a> {
         Ok(Self { by, direction, shown, offset, limit, ends })
     }
 
-    /// The ranks to show, as begin and exclusive end, counted from the lowest score.
+    /// Returns the selected ranks as half-open `(begin, end)`, counted from the lowest score.
     fn ranks(&self, zset: View<'_>) -> (usize, usize) {
         let (begin, end) = match &self.ends {
             Ends::Ranks(start, stop) => {
@@ -151,7 +151,7 @@ impl<'a> Asked<'a> {
             Ends::Scores(range) => range.ranks(zset),
             Ends::Members(range) => range.ranks(zset),
         };
-        // As in Redis a negative offset skips everything, and a negative limit is none.
+        // As in Redis, a negative offset skips everything, and a negative limit means no limit.
         let skip = usize::try_from(self.offset).unwrap_or(usize::MAX).min(end - begin);
         let most = usize::try_from(self.limit).unwrap_or(usize::MAX).min(end - begin - skip);
         match self.direction {

@@ -1,10 +1,9 @@
-//! The rows of the sorted set family: ranges, and several sets together.
+//! Command table rows for sorted set ranges and for operations on several sorted sets.
 
 use super::{algebra, range};
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zdiff",
@@ -14,7 +13,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n*log(n)), n = members of all sets",
-        summary: "Lists what is in the first sorted set and in none of the others",
+        summary: "Lists the members of the first sorted set that are in none of the others",
         args: &[
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
@@ -32,7 +31,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n*log(n)), n = members of all sets",
-        summary: "ZDIFF into another key",
+        summary: "Like ZDIFF, but stores the result in a key",
         args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(algebra::zdiffstore),
@@ -46,7 +45,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n*k+m*log(m)), n = members of the smallest set, k = sets, m = members of the result",
-        summary: "Lists what is in every one of the sorted sets, with scores combined",
+        summary: "Lists the members common to all given sorted sets, with scores combined",
         args: &[
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
@@ -71,7 +70,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "7.0.0",
         complexity: "O(n*k), n = members of the smallest set, k = sets",
-        summary: "Counts what is in every one of the sorted sets, up to a limit",
+        summary: "Counts the members common to all given sorted sets, up to a limit",
         args: &[
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
@@ -89,7 +88,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(n*k+m*log(m)), n = members of the smallest set, k = sets, m = members of the result",
-        summary: "ZINTER into another key",
+        summary: "Like ZINTER, but stores the result in a key",
         args: &[
             Arg::key("destination"),
             Arg::integer("numkeys"),
@@ -114,7 +113,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(n)+m), n = members of the set, m = members returned",
-        summary: "Lists members between two ranks, scores or texts, from either side",
+        summary: "Lists members in a rank, score or lexicographic range, in either direction",
         args: &[
             Arg::key("key"),
             Arg::string("start"),
@@ -188,7 +187,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(log(n)+m*log(m)), n = members of the set, m = members stored",
-        summary: "ZRANGE into another key",
+        summary: "Like ZRANGE, but stores the result in a key",
         args: &[
             Arg::key("dst"),
             Arg::key("src"),
@@ -278,7 +277,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n+m*log(m)), n = members of all sets, m = members of the result",
-        summary: "Lists what is in any of the sorted sets, with scores combined",
+        summary: "Lists the members that are in any of the given sorted sets, with scores combined",
         args: &[
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
@@ -303,7 +302,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(n+m*log(m)), n = members of all sets, m = members of the result",
-        summary: "ZUNION into another key",
+        summary: "Like ZUNION, but stores the result in a key",
         args: &[
             Arg::key("destination"),
             Arg::integer("numkeys"),

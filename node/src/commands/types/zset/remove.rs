@@ -42,12 +42,12 @@ pub(super) fn zremrangebylex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outco
     remove(ctx, args.key(0), "zremrangebylex", |zset| range.ranks(zset))
 }
 
-/// How many members lie between two scores.
+/// Estimates the work from the number of members in the score range.
 pub(super) fn zremrangebyscore_work(args: Args<'_>, value: &Value<'_>) -> usize {
     ByScore::read(args.at(2), args.at(3)).map_or(0, |range| length(value, |zset| range.ranks(zset)))
 }
 
-/// How many lie between two members.
+/// Estimates the work from the number of members in the lexicographic range.
 pub(super) fn zremrangebylex_work(args: Args<'_>, value: &Value<'_>) -> usize {
     ByLex::read(args.at(2), args.at(3)).map_or(0, |range| length(value, |zset| range.ranks(zset)))
 }
@@ -75,7 +75,7 @@ fn remove(
     Ok(())
 }
 
-/// Removes the members of some ranks.
+/// Removes the members with ranks `begin..end`.
 pub(super) fn remove_ranks(zset: &mut Edit<'_, '_, Zset>, (begin, end): (usize, usize)) {
     let Some(view) = zset.view() else { return };
     if end - begin == view.len() {

@@ -1,11 +1,10 @@
-//! The rows of the sorted set family: members.
+//! Command table rows for the basic sorted set commands.
 
 use super::{add, pick, pop, read, remove};
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 use crate::commands::types::list;
 
-/// The rows.
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zadd",
@@ -15,7 +14,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(m*log(n)), m = members given, n = members of the set",
-        summary: "Puts members with their scores into a sorted set, or changes scores",
+        summary: "Adds members with scores to a sorted set, or updates their scores",
         args: &[
             Arg::key("key"),
             Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")])
@@ -40,7 +39,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::LOOKS,
         group: Group::SortedSet,
         since: "1.2.0",
-        summary: "Tells how many members a sorted set has",
+        summary: "Counts the members of a sorted set",
         args: &[Arg::key("key")],
         run: Handler::Data(read::zcard),
         ..Spec::DEFAULT
@@ -66,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(n)), n = members of the set",
-        summary: "Adds to a member's score; a missing one counts as 0",
+        summary: "Adds to a member's score; a missing member counts as 0",
         args: &[Arg::key("key"), Arg::integer("increment"), Arg::string("member")],
         run: Handler::Data(add::zincrby),
         ..Spec::DEFAULT
@@ -79,7 +78,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(n)), n = members of the set",
-        summary: "Counts the members between two texts",
+        summary: "Counts the members in a lexicographic range",
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
         run: Handler::Data(read::zlexcount),
         ..Spec::DEFAULT
@@ -92,7 +91,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "7.0.0",
         complexity: "O(k+m*log(n)), k = keys given, m = members returned, n = members of the set",
-        summary: "Takes the lowest or highest members of the first sorted set that has any",
+        summary: "Pops the lowest- or highest-scored members of the first non-empty sorted set",
         args: &[
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
@@ -124,7 +123,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(m*log(n)), m = members returned, n = members of the set",
-        summary: "Takes out the members with the highest scores",
+        summary: "Pops the members with the highest scores",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
         work: Some(work::counted),
         run: Handler::Data(pop::zpopmax),
@@ -138,7 +137,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(m*log(n)), m = members returned, n = members of the set",
-        summary: "Takes out the members with the lowest scores",
+        summary: "Pops the members with the lowest scores",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
         work: Some(work::counted),
         run: Handler::Data(pop::zpopmin),
@@ -152,7 +151,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n), n = members returned",
-        summary: "Picks members of a sorted set by chance",
+        summary: "Returns random members of a sorted set",
         args: &[
             Arg::key("key"),
             Arg::block("options", &[Arg::integer("count"), Arg::word("withscores", "WITHSCORES").optional()])
@@ -171,7 +170,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(log(n)), n = members of the set",
-        summary: "Tells how many members stand below one",
+        summary: "Returns a member's rank, counting from 0 at the lowest score",
         args: &[
             Arg::key("key"),
             Arg::string("member"),
@@ -189,7 +188,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(m*log(n)), m = members given, n = members of the set",
-        summary: "Takes members out of a sorted set",
+        summary: "Removes members from a sorted set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         history: &[("2.4.0", "several members")],
         run: Handler::Data(remove::zrem),
@@ -203,7 +202,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(n)+m), n = members of the set, m = members removed",
-        summary: "Drops the members between two texts",
+        summary: "Removes the members in a lexicographic range",
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
         work: Some(remove::zremrangebylex_work),
         run: Handler::Data(remove::zremrangebylex),
@@ -217,7 +216,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(log(n)+m), n = members of the set, m = members removed",
-        summary: "Drops the members between two ranks",
+        summary: "Removes the members between two ranks",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
         work: Some(list::between_places),
         run: Handler::Data(remove::zremrangebyrank),
@@ -231,7 +230,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(n)+m), n = members of the set, m = members removed",
-        summary: "Drops the members between two scores",
+        summary: "Removes the members between two scores",
         args: &[Arg::key("key"), Arg::new("min", ArgKind::Double), Arg::new("max", ArgKind::Double)],
         work: Some(remove::zremrangebyscore_work),
         run: Handler::Data(remove::zremrangebyscore),
@@ -245,7 +244,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(log(n)), n = members of the set",
-        summary: "Tells how many members stand above one",
+        summary: "Returns a member's rank, counting from 0 at the highest score",
         args: &[
             Arg::key("key"),
             Arg::string("member"),
@@ -263,7 +262,7 @@ pub(crate) static ROWS: &[Spec] = &[
         group: Group::SortedSet,
         since: "2.8.0",
         complexity: "O(1) a step, O(n) in all, n = members of the set",
-        summary: "Walks through a large sorted set in small steps",
+        summary: "Scans the members of a sorted set incrementally with a cursor",
         args: &[
             Arg::key("key"),
             Arg::integer("cursor"),

@@ -1,4 +1,4 @@
-//! A slot that has moved away, and comes back before this node has freed it (rule `free-on-release`).
+//! Tests a slot that moves away, and returns before this node has freed its keys (rule `free-on-release`).
 
 use super::*;
 use capstan_proto::level::Level;
@@ -6,7 +6,8 @@ use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::SlotVersion;
 
-/// What a client reads of a key that was stored under this version, once the node hears that the slot has left and is back.
+/// Stores a key under the slot version `stored`. Returns what a client reads after the node learns that the
+/// slot has left and returned.
 async fn read_again(rules: Rules, stored: SlotVersion) -> String {
     let mut scene = Scene::under(rules).await;
     let (core, slot, shard) = (scene.core.clone(), Slot::of_key(KEY.as_bytes()), scene.shard());

@@ -1,4 +1,5 @@
-//! One planned failover as the primary lives it: installed states in, held clients, lease and report out.
+//! Tests the primary's side of a planned failover. They install cluster states, and check the paused clients,
+//! the lease and the heartbeat report.
 
 mod leftovers;
 mod replies;
@@ -27,7 +28,7 @@ fn life_of(byte: u8) -> Incarnation {
     Incarnation { counter: 1, token: SpawnToken([byte; 16]) }
 }
 
-/// Node 1 is the primary of a shard, node 4 its replica; the states that follow are given by hand.
+/// A shard with node 1 as its primary and node 4 as its replica. The test supplies the later cluster states.
 struct Scene {
     core: Arc<NodeCore>,
     life: Arc<Life>,
@@ -43,7 +44,7 @@ impl Scene {
         scene
     }
 
-    /// States are put in force, and whoever hands over has not come to it yet.
+    /// Creates a fixture that installs cluster states, but has not started the hand-over task.
     async fn before_hand_overs() -> Self {
         Self::under(capstan_proto::rules::Rules::ALL).await
     }
@@ -75,7 +76,7 @@ impl Scene {
         self.topology.led_by(node(1)).or_else(|| self.topology.led_by(node(4))).expect("led").clone()
     }
 
-    /// The next version of the cluster state, in force when this returns.
+    /// Installs the next version of the cluster state, and waits until it is in force.
     async fn install(&mut self) {
         self.topology.version.index += 1;
         let version = self.topology.version;
@@ -90,7 +91,7 @@ impl Scene {
         self.install().await;
     }
 
-    /// What a heartbeat brings while the meta leader grants.
+    /// Grants the lease, as a heartbeat response from the meta leader would.
     fn grant(&self) {
         let version: Version = self.topology.version;
         self.life.with_lease(|lease, now| {
@@ -111,7 +112,7 @@ impl Scene {
     }
 }
 
-/// What a client gets, or that it has to wait.
+/// Runs a client command. Returns its reply, or the step at which it has to wait.
 fn say(core: &NodeCore, line: &str) -> Result<String, Step> {
     let mut session = Session { authenticated: true, ..Session::default() };
     let mut input = Input::default();
@@ -125,16 +126,16 @@ fn say(core: &NodeCore, line: &str) -> Result<String, Step> {
         });
         match step {
             Step::Drained => return Ok(String::from_utf8_lossy(out.bytes()).into_owned()),
-            // The lane's access has changed at this moment, or somebody holds it: a connection tries again.
+            // The lane's access has just changed, or the lane is locked. Retry, as a connection would.
             Step::Busy(_) => std::thread::yield_now(),
-            // And after some tries it has a thread stand in line for the lane.
+            // After several retries, a connection waits for the lane on a blocking thread.
             Step::Long(call) => _ = call.run(core, &mut session, &mut out).map_err(|_| Step::Held)?,
             step => return Err(step),
         }
     }
 }
 
-/// A key of the slot 101..8191 that node 1 serves.
+/// A key in the slots 101..8191, which node 1 serves.
 const KEY: &str = "c";
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
@@ -162,7 +163,7 @@ async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clien
     follower.acked(last.batch.0, 0);
     until("handed over", || core.engine.report.told().handed_over.is_some()).await;
     assert_eq!(core.engine.report.told().handed_over, Some(HandedOver { attempt: ATTEMPT, position: last }));
-    // rule `commit-ends-attempt` The lease is gone, and no grant that was under way brings it back.
+    // The lease is released, and no grant that was in flight restores it (rule `commit-ends-attempt`).
     assert!(!scene.serves());
     scene.grant();
     assert!(!scene.serves());
@@ -181,7 +182,7 @@ async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clien
     };
     scene.topology.set(Row::Shard(promoted));
     scene.install().await;
-    // The new primary may not know yet: whoever asks it now would be sent back.
+    // The new primary may not know of its promotion yet, and would redirect clients back.
     assert!(!waiting.is_finished() && matches!(say(&core, &format!("SET {KEY} 2\n")), Err(Step::Held)));
     until("released once the new primary has answered", || {
         core.replication.with_link(|link| link.up = true);
@@ -263,7 +264,7 @@ async fn clients_of_a_new_primary_wait_for_its_first_lease() {
     assert!(!scene.serves() && matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)));
     scene.grant();
     assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
-    // A lease that has run out is another matter: nobody knows when the next one comes.
+    // Clients do not wait after a lease has expired, because the next grant may take arbitrarily long.
     scene.life.with_lease(|lease, _| lease.give_up());
     let down = say(&core, &format!("GET {KEY}\n")).expect("an answer");
     assert_eq!(down, "-CLUSTERDOWN The cluster is down\r\n");
@@ -285,7 +286,7 @@ async fn an_attempt_whose_candidate_never_catches_up_keeps_the_lease_and_ends_wh
     let answer = say(&core, &format!("SET {KEY} 2\n")).expect("an answer");
     assert!(answer.starts_with("-TRYAGAIN"), "{answer}");
     assert!(scene.serves() && core.engine.report.told().handed_over.is_none());
-    // rule `commit-ends-attempt` Beyond the limit the hold is still on: only the committed state ends it.
+    // The pause outlasts the limit, because only the committed state ends it (rule `commit-ends-attempt`).
     scene.set_phase(ShardPhase::Steady).await;
     until("released", || core.engine.hold.patience(core.engine.now()) == Patience::NoHold).await;
     assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");

@@ -1,4 +1,5 @@
-//! A command that ran just before a hand-over is answered, though its worker is slow (rule `reply-under-lease`).
+//! Tests that a command that ran just before a hand-over gets its reply, even if its worker is slow (rule
+//! `reply-under-lease`).
 
 use super::*;
 use crate::engine::flush;
@@ -16,7 +17,7 @@ enum Stall {
     BeforeItParks,
 }
 
-/// What its client reads.
+/// Returns what the client reads when its worker stalls at `stall`.
 async fn reply_of_a_slow_worker(stall: Stall) -> String {
     let mut scene = Scene::new().await;
     let (core, follower) = (scene.core.clone(), scene.follow());
@@ -36,7 +37,7 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
     let stamp = Stamp { batch: 0, under_lease: true, tenure: core.engine.serving.tenure(now) };
     let reply = say(&core, &format!("INCR {KEY}\n")).expect("served").into_bytes();
     if stall == Stall::BeforeItParks {
-        // The runtime of this test never has the thread write what it has gathered.
+        // This test's runtime never makes the thread flush its buffered replies.
         flush::gather_on_this_thread();
         outbox.end_turn(&core.engine, reply.clone(), stamp);
     }

@@ -1,4 +1,4 @@
-//! A key whose time has come: who removes it, who only says that it is gone, and what else learns of it.
+//! Expired keys: a primary removes them, a replica only hides them, and WATCH and the statistics notice.
 
 use crate::key::Key;
 use crate::watch::Watched;
@@ -7,7 +7,7 @@ use capstan_base::level::Level;
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 
-/// An expired key, and what somebody sees two milliseconds later who may do this with its slot.
+/// Returns lanes with a key that is about to expire, in a slot with the given `access`.
 fn expired(access: Access) -> (Lanes, Key<'static>) {
     let lanes = Lanes::new(1, 1, 0);
     lanes.set_access(|_| access);
@@ -52,7 +52,7 @@ fn what_has_expired_counts_as_expired_although_another_value_takes_its_place() {
 
 #[test]
 fn the_end_of_a_watched_key_is_a_change_unless_it_had_expired_before() {
-    // On a replica: a primary removes the key before it is watched.
+    // Use a replica, because a primary would remove the key before it is watched.
     let (lanes, brief) = expired(Access::Replica);
     for (watched_at, changed) in [(4, true), (6, false)] {
         let mut watched = Watched::default();

@@ -1,4 +1,5 @@
-//! Random effects against a plain map, with every counter recounted after each; and the same effects from their bytes.
+//! Compares random effects with a plain map, applied directly and from their encoded bytes, and verifies
+//! every counter.
 
 use super::*;
 use crate::lanes::Lanes;
@@ -40,7 +41,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 type Model = BTreeMap<(u8, Vec<u8>), (Vec<u8>, Option<u64>)>;
 
-/// Applies a step to the model; the effect, or the node-wide record, that does the same to the lanes.
+/// Applies `step` to the model.
 fn model(model: &mut Model, step: &Step) {
     match step {
         Step::Set(db, key, value, expires) => {
@@ -107,7 +108,7 @@ fn execute(lanes: &Lanes, step: &Step, through_bytes: bool) {
     }
 }
 
-/// What the lanes hold, after checking every counter against a count.
+/// Returns the contents of the lanes, after checking every counter against a recount.
 fn contents(lanes: &Lanes) -> Model {
     let mut all = Model::new();
     let mut memory = 0;
@@ -177,7 +178,8 @@ fn access_is_changed_only_while_the_lane_is_held_by_nobody_else() {
         let lanes = lanes.clone();
         std::thread::spawn(move || lanes.set_access(|_| Access::Mine))
     };
-    // rule `check-under-lane-lock`: as long as a command holds lane 1, the change of its slots is not complete.
+    // While a command holds lane 1, the change to that lane's slots is incomplete (rule
+    // `check-under-lane-lock`).
     let zero = Slot::new(0).expect("a slot");
     while lanes.lock(0).slot(zero).access() != Access::Mine {
         std::thread::yield_now();

@@ -1,12 +1,13 @@
-//! The effects on an array, and their bytes.
+//! The effects on an array, and their encoding.
 //!
-//! Each effect states a result and never depends on what else the array holds, so a copy under way can apply the log as it comes.
-//! The value of an effect has its numbers, eight bytes each and little-endian, and then the element.
+//! Each effect states a result that does not depend on the rest of the array, so a copy in progress can apply
+//! the log as it arrives. An effect's value consists of its numbers (eight bytes each, little-endian),
+//! followed by the element.
 
 use super::INDEX_MAX;
 use std::ops::RangeInclusive;
 
-/// The ops that belong to arrays.
+/// The op codes of array effects.
 pub(crate) const OPS: RangeInclusive<u8> = SET..=SEEK;
 const SET: u8 = 48;
 const INSERT: u8 = 49;
@@ -16,28 +17,22 @@ const SEEK: u8 = 51;
 /// A change of an array.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// The array has this element.
+    /// Sets the element at `index`.
     Set {
-        /// Its index.
         index: u64,
-        /// Its value.
         value: &'a [u8],
     },
-    /// The array has this element, and the cursor is behind it.
+    /// Sets the element at `index`, and moves the cursor to the next index.
     Insert {
-        /// Its index.
         index: u64,
-        /// Its value.
         value: &'a [u8],
     },
-    /// The elements in this range are gone.
+    /// Removes the elements in `from..=to`.
     Delete {
-        /// The first index.
         from: u64,
-        /// The last one.
         to: u64,
     },
-    /// The cursor is at this index.
+    /// Moves the cursor to this index.
     Seek(u64),
 }
 
@@ -57,7 +52,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Reads an effect's value; nothing if the op is unknown or the value does not fit it.
+    /// Decodes an effect's value. Returns `None` if `op` is unknown or `value` is invalid for it.
     pub(crate) fn decode(op: u8, value: &'a [u8]) -> Option<Self> {
         let (number, rest) = value.split_first_chunk()?;
         let number = u64::from_le_bytes(*number);

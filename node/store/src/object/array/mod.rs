@@ -20,29 +20,29 @@ use slice::Slice;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
 
-/// The highest index. One more is the highest length, and the cursor that is exhausted.
+/// The highest index. `INDEX_MAX + 1` is the maximum length, and the value of an exhausted cursor.
 pub const INDEX_MAX: u64 = u64::MAX - 1;
-/// A slice's share of the B-tree, whose nodes are about half full after insertions in order.
+/// The B-tree's memory per slice. Its nodes are about half full after insertions in order.
 const TREE_BYTES: usize = 2 * size_of::<(u64, Slice)>();
-/// What an effect costs beside its value.
+/// The estimated size of an effect, excluding its value.
 const EFFECT_BYTES: usize = 32;
 
 pub(super) static EMPTY: Array = Array::new();
 
-/// An array. A slice is responsible for all indexes from its key in the tree up to the next key.
+/// A sparse array. Each slice covers the indexes from its key in the tree up to the next key.
 #[derive(Debug, Default)]
 pub struct Array {
     /// The slice for the indexes below all keys, so that a small array needs no tree. Only this one may be empty.
     first: Slice,
     rest: BTreeMap<u64, Slice>,
     count: usize,
-    /// The memory of all slices.
+    /// The bytes used by all slices.
     bytes: usize,
     cursor: u64,
 }
 
 impl Clone for Array {
-    /// A copy has no spare capacity, so its memory is counted anew.
+    /// Recomputes `bytes`, because a clone has no spare capacity.
     fn clone(&self) -> Self {
         let mut copy = Self { first: self.first.clone(), rest: self.rest.clone(), ..*self };
         copy.bytes = copy.slices().map(Slice::memory).sum();
@@ -55,50 +55,49 @@ impl Array {
         Self { first: Slice::new(), rest: BTreeMap::new(), count: 0, bytes: 0, cursor: 0 }
     }
 
-    /// How many indexes have a value.
+    /// Returns the number of indexes that have a value.
     #[must_use]
     pub const fn count(&self) -> usize {
         self.count
     }
 
-    /// The highest index that has a value, plus one.
+    /// Returns the highest index that has a value, plus one.
     #[must_use]
     pub fn length(&self) -> u64 {
         let slice = self.rest.last_key_value().map_or(&self.first, |(_, slice)| slice);
         slice.last().map_or(0, |last| last + 1)
     }
 
-    /// The index at which the next insertion goes.
+    /// Returns the index of the next insertion.
     #[must_use]
     pub const fn cursor(&self) -> u64 {
         self.cursor
     }
 
-    /// The value at an index.
     #[inline]
     #[must_use]
     pub fn get(&self, index: u64) -> Option<&[u8]> {
         self.slice_of(index).get(index)
     }
 
-    /// The elements from one index to another, both included; none if `from` is higher.
+    /// Iterates over the elements with indexes in `from..=to`.
     pub fn range(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
         let later = self.rest.range((Excluded(from), Included(to.max(from)))).map(|(_, slice)| slice);
         std::iter::once(self.slice_of(from)).chain(later).flat_map(move |slice| slice.range(from, to))
     }
 
-    /// All elements, by index.
+    /// Iterates over all elements in index order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
         self.range(0, INDEX_MAX)
     }
 
-    /// How many slices have elements.
+    /// Returns the number of non-empty slices.
     #[must_use]
     pub fn slice_count(&self) -> usize {
         self.rest.len() + usize::from(self.first.len() > 0)
     }
 
-    /// For each of those slices, how many elements it has, and whether their indexes are consecutive.
+    /// Returns, for each non-empty slice, its element count and whether its indexes are consecutive.
     pub fn slice_shapes(&self) -> impl Iterator<Item = (usize, bool)> {
         self.slices().filter(|slice| slice.len() > 0).map(|slice| (slice.len(), slice.is_dense()))
     }
@@ -116,8 +115,10 @@ impl Array {
         self.bytes + self.rest.len() * TREE_BYTES
     }
 
-    /// Shows about so many bytes of the effects that rebuild the elements from one index to another, and at least one.
-    /// Returns the index at which to go on, or ends with the cursor.
+    /// Calls `each` with the effects that rebuild the elements in `from..=to`: about `bytes` of them, and at
+    /// least one.
+    ///
+    /// Returns the index at which to continue. At the end of the range, emits the cursor and returns `None`.
     pub fn describe(
         &self,
         (from, to): (u64, u64),
@@ -138,7 +139,6 @@ impl Array {
         None
     }
 
-    /// Applies a change.
     pub(crate) fn apply(&mut self, change: Change<'_>) -> Done {
         match change {
             Change::Set { index, value } | Change::Insert { index, value } if index <= INDEX_MAX => {
@@ -156,7 +156,8 @@ impl Array {
         }
     }
 
-    /// Each turn without room leaves the index with a smaller slice, and an empty one takes any value.
+    /// Stores `value` at `index`, splitting full slices. The loop ends because each split leaves `index` in a
+    /// smaller slice, and an empty slice accepts any value.
     fn set(&mut self, index: u64, value: &[u8]) -> Done {
         loop {
             let slice = self.rest.range_mut(..=index).next_back().map_or(&mut self.first, |(_, slice)| slice);
@@ -190,7 +191,8 @@ impl Array {
     }
 }
 
-/// Redis keeps a short decimal fraction as a double whose two lowest bits are zero. This is the text that it shows for one.
+/// Formats a double as Redis does in arrays, where a short decimal fraction is stored as a double whose two
+/// lowest bits are zero.
 #[must_use]
 pub fn text_of_double(bits: u64) -> Vec<u8> {
     let mut text = double::grisu_text(f64::from_bits(bits & !3));

@@ -1,11 +1,13 @@
-//! Neighbouring elements of an array: their values back to back, and four bytes each for index and position.
+//! A slice of neighbouring array elements: their values back to back, plus four bytes each for index and
+//! offset.
 
 use crate::object::Done;
 use std::ops::Range;
 
-/// A slice has at most so many elements.
+/// The maximum number of elements in a slice.
 pub const SLICE_ELEMENTS_MAX: usize = 512;
-/// Its values have at most so many bytes, unless there is only one. This bounds what a write has to move.
+/// The maximum total size of a slice's values, unless it has only one. This bounds how much a write has to
+/// move.
 const BYTES_MAX: usize = 8192;
 const _: () = assert!(BYTES_MAX <= u16::MAX as usize);
 
@@ -13,14 +15,14 @@ const _: () = assert!(BYTES_MAX <= u16::MAX as usize);
 struct Cell {
     /// The low bits of the index.
     low: u16,
-    /// Where the value begins. It ends where the next one begins.
+    /// The offset of the value, which ends where the next one starts.
     start: u16,
 }
 
 /// Elements whose indexes differ in the low 16 bits only, in ascending order.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Slice {
-    /// The other bits, in place.
+    /// The high bits that all indexes share, not shifted.
     high: u64,
     cells: Vec<Cell>,
     values: Vec<u8>,
@@ -30,7 +32,7 @@ const fn high_of(index: u64) -> u64 {
     index & !(u16::MAX as u64)
 }
 
-/// Makes room for `len` items, with a quarter to spare up to `most`.
+/// Ensures capacity for `len` items, growing by an extra quarter but not beyond `most`.
 fn reserve<T>(items: &mut Vec<T>, len: usize, most: usize) {
     if len > items.capacity() {
         items.reserve_exact((len + len / 4).next_multiple_of(4).min(most).max(len) - items.len());
@@ -50,7 +52,7 @@ impl Slice {
         self.cells.capacity() * size_of::<Cell>() + self.values.capacity()
     }
 
-    /// The highest index.
+    /// Returns the highest index.
     pub(super) fn last(&self) -> Option<u64> {
         self.len().checked_sub(1).map(|at| self.index(at))
     }
@@ -63,7 +65,7 @@ impl Slice {
         self.high | u64::from(self.cells[at].low)
     }
 
-    /// Where the value at a position begins; behind the last one, where that ends.
+    /// Returns the offset of the value at position `at`, or the end of the values if `at` is past the last.
     fn start(&self, at: usize) -> usize {
         self.cells.get(at).map_or(self.values.len(), |cell| cell.start.into())
     }
@@ -72,7 +74,7 @@ impl Slice {
         &self.values[self.start(at)..self.start(at + 1)]
     }
 
-    /// The position of an index, or the one that it would get.
+    /// Returns the position of `index`, or `Err` with the position at which it would be inserted.
     #[inline]
     fn find(&self, index: u64) -> Result<usize, usize> {
         let (Some(first), Some(last)) = (self.cells.first(), self.last()) else { return Err(0) };
@@ -103,7 +105,7 @@ impl Slice {
         self.positions(from, to).map(|at| (self.index(at), self.value(at)))
     }
 
-    /// Stores a value; nothing if the slice has no room for it.
+    /// Stores a value. Returns `None` if the slice cannot hold it.
     pub(super) fn set(&mut self, index: u64, value: &[u8]) -> Option<Done> {
         let (at, is_new) = self.find(index).map_or_else(|at| (at, true), |at| (at, false));
         let old = self.start(at)..self.start(at + usize::from(!is_new));
@@ -120,7 +122,8 @@ impl Slice {
         Some(if is_new { Done::Added } else { Done::Changed })
     }
 
-    /// Replaces some bytes. The values from position `behind` on follow them.
+    /// Replaces the bytes in `old` with `new`, and adjusts the offsets of the cells from position `behind`
+    /// on.
     fn replace(&mut self, old: Range<usize>, new: &[u8], behind: usize) {
         let (before, end) = (self.values.len(), old.start + new.len());
         if end != old.end {
@@ -147,7 +150,7 @@ impl Slice {
         }
     }
 
-    /// Deletes the elements between two indexes, and says how many.
+    /// Removes the elements in `from..=to`, and returns their number.
     pub(super) fn delete(&mut self, from: u64, to: u64) -> usize {
         let gone = self.positions(from, to);
         if gone.len() == self.len() {
@@ -163,9 +166,10 @@ impl Slice {
         gone.len()
     }
 
-    /// Splits a slice that has no room for an index. Returns the upper part, and the first index that it is responsible for.
+    /// Splits a slice that cannot hold `index`. Returns the first index that the upper part covers, and that
+    /// part.
     ///
-    /// An index beyond all elements gets an empty slice, so that insertions in order leave full ones.
+    /// An index beyond all elements gets an empty slice, so insertions in order leave full slices behind.
     pub(super) fn split_for(&mut self, index: u64) -> (u64, Self) {
         let (key, upper) = match self.last().filter(|last| *last < index) {
             Some(last) => (last + 1, Self::new()),

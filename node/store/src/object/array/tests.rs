@@ -1,4 +1,4 @@
-//! An array beside a plain map, copies that are made while it changes, and its decoders on arbitrary bytes.
+//! Compares an array with a plain map, copies it while it changes, and fuzzes its decoders.
 
 use super::{Array, Change, INDEX_MAX, Slice};
 use crate::object::Done;
@@ -123,7 +123,7 @@ mod fuzz {
     #[test]
     fn array_payloads() {
         bolero::check!().for_each(|bytes: &[u8]| {
-            // Small numbers make counts, kinds and lengths that fit.
+            // Small bytes are more likely to form valid counts, kinds and lengths.
             let small: Vec<u8> =
                 bytes.iter().map(|byte| if *byte < 0xe0 { byte % 4 } else { *byte }).collect();
             for bytes in [bytes, &small] {

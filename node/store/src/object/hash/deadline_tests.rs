@@ -18,7 +18,7 @@ fn collect<'a>(fields: impl Iterator<Item = Field<'a>>) -> Model {
     fields.map(|it| (it.name.to_vec(), (it.value.to_vec(), it.deadline))).collect()
 }
 
-/// What a map does with a change.
+/// Applies `change` to the model.
 fn on_model(model: &mut Model, change: Change<'_>) -> Done {
     let mut set = |field: &[u8], value: &[u8], at| match model.insert(field.into(), (value.into(), at)) {
         Some(_) => Done::Changed,
@@ -38,7 +38,7 @@ fn on_model(model: &mut Model, change: Change<'_>) -> Done {
     }
 }
 
-/// Every way to read a hash agrees with the model.
+/// Checks that every way to read the hash agrees with the model.
 fn compare(hash: View<'_>, model: &Model, now: UnixMs) {
     assert_eq!((hash.len(), &collect(hash.fields())), (model.len(), model));
     assert_eq!(&collect((0..hash.places()).filter_map(|place| hash.field_at(place))), model);

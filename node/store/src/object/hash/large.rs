@@ -9,9 +9,9 @@ use crate::object::{Done, Places};
 use crate::raw::class;
 use capstan_base::time::UnixMs;
 
-/// The position of a pair that has no deadline.
+/// The heap position of a pair that has no deadline.
 const NO_TIMER: u32 = u32::MAX;
-/// The position of the one pair whose timer is being moved.
+/// The heap position that marks the one pair whose timer is being moved.
 const MOVING: u32 = u32::MAX - 1;
 
 /// A field and its value in one allocation.
@@ -55,7 +55,7 @@ struct Timers {
 }
 
 impl Timers {
-    /// Puts the timer of the [`MOVING`] pair into the heap, in which the position `hole` is unused.
+    /// Inserts the timer of the [`MOVING`] pair into the heap, sifting from the unused position `hole`.
     fn settle(&mut self, table: &mut Table<Pair>, mut hole: usize, timer: Timer) {
         while let Some(next) = self.in_the_way(hole, timer.at) {
             self.put(table, self.heap[next], next as u32, hole);
@@ -64,7 +64,7 @@ impl Timers {
         self.put(table, timer, MOVING, hole);
     }
 
-    /// The parent or child that must move into the hole before a deadline can go there.
+    /// Returns the parent or child that must move into `hole` before the deadline `at` can be placed, if any.
     fn in_the_way(&self, hole: usize, at: UnixMs) -> Option<usize> {
         let parent = hole.checked_sub(1).map(|before| before / 2).filter(|up| self.heap[*up].at > at);
         parent.or_else(|| {
@@ -96,7 +96,7 @@ impl Timers {
     }
 }
 
-/// A hash that has outgrown its entry.
+/// A hash that is too large to be packed into its entry.
 #[derive(Debug, Clone)]
 pub struct Large {
     pub(super) table: Table<Pair>,
@@ -108,7 +108,7 @@ impl Large {
         Self { table: Table::new(hasher.clone()), timers: None }
     }
 
-    /// An empty one with room for so many fields.
+    /// Creates an empty hash with capacity for `count` fields.
     pub(crate) fn expecting(count: usize, hasher: &Hasher) -> Self {
         Self { table: Table::expecting(count, hasher, || Pair::new(b"", b"")), timers: None }
     }
@@ -136,12 +136,12 @@ impl Large {
         self.table.drain()
     }
 
-    /// Whether a field has ever had a deadline.
+    /// Returns whether any field has ever had a deadline.
     pub(super) const fn has_had_deadlines(&self) -> bool {
         self.timers.is_some()
     }
 
-    /// A field had a deadline before the hash became a table.
+    /// Records that a field had a deadline before the hash became a table.
     pub(super) fn note_deadlines(&mut self) {
         self.timers.get_or_insert_default();
     }
@@ -161,7 +161,7 @@ impl Large {
         self.heap().get(pair.timer as usize).map(|timer| timer.at)
     }
 
-    /// The field, value and deadline at a place of the table.
+    /// Returns the field, value and deadline at a place of the table.
     pub(super) fn at_place(&self, place: usize) -> Option<super::Field<'_>> {
         (&self.table).at_place(place).map(|pair| self.field(pair))
     }
@@ -171,7 +171,8 @@ impl Large {
         super::Field { name, value, deadline: self.deadline_of(pair) }
     }
 
-    /// The heap positions of the deadlines that have passed. Visits no others but their children.
+    /// Iterates over the heap positions of the deadlines that have passed. Visits only those and their
+    /// children.
     pub(super) fn due(&self, now: UnixMs) -> impl Iterator<Item = usize> {
         let is_due = move |at: &usize| self.heap().get(*at).is_some_and(|timer| timer.at <= now);
         let mut open: Vec<usize> = Some(0).into_iter().filter(is_due).collect();
@@ -182,7 +183,7 @@ impl Large {
         })
     }
 
-    /// The names of the fields whose deadlines have passed.
+    /// Iterates over the names of the expired fields.
     pub(crate) fn expired(&self, now: UnixMs) -> impl Iterator<Item = &[u8]> {
         let pair = |at: usize| self.table.find(self.heap()[at].hash, |pair| pair.timer as usize == at);
         self.due(now).filter_map(pair).map(Pair::key)

@@ -3,19 +3,15 @@
 use super::View;
 use capstan_base::time::UnixMs;
 
-/// A field with all that belongs to it.
+/// A field with its value and deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Field<'a> {
-    /// Its name.
     pub name: &'a [u8],
-    /// Its value.
     pub value: &'a [u8],
-    /// When it expires, if ever.
     pub deadline: Option<UnixMs>,
 }
 
 impl Field<'_> {
-    /// Whether its deadline has passed.
     #[inline]
     #[must_use]
     pub fn has_expired(&self, now: UnixMs) -> bool {
@@ -26,21 +22,21 @@ impl Field<'_> {
 /// The fields of a hash that have not expired.
 #[derive(Debug, Clone, Copy)]
 pub struct Live<'a> {
-    /// All fields, the expired ones too.
+    /// All fields, including the expired ones.
     pub stored: View<'a>,
-    /// The time that deadlines are judged by.
+    /// The time against which deadlines are compared.
     pub now: UnixMs,
 }
 
 impl<'a> Live<'a> {
-    /// A field by its name.
+    /// Returns the field called `name`, unless it has expired.
     #[inline]
     #[must_use]
     pub fn field(self, name: &'a [u8]) -> Option<Field<'a>> {
         self.stored.field(name).filter(|field| !field.has_expired(self.now))
     }
 
-    /// The value of a field.
+    /// Returns the value of a field, unless it has expired.
     #[inline]
     #[must_use]
     pub fn get(self, name: &[u8]) -> Option<&'a [u8]> {
@@ -52,7 +48,8 @@ impl<'a> Live<'a> {
         (!field.has_expired(self.now)).then_some(field.value)
     }
 
-    /// The number of fields. For a table, takes time in proportion to the number of expired ones.
+    /// Returns the number of live fields. For a table, the time is proportional to the number of expired
+    /// ones.
     #[must_use]
     pub fn count(self) -> usize {
         match self.stored {
@@ -62,7 +59,7 @@ impl<'a> Live<'a> {
         }
     }
 
-    /// Shows all fields and values, in no order.
+    /// Calls `show` for every live field and its value, in arbitrary order.
     #[inline]
     pub fn each(self, mut show: impl FnMut(&'a [u8], &'a [u8])) {
         if self.stored.earliest().is_some_and(|at| at <= self.now) {
@@ -73,7 +70,7 @@ impl<'a> Live<'a> {
         }
     }
 
-    /// The field and value at a place of [`Self::stored`].
+    /// Returns the field and value at a place of [`Self::stored`], unless the field has expired.
     #[must_use]
     pub fn at_place(self, place: usize) -> Option<(&'a [u8], &'a [u8])> {
         let field = self.stored.field_at(place).filter(|field| !field.has_expired(self.now))?;

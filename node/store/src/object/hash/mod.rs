@@ -1,5 +1,6 @@
-//! Hashes: fields and values in turn inside their entry while small, a table from then on. A hash that has become large
-//! stays so, as in Redis. The first deadline of a field gives a small hash a second packed form, [`Timed`].
+//! Hashes. A small hash stores fields and values alternately in its entry; a large one is a table. As in
+//! Redis, a hash never converts back. The first field deadline converts a small hash to a second packed form,
+//! [`Timed`].
 
 #[cfg(test)]
 mod deadline_tests;
@@ -18,48 +19,40 @@ use crate::hash::Hasher;
 use crate::raw::Entry;
 use capstan_base::time::UnixMs;
 
-/// The latest deadline that the files of Redis can hold.
+/// The latest deadline that Redis' file formats can store.
 pub const DEADLINE_MAX: UnixMs = UnixMs((1 << 48) - 1);
 
-/// The type.
+/// The marker type that implements `Collection` for hashes.
 #[derive(Debug)]
 pub enum Hash {}
 
-/// How a hash changes.
+/// A change to a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// The field has this value, and no deadline.
+    /// Sets the field's value and removes its deadline.
     Set {
-        /// The field.
         field: &'a [u8],
-        /// Its value.
         value: &'a [u8],
     },
-    /// The field has this value and this deadline.
+    /// Sets the field's value and deadline.
     SetExpiring {
-        /// The field.
         field: &'a [u8],
-        /// Its value.
         value: &'a [u8],
-        /// When it expires.
         at: UnixMs,
     },
-    /// The field, if it exists, has this deadline or none.
+    /// Sets or removes the field's deadline, if the field exists.
     Expire {
-        /// The field.
         field: &'a [u8],
-        /// When it expires, if ever.
         at: Option<UnixMs>,
     },
-    /// The hash has this field no more.
+    /// Removes the field.
     Delete {
-        /// The field.
         field: &'a [u8],
     },
 }
 
 impl<'a> Change<'a> {
-    /// The field has this value, and this deadline or none.
+    /// Returns the change that sets a field's value and optional deadline.
     #[inline]
     #[must_use]
     pub const fn set(field: &'a [u8], value: &'a [u8], deadline: Option<UnixMs>) -> Self {
@@ -70,14 +63,15 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Fields with values, including those that have expired and are not removed yet: see [`Live`].
+/// A read-only view of a hash, including fields that have expired but are not removed yet. [`Live`] hides
+/// those.
 #[derive(Debug, Clone, Copy)]
 pub enum View<'a> {
-    /// Fields and values in turn.
+    /// Packed pairs of field and value.
     Small(Packed<'a>),
-    /// Fields, values and deadlines in turn.
+    /// Packed triples of field, value and deadline.
     Timed(Timed<'a>),
-    /// Any size.
+    /// A hash table.
     Large(&'a Large),
 }
 
@@ -118,7 +112,8 @@ impl Collection for Hash {
     }
 }
 
-/// Where a field's value begins, its length included, and where the next field does; or how many fields there are.
+/// Returns the offsets of the value of `field` (including its length prefix) and of the next field. If
+/// `field` is missing, returns `Err` with the number of fields.
 #[inline]
 fn find(packed: Packed<'_>, field: &[u8]) -> Result<(usize, usize), usize> {
     let (mut at, mut fields) = (0, 0);
@@ -157,14 +152,14 @@ fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
     }
 }
 
-/// For a hash that does not have the plain packed form.
+/// Sets a field of a hash that is not in the plain packed form.
 fn set_timed(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Done {
     timed::set(entry, field, value, at)
         .or_else(|| Some(enlarged(entry, hasher)?.set(field, value, at)))
         .unwrap_or(Done::Nothing)
 }
 
-/// The table form of a hash, to which a packed one is converted first.
+/// Returns the hash in table form, converting a packed hash first.
 fn enlarged<'e>(entry: &'e mut Entry, hasher: &Hasher) -> Option<&'e mut Large> {
     if let Some(bytes) = entry.inside() {
         let (small, mut large) = (View::packed(bytes), Large::new(hasher));
@@ -209,13 +204,13 @@ fn delete(entry: &mut Entry, field: &[u8]) -> Done {
 }
 
 impl<'a> View<'a> {
-    /// The hash that lies in an entry, in either packed form.
+    /// Interprets an entry's inline bytes as a hash in either packed form.
     #[inline]
     pub(super) fn packed(bytes: &'a [u8]) -> Self {
         Timed::new(bytes).map_or(Self::Small(Packed::new(bytes)), Self::Timed)
     }
 
-    /// How many fields there are.
+    /// Returns the number of fields.
     #[must_use]
     pub fn len(self) -> usize {
         match self {
@@ -225,7 +220,6 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(self) -> bool {
         match self {
@@ -235,7 +229,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// As OBJECT ENCODING names it.
+    /// Returns the name that OBJECT ENCODING shows.
     #[must_use]
     pub const fn encoding(self) -> &'static str {
         match self {
@@ -245,7 +239,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The value of a field.
+    /// Returns the value of `field`.
     #[must_use]
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
         match self {
@@ -258,7 +252,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A field with its value and deadline.
+    /// Returns a field with its value and deadline.
     #[inline]
     #[must_use]
     pub fn field(self, name: &'a [u8]) -> Option<Field<'a>> {
@@ -269,7 +263,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The field at one of the [`Places`].
+    /// Returns the field at `place`; see [`Places`].
     #[must_use]
     pub fn field_at(self, place: usize) -> Option<Field<'a>> {
         match self {
@@ -279,7 +273,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// All fields with their values and deadlines, in no order.
+    /// Iterates over all fields with their values and deadlines, in arbitrary order.
     pub fn fields(self) -> impl Iterator<Item = Field<'a>> {
         let (small, timed, large) = match self {
             Self::Small(_) => (Some(self.iter()), None, None),
@@ -290,7 +284,7 @@ impl<'a> View<'a> {
         small.chain(timed.into_iter().flatten()).chain(large.into_iter().flatten())
     }
 
-    /// The earliest deadline of a field, if any has one.
+    /// Returns the earliest field deadline, if any.
     #[inline]
     #[must_use]
     pub fn earliest(self) -> Option<UnixMs> {
@@ -301,7 +295,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether a field has ever had a deadline.
+    /// Returns whether any field has ever had a deadline.
     #[must_use]
     pub const fn has_had_deadlines(self) -> bool {
         match self {
@@ -311,7 +305,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The names of the fields whose deadlines have passed.
+    /// Iterates over the names of the expired fields.
     pub(crate) fn expired(self, now: UnixMs) -> impl Iterator<Item = &'a [u8]> {
         let (timed, large) = match self {
             Self::Small(_) => (None, None),
@@ -321,7 +315,7 @@ impl<'a> View<'a> {
         timed.into_iter().flatten().map(|field| field.name).chain(large.into_iter().flatten())
     }
 
-    /// All fields and values, in no order.
+    /// Iterates over all fields and values, in arbitrary order.
     pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let (small, timed, large) = match self {
             Self::Small(packed) => (Some(packed.iter()), None, None),
@@ -372,7 +366,7 @@ impl<'a> Places for View<'a> {
     }
 }
 
-/// The same places, with the deadline of each field.
+/// A `Places` view of a hash whose items include the deadlines.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WithDeadlines<'a>(pub(crate) View<'a>);
 

@@ -4,8 +4,9 @@
 //! mark | the earliest deadline, 8 bytes | field, value, deadline | field, value, deadline | ...
 //! ```
 //!
-//! Fields, values and deadlines are [`Packed`] texts. A deadline is little-endian without its high zero bytes, and empty
-//! if the field has none. The earliest one is stored, because every change of a hash and the sweep ask for it.
+//! Fields, values and deadlines are [`Packed`] texts. A deadline is little-endian without its high zero
+//! bytes, and empty
+//! if the field has none. The earliest one is stored, because every change of a hash and the sweep need it.
 
 use super::{Field, View};
 use crate::object::packed::{self, Head, Packed};
@@ -13,16 +14,17 @@ use crate::object::{Done, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX};
 use crate::raw::Entry;
 use capstan_base::time::UnixMs;
 
-/// The marks: some field has a deadline, or none has at present.
+/// The values of the mark byte: `SOME` if a field currently has a deadline, otherwise `NONE`.
 const SOME: u8 = 0xff;
 const NONE: u8 = 0xfe;
-/// Where the fields begin.
+/// The offset of the first field.
 const FIELDS_AT: usize = 1 + size_of::<u64>();
 
-// The plain packed form begins with the length of a field, whose low seven bits are in its first byte.
+// The plain packed form starts with a field's length, whose low seven bits are in the first byte. It must
+// never look like a mark.
 const _: () = assert!(PACKED_TEXT_MAX < (NONE & 0x7f) as usize);
 
-/// Fields with their values and deadlines, in the order in which they came.
+/// Fields with their values and deadlines, in insertion order.
 #[derive(Debug, Clone, Copy)]
 pub struct Timed<'a>(Packed<'a>);
 
@@ -35,7 +37,7 @@ struct Found<'a> {
     end: usize,
 }
 
-/// A deadline as a packed text, its length included.
+/// A deadline encoded as a packed string, including its length prefix.
 struct Deadline([u8; 9]);
 
 impl Deadline {
@@ -59,7 +61,7 @@ impl Deadline {
 }
 
 impl<'a> Timed<'a> {
-    /// The value of a hash's entry, if it has this form.
+    /// Interprets an entry's inline bytes, or returns `None` if they are not in this form.
     #[inline]
     pub(crate) fn new(bytes: &'a [u8]) -> Option<Self> {
         matches!(bytes.first(), Some(&(SOME | NONE))).then_some(Self(Packed::new(bytes)))
@@ -107,7 +109,7 @@ fn of(entry: &Entry) -> Option<Timed<'_>> {
     Timed::new(entry.inside()?)
 }
 
-/// Gives this form to a hash that has the plain packed one.
+/// Converts a hash from the plain packed form to this one. Does nothing to other forms.
 pub(super) fn convert(entry: &mut Entry) {
     let Some(plain) = entry.inside().filter(|bytes| Timed::new(bytes).is_none()) else { return };
     let mut bytes = Vec::with_capacity(FIELDS_AT + plain.len() + PACKED_ELEMENTS_MAX);
@@ -118,7 +120,7 @@ pub(super) fn convert(entry: &mut Entry) {
     entry.splice(0, plain.len(), &[&bytes]);
 }
 
-/// Sets a field's value and its deadline. `None`: the hash has another form, or would outgrow this one.
+/// Sets a field's value and deadline. Returns `None` if the hash has another form or would outgrow this one.
 pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Option<Done> {
     let timed = of(entry).filter(|_| field.len().max(value.len()) <= PACKED_TEXT_MAX)?;
     let (heads, deadline) = ([Head::of(field.len()), Head::of(value.len())], Deadline::of(at));
@@ -156,7 +158,8 @@ pub(super) fn delete(entry: &mut Entry, field: &[u8]) -> bool {
     true
 }
 
-/// One field's deadline has changed from `old` to `new`. The fields are walked only if the earliest has gone.
+/// Updates the stored earliest deadline after one field's deadline changed from `old` to `new`. Scans the
+/// fields only if `old` was the earliest.
 fn renew_earliest(entry: &mut Entry, old: Option<UnixMs>, new: Option<UnixMs>) {
     let Some(timed) = of(entry).filter(|_| old != new) else { return };
     let before = timed.earliest();

@@ -1,29 +1,32 @@
-//! What has happened to a long list, as far as somebody must know who copies it from left to right while it changes.
+//! Counts the changes to a large list, so that it can be copied from left to right while it changes.
 //!
-//! The copy has the list's first elements, and applies the same changes to them. At the left end that is right. At the right
-//! end it is not: pops take what the list still has, pushes add what belongs far behind. Who knows how many there were of each
-//! knows which elements of the copy are still good. Indices in the middle count from the left, so they are right among the good
-//! elements and do no harm behind them. Which of the two it was is not kept: each that went is taken for a good one, none that came.
+//! The copy has a prefix of the list and applies the same changes to it. That is correct at the left end, but
+//! not at the right: a pop removes an element that the list still has, and a push adds one that belongs much
+//! further right. The number of each tells which elements of the copy are still valid.
+//!
+//! Indexes in the middle count from the left, so they are correct within the valid prefix and harmless beyond
+//! it. The counters do not record which case applied, so they are conservative: every removed element is
+//! assumed to have been valid, and no inserted one is.
 
 use super::{Change, End};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Only ever compared for equality, so the order in which they are drawn changes nothing.
+/// The source of list ids. Ids are only compared for equality, so their order does not matter.
 static LISTS: AtomicU64 = AtomicU64::new(0);
 
-/// Counts that wrap; those of ends have the left one first.
+/// Wrapping counters of a list's changes. The arrays are `[left, right]`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ChangeCounters {
-    /// No other list has this number, nor this one under another key.
+    /// A unique id. A list gets a new one when it moves to another key.
     list: u64,
     pushed: [u32; 2],
     popped: [u32; 2],
-    /// In the middle.
+    /// Insertions by index. `removed` counts removals by index.
     inserted: u32,
     removed: u32,
 }
 
-/// How many elements lie behind the good ones of a copy.
+/// The number of invalid elements that follow the valid prefix of a copy.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Spoilt {
     Exactly(u32),
@@ -37,13 +40,14 @@ impl Default for ChangeCounters {
 }
 
 impl ChangeCounters {
-    /// The list changes so.
+    /// Counts `change`.
     #[inline]
     pub(super) fn note(&mut self, change: Change<'_>) {
         let (counter, count) = match change {
             Change::Push { end, .. } => (&mut self.pushed[usize::from(end == End::Right)], 1),
             Change::Pop { end, count } => (&mut self.popped[usize::from(end == End::Right)], count),
-            // Its index counts from the left: in the copy it meets the same element, a spoilt one, or none.
+            // The index counts from the left, so in the copy it hits the same element, an invalid one, or
+            // none.
             Change::Set { .. } => return,
             Change::Insert { .. } => (&mut self.inserted, 1),
             Change::Remove { indices } => (&mut self.removed, indices.iter().count() as u32),
@@ -51,7 +55,8 @@ impl ChangeCounters {
         *counter = counter.wrapping_add(count);
     }
 
-    /// Of a copy that had the first `copied` elements then: how many are good now, and how many others lie behind these.
+    /// For a copy that had the first `copied` elements at `then`, returns how many elements are valid now and
+    /// how many invalid ones follow. Returns `None` if the copy cannot be continued.
     pub(crate) fn since(self, then: Self, copied: usize) -> Option<(usize, Spoilt)> {
         let pushed = [0, 1].map(|end| self.pushed[end].wrapping_sub(then.pushed[end]));
         let popped = [0, 1].map(|end| self.popped[end].wrapping_sub(then.popped[end]) as usize);
@@ -60,7 +65,7 @@ impl ChangeCounters {
             0 => Spoilt::Exactly(pushed[1]),
             in_the_middle => Spoilt::AtMost(pushed[1] as usize + in_the_middle),
         };
-        // One must have stayed, or what happened at one end may have reached the other.
+        // At least one element must have stayed. Otherwise changes at one end may have reached the other.
         let stayed = copied.checked_sub(popped[0] + popped[1] + removed).filter(|stayed| *stayed > 0)?;
         (self.list == then.list).then_some((stayed + pushed[0] as usize, spoilt))
     }

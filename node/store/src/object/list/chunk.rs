@@ -1,25 +1,27 @@
-//! A sequence of byte strings in one buffer, to be walked in both directions: a piece of a long list.
+//! A chunk of a large list: byte strings in one buffer that can be traversed in both directions.
 //!
-//! The buffer begins with the number of elements, four bytes, unless it is empty. An element is `head | bytes | tail`: head is the length in LEB128, tail is the same
-//! backwards, so that the last element is found without walking the others. The buffer is at most a quarter larger than
-//! what it holds. Offsets are counted from the first element.
+//! A non-empty buffer starts with the number of elements (four bytes). An element is `head | bytes | tail`:
+//! the head is its length in LEB128, and the tail is the head reversed, so the last element can be found
+//! without scanning the others. The buffer grows by at most a quarter beyond its contents. Offsets count from
+//! the first element.
 //!
-//! A chunk that is made for one large element is bare: its buffer is that element and nothing else. Large values often have a
-//! round size, and ten more bytes would put them into the next size class, which is up to a quarter larger.
+//! A chunk created for one large element is *bare*: its buffer contains only that element. Large values often
+//! have a round size, and ten more bytes would push them into the next size class, which is up to a quarter
+//! larger.
 
 use crate::raw::class;
 
-/// Byte strings, one after the other.
+/// A sequence of byte strings in one buffer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Chunk {
     bytes: Vec<u8>,
     is_bare: bool,
 }
 
-/// What the number of elements takes.
+/// The size of the element count in bytes.
 const COUNT: usize = size_of::<u32>();
 
-/// How many bytes a length takes.
+/// Returns the number of bytes in the LEB128 encoding of `len`.
 const fn width(len: usize) -> usize {
     let mut width = 1;
     let mut rest = len >> 7;
@@ -30,14 +32,14 @@ const fn width(len: usize) -> usize {
     width
 }
 
-/// How many bytes an element with so many of its own occupies.
+/// Returns the encoded size of an element of `len` bytes.
 #[must_use]
 pub(super) const fn span(len: usize) -> usize {
     2 * width(len) + len
 }
 
 impl Chunk {
-    /// A bare chunk of one element, given in parts.
+    /// Creates a bare chunk whose element is the concatenation of `parts`.
     #[must_use]
     pub(super) fn bare(parts: &[&[u8]]) -> Self {
         let mut bytes = Vec::with_capacity(class(parts.iter().map(|part| part.len()).sum()));
@@ -45,7 +47,7 @@ impl Chunk {
         Self { bytes, is_bare: true }
     }
 
-    /// Gives a bare chunk the usual layout, before it changes. Offsets stay the same.
+    /// Converts a bare chunk to the usual layout before a change. Offsets stay the same.
     #[inline]
     fn frame(&mut self) {
         if self.is_bare {
@@ -54,7 +56,7 @@ impl Chunk {
         }
     }
 
-    /// How many elements there are.
+    /// Returns the number of elements.
     #[must_use]
     pub(super) fn len(&self) -> usize {
         if self.is_bare {
@@ -63,48 +65,46 @@ impl Chunk {
         self.bytes.first_chunk().map_or(0, |count| u32::from_le_bytes(*count) as usize)
     }
 
-    /// Whether there are none.
     #[must_use]
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What the elements take.
+    /// Returns the encoded size of the elements in bytes.
     #[must_use]
     pub(super) const fn size(&self) -> usize {
         if self.is_bare { span(self.bytes.len()) } else { self.bytes.len().saturating_sub(COUNT) }
     }
 
-    /// The elements' bytes, in the usual layout.
+    /// Returns the encoded elements. The chunk must not be bare.
     fn data(&self) -> &[u8] {
         self.bytes.get(COUNT..).unwrap_or_default()
     }
 
-    /// What the buffer occupies.
+    /// Returns the bytes allocated for the buffer.
     #[must_use]
     pub(super) const fn memory(&self) -> usize {
         self.bytes.capacity()
     }
 
-    /// The elements, from either end.
     #[must_use]
     pub(super) fn iter(&self) -> Iter<'_> {
         Iter { chunk: self, front: 0, back: self.size() }
     }
 
-    /// The elements from the one on that begins at `at`.
+    /// Iterates over the elements from offset `at` on.
     #[must_use]
     pub(super) const fn iter_at(&self, at: usize) -> Iter<'_> {
         Iter { chunk: self, front: at, back: self.size() }
     }
 
-    /// The elements before the one that begins at `at`.
+    /// Iterates over the elements before offset `at`.
     #[must_use]
     pub(super) const fn iter_until(&self, at: usize) -> Iter<'_> {
         Iter { chunk: self, front: 0, back: at }
     }
 
-    /// The element that begins at `at`, and where the next one does.
+    /// Returns the element at offset `at`, and the offset of the next one.
     #[must_use]
     pub(super) fn read(&self, at: usize) -> Option<(&[u8], usize)> {
         if self.is_bare {
@@ -124,7 +124,7 @@ impl Chunk {
         Some((data.get(from..from + len)?, next))
     }
 
-    /// The element that ends before `end`, and where it begins.
+    /// Returns the element that ends at offset `end`, and its offset.
     #[must_use]
     pub(super) fn read_back(&self, end: usize) -> Option<(&[u8], usize)> {
         if self.is_bare {
@@ -145,7 +145,7 @@ impl Chunk {
         Some((data.get(begin..from)?, begin.checked_sub(end - from)?))
     }
 
-    /// Where the `index`th element begins; the end of the buffer if there are not so many.
+    /// Returns the offset of the element at `index`, or the end offset if `index` is out of range.
     #[must_use]
     pub(super) fn offset(&self, index: usize) -> usize {
         let (mut at, len) = (0, self.len());
@@ -165,23 +165,20 @@ impl Chunk {
         at
     }
 
-    /// The `index`th element.
     #[must_use]
     pub(super) fn get(&self, index: usize) -> Option<&[u8]> {
         (index < self.len()).then(|| self.read(self.offset(index)).map(|(bytes, _)| bytes)).flatten()
     }
 
-    /// Adds an element at the end.
     pub(super) fn push_back(&mut self, bytes: &[u8]) {
         self.insert(self.size(), &[bytes]);
     }
 
-    /// Adds an element at the beginning.
     pub(super) fn push_front(&mut self, bytes: &[u8]) {
         self.insert(0, &[bytes]);
     }
 
-    /// Adds one element, given in parts, before the one that begins at `at`.
+    /// Inserts one element, the concatenation of `parts`, at offset `at`.
     pub(super) fn insert(&mut self, at: usize, parts: &[&[u8]]) {
         self.frame();
         let len = parts.iter().map(|part| part.len()).sum();
@@ -190,7 +187,7 @@ impl Chunk {
         self.set_len(self.len() + 1);
     }
 
-    /// Replaces the element that begins at `at`.
+    /// Replaces the element at offset `at` with the concatenation of `parts`.
     pub(super) fn replace(&mut self, at: usize, parts: &[&[u8]]) {
         let Some((old, next)) = self.read(at) else { return };
         if self.is_bare {
@@ -206,7 +203,7 @@ impl Chunk {
         self.shrink();
     }
 
-    /// Removes so many elements from the one that begins at `at` on; returns how many there were.
+    /// Removes up to `count` elements starting at offset `at`, and returns how many were removed.
     pub(super) fn remove(&mut self, at: usize, count: usize) -> usize {
         self.frame();
         let (mut end, mut removed) = (at, 0);
@@ -224,7 +221,7 @@ impl Chunk {
         removed
     }
 
-    /// Cuts off what begins at `at`: it becomes a sequence of its own.
+    /// Splits off and returns the elements from offset `at` on.
     #[must_use]
     pub(super) fn split_off(&mut self, at: usize) -> Self {
         self.frame();
@@ -245,7 +242,7 @@ impl Chunk {
         rest
     }
 
-    /// Adds all elements of another sequence at the end.
+    /// Appends all elements of `other`.
     pub(super) fn append(&mut self, other: &Self) {
         if other.is_bare {
             return self.push_back(&other.bytes);
@@ -262,7 +259,7 @@ impl Chunk {
         }
     }
 
-    /// Makes room for so many bytes of elements, and for their number if there is none yet.
+    /// Reserves `more` bytes for elements, and adds the element count if the buffer is empty.
     fn grow(&mut self, more: usize) {
         let wanted = COUNT + self.size() + more;
         if wanted > self.bytes.capacity() {
@@ -273,7 +270,7 @@ impl Chunk {
         }
     }
 
-    /// Makes room at `at`.
+    /// Opens a gap of `room` bytes at offset `at`.
     fn open(&mut self, at: usize, room: usize) {
         self.grow(room);
         let old = self.bytes.len();
@@ -281,7 +278,7 @@ impl Chunk {
         self.bytes.copy_within(COUNT + at..old, COUNT + at + room);
     }
 
-    /// Writes an element where there is room for exactly that.
+    /// Writes an element into a gap of exactly its encoded size.
     fn write(&mut self, at: usize, len: usize, parts: &[&[u8]]) {
         let width = width(len);
         let (mut head, mut rest) = ([0u8; 10], len);
@@ -307,7 +304,7 @@ impl Chunk {
     }
 }
 
-/// Walks a sequence from either end.
+/// A double-ended iterator over a chunk.
 #[derive(Debug, Clone)]
 pub(super) struct Iter<'a> {
     chunk: &'a Chunk,

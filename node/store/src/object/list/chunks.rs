@@ -1,4 +1,4 @@
-//! The chunks of a long list: a deque of packed sequences. Both ends cost constant time, a place in the middle a walk over
+//! A large list as a deque of chunks. Access at either end takes constant time; access in the middle scans
 //! the chunks.
 
 use super::chunk::{self, Chunk, span};
@@ -7,73 +7,72 @@ use crate::effect::Indices;
 use crate::object::{Done, packed};
 use std::collections::VecDeque;
 
-/// A chunk holds at most so many bytes, or one element (`list-max-listpack-size -2` of Redis).
+/// The maximum size of a chunk in bytes, unless it has only one element (Redis' `list-max-listpack-size -2`).
 const CHUNK_BYTES: usize = 8 * 1024;
-/// A list of one chunk becomes short again when no more than this is left in it.
+/// A list of one chunk reports the `listpack` encoding again once it shrinks to this many bytes.
 const SHORT_BYTES: usize = CHUNK_BYTES / 2;
 
-/// The chunks of a long list. None is empty.
+/// The chunks of a large list. No chunk is empty.
 #[derive(Debug, Clone, Default)]
 pub struct Chunks {
     chunks: VecDeque<Chunk>,
     len: usize,
     heap: usize,
-    /// It was longer than a chunk, and is not short again.
+    /// Whether the list has outgrown one chunk and not shrunk back. Determines OBJECT ENCODING.
     is_long: bool,
-    /// For who copies it.
+    /// Counts changes, for a copy in progress.
     pub(crate) wear: ChangeCounters,
 }
 
 impl Chunks {
-    /// A list of these elements.
+    /// Builds a list from `elements`.
     pub(super) fn of<'a>(elements: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut chunks = Self::default();
         elements.for_each(|element| chunks.push(End::Right, element));
         chunks
     }
 
-    /// How many elements there are.
+    /// Returns the number of elements.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// What it occupies beyond itself.
+    /// Returns the bytes allocated on the heap.
     #[must_use]
     pub fn memory(&self) -> usize {
         self.chunks.capacity() * size_of::<Chunk>() + self.heap
     }
 
-    /// As OBJECT ENCODING names it.
+    /// Returns the name that OBJECT ENCODING shows.
     #[must_use]
     pub const fn encoding(&self) -> &'static str {
         if self.is_long { "quicklist" } else { "listpack" }
     }
 
-    /// The element at an index.
     #[must_use]
     pub fn get(&self, index: usize) -> Option<&[u8]> {
         let (chunk, inside) = self.locate(index)?;
         self.chunks.get(chunk)?.get(inside)
     }
 
-    /// The elements from `begin` up to and without `end`, to be walked from either end.
+    /// Iterates over the elements in `begin..end`.
     #[must_use]
     pub fn iter_between(&self, begin: usize, end: usize) -> Iter<'_> {
         let end = end.min(self.len);
         Iter { chunks: self, begin: begin.min(end), end, front: None, back: None }
     }
 
-    /// The elements packed for an entry, if they take no more than this.
+    /// Returns the elements in packed form, or `None` if they take more than `most` bytes or more than two
+    /// chunks.
     pub(super) fn packed(&self, most: usize) -> Option<Vec<u8>> {
         if self.chunks.len() > 2 {
-            // However little is in the first two.
+            // More than two chunks count as too large, however small they are.
             return None;
         }
         let size: usize = self.chunks.iter().map(Chunk::size).sum();
@@ -84,7 +83,7 @@ impl Chunks {
         })
     }
 
-    /// Changes the list.
+    /// Applies `change`.
     pub(super) fn change(&mut self, change: Change<'_>) -> Done {
         let before = self.len;
         let mut done = Done::Nothing;
@@ -114,7 +113,8 @@ impl Chunks {
         }
     }
 
-    /// A few elements at one end, as LREM often takes them, need no walk over the rest.
+    /// Removes the elements at `indices`. Removing only the first element, as LREM often does, avoids the
+    /// scan.
     fn remove_some(&mut self, indices: Indices<'_>) {
         if indices.iter().eq([0]) {
             self.pop(End::Left, 1);
@@ -123,7 +123,7 @@ impl Chunks {
         }
     }
 
-    /// In which chunk an index lies, and where in it.
+    /// Returns the number of the chunk that contains `index`, and the index within that chunk.
     fn locate(&self, index: usize) -> Option<(usize, usize)> {
         if index >= self.len {
             return None;
@@ -148,7 +148,7 @@ impl Chunks {
         None
     }
 
-    /// Changes a chunk and keeps count of what it occupies.
+    /// Runs `change` on a chunk and updates the memory count.
     fn alter<T>(&mut self, number: usize, change: impl FnOnce(&mut Chunk) -> T) -> Option<T> {
         let chunk = self.chunks.get_mut(number)?;
         self.heap -= chunk.memory();
@@ -225,7 +225,7 @@ impl Chunks {
         self.divide(number);
     }
 
-    /// Halves a chunk that has become too large, until none is.
+    /// Splits an oversized chunk in halves until each part fits or has one element.
     fn divide(&mut self, number: usize) {
         let mut left = vec![number];
         while let Some(number) = left.pop() {
@@ -241,7 +241,7 @@ impl Chunks {
         }
     }
 
-    /// One walk over all chunks; small neighbours are joined on the way.
+    /// Removes the elements at `indices` in one pass over all chunks, and merges small neighbours.
     fn remove(&mut self, indices: impl Iterator<Item = usize>) {
         let mut gone = indices.peekable();
         let old = std::mem::take(&mut self.chunks);
@@ -276,7 +276,8 @@ fn pop_chunk(chunk: &mut Chunk, end: End, count: usize) {
     chunk.remove(at, count);
 }
 
-/// A copy without the elements at some indices; `base` is the index of its first element.
+/// Copies `chunk` without the elements at the indexes in `gone`. `base` is the list index of its first
+/// element.
 fn without(chunk: &Chunk, base: usize, gone: &mut std::iter::Peekable<impl Iterator<Item = usize>>) -> Chunk {
     let mut kept = Chunk::default();
     for (i, element) in chunk.iter().enumerate() {
@@ -288,18 +289,18 @@ fn without(chunk: &Chunk, base: usize, gone: &mut std::iter::Peekable<impl Itera
     kept
 }
 
-/// Walks a stretch of a list from either end.
+/// A double-ended iterator over a range of a list.
 #[derive(Debug, Clone)]
 pub struct Iter<'a> {
     chunks: &'a Chunks,
-    /// The first index that was not shown yet, and the one behind the last.
+    /// The remaining indexes are `begin..end`.
     begin: usize,
     end: usize,
     front: Option<Place<'a>>,
     back: Option<Place<'a>>,
 }
 
-/// A chunk on the way.
+/// The iterator's position within one chunk.
 #[derive(Debug, Clone)]
 struct Place<'a> {
     chunk: usize,

@@ -1,4 +1,5 @@
-//! Lists: packed into their entry while small, then chunks. A list that has become small again moves back.
+//! Lists. A small list is packed into its entry, and a large one is stored in chunks. A list that shrinks is
+//! packed again.
 
 mod change_counters;
 
@@ -14,14 +15,15 @@ mod chunks;
 pub(crate) use change_counters::{ChangeCounters, Spoilt};
 pub use chunks::Chunks;
 
-/// A list of up to so many bytes lies in its entry, where each push moves the others.
+/// A list of up to this many bytes is packed into its entry, where a push may move all elements.
 const SMALL_BYTES: usize = 512;
-/// So does one of up to so many, as long as it has [`FEW`] elements: it is walked as fast, and chunks lie three pointers away.
+/// A list of up to this many bytes also stays packed while it has at most [`FEW_ELEMENTS`] elements: it is as
+/// fast to scan, and chunks are three pointers away.
 const FEW_BYTES: usize = 2048;
 const FEW: usize = 64;
-/// They are counted whenever it has grown by so many bytes, not at each push.
+/// The elements are counted each time the list has grown by this many bytes, not on every push.
 const COUNTED_EVERY: usize = 256;
-/// A large one moves back when no more than this is left.
+/// A large list is packed again when it shrinks to this many bytes.
 const BACK_BYTES: usize = SMALL_BYTES / 2;
 
 /// An end of a list.
@@ -33,58 +35,50 @@ pub enum End {
     Right,
 }
 
-/// The type.
+/// The marker type that implements `Collection` for lists.
 #[derive(Debug)]
 pub enum List {}
 
-/// How a list changes.
+/// A change to a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// The list has one element more.
+    /// Adds an element at one end.
     Push {
-        /// At which end.
         end: End,
-        /// The element.
         value: &'a [u8],
     },
-    /// The list has so many elements less.
+    /// Removes `count` elements from one end.
     Pop {
-        /// At which end.
         end: End,
-        /// How many.
         count: u32,
     },
-    /// The element at an index is this one.
+    /// Replaces the element at `index`.
     Set {
-        /// The index.
         index: u32,
-        /// The element.
         value: &'a [u8],
     },
-    /// There is one element more before the one that had this index.
+    /// Inserts an element before the one at `index`.
     Insert {
-        /// The index that it has now.
         index: u32,
-        /// The element.
         value: &'a [u8],
     },
-    /// The elements at these indices are gone.
+    /// Removes the elements at `indices`.
     Remove {
-        /// Ascending.
+        /// In ascending order.
         indices: Indices<'a>,
     },
 }
 
-/// Elements.
+/// A read-only view of a list.
 #[derive(Debug, Clone, Copy)]
 pub enum View<'a> {
-    /// A few.
+    /// Packed into the entry.
     Small(Packed<'a>),
-    /// Any number.
+    /// Stored in chunks.
     Large(&'a Chunks),
 }
 
-/// Whether these elements, pushed one by one, would surely stay in their entry.
+/// Returns whether a list built by pushing `elements` one by one is certain to stay packed.
 pub(super) fn stays_small(elements: Packed<'_>) -> bool {
     elements.size() <= SMALL_BYTES || elements.size() <= FEW_BYTES && elements.len() <= FEW
 }
@@ -191,7 +185,7 @@ fn change_small(entry: &mut Entry, change: Change<'_>) -> Done {
 }
 
 impl<'a> View<'a> {
-    /// How many elements there are.
+    /// Returns the number of elements.
     #[must_use]
     pub fn len(self) -> usize {
         match self {
@@ -200,7 +194,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// No more elements than this, known without a walk: each takes a byte at least.
+    /// Returns an upper bound on the number of elements without a scan. Each element takes at least one byte.
     #[must_use]
     pub const fn most(self) -> usize {
         match self {
@@ -209,7 +203,6 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether there are none.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         match self {
@@ -218,7 +211,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// As OBJECT ENCODING names it.
+    /// Returns the name that OBJECT ENCODING shows.
     #[must_use]
     pub const fn encoding(self) -> &'static str {
         match self {
@@ -227,7 +220,6 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The element at an index.
     #[must_use]
     pub fn get(self, index: usize) -> Option<&'a [u8]> {
         match self {
@@ -236,7 +228,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The first or the last element.
+    /// Returns the first or the last element.
     #[must_use]
     pub fn at_end(self, end: End) -> Option<&'a [u8]> {
         match (self, end) {
@@ -247,13 +239,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The elements from an index on.
+    /// Iterates over the elements from `index` on.
     #[must_use]
     pub fn iter_from(self, index: usize) -> Iter<'a> {
         self.iter_between(index, usize::MAX)
     }
 
-    /// The elements from `begin` up to and without `end`, to be walked from either end.
+    /// Iterates over the elements in `begin..end`.
     #[must_use]
     pub fn iter_between(self, begin: usize, end: usize) -> Iter<'a> {
         match self {
@@ -266,12 +258,10 @@ impl<'a> View<'a> {
     }
 }
 
-/// Walks a stretch of a list from either end.
+/// A double-ended iterator over a range of a list.
 #[derive(Debug, Clone)]
 pub enum Iter<'a> {
-    /// Of a small one.
     Small(packed::Iter<'a>),
-    /// Of a large one.
     Large(chunks::Iter<'a>),
 }
 

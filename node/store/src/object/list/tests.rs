@@ -1,4 +1,4 @@
-//! Random changes of a list against a plain deque, and a long list.
+//! Compares random changes of a list with a plain deque, and tests very long lists.
 
 use super::*;
 use proptest::prelude::*;

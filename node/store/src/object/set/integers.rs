@@ -1,13 +1,14 @@
-//! Sorted integers of equal width: the form of a small set whose members are all some. The first byte is the width.
+//! Sorted integers of equal width: the form of a small set whose members are all integers. The first byte is
+//! the width.
 
-/// Integers inside an entry.
+/// A view of the integers stored in an entry.
 #[derive(Debug, Clone, Copy)]
 pub struct Integers<'a> {
     width: usize,
     bytes: &'a [u8],
 }
 
-/// How many bytes an integer takes: 1, 2, 4 or 8.
+/// Returns the bytes needed for `value`: 1, 2, 4 or 8.
 const fn width(value: i64) -> usize {
     if value as i8 as i64 == value {
         1
@@ -21,25 +22,23 @@ const fn width(value: i64) -> usize {
 }
 
 impl<'a> Integers<'a> {
-    /// Integers of a width. None at all have any.
+    /// Interprets `bytes` as integers of `width` bytes each. The width of an empty set is arbitrary.
     #[must_use]
     pub const fn new(width: u8, bytes: &'a [u8]) -> Self {
         Self { width: if width == 0 { 1 } else { width as usize }, bytes }
     }
 
-    /// How many there are.
     #[must_use]
     pub const fn len(self) -> usize {
         self.bytes.len() / self.width
     }
 
-    /// Whether there are none.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// The `index`th lowest.
+    /// Returns the integer at `index`, in ascending order.
     #[inline]
     #[must_use]
     pub fn get(self, index: usize) -> Option<i64> {
@@ -51,12 +50,12 @@ impl<'a> Integers<'a> {
         Some(i64::from_le_bytes(wide))
     }
 
-    /// All of them, ascending.
+    /// Iterates in ascending order.
     pub fn iter(self) -> impl Iterator<Item = i64> {
         (0..self.len()).filter_map(move |index| self.get(index))
     }
 
-    /// Which one this is, or would be.
+    /// Returns the index of `value`, or `Err` with the index at which it would be inserted.
     pub fn find(self, value: i64) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -70,13 +69,15 @@ impl<'a> Integers<'a> {
         Err(low)
     }
 
-    /// The bytes of one more, if it is as narrow as these.
+    /// Returns the little-endian bytes of `value` and the current width, or `None` if the set is empty or
+    /// `value` needs more bytes.
     #[must_use]
     pub fn narrow(self, value: i64) -> Option<([u8; 8], usize)> {
         (!self.bytes.is_empty() && width(value) <= self.width).then_some((value.to_le_bytes(), self.width))
     }
 
-    /// All of them with one more, which becomes the `index`th, behind the width that they then need.
+    /// Returns a new inline value, starting with its width, with `value` inserted at `index` and all integers
+    /// widened as needed.
     #[must_use]
     pub fn widened(self, index: usize, value: i64) -> Vec<u8> {
         let width = if self.bytes.is_empty() { width(value) } else { width(value).max(self.width) };
@@ -87,7 +88,8 @@ impl<'a> Integers<'a> {
         bytes
     }
 
-    /// Where the `index`th lies in an entry that begins with the width, and how long it is.
+    /// Returns the offset and length of the integer at `index` in the inline value, which starts with the
+    /// width.
     #[must_use]
     pub const fn place(self, index: usize) -> (usize, usize) {
         (1 + index * self.width, self.width)

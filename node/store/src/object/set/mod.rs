@@ -1,6 +1,7 @@
-//! Sets: sorted integers while all members are some, packed texts while small, else a table.
+//! Sets. A small set is stored as sorted integers if all members are integers, and otherwise as packed
+//! strings. A large set is a table.
 //!
-//! What lies in the entry of a small set begins with the width of its integers, or with 0 before texts.
+//! The inline value of a small set starts with the width of its integers, or with 0 for packed strings.
 
 use super::packed::{self, Head, Packed};
 use super::table::{Table, Text};
@@ -14,47 +15,43 @@ use std::ops::Deref;
 
 mod integers;
 
-/// So many integers are kept sorted (`set-max-intset-entries` of Redis).
+/// The maximum number of members in the integer form (Redis' `set-max-intset-entries`).
 const INTEGERS_MAX: usize = 512;
-/// What texts begin behind.
+/// The first byte of the packed string form.
 const TEXTS: u8 = 0;
 
-/// The type.
+/// The marker type that implements `Collection` for sets.
 #[derive(Debug)]
 pub enum Set {}
 
-/// How a set changes.
+/// A change to a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// The set has this member.
     Add {
-        /// The member.
         member: &'a [u8],
     },
-    /// And this one no more.
     Remove {
-        /// The member.
         member: &'a [u8],
     },
 }
 
-/// Members.
+/// A read-only view of a set.
 #[derive(Debug, Clone, Copy)]
 pub enum View<'a> {
     /// Integers only, sorted.
     Integers(Integers<'a>),
-    /// Members in the order in which they came.
+    /// Packed strings in insertion order.
     Small(Packed<'a>),
-    /// Any size.
+    /// A hash table.
     Large(&'a Table<Text>),
 }
 
-/// A member as text.
+/// A member as a byte string.
 #[derive(Debug, Clone, Copy)]
 pub enum Member<'a> {
-    /// Kept as text.
+    /// A member that is stored as a string.
     Text(&'a [u8]),
-    /// Kept as a number: its digits, and how many there are.
+    /// A member that is stored as an integer: its decimal text, and the length of that text.
     Digits([u8; 20], u8),
 }
 
@@ -78,7 +75,8 @@ impl Deref for Member<'_> {
     }
 }
 
-/// What lies in the entry of a set of these members, if they fit there and the first is no integer.
+/// Returns the inline value for a set of `members`, or `None` if the first member is an integer or `fit`
+/// returns false.
 pub(super) fn of_texts(members: Packed<'_>, fit: impl FnOnce() -> bool) -> Option<Vec<u8>> {
     (parse_int(members.get(0)?).is_none() && fit()).then(|| [&[TEXTS], members.bytes()].concat())
 }
@@ -116,7 +114,7 @@ impl Collection for Set {
     }
 }
 
-/// Where a text begins and ends, or how many others there are.
+/// Returns the start and end offsets of `member`. If it is missing, returns `Err` with the number of members.
 fn find(packed: Packed<'_>, member: &[u8]) -> Result<(usize, usize), usize> {
     let (mut at, mut members) = (0, 0);
     while let Some((there, next)) = packed.read(at) {
@@ -128,7 +126,7 @@ fn find(packed: Packed<'_>, member: &[u8]) -> Result<(usize, usize), usize> {
     Err(members)
 }
 
-/// It is a member now; says whether it was none before.
+/// Adds `member`, and returns whether it is new.
 fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
     if let Some(Object::Set(table)) = entry.object_mut() {
         return table.get(member).is_none() && table.put(member.into()).is_none();
@@ -164,12 +162,12 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
                 add(entry, hasher, member)
             }
         },
-        // Seen above.
+        // Handled above.
         View::Large(_) => false,
     }
 }
 
-/// Gives up being integers, for a member that is none.
+/// Converts a set from the integer form to one that can hold the non-integer `member`.
 fn admit_text(entry: &mut Entry, hasher: &Hasher, member: &[u8]) {
     let bytes = entry.inside().unwrap_or_default();
     let set = View::small(bytes);
@@ -189,7 +187,7 @@ fn enlarge(entry: &mut Entry, hasher: &Hasher) {
     entry.enlarge(Object::Set(table));
 }
 
-/// It is no member any more; says whether it was one.
+/// Removes `member`, and returns whether it was present.
 fn remove(entry: &mut Entry, member: &[u8]) -> bool {
     if let Some(Object::Set(table)) = entry.object_mut() {
         return table.take(member).is_some();
@@ -200,7 +198,7 @@ fn remove(entry: &mut Entry, member: &[u8]) -> bool {
             index.map(|index| integers.place(index))
         }
         View::Small(packed) => find(packed, member).ok().map(|(at, next)| (1 + at, next - at)),
-        // Seen above.
+        // Handled above.
         View::Large(_) => None,
     };
     if let Some((at, len)) = found {
@@ -210,7 +208,7 @@ fn remove(entry: &mut Entry, member: &[u8]) -> bool {
 }
 
 impl<'a> View<'a> {
-    /// What these bytes in an entry are.
+    /// Interprets an entry's inline bytes as a set.
     #[inline]
     pub(super) const fn small(bytes: &'a [u8]) -> Self {
         match bytes.split_first() {
@@ -220,7 +218,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// How many members there are.
+    /// Returns the number of members.
     #[must_use]
     pub fn len(self) -> usize {
         match self {
@@ -230,7 +228,6 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(self) -> bool {
         match self {
@@ -240,7 +237,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// As OBJECT ENCODING names it.
+    /// Returns the name that OBJECT ENCODING shows.
     #[must_use]
     pub const fn encoding(self) -> &'static str {
         match self {
@@ -250,7 +247,6 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether something is a member.
     #[must_use]
     pub fn contains(self, member: &[u8]) -> bool {
         match self {
@@ -260,7 +256,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// All members; integers ascend, others have no order.
+    /// Iterates over all members: ascending in the integer form, otherwise in arbitrary order.
     pub fn iter(self) -> impl Iterator<Item = Member<'a>> {
         let (integers, small, large) = match self {
             Self::Integers(integers) => (Some(integers.iter()), None, None),
@@ -325,7 +321,7 @@ mod tests {
     fn member(kind: u8, number: i64) -> Vec<u8> {
         match kind {
             0..=4 => number.to_string().into_bytes(),
-            // Of every width.
+            // Integers of every width.
             5 => (number << (number.unsigned_abs() % 54)).to_string().into_bytes(),
             6..=8 => format!("m{number}").into_bytes(),
             _ => vec![b'x'; 60 + number.unsigned_abs() as usize % 10],

@@ -1,16 +1,17 @@
-//! The effects on a stream, and their bytes.
+//! The effects on a stream, and their encoding.
 //!
-//! Each effect states a result and never depends on what else the stream holds. So a copy under way, which has only
-//! some of the entries and groups, can apply the log as it comes.
+//! Each effect states a result that does not depend on the rest of the stream. A copy in progress, which has
+//! only some of the entries and groups, can therefore apply the log as it arrives.
 //!
-//! The value of an effect has its members in the order of their declaration. A number is LEB128, an ID has 16 bytes, a text
-//! follows its length, and an optional member follows a 1 or is a 0. Fields and lists of IDs take the rest.
+//! An effect's value has its members in declaration order. A number is LEB128, an ID takes 16 bytes, a string
+//! follows its length, and an optional member is either 0, or 1 followed by the member. Fields and lists of
+//! IDs take the remaining bytes.
 
 use super::node::{push_number, take_number};
 use super::{Activity, Counters, Delivery, Fields, Id, Idempotency, Progress, RawId};
 use std::ops::RangeInclusive;
 
-/// The ops that belong to streams.
+/// The op codes of stream effects.
 pub(crate) const OPS: RangeInclusive<u8> = ADD..=FORGET_TOKENS;
 const ADD: u8 = 32;
 const DELETE: u8 = 33;
@@ -27,86 +28,70 @@ const IDEMPOTENCY: u8 = 43;
 const TOKEN: u8 = 44;
 const FORGET_TOKENS: u8 = 45;
 
-/// A change of a stream. One that names a missing group does nothing.
+/// A change to a stream. A change within a group that does not exist does nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// The stream has this entry.
+    /// Adds an entry.
     Add {
-        /// Its ID.
         id: Id,
-        /// Unless 0: the ID is the stream's last one, and so many entries were ever added.
+        /// If not 0: the new count of entries ever added, and `id` becomes the stream's last ID.
         added: u64,
-        /// Its names and values.
         fields: Fields<'a>,
     },
-    /// The entry with this ID is gone.
+    /// Removes the entry with this ID.
     Delete(Id),
-    /// All entries up to this ID are gone.
+    /// Removes all entries up to and including this ID.
     Trim(Id),
-    /// The stream exists, and has these counters.
+    /// Sets the counters, creating the stream if needed.
     Counters(Counters),
-    /// The group exists, and has read so far.
+    /// Sets a group's progress, creating the group if needed.
     Group {
-        /// Its name.
         group: &'a [u8],
-        /// How far.
         progress: Progress,
     },
-    /// The group with this name is gone.
+    /// Removes the group with this name.
     DestroyGroup(&'a [u8]),
-    /// The consumer exists.
+    /// Sets a consumer's activity times, creating the consumer if needed.
     Consumer {
-        /// Its group.
         group: &'a [u8],
-        /// Its name.
         name: &'a [u8],
-        /// When it was last heard of.
         activity: Activity,
     },
-    /// The consumer is gone, with its pending entries.
+    /// Removes a consumer and its pending entries.
     DeleteConsumer {
-        /// Its group.
         group: &'a [u8],
-        /// Its name.
         name: &'a [u8],
     },
-    /// These entries are pending.
+    /// Marks entries as pending.
     Deliver {
-        /// In which group.
         group: &'a [u8],
-        /// Their consumer, unless they are released.
+        /// The consumer that owns the entries, or `None` if they are released.
         owner: Option<&'a [u8]>,
-        /// When and how often they were delivered.
         delivery: Delivery,
-        /// Their IDs.
         ids: &'a [RawId],
     },
-    /// These entries are not pending.
+    /// Removes entries from a group's pending entries.
     Acknowledge {
-        /// In which group.
         group: &'a [u8],
-        /// Their IDs.
         ids: &'a [RawId],
     },
-    /// The group with this name keeps an index of its pending entries by time. No data changes, so it is not logged.
+    /// Makes the named group index its pending entries by time. It changes no data, so it is not logged.
     IndexByTime(&'a [u8]),
-    /// Idempotent XADD has these settings and counters.
+    /// Sets the settings and counters of idempotent XADD.
     Idempotency(Idempotency),
-    /// A producer's token stands for an entry, or is forgotten.
+    /// Maps a producer's token to an entry, or removes the token.
     Token {
-        /// The producer.
         producer: &'a [u8],
-        /// The token.
         token: &'a [u8],
-        /// The entry.
+        /// The entry, or `None` to remove the token.
         id: Option<Id>,
     },
-    /// All tokens are forgotten.
+    /// Removes all tokens.
     ForgetTokens,
 }
 
 impl<'a> Change<'a> {
-    /// Whether a blocked reader may get an answer after this.
+    /// Returns whether this change may unblock a reader.
     #[must_use]
     pub const fn wakes_readers(&self) -> bool {
         matches!(self, Self::Add { .. } | Self::DestroyGroup(_) | Self::Deliver { owner: None, .. })
@@ -144,7 +129,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Reads an effect's value; nothing if the op is unknown or the value does not fit it.
+    /// Decodes an effect's value. Returns `None` if `op` is unknown or `value` is invalid for it.
     pub(crate) fn decode(op: u8, value: &'a [u8]) -> Option<Self> {
         let mut it = Reader(value);
         let change = match op {

@@ -1,20 +1,20 @@
-//! The entries of a stream: a queue of nodes, searched by bisection.
+//! The entries of a stream: a deque of nodes with binary search.
 
 use super::Id;
 use super::node::{Fields, NODE_ENTRIES_MAX, Node, Record, Records};
 use std::collections::VecDeque;
 
-/// What trimming keeps.
+/// Which entries trimming keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
-    /// So many of the newest entries (MAXLEN).
+    /// This many of the newest entries (MAXLEN).
     Newest(usize),
     /// The entries from this ID on (MINID).
     From(Id),
 }
 
 impl Keep {
-    /// Whether the oldest entry of so many is to go.
+    /// Returns whether to trim the oldest entry, `id`, from a stream of `len` entries.
     #[must_use]
     pub fn drops(self, id: Id, len: usize) -> bool {
         match self {
@@ -29,7 +29,7 @@ impl Keep {
 pub struct Entries {
     nodes: VecDeque<Node>,
     len: usize,
-    /// What the nodes have allocated.
+    /// The bytes allocated by the nodes.
     bytes: usize,
 }
 
@@ -38,19 +38,16 @@ impl Entries {
         Self { nodes: VecDeque::new(), len: 0, bytes: 0 }
     }
 
-    /// How many there are.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// How many nodes hold them.
     #[must_use]
     pub fn node_count(&self) -> usize {
         self.nodes.len()
@@ -60,7 +57,7 @@ impl Entries {
         self.bytes + self.nodes.capacity() * size_of::<Node>()
     }
 
-    /// The index of the first node that may hold this ID or a higher one.
+    /// Returns the index of the first node that may contain `id` or a higher ID.
     #[inline]
     fn locate(&self, id: Id) -> usize {
         match self.nodes.back() {
@@ -70,14 +67,14 @@ impl Entries {
         }
     }
 
-    /// The entries from an ID on.
+    /// Iterates upwards from `id`, inclusive.
     pub fn from(&self, id: Id) -> impl Iterator<Item = Record<'_>> + Clone {
         let mut nodes = self.nodes.range(self.locate(id)..);
         let head = nodes.next().map_or_else(Records::default, |node| node.records_from(id));
         head.chain(nodes.flat_map(Node::records))
     }
 
-    /// The entries from an ID downwards.
+    /// Iterates downwards from `id`, inclusive.
     pub fn down_from(&self, id: Id) -> impl Iterator<Item = Record<'_>> + Clone {
         let end = self.nodes.partition_point(|node| node.first <= id);
         self.nodes.range(..end).rev().flat_map(move |node| {
@@ -87,37 +84,36 @@ impl Entries {
         })
     }
 
-    /// An upper bound for the number of entries between two IDs, without a walk.
+    /// Returns an upper bound on the number of entries between two IDs, without a scan.
     #[must_use]
     pub fn at_most_between(&self, start: Id, end: Id) -> usize {
         ((self.locate(end) + 1).saturating_sub(self.locate(start)) * NODE_ENTRIES_MAX).min(self.len)
     }
 
-    /// The entries, node by node.
+    /// Iterates over the entries, grouped by node.
     pub fn by_node(&self) -> impl ExactSizeIterator<Item = impl Iterator<Item = Record<'_>> + Clone> {
         self.nodes.iter().map(Node::records)
     }
 
-    /// The entry with an ID.
     #[must_use]
     pub fn get(&self, id: Id) -> Option<Record<'_>> {
         self.from(id).next().filter(|record| record.id == id)
     }
 
-    /// The oldest entry.
+    /// Returns the oldest entry.
     #[must_use]
     pub fn first(&self) -> Option<Record<'_>> {
         self.nodes.front()?.records().next()
     }
 
-    /// The newest entry.
+    /// Returns the newest entry.
     #[must_use]
     pub fn last(&self) -> Option<Record<'_>> {
         self.nodes.back()?.records().last()
     }
 
-    /// The ID up to which trimming removes entries, and how many those are. With a `limit` it removes whole nodes only,
-    /// and no more entries than that.
+    /// Returns the highest ID that trimming would remove and the number of entries removed, or `None` if
+    /// there are none. With a `limit`, only whole nodes are removed, and at most `limit` entries.
     #[must_use]
     pub fn excess(&self, keep: Keep, limit: Option<usize>) -> Option<(Id, usize)> {
         let (mut through, mut count) = (None, 0);
@@ -138,7 +134,8 @@ impl Entries {
         through.map(|id| (id, count))
     }
 
-    /// Adds an entry unless its ID is there. Only the parts of a copy add anywhere but at the end.
+    /// Inserts an entry, or returns `false` if `id` exists. Only a copy in progress inserts anywhere but at
+    /// the end.
     #[inline]
     pub(super) fn insert(&mut self, id: Id, fields: Fields<'_>) -> bool {
         let at = self.locate(id);
@@ -169,7 +166,7 @@ impl Entries {
         true
     }
 
-    /// Packs a node anew with an entry that lies within its range.
+    /// Rebuilds node `at` with a new entry whose ID is within the node's range.
     #[cold]
     fn insert_within(&mut self, at: usize, id: Id, fields: Fields<'_>) -> bool {
         if self.get(id).is_some() {
@@ -196,7 +193,7 @@ impl Entries {
         Some(node)
     }
 
-    /// Changes a node by removing entries from it, and drops it if that leaves none.
+    /// Runs `remove` on node `at`, updates the counts, and drops the node if it is now empty.
     fn reduce(&mut self, at: usize, remove: impl FnOnce(&mut Node)) {
         let Some(node) = self.nodes.get_mut(at) else { return };
         (self.len, self.bytes) = (self.len - node.len(), self.bytes - node.memory());
@@ -207,14 +204,14 @@ impl Entries {
         }
     }
 
-    /// Removes an entry; says whether it was there.
+    /// Removes an entry, and returns whether it existed.
     pub(super) fn remove(&mut self, id: Id) -> bool {
         let mut was_there = false;
         self.reduce(self.locate(id), |node| was_there = node.remove(id));
         was_there
     }
 
-    /// Removes all entries up to an ID; says whether there were any.
+    /// Removes all entries up to and including `through`, and returns whether there were any.
     pub(super) fn trim(&mut self, through: Id) -> bool {
         let before = self.len;
         while self.nodes.front().is_some_and(|node| node.last <= through) {

@@ -5,37 +5,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Estimates of what the B-trees take for one item, with their unused places.
+/// Estimates of the B-trees' memory per item, including unused capacity.
 const CONSUMER_BYTES: usize = 320;
 const PENDING_BYTES: usize = 112;
 const INDEXED_BYTES: usize = 44;
-/// The first leaves of a group's trees.
+/// An estimate of a group's fixed memory: the first leaves of its trees.
 const GROUP_BYTES: usize = 1024;
 
 /// How far a group has read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// The highest ID that it was given.
+    /// The highest ID delivered to the group.
     pub last: Id,
-    /// How many entries the stream ever had up to that ID, if that is known.
+    /// The number of entries ever added up to that ID, if known.
     pub read: Option<u64>,
 }
 
-/// When a consumer was last heard of, in milliseconds since 1970.
+/// A consumer's activity times, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Activity {
-    /// Its last attempt to read or claim.
+    /// The last attempt to read or claim.
     pub seen: u64,
-    /// Its last attempt that got an entry.
+    /// The last attempt that returned an entry.
     pub active: Option<u64>,
 }
 
-/// The delivery of a pending entry.
+/// The delivery state of a pending entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Delivery {
-    /// When it was last delivered. For an entry without an owner: its rank among those, in the order of their release.
+    /// The time of the last delivery, in Unix milliseconds. For a released entry, its rank in the order of
+    /// release instead.
     pub time: u64,
-    /// How often it was delivered.
+    /// The number of deliveries.
     pub count: u64,
 }
 
@@ -43,18 +44,17 @@ pub struct Delivery {
 #[derive(Debug, Clone)]
 pub struct Pending {
     owner: Option<Arc<[u8]>>,
-    /// When and how often.
     pub delivery: Delivery,
 }
 
 impl Pending {
-    /// Its consumer, unless XNACK has released it.
+    /// Returns the owning consumer, or `None` if XNACK has released the entry.
     #[must_use]
     pub fn owner(&self) -> Option<&[u8]> {
         self.owner.as_deref()
     }
 
-    /// When it was last delivered; 0 if it was released.
+    /// Returns the time of the last delivery, or 0 if the entry is released.
     #[must_use]
     pub const fn delivered(&self) -> u64 {
         if self.owner.is_some() { self.delivery.time } else { 0 }
@@ -65,40 +65,36 @@ impl Pending {
 #[derive(Debug, Clone)]
 pub struct Consumer {
     name: Arc<[u8]>,
-    /// When it was last heard of.
     pub activity: Activity,
-    /// The IDs of the pending entries that it owns.
+    /// The IDs of the pending entries that this consumer owns.
     pub pending: BTreeSet<Id>,
 }
 
 /// A consumer group.
 #[derive(Debug, Clone, Default)]
 pub struct Group {
-    /// How far it has read.
     pub progress: Progress,
     consumers: BTreeMap<Arc<[u8]>, Consumer>,
     pending: BTreeMap<Id, Pending>,
     /// The pending entries without an owner, by rank.
     released: BTreeSet<(u64, Id)>,
-    /// The others by delivery time. Only a group that is read with CLAIM pays for this index.
+    /// The pending entries with an owner, by delivery time. Built only for a group that is read with CLAIM.
     by_time: Option<BTreeSet<(u64, Id)>>,
     consumer_bytes: usize,
 }
 
 impl Group {
-    /// Its pending entries.
     #[must_use]
     pub const fn pending(&self) -> &BTreeMap<Id, Pending> {
         &self.pending
     }
 
-    /// One of its consumers.
     #[must_use]
     pub fn consumer(&self, name: &[u8]) -> Option<&Consumer> {
         self.consumers.get(name)
     }
 
-    /// Its consumers in the order of their names.
+    /// Iterates over the consumers in name order.
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = (&[u8], &Consumer)> + Clone {
         self.consumers.iter().map(|(name, consumer)| (&**name, consumer))
     }
@@ -108,18 +104,19 @@ impl Group {
         rest.map(|(name, consumer)| (&**name, consumer))
     }
 
-    /// The pending entries without an owner, in the order of their release.
+    /// Iterates over the pending entries without an owner, in the order of their release.
     pub fn released(&self) -> impl ExactSizeIterator<Item = Id> {
         self.released.iter().map(|(_, id)| *id)
     }
 
-    /// The rank of the next entry that is released.
+    /// Returns the rank for the next released entry.
     #[must_use]
     pub fn next_rank(&self) -> u64 {
         self.released.last().map_or(0, |(rank, _)| rank.saturating_add(1))
     }
 
-    /// The pending entries with their delivery times, longest idle first. Needs [`super::Change::IndexByTime`].
+    /// Iterates over the delivery times and IDs of the pending entries, longest idle first. Requires
+    /// [`super::Change::IndexByTime`].
     pub fn longest_idle(&self) -> impl Iterator<Item = (u64, Id)> {
         self.released().map(|id| (0, id)).chain(self.by_time.iter().flatten().copied())
     }
@@ -134,7 +131,7 @@ impl Group {
         self.by_time.get_or_insert_with(|| owned.map(|(id, pending)| (pending.delivery.time, *id)).collect());
     }
 
-    /// Says whether that changed anything.
+    /// Creates or updates a consumer, and returns whether anything changed.
     pub(super) fn set_consumer(&mut self, name: &[u8], activity: Activity) -> bool {
         if let Some(consumer) = self.consumers.get_mut(name) {
             return std::mem::replace(&mut consumer.activity, activity) != activity;
@@ -155,9 +152,9 @@ impl Group {
         true
     }
 
-    /// Makes entries pending, whoever owned them before.
+    /// Makes `ids` pending for `owner`, replacing any previous owner.
     pub(super) fn deliver(&mut self, owner: Option<&[u8]>, ids: &[RawId], delivery: Delivery) {
-        // Only in a copy under way, whose later parts state the consumer.
+        // The consumer is missing only in a copy in progress, whose later parts will set its activity.
         if let Some(name) = owner.filter(|name| !self.consumers.contains_key(*name)) {
             self.set_consumer(name, Activity::default());
         }
@@ -175,7 +172,7 @@ impl Group {
         }
     }
 
-    /// Says whether the entry was pending.
+    /// Removes `id` from the pending entries, and returns whether it was pending.
     pub(super) fn acknowledge(&mut self, id: Id) -> bool {
         self.pending.remove(&id).inspect(|old| self.unlink(id, old)).is_some()
     }

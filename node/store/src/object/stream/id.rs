@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// An ID as effects and RDB files hold it: both numbers big-endian, so that the bytes sort as the IDs do.
+/// An ID as it is encoded in effects and RDB files: both numbers big-endian, so that the bytes sort like the
+/// IDs.
 pub type RawId = [u8; 16];
 
 /// The ID of an entry.
@@ -28,31 +29,29 @@ impl Id {
         Self { ms: (number >> 64) as u64, seq: number as u64 }
     }
 
-    /// The next higher ID, if there is one.
+    /// Returns the next higher ID, if there is one.
     #[must_use]
     pub fn next(self) -> Option<Self> {
         self.number().checked_add(1).map(Self::of_number)
     }
 
-    /// The next lower ID, if there is one.
+    /// Returns the next lower ID, if there is one.
     #[must_use]
     pub fn previous(self) -> Option<Self> {
         self.number().checked_sub(1).map(Self::of_number)
     }
 
-    /// Its bytes.
     #[must_use]
     pub const fn raw(self) -> RawId {
         self.number().to_be_bytes()
     }
 
-    /// The ID with these bytes.
     #[must_use]
     pub const fn of_raw(raw: RawId) -> Self {
         Self::of_number(u128::from_be_bytes(raw))
     }
 
-    /// Formats it as `ms-seq` without an allocation.
+    /// Formats the ID as `ms-seq` without allocating.
     pub fn text(self, buffer: &mut [u8; 41]) -> &[u8] {
         let (mut digits, mut len) = (itoa::Buffer::new(), 0);
         let mut put = |text: &str| {

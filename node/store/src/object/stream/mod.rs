@@ -1,6 +1,7 @@
 //! Streams: entries in packed nodes, consumer groups, and the tokens of idempotent producers.
 //!
-//! Unlike other collections, a stream without entries stays a key. Its effects are written from feature level 6 on.
+//! Unlike other collections, a stream without entries remains a key. Its effects are written from feature
+//! level 6 on.
 
 mod change;
 mod entries;
@@ -27,37 +28,35 @@ use crate::hash::Hasher;
 use crate::raw::Entry;
 use std::collections::BTreeMap;
 
-/// Bytes in the name of a group, a consumer or a producer. The log repeats a name for each pending entry and each token.
+/// The maximum length in bytes of the name of a group, consumer or producer. The log repeats the name for
+/// each pending entry and each token.
 pub const NAME_MAX: usize = 1024;
 
-/// In estimates of work, so many bytes of groups and tokens count as one element.
+/// In estimates of work, this many bytes of groups and tokens count as one element.
 const ELEMENT_BYTES: usize = 128;
 
-/// What a stream remembers of entries that it may no longer have.
+/// The counters of a stream, which also cover entries that have been removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// A new entry's ID must be above this one.
+    /// The last ID. A new entry's ID must be higher.
     pub last: Id,
-    /// The highest ID that was deleted by name. Trimming does not count.
+    /// The highest ID that was deleted explicitly. Trimming does not count.
     pub max_deleted: Id,
-    /// How many entries were ever added.
+    /// The number of entries ever added.
     pub added: u64,
 }
 
-/// A stream.
 #[derive(Debug, Clone, Default)]
 pub struct Stream {
-    /// Its entries.
     pub entries: Entries,
-    /// Its counters.
     pub counters: Counters,
     groups: BTreeMap<Box<[u8]>, Box<Group>>,
-    /// What the groups occupy.
+    /// The bytes used by the groups.
     group_bytes: usize,
     producers: Option<Box<Producers>>,
 }
 
-/// What an entry holds before its first change.
+/// The view of a stream key that has had no change yet.
 pub(super) static EMPTY: Stream = Stream {
     entries: Entries::new(),
     counters: Counters { last: Id::MIN, max_deleted: Id::MIN, added: 0 },
@@ -69,35 +68,35 @@ pub(super) static EMPTY: Stream = Stream {
 static NO_PRODUCERS: Producers = Producers::new(Idempotency::DEFAULT);
 
 impl Stream {
-    /// One of its groups.
     #[must_use]
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
         self.groups.get(name).map(|group| &**group)
     }
 
-    /// Its groups in the order of their names.
+    /// Iterates over the groups in name order.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
         self.groups.iter().map(|(name, group)| (&**name, &**group))
     }
 
-    /// What it remembers for idempotent XADD.
+    /// Returns the state for idempotent XADD.
     #[must_use]
     pub fn producers(&self) -> &Producers {
         self.producers.as_deref().unwrap_or(&NO_PRODUCERS)
     }
 
-    /// The ID of its oldest entry, or `0-0`.
+    /// Returns the ID of the oldest entry, or `0-0` if there is none.
     #[must_use]
     pub fn first_id(&self) -> Id {
         self.entries.first().map_or(Id::MIN, |record| record.id)
     }
 
-    /// Shows the changes that rebuild it. They depend on its content only, not on how that lies in memory.
+    /// Calls `each` with the changes that rebuild the stream. They depend only on its contents, not on its
+    /// layout in memory.
     pub fn describe(&self, mut each: impl FnMut(Change<'_>)) {
         Walk::default().part(self, usize::MAX, &mut each);
     }
 
-    /// How many entries were ever added up to an ID, where the counters tell that.
+    /// Returns the number of entries ever added up to `id`, or `None` if the counters cannot determine it.
     #[must_use]
     pub fn added_up_to(&self, id: Id) -> Option<u64> {
         let Counters { last, max_deleted, added } = self.counters;
@@ -115,12 +114,12 @@ impl Stream {
             .then(|| gone + u64::from(id == first))
     }
 
-    /// Whether an entry at or above an ID may have been deleted.
+    /// Returns whether an entry at or above `id` may have been deleted.
     fn has_gap_from(&self, id: Id) -> bool {
         !self.entries.is_empty() && self.counters.max_deleted != Id::MIN && id <= self.counters.max_deleted
     }
 
-    /// A group's progress after it has read the next entry, which has this ID.
+    /// Returns a group's progress after it reads its next entry, `id`.
     #[must_use]
     pub fn advance(&self, Progress { last, read }: Progress, id: Id) -> Progress {
         let read = match read {
@@ -131,7 +130,8 @@ impl Stream {
         Progress { last: id, read }
     }
 
-    /// How many entries a group has yet to read, where the counters tell that.
+    /// Returns the number of entries that a group has yet to read, or `None` if the counters cannot determine
+    /// it.
     #[must_use]
     pub fn lag(&self, Progress { last, read }: Progress) -> Option<i64> {
         let (Counters { max_deleted, added, .. }, first) = (self.counters, self.first_id());
@@ -149,7 +149,7 @@ impl Stream {
         self.group_bytes + self.producers.as_deref().map_or(0, Producers::memory)
     }
 
-    /// Its entries, and an equivalent for its groups and tokens.
+    /// Returns the number of entries, plus an equivalent for the groups and tokens.
     pub(super) fn elements(&self) -> usize {
         self.entries.len() + self.bytes_beside_entries() / ELEMENT_BYTES
     }
@@ -158,7 +158,7 @@ impl Stream {
         size_of::<Self>() + self.entries.memory() + self.bytes_beside_entries()
     }
 
-    /// Applies a change; says whether it has to be logged.
+    /// Applies `change`, and returns whether it must be logged.
     #[inline]
     pub(crate) fn apply(&mut self, change: Change<'_>) -> bool {
         match change {

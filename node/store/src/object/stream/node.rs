@@ -12,12 +12,15 @@ use super::Id;
 use crate::object::packed::{self, Head, Packed};
 use crate::raw::{Lines, class};
 
-/// A node takes so many entries, deleted ones included (`stream-node-max-entries` of Redis).
+/// The maximum number of entries ever added to a node, including deleted ones (Redis'
+/// `stream-node-max-entries`).
 pub const NODE_ENTRIES_MAX: usize = 100;
-/// A node takes no further entry that would bring its entries to this size (`stream-node-max-bytes`).
+/// A node accepts no further entry that would bring its entries to this many bytes (Redis'
+/// `stream-node-max-bytes`).
 const NODE_BYTES_MAX: usize = 4096;
 
-/// The names and values of an entry, in turn: at least one pair, and at most [`Fields::BYTES_MAX`].
+/// The alternating field names and values of an entry: at least one pair, and at most [`Fields::BYTES_MAX`]
+/// bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fields<'a>(Packed<'a>);
 
@@ -25,7 +28,7 @@ impl<'a> Fields<'a> {
     /// The size limit of an entry, as in Redis.
     pub const BYTES_MAX: usize = 1 << 30;
 
-    /// Checks bytes that [`Self::bytes`] gave.
+    /// Validates bytes in the format of [`Self::bytes`].
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Option<Self> {
         let mut texts = Packed::new(bytes).iter();
@@ -33,7 +36,8 @@ impl<'a> Fields<'a> {
         (texts.offset() == bytes.len()).then(|| Self::counted(bytes, count))?
     }
 
-    /// Packs names and values into a buffer, whose content they replace.
+    /// Packs alternating names and values into `buffer`, replacing its contents. Returns `None` unless they
+    /// are whole pairs within the size limit.
     pub fn pack<'t>(texts: impl Iterator<Item = &'t [u8]>, buffer: &'a mut Vec<u8>) -> Option<Self> {
         buffer.clear();
         let mut count = 0;
@@ -50,7 +54,6 @@ impl<'a> Fields<'a> {
         is_valid.then_some(Self(Packed::new(bytes)))
     }
 
-    /// Their bytes.
     #[must_use]
     pub const fn bytes(self) -> &'a [u8] {
         self.0.bytes()
@@ -65,24 +68,23 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// An entry of a stream, to be read.
+/// A read-only view of a stream entry.
 #[derive(Debug, Clone, Copy)]
 pub struct Record<'a> {
-    /// Its ID.
     pub id: Id,
-    /// The node's names, unless the body has its own.
+    /// The node's shared field names, or `None` if the body has its own.
     names: Option<Packed<'a>>,
     body: Packed<'a>,
 }
 
 impl<'a> Record<'a> {
-    /// How many names and values it has together.
+    /// Returns the number of names plus the number of values.
     #[must_use]
     pub fn text_count(self) -> usize {
         self.body.len() * if self.names.is_some() { 2 } else { 1 }
     }
 
-    /// Its names and values, in turn.
+    /// Iterates over the names and values, alternating.
     pub fn texts(self) -> impl Iterator<Item = &'a [u8]> {
         let (mut names, mut body, mut is_name) = (self.names.map(Packed::iter), self.body.iter(), false);
         std::iter::from_fn(move || {
@@ -94,7 +96,7 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// Its fields as an effect carries them.
+    /// Returns the fields in the form that an effect carries, using `buffer` if they must be rebuilt.
     pub(super) fn fields<'b>(self, buffer: &'b mut Vec<u8>) -> Fields<'b>
     where
         'a: 'b,
@@ -108,23 +110,23 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Some entries in the order of their IDs.
+/// Consecutive entries in ID order.
 #[derive(Debug)]
 pub(super) struct Node {
-    /// The lowest and the highest ID that it has ever held.
+    /// The lowest and the highest ID that the node has ever held.
     pub(super) first: Id,
     pub(super) last: Id,
     bytes: Vec<u8>,
-    /// Where the names end, and where the entries begin.
+    /// The offsets at which the shared names end and the first entry starts.
     names_end: u32,
     start: u32,
-    /// How many entries it has, and how many it has ever taken.
+    /// The current number of entries, and the number ever added.
     live: u16,
     taken: u16,
 }
 
 impl Clone for Node {
-    /// Keeps the capacity, which the stream has counted.
+    /// Preserves the capacity, which the stream's memory count includes.
     fn clone(&self) -> Self {
         let mut bytes = Vec::with_capacity(self.bytes.capacity());
         bytes.extend_from_slice(&self.bytes);
@@ -133,7 +135,8 @@ impl Clone for Node {
 }
 
 impl Node {
-    /// A node with one entry. It will probably grow as large as the node before it.
+    /// Creates a node with one entry. Reserves the size of the previous node, `before`, which it will
+    /// probably reach.
     pub(super) fn new(id: Id, fields: Fields<'_>, before: Option<&Self>) -> Self {
         let expected = before.map_or(0, |node| node.bytes.len().min(NODE_BYTES_MAX));
         let needed =
@@ -184,7 +187,8 @@ impl Node {
         (self.last, self.live, self.taken) = (id, self.live + 1, self.taken + 1);
     }
 
-    /// Gives back spare capacity. It copies, because the allocator would keep a block that shrinks by less than half.
+    /// Releases spare capacity. Copies the bytes, because the allocator would keep a block that shrinks by
+    /// less than half.
     pub(super) fn shrink(&mut self) {
         let size = class(self.bytes.len());
         if size < self.bytes.capacity() {
@@ -198,7 +202,8 @@ impl Node {
         Records { names: self.names(), first_ms: self.first.ms, rest: &self.bytes[self.start as usize..] }
     }
 
-    /// The entries from an ID on. The walk to it would wait for one cache line after the other, so all are asked for first.
+    /// Returns the entries from `id` on. Prefetches the node first, because the scan would otherwise miss one
+    /// cache line after another.
     #[inline]
     pub(super) fn records_from(&self, id: Id) -> Records<'_> {
         let mut records = self.records();
@@ -209,7 +214,7 @@ impl Node {
         records
     }
 
-    /// Removes an entry; says whether it was there.
+    /// Removes an entry, and returns whether it existed.
     pub(super) fn remove(&mut self, id: Id) -> bool {
         let mut records = self.records_from(id);
         let from = self.bytes.len() - records.rest.len();
@@ -234,7 +239,7 @@ impl Node {
     }
 }
 
-/// The entries of a node, from the lowest on.
+/// An iterator over the entries of a node, in ID order.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Records<'a> {
     names: Packed<'a>,
@@ -243,7 +248,7 @@ pub(super) struct Records<'a> {
 }
 
 impl Records<'_> {
-    /// Goes on to the first entry that is not below an ID; says how many it has passed.
+    /// Skips the entries below `id`, and returns their number.
     #[inline]
     pub(super) fn skip_below(&mut self, id: Id) -> u16 {
         let (mut ahead, mut count) = (*self, 0);
@@ -280,7 +285,7 @@ pub(super) fn push_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Takes a number in LEB128 from the start of some bytes.
+/// Reads a LEB128 number from the start of `bytes`, and advances past it.
 #[inline]
 pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     let (mut number, mut shift) = (0, 0);

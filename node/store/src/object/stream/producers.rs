@@ -1,43 +1,43 @@
-//! What a stream remembers for idempotent XADD: which entry each producer's recent tokens have added.
+//! A stream's state for idempotent XADD: the entries that each producer's recent tokens added.
 
 use super::Id;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Estimates of what the B-trees take for one item, with their unused places.
+/// Estimates of the B-trees' memory per item, including unused capacity.
 const PRODUCER_BYTES: usize = 960;
 const TOKEN_BYTES: usize = 128;
 
 /// The settings and counters of idempotent XADD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Idempotency {
-    /// A token counts for so many seconds after the time in its entry's ID.
+    /// How many seconds a token stays valid after the time in its entry's ID.
     pub seconds: u64,
-    /// So many tokens are kept for each producer.
+    /// The maximum number of tokens kept per producer.
     pub tokens_max: u64,
-    /// How many tokens were ever recorded.
+    /// The number of tokens ever recorded.
     pub added: u64,
-    /// How many duplicates were ever refused.
+    /// The number of duplicates ever detected.
     pub duplicates: u64,
 }
 
 impl Idempotency {
-    /// Of a new stream.
+    /// The values for a new stream.
     pub const DEFAULT: Self = Self { seconds: 100, tokens_max: 100, added: 0, duplicates: 0 };
     /// The highest value of `seconds`.
     pub const SECONDS_MAX: u64 = 86_400;
     /// The highest value of `tokens_max`.
     pub const TOKENS_MAX: u64 = 10_000;
 
-    /// Whether the token of an entry no longer counts.
+    /// Returns whether the token of the entry `id` has expired.
     #[must_use]
     pub const fn has_expired(self, id: Id, now_ms: u64) -> bool {
         id.ms.saturating_add(self.seconds.saturating_mul(1000)) <= now_ms
     }
 }
 
-/// The tokens of one producer: at least one.
+/// The tokens of one producer. Never empty.
 #[derive(Debug, Clone, Default)]
 pub struct Producer {
     by_token: BTreeMap<Arc<[u8]>, Id>,
@@ -45,13 +45,13 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// The entry that a token has added.
+    /// Returns the ID of the entry that `token` added.
     #[must_use]
     pub fn get(&self, token: &[u8]) -> Option<Id> {
         self.by_token.get(token).copied()
     }
 
-    /// Its tokens, oldest first.
+    /// Iterates over the tokens, oldest first.
     pub fn tokens(&self) -> impl ExactSizeIterator<Item = (&[u8], Id)> {
         self.by_age.iter().map(|(id, token)| (&**token, *id))
     }
@@ -69,10 +69,9 @@ impl Producer {
 /// The producers of a stream.
 #[derive(Debug, Clone)]
 pub struct Producers {
-    /// Settings and counters.
     pub idempotency: Idempotency,
     by_name: BTreeMap<Arc<[u8]>, Producer>,
-    /// Each producer under the ID of its oldest token.
+    /// The producers, ordered by the ID of their oldest token.
     by_age: BTreeSet<(Id, Arc<[u8]>)>,
     bytes: usize,
 }
@@ -82,25 +81,24 @@ impl Producers {
         Self { idempotency, by_name: BTreeMap::new(), by_age: BTreeSet::new(), bytes: 0 }
     }
 
-    /// Whether the stream shows no trace of idempotent XADD.
+    /// Returns whether there are no tokens, and the settings and counters have their defaults.
     #[must_use]
     pub fn is_unused(&self) -> bool {
         self.idempotency == Idempotency::DEFAULT && self.by_name.is_empty()
     }
 
-    /// One producer.
     #[must_use]
     pub fn get(&self, name: &[u8]) -> Option<&Producer> {
         self.by_name.get(name)
     }
 
-    /// The producers from a name on.
+    /// Iterates over the producers from `name` on.
     pub fn from(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], &Producer)> + use<'_> {
         let rest = self.by_name.range::<[u8], _>((Bound::Included(name), Bound::Unbounded));
         rest.map(|(name, producer)| (&**name, producer))
     }
 
-    /// The oldest token of all: its producer, itself, and its entry.
+    /// Returns the producer name, token and entry ID of the oldest token.
     #[must_use]
     pub fn oldest(&self) -> Option<(&[u8], &[u8], Id)> {
         let (_, name) = self.by_age.first()?;
@@ -112,7 +110,7 @@ impl Producers {
         size_of::<Self>() + self.bytes
     }
 
-    /// Records a token with its entry, or forgets it.
+    /// Maps a producer's `token` to `id`, or removes the token if `id` is `None`.
     pub(super) fn set(&mut self, name: &[u8], token: &[u8], id: Option<Id>) {
         let (name, mut producer) =
             self.by_name.remove_entry(name).unwrap_or_else(|| (name.into(), Producer::default()));

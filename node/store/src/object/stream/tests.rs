@@ -1,4 +1,4 @@
-//! Streams against a plain model, their effects through the codec, and copies that are taken while they change.
+//! Compares streams with a plain model, encodes and decodes their effects, and copies them while they change.
 
 use super::{Activity, Change, Counters, Delivery, Fields, Id, Idempotency, Keep, Progress, Stream, Walk};
 use proptest::prelude::RngExt;
@@ -15,7 +15,7 @@ pub(crate) fn content(stream: &Stream) -> Vec<String> {
     all
 }
 
-/// Shows a change that a command might make to this stream.
+/// Generates a random change that a command could make to the stream.
 pub(crate) fn random_change(
     dice: &mut TestRng,
     Counters { last, added, .. }: Counters,

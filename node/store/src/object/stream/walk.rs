@@ -1,38 +1,39 @@
-//! A stream as the effects that rebuild it, in parts between which it may change.
+//! Emits a stream as the effects that rebuild it, in parts. The stream may change between parts.
 //!
-//! The walk goes by IDs and names, which no change moves, so it never has to start again. Whatever changes behind it is in
-//! the log, and whatever it has yet to reach is stated when it gets there.
+//! The walk resumes by ID and name, which no change affects, so it never has to restart. Changes to what it
+//! has passed are in the log, and everything else is emitted in its current state when the walk gets there.
 
 use super::{Change, Group, Id, Stream};
 use std::ops::Bound;
 
-/// What an effect costs beside its texts.
+/// The estimated size of an effect in bytes, excluding its strings.
 const OVERHEAD: usize = 48;
 
 type Name = Box<[u8]>;
 
-/// Where a walk goes on.
+/// The position at which a walk resumes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Walk(Stage);
 
-/// A range of IDs ends at the highest one that existed when the stage began: the log has the later ones.
+/// A stage of the walk. A range of IDs ends at the highest one that existed when the stage began, because
+/// later ones are in the log.
 #[derive(Debug, Clone, Default)]
 enum Stage {
     #[default]
     Counters,
     Entries(Id, Id),
-    /// The next group: the first, or the one after this.
+    /// The group after the named one, or the first group.
     Group(Option<Name>),
-    /// In a group, from a consumer on.
+    /// A group's name, and the consumer to resume at.
     Consumers(Name, Name),
     Pending(Name, Id, Id),
-    /// From a producer's token on.
+    /// The producer and token to resume at.
     Tokens(Name, Name),
     End,
 }
 
 impl Walk {
-    /// Shows about so many bytes of effects, at least one; says whether there may be more.
+    /// Calls `each` with about `bytes` of effects. Returns whether there may be more.
     pub(crate) fn part(&mut self, stream: &Stream, bytes: usize, each: &mut dyn FnMut(Change<'_>)) -> bool {
         let mut part = Part { stream, left: bytes.max(1), each };
         while part.left > 0 {

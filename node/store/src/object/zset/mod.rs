@@ -1,5 +1,5 @@
-//! Sorted sets: members with scores, in the order of (score, member). Packed into the entry while small; then a table by
-//! member and a tree by rank, which share the members' texts.
+//! Sorted sets: members with scores, ordered by (score, member). A small one is packed into its entry. A
+//! large one has a table by member and a tree by rank, which share the member strings.
 
 use super::packed::{self, Head, Packed};
 use super::ranked::Ranked;
@@ -13,37 +13,33 @@ use crate::raw::{Entry, class};
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// The type.
+/// The marker type that implements `Collection` for sorted sets.
 #[derive(Debug)]
 pub enum Zset {}
 
-/// How a sorted set changes.
+/// A change to a sorted set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// The member has this score.
+    /// Adds the member, or updates its score.
     Set {
-        /// The member.
         member: &'a [u8],
-        /// Its score.
         score: Score,
     },
-    /// The sorted set has this member no more.
     Remove {
-        /// The member.
         member: &'a [u8],
     },
 }
 
-/// Members with scores.
+/// A read-only view of a sorted set.
 #[derive(Debug, Clone, Copy)]
 pub enum View<'a> {
-    /// Sorted elements: the score's code, then the member.
+    /// Packed elements in order, each an encoded score followed by the member.
     Small(Packed<'a>),
-    /// Any size.
+    /// A table and a tree.
     Large(&'a Indexed),
 }
 
-/// Members by their names and by their ranks.
+/// A large sorted set, indexed by member and by rank.
 #[derive(Debug, Clone)]
 pub struct Indexed {
     members: Table<Scored>,
@@ -62,28 +58,28 @@ impl Keyed for Scored {
         &self.member
     }
 
-    /// The text has two counters before it.
+    /// Includes the two reference counts of the `Arc`.
     fn heap(&self) -> usize {
         class(self.member.len() + 16)
     }
 }
 
-/// An element as it is shown.
+/// A member and its score, as returned to readers.
 pub type Element<'a> = (&'a [u8], Score);
 
 #[inline]
 fn unpacked(bytes: &[u8]) -> Element<'_> {
-    // Always a score: nothing else is packed.
+    // Cannot fail: every packed element starts with a score.
     let (score, member) = Score::decode(bytes).unwrap_or((Score::ONE, b""));
     (member, score)
 }
 
-/// The order of a sorted set.
+/// Compares by score, then by member.
 fn order(a: Element<'_>, b: Element<'_>) -> Ordering {
     a.1.cmp(&b.1).then_with(|| a.0.cmp(b.0))
 }
 
-/// What lies in the entry of a small one with these elements, if they come in their order.
+/// Returns the inline value of a small sorted set with `elements`, or `None` if they are not in order.
 pub(super) fn of_sorted<'a>(elements: impl Iterator<Item = Element<'a>>) -> Option<Vec<u8>> {
     let mut inside = Vec::new();
     let put =
@@ -123,7 +119,7 @@ impl Collection for Zset {
     }
 }
 
-/// A packed member: its score, where it begins, and where the next one does.
+/// Returns the score of a packed `member`, its offset, and the offset of the next element.
 fn find(packed: Packed<'_>, member: &[u8]) -> Option<(Score, usize, usize)> {
     let mut at = 0;
     while let Some((bytes, next)) = packed.read(at) {
@@ -170,7 +166,8 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
         entry.splice(place, 0, &parts);
         return Done::Added;
     };
-    // Those between its old place and its new one move aside: the entry stays where it is, unless the score is of another length.
+    // Shift the elements between the old and the new position. The entry is not reallocated unless the
+    // encoded score changes its length.
     let (bytes, len) = (entry.inside_mut().unwrap_or_default(), next - at);
     let (between, to, place) =
         if place > at { (next..place, at, place - len) } else { (place..at, place + len, place) };
@@ -193,7 +190,7 @@ fn remove(entry: &mut Entry, member: &[u8]) -> Done {
 }
 
 impl<'a> View<'a> {
-    /// How many members there are.
+    /// Returns the number of members.
     #[must_use]
     pub fn len(self) -> usize {
         match self {
@@ -202,7 +199,6 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(self) -> bool {
         match self {
@@ -211,7 +207,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// As OBJECT ENCODING names it.
+    /// Returns the name that OBJECT ENCODING shows.
     #[must_use]
     pub const fn encoding(self) -> &'static str {
         match self {
@@ -220,7 +216,6 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A member's score.
     #[must_use]
     pub fn score(self, member: &[u8]) -> Option<Score> {
         match self {
@@ -229,7 +224,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A member's rank, counted from the lowest score.
+    /// Returns the rank of `member`, counted from the lowest score.
     #[must_use]
     pub fn rank(self, member: &[u8]) -> Option<usize> {
         match self {
@@ -241,7 +236,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// How many elements from the lowest on satisfy a condition that a prefix of them satisfies.
+    /// Returns the number of leading elements for which `before` is true, like `slice::partition_point`.
     pub fn partition(self, mut before: impl FnMut(Element<'_>) -> bool) -> usize {
         match self {
             Self::Small(packed) => packed.iter().map(unpacked).take_while(|element| before(*element)).count(),
@@ -249,7 +244,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The elements of the ranks from `begin` up to and without `end`, to be walked from either end.
+    /// Iterates over the elements with ranks in `begin..end`.
     #[must_use]
     pub fn range(self, begin: usize, end: usize) -> Range<'a> {
         let end = end.min(self.len());
@@ -263,7 +258,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// All elements in their order.
+    /// Iterates over all elements in order.
     #[must_use]
     pub fn iter(self) -> Range<'a> {
         self.range(0, self.len())
@@ -271,18 +266,17 @@ impl<'a> View<'a> {
 }
 
 impl Indexed {
-    /// An empty one with room for so many members.
+    /// Creates an empty sorted set with capacity for `count` members.
     pub(super) fn expecting(count: usize, hasher: &Hasher) -> Self {
         let blank = || Scored { member: Arc::default(), score: Score::ONE };
         Self { members: Table::expecting(count, hasher, blank), ranks: Ranked::default() }
     }
 
-    /// How many members there are.
     pub(super) const fn len(&self) -> usize {
         self.ranks.len()
     }
 
-    /// What it occupies beyond itself.
+    /// Returns the bytes used by the table and the tree.
     pub(super) fn memory(&self) -> usize {
         self.members.memory() + self.ranks.memory()
     }
@@ -299,7 +293,8 @@ impl Indexed {
         self.ranks.find(|there| order((&there.member, there.score), element))
     }
 
-    /// A member that is there keeps its place in the table: iterations do not lose it.
+    /// Adds `member` or updates its score. An existing member keeps its bucket, so iterations in progress do
+    /// not miss it.
     fn set(&mut self, member: &[u8], score: Score) -> Done {
         let Some(there) = self.members.get_mut(member) else {
             let element = Scored { member: member.into(), score };
@@ -326,22 +321,19 @@ impl Indexed {
     }
 }
 
-/// Walks a stretch of a sorted set from either end, but not from both.
+/// An iterator over a range of a sorted set. Use it from either end, but not from both.
 #[derive(Debug, Clone)]
 pub enum Range<'a> {
-    /// Of a packed one.
     Small(packed::Iter<'a>),
-    /// Of a large one.
     Large {
-        /// The set.
         large: &'a Indexed,
-        /// The first rank that was not shown yet.
+        /// The first remaining rank.
         begin: usize,
-        /// And the one behind the last.
+        /// One past the last remaining rank.
         end: usize,
-        /// What is left of the leaf at the front.
+        /// The remaining elements of the current leaf at the front.
         front: &'a [Scored],
-        /// And of the one at the back.
+        /// The remaining elements of the current leaf at the back.
         back: &'a [Scored],
     },
 }

@@ -1,4 +1,4 @@
-//! Random changes of a sorted set against a map, and where its form changes.
+//! Compares random changes of a sorted set with a map, and checks when its encoding changes.
 
 use super::*;
 use proptest::prelude::*;
@@ -88,7 +88,7 @@ fn a_member_keeps_its_place_in_a_large_set_when_its_score_changes() {
         Zset::change(zset, &hasher, Change::Set { member: &member(i), score: score(value) });
     };
     (0..900).for_each(|i| set(&mut zset, i, 1));
-    // Holes in all groups of the table.
+    // Leave holes in all groups of the table.
     for i in 600..900 {
         Zset::change(&mut zset, &hasher, Change::Remove { member: &member(i) });
     }

@@ -1,6 +1,7 @@
-//! Whole files: a head with the version, then keys one after the other with what belongs to each before it, then a checksum.
+//! RDB files: a header with the version, then the keys, each preceded by its metadata, then a checksum.
 //!
-//! What stands between keys begins with a number from 241 on, what begins a key with a smaller one ([`super::form`]).
+//! A record that begins with a byte of 241 or more is an opcode. A smaller byte is the type of a key's value
+//! ([`super::form`]).
 
 mod read;
 mod write;
@@ -8,33 +9,34 @@ mod write;
 pub use read::{Found, Reading, Trouble, read, stated};
 pub use write::Writing;
 
-/// What a file of Redis begins with, before four digits of its version; one of Valkey from 9 on, before three.
+/// The magic strings. Redis follows its magic with four version digits, and Valkey 9 and later with three.
 const REDIS: &[u8] = b"REDIS";
 const VALKEY: &[u8] = b"VALKEY";
-/// Head and version together.
+/// The length of the magic string and the version together.
 const HEAD: usize = 9;
 
-/// Of Valkey: the name of an import that is under way, and its slots. Redis has [`super::form::KEY_METADATA`] here.
+/// Valkey only: the name and the slots of a slot import in progress. Redis uses this byte for
+/// [`super::form::KEY_METADATA`].
 const SLOT_IMPORT: u8 = 243;
-/// Three numbers about a slot.
+/// Slot statistics: three numbers.
 const SLOT: u8 = 244;
-/// A library of functions.
+/// The source of a function library.
 pub(super) const FUNCTIONS: u8 = 245;
-/// What a module keeps beside its keys.
+/// A module's auxiliary data, which belongs to no key.
 const MODULE_ASIDE: u8 = 247;
-/// For how many seconds nobody has used the next key.
+/// The idle time of the next key, in seconds.
 const IDLE: u8 = 248;
-/// How often the next key is used.
+/// The access frequency of the next key.
 const FREQUENCY: u8 = 249;
-/// A name and what it says about the file.
+/// An auxiliary field: a name and a value.
 const ABOUT: u8 = 250;
-/// How many keys the database has, and how many of them expire.
+/// The number of keys in the database, and the number of keys with an expiry.
 const SIZES: u8 = 251;
-/// When the next key expires, in milliseconds.
+/// The expiry time of the next key, in milliseconds.
 const EXPIRES: u8 = 252;
-/// The same in seconds.
+/// The expiry time of the next key, in seconds.
 const EXPIRES_SECONDS: u8 = 253;
-/// Which database the next keys are in.
+/// Selects the database of the following keys.
 const DATABASE: u8 = 254;
-/// There is no more but the checksum.
+/// The end of the file. Only the checksum follows.
 const END: u8 = 255;

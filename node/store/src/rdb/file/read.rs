@@ -1,4 +1,4 @@
-//! Reads a file, whole or step by step.
+//! Reads an RDB file, all at once or incrementally.
 
 use super::{
     ABOUT, DATABASE, END, EXPIRES, EXPIRES_SECONDS, FREQUENCY, FUNCTIONS, HEAD, IDLE, MODULE_ASIDE, REDIS,
@@ -12,70 +12,63 @@ use crate::rdb::{Fault, Foreign, Origin, crc64, form, skip, stream};
 use capstan_base::slot::{Slot, SlotRange};
 use capstan_base::time::UnixMs;
 
-/// From this version on a checksum ends the file.
+/// The first RDB version whose files end with a checksum.
 const SUMMED_FROM: u16 = 5;
 
-/// What a file holds.
+/// An item read from an RDB file.
 #[derive(Debug)]
 pub enum Found<'a> {
-    /// A key with its value and expiry, which may be over.
+    /// A key with its value and its expiry time, which may be in the past.
     Key(Entry),
-    /// A key that cannot be kept here.
+    /// A key whose value Capstan cannot store.
     Foreign {
-        /// Its database.
         db: u8,
-        /// The key.
         key: &'a [u8],
-        /// What it holds.
+        /// The kind of value.
         what: Foreign,
-        /// When it expires.
         expires: Option<UnixMs>,
     },
-    /// The server was importing slots, and had only a part of their keys.
+    /// A slot import that was in progress, so the file has only some of the keys of these slots.
     Import {
-        /// What it calls the import.
+        /// The server's name for the import.
         name: &'a [u8],
-        /// The slots.
         slots: Vec<SlotRange>,
     },
-    /// The source text of a library of functions.
+    /// The source of a function library.
     Functions(&'a [u8]),
 }
 
-/// Why a file was not read to its end.
+/// Why an RDB file could not be read to its end.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
-    /// It begins like none.
-    #[error("this is no RDB file")]
+    /// The header is missing or invalid.
+    #[error("not an RDB file")]
     NoFile,
-    /// It is newer than this program.
-    #[error("version {0} of the format is not known here")]
+    /// The file's version is unknown to this program.
+    #[error("unsupported RDB version {0}")]
     Version(u16),
-    /// Something in it makes no sense.
+    /// An opcode record or a key's name cannot be decoded.
     #[error("byte {at}: {fault}")]
     Between {
-        /// Where.
+        /// The record's byte offset in the file.
         at: usize,
-        /// What.
         fault: Fault,
     },
-    /// A key's value makes no sense, or is of a type that says nothing of its end.
+    /// A key's value is malformed, or has an unknown type that cannot be skipped.
     #[error("byte {at}, key {}: {fault}", key.escape_ascii())]
     Key {
-        /// Where.
+        /// The record's byte offset in the file.
         at: usize,
-        /// The key.
         key: Box<[u8]>,
-        /// What.
         fault: Fault,
     },
-    /// It is not what was written.
-    #[error("the checksum is wrong")]
+    /// The checksum does not match the contents.
+    #[error("checksum mismatch")]
     Sum,
 }
 
-/// Reads a file and shows what is in it; says how many bytes it has, as a log of commands may follow it. What was shown
-/// counts for nothing if there is trouble in the end.
+/// Reads a file and calls `visit` for each item. Returns the file's length in bytes, because a command log
+/// may follow it. After an error, the caller must discard the items that it has received.
 pub fn read(bytes: &[u8], hasher: &Hasher, mut show: impl FnMut(Found<'_>)) -> Result<usize, Trouble> {
     let (mut reading, mut at) = Reading::begin(bytes, hasher)?;
     while !reading.has_ended() {
@@ -85,7 +78,7 @@ pub fn read(bytes: &[u8], hasher: &Hasher, mut show: impl FnMut(Found<'_>)) -> R
 }
 
 impl Trouble {
-    /// Whether the file may be sound, and newer than this program.
+    /// Returns whether the file may be valid, but written in a format newer than this program.
     pub const fn may_be_newer(&self) -> bool {
         matches!(
             self,
@@ -95,13 +88,14 @@ impl Trouble {
         )
     }
 
-    /// Whether all may be well if the bytes go on.
+    /// Returns whether the input ended within a record, so that reading may succeed with more bytes.
     pub const fn wants_more(&self) -> bool {
         matches!(self, Self::Between { fault: Fault::Short, .. } | Self::Key { fault: Fault::Short, .. })
     }
 }
 
-/// What a file that begins so states about itself under this name.
+/// Returns the value of the auxiliary field named `field` among those that directly follow the header.
+/// `bytes` is the beginning of the file.
 pub fn stated(bytes: &[u8], fact: &str) -> Option<Vec<u8>> {
     let mut input = Input::new(bytes.get(HEAD..).unwrap_or_default());
     let next = || {
@@ -111,7 +105,7 @@ pub fn stated(bytes: &[u8], fact: &str) -> Option<Vec<u8>> {
     std::iter::from_fn(next).find(|(name, _)| **name == *fact.as_bytes()).map(|(_, text)| text.to_vec())
 }
 
-/// What begins with a smaller number is a key.
+/// The lowest opcode. A record that begins with a smaller byte is a key.
 const SLOT_AND_ABOVE: u8 = 241;
 
 fn head(bytes: &[u8]) -> Result<(Origin, u16), Trouble> {
@@ -127,23 +121,23 @@ fn head(bytes: &[u8]) -> Result<(Origin, u16), Trouble> {
     if Origin::of(version) == Some(magic) { Ok((magic, version)) } else { Err(Trouble::Version(version)) }
 }
 
-/// A file that is being read.
+/// An incremental reader of an RDB file.
 pub struct Reading<'h> {
     origin: Origin,
     version: u16,
     hasher: &'h Hasher,
-    /// How many bytes were read, and their checksum.
+    /// The number of bytes read so far. `sum` is their checksum.
     at: usize,
     sum: u64,
     has_ended: bool,
-    /// What is known of the next key.
+    /// The database of the next key. The following fields also apply to that key.
     db: u8,
     expires: Option<UnixMs>,
     active_times: Option<Vec<u8>>,
 }
 
 impl<'h> Reading<'h> {
-    /// Reads the head, and says how long it is.
+    /// Reads the header, and returns the reader and the header's length.
     pub fn begin(bytes: &[u8], hasher: &'h Hasher) -> Result<(Self, usize), Trouble> {
         let (origin, version) = head(bytes)?;
         let sum = crc64::update(0, &bytes[..HEAD]);
@@ -163,18 +157,18 @@ impl<'h> Reading<'h> {
         ))
     }
 
-    /// Whether the end of the file was read.
+    /// Returns whether the end of the file has been read.
     pub const fn has_ended(&self) -> bool {
         self.has_ended
     }
 
-    /// Reads the next thing, with which the bytes begin, and says how long it is. Trouble leaves everything as it was.
+    /// Reads the record at the start of `bytes` and returns its length. An error leaves the reader unchanged.
     pub fn step(&mut self, bytes: &[u8], mut show: impl FnMut(Found<'_>)) -> Result<usize, Trouble> {
         let (mut input, at) = (Input::new(bytes), self.at);
         let between = |fault| Trouble::Between { at, fault };
         match input.byte().map_err(between)? {
             END => {
-                // Who does not sum writes 0.
+                // A server with checksums disabled writes 0.
                 let sum = if self.version >= SUMMED_FROM { input.array().map_err(between)? } else { [0; 8] };
                 if ![0, crc64::update(self.sum, &[END])].contains(&u64::from_le_bytes(sum)) {
                     return Err(Trouble::Sum);
@@ -202,7 +196,8 @@ impl<'h> Reading<'h> {
         match decode::value(form, self.origin, input, place) {
             Ok(mut entry) => {
                 if let Some(times) = self.active_times.take() {
-                    // Another tool may have removed the key that they belong to, and left the field.
+                    // Errors are ignored: another tool may have removed the stream and left its auxiliary
+                    // field.
                     let _ = stream::activity::restore(&mut entry, &times);
                 }
                 if expires.is_some() {
@@ -219,7 +214,7 @@ impl<'h> Reading<'h> {
         Ok(())
     }
 
-    /// What stands between keys.
+    /// Reads the record that the opcode `code` introduces.
     fn between(
         &mut self,
         code: u8,
@@ -257,7 +252,7 @@ impl<'h> Reading<'h> {
             DATABASE => {
                 let db = u8::try_from(input.number()?);
                 self.db =
-                    db.map_err(|_| Fault::Corrupt("a database has a number beyond all that there are"))?;
+                    db.map_err(|_| Fault::Corrupt("database number out of range"))?;
                 Ok(())
             }
             unknown => Err(Fault::Unknown(unknown)),
@@ -269,7 +264,7 @@ fn slot(input: &mut Input<'_>) -> Result<Slot, Fault> {
     u16::try_from(input.number()?).ok().and_then(Slot::new).ok_or(Fault::Corrupt("a slot is out of range"))
 }
 
-/// A time before 1970 is as over as 1970 is.
+/// Converts a timestamp. A time before 1970 becomes 0, which is equally in the past.
 fn time(ms: i64) -> UnixMs {
     UnixMs(ms.try_into().unwrap_or(0))
 }

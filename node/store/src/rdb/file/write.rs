@@ -1,20 +1,20 @@
-//! Writes a file piece by piece, for who cannot hold it whole.
+//! Writes an RDB file incrementally, so that the caller need not hold all of it in memory.
 
 use super::{ABOUT, DATABASE, END, EXPIRES, REDIS};
 use crate::Entry;
 use crate::rdb::{VERSION, crc64, encode, functions, output, stream};
 
-/// A file that is being written.
+/// An incremental writer of an RDB file.
 #[derive(Debug)]
 pub struct Writing {
     out: Vec<u8>,
-    /// Of all that was taken.
+    /// The checksum of all bytes that `take` has returned.
     sum: u64,
     db: Option<u8>,
 }
 
 impl Writing {
-    /// Begins a file; each fact about it has a name.
+    /// Starts a file with these auxiliary fields, each a name and a value.
     #[must_use]
     pub fn new(about: &[(&str, &str)]) -> Self {
         let mut out = REDIS.to_vec();
@@ -27,12 +27,12 @@ impl Writing {
         Self { out, sum: 0, db: None }
     }
 
-    /// The source of a library of functions. Redis has these before the first key.
+    /// Appends the source of a function library. Redis writes libraries before the first key.
     pub fn library(&mut self, source: &[u8]) {
         functions::put(&mut self.out, source);
     }
 
-    /// One key more. None may come twice.
+    /// Appends a key. The caller must not append the same key twice.
     pub fn key(&mut self, entry: &Entry) {
         let out = &mut self.out;
         if self.db != Some(entry.db()) {
@@ -51,20 +51,20 @@ impl Writing {
         encode::entry(entry, Some(entry.key()), out);
     }
 
-    /// How many bytes wait to be taken.
+    /// Returns the number of buffered bytes.
     #[must_use]
     pub const fn size(&self) -> usize {
         self.out.len()
     }
 
-    /// Takes what was written since the last time.
+    /// Returns the buffered bytes and empties the buffer.
     #[must_use]
     pub fn take(&mut self) -> Vec<u8> {
         self.sum = crc64::update(self.sum, &self.out);
         std::mem::take(&mut self.out)
     }
 
-    /// The end of the file.
+    /// Returns the remaining bytes of the file, including the end marker and the checksum.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         self.out.push(END);

@@ -1,8 +1,9 @@
-//! The active times of consumers, for a stream of type 19, which has no place for them.
+//! Stores consumers' active times next to a stream of type 19, which has no field for them.
 //!
-//! Type 21 has, but Redis 7.0 would refuse every payload and every file with a consumer whose last read found nothing. So
-//! they travel beside the value, where other servers ignore them: in a field before the key in a file, and behind the value
-//! in a payload. Each consumer has eight bytes, in the order of the groups' names and then of their own.
+//! Type 21 has such a field, but Redis 7.0 cannot read it, and would reject every payload or file with a
+//! consumer whose last read found nothing. So the times are stored where other servers ignore them: in an
+//! auxiliary field before the key in a file, and after the value in a payload. Each consumer takes eight
+//! bytes, ordered by group name and then by consumer name.
 
 use super::{NONE, oldest_form};
 use crate::Entry;
@@ -10,10 +11,10 @@ use crate::object::Object;
 use crate::object::stream::{Activity, Change};
 use crate::rdb::{Fault, form, output};
 
-/// The name of the field.
+/// The name of the auxiliary field.
 pub(in crate::rdb) const FIELD: &[u8] = b"capstan-active-times";
 
-/// The field's name and content, if the value is a stream that needs it.
+/// Returns the encoded name and value of the field, or `None` unless `entry` is a stream that needs it.
 pub(in crate::rdb) fn field(entry: &Entry) -> Option<Vec<u8>> {
     let Some(Object::Stream(stream)) = entry.object() else { return None };
     let all = || stream.groups().flat_map(|(_, group)| group.consumers()).map(|(_, it)| it.activity);
@@ -25,9 +26,9 @@ pub(in crate::rdb) fn field(entry: &Entry) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Gives the consumers of a stream the times in the field's content.
+/// Sets the active times of a stream's consumers from `times`, the field's value.
 pub(in crate::rdb) fn restore(entry: &mut Entry, times: &[u8]) -> Result<(), Fault> {
-    const UNFIT: Fault = Fault::Corrupt("the active times do not fit the consumers of a stream");
+    const UNFIT: Fault = Fault::Corrupt("the active times do not match the consumers of a stream");
     let Some(Object::Stream(stream)) = entry.object_mut() else { return Err(UNFIT) };
     let groups: Vec<Vec<u8>> = stream.groups().map(|(name, _)| name.to_vec()).collect();
     let (times, rest) = times.as_chunks::<8>();

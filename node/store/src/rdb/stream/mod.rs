@@ -1,4 +1,4 @@
-//! Streams as Redis writes them: types 15, 19, 21, 26 and 27, each of which adds to the one before.
+//! The RDB encoding of streams: types 15, 19, 21, 26 and 27, each of which adds to the one before.
 //!
 //! ```text
 //! nodes:      count, each: first ID (a text of 16 bytes), listpack
@@ -6,7 +6,7 @@
 //! groups:     count, each: name, last ID, [19: entries read], pending, consumers, [27: IDs without an owner]
 //! pending:    count, each: raw ID, delivery time, delivery count
 //! consumers:  count, each: name, seen time, [21: active time], raw IDs
-//! [26:        seconds, tokens a producer, producers with their tokens, tokens added, duplicates]
+//! [26:        seconds, tokens per producer, producers with their tokens, tokens added, duplicates]
 //!
 //! listpack:   live entries, deleted entries, number of names, names, 0, entries
 //! entry:      flags, ms and seq as differences from the first ID, [own names: their number], texts, number of items
@@ -21,7 +21,7 @@ mod write;
 pub(super) use read::read;
 pub(super) use write::{oldest_form, write};
 
-/// Flags of an entry: it was deleted; it has the names of its node.
+/// Entry flags: the entry was deleted; the entry uses the field names of its node.
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
 /// Stands for an unknown number of entries read, and for a consumer that was never active.

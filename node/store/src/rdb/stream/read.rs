@@ -1,4 +1,4 @@
-//! Reads a stream, and refuses one that contradicts itself.
+//! Decodes a stream, and rejects one that is inconsistent.
 
 use super::{DELETED, NONE, SAME_NAMES};
 use crate::object::packed;
@@ -11,17 +11,18 @@ use crate::rdb::{Fault, form};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// The entries of a node may be so many times as long as the node once each has its names again. A node of Redis' default
-/// size has 100 entries, so it stays below this whatever its names are.
+/// The maximum factor by which a node may grow when the shared field names are copied into each entry. A node
+/// of Redis' default size has 100 entries, so it stays below this limit.
 const EXPANSION_MAX: usize = 256;
-/// No node of that size shares longer names than these between entries.
+/// Maximum total length of the field names that the entries of a default-sized node can share.
 const SHARED_NAMES_MAX: usize = 4096;
-/// A node whose names are not shared grows only by the digits of its integers.
+/// The maximum growth factor of a node with longer field names. These are not shared, so the node grows only
+/// by the digits of its integers.
 const EXPANSION_UNSHARED_MAX: usize = 4;
 
-const BAD_NODE: Fault = Fault::Corrupt("a node of a stream does not hold what it says");
+const BAD_NODE: Fault = Fault::Corrupt("corrupt stream node");
 
-/// Reads a stream of one of the five forms.
+/// Decodes a stream in any of its five forms.
 pub(in crate::rdb) fn read(form: u8, input: &mut Input<'_>) -> Result<Stream, Fault> {
     let (mut stream, mut highest) = (Stream::default(), Id::MIN);
     for _ in 0..input.count()? {
@@ -31,12 +32,12 @@ pub(in crate::rdb) fn read(form: u8, input: &mut Input<'_>) -> Result<Stream, Fa
     let (len, last) = (input.number()?, id(input)?);
     let mut counters = Counters { last, max_deleted: Id::MIN, added: len };
     if form >= form::STREAM_2 {
-        // The first ID follows from the entries.
+        // Skip the first ID, which follows from the entries.
         id(input)?;
         (counters.max_deleted, counters.added) = (id(input)?, input.number()?);
     }
     if len != stream.entries.len() as u64 || last < highest {
-        return Err(Fault::Corrupt("the length or the last ID of a stream does not fit its entries"));
+        return Err(Fault::Corrupt("the length or the last ID of a stream does not match its entries"));
     }
     stream.apply(Change::Counters(counters));
     for _ in 0..input.count()? {
@@ -67,7 +68,7 @@ fn integer(items: &mut Items<'_>) -> Result<i64, Fault> {
     }
 }
 
-/// A number of things that follow in the listpack. None is allocated before it is read.
+/// Reads a count of following listpack items. The caller must not allocate for items before reading them.
 fn count(items: &mut Items<'_>) -> Result<usize, Fault> {
     u32::try_from(integer(items)?).map(|count| count as usize).map_err(|_| BAD_NODE)
 }
@@ -118,8 +119,8 @@ fn name<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, Fault> {
 }
 
 fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), Fault> {
-    const TWICE: Fault = Fault::Corrupt("a group, a consumer or a pending entry of a stream is there twice");
-    const NO_OWNER: Fault = Fault::Corrupt("the pending entries of a group are not those of its consumers");
+    const TWICE: Fault = Fault::Corrupt("duplicate group, consumer or pending entry in a stream");
+    const NO_OWNER: Fault = Fault::Corrupt("the pending entries of a group do not match those of its consumers");
     let (group, last) = (&*name(input)?, id(input)?);
     let read = match form {
         form::STREAM_1 => stream.added_up_to(last),
@@ -170,7 +171,7 @@ fn producers(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), Fault> {
         for _ in 0..input.count()? {
             let (token, id) = (&*input.text()?, id(input)?);
             if stream.producers().get(producer).is_some_and(|producer| producer.get(token).is_some()) {
-                return Err(Fault::Corrupt("an idempotent ID of a stream is there twice"));
+                return Err(Fault::Corrupt("duplicate idempotent ID in a stream"));
             }
             stream.apply(Change::Token { producer, token, id: Some(id) });
         }

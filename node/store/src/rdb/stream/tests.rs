@@ -1,4 +1,4 @@
-//! Streams through their RDB forms, whole and damaged.
+//! Tests that encode and decode streams, intact and damaged.
 
 use super::{oldest_form, read, write};
 use crate::Entry;
@@ -13,13 +13,13 @@ use crate::rdb::{Fault, file, form, output, payload};
 use proptest::prelude::RngExt;
 
 fn written(stream: &Stream) -> (u8, Vec<u8>) {
-    // Type 19 would need the active times beside it.
+    // Type 19 would need the active times in a separate field.
     let (form, mut bytes) = (oldest_form(stream).max(form::STREAM_3), Vec::new());
     write(stream, form, &mut bytes);
     (form, bytes)
 }
 
-/// A file keeps the order of released entries, but not their ranks.
+/// Renumbers the released entries from zero, because the encoding keeps their order but not their ranks.
 fn ranked_from_zero(mut stream: Stream) -> Stream {
     for (group, it) in stream.clone().groups() {
         for (rank, id) in it.released().enumerate() {
@@ -30,7 +30,7 @@ fn ranked_from_zero(mut stream: Stream) -> Stream {
     stream
 }
 
-/// Whatever is accepted can be written, and is read back the same.
+/// Checks that a stream which decodes can be encoded again and round-trips.
 fn check_if_accepted(form: u8, bytes: &[u8]) {
     if let Ok(stream) = read(form, &mut Input::new(bytes)) {
         let (form, bytes) = written(&stream);
@@ -93,7 +93,7 @@ fn the_active_times_of_a_stream_of_type_19_come_back_from_a_payload_and_from_a_f
     assert_eq!(same, 1);
 }
 
-/// A stream of type 15 with one node, whose first ID is 1-0.
+/// Decodes a stream of type 15 with one node, whose first ID is 1-0.
 fn with_node(items: &str, len: u8, last_ms: u8, groups: &[u8]) -> Result<usize, Fault> {
     let (mut bytes, mut packing) = (vec![1], Packing::default());
     items.split(' ').for_each(|item| packing.push(item.as_bytes()));
@@ -171,7 +171,7 @@ fn fuzzing_stream_payloads_finds_no_panic() {
         for form in [form::STREAM_1, form::STREAM_2, form::STREAM_3, form::STREAM_4, form::STREAM_5] {
             check_if_accepted(form, bytes);
         }
-        // Random bytes rarely get past the first node, so they also serve as edits of a sound stream.
+        // Random bytes rarely get past the first node, so they are also used as edits to a valid stream.
         let mut edited = sound.1.clone();
         for [high, low, byte] in bytes.as_chunks().0.iter().take(3) {
             edited[usize::from(u16::from_be_bytes([*high, *low])) % sound.1.len()] = *byte;

@@ -1,11 +1,12 @@
-//! Writes a stream in the oldest form that holds all of it.
+//! Encodes a stream in the oldest form that can represent it.
 
 use super::{NONE, SAME_NAMES};
 use crate::object::stream::{Group, Id, Producers, Record, Stream};
 use crate::rdb::listpack::Packing;
 use crate::rdb::{form, output};
 
-/// The oldest form from that of Redis 7.0 on that holds a stream, with [`super::activity`] beside it.
+/// Returns the oldest form, starting with that of Redis 7.0, that can represent `stream` with the help of
+/// [`super::activity`].
 pub(in crate::rdb) fn oldest_form(stream: &Stream) -> u8 {
     if stream.groups().any(|(_, group)| group.released().len() > 0) {
         form::STREAM_5
@@ -16,7 +17,7 @@ pub(in crate::rdb) fn oldest_form(stream: &Stream) -> u8 {
     }
 }
 
-/// Appends a stream in a form from 19 on.
+/// Appends `stream` in `form`, which must be 19 or later.
 pub(in crate::rdb) fn write(stream: &Stream, form: u8, out: &mut Vec<u8>) {
     output::number(out, stream.entries.node_count() as u64);
     stream.entries.by_node().for_each(|records| node(records, out));

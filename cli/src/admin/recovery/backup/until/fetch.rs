@@ -1,7 +1,8 @@
-//! A shard's log, a segment at a time, from whichever node has the next batch on its disk.
+//! Fetches a shard's log one segment at a time, from any node that has the next batch on disk.
 //!
-//! The present primary says where each epoch began. That gives every batch its position, and a frame with that position is the
-//! right one wherever it is found (I6): a tail that a failover has given up is never asked for.
+//! The current primary reports where each epoch began. That determines the position of every batch, and a
+//! frame with that position is the right one on any node (I6). A tail that a failover discarded is therefore
+//! never requested.
 
 use crate::admin::peer::{Frame, Peer, Reply, Request, wire};
 use crate::admin::view::View;
@@ -10,7 +11,7 @@ use crate::output::Ended;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardId};
 use capstan_proto::topology::ShardRow;
 
-/// The first batch of each epoch.
+/// The position of the first batch of each epoch.
 pub(super) struct Lineage(pub(super) Vec<Position>);
 
 impl Lineage {
@@ -19,7 +20,7 @@ impl Lineage {
         Some(Position { epoch: start.epoch, batch: BatchNumber(batch) })
     }
 
-    /// Those that follow a batch and each other in this log.
+    /// Returns the leading `frames` that continue this log after `batch` without a gap.
     fn behind(&self, mut batch: u64, frames: impl Iterator<Item = Frame>) -> Vec<Frame> {
         let follows = |frame: &Frame| {
             batch = batch.saturating_add(1);
@@ -34,9 +35,10 @@ pub(super) struct Fetch<'a> {
     view: &'a View,
     shard: ShardId,
     lineage: &'a Lineage,
-    /// Whoever gave last, the members, and then all others: they may have been members.
+    /// The nodes to try, in order: the last one that had frames, the shard's members, and then all others,
+    /// which may be former members.
     nodes: Vec<NodeId>,
-    /// What has become of those that are not asked again.
+    /// The errors of the nodes that failed and are no longer tried.
     pub(super) failures: Vec<String>,
 }
 
@@ -48,7 +50,8 @@ impl<'a> Fetch<'a> {
         Self { ask, view, shard: shard.id, lineage, nodes, failures: Vec::new() }
     }
 
-    /// Some frames behind a batch; or the batch behind which somebody has more, if there is one.
+    /// Returns some frames that directly follow `batch`. If no node has them, the error holds the next batch
+    /// after which the log is available again, if there is one.
     pub(super) async fn behind(&mut self, batch: u64) -> Result<Vec<Frame>, Option<u64>> {
         let first = self.lineage.0.first().and_then(|start| start.batch.0.checked_sub(1));
         let next = self.lineage.position(batch.saturating_add(1)).ok_or(first)?;

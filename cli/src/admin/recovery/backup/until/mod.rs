@@ -1,7 +1,10 @@
-//! `--until`: of a backup and the logs that nodes have kept, another backup is made, which is then restored like any (decision 0025).
+//! Point-in-time recovery (`--until`): builds a new backup from a base backup and the WALs that nodes have
+//! retained. The result is restored like any other backup
+//! (`docs/internals/decisions/0025-the-log-tells-the-time.md`).
 //!
-//! Each log is read twice ([`fetch`]): to learn where it stood at the time, and with which slots ([`timeline`]); then for the effects
-//! of just these. Nothing in the cluster changes here.
+//! Each shard's log is read twice ([`fetch`]). The first pass finds its position and its slots at the target
+//! time ([`timeline`]), and the second copies the effects of those slots. This module changes nothing in the
+//! cluster.
 
 mod fetch;
 mod timeline;
@@ -23,14 +26,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use timeline::Timeline;
 
-/// A primary's clock that is further from this machine's is told of.
+/// A warning is printed if a primary's clock differs from this machine's by more than this.
 const SKEW_MAX_MS: u64 = 500;
-/// People are told so many runs of slots that are missing.
+/// Maximum number of missing slot ranges listed in an error.
 const NAMED_MAX: usize = 8;
-/// A block ends with the frame that takes it beyond this.
+/// The target size of a block. A block ends with the frame that reaches this size.
 const BLOCK_BYTES: usize = 4 << 20;
 
-/// The directory of the backup of that time. One that an earlier try has made is taken: the logs may be gone by now.
+/// Builds the backup for the time `until` and returns its directory. A backup built by an earlier attempt is
+/// reused, because the WALs may be gone by now.
 pub(super) async fn backup(
     args: &RestoreArgs,
     until: UnixMs,
@@ -58,13 +62,13 @@ struct Making<'a> {
     until: UnixMs,
 }
 
-/// A shard's log, after the first reading.
+/// A shard's log, as known after the first pass.
 struct Log<'a> {
     shard: &'a ShardRow,
-    /// The file of the backup that it follows.
+    /// The shard number and the file in the base backup that this log continues, if there is one.
     file: Option<(u32, &'a Data)>,
     lineage: Lineage,
-    /// It has no hole behind this batch.
+    /// The log has no gap after this batch. The second pass starts here.
     from: u64,
     timeline: Timeline,
 }
@@ -103,7 +107,7 @@ impl<'a> Making<'a> {
             let file = file.and_then(|it| Some((it.number, it.data.as_ref()?)));
             let timeline = Timeline::new(self.until, 0, Slot::all().collect());
             let mut log = Log { shard, file, lineage: Lineage(Vec::new()), from: 0, timeline };
-            // It matters only if the shard had slots at that time.
+            // A failure matters only if the shard had slots at the target time.
             troubles.extend(
                 self.follow(&mut log)
                     .await
@@ -136,7 +140,8 @@ impl<'a> Making<'a> {
         draft.finish(&manifest).await
     }
 
-    /// Reads a log up to the time: from the backup's cut, or from wherever it is kept if the shard had no slots then.
+    /// Runs the first pass over a log, up to the target time. It starts at the backup's cut, or at the oldest
+    /// retained batch if the shard had no slots in the backup.
     async fn follow(&self, log: &mut Log<'a>) -> Result<(), Ended> {
         log.lineage = self.lineage(log.shard).await?;
         if let Some((_, Data { position, .. })) = log.file {
@@ -202,7 +207,8 @@ impl<'a> Making<'a> {
         self.base.slots().flat_map(SlotRange::slots).collect()
     }
 
-    /// The slots that each log gives; or why that is not all, and which time can be had.
+    /// Returns the slots to take from each log. If some slots are not covered, the error explains why and
+    /// suggests a time that can be restored.
     fn share(&self, logs: &[Log<'_>], troubles: &[String]) -> Result<Vec<Vec<SlotRange>>, Ended> {
         let (timelines, needed) =
             (Vec::from_iter(logs.iter().map(|log| &log.timeline)), self.slots_of_base());
@@ -226,7 +232,8 @@ impl<'a> Making<'a> {
         })
     }
 
-    /// Fills a shard's file with what the backup and the log up to its stamp say of its slots.
+    /// Writes a shard's file: the effects for its slots from the base backup, then those from the log up to
+    /// its last stamp before the target time.
     async fn write(
         &self,
         log: &Log<'_>,

@@ -1,7 +1,7 @@
-//! Which slots a shard's log can give for which times, and who gives which. Pure.
+//! Determines which slots each shard's log can restore at which times, and picks a log for each slot. Pure.
 //!
-//! The intuition: a slot that moves is written to its target's log from nothing. So all of a slot is in the backup and the log of
-//! the one shard that has it in the end, wherever it has been, and no two logs have to be brought into an order.
+//! A migrated slot is written to its target's log from scratch. The base backup and the log of the slot's
+//! final owner therefore contain the whole slot, wherever it was before, and logs never have to be merged.
 
 use crate::admin::peer::{LogRecord, Stamp};
 use capstan_proto::env::UnixMs;
@@ -9,43 +9,48 @@ use capstan_proto::slot::{Slot, SlotRange};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// A stamp stands for the time up to the next one if that comes within so long. A later one may be of a clock that has jumped.
+/// A stamp covers the time up to the next stamp if that follows within this interval. A longer gap may mean
+/// that the clock has jumped.
 const GAP_MAX_MS: u64 = 2000;
 
-/// For the times behind `from`, and up to `to`, a log gives these slots.
+/// The slots that a log can restore for times after `from`, up to and including `to`.
 struct Span {
     from: UnixMs,
     to: UnixMs,
     slots: Vec<SlotRange>,
 }
 
-/// A log, as far as it was read.
+/// The times and slots that a log covers, as far as it has been read.
 pub(super) struct Timeline {
+    /// The target time.
     until: UnixMs,
-    /// Slots that may hold what neither the backup has nor the log since, and the batch that last made them fewer.
+    /// Slots that may hold data that is in neither the base backup nor the log read so far.
     unknown: BTreeSet<Slot>,
+    /// The last batch that emptied one of the `unknown` slots, or the batch after which reading began. Stamps
+    /// for earlier positions are ignored.
     learnt: u64,
     /// The last batch that changed anything.
     changed: u64,
     spans: Vec<Span>,
-    /// The last one before the time, with those of its slots that are known; blank at first, and behind a hole.
+    /// The last stamp before the target time, limited to slots that are not `unknown`. It is the default
+    /// value at first and after a gap.
     pub(super) stamp: Stamp,
-    /// All that was acknowledged before this is in the log up to that stamp.
+    /// Every write acknowledged before this time is in the log up to `stamp`.
     pub(super) complete: UnixMs,
-    /// Behind this batch the shard had nothing, for the last time.
+    /// The last batch after which the shard had no slots or parts of slots.
     pub(super) bare: u64,
-    /// The log has reached the time.
+    /// Whether the log has been read up to the target time.
     pub(super) is_over: bool,
 }
 
 impl Timeline {
-    /// Of a log behind this batch.
+    /// Creates a timeline for a log that is read starting after `batch`.
     pub(super) fn new(until: UnixMs, batch: u64, unknown: BTreeSet<Slot>) -> Self {
         let (spans, stamp, complete, is_over) = Default::default();
         Self { until, unknown, learnt: batch, changed: batch, spans, stamp, complete, bare: 0, is_over }
     }
 
-    /// The log is missing up to this batch.
+    /// Records a gap in the log that ends with `batch`.
     pub(super) fn skip(&mut self, batch: u64) {
         (self.unknown, self.learnt, self.changed) = (Slot::all().collect(), batch, batch);
         self.stamp = Stamp::default();
@@ -69,7 +74,7 @@ impl Timeline {
             self.unknown.clear();
         }
         next.slots.retain(|run| self.unknown.range(run.first..=run.last).next().is_none());
-        // Under a clock that is set back, or a next primary's that is behind, time stands still.
+        // Keep time monotonic, even if the clock was set back or the next primary's clock is behind.
         let before = self.spans.last().map_or(UnixMs(0), |span| UnixMs(span.to.0.saturating_sub(1)));
         let time = next.time.clamp(before, self.until);
         let is_same = self.changed <= self.stamp.position.batch.0 && next.slots == self.stamp.slots;
@@ -97,14 +102,14 @@ impl Timeline {
         (time <= span.to).then_some(&span.slots)
     }
 
-    /// Whether its stamp stands for the time that is wanted.
+    /// Returns whether `stamp` is valid for the target time.
     pub(super) fn reaches(&self) -> bool {
         self.slots_at(self.until).is_some() && self.stamp != Stamp::default()
     }
 }
 
-/// The slots that each log gives, or those of the needed ones that none does. Of two that have a slot, the one with the newer
-/// cluster state has got it from the other.
+/// Returns the slots to take from each log, or as an error the `needed` slots that no log has. If two logs
+/// have a slot, the one with the newer cluster state wins, because it received the slot from the other.
 pub(super) fn share(
     timelines: &[&Timeline],
     needed: &BTreeSet<Slot>,
@@ -119,7 +124,7 @@ pub(super) fn share(
     if needed.is_subset(&given) { Ok(shares) } else { Err(SlotRange::of(&(needed - &given))) }
 }
 
-/// The latest time for which they give all that is needed.
+/// Returns the latest time at which `timelines` cover all `needed` slots.
 pub(super) fn latest(timelines: &[&Timeline], needed: &BTreeSet<Slot>) -> Option<UnixMs> {
     let ends = BTreeSet::from_iter(timelines.iter().flat_map(|timeline| &timeline.spans).map(|span| span.to));
     ends.into_iter().rfind(|time| {
@@ -132,8 +137,12 @@ pub(super) fn latest(timelines: &[&Timeline], needed: &BTreeSet<Slot>) -> Option
 mod tests {
     use super::*;
 
-    /// Logs in words, a batch each: `w` writes to the one slot and `e` empties it; `+T` is a stamp with it, `-T` one without, `bT`
-    /// a bare one; `?` is missing. Which log gives the slot up to which batch, or the latest time that can be had.
+    /// Runs a recovery over `logs`, written with one word per batch. `w` writes to the only slot and `e`
+    /// empties it. `+T` is a stamp at time T with the slot, `-T` one without it, and `bT` a bare one. `?` is
+    /// a missing batch.
+    ///
+    /// Returns the index of the chosen log and its last batch, or as an error the latest time that can be
+    /// restored.
     fn restored(until: u64, logs: &[&str]) -> Result<(usize, u64), Option<u64>> {
         let slot = Slot::of_key(b"k");
         let timelines = Vec::from_iter(logs.iter().enumerate().map(|(place, log)| {

@@ -1,35 +1,37 @@
-//! Which slots go where, so that each holder has its share of a load. Pure.
+//! Computes the slot moves that give each shard its share of the load. Pure.
 //!
-//! Who has too much gives to who has too little, from the end of what it has, so that slots stay in runs. Where all slots weigh
-//! the same, that is exact and no plan moves fewer. Where they do not, a slot may be too heavy to fit anywhere: then single slots
-//! change hands for as long as that brings two holders nearer to their shares. However often a slot changes hands in here, it
-//! moves once.
+//! Shards above their share give slots to shards below it, starting from their highest slots so that ranges
+//! stay contiguous. If all slots have the same load, the result is exact and uses the fewest moves. Otherwise
+//! a slot may be too heavy to fit anywhere, and single slots are then reassigned for as long as that brings
+//! two shards closer to their shares. A slot moves at most once, however often it is reassigned during the
+//! computation.
 
 use capstan_proto::slot::Slot;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Each change of hands makes it better, so they end by themselves; this many are four for each slot.
+/// Maximum number of single-slot reassignments: four per slot. Each one improves the balance, so the loop
+/// also ends without this limit.
 const CHANGES_MAX: usize = 65_536;
 
-/// A shard, as far as this concerns it.
+/// A shard's weight and slots, as input to balancing.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Holder {
-    /// Its share, beside the weights of the others. 0: it is to have no slot at all.
+    /// The shard's weight relative to the others. With 0 it must end up with no slots.
     pub(super) weight: u32,
-    /// In order, each with its load.
+    /// The shard's slots in ascending order, each with its load.
     pub(super) slots: Vec<(Slot, u64)>,
 }
 
-/// The slots that go from one holder to another, by their places in the list.
+/// The slots to move, keyed by the `(from, to)` indexes of the shards in the input.
 pub(super) type Moves = BTreeMap<(usize, usize), BTreeSet<Slot>>;
 
-/// A holder while slots change hands.
+/// A shard's working state while slots are reassigned.
 #[derive(Default)]
 struct Hand {
     holder: Holder,
     share: i128,
-    /// What it has beyond its share; below 0 what it lacks.
+    /// The load above `share`; negative if the shard is below its share.
     over: i128,
 }
 
@@ -48,7 +50,8 @@ impl Hand {
     }
 }
 
-/// Nothing if everybody is within so many percent of its share, or if nobody has a weight.
+/// Returns the moves that balance `shards`. There are none if every shard is within `percent` percent of its
+/// share, or if all weights are 0.
 pub(super) fn moves(holders: &[Holder], percent: f64) -> Moves {
     let mut hands = hands(holders);
     let near = |hands: &[Hand]| hands.iter().all(|hand| hand.is_near(percent));
@@ -79,8 +82,8 @@ fn places<'h>(holders: impl Iterator<Item = &'h Holder>) -> BTreeMap<Slot, usize
         .collect()
 }
 
-/// Shares are whole numbers: what is left over when they are rounded down stays with those who have it, and first
-/// with those who then need no move at all.
+/// Computes each shard's share. Shares are rounded down, and the remainder goes to the fullest shards,
+/// starting with those that then need no move at all.
 fn hands(holders: &[Holder]) -> Vec<Hand> {
     let load = |holder: &Holder| holder.slots.iter().map(|(_, load)| i128::from(*load)).sum::<i128>();
     let total: i128 = holders.iter().map(load).sum();
@@ -112,7 +115,8 @@ fn neediest(hands: &[Hand]) -> Option<usize> {
     (0..hands.len()).filter(|at| hands[*at].holder.weight > 0).min_by_key(|at| hands[*at].over)
 }
 
-/// One gives what it has too much, to those first who lack most.
+/// Distributes the excess of the shard at index `at`, starting with the shards that are furthest below their
+/// share.
 fn give(hands: &mut [Hand], at: usize) {
     let mut giver = std::mem::take(&mut hands[at]);
     for taker in fullest_first(hands).into_iter().rev() {
@@ -129,7 +133,8 @@ fn give(hands: &mut [Hand], at: usize) {
     hands[at] = giver;
 }
 
-/// Hands over what fits. Empty slots go along where they lie between two that go: that costs nothing, and keeps a run whole.
+/// Moves to `taker` the slots that fit both its deficit and the excess of `giver`. Empty slots between two
+/// moved slots move too, which costs nothing and keeps the range contiguous.
 fn fill(giver: &mut Hand, taker: &mut Hand) {
     let (mut kept, mut empty, mut in_run) = (Vec::new(), Vec::new(), false);
     while let Some(slot @ (_, load)) = giver.holder.slots.pop() {
@@ -149,7 +154,8 @@ fn fill(giver: &mut Hand, taker: &mut Hand) {
     giver.holder.slots = kept.into_iter().chain(empty).rev().collect();
 }
 
-/// Who lacks most gets one slot that is lighter than what lies between it and the slot's holder. Nothing if there is none.
+/// Gives the shard that is furthest below its share one slot whose load is less than the difference in excess
+/// between the two shards. Returns `None` if there is no such slot.
 fn change_hands(hands: &mut [Hand]) -> Option<()> {
     let taker = neediest(hands)?;
     let (giver, at) = fullest_first(hands).into_iter().find_map(|giver| {

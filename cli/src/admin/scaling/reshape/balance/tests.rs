@@ -1,4 +1,4 @@
-//! What holds of every plan, whatever the shards hold and weigh.
+//! Properties of balancing that hold for any loads and weights.
 
 use super::{Holder, Moves, moves};
 use capstan_proto::slot::{Slot, SlotRange};

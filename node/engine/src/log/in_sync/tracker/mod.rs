@@ -1,8 +1,9 @@
-//! Whom a strict primary waits for, and which in-sync set it proposes (I7, rules `wait-before-proposing`, `acks-per-epoch`). Pure.
+//! Decides which replicas a strict primary waits for, and which in-sync set it proposes (I7, rules
+//! `wait-before-proposing`, `acks-per-epoch`). Pure.
 //!
-//! The primary waits for every replica that is in the set, or may come to be. A replica that has nearly caught up is waited
-//! for first, and proposed once it has everything that was acknowledged before. A stalled one is waited for until its removal
-//! is committed.
+//! The primary waits for every replica that is in the set or may join it. It starts waiting for a replica
+//! that has nearly caught up, and proposes it once it has every write that was acknowledged before. It keeps
+//! waiting for a stalled replica until its removal is committed.
 
 use crate::log::follower::FollowerStatus;
 use capstan_proto::env::Boot;
@@ -13,24 +14,25 @@ use capstan_proto::settings::STALLED_MEMBER_TIMEOUT;
 use capstan_proto::topology::Topology;
 use std::time::Duration;
 
-/// Looks that are further apart than this mean that this process was paused.
+/// A longer gap between two reviews means that this process was suspended.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
-/// A replica has nearly caught up if it has what was newest one or two such periods ago. Clients may wait as long when it joins.
+/// The longest sampling period for "nearly caught up": a replica qualifies if it has the batch that was
+/// newest one or two periods ago. Clients may wait that long when it joins.
 const NEAR_MAX: Duration = Duration::from_millis(250);
 
-/// What the cluster state says to the primary of a strict shard.
+/// The parts of the cluster state that the primary of a strict shard needs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Orders {
     epoch: ShardEpoch,
     set: InSyncSet,
-    /// The running replicas, each with whether the state knows of its complete copy.
+    /// The running replicas, each with whether the cluster state records it as in sync.
     replicas: Vec<(Member, bool)>,
     min: usize,
     stall_limit: Duration,
 }
 
 impl Orders {
-    /// Nothing unless this incarnation leads a strict shard.
+    /// Returns `None` unless this incarnation is the primary of a strict shard.
     #[must_use]
     pub fn of(topology: &Topology, node: NodeId, incarnation: Incarnation) -> Option<Self> {
         let shard = topology.led_by(node)?;
@@ -53,11 +55,11 @@ impl Orders {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Stage {
-    /// Replies that are on their way out may not have seen yet that it is waited for.
+    /// The replica was just added. Replies that are already being sent may not have waited for it.
     Noticed,
-    /// No reply for a batch after this one has left without it.
+    /// No reply for a later batch than this one was sent without waiting for the replica.
     Joining(u64),
-    /// It is in the set, or in a proposal that may still be committed.
+    /// The replica is in the set, or in a proposal that may still be committed.
     Bound,
 }
 
@@ -65,9 +67,9 @@ enum Stage {
 struct Awaited {
     member: Member,
     stage: Stage,
-    /// The newest batch that it has acknowledged in this epoch; 0 before its first acknowledgement.
+    /// The newest batch that the replica has acknowledged in this epoch; 0 before its first acknowledgement.
     acked: u64,
-    /// A batch that it lacks, and since when.
+    /// A batch that the replica has not acknowledged, and since when it has been outstanding.
     owes: Option<(u64, Boot)>,
     is_stalled: bool,
 }
@@ -78,7 +80,7 @@ impl Awaited {
     }
 }
 
-/// The in-sync set as a primary keeps it.
+/// A primary's view of its in-sync set.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Tracker {
     rules: Rules,
@@ -86,14 +88,14 @@ pub struct Tracker {
     awaited: Vec<Awaited>,
     proposal: Option<InSyncSet>,
     last_look: Boot,
-    /// Whoever has acknowledged this batch has nearly caught up.
+    /// A replica that has acknowledged this batch has nearly caught up.
     near: u64,
-    /// The batch that will be that next, and when it was the newest.
+    /// The next value of `near`, and the time at which that batch was the newest.
     next_near: Option<(u64, Boot)>,
 }
 
 impl Tracker {
-    /// Of a node that leads no strict shard.
+    /// Creates the tracker of a node that is not a strict primary.
     #[must_use]
     pub fn new(rules: Rules) -> Self {
         Self {
@@ -107,7 +109,7 @@ impl Tracker {
         }
     }
 
-    /// A newer cluster state has come. [`Self::look`] follows before anything is read.
+    /// Applies a new cluster state. Call [`Self::review`] before reading any result.
     pub fn follow(&mut self, orders: Option<Orders>) {
         let before = self.orders.take();
         if before.as_ref().map(|it| it.epoch) != orders.as_ref().map(|it| it.epoch) {
@@ -115,7 +117,8 @@ impl Tracker {
         }
         let Some(orders) = orders else { return };
         if before.is_none_or(|before| before.set.revision != orders.set.revision) {
-            // No earlier proposal can be committed any more. Whoever was bound has been waited for all along.
+            // No earlier proposal can be committed any more. Bound replicas have been waited for all along,
+            // so they need not catch up again.
             self.proposal = None;
             let unbound = self.awaited.iter_mut().filter(|it| it.stage == Stage::Bound);
             unbound.for_each(|it| it.stage = Stage::Joining(0));
@@ -129,7 +132,7 @@ impl Tracker {
         self.orders = Some(orders);
     }
 
-    /// A replica has acknowledged a batch on a link of this epoch (I5).
+    /// Records that a replica has acknowledged `batch` on a connection of `epoch` (I5).
     pub fn acked(&mut self, epoch: ShardEpoch, member: Member, batch: u64) {
         if self.orders.as_ref().is_some_and(|orders| orders.epoch == epoch)
             && let Some(known) = self.awaited.iter_mut().find(|it| it.member == member)
@@ -138,12 +141,13 @@ impl Tracker {
         }
     }
 
-    /// Decides who joins and who leaves. `newest` is the newest batch that a reply may depend on, read after the outcome of the
-    /// previous look was put in force.
+    /// Decides which replicas join or leave the set. `newest` is the newest batch that a reply may depend on,
+    /// and must be read after the result of the previous review took effect.
     pub fn look(&mut self, followers: &[FollowerStatus], newest: u64, now: Boot) {
         let Some(orders) = self.orders.take() else { return };
         let looked = std::mem::replace(&mut self.last_look, now);
-        // A primary that was paused has not read what its replicas said meanwhile.
+        // A primary that was suspended has not read its replicas' acknowledgements yet, so it must not blame
+        // them.
         let was_paused = now.since(looked) > PAUSE_MIN;
         for it in &mut self.awaited {
             let owed = it.owes.filter(|(batch, _)| it.acked < *batch && !was_paused);
@@ -151,7 +155,7 @@ impl Tracker {
             it.is_stalled = owed.is_some_and(|(_, since)| now.since(since) >= orders.stall_limit)
                 || !orders.is_running(it.member);
             if let Some((batch, _)) = owed.filter(|_| it.is_stalled) {
-                // It does not join again before it has made up for that.
+                // The replica must reach this batch before it can rejoin.
                 self.near = self.near.max(batch);
             }
             if it.stage == Stage::Noticed {
@@ -164,7 +168,7 @@ impl Tracker {
             let member = Member { node: follower.who, incarnation: follower.incarnation };
             let is_near = follower.is_level && follower.acked >= near.max(1);
             match self.awaited.iter_mut().find(|it| it.member == member) {
-                // Its acknowledgement may have been counted just before it was noticed.
+                // Its acknowledgement may have arrived just before it was added to `awaited`.
                 Some(known) => known.acked = known.acked.max(follower.acked),
                 None if is_near && orders.is_running(member) => {
                     self.awaited.push(Awaited::new(member, Stage::Noticed, follower.acked));
@@ -176,11 +180,12 @@ impl Tracker {
         self.orders = Some(orders);
     }
 
-    /// The batch that a replica must have to be waited for. Under steady writes a distant one, or one that syncs a slow disk, never
-    /// has the newest.
+    /// Returns the batch that a replica must have before the primary waits for it. This lags behind `newest`,
+    /// which a distant replica or one with a slow disk never reaches under steady writes.
     fn near(&mut self, newest: u64, now: Boot, period: Duration) -> u64 {
         let Some((batch, since)) = self.next_near else {
-            // Whoever follows a shard that becomes strict counts at once, so that no write is refused.
+            // When a shard becomes strict, its current followers qualify immediately, so that no write is
+            // refused.
             (self.near, self.next_near) = (newest, Some((newest, now)));
             return 0;
         };
@@ -201,18 +206,20 @@ impl Tracker {
         let bound = || self.awaited.iter().filter(|it| it.stage == Stage::Bound);
         let mut members: Vec<Member> = bound().filter(|it| !it.is_stalled).map(|it| it.member).collect();
         members.sort_unstable();
-        // A replica that was proposed and has stalled is let go only by a new revision, even one with the same members.
+        // A proposed replica that has stalled is dropped only by a new revision, so propose one even if the
+        // members are unchanged.
         let is_settled = members == orders.set.members && bound().count() == members.len();
         self.proposal = (!is_settled).then_some(InSyncSet { revision: orders.set.revision, members });
     }
 
-    /// Whether this node leads a strict shard.
+    /// Returns whether this node is the primary of a strict shard.
     #[must_use]
     pub const fn is_strict(&self) -> bool {
         self.orders.is_some()
     }
 
-    /// The newest batch that everybody who is waited for has acknowledged: replies leave up to there.
+    /// Returns the newest batch that all awaited replicas have acknowledged. Replies up to that batch may be
+    /// sent.
     #[must_use]
     pub fn gate(&self) -> u64 {
         let Some(orders) = self.orders.as_ref().filter(|_| self.rules.on(Rule::RepliesWaitForInSync)) else {
@@ -231,14 +238,15 @@ impl Tracker {
         self.orders.as_ref().is_some_and(|orders| self.awaited.len() < orders.min)
     }
 
-    /// Whether that is so, or will be once the stalled members are removed: then new writes are refused.
+    /// Returns whether fewer than `min-in-sync` awaited replicas are healthy, in which case new writes are
+    /// refused.
     #[must_use]
     pub fn refuses_writes(&self) -> bool {
         let healthy = self.awaited.iter().filter(|it| !it.is_stalled).count();
         self.orders.as_ref().is_some_and(|orders| healthy < orders.min)
     }
 
-    /// The set that should replace the revision that it names, and the epoch in which this node says so.
+    /// Returns this primary's epoch and the proposed set, whose `revision` is the one that it should replace.
     #[must_use]
     pub fn proposal(&self) -> Option<(ShardEpoch, InSyncSet)> {
         Some((self.orders.as_ref()?.epoch, self.proposal.clone()?))

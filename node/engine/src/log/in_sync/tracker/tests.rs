@@ -1,4 +1,4 @@
-//! The tracker, step by step.
+//! Step-by-step tests of the in-sync tracker.
 
 use super::*;
 use capstan_proto::ids::SpawnToken;
@@ -55,7 +55,7 @@ impl Primary {
         self.tracker.acked(EPOCH, member, acked);
     }
 
-    /// Looks after so many milliseconds, and says which members it proposes.
+    /// Runs a review `ms` milliseconds later, and returns the proposed members.
     fn after(&mut self, ms: u64) -> Option<Vec<Member>> {
         self.now = self.now.after(Duration::from_millis(ms));
         self.tracker.look(&self.followers, self.newest, self.now);

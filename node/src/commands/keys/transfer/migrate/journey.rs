@@ -1,4 +1,5 @@
-//! The keys of one MIGRATE on their way: read, sent, and removed if they are as they were sent.
+//! One running MIGRATE: reads the keys, sends them, and deletes those that have not changed since they were
+//! read.
 
 use super::Order;
 use super::part::{Packed, Part};
@@ -22,25 +23,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the client hears when a key may not be removed.
+/// Errors for the cases in which keys cannot be deleted from this node.
 const CHANGED: &str = "a key was changed while it was sent: it stays here, and the target has its old value";
 const NOT_OURS: &str =
-    "this node serves the keys no more and has removed none: the target may have them, too";
-const CRASHED: &str = "the node could not go on: keys that were sent may be here, too";
+    "this node no longer serves the keys and has not removed them: the target may also have them";
+const CRASHED: &str = "internal error: keys that were sent may also still be on this node";
 
-/// To forget more keys than this takes too long for an I/O worker.
+/// Dropping a job with more keys than this takes too long for an I/O worker.
 const MANY: usize = 1024;
 
-/// A key that has begun its way.
+/// A key that is being migrated.
 struct Traveller {
     key: Box<[u8]>,
     slot: Slot,
     hash: u64,
-    /// When it expires, if ever.
     expires: Option<UnixMs>,
-    /// Tells whether anything has changed it since it was read.
+    /// Detects changes to the key after it was read.
     watched: Watched,
-    /// The target has it.
+    /// Whether the target has acknowledged the key.
     arrived: bool,
 }
 
@@ -50,22 +50,22 @@ impl Traveller {
     }
 }
 
-/// All of them. When this is dropped nobody waits for them any more.
+/// The state of one MIGRATE command. Dropping it releases the writers that wait for its keys.
 pub(super) struct Journey {
     core: Arc<NodeCore>,
     order: Order,
     db: u8,
     way: Arc<Way>,
-    /// What this node could do with their slots when they began.
+    /// The keys' slots, with this node's access to each when the command started.
     slots: Vec<(Slot, Access)>,
     travellers: Vec<Traveller>,
-    /// So many were read.
+    /// The number of keys read so far.
     read: usize,
-    /// The first thing that went wrong.
+    /// The first error, if any.
     failure: Option<Error>,
 }
 
-/// Whoever writes to a key on its way waits no longer, whatever time the command names.
+/// Maximum time that a write to a migrating key waits, whatever the command's timeout.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Drop for Journey {
@@ -81,7 +81,7 @@ impl Drop for Journey {
 }
 
 impl Journey {
-    /// The keys are there, and their lanes are held.
+    /// Starts to migrate `keys`. They must exist, and their lanes must be held.
     pub(super) fn begin(
         core: Arc<NodeCore>,
         order: Order,
@@ -110,7 +110,7 @@ impl Journey {
         Box::new(Self { core, order, db, way, slots, travellers, read: 0, failure: None })
     }
 
-    /// Reads the next keys, whose lanes are held.
+    /// Reads the next keys into a part. Their lanes must be held.
     pub(super) fn next_part(&mut self, data: &mut Data<'_>) -> Part {
         let (mut part, now) = (Part::default(), data.now());
         while let Some(traveller) = self.travellers.get_mut(self.read).filter(|_| !part.is_full()) {
@@ -129,7 +129,8 @@ impl Journey {
         part
     }
 
-    /// Removes what has arrived, if nothing has changed it; says whether that was so for all. The lanes are held.
+    /// Deletes the acknowledged keys that have not changed. Returns `false` if any has changed other than by
+    /// expiring. The lanes must be held.
     fn remove(&mut self, data: &mut Data<'_>) -> bool {
         let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
         for traveller in self.travellers.iter().filter(|traveller| traveller.arrived) {
@@ -141,7 +142,7 @@ impl Journey {
             }
         }
         for traveller in unchanged {
-            // It may have been named twice.
+            // The command may list a key twice.
             if data.peek(traveller.key()).is_some() {
                 data.apply(traveller.key(), Change::DELETE);
                 data.notify(Class::GENERIC, "del", traveller.key());
@@ -150,7 +151,7 @@ impl Journey {
         all
     }
 
-    /// From the first key that was read to the answer.
+    /// Runs the migration, starting with the part that has already been read, and returns the reply.
     pub(super) async fn run(self: Box<Self>, first: Part) -> Answer {
         match self.travel(first).await {
             Some((mut journey, stamp)) => {
@@ -164,7 +165,8 @@ impl Journey {
         }
     }
 
-    /// `None`: a thread has panicked, and the keys have stayed.
+    /// Sends all parts and deletes the keys. Returns `None` if a thread panicked, in which case the keys
+    /// remain.
     async fn travel(mut self: Box<Self>, mut part: Part) -> Option<(Box<Self>, Stamp)> {
         let mut target = None;
         while !part.is_empty() {
@@ -180,12 +182,13 @@ impl Journey {
             part = next.map(|(part, _)| part).unwrap_or_default();
         }
         let mut removes = !self.order.copy && self.travellers.iter().any(|traveller| traveller.arrived);
-        // Else their removal could be on this disk before they are on that one.
+        // Make the target sync first. Otherwise the deletion could be durable here before the keys are
+        // durable there.
         if removes && self.core.engine.log.journal().is_on() {
             if let Some(to) = &mut target
                 && let Err(error) = to.sync().await
             {
-                // Rather than BUSYKEY, which says that the others have gone.
+                // This replaces an earlier BUSYKEY, which would imply that the other keys were moved.
                 (self.failure, target) = (Some(error), None);
             }
             removes = target.is_some();
@@ -194,7 +197,7 @@ impl Journey {
             self.core.targets.keep(self.order.to.clone(), target, self.core.now());
         }
         if !removes && self.core.engine.log.in_sync().is_of_strict_shard() {
-            // Any answer but NOKEY says that a key was there, which is a read (I8).
+            // Any reply other than NOKEY reveals that a key existed, so it counts as a read (I8).
             let (journey, looked) = self.go_on(|_, _| ()).await?;
             return Some((journey, looked.map(|((), stamp)| stamp).unwrap_or_default()));
         }
@@ -210,12 +213,12 @@ impl Journey {
         Some((self, stamp))
     }
 
-    /// The client hears of the first failure only.
+    /// Records an error. Only the first one is returned to the client.
     fn fail(&mut self, error: Error) {
         self.failure.get_or_insert(error);
     }
 
-    /// Sends a part, and reads what the target says of each key.
+    /// Sends a part, and reads the target's reply for each key.
     async fn send(&mut self, to: &mut Option<Target>, part: Part) -> Result<(), Error> {
         let command = match self.core.engine.mode {
             Mode::Cluster => "RESTORE-ASKING",
@@ -260,7 +263,8 @@ impl Journey {
         Ok(())
     }
 
-    /// Does something with the keys, whose lanes are taken anew. Nothing, if this node serves them no more.
+    /// Locks the keys' lanes again and calls `act`. The inner option is `None` if this node no longer serves
+    /// the keys, and the outer one if the thread panicked.
     async fn go_on<T: Send + 'static>(
         mut self: Box<Self>,
         act: fn(&mut Self, &mut Data<'_>) -> T,

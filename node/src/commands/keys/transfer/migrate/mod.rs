@@ -1,21 +1,24 @@
-//! MIGRATE: keys go to another server, which restores them, and are removed here.
+//! MIGRATE: restores keys on another server, and then deletes them here.
 //!
-//! The keys' lanes are held while the keys are read, and again while they are removed: never while the other server is waited
-//! for. In between writes to them wait, for the command's own time limit at most, and reads go on ([`crate::store::moving`]).
-//! What can come between, and what becomes of it:
+//! The keys' lanes are locked while the keys are read, and again while they are deleted, but never while
+//! waiting for the target. In between, reads proceed, and writes to the keys wait for at most the command's
+//! timeout ([`crate::store::moving`]). These cases can arise:
 //!
-//! | | |
-//! | --- | --- |
-//! | a key is changed all the same (the writer has waited for too long; FLUSHALL, SWAPDB, a pushed element that BLMOVE takes there) | it stays as it is, and the client is told that the target has its old value |
-//! | it expires | it is gone here, and there in a moment |
-//! | this node's lease ends, or another one leads | nothing is removed: the next primary has the keys, as the target has |
-//! | the lease comes back | what was not changed meanwhile, by whomever, is removed; everything else stays |
-//! | the target is silent or slow | so long as each step is in time it goes on; else what was acknowledged is removed (but see the next row), the rest stays |
-//! | the power goes | what is in a log on disk here is removed only when a Capstan with a log has synced it; if it cannot be asked, all stays |
-//! | it has closed the connection that was kept | the part is sent once more over a new one |
-//! | it is this very server | it would wait for itself: refused before a key is sent |
-//! | the client leaves | everything goes on: others see its outcome |
-//! | within EXEC | refused there: nothing waits for another server while lanes are held |
+//! * A key is changed anyway (by a writer whose wait timed out, by FLUSHALL or SWAPDB, or by a blocked BLMOVE
+//!   that pushes to it). The key stays, and the client gets an error that the target has the old value.
+//! * A key expires. It disappears here, and shortly afterwards on the target.
+//! * This node's lease ends, or another node becomes the primary. Nothing is deleted, so both the next
+//!   primary and the target have the keys.
+//! * The lease is regained. Keys that have not changed meanwhile are deleted, and all others stay.
+//! * The target is slow or unresponsive. The command continues while each step meets the timeout. Otherwise
+//!   the acknowledged keys are deleted (subject to the next item), and the rest stay.
+//! * Power fails. To survive this, a node with a WAL deletes keys only after a Capstan target with a WAL has
+//!   synced them. If the target cannot be asked to sync, all keys stay.
+//! * The target has closed a cached connection. The current part is sent again over a new connection.
+//! * The target is this server. It would wait for itself, so the command is rejected before any key is sent.
+//! * The client disconnects. The command still runs to completion.
+//! * The command is inside EXEC. It is rejected, because lanes must not be held while waiting for another
+//!   server.
 
 mod journey;
 mod part;
@@ -32,27 +35,26 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The argument that is the key, or empty where several are listed.
+/// The index of the key argument, which is empty if KEYS is used.
 const KEY: usize = 3;
-/// The first option.
+/// The index of the first option.
 const OPTIONS: usize = 6;
-/// So long is a step of the target waited for if the command does not say.
+/// The timeout for each step with the target if the command's timeout is not positive.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// And never longer.
 const PATIENCE_MAX_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// What a command line asks for.
+/// The parsed arguments of MIGRATE.
 pub(super) struct Order {
     to: Arc<Address>,
-    /// How long each step of the target may take.
+    /// The timeout for each step with the target.
     patience: Duration,
-    /// The keys stay here, too.
+    /// COPY: keep the keys on this node.
     copy: bool,
-    /// They take the place of what the target has.
+    /// REPLACE: overwrite existing keys on the target.
     replace: bool,
 }
 
-/// How many values stand behind a word among the options.
+/// Returns the number of values that follow the option at `at`.
 fn values(args: Args<'_>, at: usize) -> usize {
     if args.is(at, "AUTH") {
         1
@@ -63,24 +65,25 @@ fn values(args: Args<'_>, at: usize) -> usize {
     }
 }
 
-/// The places of the options' words. KEYS is the last: everything behind it is a key.
+/// Returns the indices of the option keywords. KEYS is the last, because all arguments after it are keys.
 fn options(args: Args<'_>) -> impl Iterator<Item = usize> {
     let next = move |at: &usize| (!args.is(*at, "KEYS")).then(|| at + 1 + values(args, *at));
     std::iter::successors(Some(OPTIONS), next).take_while(move |at| *at < args.len())
 }
 
-/// The key that stands alone.
+/// Returns the range of the single key argument. The range is empty if KEYS is used.
 pub(super) fn single_key(args: Args<'_>) -> Range<usize> {
     if options(args).any(|at| args.is(at, "KEYS")) { 0..0 } else { KEY..KEY + 1 }
 }
 
-/// The keys that are listed. None if there is a single one as well, which is an error.
+/// Returns the range of the arguments after KEYS. The range is empty without KEYS, or if a single key is
+/// given too, which is an error.
 pub(super) fn listed_keys(args: Args<'_>) -> Range<usize> {
     let word = options(args).find(|at| args.is(*at, "KEYS") && args.at(KEY).is_empty());
     word.map_or(0..0, |at| at + 1..args.len())
 }
 
-/// The arguments that nobody else may see.
+/// Returns the indices of the credentials, which logs and MONITOR must hide.
 pub(super) fn secrets(args: Args<'_>) -> Vec<usize> {
     options(args).flat_map(|at| at + 1..at + 1 + values(args, at)).collect()
 }
@@ -113,7 +116,7 @@ impl Order {
         };
         let to = Address {
             host: String::from_utf8_lossy(args.at(1)).into_owned(),
-            // Nobody listens on port 0: that is told like any other place where nobody does.
+            // An invalid port becomes 0, which fails like any other port without a listener.
             port: std::str::from_utf8(args.at(2)).ok().and_then(|port| port.parse().ok()).unwrap_or(0),
             db: args.int(4)?,
             login: password.map(|password| user.into_iter().chain([password]).map(Into::into).collect()),

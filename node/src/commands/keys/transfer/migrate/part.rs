@@ -1,21 +1,22 @@
-//! What is sent to another server at a time: some keys, each as the command that restores it there. Pure.
+//! A part of a MIGRATE: the keys that are sent to the target in one round trip, encoded as RESTORE commands.
 
 use crate::rdb::payload;
 use crate::resp::{Reply, Resp};
 
-/// No key is added to so many bytes. More is in memory only for a value that is larger by itself, and then once.
+/// A part is full at this many bytes. A single larger value exceeds the limit, but is held in memory only
+/// once.
 const BYTES: usize = 1 << 20;
-/// Nor to so many keys: while they are sent nobody reads what the target answers.
+/// A part is full at this many keys, because the target's replies are not read while a part is being sent.
 const KEYS: usize = 1024;
-/// A longer value is sent from where it was written.
+/// A value of at least this many bytes is sent from its own buffer, without being copied.
 const APART: usize = 64 * 1024;
 
-/// A key, ready to go.
+/// A serialized key.
 struct Parcel {
     key: Box<[u8]>,
-    /// In milliseconds; 0 is for ever.
+    /// The time to live in milliseconds, or 0 for no expiry.
     ttl: u64,
-    /// Its value, without the checksum.
+    /// The serialized value, without the checksum.
     payload: Vec<u8>,
 }
 
@@ -23,15 +24,15 @@ struct Parcel {
 #[derive(Default)]
 pub(super) struct Part {
     parcels: Vec<Parcel>,
-    /// Which of the command's keys they are.
+    /// The index of each key among the command's keys.
     numbers: Vec<usize>,
     bytes: usize,
 }
 
-/// The same as bytes.
+/// A part encoded as commands.
 pub(super) struct Packed {
     pub(super) pieces: Vec<Vec<u8>>,
-    /// Which key each answer is about.
+    /// The index of the key that each reply refers to.
     pub(super) numbers: Vec<usize>,
 }
 
@@ -44,7 +45,7 @@ impl Part {
         self.bytes >= BYTES || self.numbers.len() >= KEYS
     }
 
-    /// Whether to pack it would keep an I/O worker for long.
+    /// Returns whether packing the part would take too long for an I/O worker.
     pub(super) const fn is_heavy(&self) -> bool {
         self.bytes >= APART
     }

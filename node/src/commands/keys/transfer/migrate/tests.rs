@@ -1,4 +1,4 @@
-//! MIGRATE against servers that the test plays: one that does as it is told, and others that refuse, stop or fall silent.
+//! Tests MIGRATE against mock servers that accept keys, reject them, disconnect or stop responding.
 
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::framework::session::Session;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What a server does with a command.
+/// The mock server's response to a command.
 enum Act {
     Say(&'static str),
     Silence,
@@ -24,10 +24,10 @@ enum Act {
 
 const OK: Act = Act::Say("+OK");
 
-/// A server that the test plays.
+/// A mock target server.
 struct Peer {
     port: u16,
-    /// Each command in one line, without payloads; `(new)` is a connection.
+    /// The commands received, one per line and without payloads. `(new)` marks a new connection.
     heard: Arc<Mutex<Vec<String>>>,
 }
 
@@ -46,7 +46,7 @@ impl Peer {
         Self { port, heard }
     }
 
-    /// What it has heard since it was last asked.
+    /// Returns the commands received since the previous call.
     fn heard(&self) -> Vec<String> {
         std::mem::take(&mut self.heard.lock())
     }
@@ -69,7 +69,7 @@ async fn serve(
     }
 }
 
-/// The next command; a payload is told by its length.
+/// Reads the next command. A payload is replaced by its length.
 async fn command(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<String>> {
     let mut words = Vec::new();
     for _ in 0..number(stream).await? {
@@ -92,7 +92,7 @@ async fn number(stream: &mut BufReader<TcpStream>) -> io::Result<usize> {
     line.get(1..).and_then(|text| text.trim_end().parse().ok()).ok_or(io::ErrorKind::UnexpectedEof.into())
 }
 
-/// Says it and waits for the answer.
+/// Runs a command and waits for its deferred reply.
 async fn answer(desk: &mut Desk, line: &str) -> String {
     let said = desk.say(line);
     let Some(later) = desk.session.later.take() else { return said.trim_end_matches("\\r\\n").to_owned() };
@@ -102,7 +102,7 @@ async fn answer(desk: &mut Desk, line: &str) -> String {
     }
 }
 
-/// What becomes of a command that comes from another client.
+/// Runs a command as another client. Returns its reply, or the step at which it has to wait.
 fn attempt(core: &NodeCore, line: &str) -> Result<String, Step> {
     let mut session = Session { authenticated: true, ..Session::default() };
     let (mut input, mut out) = (Input::default(), Reply::over(Vec::new(), Resp::Two));
@@ -138,7 +138,7 @@ async fn keys_are_restored_there_and_removed_here_over_one_connection() {
     ];
     assert_eq!(peer.heard(), heard);
     assert_eq!(desk.say("KEYS *"), "*1\\r\\n$1\\r\\nd\\r\\n");
-    // Who says a password has a connection of its own, and so has another database.
+    // Different credentials, or a different database, need a separate connection.
     assert_eq!(answer(&mut desk, &format!("{to} d 3 1000 COPY AUTH x AUTH2 me secret")).await, "+OK");
     assert_eq!(answer(&mut desk, &format!("{to} d 4 1000")).await, "+OK");
     let heard =
@@ -198,7 +198,7 @@ async fn a_write_waits_for_a_key_under_way_and_a_read_does_not() {
     later.answer.await.reply.expect("moved");
     waiting.await.expect("told");
     assert_eq!(attempt(&core, "SET a 2 XX\n").ok().as_deref(), Some("$-1"), "it is gone, and nobody waits");
-    // No longer than the command itself has time; then the key stays, whatever the target does.
+    // A write waits at most for the command's timeout. After that the key stays, whatever the target does.
     assert_eq!(desk.say(&format!("MIGRATE 127.0.0.1 {} b 0 1", peer.port)), "");
     if let Err(Step::Moving(way)) = attempt(&core, "SET b 3\n") {
         way.passed(&*core.engine.env.clock).await;
@@ -245,7 +245,7 @@ async fn a_connection_that_was_closed_while_nobody_used_it_is_replaced() {
     let peer = Peer::start(move |line| {
         let mut restored = restored.lock();
         *restored += usize::from(line.starts_with("RESTORE"));
-        // The second command of a connection comes too late.
+        // Close the connection at the second RESTORE, as if it had timed out while idle.
         if *restored == 2 && line.starts_with("RESTORE") { Act::Close } else { OK }
     })
     .await;
@@ -274,7 +274,7 @@ async fn many_keys_and_large_ones_go_in_parts() {
     assert_eq!(desk.say("DBSIZE"), ":0\\r\\n");
     let heard = peer.heard();
     assert_eq!(heard.len(), 2 + 1 + keys.len());
-    // Form, length, version and checksum stand around the text as it is.
+    // The payload is the uncompressed string plus its type, length, version and checksum.
     assert_eq!(heard[2], format!("RESTORE large 0 <{}>", large.len() + 1 + 5 + 10));
 }
 
