@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Reply timeout. FLUSHALL of a few million keys can take seconds.
-const REPLY_MAX: Duration = Duration::from_secs(120);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A connection that sends one command at a time.
 pub(crate) struct Admin(pub(crate) Wire);
@@ -42,7 +42,7 @@ impl Replication {
 impl Admin {
     /// Connects.
     pub(crate) fn connect(to: SocketAddr) -> io::Result<Self> {
-        Self::patient(to, REPLY_MAX)
+        Self::patient(to, REPLY_TIMEOUT)
     }
 
     /// Connects, and gives up on a reply after this time: a process that is being killed still accepts.
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_is_level_by_what_it_has_applied() {
+    fn replica_offset_is_what_it_has_applied() {
         let primary = "role:master\r\nconnected_slaves:1\r\nmaster_repl_offset:42\r\n";
         let is = Replication::parse(primary).unwrap();
         assert_eq!(is, Replication { primary: true, offset: 42, link_up: false });

@@ -6,7 +6,7 @@ use rand::{Rng, SeedableRng};
 
 /// A single-key command that the load generator can send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verb {
+pub(crate) enum CommandKind {
     /// SET key value
     Set,
     /// GET key
@@ -36,7 +36,7 @@ pub(crate) const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) if n == 
 /// The SHA-1 of `LIMITER`.
 const LIMITER_SHA: &str = "48c498783e0713464295b58efbb06f20970fe481";
 
-impl Verb {
+impl CommandKind {
     /// As in Redis.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -227,9 +227,9 @@ pub(crate) struct Commands {
 
 impl Commands {
     /// `letters` are the first four of every key.
-    pub(crate) fn new(verbs: &[Verb], letters: &str, keys: Keys, value_bytes: usize) -> Self {
+    pub(crate) fn new(verbs: &[CommandKind], letters: &str, keys: Keys, value_bytes: usize) -> Self {
         let value = value(value_bytes);
-        let of = |verb: &Verb| {
+        let of = |verb: &CommandKind| {
             let lines = verb.lines(&value).into_iter();
             lines.map(|rest| Template::new(&verb.head(), letters, &rest)).collect::<Vec<_>>()
         };
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn commands_are_written_as_clients_write_them() {
-        let mut commands = Commands::new(&[Verb::Set, Verb::Get], "key:", Keys::Sequence(99), 3);
+        let mut commands = Commands::new(&[CommandKind::Set, CommandKind::Get], "key:", Keys::Sequence(99), 3);
         let mut out = Vec::new();
         commands.append(&mut out);
         commands.append(&mut out);

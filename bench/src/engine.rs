@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A server that sends no reply for this long is considered stuck.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of the read buffer.
 const READ_BYTES: usize = 256 << 10;
 
@@ -32,7 +32,7 @@ impl Link {
     fn connect(to: SocketAddr, tls: Option<&Arc<ClientConfig>>) -> io::Result<Self> {
         let mut socket = TcpStream::connect(to)?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(SILENCE_MAX))?;
+        socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
         let tls = tls.map(|config| ClientConnection::new(config.clone(), to.ip().into()));
         let mut tls = tls.transpose().map_err(io::Error::other)?;
         if let Some(tls) = &mut tls {
@@ -88,7 +88,7 @@ pub(crate) struct Engine {
 
 /// The result of a closed-loop run.
 #[derive(Debug, Clone)]
-pub(crate) struct Closed {
+pub(crate) struct ClosedLoopResult {
     /// Number of commands answered.
     pub(crate) ops: u64,
     /// The duration of the run.
@@ -161,18 +161,18 @@ impl Engine {
         commands: &mut Commands,
         pipeline: usize,
         ops: u64,
-    ) -> io::Result<Closed> {
+    ) -> io::Result<ClosedLoopResult> {
         let mut latency = histogram();
         let (start, mut issued, mut done) = (now(), 0, 0);
         for at in 0..self.conns.len() {
             self.issue(at, commands, pipeline, ops, &mut issued)?;
         }
         while done < issued {
-            let ready = self.wait(Some(SILENCE_MAX))?;
+            let ready = self.wait(Some(REPLY_TIMEOUT))?;
             if ready == 0 {
                 return Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    format!("no reply within {SILENCE_MAX:?}"),
+                    format!("no reply within {REPLY_TIMEOUT:?}"),
                 ));
             }
             for event in 0..ready {
@@ -190,7 +190,7 @@ impl Engine {
             }
         }
         let took = Duration::from_nanos(now() - start);
-        Ok(Closed { ops: done, took, latency, tally: self.take_tally() })
+        Ok(ClosedLoopResult { ops: done, took, latency, tally: self.take_tally() })
     }
 
     fn issue(

@@ -377,7 +377,7 @@ fn failover_times(args: &Args) -> io::Result<bool> {
 }
 
 fn on_disk(args: &Args, kinds: [&Kind; 2], plan: disk::Plan) -> io::Result<bool> {
-    let mut run = disk::Run { kinds, rounds: args.rounds, scale: args.scale, say, servers: Vec::new() };
+    let mut run = disk::Run { kinds, rounds: args.rounds, scale: args.scale, print: say, servers: Vec::new() };
     let rows = run.measure(plan)?;
     finish(args, &format!("disk-{:?}", plan.part).to_lowercase(), run.servers, rows)
 }
@@ -393,14 +393,14 @@ fn every_type(args: &Args, kinds: [&Kind; 2], everysec: bool) -> io::Result<bool
     let valkey = valkey(args);
     let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
     let (rounds, scale, only) = (args.rounds, args.scale, args.only.as_str());
-    let (servers, rows) = types::Plan { kinds: &kinds, everysec, rounds, scale, only, say }.run()?;
+    let (servers, rows) = types::Plan { kinds: &kinds, everysec, rounds, scale, only, print: say }.run()?;
     finish(args, if everysec { "types-everysec" } else { "types" }, servers, rows)
 }
 
 fn for_applications(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
     let valkey = valkey(args);
     let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
-    let plan = applications::Plan { kinds: &kinds, rounds: args.rounds, scale: args.scale, say };
+    let plan = applications::Plan { kinds: &kinds, rounds: args.rounds, scale: args.scale, print: say };
     let (servers, rows) = plan.run(&args.only)?;
     finish(args, "applications", servers, rows)
 }

@@ -14,9 +14,9 @@ const OWED_MAX: usize = 4_000_000;
 /// Maximum sleep in nanoseconds, so that a stop request from another thread is noticed. The generator sleeps
 /// between commands although the kernel wakes it about 50 us late: that is small compared with tail latency,
 /// and spinning would take CPU from the server.
-const NAP: u64 = 1_000_000;
+const SLEEP_NANOS_MAX: u64 = 1_000_000;
 /// Timeout for the replies that are outstanding at the end.
-const DRAIN_MAX: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a stream sends.
 pub(crate) enum Source {
@@ -68,7 +68,7 @@ impl Progress {
 pub(crate) fn run(
     engine: &mut Engine,
     streams: Vec<Stream>,
-    lasting: Lasting<'_>,
+    lasting: StopCondition<'_>,
 ) -> io::Result<Vec<Vec<Sample>>> {
     let start = now();
     let mut all: Vec<Progress> = streams
@@ -92,10 +92,10 @@ pub(crate) fn run(
             engine.flush(at)?;
         }
         match lasting {
-            Lasting::For(limit) if time > start + limit.as_nanos() as u64 => break,
-            Lasting::Until(done) if done.load(Ordering::Acquire) => break,
-            Lasting::For(_) | Lasting::Until(_) => {}
-            Lasting::UntilDone { after } => {
+            StopCondition::After(limit) if time > start + limit.as_nanos() as u64 => break,
+            StopCondition::Until(done) if done.load(Ordering::Acquire) => break,
+            StopCondition::After(_) | StopCondition::Until(_) => {}
+            StopCondition::UntilDone { after } => {
                 if done_at.is_none() && all[1..].iter().all(Progress::is_done) {
                     done_at = Some(time);
                 }
@@ -105,7 +105,7 @@ pub(crate) fn run(
             }
         }
         let due = all.iter().filter(|p| p.issued < p.stream.limit).map(|p| p.due_next).min();
-        let idle = due.map_or(NAP, |due| due.saturating_sub(now())).min(NAP);
+        let idle = due.map_or(SLEEP_NANOS_MAX, |due| due.saturating_sub(now())).min(SLEEP_NANOS_MAX);
         receive_ready(engine, &mut all, start, Duration::from_nanos(idle))?;
         if engine.conns.iter().map(|conn| conn.owed).sum::<usize>() > OWED_MAX {
             return Err(io::Error::other(format!(
@@ -113,7 +113,7 @@ pub(crate) fn run(
             )));
         }
     }
-    let limit = now() + DRAIN_MAX.as_nanos() as u64;
+    let limit = now() + DRAIN_TIMEOUT.as_nanos() as u64;
     while engine.conns.iter().any(|conn| conn.owed > 0) {
         receive_ready(engine, &mut all, start, Duration::from_millis(10))?;
         if now() > limit {
@@ -125,9 +125,9 @@ pub(crate) fn run(
 
 /// When an open loop ends.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Lasting<'a> {
+pub(crate) enum StopCondition<'a> {
     /// After this duration.
-    For(Duration),
+    After(Duration),
     /// When another thread sets this flag.
     Until(&'a AtomicBool),
     /// After every stream except the first has received all its replies.

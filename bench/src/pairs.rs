@@ -3,7 +3,7 @@
 
 use crate::admin::Admin;
 use crate::process::{Process, kill_9};
-use crate::servers::{Configuration, Kind, READY_MAX, SHORT, Server, serves};
+use crate::servers::{Configuration, Kind, READY_TIMEOUT, POLL_TIMEOUT, Server, serves};
 use capstan_tests::dev::META_OFFSET;
 use capstan_tests::ports::local;
 use capstan_tests::wait::try_until;
@@ -13,9 +13,9 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Timeout for a replica to catch up with its primary.
-const LEVEL_MAX: Duration = Duration::from_secs(120);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for a replica to take over from its primary.
-const TAKE_OVER_MAX: Duration = Duration::from_secs(60);
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A primary and its replica.
 pub(crate) struct Pair {
@@ -31,7 +31,7 @@ enum Keeper {
     /// `capstan dev` restarts it.
     Dev(Process, capstan_tests::admin::Admin),
     /// The benchmark restarts it. Holds the primary's and the replica's process.
-    Us([Process; 2]),
+    Bench([Process; 2]),
 }
 
 impl Pair {
@@ -54,11 +54,11 @@ impl Pair {
             }
             Kind::Redis { .. } => {
                 let (addresses, processes) = redis(kind, folder.path())?;
-                (addresses, [processes[0].line(), processes[1].line()], Keeper::Us(processes))
+                (addresses, [processes[0].line(), processes[1].line()], Keeper::Bench(processes))
             }
         };
-        let (Keeper::Dev(process, _) | Keeper::Us([process, _])) = &mut keeper;
-        let first_leads = process.await_ready(READY_MAX, || standing(addresses))?;
+        let (Keeper::Dev(process, _) | Keeper::Bench([process, _])) = &mut keeper;
+        let first_leads = process.await_ready(READY_TIMEOUT, || standing(addresses))?;
         let server = |at: usize| -> io::Result<Server> {
             let (address, command) = (addresses[at], lines[at].clone());
             Ok(Server { name: kind.name(), address, pid: Admin::connect(address)?.pid()?, command })
@@ -85,7 +85,7 @@ impl Pair {
     pub(crate) fn level(&self) -> io::Result<()> {
         let mut replica = self.replica.admin()?;
         let wanted = self.primary.admin()?.replication()?.offset;
-        try_until(LEVEL_MAX, "the replica is not level", || {
+        try_until(CATCH_UP_TIMEOUT, "the replica is not level", || {
             let is = replica.replication()?;
             match !is.primary && is.link_up && is.offset >= wanted {
                 true => Ok(()),
@@ -96,10 +96,10 @@ impl Pair {
 
     /// Waits until the replica of a killed primary has taken in all it could get and serves in its place.
     pub(crate) fn take_over(&self) -> io::Result<()> {
-        if let Keeper::Us(_) = self.keeper {
+        if let Keeper::Bench(_) = self.keeper {
             // Redis' replica alone has no majority: it is told to, once it saw the end of the stream.
             let mut replica = self.replica.admin()?;
-            try_until(TAKE_OVER_MAX, "the replica does not see that its primary is gone", || match replica
+            try_until(TAKE_OVER_TIMEOUT, "the replica does not see that its primary is gone", || match replica
                 .replication()?
                 .link_up
             {
@@ -108,8 +108,8 @@ impl Pair {
             })?;
             replica.ok(&["CLUSTER", "FAILOVER", "TAKEOVER"])?;
         }
-        try_until(TAKE_OVER_MAX, "the replica does not take over", || {
-            let mut replica = Admin::patient(self.replica.address, SHORT)?;
+        try_until(TAKE_OVER_TIMEOUT, "the replica does not take over", || {
+            let mut replica = Admin::patient(self.replica.address, POLL_TIMEOUT)?;
             match replica.replication()?.primary {
                 true => serves(&mut replica),
                 false => Err(io::Error::other("it is still a replica")),
@@ -120,7 +120,7 @@ impl Pair {
     /// kill -9 of the replica; it comes back empty, and has to be copied to.
     pub(crate) fn kill_replica(&mut self) -> io::Result<()> {
         kill_9(self.replica.pid)?;
-        if let Keeper::Us([_, replica]) = &mut self.keeper {
+        if let Keeper::Bench([_, replica]) = &mut self.keeper {
             // What the last copy left on the disk would let it go on from there.
             let _ = std::fs::remove_file(replica.dir.join("dump.rdb"));
             replica.start_again()?;
@@ -130,7 +130,7 @@ impl Pair {
 
     /// Looks once whether the replica that was killed is back and holds at least so many keys.
     pub(crate) fn look_if_whole(&mut self, keys: u64) -> io::Result<bool> {
-        let mut admin = Admin::patient(self.replica.address, SHORT)?;
+        let mut admin = Admin::patient(self.replica.address, POLL_TIMEOUT)?;
         let pid = admin.pid()?;
         let whole = pid != self.replica.pid && admin.replication()?.link_up && admin.keys()? >= keys;
         if whole {
@@ -148,7 +148,7 @@ impl Pair {
 /// Whether the first one leads, once one does and the other follows.
 fn standing(addresses: [SocketAddr; 2]) -> io::Result<bool> {
     let [mut first, mut second] =
-        [Admin::patient(addresses[0], SHORT)?, Admin::patient(addresses[1], SHORT)?];
+        [Admin::patient(addresses[0], POLL_TIMEOUT)?, Admin::patient(addresses[1], POLL_TIMEOUT)?];
     let is = [first.replication()?, second.replication()?];
     let (follower, leader) = match [is[0].primary, is[1].primary] {
         [true, false] => (&is[1], &mut first),
@@ -170,8 +170,8 @@ fn redis(kind: &Kind, folder: &Path) -> io::Result<([SocketAddr; 2], [Process; 2
         Ok((local(port), Process::start(kind.command(port, &folder, 0), &folder)?))
     };
     let (first, mut primary) = start("primary")?;
-    let mut admin = primary.await_ready(READY_MAX, || {
-        let mut admin = Admin::patient(first, SHORT)?;
+    let mut admin = primary.await_ready(READY_TIMEOUT, || {
+        let mut admin = Admin::patient(first, POLL_TIMEOUT)?;
         admin.ok(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
         Ok(admin)
     })?;
@@ -179,8 +179,8 @@ fn redis(kind: &Kind, folder: &Path) -> io::Result<([SocketAddr; 2], [Process; 2
     let (second, mut replica) = start("replica")?;
     let port = first.port().to_string();
     let mut met = false;
-    replica.await_ready(READY_MAX, || {
-        let mut admin = Admin::patient(second, SHORT)?;
+    replica.await_ready(READY_TIMEOUT, || {
+        let mut admin = Admin::patient(second, POLL_TIMEOUT)?;
         if !met {
             admin.ok(&["CLUSTER", "MEET", "127.0.0.1", &port])?;
             met = true;

@@ -45,7 +45,7 @@ pub(crate) struct Report {
 }
 
 /// The settings that are printed. The JSON file has all of them.
-const SHOWN: [&str; 12] = [
+const SHOWN_SETTINGS: [&str; 12] = [
     "appendonly",
     "cluster-enabled",
     "cluster-node-timeout",
@@ -65,7 +65,7 @@ impl Report {
     pub(crate) fn text(&self) -> String {
         let mut out = format!("\n== {} ==\nmachine: {}\n", self.scenario, self.machine);
         for server in &self.servers {
-            let shown = server.settings.iter().filter(|(name, _)| SHOWN.contains(&name.as_str()));
+            let shown = server.settings.iter().filter(|(name, _)| SHOWN_SETTINGS.contains(&name.as_str()));
             let settings: Vec<String> = shown.map(|(name, value)| format!("{name}={value:?}")).collect();
             let _ = writeln!(
                 out,
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missed_bound_is_said() {
+    fn missed_bound_is_reported() {
         let rows = vec![row(0.5, 0.85), row(0.5, 0.4)];
         let report = Report { scenario: "ratios".into(), machine: Machine::look(), servers: vec![], rows };
         let text = report.text();

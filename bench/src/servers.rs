@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Timeout for a server to start serving its slots.
-pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Reply timeout for polling servers that are starting or stopping.
-pub(crate) const SHORT: Duration = Duration::from_secs(2);
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The kind of server to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,8 +176,8 @@ impl Kind {
         let mut process = Process::start(command, folder.path())?;
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let mut assigned = matches!(self, Self::CapstanCluster { .. } | Self::CapstanEmulated { .. });
-        process.await_ready(READY_MAX, || {
-            let mut admin = Admin::patient(address, SHORT)?;
+        process.await_ready(READY_TIMEOUT, || {
+            let mut admin = Admin::patient(address, POLL_TIMEOUT)?;
             if !assigned {
                 admin.ok(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
                 assigned = true;

@@ -49,7 +49,7 @@ pub(crate) fn run(args: &CertsArgs) -> Ended {
         output::verbatim(format!(
             "  subcommands:    --tls-cert-file {cert} --tls-key-file {key} --tls-ca-cert-file {ca}"
         ));
-        return Ended::Well;
+        return Ended::Success;
     }
     output::verbatim(format!(
         "  servers:  --tls-cert-file {cert} --tls-key-file {key} --tls-ca-cert-file {ca}"
@@ -65,7 +65,7 @@ pub(crate) fn run(args: &CertsArgs) -> Ended {
             at(CA_KEY)
         ));
     }
-    Ended::Well
+    Ended::Success
 }
 
 /// Generates certificates for a cluster on this machine, unless `dir` exists. The caller must hold the lock

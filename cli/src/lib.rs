@@ -41,18 +41,18 @@ pub fn main() -> ExitCode {
         Some(Err(ended)) => ended,
     };
     let ended = match ended {
-        Ended::Anew => servers::start_anew(),
+        Ended::Reexec => servers::reexec(),
         ended => ended,
     };
     let code = match ended {
-        Ended::Well | Ended::Anew => ExitCode::SUCCESS,
-        Ended::Said { code } => ExitCode::from(code),
-        Ended::Badly { code, message } => {
+        Ended::Success | Ended::Reexec => ExitCode::SUCCESS,
+        Ended::Reported { code } => ExitCode::from(code),
+        Ended::Failure { code, message } => {
             logging::error(&message);
             ExitCode::from(code as u8)
         }
     };
-    logging::end();
+    logging::flush();
     code
 }
 

@@ -10,7 +10,7 @@ pub(crate) fn completion(shell: Shell) -> Ended {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut args::command(), "capstan", &mut script);
     let written = output::text(&String::from_utf8_lossy(&script));
-    written.err().unwrap_or(Ended::Well)
+    written.err().unwrap_or(Ended::Success)
 }
 
 /// Writes `capstan.1`, and `capstan-SUBCOMMAND.1` for each subcommand at any depth.
@@ -18,7 +18,7 @@ pub(crate) fn pages(dir: &Path) -> Ended {
     let written = std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(args::command(), dir));
 
     match written {
-        Ok(()) => Ended::Well,
+        Ok(()) => Ended::Success,
         Err(why) => Ended::refused(format!("{}: {why}", dir.display())),
     }
 }

@@ -22,7 +22,7 @@ pub(crate) const LOADING: &str = "loading";
 /// The environment variable with the manager's socket.
 pub(crate) const SOCKET: &str = "NOTIFY_SOCKET";
 /// Each loading report extends the start timeout by this much. Reports are sent every second.
-const EXTENSION: Duration = Duration::from_secs(30);
+const TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
 /// Reports that startup is complete.
 pub(crate) fn ready() {
@@ -31,7 +31,7 @@ pub(crate) fn ready() {
 
 /// Reports that data is being loaded, and extends the start timeout.
 pub(crate) fn loading() {
-    send(&format!("STATUS=loading data\nEXTEND_TIMEOUT_USEC={}\n", EXTENSION.as_micros()));
+    send(&format!("STATUS=loading data\nEXTEND_TIMEOUT_USEC={}\n", TIMEOUT_EXTENSION.as_micros()));
 }
 
 /// Reports that the process is about to exit. Must not be called before a re-exec, because the manager would

@@ -9,7 +9,7 @@ use std::io::{IsTerminal, Write};
 /// Maximum line width on a terminal.
 pub(crate) const WIDTH: usize = 100;
 /// Minimum width of a table's last column.
-const LAST_MIN: usize = 20;
+const LAST_COLUMN_WIDTH_MIN: usize = 20;
 /// Number of spaces between columns.
 const GAP: usize = 2;
 
@@ -32,37 +32,37 @@ pub(crate) enum Code {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Ended {
     /// Exit code 0.
-    Well,
+    Success,
     /// A non-zero exit code, with a message to print.
-    Badly { code: Code, message: String },
+    Failure { code: Code, message: String },
     /// Exit with this code without a message, because the reason has already been printed, for example by a
     /// child process.
-    Said { code: u8 },
+    Reported { code: u8 },
     /// Instead of exiting, re-execute the binary that is now installed at this program's path.
-    Anew,
+    Reexec,
 }
 
 impl Ended {
     pub(crate) fn refused(why: impl ToString) -> Self {
-        Self::Badly { code: Code::Refused, message: why.to_string() }
+        Self::Failure { code: Code::Refused, message: why.to_string() }
     }
 
     /// Returns the failure message, or an empty string if there is none.
     pub(crate) fn why(&self) -> &str {
         match self {
-            Self::Badly { message, .. } => message,
-            Self::Well | Self::Said { .. } | Self::Anew => "",
+            Self::Failure { message, .. } => message,
+            Self::Success | Self::Reported { .. } | Self::Reexec => "",
         }
     }
 
     pub(crate) fn usage(why: impl ToString) -> Self {
-        Self::Badly { code: Code::Usage, message: why.to_string() }
+        Self::Failure { code: Code::Usage, message: why.to_string() }
     }
 }
 
 /// Prints a line, wrapped on a terminal. A closed pipe (`capstan nodes | head -1`) is not an error.
 pub(crate) fn line(text: impl AsRef<str>) {
-    verbatim(within(text.as_ref(), width()));
+    verbatim(wrap(text.as_ref(), width()));
 }
 
 /// Prints a line without wrapping it, for text that programs parse or users copy.
@@ -72,13 +72,13 @@ pub(crate) fn verbatim(text: impl AsRef<str>) {
 
 /// Prints a line without wrapping it. Returns `Err(Ended::Success)` if the write fails, so that the caller
 /// stops when the reader has gone.
-pub(crate) fn line_for_a_reader(text: impl AsRef<str>) -> Result<(), Ended> {
-    write(text.as_ref(), "\n").map_err(|_| Ended::Well)
+pub(crate) fn try_line(text: impl AsRef<str>) -> Result<(), Ended> {
+    write(text.as_ref(), "\n").map_err(|_| Ended::Success)
 }
 
 /// Prints text unchanged, without a trailing newline.
 pub(crate) fn text(text: &str) -> Result<(), Ended> {
-    write(text, "").map_err(|_| Ended::Well)
+    write(text, "").map_err(|_| Ended::Success)
 }
 
 fn write(text: &str, end: &str) -> std::io::Result<()> {
@@ -111,29 +111,29 @@ pub(crate) fn json(value: &impl Serialize) {
 pub(crate) fn json_line(value: &impl Serialize) -> Result<(), Ended> {
     let text = serde_json::to_string(value)
         .map_err(|why| Ended::refused(format!("cannot encode the result as JSON: {why}")))?;
-    line_for_a_reader(text)
+    try_line(text)
 }
 
 /// Prints a table without borders, so that it works with `awk` and `grep`.
 pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
     // A closed pipe is not an error.
-    let _ = more_of_a_table(header, rows, 0);
+    let _ = continue_table(header, rows, 0);
 }
 
 /// Prints a table, skipping the first `known` lines, which were printed earlier. Returns an error if the
 /// reader has gone.
-pub(crate) fn more_of_a_table(
+pub(crate) fn continue_table(
     header: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
     known: usize,
 ) -> Result<(), Ended> {
     let header = header.iter().map(|name| (*name).to_owned()).collect();
     let rows: Vec<Vec<String>> = std::iter::once(header).chain(rows).collect();
-    lay_out(&rows, width()).iter().skip(known).try_for_each(line_for_a_reader)
+    lay_out(&rows, width()).iter().skip(known).try_for_each(try_line)
 }
 
 /// Formats pairs of a name and a text as two columns, wrapped if stdout is a terminal.
-pub(crate) fn lay_out_here(rows: impl IntoIterator<Item = (&'static str, String)>) -> Vec<String> {
+pub(crate) fn lay_out_pairs(rows: impl IntoIterator<Item = (&'static str, String)>) -> Vec<String> {
     let rows: Vec<Vec<String>> = rows.into_iter().map(|(name, text)| vec![name.to_owned(), text]).collect();
     lay_out(&rows, width())
 }
@@ -147,11 +147,11 @@ fn lay_out(rows: &[Vec<String>], width: usize) -> Vec<String> {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     for (last, others) in rows.iter().filter_map(|row| row.split_last()) {
-        table.add_row(others.iter().map(|cell| printable(cell)).chain([within(last, usize::MAX)]));
+        table.add_row(others.iter().map(|cell| printable(cell)).chain([wrap(last, usize::MAX)]));
     }
     let before: usize =
         table.column_max_content_widths().iter().rev().skip(1).map(|it| usize::from(*it) + GAP).sum();
-    let room = width.saturating_sub(before).max(LAST_MIN).try_into().unwrap_or(u16::MAX);
+    let room = width.saturating_sub(before).max(LAST_COLUMN_WIDTH_MIN).try_into().unwrap_or(u16::MAX);
     table.column_iter_mut().for_each(|column| _ = column.set_padding((0, GAP as u16)));
     if let Some(last) = table.column_iter_mut().last() {
         last.set_padding((0, 0)).set_constraint(ColumnConstraint::UpperBoundary(Width::Fixed(room)));
@@ -166,20 +166,20 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// Wraps each line at `width`, with a hanging indent, and makes it [`printable`].
-pub(crate) fn within(text: &str, width: usize) -> String {
+pub(crate) fn wrap(text: &str, width: usize) -> String {
     let fit = |line: &str| {
         if line.chars().count() <= width {
             return line.to_owned();
         }
         let indent = " ".repeat(line.len() - line.trim_start().len());
-        let parts = folded(line, width.saturating_sub(indent.len() + GAP));
+        let parts = split_at_width(line, width.saturating_sub(indent.len() + GAP));
         format!("{indent}{}", parts.join(&format!("\n{indent}{:GAP$}", "")))
     };
     text.split('\n').map(|line| fit(&printable(line))).collect::<Vec<_>>().join("\n")
 }
 
 /// Splits `text` at spaces into lines of at most `width` characters. A longer word is not split.
-fn folded(text: &str, width: usize) -> Vec<String> {
+fn split_at_width(text: &str, width: usize) -> Vec<String> {
     let (mut lines, mut line) = (Vec::new(), String::new());
     for word in text.split(' ') {
         if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_as_wide_as_it_may_be_and_its_last_column_goes_on_below_itself() {
+    fn table_fits_the_width_by_wrapping_its_last_column() {
         let row = |cells: &[&str]| cells.iter().map(|cell| (*cell).to_owned()).collect::<Vec<_>>();
         let rows = [row(&["A", "WHY"]), row(&["1", "one two three four five"]), row(&["22", "x\ny"])];
         assert_eq!(lay_out(&rows, 24), ["A   WHY", "1   one two three four", "    five", "22  x", "    y"]);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_goes_on_below_itself_and_others_stay_as_they_are() {
-        assert_eq!(within("a   b\n one two three four", 13), "a   b\n one two\n   three four");
+    fn only_long_lines_are_wrapped() {
+        assert_eq!(wrap("a   b\n one two three four", 13), "a   b\n one two\n   three four");
     }
 }

@@ -5,7 +5,7 @@ use crate::output;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::Duration;
 
-const PRINT_EVERY: Duration = Duration::from_secs(2);
+const PRINT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Prints a line whenever the status changes.
 pub(crate) struct StatusLines {
@@ -23,7 +23,7 @@ impl StatusLines {
         &self.last
     }
 
-    pub(crate) fn say(&mut self, what: &str) {
+    pub(crate) fn print(&mut self, what: &str) {
         if !self.json && self.last != what {
             output::line(format!("  {what}"));
             what.clone_into(&mut self.last);
@@ -64,7 +64,7 @@ impl Meter {
         if !self.bar.is_hidden() {
             self.bar.set_message(output::printable(&text));
             self.bar.set_position(done);
-        } else if self.bar.elapsed() >= self.printed + PRINT_EVERY {
+        } else if self.bar.elapsed() >= self.printed + PRINT_INTERVAL {
             self.printed = self.bar.elapsed();
             let percent = done.saturating_mul(100) / self.bar.length().unwrap_or_default().max(1);
             output::line(format!("  {percent}% {text}"));

@@ -10,15 +10,15 @@ use std::path::Path;
 /// The secret file of the dev cluster in the current directory. Admin subcommands use it by default.
 pub(crate) const DEV_SECRET: &str = "./capstan-dev/secret";
 /// Maximum size of a secret file. A larger file is assumed to be the wrong file.
-const SECRET_MAX: u64 = 64 << 10;
+const SECRET_BYTES_MAX: u64 = 64 << 10;
 
 /// Reads a secret file. Returns `Secret::NONE` if `path` is `None`.
 pub(crate) fn read(path: Option<&Path>) -> Result<Secret, Ended> {
     let Some(path) = path else { return Ok(Secret::NONE) };
     let bad = |why: String| Ended::refused(format!("secret file {}: {why}", path.display()));
     let meta = std::fs::metadata(path).map_err(|e| bad(e.to_string()))?;
-    if meta.len() > SECRET_MAX {
-        return Err(bad(format!("{} bytes; a secret has at most {SECRET_MAX}", meta.len())));
+    if meta.len() > SECRET_BYTES_MAX {
+        return Err(bad(format!("{} bytes; a secret has at most {SECRET_BYTES_MAX}", meta.len())));
     }
     if meta.permissions().mode() & 0o077 != 0 {
         tracing::warn!(path = %path.display(), "the secret file can be read by others: chmod 600 it");
@@ -80,7 +80,7 @@ mod tests {
                 std::fs::write(&path, content).expect("written");
             }
             match read(Some(&path)) {
-                Err(Ended::Badly { message, .. }) => assert!(message.contains("secret"), "{message}"),
+                Err(Ended::Failure { message, .. }) => assert!(message.contains("secret"), "{message}"),
                 other => panic!("{other:?}"),
             }
         }

@@ -49,31 +49,31 @@ pub(crate) fn die_with(parent: u32) -> Result<(), Ended> {
 
 /// Moves a worker into its own session. Ctrl-C and terminal hangups then reach only its supervisor, which
 /// stops the worker cleanly.
-fn leave_the_terminal() {
+fn detach_from_terminal() {
     // This fails only if the process already leads a process group.
     let _ = setsid();
 }
 
 /// Re-executes the binary now installed at this program's path, with the same arguments. If that fails, logs
 /// the error and re-executes the running binary. Returns only if both fail, or if a stop signal has arrived.
-pub(crate) fn start_anew() -> Ended {
-    if stops::came_before_leaving() {
-        return Ended::Well;
+pub(crate) fn reexec() -> Ended {
+    if stops::requested_before_reexec() {
+        return Ended::Success;
     }
     tracing::info!("restarting with the installed binary");
-    logging::end();
+    logging::flush();
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_else(|| "capstan".into());
     let args: Vec<OsString> = args.collect();
     let start = |path: &Path| Command::new(path).arg0(&name).args(&args).exec();
     let why = start(&program());
     tracing::error!(program = %program().display(), %why, "the installed binary cannot be started: restarting with the running one");
-    logging::end();
-    Ended::refused(format!("this program cannot be started again: {}", start(Path::new(ITSELF))))
+    logging::flush();
+    Ended::refused(format!("this program cannot be started again: {}", start(Path::new(RUNNING_BINARY))))
 }
 
 /// Path of the running binary, valid even if its file was removed.
-const ITSELF: &str = "/proc/self/exe";
+const RUNNING_BINARY: &str = "/proc/self/exe";
 
 /// Returns the path of the installed binary, which may have been replaced since this process started. A path
 /// in `argv[0]` is not resolved, because it may go through a symlink that now points to another release.
@@ -86,7 +86,7 @@ pub(crate) fn program() -> PathBuf {
     const REPLACED: &str = " (deleted)";
     let here = std::env::current_exe().unwrap_or_default();
     let path = here.to_str().and_then(|path| path.strip_suffix(REPLACED)).map(PathBuf::from).unwrap_or(here);
-    if path.exists() { path } else { PathBuf::from(ITSELF) }
+    if path.exists() { path } else { PathBuf::from(RUNNING_BINARY) }
 }
 
 /// Runs a data node until it is stopped. In a cluster, this process becomes the supervisor and starts a
@@ -120,7 +120,7 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
     config.log_warnings();
     args::node_settings::warn_of_mistyped_variables();
     if args.supervised {
-        leave_the_terminal();
+        detach_from_terminal();
     }
     let supervisor = match args.supervised.then(|| Supervised::take(io::stdin())).transpose() {
         Ok(supervisor) => supervisor,
@@ -145,7 +145,7 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         if !args.supervised {
             server.observe(notify::node);
         }
-        let stop = told_to_stop(signals, Arc::clone(server.core()));
+        let stop = wait_for_stop(signals, Arc::clone(server.core()));
         logging::follow_loglevel(Arc::clone(server.core()));
         server.serve(stop).await.map_err(Ended::refused)
     })
@@ -153,17 +153,17 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
 
 /// A second SIGTERM within this time is ignored. When systemd stops a whole service, the worker gets the
 /// signal twice: directly, and through its supervisor.
-const SAID_TWICE: Duration = Duration::from_secs(1);
+const DUPLICATE_SIGTERM_WINDOW: Duration = Duration::from_secs(1);
 
 /// Completes when the node must stop immediately: on SIGINT, or on a second signal. A first SIGTERM only
 /// starts a graceful stop, in which a primary hands over.
-async fn told_to_stop(mut signals: Signals, core: Arc<NodeCore>) {
+async fn wait_for_stop(mut signals: Signals, core: Arc<NodeCore>) {
     match signals.next().await {
         StopSignal::Interrupt => {}
         StopSignal::Terminate => {
             core.engine.stopping.hand_over_first();
             let once_more = async { while signals.next().await == StopSignal::Terminate {} };
-            if tokio::time::timeout(SAID_TWICE, once_more).await.is_err() {
+            if tokio::time::timeout(DUPLICATE_SIGTERM_WINDOW, once_more).await.is_err() {
                 signals.next().await;
             }
         }
@@ -270,7 +270,7 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
             | MetaError::Listen { .. }
             | MetaError::Stopped(_)
             | MetaError::Removed => Ended::refused(why),
-            MetaError::Renewed => Ended::Anew,
+            MetaError::Renewed => Ended::Reexec,
         })
     })
 }
@@ -284,18 +284,18 @@ async fn report_loading() {
 
 /// Returns the real `Env`. In a debug build, environment variables can inject disk hangs and faults,
 /// controlled by a file.
-fn world() -> Env {
+fn server_env() -> Env {
     #[cfg(debug_assertions)]
     if let Some(file) = std::env::var_os("CAPSTAN_DISK_HANGS_WHILE") {
-        use capstan_proto::env::{Answers, HangingDisk};
+        use capstan_proto::env::{HangSwitch, HangingDisk};
         tracing::warn!(file = %file.display(), "fault injection: the disk hangs while this file is there");
-        let disk = HangingDisk(Answers::unless_there_is(file.into()));
+        let disk = HangingDisk(HangSwitch::unless_there_is(file.into()));
         return Env { disk: Arc::new(disk), ..Env::real() };
     }
     #[cfg(debug_assertions)]
     if let Some(file) = std::env::var_os("CAPSTAN_DISK_AILS") {
         tracing::warn!(file = %file.display(), "fault injection: the disk ails as this file says");
-        return Env { disk: Arc::new(capstan_proto::env::AilingDisk::told_by(file.into())), ..Env::real() };
+        return Env { disk: Arc::new(capstan_proto::env::FaultInjectingDisk::controlled_by(file.into())), ..Env::real() };
     }
     Env::real()
 }
@@ -326,7 +326,7 @@ where
     let ended = runtime.block_on(async {
         let signals = Signals::new()
             .map_err(|why| Ended::refused(format!("signal handlers cannot be installed: {why}")))?;
-        let env = world();
+        let env = server_env();
         #[cfg(debug_assertions)]
         let env = with_break(env)?;
         serve(env, signals).await
@@ -334,7 +334,7 @@ where
     // Tasks that are still blocked on the disk must not delay the exit.
     runtime.shutdown_background();
     match ended {
-        Ok(()) => Ended::Well,
+        Ok(()) => Ended::Success,
         Err(ended) => ended,
     }
 }
@@ -346,7 +346,7 @@ fn runtime(name: &str, threads: usize) -> io::Result<Runtime> {
         .enable_all()
         // Not `on_thread_start`: that also runs on blocking threads, which never park.
         .on_thread_unpark(flush::gather_on_this_thread)
-        .on_thread_park(flush::depart)
+        .on_thread_park(flush::flush_gathered)
         .build()
 }
 

@@ -11,22 +11,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-static TOLD: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
-static LEAVING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+static STOP_REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+static REEXECUTING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Listens for a signal that stops this process.
 pub(crate) fn listen(kind: SignalKind) -> io::Result<Signal> {
     let heard = signal(kind)?;
-    flag::register(kind.as_raw_value(), Arc::clone(&TOLD))?;
-    flag::register_conditional_shutdown(kind.as_raw_value(), 0, Arc::clone(&LEAVING))?;
+    flag::register(kind.as_raw_value(), Arc::clone(&STOP_REQUESTED))?;
+    flag::register_conditional_shutdown(kind.as_raw_value(), 0, Arc::clone(&REEXECUTING))?;
     Ok(heard)
 }
 
 /// Makes the final check before a re-exec, and returns whether a stop signal has ever arrived. A later signal
 /// exits the process immediately with code 0.
-pub(crate) fn came_before_leaving() -> bool {
-    LEAVING.store(true, Ordering::SeqCst);
-    TOLD.load(Ordering::SeqCst)
+pub(crate) fn requested_before_reexec() -> bool {
+    REEXECUTING.store(true, Ordering::SeqCst);
+    STOP_REQUESTED.load(Ordering::SeqCst)
 }
 
 #[cfg(test)]
@@ -53,7 +53,7 @@ mod tests {
         drop(runtime);
         let stop = |now| (when == now).then(|| signal_hook::low_level::raise(signal_hook::consts::SIGTERM));
         stop("before");
-        if !came_before_leaving() {
+        if !requested_before_reexec() {
             stop("after");
             // The new binary would start here.
             std::process::exit(7);

@@ -6,7 +6,7 @@ use crate::output::Ended;
 use capstan_io::tls::{ClientAuth, ClientOptions, ClusterMode, Connector, Settings, Tls, TlsNet};
 use capstan_node::config::{Config, Key};
 use capstan_proto::env::Env;
-use capstan_proto::rpc::login::TokenWay;
+use capstan_proto::rpc::login::TokenTransport;
 use std::path::Path;
 
 /// The subdirectory in which `capstan dev --tls` keeps its certificates.
@@ -104,7 +104,7 @@ impl TlsArgs {
 
 /// Returns the `Env` for an admin subcommand. Without flags, it uses the certificates of the dev cluster in
 /// the current directory. TLS is then optional, because that cluster may have been restarted without `--tls`.
-pub(crate) fn for_admin(ask: &crate::args::options::Ask) -> Result<Env, Ended> {
+pub(crate) fn for_admin(ask: &crate::args::options::AdminOptions) -> Result<Env, Ended> {
     let dev = Path::new("./capstan-dev").join(DEV_DIRECTORY);
     if ask.secret_file.is_none() && ask.tls.flags().is_empty() && dev.join(certs::SERVER_KEY).exists() {
         return with_flags(Env::real(), &TlsArgs::in_directory(&dev, "optional"));
@@ -116,7 +116,7 @@ pub(crate) fn for_admin(ask: &crate::args::options::Ask) -> Result<Env, Ended> {
 /// be sent. No client certificate is needed.
 ///
 /// Unlike between servers, the server's name is always verified, because an impostor would receive the token.
-pub(crate) fn for_token(ask: &crate::args::options::Ask) -> Result<(Env, TokenWay), Ended> {
+pub(crate) fn for_token(ask: &crate::args::options::AdminOptions) -> Result<(Env, TokenTransport), Ended> {
     let given = |path: &Option<std::path::PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
     let has_certificate = given(&ask.tls.tls_cert_file).is_some();
     let env = if has_certificate { with_flags(Env::real(), &ask.tls)? } else { Env::real() };
@@ -127,10 +127,10 @@ pub(crate) fn for_token(ask: &crate::args::options::Ask) -> Result<(Env, TokenWa
     let dev = Path::new("./capstan-dev").join(DEV_DIRECTORY).join(certs::CA_CERT);
     let way = match (ask.tls.tls_cluster.as_deref().map(ClusterMode::named), given(&ask.tls.tls_ca_cert_file))
     {
-        (None, None) if dev.exists() => TokenWay::TlsOrLoopback(connector(Some(dev))?),
-        (None, None) | (Some(ClusterMode::No), _) => TokenWay::Loopback,
-        (Some(ClusterMode::Optional), ca) => TokenWay::TlsOrLoopback(connector(ca)?),
-        (None | Some(ClusterMode::Yes), ca) => TokenWay::Tls(connector(ca)?),
+        (None, None) if dev.exists() => TokenTransport::TlsOrLoopback(connector(Some(dev))?),
+        (None, None) | (Some(ClusterMode::No), _) => TokenTransport::Loopback,
+        (Some(ClusterMode::Optional), ca) => TokenTransport::TlsOrLoopback(connector(ca)?),
+        (None | Some(ClusterMode::Yes), ca) => TokenTransport::Tls(connector(ca)?),
     };
     Ok((env, way))
 }

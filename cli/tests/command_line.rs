@@ -11,13 +11,13 @@ fn capstan(args: &[&str]) -> Output {
 }
 
 /// Runs `capstan`, and returns its exit code and stderr.
-fn ended(args: &[&str]) -> (i32, String) {
+fn exit_and_stderr(args: &[&str]) -> (i32, String) {
     let output = capstan(args);
     (output.status.code().expect("not killed"), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 #[test]
-fn a_command_line_that_makes_no_sense_ends_with_2() {
+fn invalid_command_line_exits_with_2() {
     for args in [
         &["nonsense"][..],
         &["slots", "16384"],
@@ -45,7 +45,7 @@ fn a_command_line_that_makes_no_sense_ends_with_2() {
         &["node", "--no-such-setting", "1"],
         &["node", "--maxclients", "0"],
     ] {
-        let (code, said) = ended(args);
+        let (code, said) = exit_and_stderr(args);
         assert_eq!(code, 2, "{args:?}: {said}");
         assert!(!said.is_empty(), "{args:?} says nothing");
     }
@@ -73,11 +73,11 @@ fn help_and_version_end_with_0() {
     assert!(help.contains("Examples:\n  capstan node "), "{help}");
     let help = String::from_utf8_lossy(&capstan(&["--help"]).stdout).into_owned();
     assert!(help.contains("\nMonitoring:\n  status ") && help.matches("\nShell:").count() == 1, "{help}");
-    assert!(ended(&["restore"]).1.contains("capstan backup restore"));
+    assert!(exit_and_stderr(&["restore"]).1.contains("capstan backup restore"));
 }
 
 #[test]
-fn shells_complete_and_man_pages_tell_what_the_command_line_knows() {
+fn completions_and_man_pages_cover_the_command_line() {
     for shell in ["bash", "zsh", "fish"] {
         let script = capstan(&["completion", shell]);
         let text = String::from_utf8_lossy(&script.stdout).into_owned();
@@ -88,14 +88,14 @@ fn shells_complete_and_man_pages_tell_what_the_command_line_knows() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     let pages = dir.path().join("man1");
-    assert_eq!(ended(&["man", &pages.display().to_string()]).0, 0);
+    assert_eq!(exit_and_stderr(&["man", &pages.display().to_string()]).0, 0);
     for page in ["capstan.1", "capstan-create.1", "capstan-meta-members.1"] {
         assert!(pages.join(page).is_file(), "{page}");
     }
 }
 
 #[test]
-fn a_group_that_cannot_be_reached_is_named_and_nothing_was_asked() {
+fn unreachable_meta_group_is_named_and_nothing_is_sent() {
     // Port 1 is privileged, so nothing should be listening on it.
     for args in [
         &["status"][..],
@@ -104,7 +104,7 @@ fn a_group_that_cannot_be_reached_is_named_and_nothing_was_asked() {
         &["join", "abcd", "--shard", "1"],
     ] {
         let args = [args, &["--meta", "127.0.0.1:1", "--timeout", "1"]].concat();
-        let (code, said) = ended(&args);
+        let (code, said) = exit_and_stderr(&args);
         assert_eq!(code, 1, "{args:?}: {said}");
         assert!(
             said.contains("127.0.0.1:1") && said.contains("refused") && said.contains("--meta"),
@@ -116,16 +116,16 @@ fn a_group_that_cannot_be_reached_is_named_and_nothing_was_asked() {
 /// For `capstan outcome`, exit code 1 means that the request was refused. An unreachable meta group does not
 /// show that.
 #[test]
-fn an_outcome_that_nobody_can_be_asked_for_stays_unknown() {
+fn outcome_is_unknown_if_the_meta_group_is_unreachable() {
     let request = "00112233445566778899aabbccddeeff";
-    let (code, said) = ended(&["outcome", request, "--meta", "127.0.0.1:1", "--patience", "1"]);
+    let (code, said) = exit_and_stderr(&["outcome", request, "--meta", "127.0.0.1:1", "--patience", "1"]);
     assert_eq!(code, 3, "{said}");
     assert!(said.contains(request) && said.contains("127.0.0.1:1"), "{said}");
 }
 
 #[test]
 fn a_secret_file_that_cannot_be_read_is_named() {
-    let (code, said) = ended(&["status", "--secret-file", "nowhere"]);
+    let (code, said) = exit_and_stderr(&["status", "--secret-file", "nowhere"]);
     assert_eq!(code, 1);
     assert!(said.contains("nowhere") && said.contains("No such file"), "{said}");
 }
@@ -134,7 +134,7 @@ fn a_secret_file_that_cannot_be_read_is_named() {
 fn dev_refuses_what_is_too_large_and_taken_ports_before_it_makes_anything() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = dir.path().join("cluster").display().to_string();
-    let (code, said) = ended(&["dev", "--shards", "26", "--dir", &cluster]);
+    let (code, said) = exit_and_stderr(&["dev", "--shards", "26", "--dir", &cluster]);
     assert_eq!(code, 2);
     assert!(said.contains("1 to 50 data nodes") && !dir.path().join("cluster").exists(), "{said}");
 
@@ -145,21 +145,21 @@ fn dev_refuses_what_is_too_large_and_taken_ports_before_it_makes_anything() {
     let taken = taken.expect("loopback");
     let port = taken.local_addr().expect("bound").port();
     // The occupied port is the first node's peer port.
-    let (code, said) = ended(&["dev", "--port", &(port - 10_000).to_string(), "--dir", &cluster]);
+    let (code, said) = exit_and_stderr(&["dev", "--port", &(port - 10_000).to_string(), "--dir", &cluster]);
     assert_eq!(code, 1, "{said}");
     assert!(said.contains(&port.to_string()) && said.contains("another --port"), "{said}");
     assert!(!dir.path().join("cluster/dev.json").exists());
 }
 
 #[test]
-fn a_refused_setting_of_a_node_names_where_it_stands() {
-    let (code, said) = ended(&["node", "--port", "0", "--timeout", "never"]);
+fn invalid_node_setting_names_its_source() {
+    let (code, said) = exit_and_stderr(&["node", "--port", "0", "--timeout", "never"]);
     assert_eq!(code, 2);
     assert!(said.contains("--timeout"), "{said}");
 }
 
 #[test]
-fn a_node_of_a_cluster_without_a_folder_is_refused_since_each_start_would_be_another_node() {
-    let (code, said) = ended(&["node", "--port", "0", "--meta", "127.0.0.1:1"]);
+fn cluster_node_requires_a_data_directory() {
+    let (code, said) = exit_and_stderr(&["node", "--port", "0", "--meta", "127.0.0.1:1"]);
     assert!(code == 2 && said.contains("--dir"), "{code}: {said}");
 }

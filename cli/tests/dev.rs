@@ -16,7 +16,7 @@ fn text(value: &Value, field: &str) -> String {
 }
 
 #[test]
-fn every_verb_answers_and_ends_with_its_code() {
+fn every_subcommand_answers_with_its_exit_code() {
     let dev = start();
     let status = dev.admin.json(&["status", "--check"]);
     assert_eq!((text(&status, "state"), status["slots"]["served"].as_u64()), ("ok".into(), Some(16384)));
@@ -132,7 +132,7 @@ fn a_second_start_on_the_same_folder_is_the_same_cluster() {
 }
 
 #[test]
-fn a_killed_node_comes_back_and_nobody_outlives_a_killed_cluster() {
+fn killed_node_restarts_and_no_process_outlives_a_killed_cluster() {
     let dev = start();
     let before = dev.serving();
     let (port, pid) = before.iter().next().map(|(port, pid)| (*port, *pid)).expect("a data node");

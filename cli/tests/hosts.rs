@@ -70,7 +70,7 @@ for port in 7000 7001 7002; do eventually has_it $port; done
 }
 
 #[test]
-fn a_node_starts_without_ipv6_and_without_a_machine_id_and_its_restart_proves_its_end() {
+fn node_without_ipv6_or_machine_id_starts_and_restart_proves_its_exit() {
     in_a_container(
         r#"
 disable=/proc/sys/net/ipv6/conf/lo/disable_ipv6

@@ -1,7 +1,7 @@
 //! Tests of servers under a service manager or container runtime: readiness, clean stops, and the CPU limit.
 
 use capstan_testkit::deadline::OutputInTime;
-use capstan_testkit::process::{PATIENT, Process, free_port, free_ports, wait_until};
+use capstan_testkit::process::{IGNORE_DISK_STALLS, Process, free_port, free_ports, wait_until};
 use capstan_testkit::talk::{Talk, ask};
 use rustix::process::Signal;
 use std::net::TcpStream;
@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(90);
 struct Service {
     process: Process,
     socket: UnixDatagram,
-    heard: String,
+    received: String,
     dir: TempDir,
 }
 
@@ -36,9 +36,9 @@ impl Service {
         };
         let socket = UnixDatagram::bind_addr(&address.expect("an address")).expect("a socket");
         socket.set_read_timeout(Some(LIMIT)).expect("a timeout");
-        command.args(line.split(' ')).current_dir(dir.path()).envs(PATIENT).env("NOTIFY_SOCKET", name);
+        command.args(line.split(' ')).current_dir(dir.path()).envs(IGNORE_DISK_STALLS).env("NOTIFY_SOCKET", name);
         let process = Process::logged(command, dir.path().join("log")).expect("it runs");
-        Self { process, socket, heard: String::new(), dir }
+        Self { process, socket, received: String::new(), dir }
     }
 
     /// Reads notifications until one contains `text`.
@@ -46,9 +46,9 @@ impl Service {
         let mut buffer = [0; 1024];
         loop {
             let read = self.socket.recv(&mut buffer);
-            let count = read.unwrap_or_else(|_| panic!("no {text} after:\n{}\n{}", self.heard, self.log()));
+            let count = read.unwrap_or_else(|_| panic!("no {text} after:\n{}\n{}", self.received, self.log()));
             let message = String::from_utf8_lossy(&buffer[..count]);
-            self.heard.push_str(&message);
+            self.received.push_str(&message);
             if message.contains(text) {
                 return;
             }
@@ -95,7 +95,7 @@ fn ports<const N: usize>() -> [u16; N] {
 }
 
 #[test]
-fn a_standalone_node_serves_once_it_is_ready_and_announces_a_stop_by_signal_or_by_shutdown() {
+fn standalone_node_notifies_ready_and_stopping() {
     for is_abstract in [false, true] {
         let [port] = ports();
         let line = format!("node --bind 127.0.0.1 --port {port} --dir data --appendonly yes");
@@ -117,7 +117,7 @@ fn a_node_of_a_cluster_is_ready_only_when_it_has_registered() {
     let mut node = cluster_node(port, meta_port);
     node.notifies("STATUS=waiting for the meta group");
     node.logs("check --meta");
-    assert!(!node.heard.contains("READY") && !node.log().contains(" ready"), "{}{}", node.heard, node.log());
+    assert!(!node.received.contains("READY") && !node.log().contains(" ready"), "{}{}", node.received, node.log());
 
     let mut meta = Service::start(&format!("meta --port {meta_port}"));
     meta.notifies("READY=1");
@@ -144,7 +144,7 @@ fn a_node_that_never_reached_its_meta_group_does_not_wait_for_it_to_stop() {
 /// Disk hangs can be injected only in a debug build.
 #[cfg(debug_assertions)]
 #[test]
-fn dev_extends_the_timeout_while_its_nodes_load_and_is_ready_when_the_cluster_serves() {
+fn dev_extends_the_start_timeout_until_the_cluster_serves() {
     let port = free_ports(&[0, 50, 10_000]).expect("ports");
     let hang = tempfile::NamedTempFile::new().expect("a file");
     let line = format!("dev --port {port} --shards 1 --replicas 0 --meta 1");
@@ -152,7 +152,7 @@ fn dev_extends_the_timeout_while_its_nodes_load_and_is_ready_when_the_cluster_se
         Service::with(&line, false, Command::new(BINARY).env("CAPSTAN_DISK_HANGS_WHILE", hang.path()));
     dev.notifies("EXTEND_TIMEOUT_USEC=");
     dev.notifies("EXTEND_TIMEOUT_USEC=");
-    assert!(!dev.heard.contains("READY"), "{}", dev.heard);
+    assert!(!dev.received.contains("READY"), "{}", dev.received);
     drop(hang);
     dev.notifies("READY=1");
     assert_eq!(ask(port, "SET key value"), "+OK");
@@ -258,7 +258,7 @@ fn threads_follow_the_cpu_limit_of_cgroup_v1_and_v2() {
 }
 
 #[test]
-fn the_version_stands_alone_in_the_first_line_and_the_feature_level_in_the_second() {
+fn version_flag_prints_the_version_then_the_feature_level() {
     let output = Command::new(BINARY).arg("--version").output_in_time().expect("it runs");
     let (version, level) = (env!("CARGO_PKG_VERSION"), capstan_proto::level::Level::NEWEST);
     assert_eq!(

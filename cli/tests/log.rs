@@ -51,7 +51,7 @@ fn a_node_goes_on_when_the_reader_of_its_log_has_gone() {
 }
 
 #[test]
-fn a_node_goes_on_when_nobody_reads_its_log_and_says_later_how_much_is_missing() {
+fn node_survives_an_unread_log_and_reports_the_lost_lines() {
     let (mut node, mut log) = Node::start();
     // More lines than the pipe and the node's queue can hold.
     node.changes_a_setting(1500);

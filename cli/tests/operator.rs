@@ -48,7 +48,7 @@ fn shows_no_long_id(servers: &Servers, verb: &[&str]) {
 }
 
 #[test]
-fn a_cluster_is_formed_from_addresses_grows_and_tells_why_it_is_as_it_is() {
+fn cluster_is_created_grows_and_explains_its_state() {
     let mut servers = Servers::start(1, &MACHINES);
     servers.wait("all have registered", |all| addresses(all).len() == MACHINES.len());
     let nodes = addresses(&servers);
@@ -116,10 +116,10 @@ fn a_cluster_is_formed_from_addresses_grows_and_tells_why_it_is_as_it_is() {
 }
 
 #[test]
-fn whoever_watches_is_told_what_happens_until_he_stops() {
+fn watch_and_follow_print_changes_until_interrupted() {
     let servers = Servers::start(1, &[]);
     let (history, status) =
-        (servers.going_on(&["history", "--follow"]), servers.going_on(&["status", "--watch"]));
+        (servers.spawn_subcommand(&["history", "--follow"]), servers.spawn_subcommand(&["status", "--watch"]));
     history.line_with("founded group");
     status.line_with("state    down");
     servers.json(&["settings", "set", "cluster-node-timeout", "4000"]);
@@ -131,7 +131,7 @@ fn whoever_watches_is_told_what_happens_until_he_stops() {
 }
 
 #[test]
-fn another_meta_server_leads_when_told_to_and_one_is_found_where_it_has_moved() {
+fn meta_leadership_transfers_and_a_moved_server_is_found() {
     let mut servers = Servers::start(3, &[]);
     servers.wait("a quorum", |all| all.json(&["meta", "members"])["quorum"] == true);
     let leader = servers.json(&["meta", "members"])["leader"].as_u64().expect("a number");
@@ -163,7 +163,7 @@ fn another_meta_server_leads_when_told_to_and_one_is_found_where_it_has_moved() 
 
 /// The supervisors keep their PIDs, so a service manager does not notice the restart.
 #[test]
-fn every_process_is_restarted_one_after_the_other_and_no_shard_is_left_without_its_data() {
+fn rolling_restart_restarts_every_process_and_keeps_the_data() {
     let mut servers = Servers::start(3, &["127.0.0.1", "127.0.0.1", "127.0.0.1", "127.0.0.1"]);
     servers.wait("all have registered", |all| addresses(all).len() == 4);
     let nodes = addresses(&servers);

@@ -55,7 +55,7 @@ fn tell(port: u16, command: &str) -> String {
 }
 
 #[test]
-fn a_cluster_wide_setting_in_a_file_is_the_initial_value_and_an_operator_overrides_it_for_good() {
+fn cluster_wide_setting_in_a_file_is_only_the_initial_value() {
     const NAME: &str = "min-replicas-to-write";
     let (mut servers, [a, b]) = (Servers::new(), [(); 2].map(|()| free_port().expect("a port")));
     servers.start_meta();
@@ -93,7 +93,7 @@ fn a_cluster_wide_setting_in_a_file_is_the_initial_value_and_an_operator_overrid
 }
 
 #[test]
-fn a_new_cluster_takes_every_setting_and_names_typos_and_settings_without_effect() {
+fn new_cluster_accepts_every_setting_and_flags_typos_and_no_ops() {
     let mut servers = Servers::new();
     servers.start_meta();
     until("a meta group", || servers.admin.run(&["settings"]).0 == 0);
@@ -110,7 +110,7 @@ fn a_new_cluster_takes_every_setting_and_names_typos_and_settings_without_effect
 }
 
 #[test]
-fn a_primary_logs_one_warning_when_it_stops_serving_and_one_line_when_it_is_back() {
+fn primary_logs_once_when_it_stops_and_resumes_serving() {
     let (mut servers, port) = (Servers::new(), free_port().expect("a port"));
     servers.start_meta();
     servers.member("a", port, "cluster-node-timeout = 3000");

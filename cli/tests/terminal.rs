@@ -31,12 +31,12 @@ impl Node {
         let mut supervisor = Process::spawn(command.stderr(Stdio::piped())).expect("the binary runs");
         let log = BufReader::new(supervisor.child.stderr.take().expect("a pipe"));
         let mut node = Self { _deadline: Deadline::of(&supervisor.child), supervisor, log, _folder: folder };
-        node.says("listening for peers");
+        node.expect_log("listening for peers");
         node
     }
 
     /// Reads the log until a line contains `text`.
-    fn says(&mut self, text: &str) {
+    fn expect_log(&mut self, text: &str) {
         let found = self.log.by_ref().lines().map_while(Result::ok).find(|line| line.contains(text));
         assert!(found.is_some(), "the log ended without {text:?}");
     }
@@ -48,11 +48,11 @@ impl Node {
 }
 
 #[test]
-fn a_worker_whose_terminal_is_closed_hears_of_it_from_its_supervisor_and_ends_in_order() {
+fn closed_terminal_stops_the_worker_cleanly_through_its_supervisor() {
     let mut node = Node::start("");
     node.terminal_is_closed();
-    node.says("told to stop (SIGTERM)");
-    node.says("worker stopped");
+    node.expect_log("told to stop (SIGTERM)");
+    node.expect_log("worker stopped");
     assert!(node.supervisor.wait().success());
 }
 

@@ -254,7 +254,7 @@ fn check(flags: &Check) -> Result<Verdict, String> {
         let took = RealClock.boot().since(start);
         if flags.json {
             let groups = judgement.groups.iter().map(|group| {
-                serde_json::json!({ "name": group.smallest.name, "count": group.count, "allowed": group.excuse.is_some() })
+                serde_json::json!({ "name": group.smallest.name, "count": group.count, "allowed": group.allowed_by.is_some() })
             });
             let line = serde_json::json!({
                 "file": file.display().to_string(),

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pipeline_gets_its_replies_in_order_and_a_push_is_none_of_them() {
+    async fn pipeline_returns_replies_in_order_without_pushes() {
         let address = server(b"+one\r\n>1\r\n+news\r\n:1\r\n:2\r\n", false).await;
         let mut connection = Connection::open(&address, &Options::default()).await.unwrap();
         let replies = connection.pipeline(&[vec!["A"], vec!["B"]]).await.unwrap();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_replies_before_a_cut_are_handed_over_with_the_error() {
+    async fn replies_before_a_disconnect_are_returned_with_the_error() {
         let address = server(b":1\r\n:2\r\n:", true).await;
         let mut connection = Connection::open(&address, &Options::default()).await.unwrap();
         let (replies, error) = connection.pipeline_as_far(&[vec!["A"], vec!["B"], vec!["C"]]).await;
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_and_a_cut_mean_that_the_outcome_is_unknown() {
+    async fn timeout_or_disconnect_makes_the_outcome_unknown() {
         let options = Options { reply_timeout: Duration::from_millis(50), ..Options::default() };
         for close in [true, false] {
             let mut connection = Connection::open(&server(b"+O", close).await, &options).await.unwrap();

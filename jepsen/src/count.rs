@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::MissedTickBehavior;
 
-const SAY_EVERY: Duration = Duration::from_secs(1);
+const PRINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between keys. A thousand keys per second is enough to monitor a cluster without loading it.
-const STEP_EVERY: Duration = Duration::from_millis(1);
+const STEP_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(clap::Args)]
 pub(crate) struct Flags {
@@ -32,7 +32,7 @@ pub(crate) async fn run(flags: Flags) -> Result<(), String> {
     let client = ClusterClient::connect(&flags.nodes, Options { auth, ..Options::default() }).await;
     let keys = (0..flags.keys).map(|n| format!("count:{n}"));
     let mut counter = Counter::new(client.map_err(|why| why.to_string())?, keys);
-    let [mut say, mut step] = [SAY_EVERY, STEP_EVERY].map(|period| {
+    let [mut say, mut step] = [PRINT_INTERVAL, STEP_INTERVAL].map(|period| {
         let mut ticks = tokio::time::interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         ticks

@@ -89,8 +89,8 @@ impl Counter {
                 expected.least = expected.least.saturating_add(1);
                 expected.see(value, &mut self.tally);
             }
-            Err(Failed::Perhaps) => expected.unknown += 1,
-            Err(Failed::Certainly) => {}
+            Err(FailureKind::Unknown) => expected.unknown += 1,
+            Err(FailureKind::NoEffect) => {}
         }
         self.keys[at].1 = Some(expected);
     }
@@ -113,15 +113,15 @@ impl Counter {
         Some(*expected)
     }
 
-    async fn ask(&mut self, command: &str, at: usize) -> Result<u64, Failed> {
-        let (key, _) = self.keys.get(at).ok_or(Failed::Certainly)?;
+    async fn ask(&mut self, command: &str, at: usize) -> Result<u64, FailureKind> {
+        let (key, _) = self.keys.get(at).ok_or(FailureKind::NoEffect)?;
         let (failed, why) = match self.client.call(key.as_bytes(), &[command, key]).await {
             Ok(reply) => match number(&reply) {
                 Some(value) => return Ok(value),
-                None => (Failed::Certainly, format!("{reply:?}")),
+                None => (FailureKind::NoEffect, format!("{reply:?}")),
             },
-            Err(why) if why.may_have_happened() => (Failed::Perhaps, why.to_string()),
-            Err(why) => (Failed::Certainly, why.to_string()),
+            Err(why) if why.may_have_happened() => (FailureKind::Unknown, why.to_string()),
+            Err(why) => (FailureKind::NoEffect, why.to_string()),
         };
         self.tally.errors += 1;
         self.tally.last_error = format!("{command} {key}: {why}");
@@ -131,9 +131,9 @@ impl Counter {
     }
 }
 
-enum Failed {
-    Certainly,
-    Perhaps,
+enum FailureKind {
+    NoEffect,
+    Unknown,
 }
 
 fn number(reply: &Value) -> Option<u64> {

@@ -84,7 +84,7 @@ pub const fn address(number: u8) -> Ipv4Addr {
 
 /// The running hosts, and the host names that resolve.
 #[derive(Debug)]
-pub struct Bed {
+pub struct TestBed {
     running: BTreeMap<String, Host>,
     names: BTreeMap<String, Ipv4Addr>,
     boots: u32,
@@ -99,7 +99,7 @@ struct Host {
     started: Vec<Child>,
 }
 
-impl Bed {
+impl TestBed {
     /// A bed without hosts. A process has at most one.
     pub fn new() -> io::Result<Self> {
         match is_isolated() {

@@ -61,7 +61,7 @@ pub enum TraceError {
     Parse(usize, String),
     /// A span appears before the `node` line.
     #[error("line {0}: a span appears before the `node` line")]
-    Nobody(usize),
+    MissingNode(usize),
 }
 
 /// The traces of a run, from one file per node.
@@ -92,7 +92,7 @@ impl Traces {
                     who = Some((node.into(), lanes.parse().map_err(|_| bad())?));
                 }
                 [shard, epoch, lane, from, to, kind @ ("served" | "late")] => {
-                    let (node, lanes) = who.clone().ok_or(TraceError::Nobody(number))?;
+                    let (node, lanes) = who.clone().ok_or(TraceError::MissingNode(number))?;
                     let late = kind == "late";
                     let from = from.parse().map_err(|_| bad())?;
                     let to = if late { from } else { to.parse().map_err(|_| bad())? };
@@ -173,7 +173,7 @@ mod tests {
     const OLD: &str = "node a lanes 64\ns 1 5 100 110 served\ns 1 5 110 120 served\n";
 
     #[test]
-    fn one_after_the_other_is_well_and_at_the_same_instant_is_not() {
+    fn consecutive_spans_pass_and_simultaneous_ones_overlap() {
         let well = report(&[OLD, "node b lanes 64\ns 2 5 120 130 served\n"]);
         assert_eq!((well.spans, well.late, well.overlaps.len()), (3, 0, 0));
         assert_eq!(well.served["s"], BTreeSet::from([(1, "a".into()), (2, "b".into())]));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_was_cut_off_by_the_end_of_its_process_is_left_out_and_garbage_is_refused() {
+    fn truncated_last_line_is_ignored_and_garbage_is_rejected() {
         assert_eq!(report(&["node a lanes 64\ns 1 5 100 110 served\ns 1 5 1"]).spans, 1);
         for garbage in
             ["s 1 5 100 110 served\n", "node a lanes x\n", "node a lanes 64\ns 1 5 100 110 perhaps\n"]

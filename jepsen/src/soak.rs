@@ -60,7 +60,7 @@ impl Totals {
             *self.faults.entry(fault.name.clone()).or_default() += 1;
         }
         for group in &judgement.groups {
-            *(if group.excuse.is_some() { &mut self.allowed } else { &mut self.ruled_out }) += group.count;
+            *(if group.allowed_by.is_some() { &mut self.allowed } else { &mut self.ruled_out }) += group.count;
         }
         let note = if counts { "" } else { " (does not count)" };
         let (seed, verdict) = (history.run.seed, judgement.verdict.words());

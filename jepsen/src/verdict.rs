@@ -43,7 +43,7 @@ pub(crate) struct Group<'h> {
     /// The anomaly with the fewest operations, with ties broken by duration.
     pub(crate) smallest: Anomaly<'h>,
     /// The window that allows `smallest`, if any.
-    pub(crate) excuse: Option<&'h Window>,
+    pub(crate) allowed_by: Option<&'h Window>,
 }
 
 pub(crate) struct Judgement<'h> {
@@ -82,11 +82,11 @@ pub(crate) fn judge(history: &History, steps_max: u64) -> Judgement<'_> {
     let mut groups: BTreeMap<(bool, &str), Group<'_>> = BTreeMap::new();
     for anomaly in findings.anomalies {
         let excuse = excuse(&anomaly, history);
-        let new = || Group { count: 0, smallest: anomaly.clone(), excuse };
+        let new = || Group { count: 0, smallest: anomaly.clone(), allowed_by: excuse };
         let group = groups.entry((excuse.is_some(), anomaly.name)).or_insert_with(new);
         group.count += 1;
         if size(&anomaly) < size(&group.smallest) {
-            (group.smallest, group.excuse) = (anomaly, excuse);
+            (group.smallest, group.allowed_by) = (anomaly, excuse);
         }
     }
     let groups: Vec<_> = groups.into_values().collect();
@@ -98,7 +98,7 @@ pub(crate) fn judge(history: &History, steps_max: u64) -> Judgement<'_> {
     undecided.extend(findings.gave_up.into_iter().take(UNDECIDED_SHOWN));
     undecided.extend((more > 0).then(|| format!("{more} more keys")));
     let verdict = match groups.first() {
-        Some(group) if group.excuse.is_none() => Verdict::Broken,
+        Some(group) if group.allowed_by.is_none() => Verdict::Broken,
         _ if !undecided.is_empty() => Verdict::GaveUp,
         Some(_) => Verdict::Allowed,
         None => Verdict::Ok,
@@ -114,7 +114,7 @@ pub(crate) fn client_of(op: &Op) -> String {
 
 impl Group<'_> {
     pub(crate) fn standing(&self) -> String {
-        self.excuse
+        self.allowed_by
             .map_or_else(|| "breaks the promise".to_owned(), |window| format!("allowed by {}", window.why))
     }
 }
@@ -126,7 +126,7 @@ impl Judgement<'_> {
         let [ok, failed, unknown] =
             [Outcome::Ok, Outcome::Failed, Outcome::Unknown].map(|outcome| history.count(outcome));
         let list = |is_allowed: bool| {
-            let groups = self.groups.iter().filter(|group| group.excuse.is_some() == is_allowed);
+            let groups = self.groups.iter().filter(|group| group.allowed_by.is_some() == is_allowed);
             let names: Vec<_> =
                 groups.map(|group| format!("{} {}", group.count, group.smallest.name)).collect();
             if names.is_empty() { "none".to_owned() } else { names.join(", ") }

@@ -15,7 +15,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// How often the other founders are polled.
-const ASK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A founding member of a meta group: one entry of `--peers`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,14 +65,14 @@ pub(crate) fn default_address(listen: &str, id: u64, peers: &[Peer]) -> String {
 
 /// The result of bootstrapping: this server's id, and all founders if this server must found the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Seat {
+pub(crate) struct Admission {
     pub(crate) id: u64,
     pub(crate) founders: Option<BTreeMap<u64, MetaNode>>,
 }
 
 /// The result of polling the founders once.
 #[derive(Debug, PartialEq, Eq)]
-enum Look {
+enum FounderPoll {
     /// All founders are reachable and new.
     Ready(BTreeMap<u64, MetaNode>),
     /// The group cannot be founded yet, for the given reason.
@@ -80,41 +80,41 @@ enum Look {
 }
 
 /// Waits until this server has an id in a group, as its founder or by invitation.
-pub(crate) async fn wait_for_seat(host: &Host, me: u64, peers: &[Peer]) -> std::io::Result<Seat> {
-    let mut taken = host.seat_taken();
+pub(crate) async fn wait_for_admission(host: &Host, me: u64, peers: &[Peer]) -> std::io::Result<Admission> {
+    let mut taken = host.watch_member_id();
     let founds = peers.iter().min().is_some_and(|first| first.id == me);
-    let mut said = String::new();
+    let mut last_logged = String::new();
     loop {
         if let Some(id) = *taken.borrow_and_update() {
-            return Ok(Seat { id, founders: None });
+            return Ok(Admission { id, founders: None });
         }
-        let why = match look(host, me, peers).await {
-            Look::Ready(founders) if founds => match invite(host, me, &founders).await {
+        let why = match poll_founders(host, me, peers).await {
+            FounderPoll::Ready(founders) if founds => match invite(host, me, &founders).await {
                 Ok(()) => {
-                    host.take_seat(me).await?;
-                    return Ok(Seat { id: me, founders: Some(founders) });
+                    host.accept_member_id(me).await?;
+                    return Ok(Admission { id: me, founders: Some(founders) });
                 }
                 Err(why) => why,
             },
-            Look::Ready(_) => "all initial members are reachable".to_owned(),
-            Look::NotYet(why) => why,
+            FounderPoll::Ready(_) => "all initial members are reachable".to_owned(),
+            FounderPoll::NotYet(why) => why,
         };
-        if why != said {
+        if why != last_logged {
             tracing::info!("this server is not in a meta group yet: {why}");
-            said = why;
+            last_logged = why;
         }
         tokio::select! {
             biased;
             _ = taken.changed() => {}
-            () = tokio::time::sleep(ASK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
-async fn look(host: &Host, me: u64, peers: &[Peer]) -> Look {
+async fn poll_founders(host: &Host, me: u64, peers: &[Peer]) -> FounderPoll {
     if peers.is_empty() {
         let text = "waiting to be added with `capstan meta members add` or `replace`";
-        return Look::NotYet(format!("{text} ({})", host.address));
+        return FounderPoll::NotYet(format!("{text} ({})", host.address));
     }
     let mut founders = BTreeMap::new();
     for peer in peers {
@@ -124,19 +124,19 @@ async fn look(host: &Host, me: u64, peers: &[Peer]) -> Look {
             match host.links.status(&peer.address).await {
                 Ok(status) => status,
                 Err(status) => {
-                    return Look::NotYet(format!("no answer from {peer} ({})", redirect::reason(&status)));
+                    return FounderPoll::NotYet(format!("no answer from {peer} ({})", redirect::reason(&status)));
                 }
             }
         };
-        match judge(host, peer, &status) {
+        match check_founder(host, peer, &status) {
             Ok(node) => drop(founders.insert(peer.id, node)),
-            Err(why) => return Look::NotYet(why),
+            Err(why) => return FounderPoll::NotYet(why),
         }
     }
-    Look::Ready(founders)
+    FounderPoll::Ready(founders)
 }
 
-fn judge(host: &Host, peer: &Peer, status: &v1::ServerStatus) -> Result<MetaNode, String> {
+fn check_founder(host: &Host, peer: &Peer, status: &v1::ServerStatus) -> Result<MetaNode, String> {
     if !status.pristine {
         let known = status.members.iter().find(|member| member.address == host.address);
         return Err(match known {
@@ -162,10 +162,10 @@ fn judge(host: &Host, peer: &Peer, status: &v1::ServerStatus) -> Result<MetaNode
 
 async fn invite(host: &Host, me: u64, founders: &BTreeMap<u64, MetaNode>) -> Result<(), String> {
     for (id, node) in founders.iter().filter(|(id, _)| **id != me) {
-        let seat = v1::Invitation { store: node.store.0.to_vec().into(), id: *id };
+        let invitation = v1::Invitation { store: node.store.0.to_vec().into(), id: *id };
         let refused =
             |status| format!("{id}@{} did not join the group: {}", node.address, redirect::reason(&status));
-        host.links.invite(&node.address, seat).await.map_err(refused)?;
+        host.links.invite(&node.address, invitation).await.map_err(refused)?;
     }
     Ok(())
 }
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_reached_at_its_entry_of_the_list_if_that_can_lead_to_where_it_listens() {
+    fn default_address_is_the_peers_entry_if_it_can_reach_the_listener() {
         for (listen, entry, address) in [
             ("0.0.0.0:7050", "1@one:7050", "one:7050"),
             ("[::]:7050", "1@10.0.0.1:7050", "10.0.0.1:7050"),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_reads_back_and_what_is_none_is_refused() {
+    fn peer_round_trips_and_invalid_text_is_rejected() {
         let peer: Peer = "2@127.0.0.1:7051".parse().expect("a founder");
         assert_eq!(
             (peer.id, peer.address.as_str(), peer.to_string().as_str()),

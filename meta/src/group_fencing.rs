@@ -8,7 +8,7 @@
 //! about the wait.
 
 use crate::state::State;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{GroupId, Version};
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Checks that this group may answer a node. Tools and earlier releases name no group, and are always
 /// answered.
-pub(crate) fn answers(state: &State, obeys: Option<&v1::Obeyed>, rules: Rules) -> Result<(), &'static str> {
+pub(crate) fn check_group(state: &State, obeys: Option<&v1::Obeyed>, rules: Rules) -> Result<(), &'static str> {
     let Some(obeys) = obeys.filter(|_| rules.on(Rule::LostGroupIsFenced)) else { return Ok(()) };
     if state.group().is_none_or(|ours| ours.0 != obeys.group[..]) {
         return Err(
@@ -33,12 +33,12 @@ pub(crate) fn answers(state: &State, obeys: Option<&v1::Obeyed>, rules: Rules) -
 
 /// Identifies the state that this server was last asked to restore, and records when it was first asked.
 #[derive(Debug, Default)]
-pub(crate) struct Interregnum(Option<((Option<GroupId>, Version), Boot)>);
+pub(crate) struct RestoreWait(Option<((Option<GroupId>, Version), BootInstant)>);
 
-impl Interregnum {
+impl RestoreWait {
     /// Returns how long a lease of the lost group may still last. `leases_ms` covers leases that nodes know
     /// to be longer than the group's last TTL (rule `delay-shorter-lease`).
-    pub(crate) fn left(&mut self, last: &Topology, leases_ms: u64, now: Boot, rules: Rules) -> Duration {
+    pub(crate) fn remaining(&mut self, last: &Topology, leases_ms: u64, now: BootInstant, rules: Rules) -> Duration {
         if !rules.on(Rule::LostGroupIsFenced) {
             return Duration::ZERO;
         }

@@ -5,9 +5,9 @@
 //! assigned once: only a directory without a log or a vote accepts a different one.
 
 use crate::controller::Controller;
-use crate::raft::wire::End;
+use crate::raft::wire::MemberIdentity;
 use crate::raft::{Identity, Links, LogStore, Machine, MetaRaft};
-use capstan_proto::env::{Boot, Env};
+use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use std::io;
@@ -19,7 +19,7 @@ use tonic::Status;
 pub(crate) const SOFTWARE: &str = env!("CARGO_PKG_VERSION");
 
 /// The parts of a server that exist once it is a member of a group.
-pub(crate) struct Seated {
+pub(crate) struct GroupMember {
     pub(crate) raft: MetaRaft,
     pub(crate) controller: Arc<Controller>,
 }
@@ -36,13 +36,13 @@ pub(crate) struct Host {
     pub(crate) links: Links,
     identity: Mutex<Identity>,
     /// This server's id in the group, once it has one.
-    taken: watch::Sender<Option<u64>>,
-    seated: OnceLock<Seated>,
+    member_id: watch::Sender<Option<u64>>,
+    member: OnceLock<GroupMember>,
     /// Becomes `true` when the server stops, which ends all open streams.
     stopping: watch::Sender<bool>,
     /// Becomes `true` when the process must re-execute the binary at its path.
     renewed: watch::Sender<bool>,
-    began: Boot,
+    started: BootInstant,
 }
 
 impl Host {
@@ -53,7 +53,7 @@ impl Host {
         identity: Identity,
     ) -> Self {
         Self {
-            began: env.clock.boot(),
+            started: env.clock.boot(),
             env,
             address,
             peers,
@@ -61,25 +61,25 @@ impl Host {
             machine,
             links,
             identity: Mutex::new(identity),
-            taken: watch::channel(None).0,
-            seated: OnceLock::new(),
+            member_id: watch::channel(None).0,
+            member: OnceLock::new(),
             stopping: watch::channel(false).0,
             renewed: watch::channel(false).0,
         }
     }
 
     /// Returns the server's Raft handle and controller, or an error if it is not in a group yet.
-    pub(crate) fn seated(&self) -> Result<&Seated, Status> {
+    pub(crate) fn member(&self) -> Result<&GroupMember, Status> {
         let waiting = || {
             Status::unavailable("this meta server is not in a group yet: it is waiting for the other servers")
         };
-        self.seated.get().ok_or_else(waiting)
+        self.member.get().ok_or_else(waiting)
     }
 
     /// Like `member`, but also requires the group's id to be known. No request is served before that, so that
     /// a command is not rejected, and remembered as rejected, merely for arriving too early.
-    pub(crate) fn in_group(&self) -> Result<&Seated, Status> {
-        let seated = self.seated()?;
+    pub(crate) fn in_group(&self) -> Result<&GroupMember, Status> {
+        let seated = self.member()?;
         match seated.raft.state().group() {
             Some(_) => Ok(seated),
             None => Err(Status::unavailable("this meta server does not know the identity of its group yet")),
@@ -87,9 +87,9 @@ impl Host {
     }
 
     /// Marks this server as a running member of its group.
-    pub(crate) fn sit(&self, seated: Seated) {
+    pub(crate) fn set_member(&self, member: GroupMember) {
         // Called once, by `server::run`.
-        let _ = self.seated.set(seated);
+        let _ = self.member.set(member);
     }
 
     pub(crate) fn stop(&self) {
@@ -116,36 +116,36 @@ impl Host {
         *self.identity.lock().await
     }
 
-    pub(crate) fn seat_taken(&self) -> watch::Receiver<Option<u64>> {
-        self.taken.subscribe()
+    pub(crate) fn watch_member_id(&self) -> watch::Receiver<Option<u64>> {
+        self.member_id.subscribe()
     }
 
     /// Durably takes the member id `id`. Fails if this directory has already been a member under another id.
-    pub(crate) async fn take_seat(&self, id: u64) -> io::Result<()> {
+    pub(crate) async fn accept_member_id(&self, id: u64) -> io::Result<()> {
         let mut identity = self.identity.lock().await;
-        if identity.seat == Some(id) {
-            self.taken.send_replace(Some(id));
+        if identity.member_id == Some(id) {
+            self.member_id.send_replace(Some(id));
             return Ok(());
         }
-        let held = identity.seat.filter(|_| !self.log.is_pristine() || self.taken.borrow().is_some());
+        let held = identity.member_id.filter(|_| !self.log.is_pristine() || self.member_id.borrow().is_some());
         if let Some(held) = held {
             let text = format!(
                 "this directory already belongs to meta server {held}: start again with an empty --dir"
             );
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
         }
-        let fresh = Identity { seat: Some(id), ..*identity };
+        let fresh = Identity { member_id: Some(id), ..*identity };
         self.log.save_identity(fresh).await?;
         *identity = fresh;
-        self.taken.send_replace(Some(id));
+        self.member_id.send_replace(Some(id));
         Ok(())
     }
 
     /// Checks that a message is meant for this directory. If the server was invited but restarted before the
     /// group contacted it, the group's first message makes it join.
-    pub(crate) async fn is_for_me(&self, to: End) -> Result<(), Status> {
+    pub(crate) async fn is_for_me(&self, to: MemberIdentity) -> Result<(), Status> {
         let identity = self.identity().await;
-        if identity.store != to.store || identity.seat != Some(to.id) {
+        if identity.store != to.store || identity.member_id != Some(to.id) {
             let text = format!(
                 "this is not the directory of meta server {}: if that one is lost, add this server with `capstan \
                  meta members replace`",
@@ -153,8 +153,8 @@ impl Host {
             );
             return Err(Status::not_found(text));
         }
-        if self.seated.get().is_none() {
-            self.taken.send_replace(Some(to.id));
+        if self.member.get().is_none() {
+            self.member_id.send_replace(Some(to.id));
             return Err(Status::unavailable("this meta server is starting: try again"));
         }
         Ok(())
@@ -165,18 +165,18 @@ impl Host {
         let identity = self.identity().await;
         let mut status = v1::ServerStatus {
             store: identity.store.0.to_vec().into(),
-            seat: identity.seat.unwrap_or(0),
+            seat: identity.member_id.unwrap_or(0),
             pristine: self.log.is_pristine(),
             peers: self.peers.clone(),
             address: self.address.clone(),
             applied: self.machine.applied(),
             software: SOFTWARE.to_owned(),
             level: Level::NEWEST.0,
-            lives_ms: self.env.clock.boot().since(self.began).as_millis().max(1) as u64,
+            lives_ms: self.env.clock.boot().since(self.started).as_millis().max(1) as u64,
             certificate_expires_ms: self.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
             ..v1::ServerStatus::default()
         };
-        if let Some(Seated { raft, .. }) = self.seated.get() {
+        if let Some(GroupMember { raft, .. }) = self.member.get() {
             let metrics = raft.metrics();
             let leader = raft.leader_now().0;
             status.group = raft.state().group().map(|group| group.0.to_vec().into()).unwrap_or_default();
@@ -184,7 +184,7 @@ impl Host {
             status.leader = leader.map_or(0, |leader| leader.node.0);
             status.term = metrics.current_term;
             status.quorum = raft.leads().is_some();
-            status.disk_hangs_ms = raft.disk_hangs_ms();
+            status.disk_hangs_ms = raft.disk_stall_ms();
             let seated = raft.members().into_iter().map(|row| v1::SeatedServer {
                 id: row.id.0,
                 address: row.node.address,

@@ -5,20 +5,20 @@
 //! identity if it has none, and grant leases. The server stops on request, when openraft fails (for example
 //! on a storage error), or when it is removed from the group.
 
-use crate::bootstrap::{self, Peer, Seat};
+use crate::bootstrap::{self, Peer, Admission};
 use crate::controller::Controller;
-use crate::host::{Host, Seated};
+use crate::host::{Host, GroupMember};
 use crate::maintenance;
 use crate::members;
 use crate::monitor::Monitor;
-use crate::raft::wire::End;
-use crate::raft::{Found, Identity, Links, LogStore, Machine, MetaRaft, StoreToken};
+use crate::raft::wire::MemberIdentity;
+use crate::raft::{LoadedRecords, Identity, Links, LogStore, Machine, MetaRaft, StoreToken};
 use crate::services::{AdminService, Gate, HealthService, NodesService, RaftService, WatchService};
 use crate::state::{Body, Command};
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Env, FolderLock, Listener, Store};
 use capstan_proto::ids::{GroupId, RequestId};
-use capstan_proto::rpc::door::Door;
+use capstan_proto::rpc::door::Authenticator;
 use capstan_proto::rpc::transport::{MESSAGE_MAX, PING_EVERY, PING_TIMEOUT, incoming, is_loopback};
 use capstan_proto::rpc::{DESCRIPTORS, v1};
 use std::io;
@@ -34,14 +34,14 @@ use tonic_health::pb::health_server::HealthServer;
 /// The maximum size in bytes of a health or reflection request, which needs no authentication.
 const OPEN_MESSAGE_MAX: usize = 4 << 10;
 /// How long calls in progress get to finish at shutdown.
-const DRAIN_LIMIT: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long shutdown waits for the store to close, so that the data directory can be opened again.
-const RELEASE_LIMIT: Duration = Duration::from_secs(5);
-const RELEASE_LOOK_EVERY: Duration = Duration::from_millis(5);
+const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const STORE_CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a leader checks whether it must found the group or finish a membership change.
-const DUTY_EVERY: Duration = Duration::from_millis(100);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a server checks whether the applied membership has removed it.
-const REMOVED_LOOK_EVERY: Duration = Duration::from_millis(200);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The startup configuration of a meta server.
 #[derive(Debug, Clone)]
@@ -131,7 +131,7 @@ async fn run_until(env: Env, config: MetaConfig, stop: Boxed<'_, ()>) -> Result<
     let listener = env.net.listen(&config.listen).await.map_err(listen)?;
     let held = Arc::downgrade(&opened.store);
     let ended = serve(&env, &config, opened, listener, stop).await;
-    released(&held).await;
+    wait_until_closed(&held).await;
     drop(lock);
     ended
 }
@@ -183,14 +183,14 @@ async fn open(env: &Env, config: &MetaConfig) -> Result<(Arc<dyn FolderLock>, Op
     let opening = env.on_disk(move |disk| {
         let store = disk.open_store(&dir)?;
         let (log, found) = LogStore::open(Arc::clone(&store))?;
-        let Found { identity, snapshot } = found;
+        let LoadedRecords { identity, snapshot } = found;
         Ok((store, log, identity, Machine::open(snapshot.as_deref())?))
     });
     let (store, log, identity, machine) = opening.await.map_err(folder)?;
     let identity = match identity {
         Some(identity) => identity,
         None => {
-            let fresh = Identity { store: StoreToken::draw(&*env.random), seat: None };
+            let fresh = Identity { store: StoreToken::generate(&*env.random), member_id: None };
             log.save_identity(fresh).await.map_err(folder)?;
             fresh
         }
@@ -212,22 +212,22 @@ async fn serve(
     let host = Arc::new(Host::new(env.clone(), (address, peers), (log, machine, links), identity));
     config.monitor.attach(&host);
     let (end_port, port_ends) = tokio::sync::oneshot::channel::<()>();
-    let door = Door::new(env, &config.secret, Service::Meta);
-    let port = tokio::spawn(answer(door, Arc::clone(&host), listener, async {
+    let door = Authenticator::new(env, &config.secret, Service::Meta);
+    let port = tokio::spawn(serve_grpc(door, Arc::clone(&host), listener, async {
         let _ = port_ends.await;
     }));
-    let ended = take_part(&host, config, stop).await;
+    let ended = run_member(&host, config, stop).await;
     host.stop();
     let _ = end_port.send(());
     let abort = port.abort_handle();
-    if tokio::time::timeout(DRAIN_LIMIT, port).await.is_err() {
+    if tokio::time::timeout(DRAIN_TIMEOUT, port).await.is_err() {
         abort.abort();
     }
     ended
 }
 
 /// Serves gRPC on `listener` until `end` completes.
-async fn answer(door: Door, host: Arc<Host>, listener: Box<dyn Listener>, end: impl Future<Output = ()>) {
+async fn serve_grpc(door: Authenticator, host: Arc<Host>, listener: Box<dyn Listener>, end: impl Future<Output = ()>) {
     let gate = services(&host);
     let server = Server::builder()
         .http2_keepalive_interval(Some(PING_EVERY))
@@ -278,7 +278,7 @@ fn with_reflection(routes: Routes) -> Routes {
     }
 }
 
-async fn take_part(
+async fn run_member(
     host: &Arc<Host>,
     config: &MetaConfig,
     stop: impl Future<Output = ()> + Send,
@@ -286,15 +286,15 @@ async fn take_part(
     tokio::pin!(stop);
     let folder = |error| MetaError::Folder { dir: config.dir.clone(), error };
     let identity = host.identity().await;
-    let seat = match identity.seat {
-        Some(id) if !host.log.is_pristine() => Seat { id, founders: None },
+    let seat = match identity.member_id {
+        Some(id) if !host.log.is_pristine() => Admission { id, founders: None },
         _ => tokio::select! {
             biased;
-            seat = bootstrap::wait_for_seat(host, config.id, &config.peers) => seat.map_err(folder)?,
+            seat = bootstrap::wait_for_admission(host, config.id, &config.peers) => seat.map_err(folder)?,
             () = &mut stop => return Ok(()),
         },
     };
-    let me = End { id: seat.id, store: identity.store };
+    let me = MemberIdentity { id: seat.id, store: identity.store };
     let started =
         MetaRaft::start(&host.env, me, host.log.clone(), Arc::clone(&host.machine), host.links.clone());
     let raft = started.await.map_err(|fatal| MetaError::Stopped(fatal.to_string()))?;
@@ -304,9 +304,9 @@ async fn take_part(
     }
     tracing::info!(number = seat.id, address = host.address, "this server is a member of the meta group");
     let controller = Controller::new(&host.env, raft.clone());
-    host.sit(Seated { raft: raft.clone(), controller: Arc::clone(&controller) });
+    host.set_member(GroupMember { raft: raft.clone(), controller: Arc::clone(&controller) });
     let mut leading = JoinSet::new();
-    leading.spawn(duties(raft.clone()));
+    leading.spawn(run_leader_tasks(raft.clone()));
     let relocation = members::relocation::Config {
         id: config.id,
         announce: config.announce.clone(),
@@ -320,7 +320,7 @@ async fn take_part(
         biased;
         () = &mut stop => Ok(()),
         why = raft.stopped() => Err(MetaError::Stopped(why)),
-        () = removed(&raft, host) => Err(MetaError::Removed),
+        () = wait_until_removed(&raft, host) => Err(MetaError::Removed),
         () = host.renewed() => Err(MetaError::Renewed),
     };
     raft.stop().await;
@@ -330,11 +330,11 @@ async fn take_part(
 
 /// While this server is the leader, founds the group if necessary and completes unfinished membership
 /// changes.
-async fn duties(raft: MetaRaft) {
+async fn run_leader_tasks(raft: MetaRaft) {
     loop {
         // Poll instead of watching the leader: tokio wakes a watch channel's waiters in an order that a
         // simulation seed cannot reproduce (tests/sim).
-        tokio::time::sleep(DUTY_EVERY).await;
+        tokio::time::sleep(LEADER_POLL_INTERVAL).await;
         if raft.leads().is_none() {
             continue;
         }
@@ -373,7 +373,7 @@ async fn found(raft: &MetaRaft) {
 }
 
 /// Waits until this server has been removed, according to its applied membership or to another member.
-async fn removed(raft: &MetaRaft, host: &Host) {
+async fn wait_until_removed(raft: &MetaRaft, host: &Host) {
     let mut told = host.links.removed();
     loop {
         if *told.borrow_and_update() || raft.was_removed(raft.me().0) {
@@ -382,19 +382,19 @@ async fn removed(raft: &MetaRaft, host: &Host) {
         tokio::select! {
             biased;
             _ = told.changed() => {}
-            () = tokio::time::sleep(REMOVED_LOOK_EVERY) => {}
+            () = tokio::time::sleep(REMOVAL_POLL_INTERVAL) => {}
         }
     }
 }
 
 /// Waits until all references to the store are dropped, so that its files can be opened again.
-async fn released(store: &Weak<dyn Store>) {
+async fn wait_until_closed(store: &Weak<dyn Store>) {
     let gone = async {
         while store.strong_count() > 0 {
-            tokio::time::sleep(RELEASE_LOOK_EVERY).await;
+            tokio::time::sleep(STORE_CLOSE_POLL_INTERVAL).await;
         }
     };
-    if tokio::time::timeout(RELEASE_LIMIT, gone).await.is_err() {
+    if tokio::time::timeout(STORE_CLOSE_TIMEOUT, gone).await.is_err() {
         tracing::warn!("the store is still open at shutdown");
     }
 }

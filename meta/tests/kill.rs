@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The environment variable that passes the directory to the child process.
-const FOLDER: &str = "CAPSTAN_KILL_FOLDER";
+const DIR_VAR: &str = "CAPSTAN_KILL_FOLDER";
 /// The number of keys that each generation writes atomically.
 const KEYS: u64 = 17;
 const KILLS_IN_CI: u32 = 12;
@@ -48,7 +48,7 @@ fn generation(store: &dyn Store) -> u64 {
 /// The entry point of the child process. It does nothing when run as an ordinary test.
 #[test]
 fn writer() {
-    let Some(dir) = std::env::var_os(FOLDER) else { return };
+    let Some(dir) = std::env::var_os(DIR_VAR) else { return };
     let store = open(Path::new(&dir));
     let mut generation = generation(&*store);
     let mut said = std::io::stdout().lock();
@@ -69,7 +69,7 @@ fn what_was_durable_survives_kill_9() {
     for kill in 0..kills {
         let mut child = Command::new(std::env::current_exe().expect("this test"))
             .args(["--exact", "writer", "--nocapture", "--test-threads=1"])
-            .env(FOLDER, dir.path())
+            .env(DIR_VAR, dir.path())
             .stdout(Stdio::piped())
             .spawn()
             .expect("a child");

@@ -17,19 +17,19 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The longest time that a worker evicts without a break, regardless of `maxmemory-eviction-tenacity`.
-const STRETCH_MAX: Duration = Duration::from_millis(20);
+const TIME_SLICE_MAX: Duration = Duration::from_millis(20);
 /// How long a writer waits for another evicting thread when memory is far above the limit.
-const WAIT_MAX: Duration = STRETCH_MAX.saturating_mul(2);
+const WAIT_MAX: Duration = TIME_SLICE_MAX.saturating_mul(2);
 /// Memory is far above the limit when the excess is more than the limit divided by this number.
-const FAR: usize = 32;
+const FAR_EXCESS_DIVISOR: usize = 32;
 /// Eviction frees an extra margin of the limit divided by this number, so that the next few writes need no
 /// eviction.
-const MARGIN: usize = 1024;
+const MARGIN_DIVISOR: usize = 1024;
 /// The upper bound on that extra margin.
-const MARGIN_MAX: usize = 8 * 1024;
+const MARGIN_BYTES_MAX: usize = 8 * 1024;
 /// Memory is returned to the operating system after the background task has freed at least this many bytes,
 /// and at least an eighth of the data.
-const GIVE_BACK_MIN: usize = 16 << 20;
+const RELEASE_BYTES_MIN: usize = 16 << 20;
 
 /// Evicts keys for a command that may need more memory, and returns whether the command can run. The caller
 /// should hold no lane.
@@ -43,7 +43,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
     let Some(policy) = policy(core.config()) else { return !core.engine.memory.is_full() };
     let (state, limit, used) =
         (&core.eviction, core.engine.memory.eviction_threshold(), core.engine.memory.counted());
-    let goal = limit.max(state.level.load(Relaxed));
+    let goal = limit.max(state.timed_out_at_bytes.load(Relaxed));
     if used <= goal {
         return true;
     }
@@ -52,12 +52,12 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
         // client than OOM.
         return true;
     }
-    let is_far = used - goal > limit / FAR;
+    let is_far = used - goal > limit / FAR_EXCESS_DIVISOR;
     let evictor = if is_far { state.evictor.try_lock_for(WAIT_MAX) } else { state.evictor.try_lock() };
     let Some(mut evictor) = evictor else { return true };
     // The thread that held the evictor may have changed this value.
-    let level = state.level.load(Relaxed);
-    let stretch = if level == 0 { stretch(core.config()) } else { STRETCH_MAX };
+    let level = state.timed_out_at_bytes.load(Relaxed);
+    let stretch = if level == 0 { time_slice(core.config()) } else { TIME_SLICE_MAX };
     let progress = evict(core, &mut evictor, policy, limit.max(level), stretch);
     drop(evictor);
     match progress {
@@ -68,7 +68,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
         }
         Progress::Blocked => {
             !may_evict(core)
-                || used.saturating_sub(state.blocked_at.load(Relaxed)) <= core.engine.memory.excess_max()
+                || used.saturating_sub(state.blocked_at_bytes.load(Relaxed)) <= core.engine.memory.excess_max()
         }
         Progress::Exhausted => !core.engine.memory.is_full(),
     }
@@ -80,16 +80,16 @@ fn may_evict(core: &NodeCore) -> bool {
     core.engine.serving.covers(now)
         && !core.pause.is_on(now)
         && !core.disk.is_loading()
-        && !core.disk.is_sick()
+        && !core.disk.has_disk_failed()
         && !core.engine.log.lacks_replicas()
 }
 
 /// Returns how long one eviction may take, on Redis' scale: 50 us for each point of tenacity up to 10, then
 /// 15% more for each further point.
-fn stretch(config: &Config) -> Duration {
+fn time_slice(config: &Config) -> Duration {
     let tenacity = config.size(Key::MaxmemoryEvictionTenacity).min(100) as u32;
     let linear = Duration::from_micros(50) * tenacity.min(10);
-    (10..tenacity).fold(linear, |time, _| time * 23 / 20).min(STRETCH_MAX)
+    (10..tenacity).fold(linear, |time, _| time * 23 / 20).min(TIME_SLICE_MAX)
 }
 
 /// Evicts until the data fits into `goal` bytes or `stretch` has elapsed, and records the progress in the
@@ -105,7 +105,7 @@ fn evict(
     let evictor = evictor.get_or_insert_with(|| Evictor::new(core.lanes()));
     let (clock, began) = (&core.engine.env.clock, core.now());
     let samples = core.config().size(Key::MaxmemorySamples) as usize;
-    let target = goal - (goal / MARGIN).min(MARGIN_MAX);
+    let target = goal - (goal / MARGIN_DIVISOR).min(MARGIN_BYTES_MAX);
     let mut request = Request { policy, samples, target, wall: clock.wall(), boot: began };
     let progress = loop {
         // The clock is read again for each key, under its lane's lock, unless the lease has no end.
@@ -128,13 +128,13 @@ fn evict(
     let lowest =
         |noted: &AtomicUsize| Some(noted.load(Relaxed)).filter(|it| *it != 0).map_or(used, |it| it.min(used));
     match progress {
-        Progress::More => state.level.store(lowest(&state.level), Relaxed),
+        Progress::More => state.timed_out_at_bytes.store(lowest(&state.timed_out_at_bytes), Relaxed),
         Progress::Blocked => {}
         Progress::Done if used > core.engine.memory.eviction_threshold() => {}
-        Progress::Done | Progress::Exhausted => state.level.store(0, Relaxed),
+        Progress::Done | Progress::Exhausted => state.timed_out_at_bytes.store(0, Relaxed),
     }
-    let blocked_at = if progress == Progress::Blocked { lowest(&state.blocked_at) } else { 0 };
-    state.blocked_at.store(blocked_at, Relaxed);
+    let blocked_at = if progress == Progress::Blocked { lowest(&state.blocked_at_bytes) } else { 0 };
+    state.blocked_at_bytes.store(blocked_at, Relaxed);
     progress
 }
 
@@ -168,13 +168,13 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
         while catch_up(&core) {
             core.eviction.note_exceeded(true, ticked);
             tokio::task::yield_now().await;
-            flush::depart();
+            flush::flush_gathered();
             if core.now().since(ticked) >= Usage::TICK {
                 ticked = core.now();
                 follow_settings(&core.engine);
             }
         }
-        if before.saturating_sub(core.engine.memory.counted()) >= GIVE_BACK_MIN.max(before / 8)
+        if before.saturating_sub(core.engine.memory.counted()) >= RELEASE_BYTES_MIN.max(before / 8)
             && core.engine.memory.limit().is_some()
         {
             core.lanes().give_memory_back();
@@ -189,14 +189,14 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
 fn catch_up(core: &NodeCore) -> bool {
     let is_due = core.engine.memory.needs_background_eviction() && may_evict(core);
     let Some(policy) = policy(core.config()).filter(|_| is_due) else {
-        core.eviction.level.store(0, Relaxed);
-        core.eviction.blocked_at.store(0, Relaxed);
+        core.eviction.timed_out_at_bytes.store(0, Relaxed);
+        core.eviction.blocked_at_bytes.store(0, Relaxed);
         return false;
     };
     // If a command holds the evictor for longer than a time slice, try again at the next tick.
-    let Some(mut evictor) = core.eviction.evictor.try_lock_for(stretch(core.config())) else {
+    let Some(mut evictor) = core.eviction.evictor.try_lock_for(time_slice(core.config())) else {
         return false;
     };
-    evict(core, &mut evictor, policy, core.engine.memory.eviction_threshold(), stretch(core.config()))
+    evict(core, &mut evictor, policy, core.engine.memory.eviction_threshold(), time_slice(core.config()))
         == Progress::More
 }

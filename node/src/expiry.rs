@@ -15,7 +15,7 @@ use crate::engine::flush;
 use crate::eviction;
 use crate::store::Data;
 use crate::store::expiry::Reclaimed;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const OTHERS_SHARE: u32 = 3;
 /// Maximum time that the sweep runs without yielding, however long the other tasks have run.
 const SLICE_MAX: Duration = Duration::from_millis(1);
 /// The number of expiry steps that the sweep performs each time it locks a lane.
-const STEPS_PER_HOLD: usize = 128;
+const STEPS_PER_LOCK: usize = 128;
 /// Maximum time that a write spends on removing expired data before it evicts keys.
 const BEFORE_EVICTION: Duration = Duration::from_millis(1);
 /// Maximum time that a write spends on removing expired data before it is refused. If expired data remains
@@ -103,7 +103,7 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
                 if pace.record_work(clock.boot()) {
                     // Flush queued replies explicitly, because this worker does not go idle during the sweep.
                     tokio::task::yield_now().await;
-                    flush::depart();
+                    flush::flush_gathered();
                     pace.resume(clock.boot());
                 }
             }
@@ -123,16 +123,16 @@ fn sweep_lane(core: &NodeCore, number: usize) -> bool {
     };
     let Some(mut lane) = lane else { return false };
     let may_write = may_expire(core) && !lane.is_stale();
-    lane.remove_expired(now, if may_write { STEPS_PER_HOLD } else { 0 });
+    lane.remove_expired(now, if may_write { STEPS_PER_LOCK } else { 0 });
     may_write && lane.may_have_expired(now)
 }
 
 /// Divides the time of one round between the sweep and the worker's other tasks.
 #[derive(Debug)]
 struct Pace {
-    round_began: Boot,
+    round_began: BootInstant,
     /// The end of the time that has been accounted for.
-    last: Boot,
+    last: BootInstant,
     /// The sweep's own time in this round.
     worked: Duration,
     /// How much longer the sweep may run before it yields.
@@ -140,7 +140,7 @@ struct Pace {
 }
 
 impl Pace {
-    const fn new(now: Boot) -> Self {
+    const fn new(now: BootInstant) -> Self {
         Self { round_began: now, last: now, worked: Duration::ZERO, slice: Duration::ZERO }
     }
 
@@ -149,7 +149,7 @@ impl Pace {
     }
 
     /// Counts the time up to `now` as the sweep's, and returns whether it must yield.
-    fn record_work(&mut self, now: Boot) -> bool {
+    fn record_work(&mut self, now: BootInstant) -> bool {
         let time = now.since(std::mem::replace(&mut self.last, now));
         self.worked += time;
         self.slice = self.slice.saturating_sub(time);
@@ -157,12 +157,12 @@ impl Pace {
     }
 
     /// Counts the time up to `now` as that of other tasks, which earns the sweep its next slice.
-    fn resume(&mut self, now: Boot) {
+    fn resume(&mut self, now: BootInstant) {
         self.slice = (now.since(std::mem::replace(&mut self.last, now)) / OTHERS_SHARE).min(SLICE_MAX);
     }
 
     /// Returns how long to sleep before the next round.
-    fn rest(&self, now: Boot) -> Duration {
+    fn rest(&self, now: BootInstant) -> Duration {
         ROUND.max(self.worked * (OTHERS_SHARE + 1)).saturating_sub(now.since(self.round_began))
     }
 }
@@ -174,7 +174,7 @@ mod tests {
     /// Simulates a round in which each lock is held for 50 us and other tasks take `others_us` at each yield.
     /// Returns the sweep's share of the time, in percent.
     fn share_of_a_round(others_us: u64) -> u128 {
-        let mut now = Boot(0);
+        let mut now = BootInstant(0);
         let mut pace = Pace::new(now);
         while pace.has_time() {
             now.0 += 50_000;
@@ -183,7 +183,7 @@ mod tests {
                 pace.resume(now);
             }
         }
-        100 * pace.worked.as_nanos() / (now.since(Boot(0)) + pace.rest(now)).as_nanos()
+        100 * pace.worked.as_nanos() / (now.since(BootInstant(0)) + pace.rest(now)).as_nanos()
     }
 
     #[test]

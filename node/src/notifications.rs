@@ -17,7 +17,7 @@ const TICK: Duration = Duration::from_millis(50);
 /// The minimum number of ticks between two sweeps for the keys of departed clients.
 const SWEEP_TICKS: u32 = 10;
 /// Maximum number of keys evicted from a lane's tracking table each time the lane is locked.
-const EVICTIONS_A_HOLD: usize = 64;
+const EVICTIONS_PER_LOCK: usize = 64;
 
 /// Applies the `notify-keyspace-events` setting.
 pub(crate) fn follow_settings(engine: &Engine) {
@@ -50,7 +50,7 @@ fn publish(core: &NodeCore, channels: Class, db: u8, name: &'static str, key: &[
 
 impl Listener for NodeCore {
     fn event(&self, channels: Class, db: u8, name: &'static str, key: &[u8]) {
-        if self.pubsub.has_subscribers() && !self.held_events.take(&self.engine, channels, db, name, key) {
+        if self.pubsub.has_subscribers() && !self.held_events.try_defer(&self.engine, channels, db, name, key) {
             publish(self, channels, db, name, key);
         }
     }
@@ -115,7 +115,7 @@ async fn enforce_limit(core: &NodeCore) {
         for number in (0..core.lanes().count()).take_while(|_| is_over()) {
             if let Some(mut lane) = core.lanes().try_lock(number) {
                 let evicted =
-                    (0..EVICTIONS_A_HOLD).take_while(|_| is_over() && lane.watchers.tracked.evict());
+                    (0..EVICTIONS_PER_LOCK).take_while(|_| is_over() && lane.watchers.tracked.evict());
                 has_evicted |= evicted.count() > 0;
             }
             let_others_run().await;
@@ -134,7 +134,7 @@ async fn sweep(core: &NodeCore) -> bool {
         let (mut place, mut is_done) = (Sweep::default(), false);
         while !is_done {
             let step =
-                |mut lane: crate::store::Held<'_>| lane.watchers.tracked.sweep(&mut place, &is_tracking);
+                |mut lane: crate::store::LaneGuard<'_>| lane.watchers.tracked.sweep(&mut place, &is_tracking);
             let done = core.lanes().enter(number).map(step);
             is_complete &= done.is_ok();
             is_done = done.unwrap_or(true);
@@ -146,5 +146,5 @@ async fn sweep(core: &NodeCore) -> bool {
 
 async fn let_others_run() {
     tokio::task::yield_now().await;
-    flush::depart();
+    flush::flush_gathered();
 }

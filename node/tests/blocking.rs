@@ -3,11 +3,11 @@
 
 mod wire;
 
-use capstan_node::clients::blocking::{self, Why};
+use capstan_node::clients::blocking::{self, ReleaseReason};
 use capstan_node::key::Key;
 use capstan_node::store::object::{End, list};
 use capstan_node::store::{Access, Change, Data, Locked};
-use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::slot::Slot;
 use wire::{Client, Node, Parts, Value, wait_until};
 
@@ -20,7 +20,7 @@ fn block(node: &Node, command: &str, waiting: usize) -> Client {
 }
 
 #[test]
-fn those_who_wait_are_served_in_the_order_in_which_they_came() {
+fn blocked_clients_are_served_in_arrival_order() {
     let node = Node::start(&[]);
     let mut waiting: Vec<Client> = (1..=5).map(|n| block(&node, "BLPOP list 0", n)).collect();
     // One command serves three of the clients, and later commands do not see the elements that they took.
@@ -38,7 +38,7 @@ fn those_who_wait_are_served_in_the_order_in_which_they_came() {
 }
 
 #[test]
-fn a_client_that_has_left_takes_nothing_with_it() {
+fn disconnected_client_consumes_no_element() {
     let node = Node::start(&[]);
     let gone = block(&node, "BLPOP list 0", 1);
     drop(gone);
@@ -49,7 +49,7 @@ fn a_client_that_has_left_takes_nothing_with_it() {
 }
 
 #[test]
-fn who_leaves_while_it_waits_for_replicas_is_forgotten() {
+fn client_that_disconnects_during_wait_is_removed() {
     let node = Node::start(&[]);
     for command in ["WAIT 1 0", "WAITAOF 0 1 0"] {
         let mut gone = node.client();
@@ -61,7 +61,7 @@ fn who_leaves_while_it_waits_for_replicas_is_forgotten() {
 }
 
 #[test]
-fn a_client_that_leaves_with_much_behind_its_waiting_command_takes_nothing_with_it_either() {
+fn disconnected_client_with_a_long_pipeline_consumes_no_element() {
     let node = Node::start(&[]);
     for behind in [70_000, 3_000_000] {
         let mut gone = block(&node, "BLPOP list 0", 1);
@@ -75,7 +75,7 @@ fn a_client_that_leaves_with_much_behind_its_waiting_command_takes_nothing_with_
 }
 
 #[test]
-fn an_element_that_is_pushed_while_its_taker_leaves_stays() {
+fn element_pushed_while_the_blocked_client_disconnects_is_kept() {
     let node = Node::start(&[]);
     let (slot, lanes) = (Slot::of_key(b"list"), &node.core.engine.lanes);
     let gone = block(&node, "BLPOP list 0", 1);
@@ -87,12 +87,12 @@ fn an_element_that_is_pushed_while_its_taker_leaves_stays() {
     let key = Key { bytes: b"list", slot, hash: lanes.hash(b"list") };
     data.apply(key, Change::List(list::Change::Push { end: End::Left, value: b"a" }));
     assert!(data.has_ready());
-    blocking::serve(lanes, node.core.engine.serving.tenure(Boot(0)), data);
+    blocking::serve(lanes, node.core.engine.serving.tenure(BootInstant(0)), data);
     assert_eq!(node.client().ask("LPOP list").string(), "a");
 }
 
 #[test]
-fn a_client_that_sends_without_end_while_it_waits_is_cut_off() {
+fn blocked_client_is_closed_at_the_query_buffer_limit() {
     let node = Node::start(&[("client-query-buffer-limit", "1mb")]);
     let mut waiting = block(&node, "BLPOP list 0", 1);
     let piece = b"SET k v\n".repeat(8192);
@@ -104,7 +104,7 @@ fn a_client_that_sends_without_end_while_it_waits_is_cut_off() {
 }
 
 #[test]
-fn what_is_sent_behind_a_waiting_command_runs_after_it() {
+fn commands_pipelined_behind_a_blocked_one_run_after_it() {
     let node = Node::start(&[]);
     let mut waiting = block(&node, "BLPOP list 0", 1);
     waiting.send("SET k v");
@@ -132,7 +132,7 @@ fn a_chain_of_moves_is_served_in_one_go() {
 }
 
 #[test]
-fn a_wait_in_a_transaction_is_none_and_what_a_transaction_pushes_is_served_at_its_end() {
+fn transaction_never_blocks_and_serves_blocked_clients_at_its_end() {
     let node = Node::start(&[]);
     let mut client = node.client();
     client.ok("MULTI");
@@ -149,7 +149,7 @@ fn a_wait_in_a_transaction_is_none_and_what_a_transaction_pushes_is_served_at_it
 }
 
 #[test]
-fn a_value_of_another_type_leaves_them_waiting() {
+fn value_of_another_type_leaves_clients_blocked() {
     let node = Node::start(&[]);
     let mut list = block(&node, "BLPOP k 0", 1);
     let mut zset = block(&node, "BZPOPMIN k 0", 2);
@@ -162,7 +162,7 @@ fn a_value_of_another_type_leaves_them_waiting() {
 }
 
 #[test]
-fn rename_copy_and_swapdb_bring_elements_too() {
+fn rename_copy_and_swapdb_serve_blocked_clients() {
     let node = Node::start(&[]);
     let mut client = node.client();
     let mut waiting = block(&node, "BLPOP {t}k 0", 1);
@@ -177,7 +177,7 @@ fn rename_copy_and_swapdb_bring_elements_too() {
 }
 
 #[test]
-fn a_time_that_is_over_and_client_unblock_end_a_wait() {
+fn timeout_and_client_unblock_end_a_wait() {
     let node = Node::start(&[]);
     let mut client = node.client();
     assert_eq!(client.ask("BLPOP nokey 0.01"), Value::Null);
@@ -207,7 +207,7 @@ fn a_time_that_is_over_and_client_unblock_end_a_wait() {
 }
 
 #[test]
-fn a_killed_client_and_the_end_of_the_node_end_a_wait() {
+fn client_kill_and_shutdown_end_a_wait() {
     let mut node = Node::start(&[]);
     let mut waiting = node.client();
     let id = waiting.ask("CLIENT ID").string();
@@ -222,7 +222,7 @@ fn a_killed_client_and_the_end_of_the_node_end_a_wait() {
 }
 
 #[test]
-fn when_the_role_changes_or_the_slot_leaves_those_who_wait_are_told() {
+fn role_change_or_slot_move_unblocks_clients() {
     let node = Node::start(&[]);
     let mut stays = block(&node, "BLPOP stays 0", 1);
     let mut leaves = block(&node, "BLPOP leaves 0", 2);
@@ -230,17 +230,17 @@ fn when_the_role_changes_or_the_slot_leaves_those_who_wait_are_told() {
     node.core.engine.lanes.lock(node.core.engine.lanes.of(gone)).set_access(gone, Access::Elsewhere);
     // A slot that is paused for a hand-over may still stay on this node.
     let stays_here = Slot::of_key(b"stays");
-    node.core.engine.lanes.lock(node.core.engine.lanes.of(stays_here)).set_access(stays_here, Access::Held);
-    blocking::release_all(&node.core.engine, &node.core.blocking, Why::SlotsLeft);
+    node.core.engine.lanes.lock(node.core.engine.lanes.of(stays_here)).set_access(stays_here, Access::Paused);
+    blocking::release_all(&node.core.engine, &node.core.blocking, ReleaseReason::SlotsLeft);
     assert!(matches!(leaves.read(), Ok(Value::Error(_))), "the way to the slot's owner");
     assert_eq!(node.core.blocking.count(), 1);
-    blocking::release_all(&node.core.engine, &node.core.blocking, Why::RoleChanged);
+    blocking::release_all(&node.core.engine, &node.core.blocking, ReleaseReason::RoleChanged);
     let text = stays.read().expect("an answer").error().expect("an error");
     assert!(text.starts_with("UNBLOCKED force unblock from blocking operation"), "{text}");
 }
 
 #[test]
-fn many_pushers_and_many_who_wait_lose_and_double_nothing() {
+fn concurrent_pushes_and_pops_lose_and_duplicate_nothing() {
     const EACH: usize = 200;
     let node = Node::start(&[]);
     let address = node.address;
@@ -273,7 +273,7 @@ fn many_pushers_and_many_who_wait_lose_and_double_nothing() {
 }
 
 #[test]
-fn a_reply_that_the_client_does_not_want_is_not_sent_although_it_had_to_be_waited_for() {
+fn reply_skip_applies_to_a_blocking_command() {
     let node = Node::start(&[]);
     let mut client = node.client();
     client.send("CLIENT REPLY SKIP");

@@ -37,7 +37,7 @@ fn redis_clis_cluster_manager_finds_a_healthy_cluster() {
 }
 
 #[test]
-fn a_node_alone_keeps_its_id_with_its_folder_and_draws_one_without() {
+fn standalone_node_keeps_its_id_only_with_a_data_dir() {
     let dir = tempfile::tempdir().expect("a folder");
     let flags = [("dir", dir.path().to_str().expect("text"))];
     let id = |flags: &[(&str, &str)]| {
@@ -51,7 +51,7 @@ fn a_node_alone_keeps_its_id_with_its_folder_and_draws_one_without() {
 }
 
 #[test]
-fn a_node_alone_tells_its_port_and_what_it_is_told_to_announce() {
+fn standalone_node_reports_its_bound_or_announced_address() {
     let node = Node::start(&[]);
     let mut client = node.client();
     let port = node.address.port();

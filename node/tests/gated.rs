@@ -2,10 +2,10 @@
 
 mod wire;
 
-use capstan_node::log::{FollowerOut, Frame, Wanted};
+use capstan_node::log::{FollowerOut, Frame, LogWanted};
 use capstan_node::store::effect::TextChange;
 use capstan_node::store::object::list;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, Position, ShardEpoch, SpawnToken};
 use capstan_proto::level::Level;
 use std::io::{Read, Write};
@@ -16,10 +16,10 @@ fn logged() -> Node {
     let node = Node::start(&[]);
     node.core.engine.log.open_epoch(ShardEpoch(1));
     node.core.engine.serving.set_epoch(ShardEpoch(1));
-    node.core.engine.log.set_wanted(Wanted::Yes);
+    node.core.engine.log.set_wanted(LogWanted::Yes);
     // No replica or meta group responds here. Without this grant, a slow test would have its replies withheld
     // (rule `isolation-withholds-replies`).
-    node.core.engine.log.is_granted(Boot(u64::MAX));
+    node.core.engine.log.record_grant(BootInstant(u64::MAX));
     node
 }
 
@@ -28,7 +28,7 @@ fn frames(node: &Node) -> Vec<Frame> {
 }
 
 #[test]
-fn every_write_that_was_answered_is_in_the_log_in_the_order_of_its_key() {
+fn acknowledged_writes_are_logged_in_order_per_key() {
     let node = logged();
     let threads: Vec<_> = (0..8u64)
         .map(|writer| {
@@ -58,7 +58,7 @@ fn every_write_that_was_answered_is_in_the_log_in_the_order_of_its_key() {
 }
 
 #[test]
-fn a_long_pipeline_of_writes_reads_and_a_goodbye_is_answered_in_order_to_its_last_byte() {
+fn long_pipeline_ending_in_quit_is_answered_completely_and_in_order() {
     let node = logged();
     let mut stream = node.client().0.stream;
     let mut request = Vec::new();
@@ -78,7 +78,7 @@ fn a_long_pipeline_of_writes_reads_and_a_goodbye_is_answered_in_order_to_its_las
 }
 
 #[test]
-fn a_client_that_does_not_read_its_replies_bounds_what_waits_and_gets_all_of_it_in_the_end() {
+fn slow_reader_has_bounded_pending_replies_and_receives_all() {
     let node = logged();
     let mut client = node.client();
     client.ok(&format!("SET big {}", "x".repeat(100_000)));
@@ -107,7 +107,7 @@ fn a_node_that_stops_answers_what_it_has_executed() {
 }
 
 #[test]
-fn another_name_for_a_large_value_is_one_short_entry_of_the_log() {
+fn rename_of_a_large_value_is_one_short_log_entry() {
     let node = logged();
     node.core.engine.lanes.tagging().raise_level(Level::NEWEST);
     let mut client = node.client();
@@ -136,7 +136,7 @@ fn wait_is_answered_by_the_acknowledgement_of_a_replica() {
 }
 
 #[test]
-fn what_a_client_has_waited_for_is_answered_when_its_removal_is_in_the_log() {
+fn blocking_pop_replies_only_after_its_removal_is_logged() {
     let node = logged();
     let (mut waiting, mut pushing) = (node.client(), node.client());
     for round in 0..300 {
@@ -156,7 +156,7 @@ fn what_a_client_has_waited_for_is_answered_when_its_removal_is_in_the_log() {
 }
 
 #[test]
-fn a_pipeline_behind_a_write_is_executed_no_faster_than_its_replies_are_taken() {
+fn pipeline_behind_a_write_runs_no_faster_than_replies_are_read() {
     const READS: usize = 1000;
     let node = logged();
     let mut client = node.client();

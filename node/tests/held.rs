@@ -3,10 +3,10 @@
 
 mod wire;
 
-use capstan_node::log::Wanted;
-use capstan_node::store::deferred_cleanup::{Interest, Left};
-use capstan_node::store::{Busy, Change, Data, Effect, Lanes, Locked, Patience};
-use capstan_proto::env::{Boot, Clock, RealClock, UnixMs};
+use capstan_node::log::LogWanted;
+use capstan_node::store::deferred_cleanup::{Interest, StaleInterest};
+use capstan_node::store::{Busy, Change, Data, Effect, Lanes, Locked, WaitPolicy};
+use capstan_proto::env::{BootInstant, Clock, RealClock, UnixMs};
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::slot::Slot;
 use std::io::Read;
@@ -28,7 +28,7 @@ fn lane(node: &Node, key: &str) -> usize {
 }
 
 #[test]
-fn what_looks_at_the_whole_node_is_answered_while_a_long_command_holds_a_lane() {
+fn node_wide_reads_are_answered_while_a_lane_is_held() {
     let node = Node::start(&[]);
     node.client().ok("SET a 1");
     node.client().ok("SET b 1");
@@ -48,7 +48,7 @@ fn what_looks_at_the_whole_node_is_answered_while_a_long_command_holds_a_lane() 
 }
 
 #[test]
-fn whoever_leaves_does_not_wait_for_a_lane_and_leaves_nothing_behind_in_it() {
+fn disconnect_does_not_wait_for_a_lane_and_leaks_nothing() {
     let node = Node::start(&[]);
     let mut waiting = clients(&node);
     waiting.iter_mut().for_each(|client| client.send("BLPOP {t}list 0"));
@@ -76,14 +76,14 @@ fn whoever_leaves_does_not_wait_for_a_lane_and_leaves_nothing_behind_in_it() {
 }
 
 #[test]
-fn much_that_was_left_in_a_held_lane_is_cleared_away_by_those_who_take_it_next() {
+fn deferred_cleanup_of_a_held_lane_is_done_by_its_next_holders() {
     let lanes = Lanes::new(1, 1, 0);
     let flag = Arc::new(AtomicBool::new(false));
     let mut held = lanes.lock_long(0);
     for n in 0..2000 {
         let key: Box<[u8]> = format!("key{n}").into_bytes().into();
         held.watchers.add(0, &key, flag.clone());
-        lanes.leave(0, Left { db: 0, key, what: Interest::Watched(flag.clone()) });
+        lanes.leave(0, StaleInterest { db: 0, key, interest: Interest::Watched(flag.clone()) });
     }
     drop(held);
     let holders = (1..20).find(|_| lanes.lock(0).watchers.keys_of([0, 0]).is_empty());
@@ -102,11 +102,11 @@ fn a_wait_that_times_out_is_answered_while_its_lane_is_held() {
 }
 
 #[test]
-fn a_write_is_answered_while_a_long_command_of_another_lane_has_written_and_goes_on() {
+fn write_is_answered_while_a_long_writer_holds_another_lane() {
     let node = Node::start(&[]);
     node.core.engine.log.open_epoch(ShardEpoch(1));
-    node.core.engine.log.set_wanted(Wanted::Yes);
-    node.core.engine.log.is_granted(Boot(u64::MAX));
+    node.core.engine.log.set_wanted(LogWanted::Yes);
+    node.core.engine.log.record_grant(BootInstant(u64::MAX));
     let (slot, key) = (Slot::of_key(b"a"), b"a");
     let mut held = node.core.engine.lanes.lock_long(lane(&node, "a"));
     held.apply(&Effect { slot, db: 0, key, change: Change::set(b"1", None) });
@@ -121,7 +121,7 @@ fn long_list(client: &mut Client) {
 }
 
 #[test]
-fn a_change_of_the_whole_node_that_waits_for_one_lane_keeps_long_commands_of_no_other_waiting() {
+fn node_wide_write_waiting_for_one_lane_blocks_no_other_lane() {
     let node = Node::start(&[]);
     let (mut client, mut changing) = (node.client(), node.client());
     long_list(&mut client);
@@ -138,7 +138,7 @@ fn a_change_of_the_whole_node_that_waits_for_one_lane_keeps_long_commands_of_no_
 }
 
 #[test]
-fn whoever_looks_at_the_whole_node_and_waits_for_a_lane_leaves_the_others_their_threads() {
+fn waiting_node_wide_commands_leave_threads_for_other_commands() {
     for command in ["KEYS none*", "SYNC"] {
         let node = Node::start(&[]);
         let mut client = node.client();
@@ -146,7 +146,7 @@ fn whoever_looks_at_the_whole_node_and_waits_for_a_lane_leaves_the_others_their_
         let held = node.core.engine.lanes.lock_long(node.core.engine.lanes.count() - 1);
         let mut asking: Vec<Client> = (0..70).map(|_| node.client()).collect();
         asking.iter_mut().for_each(|client| client.send(command));
-        wait_until("they have all the room there is", || node.core.whole_room.available_permits() == 0);
+        wait_until("they have all the room there is", || node.core.multi_lane_permits.available_permits() == 0);
         drop(asking);
         assert_eq!(client.ask("LPOS a none"), Value::Null);
         drop(held);
@@ -157,7 +157,7 @@ fn whoever_looks_at_the_whole_node_and_waits_for_a_lane_leaves_the_others_their_
 const MARK: usize = 40;
 
 #[test]
-fn who_waits_for_an_answer_is_not_idle_however_long_that_takes() {
+fn client_waiting_for_a_reply_is_never_idle() {
     let node = Node::start(&[]);
     long_list(&mut node.client());
     let held = node.core.engine.lanes.lock_long(lane(&node, "a"));
@@ -196,7 +196,7 @@ fn a_long_command_that_is_still_waiting_for_its_lane_stops_no_worker_either() {
     let held = node.core.engine.lanes.lock(lane(&node, "a"));
     let mut keys = node.client();
     keys.send("KEYS *");
-    wait_until("it goes from lane to lane", || node.core.control.busy.longest(Boot(0)).is_some());
+    wait_until("it goes from lane to lane", || node.core.control.busy.longest(BootInstant(0)).is_some());
     let mut writers = clients(&node);
     let read = || node.core.engine.stats.bytes_in.load(SeqCst);
     let before = read();
@@ -220,7 +220,7 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
-fn a_lane_that_is_asked_for_long_work_without_end_still_serves_the_others() {
+fn continuous_long_commands_do_not_starve_a_lanes_other_clients() {
     let node = Node::start(&[]);
     let (stop, asked) = (AtomicBool::new(false), AtomicU32::new(0));
     let number = lane(&node, "a");
@@ -249,7 +249,7 @@ fn a_lane_that_is_asked_for_long_work_without_end_still_serves_the_others() {
 const LONG: Duration = Duration::from_millis(200);
 
 #[test]
-fn who_needs_several_lanes_gets_them_though_long_commands_take_turns_in_them_without_end() {
+fn multi_lane_command_is_not_starved_by_alternating_long_commands() {
     let node = Node::start(&[]);
     let lanes = ["a", "b"].map(|key| lane(&node, key));
     assert_ne!(lanes[0], lanes[1]);
@@ -285,7 +285,7 @@ fn who_needs_several_lanes_gets_them_though_long_commands_take_turns_in_them_wit
 }
 
 #[test]
-fn who_waits_for_one_of_several_lanes_keeps_nobody_from_the_others() {
+fn waiting_for_one_of_several_lanes_does_not_block_the_others() {
     let lanes = Lanes::new(8, 1, 0);
     let (arrived, waits) = mpsc::channel();
     std::thread::scope(|scope| {
@@ -308,7 +308,7 @@ fn who_waits_for_one_of_several_lanes_keeps_nobody_from_the_others() {
 }
 
 #[test]
-fn who_wants_several_lanes_and_who_wants_others_never_wait_for_each_other() {
+fn concurrent_multi_lane_locks_do_not_deadlock() {
     let lanes = Arc::new(Lanes::new(8, 1, 0));
     let (done, all) = mpsc::channel();
     // The threads are not scoped, so that the test ends even if they deadlock.
@@ -330,7 +330,7 @@ fn who_wants_several_lanes_and_who_wants_others_never_wait_for_each_other() {
 fn one_pipeline_does_not_keep_its_worker_from_the_other_clients() {
     // Test both short replies and replies that repeatedly fill the buffer.
     for len in [1, 20_000] {
-        let node = Node::on(1, settings(&[]));
+        let node = Node::with_workers(1, settings(&[]));
         node.client().ask_args(&[b"SET", b"a", &vec![b'x'; len]]);
         // The long replies fit into the socket buffer, so the worker never waits for the socket.
         let gets = if len == 1 { 30_000 } else { 80 };
@@ -359,7 +359,7 @@ fn one_pipeline_does_not_keep_its_worker_from_the_other_clients() {
 }
 
 #[test]
-fn a_long_command_lets_those_pass_first_who_have_waited_for_the_one_before() {
+fn long_command_yields_to_waiters_of_the_previous_one() {
     let lanes = Lanes::new(1, 1, 0);
     let held = lanes.lock_long(0);
     let mut turn = std::pin::pin!(lanes.turn(Busy { lane: 0 }));
@@ -374,13 +374,13 @@ fn a_long_command_lets_those_pass_first_who_have_waited_for_the_one_before() {
 }
 
 #[test]
-fn who_goes_from_lane_to_lane_has_let_go_of_one_before_it_waits_for_the_next() {
+fn lane_walk_releases_each_lane_before_waiting_for_the_next() {
     let lanes = Lanes::new(2, 1, 0);
     let (visits, visited) = mpsc::channel();
     std::thread::scope(|scope| {
         let next = lanes.lock(1);
         scope.spawn(|| {
-            let mut data = Data::new(&lanes, Locked::nothing(Patience::Worker), 0, UnixMs(0));
+            let mut data = Data::new(&lanes, Locked::nothing(WaitPolicy::Worker), 0, UnixMs(0));
             assert!(data.visit(0).is_some());
             let _ = visits.send(());
             assert!(data.visit(1).is_some());

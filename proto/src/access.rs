@@ -14,7 +14,7 @@ use std::str::FromStr;
 const TOKEN_PREFIX: &str = "capstan_";
 const TOKEN_BYTES: usize = 32;
 /// The maximum length of a name, in characters. This is the limit of a common name in X.509.
-const NAME_MAX: usize = 64;
+const NAME_CHARS_MAX: usize = 64;
 
 /// What an administrator may do. Each role includes the permissions of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,14 +103,14 @@ pub struct Identity {
 impl Identity {
     /// Creates an identity. If `name` is invalid, the error describes the valid names.
     pub fn new(kind: Kind, name: &str) -> Result<Self, &'static str> {
-        let fits = (1..=NAME_MAX).contains(&name.chars().count());
+        let fits = (1..=NAME_CHARS_MAX).contains(&name.chars().count());
         let (is_valid, rule) = match kind {
             Kind::Token => (
                 name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c)),
                 "a token's name has 1 to 64 letters, digits or characters of -_.@",
             ),
             Kind::Certificate => (
-                name.len() <= 2 * NAME_MAX && name.trim() == name && !name.contains(char::is_control),
+                name.len() <= 2 * NAME_CHARS_MAX && name.trim() == name && !name.contains(char::is_control),
                 "a certificate's name has 1 to 64 printable characters, and no space at either end",
             ),
         };

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_after_the_value_and_lengths_that_lie_are_errors() {
+    fn trailing_bytes_and_oversized_lengths_are_errors() {
         let mut bytes = encode(1, &7u8).expect("plain data");
         bytes.push(0);
         assert_eq!(decode::<u8>(1, &bytes), Err(CodecError::Trailing(1)));

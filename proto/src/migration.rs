@@ -33,12 +33,12 @@ pub struct Migration {
     /// The slots, as sorted, disjoint ranges.
     pub slots: Vec<SlotRange>,
     /// What happens to the keys.
-    pub way: Way,
+    pub way: MigrationKind,
 }
 
 /// What happens to the keys of migrating slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Way {
+pub enum MigrationKind {
     /// The target copies the keys while the source keeps serving. Clients are paused only for the final part.
     Copied,
     /// The keys have already been moved one by one. If any key remains, the migration is aborted.

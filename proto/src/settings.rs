@@ -257,7 +257,7 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
 
 /// Progress markers of multi-step subcommands. They are committed like settings but are not configuration, so
 /// lists of settings, exported files and restores omit them.
-static MARKS: &[ClusterSetting] = &[
+static PROGRESS_MARKERS: &[ClusterSetting] = &[
     ClusterSetting {
         name: UNFINISHED_CREATE,
         default: "no",
@@ -277,7 +277,7 @@ static MARKS: &[ClusterSetting] = &[
 /// Returns whether `name` is a progress marker rather than a setting for operators.
 #[must_use]
 pub fn is_mark(name: &str) -> bool {
-    MARKS.iter().any(|row| row.name.eq_ignore_ascii_case(name))
+    PROGRESS_MARKERS.iter().any(|row| row.name.eq_ignore_ascii_case(name))
 }
 
 const _: () =
@@ -287,7 +287,7 @@ impl ClusterSetting {
     /// Looks up a setting or progress marker by case-insensitive name.
     #[must_use]
     pub fn find(name: &str) -> Option<&'static Self> {
-        CLUSTER_SETTINGS.iter().chain(MARKS).find(|row| row.name.eq_ignore_ascii_case(name))
+        CLUSTER_SETTINGS.iter().chain(PROGRESS_MARKERS).find(|row| row.name.eq_ignore_ascii_case(name))
     }
 
     /// Returns the feature level that introduced the setting.
@@ -324,7 +324,7 @@ impl ClusterSetting {
                 }
                 Ok(_) | Err(_) => Err(self.want()),
             },
-            Form::Bytes { max } => match bytes_of(text) {
+            Form::Bytes { max } => match parse_bytes(text) {
                 Some(number) if number <= max => plain(number.to_string()),
                 Some(_) | None => Err(self.want()),
             },
@@ -378,7 +378,7 @@ pub fn suggestion(typed: &str) -> String {
 
 /// Parses a Redis memory size: `k`, `m` and `g` are powers of 1000, and `kb`, `mb` and `gb` are powers
 /// of 1024.
-fn bytes_of(text: &str) -> Option<u64> {
+fn parse_bytes(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, suffix) = text.split_at(digits);
     let factor = match suffix.to_ascii_lowercase().as_str() {
@@ -432,8 +432,8 @@ mod tests {
         for pair in CLUSTER_SETTINGS.windows(2) {
             assert!(pair[0].name < pair[1].name, "{} stands before {}", pair[0].name, pair[1].name);
         }
-        assert!(MARKS.iter().all(|row| row.since() >= Level::SIXTH), "earlier releases refuse them");
-        for row in CLUSTER_SETTINGS.iter().chain(MARKS) {
+        assert!(PROGRESS_MARKERS.iter().all(|row| row.since() >= Level::SIXTH), "earlier releases refuse them");
+        for row in CLUSTER_SETTINGS.iter().chain(PROGRESS_MARKERS) {
             let same = Accepted { value: row.default.to_owned(), clamped: false };
             assert_eq!(row.check(row.default), Ok(same.clone()), "{}", row.name);
             assert_eq!(row.check(""), Ok(same), "{}", row.name);
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_timeout_below_the_floor_is_clamped_and_said_so() {
+    fn node_timeout_below_the_floor_is_reported_as_clamped() {
         let row = ClusterSetting::find("CLUSTER-NODE-TIMEOUT").expect("a setting");
         assert_eq!(row.check("100"), Ok(Accepted { value: "3000".into(), clamped: true }));
         assert_eq!(row.check("3000"), Ok(Accepted { value: "3000".into(), clamped: false }));

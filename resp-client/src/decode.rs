@@ -36,7 +36,7 @@ pub enum DecodeError {
     MissingCrLf,
     /// A limit of the decoder was exceeded.
     #[error("reply exceeds the limit of {1} {0}")]
-    TooMuch(&'static str, usize),
+    LimitExceeded(&'static str, usize),
     /// A verbatim string without its format, or a boolean that is neither t nor f.
     #[error("malformed {0}")]
     Malformed(&'static str),
@@ -172,13 +172,13 @@ impl Decoder {
         let Some(end) = found.map(|at| at + self.scanned) else {
             self.scanned = self.buffer.len();
             if self.scanned > self.limits.line_bytes_max {
-                return Err(DecodeError::TooMuch("bytes a line", self.limits.line_bytes_max));
+                return Err(DecodeError::LimitExceeded("bytes a line", self.limits.line_bytes_max));
             }
             return Ok(None);
         };
         self.scanned = 0;
         if end > self.limits.line_bytes_max {
-            return Err(DecodeError::TooMuch("bytes a line", self.limits.line_bytes_max));
+            return Err(DecodeError::LimitExceeded("bytes a line", self.limits.line_bytes_max));
         }
         let mut line = self.buffer.split_to(end + 1).freeze();
         line.truncate(end);
@@ -244,7 +244,7 @@ impl Decoder {
             Err(_negative) => {
                 Err(DecodeError::BadNumber(kind as char, String::from_utf8_lossy(text).into_owned()))
             }
-            Ok(len) if len > max => Err(DecodeError::TooMuch("bytes or members", max)),
+            Ok(len) if len > max => Err(DecodeError::LimitExceeded("bytes or members", max)),
             Ok(len) => Ok(Some(len)),
         }
     }
@@ -256,10 +256,10 @@ impl Decoder {
         let missing = if matches!(list, ListKind::Map | ListKind::Attribute) { len * 2 } else { len };
         self.values = self.values.saturating_add(missing);
         if self.values > self.limits.values_max {
-            return Err(DecodeError::TooMuch("values a reply", self.limits.values_max));
+            return Err(DecodeError::LimitExceeded("values a reply", self.limits.values_max));
         }
         if missing > 0 && self.stack.len() >= self.limits.depth_max {
-            return Err(DecodeError::TooMuch("levels of nesting", self.limits.depth_max));
+            return Err(DecodeError::LimitExceeded("levels of nesting", self.limits.depth_max));
         }
         // Room for a few only: a header is not to be trusted with memory.
         let frame = Frame { kind: list, missing, items: Vec::with_capacity(missing.min(16)) };

@@ -109,7 +109,7 @@ fn every_limit_is_kept() {
         b"+aaaaaaaaaaaaaaaaaaaaaaaaaa",
     ] {
         let error = outcome(bytes, limits).unwrap_err();
-        assert!(matches!(error, DecodeError::TooMuch(..)), "{error}");
+        assert!(matches!(error, DecodeError::LimitExceeded(..)), "{error}");
     }
 }
 

@@ -4,7 +4,7 @@ use crate::admin::Admin;
 use crate::deadline::OutputInTime;
 use crate::fleet::show_logs_on_failure;
 use crate::ports::{PEER_OFFSET, free_ports, local};
-use crate::process::{PATIENT, Process, capstan_binary};
+use crate::process::{IGNORE_DISK_STALLS, Process, capstan_binary};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::io;
@@ -173,7 +173,7 @@ impl Drop for DevCluster {
 
 fn spawn(binary: &Path, root: &Path, args: &[String]) -> io::Result<Process> {
     let mut command = Command::new(binary);
-    command.args(["dev", "--dir"]).arg(root.join("cluster")).args(args).envs(PATIENT);
+    command.args(["dev", "--dir"]).arg(root.join("cluster")).args(args).envs(IGNORE_DISK_STALLS);
     let mut process = Process::logged(&mut command, root.join("dev.log"))?;
     process.stop_with = Signal::TERM;
     Ok(process)

@@ -18,9 +18,9 @@ pub use crate::ports::{free_port, free_ports};
 pub use crate::wait::wait_until;
 
 /// Environment variables that keep a disk stall on the test machine from causing a failover.
-pub const PATIENT: [(&str, &str); 1] = [("CAPSTAN_DISK_PATIENCE", "0")];
+pub const IGNORE_DISK_STALLS: [(&str, &str); 1] = [("CAPSTAN_DISK_PATIENCE", "0")];
 /// How long a dropped process may take to stop before it is killed.
-const STOP_WITHIN: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A child process.
 pub struct Process {
@@ -106,7 +106,7 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.signal(self.stop_with);
-        if !wait_until(STOP_WITHIN, || self.has_ended()) {
+        if !wait_until(STOP_TIMEOUT, || self.has_ended()) {
             let _ = self.child.kill();
             let _ = self.child.wait();
         }
@@ -176,7 +176,7 @@ pub fn capstan_binary() -> io::Result<PathBuf> {
 #[must_use]
 pub fn capstan(args: &[&str]) -> Command {
     let mut command = Command::new(capstan_binary().expect("the capstan binary"));
-    command.args(args).envs(PATIENT);
+    command.args(args).envs(IGNORE_DISK_STALLS);
     command
 }
 
@@ -210,7 +210,7 @@ impl Server {
     pub fn start(program: &Path, args: impl Fn(u16, &Path) -> Vec<String>) -> io::Result<Self> {
         let (dir, address) = (tempfile::tempdir()?, local(free_port()?));
         let mut command = Command::new(program);
-        command.args(args(address.port(), dir.path())).current_dir(&dir).envs(PATIENT);
+        command.args(args(address.port(), dir.path())).current_dir(&dir).envs(IGNORE_DISK_STALLS);
         let mut process = Process::logged(&mut command, dir.path().join("stdout.log"))?;
         let is_ready = |reply: Vec<u8>| reply == b"+PONG\r\n" || reply.starts_with(b"-NOAUTH");
         process.await_ready(LIMIT, |_| match is_ready(Wire::connect(address)?.ask(&["PING"])?) {

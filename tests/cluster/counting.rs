@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Delay between keys. The checker looks for wrong values, so speed does not matter.
 const PAUSE: Duration = Duration::from_millis(1);
 /// Several keys per slot, so that a slot can be partly moved.
-pub(crate) const KEYS_A_SLOT: usize = 3;
+pub(crate) const KEYS_PER_SLOT: usize = 3;
 
 /// The key with this number in a slot. The first ones are the checker's.
 pub(crate) fn key(slot: u16, number: usize) -> String {
@@ -32,7 +32,7 @@ pub(crate) struct Counting {
 impl Counting {
     /// Counts in these slots; every key is there when this returns.
     pub(crate) fn start(nodes: &[SocketAddr], slots: impl IntoIterator<Item = u16>) -> Self {
-        let keys = slots.into_iter().flat_map(|slot| (0..KEYS_A_SLOT).map(move |number| key(slot, number)));
+        let keys = slots.into_iter().flat_map(|slot| (0..KEYS_PER_SLOT).map(move |number| key(slot, number)));
         let counting = Self { seen: Arc::default(), excused: Tally::default(), keys: keys.collect() };
         let seeds: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         let (keys, seen) = (counting.keys.clone(), Arc::downgrade(&counting.seen));

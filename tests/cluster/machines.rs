@@ -6,7 +6,7 @@ use crate::operator::{Ended, LIMIT, Operator};
 use capstan_tests::admin::{Admin, run};
 use capstan_tests::fleet::Fleet;
 use capstan_tests::process::utility;
-use capstan_tests::process::{PATIENT, Process, capstan_binary, free_ports, signal, try_signal, wait_until};
+use capstan_tests::process::{IGNORE_DISK_STALLS, Process, capstan_binary, free_ports, signal, try_signal, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -45,7 +45,7 @@ impl Machines {
             let mut command = Command::new(self.path("capstan"));
             command.args(["machine", "127.0.0.1,127.0.0.2,127.0.0.3", "--secret-file=secret"]).args(flags);
             command.args([format!("--bind=127.0.0.{machine}"), format!("--port={}", self.port)]);
-            command.arg(format!("--dir={machine}")).envs(PATIENT).current_dir(self.fleet.root());
+            command.arg(format!("--dir={machine}")).envs(IGNORE_DISK_STALLS).current_dir(self.fleet.root());
             let process = Process::logged(&mut command, self.path(format!("{machine}.log")));
             self.fleet.running.insert(machine.to_string(), process.expect("the binary starts"));
         }
@@ -172,7 +172,7 @@ fn three_machines_are_a_cluster_that_any_one_may_leave() {
 }
 
 #[test]
-fn a_rolling_restart_upgrades_every_process_of_a_machine_and_its_keeper_goes_on_keeping() {
+fn rolling_restart_upgrades_a_machine_and_its_keeper_still_supervises() {
     let mut machines = Machines::new();
     machines.start(&ALL, &[]);
     let mut counting = machines.counting();

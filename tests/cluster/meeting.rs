@@ -15,7 +15,7 @@ fn shows(at: SocketAddr, facts: &[&str]) {
 }
 
 #[test]
-fn nodes_bring_their_slots_along_whoever_says_meet_and_a_forgotten_one_comes_back_under_its_id() {
+fn meet_keeps_each_nodes_slots_and_a_forgotten_node_keeps_its_id() {
     let mut fleet = start_meta_group();
     let nodes = add_nodes(&mut fleet, 3);
     let [first, invited, asking] = [0, 1, 2].map(|n| nodes[n]);

@@ -172,7 +172,7 @@ fn leaders_are_frozen_under_a_stream_of_commands() {
 /// A command that was in the leader's log when it lost its quorum is committed if, and only if, that server
 /// leads again.
 #[test]
-fn a_verb_whose_leader_loses_its_quorum_before_it_answers_ends_with_3_and_its_outcome_is_found_out() {
+fn lost_quorum_exits_with_3_and_the_outcome_is_resolved_later() {
     let mut group = start_meta_group();
     let operator = Operator::of(&group);
     let mut unknown = Unknown::default();
@@ -210,7 +210,7 @@ fn a_verb_whose_leader_loses_its_quorum_before_it_answers_ends_with_3_and_its_ou
 /// A restarted server has stale state until it catches up. A history requested right after an acknowledgement
 /// must not be read from that state.
 #[test]
-fn a_history_shows_what_was_acknowledged_before_it_was_asked_for_whichever_server_was_just_started() {
+fn history_includes_acknowledged_changes_after_a_server_restart() {
     let mut group = start_meta_group();
     let operator = Operator::of(&group);
     for round in 0..4 {

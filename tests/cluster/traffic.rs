@@ -3,7 +3,7 @@
 
 use crate::operator::{LIMIT, Operator};
 use crate::writers::{Seen, Writers};
-use capstan_proto::env::{Boot, Clock, RealClock};
+use capstan_proto::env::{BootInstant, Clock, RealClock};
 use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::ports::port_of;
@@ -17,7 +17,7 @@ const TTL: Duration = Duration::from_millis(LEASE_TTL_DEFAULT_MS);
 const MARGIN: Duration = Duration::from_secs(1);
 /// Maximum age of the last lease renewal when the quorum is lost: one heartbeat interval, plus its round
 /// trip.
-const AGE: Duration = Duration::from_millis(2 * heartbeat_every_ms(LEASE_TTL_DEFAULT_MS));
+const RENEWAL_AGE_MAX: Duration = Duration::from_millis(2 * heartbeat_every_ms(LEASE_TTL_DEFAULT_MS));
 
 fn cluster() -> (DevCluster, Operator) {
     let cluster = DevCluster::start(Shape { shards: 3, replicas: 0, meta: 3 }, &[]).expect("a cluster");
@@ -29,7 +29,7 @@ fn pid_at(cluster: &DevCluster, address: &str) -> u32 {
     cluster.pid_at(port_of(address)).expect("a process at this port")
 }
 
-fn now() -> Boot {
+fn now() -> BootInstant {
     RealClock.boot()
 }
 
@@ -93,7 +93,7 @@ fn without_a_quorum_clients_are_served_to_the_end_of_the_leases_and_again_when_i
         let late = seen.acknowledged.iter().filter(|at| **at > leases_over).count();
         assert!(late <= 1, "{node} acknowledged {late} writes after its lease");
         timing::report("no-quorum:refused", served);
-        assert!(served + AGE >= TTL, "{node} stopped after {served:?}");
+        assert!(served + RENEWAL_AGE_MAX >= TTL, "{node} stopped after {served:?}");
         assert_eq!(seen.acknowledged_after(*at), None, "{node} acknowledged something after its lease");
     }
     gone.iter().for_each(|pid| signal(*pid, Signal::CONT));

@@ -6,7 +6,7 @@
 
 use capstan_proto::access::{Credential, Identity, Kind, Role, Token};
 use capstan_proto::env::{Env, RealRandom};
-use capstan_proto::rpc::login::{self, TokenWay};
+use capstan_proto::rpc::login::{self, TokenTransport};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient, watch_client::WatchClient};
 use capstan_tests::admin::{Admin, run};
 use capstan_tests::dev::{DevCluster, Shape};
@@ -113,7 +113,7 @@ fn told_to(cluster: &DevCluster, token: &str) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let asking = async {
         let channel =
-            login::for_token(&Env::real(), &TokenWay::Loopback, &cluster.admin.meta).expect("an address");
+            login::for_token(&Env::real(), &TokenTransport::Loopback, &cluster.admin.meta).expect("an address");
         let (mut admin, mut watch) = (AdminClient::new(channel.clone()), WatchClient::new(channel));
         let state = admin.state(with(token, Default::default())).await?.into_inner();
         let past = admin.past(with(token, Default::default())).await?.into_inner();
@@ -159,7 +159,7 @@ fn plant_tokens(cluster: &DevCluster, password_hash: &str) -> (Vec<String>, Stri
 }
 
 #[test]
-fn planted_passwords_and_tokens_are_found_nowhere_and_a_backup_carries_the_users() {
+fn passwords_and_tokens_never_leak_and_backups_include_users() {
     let cluster = DevCluster::start(Shape { shards: 1, replicas: 1, meta: 1 }, &[]).expect("a cluster");
     let [port, other] = [0, 1].map(|at| cluster.nodes()[at].port());
     let mut client = Talk::to(port);
@@ -219,7 +219,7 @@ fn planted_passwords_and_tokens_are_found_nowhere_and_a_backup_carries_the_users
 }
 
 #[test]
-fn a_stale_file_undoes_nothing_and_a_restart_without_the_meta_group_opens_nothing() {
+fn stale_file_or_restart_with_no_meta_group_grants_no_access() {
     let mut fleet = Fleet::with_secret();
     let [meta, port, new] = [(); 3].map(|()| free_port().expect("a free port"));
     fleet.start_meta_group(&[meta]);
@@ -281,7 +281,7 @@ fn set_user(talk: &mut Talk, rules: &str) {
 }
 
 #[test]
-fn a_node_whose_file_of_users_is_missing_refuses_clients_until_it_reaches_the_meta_group() {
+fn missing_users_file_refuses_clients_until_the_meta_group_answers() {
     let mut fleet = Fleet::with_secret();
     let (mut node, port) = one_node(&mut fleet, "meta");
     set_user(&mut Talk::to(port), "named-in-the-cache on");

@@ -1,7 +1,7 @@
 //! One writer per node, each incrementing its own key. Writers record when each write was acknowledged or
 //! refused, and the error.
 
-use capstan_proto::env::{Boot, Clock, RealClock};
+use capstan_proto::env::{BootInstant, Clock, RealClock};
 use capstan_tests::wire::{Wire, number};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,9 +16,9 @@ const PAUSE: Duration = Duration::from_millis(1);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Seen {
     /// When its writes were acknowledged.
-    pub(crate) acknowledged: Vec<Boot>,
+    pub(crate) acknowledged: Vec<BootInstant>,
     /// When writes were refused, and the error.
-    pub(crate) refused: Vec<(Boot, String)>,
+    pub(crate) refused: Vec<(BootInstant, String)>,
     /// Number of connections that closed during a write. Such a write may have been executed (rule
     /// `reply-under-lease`).
     pub(crate) unknown: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Seen {
 
 impl Seen {
     /// The longest time without an acknowledged write from an instant to the last one.
-    pub(crate) fn longest_silence(&self, from: Boot) -> Duration {
+    pub(crate) fn longest_silence(&self, from: BootInstant) -> Duration {
         let later = self.acknowledged.iter().filter(|at| **at > from);
         let (mut last, mut longest) = (from, Duration::ZERO);
         for at in later {
@@ -39,12 +39,12 @@ impl Seen {
     }
 
     /// The first acknowledgement after an instant.
-    pub(crate) fn acknowledged_after(&self, from: Boot) -> Option<Boot> {
+    pub(crate) fn acknowledged_after(&self, from: BootInstant) -> Option<BootInstant> {
         self.acknowledged.iter().copied().find(|at| *at > from)
     }
 
     /// The first refusal after an instant.
-    pub(crate) fn refused_after(&self, from: Boot) -> Option<&(Boot, String)> {
+    pub(crate) fn refused_after(&self, from: BootInstant) -> Option<&(BootInstant, String)> {
         self.refused.iter().find(|(at, _)| *at > from)
     }
 }

@@ -60,7 +60,7 @@ fn run_seeds(steps: &[Step], start: impl Fn(&str, u64) -> Site) {
 }
 
 #[test]
-fn a_nearly_full_cluster_keeps_every_key_through_restores_imports_syncs_and_migrations() {
+fn nearly_full_cluster_keeps_every_key_through_all_steps() {
     let steps = [
         Step::RestoreOverData,
         Step::RestoreAfterFlush,
@@ -75,7 +75,7 @@ fn a_nearly_full_cluster_keeps_every_key_through_restores_imports_syncs_and_migr
 }
 
 #[test]
-fn a_nearly_full_standalone_node_keeps_every_database_through_imports_and_restarts() {
+fn nearly_full_standalone_node_keeps_every_database_through_all_steps() {
     let steps = [Step::Import, Step::Import, Step::Import, Step::Restart, Step::SwapDatabases];
     let appendonly = |seed: u64| if (seed + seed / 8).is_multiple_of(2) { "yes" } else { "no" };
     run_seeds(&steps, |policy, seed| Site::standalone(policy, appendonly(seed)));

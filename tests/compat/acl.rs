@@ -156,7 +156,7 @@ fn talk(node: &Server, login: &str) -> Talk {
 }
 
 #[test]
-fn clients_of_deleted_users_and_subscribers_of_revoked_channels_are_disconnected() {
+fn deleting_a_user_or_revoking_a_channel_disconnects_its_clients() {
     let node = capstan_node(&["--user", "u on >p &a &b +@all"]).expect("a node");
     let mut admin = talk(&node, "default x");
     let [mut revoked, mut kept, mut idle, mut deleting] = [(); 4].map(|()| talk(&node, "u p"));
@@ -196,7 +196,7 @@ fn an_acl_file_is_loaded_whole_or_not_at_all_and_saved_for_its_owner_only() {
 }
 
 #[test]
-fn failed_logins_are_slowed_and_summed_up_and_a_client_that_does_not_log_in_is_disconnected() {
+fn failed_logins_are_throttled_and_unauthenticated_clients_dropped() {
     let node = capstan_node(&["--requirepass", "secret"]).expect("a node");
     let (mut admin, mut guesser) = (talk(&node, "secret"), Talk::to(node.address().port()));
     let began = capstan_proto::env::Clock::boot(&capstan_proto::env::RealClock);

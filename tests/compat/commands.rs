@@ -123,7 +123,7 @@ fn commands_are_described_with_the_facts_of_redis() {
 }
 
 #[test]
-fn a_command_line_has_the_keys_of_redis_and_the_same_is_done_to_them() {
+fn command_keys_and_their_flags_match_redis() {
     let Some(pair) = Pair::start(&[]) else { return };
     let mut both = pair.connect(Protocol::Resp3);
     for line in [

@@ -23,8 +23,8 @@ pub(crate) const EXCEPTIONS: &[Exception] = &[
     },
     Exception { command: "BLPOP l inf", capstan: "-ERR timeout is out of range\r\n", reason: LONG_WAITS },
     Exception { command: "BLPOP l 1e300", capstan: "-ERR timeout is out of range\r\n", reason: LONG_WAITS },
-    Exception { command: r#""EXEC""#, capstan: "*-1\r\n", reason: GREW_UNTOLD },
-    Exception { command: r#""EXEC""#, capstan: "_\r\n", reason: GREW_UNTOLD },
+    Exception { command: r#""EXEC""#, capstan: "*-1\r\n", reason: FAILED_BITFIELD_GROWS },
+    Exception { command: r#""EXEC""#, capstan: "_\r\n", reason: FAILED_BITFIELD_GROWS },
 ];
 
 /// Redis does not check whether the result of INCRBYFLOAT is an integer.
@@ -36,7 +36,7 @@ const SMALL_FORMS: &str = "Redis 7.2 keeps short lists and small sets of texts a
 /// Infinite or overflowing timeouts.
 const LONG_WAITS: &str = "7.2 says what is wrong; in 7.0 the number overflows and is called negative";
 /// The script quotes this EXEC, so that the exception matches no other EXEC.
-const GREW_UNTOLD: &str = "a BITFIELD whose only write fails has made the string longer, or made one: Redis keeps that from \
+const FAILED_BITFIELD_GROWS: &str = "a BITFIELD whose only write fails has made the string longer, or made one: Redis keeps that from \
                            those who watch the key, from its replicas and from its log; here it is a change like any other";
 
 /// Is this difference in the table, with this very answer?

@@ -25,7 +25,7 @@ fn info(client: &mut Talk, field: &str) -> String {
 }
 
 #[test]
-fn scripts_on_undeclared_keys_are_atomic_beside_commands_that_take_several_lanes() {
+fn scripts_on_undeclared_keys_are_atomic_against_multi_lane_commands() {
     const ROUNDS: usize = 300;
     let (_node, connect) = start(&["--worker-threads", "4", "--lanes", "4", "--appendonly", "yes"]);
     let [a, b, c] = [0, 1, 2].map(key_in);
@@ -95,7 +95,7 @@ fn a_long_function_is_shown_and_killed() {
 }
 
 #[test]
-fn a_script_that_has_written_cannot_be_killed_and_a_shutdown_keeps_none_of_its_writes() {
+fn script_that_wrote_cannot_be_killed_and_shutdown_drops_its_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let settings = ["--appendonly", "yes", "--busy-reply-threshold", "20"];
     let start = || capstan_tests::process::capstan_node_in(dir.path(), &settings).expect("a node starts");
@@ -118,7 +118,7 @@ fn a_script_that_has_written_cannot_be_killed_and_a_shutdown_keeps_none_of_its_w
 }
 
 #[test]
-fn a_stuck_script_makes_shutdown_busy_and_a_stop_that_must_save_ends_with_its_name() {
+fn stuck_script_makes_shutdown_busy_and_is_named_by_a_saving_stop() {
     for (command, can_be_killed) in [("GET", true), ("INCR", false)] {
         let dir = tempfile::tempdir().expect("a directory");
         let settings = ["--save", "3600 1", "--busy-reply-threshold", "20"];
@@ -163,7 +163,7 @@ fn a_source_or_a_string_over_the_limit_is_refused() {
 }
 
 #[test]
-fn the_commands_of_a_script_are_counted_and_reach_subscribers_and_blocked_clients() {
+fn script_commands_are_counted_and_reach_waiting_clients() {
     let (_node, connect) = start(&["--slowlog-log-slower-than", "0"]);
     let (mut client, mut subscriber, mut blocked) = (connect(), connect(), connect());
     subscriber.ask("SUBSCRIBE news");

@@ -57,7 +57,7 @@ fn moved(from: &mut Wire, to: &mut Wire, line: &[String]) -> [String; 3] {
 }
 
 #[test]
-fn whoever_moves_a_key_to_a_redis_with_a_password_hears_what_redis_would_tell() {
+fn migrate_to_a_redis_with_a_password_replies_as_redis_does() {
     let Some(pair) = Pair::start(&[]) else { return };
     let target = redis_server(&on_path("redis-server").expect("the pair has one"), &[]).expect("it starts");
     let mut there = target.connect().expect("it accepts");

@@ -245,7 +245,7 @@ fn subscriptions_beyond_the_query_buffer_limit_are_refused() {
 }
 
 #[test]
-fn every_counter_is_back_after_2000_clients_have_subscribed_blocked_tracked_and_died() {
+fn counters_return_to_baseline_after_2000_clients_disconnect() {
     const FIELDS: [&str; 9] = [
         "connected_clients",
         "blocked_clients",

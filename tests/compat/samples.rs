@@ -4,7 +4,7 @@
 //! `NAME_data.json` or `NAME.json` describes the contents of `NAME.rdb`. Files whose names start with one of
 //! [`REFUSED`] must fail to load.
 
-use capstan_node::rdb::file::{self, Found, Trouble};
+use capstan_node::rdb::file::{self, RdbItem, RdbFileError};
 use capstan_node::store::Entry;
 use capstan_node::store::hash::Hasher;
 use capstan_node::store::object::Value as Stored;
@@ -77,15 +77,15 @@ fn starts_with(path: &Path, is_sound: bool) {
     );
 }
 
-fn read_file(path: &Path, keys: &mut Map<String, Value>) -> Result<usize, Trouble> {
+fn read_file(path: &Path, keys: &mut Map<String, Value>) -> Result<usize, RdbFileError> {
     let bytes = std::fs::read(path).expect("a file");
     file::read(&bytes, &Hasher::seeded(1), |found| match found {
-        Found::Key(entry) => {
+        RdbItem::Key(entry) => {
             keys.insert(text(entry.key()), shown(&entry));
         }
-        Found::Foreign { key, what, .. } => println!("{}: {} is {what}", path.display(), text(key)),
-        Found::Import { slots, .. } => println!("{}: slots {slots:?} are being imported", path.display()),
-        Found::Functions(source) => println!("{}: functions of {} bytes", path.display(), source.len()),
+        RdbItem::Foreign { key, what, .. } => println!("{}: {} is {what}", path.display(), text(key)),
+        RdbItem::Import { slots, .. } => println!("{}: slots {slots:?} are being imported", path.display()),
+        RdbItem::Functions(source) => println!("{}: functions of {} bytes", path.display(), source.len()),
     })
 }
 

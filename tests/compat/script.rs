@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Timeout for `@until`.
-const UNTIL_WITHIN: Duration = Duration::from_secs(60);
+const UNTIL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One line of a script.
 struct Line<'a> {
@@ -83,7 +83,7 @@ fn wait_for_blocked(pair: &Pair, count: u32, place: &str) {
     let mut control = pair.connect(Protocol::Resp2);
     let wanted = format!("\r\nblocked_clients:{count}\r\n");
     let blocked = |reply: &[u8]| String::from_utf8_lossy(reply).contains(&wanted);
-    let all = wait_until(UNTIL_WITHIN, || {
+    let all = wait_until(UNTIL_TIMEOUT, || {
         let replies = control.ask(&["INFO", "clients"]);
         blocked(&replies.redis) && blocked(&replies.capstan)
     });
@@ -94,7 +94,7 @@ fn ask(both: &mut Both, words: &[Vec<u8>], until: Option<&str>) -> Replies {
     let Some(until) = until else { return both.ask(words) };
     let expected = format!("{until}\r\n").into_bytes();
     let mut last = both.ask(words);
-    wait_until(UNTIL_WITHIN, || {
+    wait_until(UNTIL_TIMEOUT, || {
         last = both.ask(words);
         last.redis == expected && last.capstan == expected
     });

@@ -81,7 +81,7 @@ const LATER: &str = "SPOP largeset 5; INCRBYFLOAT number 0.5; EXPIRE hash 5000; 
     SORT ints STORE sorted; SETEX later 9000 x; EVAL redis.call('SADD','scripted',1,2) 0; COPY zset copied; MOVE copied 3; SELECT 3; SET far 1";
 
 #[test]
-fn a_node_starts_with_each_kind_of_file_that_redis_writes_and_redis_with_its_dump() {
+fn node_loads_every_redis_file_format_and_redis_loads_its_dump() {
     for (preamble, base) in [("yes", "appendonly.aof.2.base.rdb"), ("no", "appendonly.aof.2.base.aof")] {
         let theirs = tempfile::tempdir().expect("a folder");
         let settings = [&appending(theirs.path())[..], &["--aof-use-rdb-preamble", preamble]].concat();
@@ -192,7 +192,7 @@ fn a_file_of_redis_brings_nothing_back_once_the_log_was_switched_on() {
 }
 
 #[test]
-fn a_dump_is_older_than_the_log_by_what_it_says_whatever_the_times_of_the_files() {
+fn dump_age_comes_from_its_contents_not_from_file_times() {
     let dir = tempfile::tempdir().expect("a folder");
     let live =
         |flags: &[&str], lines| capstan_node_in(dir.path(), flags).map(|node| ask(node.address(), lines));

@@ -70,7 +70,7 @@ async fn the_meta_leaders_disk_hangs_for_three_leases_and_no_client_notices() {
 
 /// Like a partitioned server, the lagging one keeps answering but learns of no new changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_watches_a_meta_server_which_has_fallen_behind_hears_the_news_from_another() {
+async fn node_watching_a_lagging_meta_server_gets_updates_from_another() {
     let (mut metas, dir) = (Metas::start(3), folder());
     let disk = metas.name_the_leader_last().await;
     let node = primary_under(Rules::ALL, &metas, &dir).await;

@@ -7,7 +7,7 @@ use super::harness::{Metas, Node, until};
 use super::leases::long_lease;
 use capstan_node::core::NodeCore;
 use capstan_node::engine::run_batcher;
-use capstan_node::view::report::{HandedOver, WholeOf};
+use capstan_node::view::report::{HandedOver, SyncedWith};
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
@@ -42,7 +42,7 @@ impl Pair {
         metas.propose(Verb::Join(join)).await;
         until("the primary serves", || serves(&primary)).await;
         replica.core.engine.log.start_over(at(1, 41), Vec::new());
-        replica.core.engine.report.set_whole_of(Some(WholeOf { shard: SHARD, epoch: ShardEpoch(1) }));
+        replica.core.engine.report.set_synced_with(Some(SyncedWith { shard: SHARD, epoch: ShardEpoch(1) }));
         until("the copy is known to be whole", || {
             primary.core.engine.topology().nodes.get(&node).is_some_and(|row| row.whole)
         })
@@ -145,7 +145,7 @@ async fn without_a_proof_the_lease_is_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_planned_failover_is_done_when_the_primary_has_handed_over_and_its_hold_is_told() {
+async fn planned_failover_completes_on_hand_over_and_reports_its_pause() {
     let pair = Pair::start().await;
     pair.metas.set("hold-limit", "60000").await;
     let primary = hands_over(pair.primary.core.clone());
@@ -209,14 +209,14 @@ async fn a_drained_node_and_one_that_is_about_to_stop_hand_over_what_they_lead()
     until("it is heard", || pair.replica.core.engine.topology().shards[&SHARD].epoch == ShardEpoch(2)).await;
     pair.metas.propose(Verb::Drain(v1::DrainVerb { node: id.0.to_vec().into(), end: true })).await;
     // Nor is it one before it has caught up.
-    pair.primary.core.engine.report.set_whole_of(Some(WholeOf { shard: SHARD, epoch: ShardEpoch(2) }));
+    pair.primary.core.engine.report.set_synced_with(Some(SyncedWith { shard: SHARD, epoch: ShardEpoch(2) }));
     pair.told("the primary is about to stop").await;
     pair.primary.stop().await;
     pair.replica.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_machines_lose_power_only_the_primarys_comes_back_and_an_operator_finds_the_way_out() {
+async fn operator_recovers_when_only_the_primary_survives_a_power_loss() {
     let Pair { metas, primary, replica, _dir: dir } = Pair::start().await;
     let lost = replica.id().await.to_string();
     replica.stop().await;
@@ -244,7 +244,7 @@ async fn both_machines_lose_power_only_the_primarys_comes_back_and_an_operator_f
 /// Rule `isolation-withholds-replies` withholds replies to writes that a successor would lack. Here no
 /// replica can take over until it has synced from this primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_whose_replicas_have_all_ended_goes_on_writing_while_the_meta_group_elects() {
+async fn primary_with_only_dead_replicas_goes_on_writing_while_the_meta_group_elects() {
     let mut pair = Pair::start().await;
     let id = pair.replica.id().await;
     let token = pair.replica.core.engine.topology().nodes[&id].incarnation.token;

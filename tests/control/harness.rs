@@ -7,9 +7,9 @@ use capstan_node::config::{Key, load};
 use capstan_node::connection::accept;
 use capstan_node::control::{self, ControlConfig, ControlError};
 use capstan_node::core::NodeCore;
-use capstan_node::persistence::identity::Folder;
+use capstan_node::persistence::identity::DataDir;
 use capstan_proto::auth::Secret;
-use capstan_proto::env::{Answers, Boot, Env, HangingDisk};
+use capstan_proto::env::{HangSwitch, BootInstant, Env, HangingDisk};
 use capstan_proto::ids::{NodeId, SpawnToken};
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
@@ -59,7 +59,7 @@ struct Running {
 pub(crate) struct Metas {
     peers: Vec<Peer>,
     dirs: tempfile::TempDir,
-    disks: Vec<Answers>,
+    disks: Vec<HangSwitch>,
     running: Vec<Option<Running>>,
 }
 
@@ -68,7 +68,7 @@ impl Metas {
         let peer = |id| Peer { id, address: format!("127.0.0.1:{}", free_port()) };
         let peers: Vec<Peer> = (1..=count).map(peer).collect();
         let dirs = tempfile::tempdir().expect("a temporary folder");
-        let disks = peers.iter().map(|_| Answers::default()).collect();
+        let disks = peers.iter().map(|_| HangSwitch::default()).collect();
         let mut metas = Self { running: peers.iter().map(|_| None).collect(), peers, dirs, disks };
         metas.start_all();
         metas
@@ -128,13 +128,13 @@ impl Metas {
     }
 
     /// The address of the leader, and whether its disk answers: that is the test's to say.
-    pub(crate) async fn disk_of_leader(&self) -> (String, Answers) {
+    pub(crate) async fn disk_of_leader(&self) -> (String, HangSwitch) {
         let (_, at) = self.leader().await;
         (self.peers[at].address.clone(), self.disks[at].clone())
     }
 
     /// Names the leader last from now on: a node's watch goes to the first. Says whether that one's disk answers.
-    pub(crate) async fn name_the_leader_last(&mut self) -> Answers {
+    pub(crate) async fn name_the_leader_last(&mut self) -> HangSwitch {
         let (_, at) = self.leader().await;
         self.peers.rotate_left(at + 1);
         self.disks.rotate_left(at + 1);
@@ -318,7 +318,7 @@ impl Node {
         id
     }
 
-    pub(crate) fn now(&self) -> Boot {
+    pub(crate) fn now(&self) -> BootInstant {
         self.core.engine.env.clock.boot()
     }
 
@@ -361,5 +361,5 @@ impl Node {
 /// What a node was writing when it ended, a process would have finished or not begun.
 async fn is_free(core: &NodeCore) {
     let dir = core.engine.config.text(Key::Dir);
-    until("its folder is free", || Folder::open(&Env::real(), &dir).is_ok()).await;
+    until("its folder is free", || DataDir::open(&Env::real(), &dir).is_ok()).await;
 }

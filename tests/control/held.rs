@@ -4,11 +4,11 @@
 use super::harness::{LIMIT, Metas, Node, eventually, free_port, until};
 use super::leases::{folder, primary_in, primary_under};
 use capstan_node::config::load;
-use capstan_node::control::admin::{AdminError, Verb};
-use capstan_node::persistence::identity::{Folder, FolderError};
+use capstan_node::control::admin::{AdminError, MetaRequest};
+use capstan_node::persistence::identity::{DataDir, DataDirError};
 use capstan_node::server::{NodeConfig, Server};
 use capstan_node::store::Access;
-use capstan_proto::env::{Answers, Env, HangingDisk};
+use capstan_proto::env::{HangSwitch, Env, HangingDisk};
 use capstan_proto::ids::Version;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
@@ -51,7 +51,7 @@ fn confirmed(said: &v1::HeartbeatRequest) -> Version {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lane_that_is_held_for_longer_than_a_lease_holds_back_nothing_but_the_confirmation() {
+async fn lane_held_beyond_a_lease_delays_only_the_confirmation() {
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     let (let_go, held) = mpsc::channel::<()>();
@@ -76,9 +76,9 @@ async fn a_lane_that_is_held_for_longer_than_a_lease_holds_back_nothing_but_the_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_hangs_stops_neither_the_lease_nor_the_next_version_and_the_meta_group_hears_of_it() {
+async fn hung_disk_is_reported_and_blocks_neither_lease_nor_new_versions() {
     let (metas, dir) = (Metas::start(1), folder());
-    let disk = Answers::default();
+    let disk = HangSwitch::default();
     let env = Env { disk: Arc::new(HangingDisk(disk.clone())), ..Env::real() };
     let node = primary_in(env, &metas, &dir).await;
     disk.stop();
@@ -89,13 +89,13 @@ async fn a_disk_that_hangs_stops_neither_the_lease_nor_the_next_version_and_the_
     let newest = Arc::clone(&node.core.engine.topology());
     node.stop().await;
     // The newest state is what the disk gets when it moves again, if the node still lives then.
-    let kept = Folder::open(&Env::real(), &dir.path().join("node").to_string_lossy());
+    let kept = DataDir::open(&Env::real(), &dir.path().join("node").to_string_lossy());
     let kept = kept.expect("free").cluster_state().expect("whole").expect("written");
     assert!(kept.topology.version <= newest.version);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_meta_group_hears_what_a_node_holds_whom_it_serves_and_what_keeps_it_busy() {
+async fn node_reports_its_data_clients_and_activity_to_the_meta_group() {
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     let mut client = node.client().await;
@@ -179,17 +179,17 @@ async fn the_folder_of_a_node_stays_locked_until_its_last_client_is_done() {
         .await;
     stop.send(()).expect("it serves");
     let admin = Arc::clone(core.control.admin.get().expect("registered"));
-    let ask = || admin.change(Verb::SetSetting { name: SETTING, value: "yes".to_owned() });
+    let ask = || admin.change(MetaRequest::SetSetting { name: SETTING, value: "yes".to_owned() });
     while !matches!(ask().await, Err(AdminError::Unreachable(_))) {
         // The control path still runs.
     }
-    let in_use = Folder::open(&Env::real(), &path);
+    let in_use = DataDir::open(&Env::real(), &path);
     assert!(
-        matches!(in_use, Err(FolderError::InUse(_))),
+        matches!(in_use, Err(DataDirError::InUse(_))),
         "its lock would prove the node's end (13): {in_use:?}"
     );
     drop(let_go);
     holder.join().expect("no panic");
     serving.await.expect("no panic").expect("it ends in order");
-    Folder::open(&Env::real(), &path).expect("free once the node has ended");
+    DataDir::open(&Env::real(), &path).expect("free once the node has ended");
 }

@@ -1,7 +1,7 @@
 //! Tests of a node's lease while meta servers stop and start.
 
 use super::harness::{LIMIT, Metas, Node, until};
-use capstan_node::control::admin::Verb;
+use capstan_node::control::admin::MetaRequest;
 use capstan_proto::env::Env;
 use capstan_proto::rules::Rules;
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
@@ -70,7 +70,7 @@ async fn traffic_goes_on_while_the_meta_leader_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_any_meta_server_a_node_serves_to_the_end_of_its_lease_and_recovers_by_itself() {
+async fn node_serves_out_its_lease_when_all_metas_stop_and_then_recovers() {
     let (mut metas, dir) = (Metas::start(1), folder());
     let node = primary(&metas, &dir).await;
     tokio::task::block_in_place(|| metas.stop_all());
@@ -94,7 +94,7 @@ async fn without_any_meta_server_a_node_serves_to_the_end_of_its_lease_and_recov
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_life_of_a_primary_in_the_same_folder_serves_in_a_new_epoch_without_waiting_for_a_lease() {
+async fn primary_restarted_in_place_serves_a_new_epoch_with_no_lease_wait() {
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary(&metas, &dir).await;
     let (id, shard) = (node.registered().await, node.core.engine.topology().shards.clone());
@@ -113,7 +113,7 @@ async fn the_next_life_of_a_primary_in_the_same_folder_serves_in_a_new_epoch_wit
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copied_folder_waits_for_ever_while_the_first_node_lives() {
+async fn copied_directory_waits_while_the_original_node_runs() {
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary(&metas, &dir).await;
     let copy = dir.path().join("copy");
@@ -139,7 +139,7 @@ async fn a_setting_of_the_cluster_is_in_force_here_when_its_sender_gets_the_answ
     let (metas, dir) = (Metas::start(1), folder());
     let node = primary(&metas, &dir).await;
     let admin = node.core.control.admin.get().expect("registered").clone();
-    let ttl = |value: &str| Verb::SetSetting { name: "cluster-node-timeout", value: value.to_owned() };
+    let ttl = |value: &str| MetaRequest::SetSetting { name: "cluster-node-timeout", value: value.to_owned() };
     admin.change(ttl("4000")).await.expect("committed");
     assert_eq!(node.core.engine.topology().lease_ttl_ms(), 4000);
     assert!(admin.change(ttl("nonsense")).await.is_err());

@@ -4,7 +4,7 @@ use super::harness::{LIMIT, Metas, Node, free_port, until};
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::Env;
 use capstan_proto::level::Level;
-use capstan_proto::rpc::door::Door;
+use capstan_proto::rpc::door::Authenticator;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::v1::raft_server::{Raft, RaftServer};
 use capstan_proto::rpc::v1::watch_client::WatchClient;
@@ -17,7 +17,7 @@ use tonic::{Code, Request, Response, Status};
 
 /// The first release has no feature levels, so it does not report one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn once_all_read_the_newest_level_it_is_used_and_who_reads_less_is_turned_away_with_the_reason() {
+async fn level_rises_once_all_support_it_and_older_releases_are_refused() {
     let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
     let node = Node::start(&metas, dir.path().join("node"));
     let id = node.registered().await;
@@ -49,14 +49,14 @@ const STATUS: u32 = 5;
 const INVITE: u32 = 6;
 /// Longer than the leader's one-second interval for checking whether the level can be raised. The leader
 /// waits somewhat longer still for the answer to an invitation.
-const BEYOND_A_LOOK: Duration = Duration::from_millis(1250);
+const BEYOND_LEVEL_CHECK: Duration = Duration::from_millis(1250);
 
 /// A mock meta server of the first release. It handles only the messages sent before it joins a group.
 #[derive(Default)]
 struct OldServer {
     statuses: AtomicU64,
     invited: Notify,
-    takes_its_seat: Notify,
+    accept_invitation: Notify,
 }
 
 struct Port(Arc<OldServer>);
@@ -71,7 +71,7 @@ impl Raft for Port {
             }
             INVITE => {
                 self.0.invited.notify_one();
-                self.0.takes_its_seat.notified().await;
+                self.0.accept_invitation.notified().await;
             }
             _ => return Err(Status::unavailable("it stays behind")),
         }
@@ -86,7 +86,7 @@ impl OldServer {
         let (env, server) = (Env::real(), Arc::new(Self::default()));
         let address = format!("127.0.0.1:{}", free_port());
         let listener = env.net.listen(&address).await.expect("a free port");
-        let door = Door::new(&env, &Secret::NONE, Service::Meta);
+        let door = Authenticator::new(&env, &Secret::NONE, Service::Meta);
         let serving = tonic::transport::Server::builder()
             .add_service(RaftServer::new(Port(Arc::clone(&server))))
             .serve_with_incoming(transport::incoming(door, listener));
@@ -103,7 +103,7 @@ async fn level(metas: &Metas) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_meta_server_that_joins_while_the_level_could_be_raised_keeps_it_where_it_can_read() {
+async fn joining_old_meta_server_keeps_the_level_from_rising() {
     // On a very slow machine the level may rise first, or the invitation may time out. Then retry with a new
     // group.
     for _ in 0..9 {
@@ -121,8 +121,8 @@ async fn an_old_meta_server_that_joins_while_the_level_could_be_raised_keeps_it_
         }
         // It was looked at, and has not joined yet: who looks now whether all read the next level does not find it.
         let raised = async { while level(&metas).await < Level::NEWEST.0 {} };
-        let _ = tokio::time::timeout(BEYOND_A_LOOK, raised).await;
-        old.takes_its_seat.notify_one();
+        let _ = tokio::time::timeout(BEYOND_LEVEL_CHECK, raised).await;
+        old.accept_invitation.notify_one();
         let joined = async { while metas.members().await.len() < 2 && !joining.is_finished() {} };
         tokio::time::timeout(LIMIT, joined).await.expect("it joins, or is refused");
         if joining.is_finished() {

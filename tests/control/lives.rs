@@ -26,7 +26,7 @@ fn registration(row: &NodeRow, token: SpawnToken, last: Option<&Incarnation>) ->
 /// Rule `death-needs-proof`: the sender held the directory's lock when it registered. That no longer proves
 /// anything, because another incarnation holds the lock now.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_registration_that_arrives_after_the_next_life_has_registered_changes_nothing() {
+async fn late_registration_of_an_older_incarnation_changes_nothing() {
     let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
     let folder = dir.path().join("node");
     let first = Node::start(&metas, folder.clone());
@@ -77,7 +77,7 @@ async fn a_registration_that_arrives_after_the_next_life_has_registered_changes_
 
 /// This happens after `capstan lost` for a node that was only partitioned.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_on_record_as_ended_and_lives_makes_room_for_its_next_life() {
+async fn running_node_recorded_as_ended_exits_for_its_next_incarnation() {
     let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
     let folder = dir.path().join("node");
     let cut_off = Node::start(&metas, folder.clone());

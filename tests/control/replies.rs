@@ -9,7 +9,7 @@ use capstan_node::config::load;
 use capstan_node::connection::accept;
 use capstan_node::core::NodeCore;
 use capstan_node::store::Access;
-use capstan_proto::env::{Boot, Clock, Env, RealClock, UnixMs};
+use capstan_proto::env::{BootInstant, Clock, Env, RealClock, UnixMs};
 use capstan_proto::rules::{Rule, Rules};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,22 +18,22 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 const START: u64 = 1_000_000_000;
-const LEASE_END: Boot = Boot(2 * START);
+const LEASE_END: BootInstant = BootInstant(2 * START);
 
 /// A clock that stands still. Once armed, it jumps past the end of the lease after the next read.
 #[derive(Default)]
-struct Pausing {
+struct JumpingClock {
     now: AtomicU64,
     armed: AtomicBool,
 }
 
-impl Clock for Pausing {
-    fn boot(&self) -> Boot {
+impl Clock for JumpingClock {
+    fn boot(&self) -> BootInstant {
         let seen = self.now.load(Ordering::SeqCst).max(START);
         if self.armed.load(Ordering::SeqCst) {
             self.now.store(LEASE_END.0, Ordering::SeqCst);
         }
-        Boot(seen)
+        BootInstant(seen)
     }
 
     fn wall(&self) -> UnixMs {
@@ -41,8 +41,8 @@ impl Clock for Pausing {
     }
 }
 
-async fn node(rules: Rules) -> (Arc<NodeCore>, Arc<Pausing>, TcpStream) {
-    let clock = Arc::new(Pausing::default());
+async fn node(rules: Rules) -> (Arc<NodeCore>, Arc<JumpingClock>, TcpStream) {
+    let clock = Arc::new(JumpingClock::default());
     let env = Env { clock: Arc::clone(&clock) as Arc<dyn Clock>, rules, ..Env::real() };
     let flags = [("meta".to_owned(), "127.0.0.1:1".to_owned())];
     let core = NodeCore::new(env, load::load(None, |_| None, flags).expect("good settings"));
@@ -71,7 +71,7 @@ pub(crate) async fn all_that_comes(client: &mut TcpStream, end: &[u8]) -> Vec<u8
 }
 
 #[tokio::test]
-async fn a_write_that_executed_before_a_pause_is_not_answered_after_the_lease_and_its_connection_is_closed() {
+async fn write_paused_past_the_lease_gets_no_reply_and_is_disconnected() {
     let (core, clock, mut client) = node(Rules::ALL).await;
     client.write_all(b"SET before 1\r\n").await.expect("connected");
     assert_eq!(all_that_comes(&mut client, b"\r\n").await, b"+OK\r\n");
@@ -98,7 +98,7 @@ async fn without_reply_under_lease_the_same_write_is_answered_after_the_lease() 
 #[tokio::test]
 async fn after_the_lease_nothing_is_executed_and_clients_are_told_so() {
     let (core, _clock, mut client) = node(Rules::ALL).await;
-    core.engine.serving.set_until(Boot(0));
+    core.engine.serving.set_until(BootInstant(0));
     client.write_all(b"SET key 1\r\n").await.expect("connected");
     let reply = all_that_comes(&mut client, b"\r\n").await;
     assert!(reply.starts_with(b"-CLUSTERDOWN"), "{}", String::from_utf8_lossy(&reply));
@@ -112,7 +112,7 @@ const KEYS: usize = 50_000;
 /// Number of slow commands that are timed together.
 const SAMPLE: usize = 30;
 /// The slow command: it scans all keys and matches none.
-const LONG: &[u8] = b"KEYS nothing*\r\n";
+const SLOW_COMMAND: &[u8] = b"KEYS nothing*\r\n";
 
 /// How long [`LONG`] takes here at least, as one of many in a transaction: alone it lets the lanes go and has a reply of
 /// its own, which takes longer.
@@ -122,7 +122,7 @@ async fn long_takes(node: &Node, client: &mut TcpStream) -> Duration {
     let mut replies = vec![0; KEYS * b"+OK\r\n".len()];
     let (sent, read) = tokio::join!(writer.write_all(&sets), reader.read_exact(&mut replies));
     sent.and(read).expect("connected");
-    let many = [b"MULTI\r\n".as_slice(), &LONG.repeat(SAMPLE), b"EXEC\r\n"].concat();
+    let many = [b"MULTI\r\n".as_slice(), &SLOW_COMMAND.repeat(SAMPLE), b"EXEC\r\n"].concat();
     let end = format!("*{SAMPLE}\r\n{}", "*0\r\n".repeat(SAMPLE));
     let mut least = Duration::MAX;
     // The least of some: what else this machine did meanwhile is not the command's own time.
@@ -136,10 +136,10 @@ async fn long_takes(node: &Node, client: &mut TcpStream) -> Duration {
 }
 
 /// The transaction is sent when this much of the lease remains.
-const LAST: Duration = Duration::from_secs(1);
+const LEASE_REMAINING: Duration = Duration::from_secs(1);
 /// The transaction should take this many times the remaining lease. Its commands are timed while other tests
 /// run, and can be several times faster on an idle machine.
-const LONGER: u128 = 6;
+const DURATION_FACTOR: u128 = 6;
 
 /// Everything that a client hears which sends, in the last part of a real lease of real meta servers that were stopped,
 /// a transaction that takes longer than the lease. Also says whether the transaction was executed.
@@ -150,10 +150,10 @@ async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String
     let each = long_takes(&node, &mut client).await;
     tokio::task::block_in_place(|| metas.stop_all());
     let left = || node.core.engine.serving.until().since(node.now());
-    until("the lease is nearly over", || left() <= LAST).await;
+    until("the lease is nearly over", || left() <= LEASE_REMAINING).await;
     let left = left();
-    let long = (LONGER * left.as_nanos() / each.as_nanos().max(1)) as usize + 1;
-    let transaction = [b"MULTI\r\nSET during 1\r\n".as_slice(), &LONG.repeat(long), b"EXEC\r\n"].concat();
+    let long = (DURATION_FACTOR * left.as_nanos() / each.as_nanos().max(1)) as usize + 1;
+    let transaction = [b"MULTI\r\nSET during 1\r\n".as_slice(), &SLOW_COMMAND.repeat(long), b"EXEC\r\n"].concat();
     let begun = node.now();
     client.write_all(&transaction).await.expect("connected");
     let end = format!("*{}\r\n+OK\r\n{}", long + 1, "*0\r\n".repeat(long));
@@ -170,7 +170,7 @@ async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_that_outlasts_its_lease_has_executed_and_its_connection_is_closed_without_a_reply() {
+async fn transaction_outlasting_its_lease_executes_but_gets_no_reply() {
     let (heard, long, executed) = heard_of_a_transaction_that_outlasts_the_lease(Rules::ALL).await;
     assert_eq!(heard, format!("+OK\r\n{}", "+QUEUED\r\n".repeat(long + 1)), "only what came before EXEC");
     assert!(executed, "it began under the lease");

@@ -1,6 +1,6 @@
 //! Tests that a large array and its cursor survive every operation that copies data.
 
-use crate::cluster::{Asked, Cluster, pause, signal};
+use crate::cluster::{ClusterAdmin, Cluster, pause, signal};
 use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;

@@ -1,7 +1,7 @@
 //! Tests of data that may exist nowhere else. It is used if it is the newest, and set aside if other data
 //! replaces it (rule `set-aside-only-copy`).
 
-use crate::cluster::{Asked, LIMIT, Shard, alive, signal};
+use crate::cluster::{ClusterAdmin, LIMIT, Shard, alive, signal};
 use crate::returns::fill;
 use crate::talk::ask;
 use crate::wired::{Links, Wired};
@@ -119,7 +119,7 @@ fn is_ahead(dir: &Path) -> bool {
 }
 
 #[test]
-fn a_node_alone_starts_with_the_newer_of_dump_and_log_and_keeps_a_dump_that_is_neither() {
+fn standalone_node_loads_the_newer_of_dump_and_wal_and_keeps_others() {
     let dir = tempfile::tempdir().expect("a directory");
     let start = |logs| capstan_node_in(dir.path(), &["--appendonly", logs]).expect("it starts");
     let live = |logs, lines: &[&str]| {
@@ -145,7 +145,7 @@ fn a_node_alone_starts_with_the_newer_of_dump_and_log_and_keeps_a_dump_that_is_n
 }
 
 #[test]
-fn imported_keys_win_over_an_empty_replica_and_are_set_aside_before_one_with_keys() {
+fn imported_keys_beat_an_empty_replica_and_are_otherwise_set_aside() {
     let (mut cluster, mut shard) = pair(Links::Direct);
     let (primary, replica) = (shard.primary, shard.replicas[0]);
     for keys in [2, 3] {
@@ -163,7 +163,7 @@ fn imported_keys_win_over_an_empty_replica_and_are_set_aside_before_one_with_key
 }
 
 #[test]
-fn a_lost_tail_is_set_aside_and_alarms_nobody_and_an_orderly_removal_leaves_nothing() {
+fn lost_tail_is_set_aside_quietly_and_clean_removal_leaves_nothing() {
     let (mut cluster, shard) = pair(Links::Relayed);
     let (old, new) = (shard.primary, shard.replicas[0]);
     cluster.short_lease();

@@ -1,6 +1,6 @@
 //! Tests that CLIENT PAUSE stops only clients, while replication, heartbeats and failover continue.
 
-use crate::cluster::Asked;
+use crate::cluster::ClusterAdmin;
 use crate::pauses::key_of;
 use crate::planned::unhurried;
 use crate::talk::{Talk, ask};

@@ -65,7 +65,7 @@ pub(crate) struct Event {
 }
 
 /// A cluster that can be queried with `capstan` subcommands.
-pub(crate) trait Asked: Sized {
+pub(crate) trait ClusterAdmin: Sized {
     /// Runs a verb.
     fn verb(&self, args: &[&str]) -> Output;
     /// What its servers logged last, for a test that fails.
@@ -310,7 +310,7 @@ pub(crate) fn check_traces(dir: &Path) -> usize {
     report.spans
 }
 
-impl Asked for Cluster {
+impl ClusterAdmin for Cluster {
     fn verb(&self, args: &[&str]) -> Output {
         self.0.admin.output(args)
     }

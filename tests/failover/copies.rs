@@ -1,6 +1,6 @@
 //! Tests of full syncs that are interrupted, and of a cluster that is stopped as a whole.
 
-use crate::cluster::{Asked, Cluster, Shard, pause, signal};
+use crate::cluster::{ClusterAdmin, Cluster, Shard, pause, signal};
 use crate::load::{KEYS_EACH, Load, counter};
 use crate::pauses::{address, key_of};
 use crate::talk::{Talk, ask};
@@ -12,17 +12,17 @@ use rustix::process::Signal;
 const KEYS: usize = 200_000;
 /// Number of clients that write during the sync.
 const CLIENTS: u64 = 4;
-const AT_ONCE: usize = 1000;
+const PIPELINE_DEPTH: usize = 1000;
 
 /// Writes keys to the primary of the only shard.
 fn fill(primary: u16) {
     let mut client = Wire::connect(address(primary)).expect("it listens");
     let value = "v".repeat(200);
-    for first in (0..KEYS).step_by(AT_ONCE) {
-        let keys = (first..first + AT_ONCE).map(|key| format!("key-{key}"));
+    for first in (0..KEYS).step_by(PIPELINE_DEPTH) {
+        let keys = (first..first + PIPELINE_DEPTH).map(|key| format!("key-{key}"));
         let batch: Vec<u8> = keys.flat_map(|key| encode(&["SET", &key, &value])).collect();
         client.send(&batch).expect("sent");
-        for _ in 0..AT_ONCE {
+        for _ in 0..PIPELINE_DEPTH {
             assert_eq!(client.reply().expect("a reply"), b"+OK\r\n");
         }
     }

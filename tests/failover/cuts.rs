@@ -1,7 +1,7 @@
 //! Tests of a partitioned primary: which links matter for a failover, and that the primary stops serving once
 //! its lease expires.
 
-use crate::cluster::{Asked, TTL_FLOOR_MS, now};
+use crate::cluster::{ClusterAdmin, TTL_FLOOR_MS, now};
 use crate::faults::{Fault, report, rounds};
 use crate::load::Load;
 use crate::pauses::{address, key_of};

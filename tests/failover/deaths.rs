@@ -1,7 +1,7 @@
 //! Tests that kill the worker, its supervisor, or both, and that other processes are not mistaken for their
 //! successors.
 
-use crate::cluster::{Asked, Cluster, DEFAULT, Event, alive, now, signal};
+use crate::cluster::{ClusterAdmin, Cluster, DEFAULT, Event, alive, now, signal};
 use crate::load::Load;
 use capstan_tests::process::{Process, free_port, wait_until};
 use rustix::process::Signal;
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 #[test]
-fn a_primary_killed_under_load_is_replaced_within_a_blink_by_the_word_of_its_supervisor() {
+fn a_primary_killed_under_load_is_replaced_at_once_on_its_exit_report() {
     let cluster = Cluster::with_long_lease(DEFAULT);
     let load = Load::start(&cluster.0.nodes(), 20);
     let before = cluster.shard(1);
@@ -56,7 +56,7 @@ fn a_worker_that_loses_its_supervisor_hands_over_without_loss_and_ends() {
 }
 
 #[test]
-fn a_primary_killed_with_its_supervisor_is_proved_dead_by_the_next_life_in_its_folder() {
+fn a_primary_killed_with_its_supervisor_is_proved_dead_by_its_restart() {
     let cluster = Cluster::with_long_lease(DEFAULT);
     let load = Load::start(&cluster.0.nodes(), 20);
     let before = cluster.shard(1);

@@ -1,7 +1,7 @@
 //! Tests of hung disks under real processes that store no keys on them. No client waits for the disks, and
 //! `capstan status` names the affected servers.
 
-use crate::cluster::{Asked, TTL_FLOOR_MS, now};
+use crate::cluster::{ClusterAdmin, TTL_FLOOR_MS, now};
 use crate::load::Load;
 use crate::wired::{Disks, Links, Wired};
 use capstan_tests::process::capstan_node;
@@ -13,9 +13,9 @@ use std::time::Duration;
 const HANGS_FOR: u64 = 3 * TTL_FLOOR_MS * 1_000_000;
 /// Number of writing clients.
 const CLIENTS: u64 = 6;
-const EVERY: Duration = Duration::from_millis(10);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// Other commands that must not wait for the disk.
-const QUESTIONS: [&[&str]; 5] =
+const PROBE_COMMANDS: [&[&str]; 5] =
     [&["PING"], &["GET", "key"], &["INFO"], &["CLUSTER", "SLOTS"], &["CONFIG", "GET", "*"]];
 
 /// Asks every data node until an instant, and says how long the slowest answer took, in milliseconds.
@@ -25,13 +25,13 @@ fn slowest_answer(cluster: &Wired, until: u64) -> u64 {
     let mut slowest = 0;
     while now() < until {
         for node in &mut nodes {
-            for question in QUESTIONS {
+            for question in PROBE_COMMANDS {
                 let asked = now();
                 node.ask(question).expect("an answer");
                 slowest = slowest.max(now() - asked);
             }
         }
-        std::thread::park_timeout(EVERY);
+        std::thread::park_timeout(WRITE_INTERVAL);
     }
     slowest / 1_000_000
 }
@@ -66,8 +66,8 @@ fn no_client_waits_for_a_disk_that_hangs_and_status_names_whose_it_is() {
     }
     // What the machine does to everybody, it does to the same clients of a server that is alone.
     let alone = capstan_node(&[]).expect("a server");
-    let load = Load::patient_and_paced(&cluster.clients(), CLIENTS, EVERY);
-    let beside = Load::patient_and_paced(&[alone.address()], CLIENTS, EVERY);
+    let load = Load::patient_and_paced(&cluster.clients(), CLIENTS, WRITE_INTERVAL);
+    let beside = Load::patient_and_paced(&[alone.address()], CLIENTS, WRITE_INTERVAL);
     let (meta, node) = (format!("meta server {leader} at "), format!("node 127.0.0.1:{primary}:"));
     let hung = [
         ("meta-leader", hangs(&cluster, &load, &format!("meta-{leader}"), &meta, "no")),

@@ -1,7 +1,7 @@
 //! Tests of eviction in a cluster: replicas apply their primary's evictions, including across a failover and
 //! during a slot move.
 
-use crate::cluster::{Asked, Cluster};
+use crate::cluster::{ClusterAdmin, Cluster};
 use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
 
@@ -54,7 +54,7 @@ fn a_replica_evicts_nothing_until_it_is_promoted() {
 }
 
 #[test]
-fn a_full_cache_makes_room_for_a_slot_and_evicts_none_of_it_before_it_is_the_owner() {
+fn full_cache_evicts_for_an_incoming_slot_but_not_from_it() {
     let cluster = Cluster::start(Shape { shards: 2, replicas: 0, meta: 1 });
     cluster.long_hold_limit();
     let (source, target) = (cluster.shard(1).primary, cluster.shard(2).primary);

@@ -1,7 +1,7 @@
 //! Runs faults that only a lease's expiry resolves, and measures the recovery times. Each is injected
 //! `CAPSTAN_FAULTS` times (default 1) into the same cluster, each time at the current primary.
 
-use crate::cluster::{Asked, Shard, now};
+use crate::cluster::{ClusterAdmin, Shard, now};
 use crate::cuts::answer;
 use crate::load::{Load, Outcome};
 use crate::pauses::address;
@@ -29,7 +29,7 @@ pub(crate) struct Fault {
 
 impl Fault {
     /// Waits until the only replica of a shard executes a write, which must be the first of its key.
-    pub(crate) fn answered(cluster: &impl Asked, before: &Shard, done: u64, key: &str) -> (Self, Shard) {
+    pub(crate) fn answered(cluster: &impl ClusterAdmin, before: &Shard, done: u64, key: &str) -> (Self, Shard) {
         let [successor] = before.replicas[..] else { panic!("one replica: {before:?}") };
         let mut said = String::new();
         let serves = wait_until(crate::cluster::LIMIT, || {
@@ -45,7 +45,7 @@ impl Fault {
     }
 
     /// Waits until the old primary follows the new one, and clients are served again.
-    pub(crate) fn heals(self, cluster: &impl Asked, load: &Load, after: &Shard, key: &str) -> Self {
+    pub(crate) fn heals(self, cluster: &impl ClusterAdmin, load: &Load, after: &Shard, key: &str) -> Self {
         // It stays whole, whatever it lacks: that it has once been so is what the word says.
         let replicas = || {
             let mut wire = Wire::connect(address(after.primary))?;

@@ -1,7 +1,7 @@
 //! Tests in which a shard's members stop and return in awkward orders (rule `wait-for-holders`). No
 //! acknowledged key may be lost, and no deleted key may reappear.
 
-use crate::cluster::{Asked, Shard, now};
+use crate::cluster::{ClusterAdmin, Shard, now};
 use crate::returns::fill;
 use crate::talk::ask;
 use crate::wired::{Disks, Links, METAS, Wired};
@@ -82,7 +82,7 @@ fn a_restarted_replica_waits_for_its_primary_however_late_that_returns() {
 }
 
 #[test]
-fn a_replica_that_was_disconnected_waits_for_its_primary_under_a_new_meta_leader_too() {
+fn disconnected_replica_waits_for_its_primary_under_a_new_meta_leader() {
     let (mut cluster, shard) = filled(Links::Relayed);
     cluster.cuts.cut(capstan_tests::proxy::Link::Peers(shard.primary));
     replace_keys(&shard);

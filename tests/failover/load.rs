@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 /// Number of keys per client. It is enough for every client to have keys in every shard.
 pub(crate) const KEYS_EACH: u64 = 40;
 /// A client abandons a server that has not replied for this long.
-pub(crate) const REPLY_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn options(reply_timeout: Duration) -> Options {
     Options { connect_timeout: reply_timeout, reply_timeout, ..Options::default() }
@@ -99,7 +99,7 @@ impl Load {
 
     /// The same without the wait.
     pub(crate) fn cold(nodes: &[SocketAddr], clients: Range<u64>, every: Duration) -> Self {
-        Self::with(nodes, clients, every, REPLY_WITHIN)
+        Self::with(nodes, clients, every, REPLY_TIMEOUT)
     }
 
     /// Clients that sit out a machine that stalls: for tests in which no outcome may be unknown.

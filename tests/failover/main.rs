@@ -6,7 +6,7 @@
 //! `capstan-bench failovers` and `tests/repeat`.
 #![allow(clippy::print_stdout, clippy::print_stderr)] // prints measurements, and the logs of a failed run
 
-mod ailing;
+mod disk_faults;
 mod arrays;
 mod aside;
 mod client_pause;

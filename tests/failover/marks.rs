@@ -4,7 +4,7 @@
 //! A host's death is simulated by ending the supervisor and the worker together, so that the exit is not
 //! reported.
 
-use crate::cluster::{Asked, Cluster, LIMIT, TTL_FLOOR_MS, pause, signal};
+use crate::cluster::{ClusterAdmin, Cluster, LIMIT, TTL_FLOOR_MS, pause, signal};
 use crate::talk::{ask, key_in};
 use capstan_tests::dev::Shape;
 use capstan_tests::process::{redis_server, wait_until};
@@ -151,7 +151,7 @@ fn redis_shows_a_dead_replica_primary_and_shard_as_capstan_does() {
 }
 
 #[test]
-fn offsets_follow_the_writes_and_the_mark_of_a_stalled_replica_goes_when_it_is_back() {
+fn offsets_follow_writes_and_a_recovered_replica_loses_its_fail_mark() {
     let cluster = Cluster::with_short_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     let [observer, pair] = [1, 2].map(|number| pair_of(&cluster, number));
     let pids = pause_host(&cluster, pair.replica);

@@ -6,12 +6,12 @@
 //! message is delivered late. `CAPSTAN_MATRIX_RUNS` sets the number of runs and `CAPSTAN_MATRIX_FROM` the
 //! first one. 49 runs cover every cell.
 
-use crate::cluster::{Asked, Shard, TTL_FLOOR_MS, alive, signal};
+use crate::cluster::{ClusterAdmin, Shard, TTL_FLOOR_MS, alive, signal};
 use crate::load::{Load, Outcome};
 use crate::pauses::address;
 use crate::wired::{Links, Wired};
 use capstan_proto::slot::Slot;
-use capstan_tests::matrix::{Blow, Cell, Hit, Phase, Side, table};
+use capstan_tests::matrix::{MigrationFault, Cell, Hit, Phase, Side, table};
 use capstan_tests::process::wait_until;
 use capstan_tests::proxy::Link;
 use capstan_tests::wire::{Wire, encode, number};
@@ -30,7 +30,7 @@ const OLD_ELEMENTS: [&str; 3] = ["one", "two", "and a third that makes the copy 
 const CLIENTS: u64 = 8;
 /// Timeout for the cluster to show a phase. Leases and pauses expire, so a migration cannot be held for
 /// longer. On a timeout, the next migration is tried.
-const SHOWN_WITHIN: Duration = Duration::from_secs(4);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(4);
 const MISSES_MAX: u32 = 10;
 /// Maximum time span of lost writes. A failover loses at most half a second of writes, and their replies may
 /// reach clients up to half a second later.
@@ -42,7 +42,7 @@ const WISH: &[u8] = &[2, 0xC9, 8, 0];
 const END: &[u8] = &[2, 0xC9, 13, 0];
 const TAKEN: &[u8] = &[2, 0xC9, 14, 0];
 /// The line that a target logs when it and its replica have all keys.
-const IS_WHOLE: &str = "imported all keys";
+const IMPORT_COMPLETE: &str = "imported all keys";
 
 #[test]
 fn slots_are_wholly_moved_or_wholly_back_whoever_dies_in_whichever_phase() {
@@ -130,14 +130,14 @@ impl Matrix {
             Phase::Following => TAKEN,
             Phase::LetGo | Phase::Whole | Phase::Committed | Phase::Freeing => END,
         });
-        let times_whole = || cluster.log(target.primary).matches(IS_WHOLE).count();
+        let times_whole = || cluster.log(target.primary).matches(IMPORT_COMPLETE).count();
         let whole_before = times_whole();
         let (from, to) = (source.number.to_string(), target.number.to_string());
         let slots = format!("{}-{}", MOVING.start(), MOVING.end());
         // A young cluster has not reached the feature level for it yet.
         let begin = || cluster.succeeds(&["move-slots", &from, &to, &slots, "--no-wait"]);
         cluster.wait("the slots begin to move", begin);
-        let shows = |what: &dyn Fn() -> bool| wait_until(SHOWN_WITHIN, what);
+        let shows = |what: &dyn Fn() -> bool| wait_until(PHASE_TIMEOUT, what);
         if !shows(&|| cuts.has_stopped() && self.phase() == Some(phase.min(Phase::LetGo))) {
             return false;
         }
@@ -171,19 +171,19 @@ impl Matrix {
     }
 
     /// Returns when the cluster has noticed it.
-    fn strike(&mut self, blow: Blow, sides: &Sides) {
+    fn strike(&mut self, blow: MigrationFault, sides: &Sides) {
         let cluster = &mut self.cluster;
         match blow {
-            Blow::Kill(side) => kill(cluster, sides.of(side).primary),
-            Blow::KillReplica(side) => kill(cluster, sides.of(side).replicas[0]),
-            Blow::KillMetaLeader => {
+            MigrationFault::Kill(side) => kill(cluster, sides.of(side).primary),
+            MigrationFault::KillReplica(side) => kill(cluster, sides.of(side).replicas[0]),
+            MigrationFault::KillMetaLeader => {
                 let leader = cluster.meta_leader();
                 cluster.kill_meta(leader);
                 cluster.cuts.mend();
                 cluster.wait("another meta leader", || cluster.meta_leader() != leader);
                 cluster.start_meta(leader);
             }
-            Blow::Cut(side) => {
+            MigrationFault::Cut(side) => {
                 let Shard { number, primary, .. } = *sides.of(side);
                 cluster.cuts.cut_only(&[Link::Meta(primary), Link::Peers(primary)]);
                 let heir = sides.of(side).replicas[0];

@@ -1,19 +1,19 @@
 //! Tests of slot migration through the commands of Redis 8.4 and Valkey 9, and of maintenance notifications
 //! to clients.
 
-use crate::cluster::{Asked, Cluster, pause, signal};
+use crate::cluster::{ClusterAdmin, Cluster, pause, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;
 
 /// Two shards, and their primaries.
-struct Two {
+struct TwoShards {
     cluster: Cluster,
     from: u16,
     to: u16,
 }
 
-impl Two {
+impl TwoShards {
     fn start(replicas: u16) -> Self {
         let cluster = Cluster::start(Shape { shards: 2, replicas, meta: 1 });
         let [from, to] = [1, 2].map(|number| cluster.shard(number).primary);
@@ -63,7 +63,7 @@ impl Two {
 
 #[test]
 fn redis_valkey_and_capstan_begin_show_and_cancel_the_same_moves() {
-    let two = Two::start(0);
+    let two = TwoShards::start(0);
     let (cluster, from, to, key) = (&two.cluster, two.from, two.to, key_in(9));
     cluster.done(&["settings", "set", "cluster-node-timeout", "60000"]);
     let [source, target] = [from, to].map(|port| ask(port, "CLUSTER MYID"));
@@ -125,8 +125,8 @@ fn push(talk: &mut Talk) -> String {
 }
 
 #[test]
-fn a_client_that_follows_the_notices_meets_no_moved_after_a_move_and_hears_of_a_failover() {
-    let two = Two::start(1);
+fn client_following_notices_avoids_moved_and_learns_of_a_failover() {
+    let two = TwoShards::start(1);
     let (cluster, from, to, key) = (&two.cluster, two.from, two.to, key_in(9));
     cluster.done(&["settings", "set", "cluster-node-timeout", "60000"]);
     let (incr, heir) = (format!("INCR {key}"), cluster.shard(2).replicas[0]);

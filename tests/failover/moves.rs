@@ -1,6 +1,6 @@
 //! Tests of slot migration under load: no write is lost, and clients see at most a short pause (I9, I10).
 
-use crate::cluster::{Asked, Cluster, DEFAULT, Event, Shard, signal};
+use crate::cluster::{ClusterAdmin, Cluster, DEFAULT, Event, Shard, signal};
 use crate::load::Load;
 use crate::planned::unhurried;
 use rustix::process::Signal;
@@ -19,7 +19,7 @@ fn has(shard: &Shard) -> usize {
 }
 
 #[test]
-fn slots_move_to_and_fro_under_load_and_no_client_notices_more_than_a_short_wait() {
+fn slots_move_to_and_fro_under_load_with_only_a_short_pause() {
     let cluster = unhurried();
     let load = Load::patient(&cluster.0.nodes(), 20);
     let (first, before) = (cluster.shard(1), has(&cluster.shard(2)));

@@ -1,6 +1,6 @@
 //! Tests of Redis-style slot changes that are interleaved with a failover or a write.
 
-use crate::cluster::{Asked, Cluster, pause, signal};
+use crate::cluster::{ClusterAdmin, Cluster, pause, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;
@@ -40,7 +40,7 @@ fn a_slot_that_has_half_moved_goes_on_between_the_next_primaries_of_both_shards(
 }
 
 #[test]
-fn a_write_behind_the_look_of_reset_or_flushslots_keeps_its_slot() {
+fn write_after_the_check_of_reset_or_flushslots_keeps_its_slot() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 0, meta: 1 });
     let port = cluster.shard(1).primary;
     let meta = cluster.0.pid_at(cluster.meta_leader()).expect("it runs");

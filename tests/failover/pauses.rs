@@ -1,6 +1,6 @@
 //! Tests of a primary that is frozen for longer than its lease, and then resumes.
 
-use crate::cluster::{Asked, Cluster, DEFAULT, Shard, now, pause, signal};
+use crate::cluster::{ClusterAdmin, Cluster, DEFAULT, Shard, now, pause, signal};
 use crate::faults::{Fault, report, rounds};
 use crate::load::Load;
 use crate::talk::{Talk, ask};
@@ -51,7 +51,7 @@ fn pauses(cluster: &Cluster, load: &Load, before: &Shard, key: &str) -> (Fault, 
 }
 
 #[test]
-fn a_primary_paused_beyond_its_lease_serves_nothing_and_acknowledges_nothing_afterwards() {
+fn a_primary_paused_beyond_its_lease_serves_nothing_afterwards() {
     let cluster = Cluster::with_short_lease(DEFAULT);
     let load = Load::start(&cluster.0.nodes(), 20);
     let first = cluster.shard(1);

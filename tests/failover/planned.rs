@@ -1,7 +1,7 @@
 //! Tests of planned changes. No acknowledged write is lost (I10), and an operation that began before the
 //! change does not execute after it.
 
-use crate::cluster::{Asked, Cluster, DEFAULT, Event, signal};
+use crate::cluster::{ClusterAdmin, Cluster, DEFAULT, Event, signal};
 use crate::load::Load;
 use crate::pauses::{ended_or, key_of};
 use crate::talk::{Talk, ask};

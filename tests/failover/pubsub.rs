@@ -1,7 +1,7 @@
 //! Tests of pub/sub across a cluster: ordering, routing, moving slots, and nodes that fail over, restart,
 //! hang or leave.
 
-use crate::cluster::{Asked, Cluster, signal};
+use crate::cluster::{ClusterAdmin, Cluster, signal};
 use capstan_tests::dev::Shape;
 use capstan_tests::talk::{Talk, ask, key_in};
 use rustix::process::Signal;
@@ -85,7 +85,7 @@ fn messages_reach_every_subscriber_in_each_publishers_order_and_no_other_node() 
 }
 
 #[test]
-fn shard_channels_stay_in_their_shard_through_a_failover_and_end_when_the_slot_moves() {
+fn shard_channels_survive_a_failover_and_end_when_the_slot_moves() {
     let (cluster, [primary, replica, other, other_replica]) = start();
     let [first, last] = cluster.shard(1).slots[0];
     let channels = [first, last].map(key_in);

@@ -108,7 +108,7 @@ fn wanted() -> (u32, u64) {
 }
 
 #[test]
-fn a_redis_primary_without_contact_acknowledges_until_its_node_timeout_and_all_of_that_is_lost() {
+fn isolated_redis_primary_loses_all_writes_until_its_node_timeout() {
     let Some(program) = skip::program("redis-server") else {
         return;
     };

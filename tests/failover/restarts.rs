@@ -5,7 +5,7 @@
 //! bound of `everysec` is enforced only if `CAPSTAN_RESTARTS` is set, because fsync time depends on the
 //! machine. The tests mostly wait, so run them in parallel with `--test-threads 8`.
 
-use crate::cluster::{Asked, Shard, now};
+use crate::cluster::{ClusterAdmin, Shard, now};
 use crate::device::apart;
 use crate::load::{Ack, KEYS_EACH, Load, Outcome, counter};
 use crate::returns::fill;
@@ -27,14 +27,14 @@ const PACE: Duration = Duration::from_millis(8);
 const OLD_KEYS: usize = 10_000;
 /// No cluster restarts faster than this many nanoseconds, so a reply read within this time was sent before
 /// the crash.
-const NOT_BACK: u64 = 300_000_000;
+const RESTART_NANOS_MIN: u64 = 300_000_000;
 /// The span of writes that `everysec` may lose. `CROWDED_MS` is the bound on a machine whose disk is slow,
 /// but not quite slow enough to count as stalled.
 const PROMISED_MS: u64 = 1100;
 const CROWDED_MS: u64 = 11_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Blow {
+enum Crash {
     Kill,
     PowerCut,
 }
@@ -43,7 +43,7 @@ struct Run {
     cluster: Wired,
     /// The shards as they were before the crash.
     shards: Vec<Shard>,
-    dice: SmallRng,
+    rng: SmallRng,
     /// The ids of the current clients. Each crash uses new ones.
     clients: Range<u64>,
 }
@@ -54,7 +54,7 @@ fn asked(name: &str) -> Option<u64> {
 
 impl Run {
     fn pass(&mut self, ms_max: u64) {
-        let until = now() + self.dice.gen_range(0..ms_max) * 1_000_000;
+        let until = now() + self.rng.gen_range(0..ms_max) * 1_000_000;
         self.cluster.wait("the instant has come", || now() >= until);
     }
 
@@ -64,7 +64,7 @@ impl Run {
         let load = Load::cold(&self.cluster.clients(), self.clients.clone(), PACE);
         load.wait_for(CLIENTS * KEYS_EACH / 2);
         self.pass(1000);
-        for node in self.cluster.clients().into_iter().filter(|_| self.dice.gen_bool(0.5)) {
+        for node in self.cluster.clients().into_iter().filter(|_| self.rng.gen_bool(0.5)) {
             ask(node.port(), "BGREWRITEAOF");
         }
         self.pass(40);
@@ -72,10 +72,10 @@ impl Run {
     }
 
     /// From when to when they died.
-    fn strike(&mut self, blow: Blow, ports: &[u16], metas: &[u64]) -> Range<u64> {
+    fn strike(&mut self, blow: Crash, ports: &[u16], metas: &[u64]) -> Range<u64> {
         let begun = self.cluster.kill_at_once(ports, metas);
-        if blow == Blow::PowerCut {
-            self.cluster.cut_power(ports, || self.dice.next_u64());
+        if blow == Crash::PowerCut {
+            self.cluster.cut_power(ports, || self.rng.next_u64());
         }
         begun..now()
     }
@@ -119,16 +119,16 @@ impl Run {
     }
 
     /// Every machine, and every other time once more while they come back. How many writes are lost, and of how many ms.
-    fn of_all(&mut self, blow: Blow) -> (u64, u64) {
+    fn of_all(&mut self, blow: Crash) -> (u64, u64) {
         let load = self.load();
         let ports: Vec<u16> = self.cluster.clients().iter().map(|node| node.port()).collect();
         let (metas, mut blows) = (Vec::from_iter(1..=METAS), Vec::new());
-        for again in 0..self.dice.gen_range(1..=2) {
-            let span = [50, 1500][self.dice.gen_range(0..2_usize)];
+        for again in 0..self.rng.gen_range(1..=2) {
+            let span = [50, 1500][self.rng.gen_range(0..2_usize)];
             self.pass(1 + again * span);
             blows.push(self.strike(blow, &ports, &metas));
             let mut order = Vec::from_iter(0..ports.len() + metas.len());
-            order.shuffle(&mut self.dice);
+            order.shuffle(&mut self.rng);
             for at in order {
                 self.pass(span / 5);
                 match ports.get(at) {
@@ -140,7 +140,7 @@ impl Run {
         let outcome = self.heals(load);
         let age = |ack: &Ack| {
             // A client tries again while all are down: what it began before one blow may be lost by the next.
-            let blow = blows.iter().find(|blow| ack.at <= blow.end + NOT_BACK).or(blows.last());
+            let blow = blows.iter().find(|blow| ack.at <= blow.end + RESTART_NANOS_MIN).or(blows.last());
             let blow = blow.filter(|blow| ack.sent <= blow.end).expect("nothing is lost after the last blow");
             blow.start.saturating_sub(ack.at).div_ceil(1_000_000)
         };
@@ -152,7 +152,7 @@ impl Run {
     fn of_primaries(&mut self) -> (u64, u64) {
         let (before, load) = (self.shards.clone(), self.load());
         let ports = Vec::from_iter(before.iter().map(|shard| shard.primary));
-        let blow = self.strike(Blow::PowerCut, &ports, &[]);
+        let blow = self.strike(Crash::PowerCut, &ports, &[]);
         let mut had = BTreeMap::new();
         for shard in &before {
             let mut replica = Talk::to(shard.replicas[0]);
@@ -188,7 +188,7 @@ fn rounds(name: &str, disks: Disks, blow: impl Fn(&mut Run) -> (u64, u64)) -> (u
     }
     let shards = Vec::from_iter((1..=3).map(|number| cluster.shard(number)));
     shards.iter().for_each(|shard| fill(shard, "old", OLD_KEYS));
-    let mut run = Run { cluster, shards, dice: SmallRng::seed_from_u64(seed), clients: 0..0 };
+    let mut run = Run { cluster, shards, rng: SmallRng::seed_from_u64(seed), clients: 0..0 };
     let (rounds, mut all, mut most) = (asked("CAPSTAN_RESTARTS").unwrap_or(1), 0, 0);
     for round in 1..=rounds {
         let (lost, ms) = blow(&mut run);
@@ -199,7 +199,7 @@ fn rounds(name: &str, disks: Disks, blow: impl Fn(&mut Run) -> (u64, u64)) -> (u
     (all, most)
 }
 
-fn loses_nothing(name: &str, disks: Disks, blow: Blow) {
+fn loses_nothing(name: &str, disks: Disks, blow: Crash) {
     rounds(name, disks, |run| {
         let lost = run.of_all(blow);
         assert_eq!(lost, (0, 0), "{:#?}", run.cluster.history());
@@ -208,7 +208,7 @@ fn loses_nothing(name: &str, disks: Disks, blow: Blow) {
 }
 
 fn loses_the_last_second(name: &str, disks: Disks) {
-    let (_, ms) = rounds(name, disks, |run| run.of_all(Blow::PowerCut));
+    let (_, ms) = rounds(name, disks, |run| run.of_all(Crash::PowerCut));
     assert!(
         ms <= asked("CAPSTAN_RESTARTS").map_or(CROWDED_MS, |_| PROMISED_MS),
         "{ms} ms of writes are lost"
@@ -217,38 +217,38 @@ fn loses_the_last_second(name: &str, disks: Disks) {
 
 #[test]
 fn with_always_a_kill_of_everything_loses_nothing() {
-    loses_nothing("kill-always", Disks::Synced("always"), Blow::Kill);
+    loses_nothing("kill-always", Disks::Synced("always"), Crash::Kill);
 }
 
 #[test]
 fn with_everysec_a_kill_of_everything_loses_nothing() {
-    loses_nothing("kill-everysec", Disks::Synced("everysec"), Blow::Kill);
+    loses_nothing("kill-everysec", Disks::Synced("everysec"), Crash::Kill);
 }
 
 #[test]
 fn with_always_a_power_cut_of_everything_loses_nothing() {
-    loses_nothing("power-cut-always", Disks::Ailing("always"), Blow::PowerCut);
+    loses_nothing("power-cut-always", Disks::Faulty("always"), Crash::PowerCut);
 }
 
 #[test]
 fn with_everysec_a_power_cut_of_everything_loses_the_last_second() {
-    loses_the_last_second("power-cut-everysec", Disks::Ailing("everysec"));
+    loses_the_last_second("power-cut-everysec", Disks::Faulty("everysec"));
 }
 
 #[test]
 fn with_always_a_power_cut_of_the_primaries_loses_only_what_their_replicas_lack() {
-    rounds("primaries-always", Disks::Ailing("always"), Run::of_primaries);
+    rounds("primaries-always", Disks::Faulty("always"), Run::of_primaries);
 }
 
 #[test]
 fn with_everysec_a_power_cut_of_the_primaries_loses_only_what_their_replicas_lack() {
-    rounds("primaries-everysec", Disks::Ailing("everysec"), Run::of_primaries);
+    rounds("primaries-everysec", Disks::Faulty("everysec"), Run::of_primaries);
 }
 
 #[test]
 fn on_real_devices_a_power_cut_loses_no_more() {
     apart(|| {
-        loses_nothing("device-always", Disks::Devices("always"), Blow::PowerCut);
+        loses_nothing("device-always", Disks::Devices("always"), Crash::PowerCut);
         loses_the_last_second("device-everysec", Disks::Devices("everysec"));
     });
 }

@@ -1,7 +1,7 @@
 //! Tests of a single node that restarts from its disk: a replica, a primary that is ahead of its replica, a
 //! replaced primary, and a forgotten node.
 
-use crate::cluster::{Asked, Shard};
+use crate::cluster::{ClusterAdmin, Shard};
 use crate::pauses::{address, key_of};
 use crate::talk::{Talk, ask};
 use crate::wired::{Links, Wired};
@@ -51,7 +51,7 @@ fn returns(cluster: &mut Wired, port: u16, keys: usize) {
 }
 
 #[test]
-fn a_replica_fetches_only_what_it_missed_and_drops_everything_once_it_was_forgotten() {
+fn replica_fetches_only_missed_writes_and_drops_all_once_forgotten() {
     let (mut cluster, shard) = filled();
     let replica = shard.replicas[0];
     cluster.kill_at_once(&[replica], &[]);

@@ -1,7 +1,7 @@
 //! Tests of scripts in a cluster: which undeclared keys they may access on primaries, replicas and moving
 //! slots, and long-running scripts.
 
-use crate::cluster::{Asked, Cluster, signal};
+use crate::cluster::{ClusterAdmin, Cluster, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
@@ -95,7 +95,7 @@ fn undeclared_keys_follow_the_slot_the_role_and_a_migration() {
 }
 
 #[test]
-fn scripts_without_flags_that_need_each_others_slots_all_run_whole_from_their_first_run_on() {
+fn opposing_scripts_without_flags_complete_from_their_first_run() {
     const ROUNDS: usize = 20;
     let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
     let shard = cluster.shard(1);
@@ -198,7 +198,7 @@ fn a_connection_that_asked_for_the_debugger_is_refused_instead_of_redirected() {
 }
 
 #[test]
-fn a_script_that_declares_no_key_runs_whole_or_not_at_all_through_a_planned_failover() {
+fn keyless_script_is_atomic_across_a_planned_failover() {
     let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
     cluster.long_hold_limit();
     let before = cluster.shard(1);
@@ -255,7 +255,7 @@ fn while_a_script_runs_for_longer_than_a_lease_other_lanes_are_served() {
 }
 
 #[test]
-fn a_cross_slot_script_runs_whole_through_an_unrelated_change_and_a_planned_failover() {
+fn cross_slot_script_completes_across_a_change_and_a_planned_failover() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     cluster.long_hold_limit();
     let (before, other) = (cluster.shard(1), cluster.shard(2));

@@ -2,7 +2,7 @@
 //! the loss when it is cut off from all servers while clients still reach it, and check that a cut from only
 //! its replicas or only the meta group costs nothing. `tests/cuts` repeats both, and compares with Redis.
 
-use crate::cluster::{Asked, TTL_FLOOR_MS, now};
+use crate::cluster::{ClusterAdmin, TTL_FLOOR_MS, now};
 use crate::faults::rounds;
 use crate::load::{Load, Outcome};
 use crate::wired::{Links, Wired};

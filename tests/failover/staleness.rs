@@ -1,7 +1,7 @@
 //! Tests of what asynchronous replication reports: `replica-max-lag` bounds stale reads, and a failover
 //! reports what it may have lost.
 
-use crate::cluster::{Asked, now, pause, signal};
+use crate::cluster::{ClusterAdmin, now, pause, signal};
 use crate::talk::{Talk, ask};
 use crate::wired::{Links, Wired};
 use capstan_proto::env::{Clock, RealClock};
@@ -24,7 +24,7 @@ fn wait_out_the_bound(cluster: &Wired) {
 }
 
 #[test]
-fn a_replica_serves_reads_only_within_its_bound_when_idle_cut_off_or_behind_a_paused_primary() {
+fn replica_serves_reads_only_within_replica_max_lag() {
     let cluster = start();
     cluster.long_lease();
     let shard = cluster.shard(1);

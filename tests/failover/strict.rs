@@ -1,7 +1,7 @@
 //! Tests of strict mode with real processes. No reply is sent before the in-sync set has every write that it
 //! reflects, and only a member of that set is promoted (I7, I8).
 
-use crate::cluster::{Asked, Shard};
+use crate::cluster::{ClusterAdmin, Shard};
 use crate::load::Load;
 use crate::talk::{Talk, ask};
 use crate::wired::{Disks, Links, Wired};

@@ -1,7 +1,7 @@
 //! Tests which replies wait in strict mode, and which must not, on paths other than that of an ordinary keyed
 //! command (I8).
 
-use crate::cluster::Asked;
+use crate::cluster::ClusterAdmin;
 use crate::talk::{Talk, ask};
 use crate::wired::{Links, Wired};
 use capstan_tests::proxy::Link;
@@ -24,7 +24,7 @@ fn with_a_waiting_write(prepare: impl Fn(&Wired)) -> (Wired, u16, Talk) {
 }
 
 #[test]
-fn a_strict_primary_that_loses_its_lease_tells_no_keyless_command_or_migrate_of_a_waiting_write() {
+fn lost_lease_reveals_no_waiting_write_to_keyless_commands_or_migrate() {
     let (cluster, port, mut writer) = with_a_waiting_write(Wired::short_lease);
     let mut mover = Talk::to(port);
     // The replica refuses the key, which would reveal that the key exists.

@@ -3,7 +3,7 @@
 //!
 //! At a rate of one byte per second, only the first piece is copied.
 
-use crate::cluster::{Asked, Cluster};
+use crate::cluster::{ClusterAdmin, Cluster};
 use crate::talk::Talk;
 use capstan_tests::deadline::WaitInTime;
 use capstan_tests::dev::Shape;
@@ -53,7 +53,7 @@ fn scan_to_the_end(node: &mut Talk, cursor: &str) -> Vec<String> {
 }
 
 #[test]
-fn expiry_goes_with_its_key_and_who_waits_watches_or_scans_learns_that_the_slot_has_left() {
+fn expiry_moves_with_its_key_and_clients_learn_that_the_slot_left() {
     let (cluster, mut source, mut target) = throttled();
     for line in ["SET {afps}late v PXAT 9000000000000", "SET {afps}soon v", "SET b stays"] {
         assert_eq!(source.ask(line), "+OK");
@@ -85,7 +85,7 @@ fn expiry_goes_with_its_key_and_who_waits_watches_or_scans_learns_that_the_slot_
 }
 
 #[test]
-fn migrations_wait_for_room_and_for_their_turn_and_one_that_is_cancelled_is_not_begun_again() {
+fn migrations_wait_for_memory_and_their_turn_and_stay_cancelled() {
     let (cluster, _, mut target) = throttled();
     cluster.done(&["settings", "set", "migrations-per-node", "1"]);
     assert_eq!(target.ask("CONFIG SET maxmemory 1000"), "+OK");

@@ -1,7 +1,7 @@
 //! A cluster whose servers the test starts individually, with links that can be cut. `capstan dev` is not
 //! used because it would restart servers that must stay down.
 
-use crate::cluster::{Asked, alive, check_traces, now, pause, signal};
+use crate::cluster::{ClusterAdmin, alive, check_traces, now, pause, signal};
 use crate::device::{Device, reboot};
 use capstan_proto::env::cut_power;
 use capstan_tests::admin::Admin;
@@ -34,7 +34,7 @@ pub(crate) enum Disks {
     /// Disks that hang on demand. No keys are stored on them.
     Hanging,
     /// Data nodes' disks fail or lose power on demand. The value is the `appendfsync` policy.
-    Ailing(&'static str),
+    Faulty(&'static str),
     /// The machine's own disk, with this `appendfsync` policy.
     Synced(&'static str),
     /// A separate file system for each server, with this `appendfsync` policy. Works in any build.
@@ -144,7 +144,7 @@ impl Wired {
             Disks::Hanging => command
                 .env("CAPSTAN_DISK_HANGS_WHILE", self.hangs_while(name))
                 .env("CAPSTAN_APPENDONLY", "no"),
-            Disks::Ailing(policy) => {
+            Disks::Faulty(policy) => {
                 command.env("CAPSTAN_DISK_AILS", "ails").env("CAPSTAN_APPENDFSYNC", policy)
             }
         };
@@ -298,7 +298,7 @@ impl Wired {
 
     /// Returns whether the disk faults that the test needs can be injected. If not, reports the skip.
     pub(crate) fn can_ail(&self) -> bool {
-        let can = !matches!(self.disks, Disks::Ailing(_))
+        let can = !matches!(self.disks, Disks::Faulty(_))
             || self.ports().all(|port| self.log(port).contains("ails as this file says"));
         if !can {
             capstan_tests::skip::skip("needs a debug build, whose disk can be made to fail or lose power");
@@ -312,7 +312,7 @@ impl Wired {
     }
 }
 
-impl Asked for Wired {
+impl ClusterAdmin for Wired {
     fn verb(&self, args: &[&str]) -> Output {
         self.admin().output(args)
     }

@@ -1,7 +1,7 @@
 //! The kinds of invalid input ("assaults"). Each checks its own memory bounds and returns a summary. The
 //! caller checks that the server survives.
 
-use crate::port::{Port, Speaks};
+use crate::port::{Port, PortProtocol};
 use crate::victim::Victim;
 use capstan_jepsen::resp::encode_command;
 use capstan_proto::env::{Clock, RealClock, Stream};
@@ -24,7 +24,7 @@ const IDLE_CONNECTIONS: u64 = 10_000;
 /// limit of open files, which may suffice for only one of them.
 static OPEN_FILES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// How long to wait for a response to garbage before closing the connection.
-const LISTEN: Duration = Duration::from_millis(100);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A kind of garbage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,11 +72,11 @@ impl Assault {
     }
 
     /// Whether it makes sense there. After a handshake idling is the same as before it.
-    pub(crate) fn fits(self, speaks: Speaks) -> bool {
+    pub(crate) fn fits(self, speaks: PortProtocol) -> bool {
         match self {
             Self::RandomBytes | Self::TruncatedFrames | Self::VastHeaders | Self::NeverReads => true,
-            Self::DeepArray | Self::EndlessLine => speaks == Speaks::Client,
-            Self::IdleConnections => !matches!(speaks, Speaks::MetaGreeted | Speaks::PeerGreeted),
+            Self::DeepArray | Self::EndlessLine => speaks == PortProtocol::Client,
+            Self::IdleConnections => !matches!(speaks, PortProtocol::MetaGreeted | PortProtocol::PeerGreeted),
         }
     }
 
@@ -104,7 +104,7 @@ async fn send(stream: &mut Stream, bytes: &[u8]) -> bool {
 async fn hear(stream: &mut Stream) -> bool {
     let mut buffer = [0; 4096];
     loop {
-        match tokio::time::timeout(LISTEN, stream.read(&mut buffer)).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, stream.read(&mut buffer)).await {
             Err(_silent) => return false,
             Ok(Ok(0) | Err(_)) => return true,
             Ok(Ok(_)) => {}
@@ -275,7 +275,7 @@ async fn idle_connections(port: &Port, victim: &Victim) -> io::Result<String> {
     // Taken before the streams are, so that it is let go after they are closed.
     let _mine = OPEN_FILES.lock().await;
     let count = IDLE_CONNECTIONS.min(raise_open_files().saturating_sub(500));
-    if port.speaks == Speaks::Client {
+    if port.protocol == PortProtocol::Client {
         // Room for those who look on. A server that may not have so many says so.
         let _ = victim.ask(&["CONFIG", "SET", "maxclients", &(count + 200).to_string()]).await;
     }
@@ -284,7 +284,7 @@ async fn idle_connections(port: &Port, victim: &Victim) -> io::Result<String> {
     let mut refused = 0;
     for _ in 0..count {
         let mut stream = port.open().await?;
-        if port.speaks == Speaks::Client {
+        if port.protocol == PortProtocol::Client {
             // Idle after having been busy: buffers were in use.
             let mut pong = [0; 7];
             let asked = send(&mut stream, b"*1\r\n$4\r\nPING\r\n").await;
@@ -298,7 +298,7 @@ async fn idle_connections(port: &Port, victim: &Victim) -> io::Result<String> {
     let grown = growth(port, victim, base, Duration::from_millis(500)).await;
     let each = grown / (streams.len().max(1) as u64);
     within("an idle connection", each, IDLE_BYTES_MAX)?;
-    if port.speaks == Speaks::Client && (streams.len() as u64) < count - count / 100 {
+    if port.protocol == PortProtocol::Client && (streams.len() as u64) < count - count / 100 {
         return Err(io::Error::other(format!("only {} of {count} connections were served", streams.len())));
     }
     victim.check(Duration::from_secs(20)).await.map_err(io::Error::other)?;
@@ -312,8 +312,8 @@ async fn idle_connections(port: &Port, victim: &Victim) -> io::Result<String> {
 
 /// Asks for a megabyte again and again and never reads. The server may cut it, or stop reading from it.
 async fn never_reads(port: &Port, victim: &Victim) -> io::Result<String> {
-    let request = match port.speaks {
-        Speaks::Client => {
+    let request = match port.protocol {
+        PortProtocol::Client => {
             let mut connection = victim.connect().await.map_err(io::Error::other)?;
             let set = [b"SET".to_vec(), b"garbage:large".to_vec(), vec![b'v'; 1 << 20]];
             connection.call(&set).await.map_err(io::Error::other)?;
@@ -322,19 +322,19 @@ async fn never_reads(port: &Port, victim: &Victim) -> io::Result<String> {
             get
         }
         // Pings of HTTP/2, each to be answered.
-        Speaks::MetaRaw | Speaks::MetaGreeted => [&[0, 0, 8, 6, 0, 0, 0, 0, 0][..], b"garbage!"].concat(),
-        Speaks::PeerRaw | Speaks::PeerGreeted => port.sensible_bytes(),
+        PortProtocol::MetaRaw | PortProtocol::MetaGreeted => [&[0, 0, 8, 6, 0, 0, 0, 0, 0][..], b"garbage!"].concat(),
+        PortProtocol::PeerRaw | PortProtocol::PeerGreeted => port.sensible_bytes(),
     };
     let base = victim.baseline(port);
     let mut stream = port.open().await?;
-    if port.speaks == Speaks::MetaGreeted {
+    if port.protocol == PortProtocol::MetaGreeted {
         send(&mut stream, &port.sensible_bytes()[..33]).await;
     }
     let piece = request.repeat(64);
     let (mut asked, mut most, mut fate) = (0u64, 0, "still served after all requests");
     let end = RealClock.boot().after(Duration::from_secs(20));
     // A request of the client port asks for a megabyte: 2 GiB in all. Elsewhere 64 MiB of requests must do.
-    let enough = if port.speaks == Speaks::Client { 2048 } else { (64 << 20) / request.len() as u64 };
+    let enough = if port.protocol == PortProtocol::Client { 2048 } else { (64 << 20) / request.len() as u64 };
     while asked < enough && RealClock.boot() < end {
         match tokio::time::timeout(Duration::from_secs(1), stream.write_all(&piece)).await {
             Ok(Ok(())) => asked += 64,

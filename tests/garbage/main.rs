@@ -16,7 +16,7 @@ use capstan_proto::auth::Secret;
 use capstan_proto::env::{Random, RealRandom};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::process::capstan_node;
-use port::{Port, Speaks};
+use port::{Port, PortProtocol};
 use std::time::Duration;
 use victim::Victim;
 
@@ -32,7 +32,7 @@ async fn assail(victim: &mut Victim, ports: &[Port]) {
     let mut done = 0;
     for port in ports {
         for assault in Assault::ALL {
-            if !assault.fits(port.speaks) {
+            if !assault.fits(port.protocol) {
                 continue;
             }
             let what = format!("{} on {port}, seed {seed} (CAPSTAN_SEED={seed} replays it)", assault.name());
@@ -55,7 +55,7 @@ async fn assail(victim: &mut Victim, ports: &[Port]) {
 #[tokio::test]
 async fn a_node_alone_survives_garbage_on_its_client_port() {
     let node = capstan_node(&[]).expect("a node");
-    let port = Port { at: node.address(), speaks: Speaks::Client, secret: Secret::NONE };
+    let port = Port { at: node.address(), protocol: PortProtocol::Client, secret: Secret::NONE };
     let mut victim = Victim::alone(&node).await.expect("a filled node");
     assail(&mut victim, &[port]).await;
 }
@@ -66,13 +66,13 @@ async fn a_cluster_survives_garbage_on_every_port() {
     let cluster = DevCluster::start(shape, &[]).expect("a cluster");
     let secret = std::fs::read_to_string(cluster.secret_file()).expect("the secret of the cluster");
     let secret = Secret::from_text(&secret).expect("a secret");
-    let port = |at, speaks| Port { at, speaks, secret: secret.clone() };
-    let mut ports = vec![port(cluster.nodes()[0], Speaks::Client)];
-    for stage in [Speaks::MetaGreeted, Speaks::MetaRaw] {
+    let port = |at, protocol| Port { at, protocol, secret: secret.clone() };
+    let mut ports = vec![port(cluster.nodes()[0], PortProtocol::Client)];
+    for stage in [PortProtocol::MetaGreeted, PortProtocol::MetaRaw] {
         ports.push(port(cluster.meta()[0], stage));
     }
     let peer = cluster.peers()[0];
-    for stage in [Speaks::PeerGreeted, Speaks::PeerRaw] {
+    for stage in [PortProtocol::PeerGreeted, PortProtocol::PeerRaw] {
         ports.push(port(peer, stage));
     }
     let mut victim = Victim::cluster(&cluster).await.expect("a filled cluster");

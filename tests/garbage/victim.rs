@@ -1,7 +1,7 @@
 //! The servers under test: their processes, the data that must stay unchanged, and the requests that they
 //! must always answer.
 
-use crate::port::{Port, Speaks};
+use crate::port::{Port, PortProtocol};
 use capstan_jepsen::connection::{CallError, Connection, Options};
 use capstan_jepsen::resp::Value;
 use capstan_proto::env::{Clock, RealClock};
@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// How long freed memory may take to be returned to the OS.
-const SETTLE_MAX: Duration = Duration::from_secs(2);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Memory counts as returned when no more than this remains. It is well below every assault's bound.
 const SETTLED_BYTES: u64 = 8 << 20;
 /// Up to this much memory left by earlier assaults is not counted against the next one. Up to 30 MB have been
@@ -90,8 +90,8 @@ impl Victim {
 
     /// The process behind a port, and its resident bytes before the first assault.
     fn process(&self, port: &Port) -> (u32, u64) {
-        match (port.speaks, &self.meta) {
-            (Speaks::MetaRaw | Speaks::MetaGreeted, Some(meta)) => (meta.pid, meta.bytes),
+        match (port.protocol, &self.meta) {
+            (PortProtocol::MetaRaw | PortProtocol::MetaGreeted, Some(meta)) => (meta.pid, meta.bytes),
             (_, _) => (self.node_pid, self.node_bytes),
         }
     }
@@ -112,7 +112,7 @@ impl Victim {
         if self.process(port).0 == self.node_pid {
             self.ask(&["MEMORY", "PURGE"]).await?;
         }
-        let end = RealClock.boot().after(SETTLE_MAX);
+        let end = RealClock.boot().after(SETTLE_TIMEOUT);
         let left = || self.resident_bytes(port).saturating_sub(self.process(port).1);
         while left() > SETTLED_BYTES && RealClock.boot() < end {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,6 +1,6 @@
 //! Three hosts on the test bed, and an operator's actions on them.
 
-use capstan_jepsen::hosts::{self, Bed};
+use capstan_jepsen::hosts::{self, TestBed};
 use capstan_tests::deadline::OutputInTime;
 use capstan_tests::process::{capstan_binary, wait_until};
 use capstan_tests::skip;
@@ -22,7 +22,7 @@ pub(crate) fn on_the_bed(test: &str, body: impl FnOnce(&mut Site)) {
     if hosts::is_isolated() {
         std::fs::write(SECRET_FILE, "the secret of this test only").expect("room");
         std::fs::set_permissions(SECRET_FILE, PermissionsExt::from_mode(0o600)).expect("its mode");
-        return body(&mut Site { bed: Bed::new().expect("a bed") });
+        return body(&mut Site { bed: TestBed::new().expect("a bed") });
     }
     if let Some(why) = hosts::unavailable() {
         return skip::skip(&why);
@@ -31,7 +31,7 @@ pub(crate) fn on_the_bed(test: &str, body: impl FnOnce(&mut Site)) {
         return;
     }
     let mut itself = hosts::isolated(std::env::current_exe().expect("this program"));
-    itself.args(["--exact", test, "--nocapture"]).envs(capstan_tests::process::PATIENT);
+    itself.args(["--exact", test, "--nocapture"]).envs(capstan_tests::process::IGNORE_DISK_STALLS);
     itself.env("CAPSTAN_BIN", capstan_binary().and_then(std::fs::canonicalize).expect("a binary"));
     itself.env("CAPSTAN_SECRET_FILE", SECRET_FILE);
     itself.env("CAPSTAN_REQUIREPASS", PASSWORD).env("REDISCLI_AUTH", PASSWORD);
@@ -122,7 +122,7 @@ pub(crate) fn assert_healthy(meta: &str, keys: usize) {
 }
 
 pub(crate) struct Site {
-    pub(crate) bed: Bed,
+    pub(crate) bed: TestBed,
 }
 
 impl Site {

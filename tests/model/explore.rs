@@ -6,7 +6,7 @@ use std::hash::Hash;
 
 /// A limit on transitions, above what any exploration needs. An exploration that reaches it was not
 /// exhaustive.
-const ENOUGH: usize = 12_000_000;
+const TRANSITIONS_MAX: usize = 12_000_000;
 /// An exploration with fewer states than this proves too little.
 const STATES_MIN: usize = 100_000;
 
@@ -22,14 +22,14 @@ where
         .checker()
         .threads(2)
         .finish_when(HasDiscoveries::AnyFailures)
-        .target_state_count(ENOUGH)
+        .target_state_count(TRANSITIONS_MAX)
         .spawn_dfs()
         .join();
     let (states, steps) = (checker.unique_state_count(), checker.state_count());
     println!("{name}: {states} distinct states, {steps} transitions, depth {}", checker.max_depth());
     checker.assert_properties();
     assert!(states >= STATES_MIN, "only {states} distinct states");
-    assert!(steps < ENOUGH, "not exhaustive");
+    assert!(steps < TRANSITIONS_MAX, "not exhaustive");
 }
 
 /// Explores until this property breaks, and prints the shortest schedule that breaks it; fails if there is none.
@@ -43,7 +43,7 @@ where
         .checker()
         .threads(2)
         .finish_when(HasDiscoveries::AnyOf([property].into()))
-        .target_state_count(ENOUGH)
+        .target_state_count(TRANSITIONS_MAX)
         .spawn_bfs()
         .join();
     let Some(path) = checker.discovery(property) else {

@@ -10,7 +10,7 @@ use crate::stage::{Answered, Stage};
 use capstan_node::commands::session::Session;
 use capstan_node::core::NodeCore;
 use capstan_node::dispatch::input::Input;
-use capstan_node::dispatch::{self, Ran, Scratch};
+use capstan_node::dispatch::{self, RunSummary, Scratch};
 use capstan_node::engine::outbox::Stamp;
 use capstan_node::resp::{Reply, Resp};
 use capstan_node::store::Access;
@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Interval between the commands of a node's clients, in milliseconds.
-const COMMAND_EVERY: std::ops::Range<u64> = 5..40;
+const COMMAND_INTERVAL_MS: std::ops::Range<u64> = 5..40;
 /// Number of keys of each kind.
 const KEYS: u64 = 600;
 /// Number of key names tried to find one in the node's own shard.
@@ -28,11 +28,11 @@ const TRIES: u64 = 6;
 const LATE_ONE_IN: u64 = 50;
 const LATE_MAX_MS: u64 = 9_000;
 /// Poll interval of a client during the quiet phase.
-const QUIET_LOOK: Duration = Duration::from_millis(100);
+const QUIET_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How the ledger treats a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum About {
+enum CommandKind {
     Write(u64),
     Read,
     Other,
@@ -40,7 +40,7 @@ enum About {
 
 struct Command {
     key: String,
-    about: About,
+    about: CommandKind,
     words: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ struct Waiting {
     stamp: Stamp,
     slot: Slot,
     key: String,
-    about: About,
+    about: CommandKind,
     /// The earliest release time, in milliseconds since the start of the run.
     due: u64,
 }
@@ -60,11 +60,11 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
     let mut waiting = VecDeque::new();
     loop {
         let chance = core.engine.env.random.u64();
-        let pause = COMMAND_EVERY.start + chance % (COMMAND_EVERY.end - COMMAND_EVERY.start);
+        let pause = COMMAND_INTERVAL_MS.start + chance % (COMMAND_INTERVAL_MS.end - COMMAND_INTERVAL_MS.start);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         answer(stage, machine, core, &mut waiting);
         if stage.is_quiet() {
-            tokio::time::sleep(QUIET_LOOK).await;
+            tokio::time::sleep(QUIET_POLL_INTERVAL).await;
             continue;
         }
         let command = command(stage, chance >> 8, node);
@@ -77,9 +77,9 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
             Served { by: stage.name(machine), epoch: ran.tenure.epoch, at: stage.now.nanos() },
         );
         match command.about {
-            About::Write(serial) => stage.wrote(slot, ran.tenure.epoch, &command.key, (serial, ran.batch)),
-            About::Read if *kind == b'$' => stage.read(slot, ran.tenure.epoch, &command.key, number(&reply)),
-            About::Read | About::Other => {}
+            CommandKind::Write(serial) => stage.wrote(slot, ran.tenure.epoch, &command.key, (serial, ran.batch)),
+            CommandKind::Read if *kind == b'$' => stage.read(slot, ran.tenure.epoch, &command.key, number(&reply)),
+            CommandKind::Read | CommandKind::Other => {}
         }
         let late = (chance >> 32).is_multiple_of(LATE_ONE_IN);
         let due = stage.now.millis() + if late { (chance >> 40) % LATE_MAX_MS } else { 0 };
@@ -99,8 +99,8 @@ fn answer(stage: &Stage, machine: &str, core: &NodeCore, waiting: &mut VecDeque<
     let (going, staying) = std::mem::take(waiting).into_iter().partition::<VecDeque<_>, _>(may_go);
     *waiting = staying;
     for Waiting { stamp, slot, key, about, .. } in going {
-        if stamp.may_leave(&core.engine) {
-            let serial = if let About::Write(serial) = about { Some(serial) } else { None };
+        if stamp.may_send(&core.engine) {
+            let serial = if let CommandKind::Write(serial) = about { Some(serial) } else { None };
             stage.answered(machine, &Answered { slot, epoch: stamp.tenure.epoch, key: &key, serial });
         }
     }
@@ -120,16 +120,16 @@ fn command(stage: &Stage, chance: u64, node: usize) -> Command {
     let small = format!("{}", (chance >> 20) % 8);
     let serial = stage.next_serial();
     let text = serial.to_string();
-    let (letter, about, words): (&str, About, Vec<&str>) = match kind {
-        0..8 => ("v", About::Write(serial), vec!["SET", "", &text]),
-        8..13 => ("v", About::Read, vec!["GET", ""]),
-        13 => ("c", About::Other, vec!["INCR", ""]),
-        14 => ("h", About::Other, vec!["HSET", "", &small, &text]),
-        15 => ("l", About::Other, vec!["RPUSH", "", &text]),
-        16 => ("l", About::Other, vec!["LPOP", ""]),
-        17 => ("s", About::Other, vec!["SADD", "", &small]),
-        18 => ("e", About::Other, vec!["SET", "", &text, "PX", "400"]),
-        _ => ("c", About::Other, vec!["DEL", ""]),
+    let (letter, about, words): (&str, CommandKind, Vec<&str>) = match kind {
+        0..8 => ("v", CommandKind::Write(serial), vec!["SET", "", &text]),
+        8..13 => ("v", CommandKind::Read, vec!["GET", ""]),
+        13 => ("c", CommandKind::Other, vec!["INCR", ""]),
+        14 => ("h", CommandKind::Other, vec!["HSET", "", &small, &text]),
+        15 => ("l", CommandKind::Other, vec!["RPUSH", "", &text]),
+        16 => ("l", CommandKind::Other, vec!["LPOP", ""]),
+        17 => ("s", CommandKind::Other, vec!["SADD", "", &small]),
+        18 => ("e", CommandKind::Other, vec!["SET", "", &text, "PX", "400"]),
+        _ => ("c", CommandKind::Other, vec!["DEL", ""]),
     };
     let key = name(letter);
     let words = words.into_iter().map(|word| if word.is_empty() { key.clone() } else { word.to_owned() });
@@ -150,12 +150,12 @@ fn number(reply: &[u8]) -> u64 {
 }
 
 /// Sends one command through the hot path.
-pub(crate) fn execute(core: &NodeCore, session: &mut Session, command: &[u8]) -> (Ran, Vec<u8>) {
+pub(crate) fn execute(core: &NodeCore, session: &mut Session, command: &[u8]) -> (RunSummary, Vec<u8>) {
     let mut input = Input::default();
-    input.room()[..command.len()].copy_from_slice(command);
+    input.free_space()[..command.len()].copy_from_slice(command);
     input.filled(command.len());
     let mut out = Reply::over(Vec::new(), Resp::default());
-    let mut ran = Ran::default();
+    let mut ran = RunSummary::default();
     let _step =
         Scratch::with(|scratch| dispatch::run(core, session, &mut input, &mut out, scratch, &mut ran));
     (ran, out.into_bytes())

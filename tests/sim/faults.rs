@@ -1,15 +1,15 @@
 //! The faults that the driver injects into processes and links.
 
 use crate::deaths::Death;
-use crate::plan::{Cut, Fault, Kill, METAS, NODES, SHARDS, Who};
-use crate::world::{Deed, World, machine_of, meta_name};
+use crate::plan::{Cut, Fault, Kill, METAS, NODES, SHARDS, NodeSelector};
+use crate::world::{DriverAction, World, machine_of, meta_name};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Both ends of a broken link give up on it and reconnect within this time.
 const LINKS_SETTLE_MS: u64 = 7_000;
 /// The delay of a supervisor's exit report that arrives late.
-const WORD_LATE_MS: u64 = 2_500;
+const LATE_REPORT_DELAY_MS: u64 = 2_500;
 /// Delay before a worker that exited on its own is restarted.
 const RESPAWN_MS: u64 = 1_000;
 
@@ -19,7 +19,7 @@ enum End {
     /// The supervisor observes the exit.
     Witnessed,
     /// No supervisor observes the exit.
-    Alone,
+    Unwitnessed,
     /// The machine loses power.
     PowerLoss,
 }
@@ -35,18 +35,18 @@ impl World {
                 let to = machine_of(node, if from.ends_with('a') { 'b' } else { 'a' });
                 self.stage.count("cut: a node's disk is moved");
                 self.cut_from_meta(ms, node, None, for_ms);
-                self.later(ms + start_ms, Deed::StartSpare { node, from, to });
+                self.later(ms + start_ms, DriverAction::StartSpare { node, from, to });
                 if let Some(wait) = kill_leader_ms {
-                    self.later(ms + wait, Deed::Fault(Fault::Kill(Kill::Leader { down_ms: 3_000 })));
+                    self.later(ms + wait, DriverAction::Fault(Fault::Kill(Kill::Leader { down_ms: 3_000 })));
                 }
             }
             Fault::SetTtl { ms } => self.stage.wishes(|wishes| wishes.ttl_ms = Some(ms)),
             Fault::Failover { shard, forced } => self.fail_over(shard, forced),
             Fault::KillInFailover { shard, after_ms } => {
                 self.fail_over(shard, false);
-                let kill = Kill::Worker { who: Who::Primary(shard), respawn_ms: 100, leader: false };
+                let kill = Kill::Worker { who: NodeSelector::Primary(shard), respawn_ms: 100, leader: false };
                 // The operator looks up every 100 ms.
-                self.later(ms + 100 + after_ms, Deed::Fault(Fault::Kill(kill)));
+                self.later(ms + 100 + after_ms, DriverAction::Fault(Fault::Kill(kill)));
             }
             Fault::HandOver { who, down_ms } => {
                 let home = self.home(self.node(who));
@@ -74,7 +74,7 @@ impl World {
                     self.kill(ms, Kill::Leader { down_ms: 3_000 });
                 }
             }
-            Kill::WithSupervisor { who, down_ms } => self.kill_node(ms, self.node(who), End::Alone, down_ms),
+            Kill::WithSupervisor { who, down_ms } => self.kill_node(ms, self.node(who), End::Unwitnessed, down_ms),
             Kill::Machine { who, down_ms } => self.kill_node(ms, self.node(who), End::PowerLoss, down_ms),
             Kill::Shard { shard, respawn_ms } => {
                 self.kill_node(ms, shard, End::Witnessed, respawn_ms);
@@ -82,7 +82,7 @@ impl World {
             }
             Kill::Everything { down_ms } => {
                 (0..METAS).for_each(|meta| self.kill_meta(ms, meta, down_ms));
-                (0..NODES).for_each(|node| self.kill_node(ms, node, End::Alone, down_ms));
+                (0..NODES).for_each(|node| self.kill_node(ms, node, End::Unwitnessed, down_ms));
             }
         }
     }
@@ -142,10 +142,10 @@ impl World {
         self.stage.wishes(|wishes| wishes.failovers.push_back((shard, forced)));
     }
 
-    fn node(&self, who: Who) -> usize {
+    fn node(&self, who: NodeSelector) -> usize {
         match who {
-            Who::Node(node) => node,
-            Who::Primary(shard) => self.stage.primary_of(shard),
+            NodeSelector::Node(node) => node,
+            NodeSelector::Primary(shard) => self.stage.primary_of(shard),
         }
     }
 
@@ -160,7 +160,7 @@ impl World {
         self.sim.crash(name.as_str());
         self.meta_disks[meta].lose_power();
         self.down.push(name.clone());
-        self.later(ms + down_ms, Deed::Restart(name));
+        self.later(ms + down_ms, DriverAction::Restart(name));
     }
 
     fn kill_node(&mut self, ms: u64, node: usize, end: End, down_ms: u64) {
@@ -171,7 +171,7 @@ impl World {
         let role = if self.stage.primary_of(node % SHARDS) == node { "primary" } else { "replica" };
         let how = match end {
             End::Witnessed => "'s worker",
-            End::Alone => "'s worker and supervisor",
+            End::Unwitnessed => "'s worker and supervisor",
             End::PowerLoss => "'s machine",
         };
         self.stage.count(&format!("kill: a {role}{how}"));
@@ -194,7 +194,7 @@ impl World {
         // A killed process holds no lock.
         self.node_disks[node].lose_power();
         self.down.push(name.clone());
-        let again = if end == End::PowerLoss { Deed::SwitchOn(name) } else { Deed::Restart(name) };
+        let again = if end == End::PowerLoss { DriverAction::SwitchOn(name) } else { DriverAction::Restart(name) };
         self.later(ms + down_ms.max(1), again);
     }
 
@@ -203,9 +203,9 @@ impl World {
         let Some((node, life)) = self.stage.life(machine) else { return };
         let death = Death { node, token: life.token, registered: true, exit: None };
         let at = self.cut_off_until.get(machine).copied().unwrap_or(0).max(ms + 1);
-        self.later(at, Deed::Tell(death));
+        self.later(at, DriverAction::ReportDeath(death));
         // The same word once more, when the next life may have taken the place of this one.
-        self.later(at + WORD_LATE_MS, Deed::Tell(death));
+        self.later(at + LATE_REPORT_DELAY_MS, DriverAction::ReportDeath(death));
     }
 
     /// A process has ended by itself: what it had started ends with it.
@@ -216,7 +216,7 @@ impl World {
             self.node_disks[node].lose_power();
             let down_ms = self.handing_over.remove(machine).unwrap_or(RESPAWN_MS);
             self.down.push(machine.to_owned());
-            self.later(ms + down_ms, Deed::Restart(machine.to_owned()));
+            self.later(ms + down_ms, DriverAction::Restart(machine.to_owned()));
         }
     }
 
@@ -250,13 +250,13 @@ impl World {
 
     fn cut_pair(&mut self, ms: u64, a: String, b: String, for_ms: u64) {
         self.sim.partition(a.as_str(), b.as_str());
-        self.later(ms + for_ms, Deed::Repair(a, b));
+        self.later(ms + for_ms, DriverAction::Repair(a, b));
     }
 
     fn slow(&mut self, ms: u64, (a, b): (String, String), latency_ms: u64, for_ms: u64) {
         let slow = Duration::from_millis(latency_ms);
         self.sim.set_link_max_message_latency(a.as_str(), b.as_str(), slow);
-        self.later(ms + for_ms, Deed::Quick(a, b));
+        self.later(ms + for_ms, DriverAction::RestoreLatency(a, b));
     }
 
     fn disturb(&self, ms: u64, nodes: &[usize], for_ms: u64) {

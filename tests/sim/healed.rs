@@ -93,7 +93,7 @@ fn promotions(stage: &Stage) -> Vec<String> {
                     one.lost
                 ));
             }
-            Some(Kind::Planned | Kind::Dead | Kind::LeaseOver) if !one.whole => {
+            Some(Kind::Planned | Kind::Dead | Kind::LeaseOver) if !one.had_full_copy => {
                 found.push(format!(
                     "validate-promotion: a replica that was never whole was promoted: {one:?}"
                 ));

@@ -12,7 +12,7 @@ use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId};
 use std::collections::BTreeMap;
 
 /// One process of a node, as the cluster identifies it.
-pub(crate) type Life = (NodeId, Incarnation);
+pub(crate) type ProcessId = (NodeId, Incarnation);
 
 #[derive(Debug, Clone, Copy)]
 struct Written {
@@ -27,7 +27,7 @@ struct Shard {
     epoch: ShardEpoch,
     written: BTreeMap<String, Written>,
     /// For each replica, the batch up to which it must have all writes.
-    held: BTreeMap<Life, u64>,
+    held: BTreeMap<ProcessId, u64>,
 }
 
 /// The result of a promotion, as of when the new primary opened its epoch.
@@ -40,7 +40,7 @@ pub(crate) struct Opened {
     /// The name of the new primary's process.
     pub(crate) by: String,
     /// Whether the new primary has had a complete copy in this incarnation.
-    pub(crate) whole: bool,
+    pub(crate) had_full_copy: bool,
     /// Number of acknowledged writes that the new primary lacks.
     pub(crate) lost: u64,
 }
@@ -55,9 +55,9 @@ pub(crate) struct Opening<'a> {
     /// The name of the new primary's process.
     pub(crate) by: &'a str,
     /// The new primary's node id and incarnation.
-    pub(crate) life: Life,
+    pub(crate) life: ProcessId,
     /// Whether the new primary has had a complete copy in this incarnation.
-    pub(crate) whole: bool,
+    pub(crate) had_full_copy: bool,
     /// The last batch of the new primary's log.
     pub(crate) batch: u64,
     /// The new primary's value for each key that the ledger tracks.
@@ -95,8 +95,8 @@ impl Ledger {
             }
         }
         if shard.epoch > ShardEpoch(0) {
-            let Opening { number, epoch, by, whole, .. } = *opening;
-            self.opened.push(Opened { number, epoch, by: by.to_owned(), whole, lost });
+            let Opening { number, epoch, by, had_full_copy: whole, .. } = *opening;
+            self.opened.push(Opened { number, epoch, by: by.to_owned(), had_full_copy: whole, lost });
         }
         let entry = |(key, &serial): (&String, &u64)| {
             (key.clone(), Written { serial, batch: opening.batch, acknowledged: true })
@@ -145,7 +145,7 @@ impl Ledger {
     }
 
     /// A replica must have everything up to a batch.
-    pub(crate) fn holds(&mut self, shard: ShardId, epoch: ShardEpoch, life: Life, batch: u64) {
+    pub(crate) fn holds(&mut self, shard: ShardId, epoch: ShardEpoch, life: ProcessId, batch: u64) {
         if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.epoch == epoch) {
             let held = shard.held.entry(life).or_default();
             *held = (*held).max(batch);
@@ -165,7 +165,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId([1; 20]);
 
-    fn life(byte: u8) -> Life {
+    fn life(byte: u8) -> ProcessId {
         (NodeId([byte; 20]), Incarnation { counter: 1, token: SpawnToken([byte; 16]) })
     }
 
@@ -177,7 +177,7 @@ mod tests {
             epoch: ShardEpoch(epoch),
             by: "n",
             life: life(byte),
-            whole: true,
+            had_full_copy: true,
             batch: 9,
             contents: &contents,
         })

@@ -26,7 +26,7 @@ mod node;
 mod operator;
 mod plan;
 mod process;
-mod seams;
+mod sim_env;
 mod seeds;
 mod stage;
 mod world;

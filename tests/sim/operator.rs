@@ -8,7 +8,7 @@ use crate::plan::{NODES, SHARDS};
 use crate::stage::Stage;
 use bytes::Bytes;
 use capstan_node::control::client::MetaGroup;
-use capstan_node::control::watch::follow;
+use capstan_node::control::watch::apply_event;
 use capstan_proto::env::Env;
 use capstan_proto::level::Level;
 use capstan_proto::migration::Migration;
@@ -68,7 +68,7 @@ impl Kind {
 
 /// The operator's pending requests, and the promotions that it has found in the history.
 #[derive(Debug, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct OperatorTasks {
     /// The lease duration to set.
     pub(crate) ttl_ms: Option<u64>,
     /// Failovers to request: the index of the shard's first node, and whether to force it.
@@ -82,7 +82,7 @@ pub(crate) struct Wishes {
 }
 
 /// A change that was sent and whose outcome is not known yet.
-struct Open {
+struct PendingChange {
     request: [u8; 16],
     verb: Verb,
 }
@@ -90,7 +90,7 @@ struct Open {
 /// Forms the cluster, then looks on and does what the plan wants of an operator.
 pub(crate) async fn operate(stage: Stage, env: Env, metas: String) -> Result<(), String> {
     let group = MetaGroup::new(&env, &secret(), &metas).map_err(|error| error.to_string())?;
-    let (mut rounds, mut open) = (0u32, None::<Open>);
+    let (mut rounds, mut open) = (0u32, None::<PendingChange>);
     loop {
         tokio::time::sleep(PAUSE).await;
         rounds += 1;
@@ -121,13 +121,13 @@ pub(crate) async fn operate(stage: Stage, env: Env, metas: String) -> Result<(),
     }
 }
 
-fn fresh(env: &Env, verb: Verb) -> Open {
+fn fresh(env: &Env, verb: Verb) -> PendingChange {
     let mut request = [0; 16];
     env.random.fill(&mut request);
-    Open { request, verb }
+    PendingChange { request, verb }
 }
 
-impl Wishes {
+impl OperatorTasks {
     fn wants(&self) -> bool {
         self.ttl_ms.is_some() || self.migration.is_some() || !self.failovers.is_empty()
     }
@@ -261,7 +261,7 @@ pub(crate) async fn fetch(group: &MetaGroup) -> Result<(Topology, v1::StateReply
     Ok((topology, reply))
 }
 
-async fn propose(group: &MetaGroup, change: &Open) -> Result<String, Status> {
+async fn propose(group: &MetaGroup, change: &PendingChange) -> Result<String, Status> {
     let reply = send(group, change.request, change.verb.clone()).await?;
     Ok(if reply.done { "done".to_owned() } else { format!("rejected: {}", reply.rejected_why) })
 }
@@ -288,7 +288,7 @@ async fn bounded<T>(call: impl Future<Output = Result<tonic::Response<T>, Status
 
 fn judge<T>(group: &MetaGroup, address: &str, answer: Result<T, Status>) -> Result<T, Status> {
     match &answer {
-        Ok(_) => group.leads(address),
+        Ok(_) => group.set_leader(address),
         Err(status) => group.failed(address, status),
     }
     answer
@@ -311,7 +311,7 @@ pub(crate) async fn observe(stage: Stage, env: Env, meta: String) -> Result<(), 
                 named.set(row);
             }
             let Some(group) = named.group else { continue };
-            match follow(&copy, event, group) {
+            match apply_event(&copy, event, group) {
                 Ok(Some(next)) => {
                     copy = next;
                     stage.version(&format!("the observer of {meta}"), &copy);

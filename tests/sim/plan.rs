@@ -29,7 +29,7 @@ const KINDS: u32 = 19;
 
 /// Selects the data node that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Who {
+pub(crate) enum NodeSelector {
     /// This node, whatever its role.
     Node(usize),
     /// The primary of this shard at the time of the fault.
@@ -47,11 +47,11 @@ pub(crate) enum Kill {
     AllMetas { down_ms: u64 },
     /// A data node's worker is killed. Its supervisor reports the exit and starts a new one. With `leader`,
     /// the meta leader dies at the same moment.
-    Worker { who: Who, respawn_ms: u64, leader: bool },
+    Worker { who: NodeSelector, respawn_ms: u64, leader: bool },
     /// A data node's worker and supervisor are killed, so only the next incarnation can prove the exit.
-    WithSupervisor { who: Who, down_ms: u64 },
+    WithSupervisor { who: NodeSelector, down_ms: u64 },
     /// A data node's machine loses power. Nothing is reported, and the next boot does not prove the exit.
-    Machine { who: Who, down_ms: u64 },
+    Machine { who: NodeSelector, down_ms: u64 },
     /// Both workers of a shard are killed at once.
     Shard { shard: usize, respawn_ms: u64 },
     /// Every server is killed.
@@ -62,17 +62,17 @@ pub(crate) enum Kill {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cut {
     /// A data node can reach no meta server except `but`.
-    FromMeta { who: Who, but: Option<usize>, for_ms: u64 },
+    FromMeta { who: NodeSelector, but: Option<usize>, for_ms: u64 },
     /// The nodes of a shard cannot reach each other.
     Peers { shard: usize, for_ms: u64 },
     /// The primaries of two shards cannot reach each other, which matters while slots move between them.
     Primaries { shards: [usize; 2], for_ms: u64 },
     /// A data node cannot reach any server.
-    Off { who: Who, for_ms: u64 },
+    Off { who: NodeSelector, for_ms: u64 },
     /// A meta server cannot reach any server.
     Meta { meta: usize, for_ms: u64 },
     /// Messages between a data node and the meta servers take up to `latency_ms`.
-    Slow { who: Who, latency_ms: u64, for_ms: u64 },
+    Slow { who: NodeSelector, latency_ms: u64, for_ms: u64 },
     /// Messages between the nodes of a shard take up to `latency_ms`.
     SlowPeers { shard: usize, latency_ms: u64, for_ms: u64 },
 }
@@ -90,7 +90,7 @@ pub(crate) enum Fault {
     /// An operator requests a failover. With `forced`, it happens whether or not the replica has caught up.
     Failover { shard: usize, forced: bool },
     /// A data node gets SIGTERM, hands over, exits, and is restarted.
-    HandOver { who: Who, down_ms: u64 },
+    HandOver { who: NodeSelector, down_ms: u64 },
     /// A primary's worker is killed during a planned failover of its shard.
     KillInFailover { shard: usize, after_ms: u64 },
 }
@@ -125,7 +125,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
 
 fn fault(kind: u32, rng: &mut SmallRng) -> Fault {
     let (meta, node, shard) = (rng.gen_range(0..METAS), rng.gen_range(0..NODES), rng.gen_range(0..SHARDS));
-    let who = if rng.gen_bool(0.6) { Who::Primary(shard) } else { Who::Node(node) };
+    let who = if rng.gen_bool(0.6) { NodeSelector::Primary(shard) } else { NodeSelector::Node(node) };
     let down_ms = *[50, 400, 1_500, 4_000, 8_000].choose(rng).unwrap_or(&400);
     let for_ms = rng.gen_range(200..9_000);
     let respawn_ms = rng.gen_range(10..400);

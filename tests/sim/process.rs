@@ -1,7 +1,7 @@
 //! Observes a running node process from outside.
 
 use crate::contents;
-use crate::ledger::{Ledger, Life, Opening};
+use crate::ledger::{Ledger, ProcessId, Opening};
 use crate::logs::Logs;
 use capstan_node::core::NodeCore;
 use capstan_node::view::View;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// A write in the socket of a caught-up replica has arrived after this long, if the link is undisturbed.
 /// Latency is up to 4 ms, and a simulation step is 1 ms.
-const SURELY_THERE_MS: u64 = 20;
+const DELIVERY_MS_MAX: u64 = 20;
 
 /// A running node process.
 pub(crate) struct Process {
@@ -25,9 +25,9 @@ pub(crate) struct Process {
     view: Option<Arc<View>>,
     log_seen: Position,
     /// Whether the process has had a complete copy.
-    whole: bool,
+    had_full_copy: bool,
     /// For each replica, recent samples of the time in milliseconds and the last batch written to its socket.
-    sent: BTreeMap<Life, VecDeque<(u64, u64)>>,
+    sent: BTreeMap<ProcessId, VecDeque<(u64, u64)>>,
 }
 
 impl Process {
@@ -39,13 +39,13 @@ impl Process {
             seen: None,
             view: None,
             log_seen: Position::default(),
-            whole: false,
+            had_full_copy: false,
             sent: BTreeMap::new(),
         }
     }
 
     /// Who it is, once it is registered.
-    pub(crate) fn life(&self) -> Option<Life> {
+    pub(crate) fn life(&self) -> Option<ProcessId> {
         let view = self.core.engine.view();
         Some((view.me(), view.incarnation()?))
     }
@@ -75,7 +75,7 @@ impl Process {
         let leads = view.topology().shards.values().find(|shard| view.leads(shard)).cloned();
         self.view = Some(Arc::clone(&view));
         let shard = leads?;
-        let was_whole = std::mem::replace(&mut self.whole, true);
+        let was_whole = std::mem::replace(&mut self.had_full_copy, true);
         if ledger.epoch(shard.id) >= shard.epoch {
             return None;
         }
@@ -86,7 +86,7 @@ impl Process {
             epoch: shard.epoch,
             by: &self.name,
             life: (view.me(), view.incarnation()?),
-            whole: was_whole || self.core.engine.report.told().whole_of.is_some(),
+            had_full_copy: was_whole || self.core.engine.report.snapshot().synced_with.is_some(),
             batch: self.core.engine.log.last().batch.0,
             contents: &contents,
         })
@@ -94,8 +94,8 @@ impl Process {
 
     /// Notes whether it holds a complete copy.
     pub(crate) fn look_whole(&mut self) {
-        if self.core.engine.report.told().whole_of.is_some() {
-            self.whole = true;
+        if self.core.engine.report.snapshot().synced_with.is_some() {
+            self.had_full_copy = true;
         }
     }
 
@@ -104,19 +104,19 @@ impl Process {
         &mut self,
         now_ms: u64,
         ledger: &mut Ledger,
-        disturbed: impl Fn(&Life) -> bool,
+        disturbed: impl Fn(&ProcessId) -> bool,
     ) {
         let Some((shard, epoch)) = self.leads() else { return };
         for follower in self.core.engine.log.followers() {
-            let life = (follower.who, follower.incarnation);
+            let life = (follower.node, follower.incarnation);
             ledger.holds(shard, epoch, life, follower.acked);
             let sent = self.sent.entry(life).or_default();
-            if !follower.is_level || disturbed(&life) {
+            if !follower.is_streaming || disturbed(&life) {
                 sent.clear();
                 continue;
             }
             sent.push_back((now_ms, follower.sent));
-            while let Some((_, batch)) = sent.pop_front_if(|(at, _)| *at + SURELY_THERE_MS <= now_ms) {
+            while let Some((_, batch)) = sent.pop_front_if(|(at, _)| *at + DELIVERY_MS_MAX <= now_ms) {
                 ledger.holds(shard, epoch, life, batch);
             }
         }

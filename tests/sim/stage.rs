@@ -4,13 +4,13 @@
 use crate::checks::{Checks, Served};
 use crate::clients::is_able;
 use crate::deaths::Death;
-use crate::ledger::{Ledger, Life};
+use crate::ledger::{Ledger, ProcessId};
 use crate::logs::Logs;
 use crate::node::FIRST_PORT;
-use crate::operator::Wishes;
+use crate::operator::OperatorTasks;
 use crate::plan::NODES;
 use crate::process::Process;
-use crate::seams::Now;
+use crate::sim_env::Now;
 use capstan_node::core::NodeCore;
 use capstan_proto::env::BoxFuture;
 use capstan_proto::ids::{NodeId, ShardEpoch};
@@ -40,7 +40,7 @@ pub(crate) struct Shared {
     disturbed: [u64; NODES],
     /// Machines whose process exited on its own.
     ended: Vec<String>,
-    wishes: Wishes,
+    operator_tasks: OperatorTasks,
     /// Worker exits that supervisors have observed.
     deaths: Vec<Death>,
     trace: DefaultHasher,
@@ -50,7 +50,7 @@ pub(crate) struct Shared {
     formed: bool,
     quiet: bool,
     /// Whether events are printed as they happen.
-    aloud: bool,
+    verbose: bool,
 }
 
 /// A handle to the shared state. Cheap to clone.
@@ -90,7 +90,7 @@ impl Stage {
     /// A fresh one; `aloud` prints every event.
     pub(crate) fn new(aloud: bool) -> Self {
         let stage = Self::default();
-        stage.shared.lock().aloud = aloud;
+        stage.shared.lock().verbose = aloud;
         stage
     }
 
@@ -100,7 +100,7 @@ impl Stage {
         let mut shared = self.shared.lock();
         (ms, what).hash(&mut shared.trace);
         shared.events += 1;
-        if shared.aloud {
+        if shared.verbose {
             println!("{ms:>6} {what}");
         }
     }
@@ -158,7 +158,7 @@ impl Stage {
     }
 
     /// The life that runs on a machine, once it is registered.
-    pub(crate) fn life(&self, machine: &str) -> Option<Life> {
+    pub(crate) fn life(&self, machine: &str) -> Option<ProcessId> {
         self.shared.lock().processes.get(machine)?.life()
     }
 
@@ -243,7 +243,7 @@ impl Stage {
         let now_ms = self.now.millis();
         let mut shared = self.shared.lock();
         let Shared { processes, checks, ledger, logs, disturbed, .. } = &mut *shared;
-        let lives: BTreeMap<Life, usize> =
+        let lives: BTreeMap<ProcessId, usize> =
             processes.values().filter_map(|process| Some((process.life()?, process.node))).collect();
         for process in processes.values_mut() {
             if let Some(topology) = process.fresh_state() {
@@ -284,8 +284,8 @@ impl Stage {
     }
 
     /// What the operator is to do.
-    pub(crate) fn wishes<T>(&self, look: impl FnOnce(&mut Wishes) -> T) -> T {
-        look(&mut self.shared.lock().wishes)
+    pub(crate) fn wishes<T>(&self, look: impl FnOnce(&mut OperatorTasks) -> T) -> T {
+        look(&mut self.shared.lock().operator_tasks)
     }
 
     /// A supervisor has seen a worker end.
@@ -355,7 +355,7 @@ impl Shared {
 
     fn take_statistics(&mut self, core: &NodeCore) {
         let replication = &core.replication;
-        let counters = [("copy: whole", &replication.copies), ("copy: continued", &replication.continued)];
+        let counters = [("copy: whole", &replication.full_syncs), ("copy: continued", &replication.partial_syncs)];
         for (name, counter) in counters {
             let count = counter.load(std::sync::atomic::Ordering::Relaxed);
             *self.counts.entry(name.to_owned()).or_default() += count;

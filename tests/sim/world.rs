@@ -4,7 +4,7 @@ use crate::healed;
 use crate::node::{live, secret};
 use crate::operator::{observe, operate, supervise};
 use crate::plan::{Fault, HEAL_MS, METAS, NODES, Plan, QUIET_MS, RUN_MS, plan};
-use crate::seams::Machine;
+use crate::sim_env::Machine;
 use crate::stage::{Outcome, Stage};
 use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{self, MetaConfig};
@@ -26,7 +26,7 @@ pub(crate) const LATENCY: Duration = Duration::from_millis(4);
 
 /// An action that the driver performs at a given millisecond.
 #[derive(Debug, Clone)]
-pub(crate) enum Deed {
+pub(crate) enum DriverAction {
     Fault(Fault),
     /// A machine's process is started, if the machine has one.
     Restart(String),
@@ -38,8 +38,8 @@ pub(crate) enum Deed {
         to: String,
     },
     Repair(String, String),
-    Quick(String, String),
-    Tell(crate::deaths::Death),
+    RestoreLatency(String, String),
+    ReportDeath(crate::deaths::Death),
     Heal,
     Quiet,
 }
@@ -49,7 +49,7 @@ pub(crate) struct World {
     /// The time of the next step, in milliseconds.
     pub(crate) ms: u64,
     pub(crate) stage: Stage,
-    pub(crate) deeds: BTreeMap<u64, Vec<Deed>>,
+    pub(crate) actions: BTreeMap<u64, Vec<DriverAction>>,
     pub(crate) meta_disks: Vec<MemDisk>,
     pub(crate) node_disks: Vec<MemDisk>,
     /// Which machine each node's disk is attached to.
@@ -92,7 +92,7 @@ fn machines(plan: &Plan) -> impl Iterator<Item = String> {
 pub(crate) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
     let plan = plan(seed);
     let mut world = World::new(seed, &plan, rules, aloud);
-    world.later(HEAL_MS, Deed::Heal);
+    world.later(HEAL_MS, DriverAction::Heal);
     while world.ms < RUN_MS && !world.stage.is_broken() {
         world.step();
     }
@@ -158,15 +158,15 @@ pub(crate) fn add_meta(
 impl World {
     pub(crate) fn new(seed: u64, plan: &Plan, rules: Rules, aloud: bool) -> Self {
         let sim = simulation(seed, Duration::from_millis(1), LATENCY);
-        let mut deeds: BTreeMap<u64, Vec<Deed>> = BTreeMap::new();
+        let mut deeds: BTreeMap<u64, Vec<DriverAction>> = BTreeMap::new();
         for (at, fault) in &plan.faults {
-            deeds.entry(*at).or_default().push(Deed::Fault(*fault));
+            deeds.entry(*at).or_default().push(DriverAction::Fault(*fault));
         }
         let mut world = Self {
             sim,
             ms: 0,
             stage: Stage::new(aloud),
-            deeds,
+            actions: deeds,
             meta_disks: (0..METAS).map(|_| MemDisk::new(FLUSH)).collect(),
             node_disks: (0..NODES).map(|_| MemDisk::new(Duration::ZERO)).collect(),
             homes: Arc::new(Mutex::new((0..NODES).map(|node| machine_of(node, 'a')).collect())),
@@ -203,7 +203,7 @@ impl World {
     pub(crate) fn step(&mut self) {
         let ms = self.ms;
         self.stage.now.set(ms * 1_000_000);
-        for deed in self.deeds.remove(&ms).unwrap_or_default() {
+        for deed in self.actions.remove(&ms).unwrap_or_default() {
             self.do_it(ms, deed);
         }
         if let Err(error) = self.sim.step() {
@@ -266,8 +266,8 @@ impl World {
         });
     }
 
-    pub(crate) fn later(&mut self, ms: u64, deed: Deed) {
-        self.deeds.entry(ms).or_default().push(deed);
+    pub(crate) fn later(&mut self, ms: u64, deed: DriverAction) {
+        self.actions.entry(ms).or_default().push(deed);
     }
 
     /// The machine that a node's disk is attached to.
@@ -275,27 +275,27 @@ impl World {
         self.homes.lock()[node].clone()
     }
 
-    fn do_it(&mut self, ms: u64, deed: Deed) {
+    fn do_it(&mut self, ms: u64, deed: DriverAction) {
         match deed {
-            Deed::Fault(fault) => {
+            DriverAction::Fault(fault) => {
                 self.stage.event(&format!("{fault:?}"));
                 self.fault(ms, fault);
             }
-            Deed::Restart(name) => self.restart(&name),
-            Deed::SwitchOn(name) => {
+            DriverAction::Restart(name) => self.restart(&name),
+            DriverAction::SwitchOn(name) => {
                 self.machines().iter().filter(|other| **other != name).for_each(|other| {
                     self.sim.repair(name.as_str(), other.as_str());
                 });
                 self.restart(&name);
             }
-            Deed::StartSpare { node, from, to } => self.start_spare(node, &from, &to),
-            Deed::Repair(a, b) => self.sim.repair(a.as_str(), b.as_str()),
-            Deed::Quick(a, b) => {
+            DriverAction::StartSpare { node, from, to } => self.start_spare(node, &from, &to),
+            DriverAction::Repair(a, b) => self.sim.repair(a.as_str(), b.as_str()),
+            DriverAction::RestoreLatency(a, b) => {
                 self.sim.set_link_max_message_latency(a.as_str(), b.as_str(), LATENCY);
             }
-            Deed::Tell(death) => self.stage.tell(death),
-            Deed::Heal => self.heal(),
-            Deed::Quiet => self.stage.set_quiet(),
+            DriverAction::ReportDeath(death) => self.stage.tell(death),
+            DriverAction::Heal => self.heal(),
+            DriverAction::Quiet => self.stage.set_quiet(),
         }
     }
 
@@ -311,8 +311,8 @@ impl World {
 
     fn heal(&mut self) {
         self.stage.event("everything heals");
-        self.deeds.clear();
-        self.later(QUIET_MS, Deed::Quiet);
+        self.actions.clear();
+        self.later(QUIET_MS, DriverAction::Quiet);
         let machines = self.machines();
         for (at, a) in machines.iter().enumerate() {
             for b in &machines[at + 1..] {

@@ -25,7 +25,7 @@ pub enum Phase {
 
 /// The fault that is injected during a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Blow {
+pub enum MigrationFault {
     /// The primary of a side is killed.
     Kill(Side),
     /// The replica of a side is killed.
@@ -53,23 +53,23 @@ const PHASES: [Phase; 7] = [
     Phase::Freeing,
 ];
 
-const BLOWS: [Blow; 7] = [
-    Blow::Kill(Side::Source),
-    Blow::Kill(Side::Target),
-    Blow::KillReplica(Side::Target),
-    Blow::KillMetaLeader,
-    Blow::Cut(Side::Source),
-    Blow::Cut(Side::Target),
-    Blow::KillReplica(Side::Source),
+const FAULTS: [MigrationFault; 7] = [
+    MigrationFault::Kill(Side::Source),
+    MigrationFault::Kill(Side::Target),
+    MigrationFault::KillReplica(Side::Target),
+    MigrationFault::KillMetaLeader,
+    MigrationFault::Cut(Side::Source),
+    MigrationFault::Cut(Side::Target),
+    MigrationFault::KillReplica(Side::Source),
 ];
 
 /// The number of cells. This many consecutive runs cover each cell once.
-pub const CELLS: u64 = (PHASES.len() * BLOWS.len()) as u64;
+pub const CELLS: u64 = (PHASES.len() * FAULTS.len()) as u64;
 
 /// One fault in one phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cell {
-    pub blow: Blow,
+    pub blow: MigrationFault,
     pub phase: Phase,
 }
 
@@ -78,8 +78,8 @@ impl Cell {
     #[must_use]
     pub const fn of(run: u64) -> Self {
         let at = (run % CELLS) as usize;
-        let from_the_end = (at + at / BLOWS.len()) % PHASES.len();
-        Self { blow: BLOWS[at % BLOWS.len()], phase: PHASES[PHASES.len() - 1 - from_the_end] }
+        let from_the_end = (at + at / FAULTS.len()) % PHASES.len();
+        Self { blow: FAULTS[at % FAULTS.len()], phase: PHASES[PHASES.len() - 1 - from_the_end] }
     }
 }
 
@@ -110,7 +110,7 @@ pub fn table(hits: &[Hit]) -> String {
         format!("{name:<20}{}\n", cells.map(|cell| format!("{cell:>11}")).concat())
     };
     let head = line("moved/back/lost", PHASES.map(|phase| format!("{phase:?}")));
-    let rows = BLOWS.map(|blow| line(&format!("{blow:?}"), PHASES.map(|phase| said(Cell { blow, phase }))));
+    let rows = FAULTS.map(|blow| line(&format!("{blow:?}"), PHASES.map(|phase| said(Cell { blow, phase }))));
     let sum = |of: fn(&Hit) -> u64| hits.iter().map(of).sum::<u64>();
     let (runs, acknowledged, lost) = (hits.len(), sum(|hit| hit.acknowledged), sum(|hit| hit.lost));
     format!("{head}{}{runs} runs; of {acknowledged} acknowledged writes failovers cost {lost}", rows.concat())

@@ -3,7 +3,7 @@
 use crate::process::{Server, redis_server};
 use crate::wait::{LIMIT, try_until};
 use crate::wire::{Wire, tell};
-use capstan_proto::env::{Boot, Clock, RealClock};
+use capstan_proto::env::{BootInstant, Clock, RealClock};
 use capstan_proto::slot::{SLOTS, Slot};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -188,8 +188,8 @@ impl Writers {
 
     /// Since when the writer that has waited longest has had no acknowledgement.
     #[must_use]
-    pub fn waiting_since(&self) -> Boot {
-        Boot(
+    pub fn waiting_since(&self) -> BootInstant {
+        BootInstant(
             self.shared
                 .last_acknowledged
                 .iter()

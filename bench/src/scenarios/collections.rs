@@ -2,7 +2,7 @@
 
 use super::memory::at_rest;
 use super::ratios::{self, Cell, Plan};
-use crate::commands::{Keys, Shape, Verb};
+use crate::commands::{Keys, Shape, CommandKind};
 use crate::engine::Engine;
 use crate::report::Row;
 use crate::servers::{Kind, Server};
@@ -71,11 +71,11 @@ pub(crate) fn commands(
     for server in servers {
         Shape::ALL.into_iter().try_for_each(|shape| load(server, shape, keys))?;
     }
-    let verbs = [Verb::Hset, Verb::Hget, Verb::Lpush, Verb::Lpop, Verb::Sadd, Verb::Zadd, Verb::Incr];
+    let verbs = [CommandKind::Hset, CommandKind::Hget, CommandKind::Lpush, CommandKind::Lpop, CommandKind::Sadd, CommandKind::Zadd, CommandKind::Incr];
     let depths = [(1, 200_000, 0.9), (16, 1_000_000, 0.5), (64, 2_000_000, 0.35)];
     let cell = |verb, (pipeline, ops, bound): (usize, u64, f64)| {
         let ops = ((ops as f64 * scale) as u64).max(10_000);
-        Cell { verb, pipeline, ops, bound: Some(bound) }
+        Cell { command: verb, pipeline, ops, bound: Some(bound) }
     };
     // Depth after depth: what LPUSH has added is what LPOP then takes.
     let depths = depths.iter().filter(|(depth, ..)| pipeline.is_none_or(|only| *depth == only));

@@ -9,9 +9,9 @@
 
 use super::{VALUE_BYTES, no_errors};
 use crate::admin::Admin;
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::{Engine, now};
-use crate::paced::{self, Lasting, Sample, Source, Stream};
+use crate::paced::{self, StopCondition, Sample, Source, Stream};
 use crate::pairs::Pair;
 use crate::proc::Cpu;
 use crate::report::Row;
@@ -26,17 +26,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The hash tag whose lane is held.
-const HELD: &str = "{hh}";
+const HELD_TAG: &str = "{hh}";
 /// Hash tags in other lanes, assuming 64 lanes.
-const OTHERS: [&str; 8] = ["{aa}", "{ab}", "{ac}", "{ad}", "{ae}", "{af}", "{ag}", "{ah}"];
+const OTHER_TAGS: [&str; 8] = ["{aa}", "{ab}", "{ac}", "{ad}", "{ae}", "{af}", "{ag}", "{ah}"];
 /// Client connections per tag.
 const CONNECTIONS: usize = 6;
 /// Keys per tag.
 const KEYS: u64 = 10_000;
 /// Length of two strings that take about 80 ms to compare.
-const TEXT: usize = 11_000;
+const TEXT_BYTES: usize = 11_000;
 /// Interval between changes of the cluster state.
-const CHANGE_EVERY: Duration = Duration::from_millis(100);
+const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 /// The bound is 1.2 times the baseline's p99.9, plus this slack.
 const SLACK_US: f64 = 1000.0;
 
@@ -56,7 +56,7 @@ pub(crate) fn run(pair: &Pair, plan: Plan, say: &mut dyn FnMut(String)) -> io::R
     let mut admin = server.admin()?;
     admin.ok(&["CONFIG", "SET", "cluster-node-timeout", "3000"])?;
     for (name, text) in [("a", "ab"), ("b", "ba")] {
-        admin.ok(&["SET", &format!("{HELD}{name}"), &text.repeat(TEXT / 2)])?;
+        admin.ok(&["SET", &format!("{HELD_TAG}{name}"), &text.repeat(TEXT_BYTES / 2)])?;
     }
     // The quickest of several: the lane is held for no less than is asked.
     let once = (0..10).try_fold(Duration::MAX, |least, _| hold(server, 1).map(|took| took.min(least)))?;
@@ -97,8 +97,8 @@ fn hold(server: &Server, times: usize) -> io::Result<Duration> {
     let mut admin = server.admin()?;
     let since = now();
     admin.ok(&["MULTI"])?;
-    admin.call(&["SET", &format!("{HELD}x"), "1"])?;
-    let [a, b] = ["a", "b"].map(|name| format!("{HELD}{name}"));
+    admin.call(&["SET", &format!("{HELD_TAG}x"), "1"])?;
+    let [a, b] = ["a", "b"].map(|name| format!("{HELD_TAG}{name}"));
     for _ in 0..times {
         admin.call(&["LCS", &a, &b, "LEN"])?;
     }
@@ -131,7 +131,7 @@ pub(crate) fn burn(time: Duration) -> io::Result<()> {
     Ok(())
 }
 
-struct Felt {
+struct Measurement {
     latency: Latency,
     lasted: Duration,
     changes: u64,
@@ -143,18 +143,18 @@ fn load(
     plan: Plan,
     seed: usize,
     work: impl FnOnce() -> io::Result<Duration> + Send,
-) -> io::Result<Felt> {
-    let mut engine = Engine::connect(server.address, OTHERS.len() * CONNECTIONS)?;
+) -> io::Result<Measurement> {
+    let mut engine = Engine::connect(server.address, OTHER_TAGS.len() * CONNECTIONS)?;
     let stream = |(at, letters): (usize, &&str)| Stream {
         source: Source::Commands(Commands::new(
-            &[Verb::Set, Verb::Get],
+            &[CommandKind::Set, CommandKind::Get],
             letters,
-            Keys::random(KEYS, (seed * OTHERS.len() + at) as u64),
+            Keys::random(KEYS, (seed * OTHER_TAGS.len() + at) as u64),
             VALUE_BYTES,
         )),
         conns: at * CONNECTIONS..(at + 1) * CONNECTIONS,
         starts: Duration::ZERO,
-        rate: plan.rate / OTHERS.len() as f64,
+        rate: plan.rate / OTHER_TAGS.len() as f64,
         burst: 1,
         limit: u64::MAX,
     };
@@ -178,7 +178,7 @@ fn load(
             lasted
         });
         let samples =
-            paced::run(&mut engine, OTHERS.iter().enumerate().map(stream).collect(), Lasting::Until(&done));
+            paced::run(&mut engine, OTHER_TAGS.iter().enumerate().map(stream).collect(), StopCondition::Until(&done));
         done.store(true, Ordering::Release);
         for other in others {
             joined(other)?;
@@ -188,7 +188,7 @@ fn load(
     no_errors(server, &mut engine)?;
     let all: Vec<Sample> = samples.into_iter().flatten().collect();
     let latency = Latency::within(&all, 0..u64::MAX);
-    Ok(Felt { latency, lasted, changes: changes.into_inner() })
+    Ok(Measurement { latency, lasted, changes: changes.into_inner() })
 }
 
 pub(super) fn joined<T>(thread: std::thread::ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
@@ -202,7 +202,7 @@ fn change_settings(server: &Server, done: &AtomicBool, changes: &AtomicU64) -> i
     let mut admin = server.admin()?;
     let mut due = Duration::from_nanos(now());
     while !wait_until(due.saturating_sub(Duration::from_nanos(now())), || done.load(Ordering::Acquire)) {
-        due += CHANGE_EVERY;
+        due += CHANGE_INTERVAL;
         let value = if changes.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) { "no" } else { "yes" };
         admin.ok(&["CONFIG", "SET", "cluster-require-full-coverage", value])?;
     }
@@ -235,7 +235,7 @@ fn scan(server: &Server, done: &AtomicBool, _: &AtomicU64) -> io::Result<()> {
 
 /// Clients that wait in vain for an element of another lane, and those that leave while they watch or wait.
 fn wait_and_leave(server: &Server, done: &AtomicBool, _: &AtomicU64) -> io::Result<()> {
-    let queue = format!("{}queue", OTHERS[0]);
+    let queue = format!("{}queue", OTHER_TAGS[0]);
     while !wait_until(Duration::from_millis(20), || done.load(Ordering::Acquire)) {
         let mut admin = Admin::connect(server.address)?;
         admin.ok(&["WATCH", &queue])?;
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn the_others_keys_lie_in_other_lanes() {
         let lane = |tag: &str| Slot::of_key(tag.as_bytes()).index() % 64;
-        let held = lane(HELD);
-        assert!(OTHERS.iter().all(|tag| lane(tag) != held));
+        let held = lane(HELD_TAG);
+        assert!(OTHER_TAGS.iter().all(|tag| lane(tag) != held));
     }
 }

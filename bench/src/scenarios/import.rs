@@ -6,7 +6,7 @@
 
 use crate::report::Row;
 use crate::stats::median;
-use capstan_proto::env::{Boot, Clock, RealClock};
+use capstan_proto::env::{BootInstant, Clock, RealClock};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::process::{Process, redis_server};
 use capstan_tests::source::{RedisCluster, Writers, fill};
@@ -137,7 +137,7 @@ impl Bench<'_> {
         let output =
             import.child.stdout.take().ok_or_else(|| io::Error::other("the import has no output"))?;
         let mut lines = BufReader::new(output).lines().map_while(Result::ok);
-        let switch: Option<Boot> = lines.find(|line| line.starts_with("switch")).map(|_| RealClock.boot());
+        let switch: Option<BootInstant> = lines.find(|line| line.starts_with("switch")).map(|_| RealClock.boot());
         let switch = switch.ok_or_else(|| io::Error::other("the import ended without a cutover"))?;
         let pause = switch.since(writers.waiting_since());
         seconds_of(&mut self.command("compare", primaries[0], &target))?;

@@ -5,7 +5,7 @@
 //! when the process dies count as acknowledged.
 
 use super::{CONNECTIONS, VALUE_BYTES, present};
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::{Engine, now};
 use crate::pairs::Pair;
 use crate::process::kill_9;
@@ -22,7 +22,7 @@ use std::time::Duration;
 /// How long the load runs before the kill.
 const KILL_AFTER_MS: Range<u64> = 300..900;
 /// Timeout for a killed process's connections to close, which normally happens immediately.
-const CLOSED_MAX: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The parameters of the scenario.
 #[derive(Debug, Clone, Copy)]
@@ -104,7 +104,7 @@ fn one(kind: &Kind, pipeline: usize, after: Duration) -> io::Result<Loss> {
     let mut loss = Loss { acknowledged: 0, missing: 0, holes: 0 };
     let mut admin = pair.replica.admin()?;
     for connection in &acknowledged {
-        let there = present(&mut admin, LETTERS, connection)?;
+        let there = present(&mut admin, KEY_PREFIX, connection)?;
         let (missing, holes) = missing_and_holes(&there);
         loss.acknowledged += connection.len() as u64;
         loss.missing += missing;
@@ -123,7 +123,7 @@ fn missing_and_holes(there: &[bool]) -> (u64, u64) {
 fn load_and_kill(server: &Server, pipeline: usize, after: Duration) -> io::Result<Vec<Vec<u64>>> {
     let mut engine = Engine::connect(server.address, CONNECTIONS)?;
     let mut writes = Writes {
-        commands: Commands::new(&[Verb::Set], LETTERS, Keys::Sequence(0), VALUE_BYTES),
+        commands: Commands::new(&[CommandKind::Set], KEY_PREFIX, Keys::Sequence(0), VALUE_BYTES),
         next: 0,
         owed: vec![VecDeque::new(); CONNECTIONS],
         acknowledged: vec![Vec::new(); CONNECTIONS],
@@ -138,7 +138,7 @@ fn load_and_kill(server: &Server, pipeline: usize, after: Duration) -> io::Resul
             kill_9(server.pid)?;
             killed = true;
         }
-        let ready = engine.wait(Some(if killed { CLOSED_MAX } else { Duration::from_millis(1) }))?;
+        let ready = engine.wait(Some(if killed { CLOSE_TIMEOUT } else { Duration::from_millis(1) }))?;
         if killed && ready == 0 {
             return Err(io::Error::other(format!("{} is killed and keeps connections open", server.name)));
         }
@@ -167,7 +167,7 @@ fn load_and_kill(server: &Server, pipeline: usize, after: Duration) -> io::Resul
     }
 }
 
-const LETTERS: &str = "kil:";
+const KEY_PREFIX: &str = "kil:";
 
 /// Which keys were written on which connection, and which of them were acknowledged.
 struct Writes {

@@ -11,9 +11,9 @@ use std::time::Duration;
 /// The maximum ratio to Redis, at 1 and at 5 million keys.
 const BOUND: f64 = 0.55;
 /// Memory counts as stable when it is unchanged for this many polls, about 5 ms apart.
-const LOOKS: u32 = 100;
+const STABLE_POLLS: u32 = 100;
 /// How long to wait for memory to stabilise. A table may still be rehashing after the last insert.
-const REST_MAX: Duration = Duration::from_secs(30);
+const STABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Measures each count of keys on servers of its own.
 pub(crate) fn run(kinds: [&Kind; 2], counts: &[u64], say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
@@ -48,11 +48,11 @@ pub(crate) fn run(kinds: [&Kind; 2], counts: &[u64], say: &mut dyn FnMut(String)
 
 pub(crate) fn at_rest(server: &Server) -> io::Result<u64> {
     let (mut last, mut same) = (resident_bytes(server.pid)?, 0);
-    wait_until(REST_MAX, || {
+    wait_until(STABLE_TIMEOUT, || {
         let now = resident_bytes(server.pid).unwrap_or(0);
         same = if now.abs_diff(last) <= 4096 { same + 1 } else { 0 };
         last = now;
-        same >= LOOKS
+        same >= STABLE_POLLS
     });
     resident_bytes(server.pid)
 }

@@ -19,8 +19,8 @@ pub(crate) mod thousand;
 pub(crate) mod types;
 
 use crate::admin::Admin;
-use crate::commands::{Commands, Keys, Verb};
-use crate::engine::{Closed, Engine};
+use crate::commands::{Commands, Keys, CommandKind};
+use crate::engine::{ClosedLoopResult, Engine};
 use crate::servers::Server;
 use bytes::Bytes;
 use capstan_jepsen::resp::Value;
@@ -37,10 +37,10 @@ const CHUNK: usize = 500;
 pub(crate) fn load(server: &Server, letters: &str, count: u64, value_bytes: usize) -> io::Result<()> {
     let before = server.admin()?.keys()?;
     let mut engine = Engine::connect(server.address, 16)?;
-    let mut commands = Commands::new(&[Verb::Set], letters, Keys::Sequence(0), value_bytes);
+    let mut commands = Commands::new(&[CommandKind::Set], letters, Keys::Sequence(0), value_bytes);
     let pipeline = if value_bytes > 1024 { 8 } else { 64 };
     let closed = engine.closed(&mut commands, pipeline, count)?;
-    check(server, Verb::Set, &closed, value_bytes)?;
+    check(server, CommandKind::Set, &closed, value_bytes)?;
     let there = server.admin()?.keys()? - before;
     if there != count {
         return Err(io::Error::other(format!("{} holds {there} new keys after {count} SETs", server.name)));
@@ -49,15 +49,15 @@ pub(crate) fn load(server: &Server, letters: &str, count: u64, value_bytes: usiz
 }
 
 /// Every command was answered as it should be: a fast wrong answer is no result.
-pub(crate) fn check(server: &Server, verb: Verb, closed: &Closed, value_bytes: usize) -> io::Result<()> {
+pub(crate) fn check(server: &Server, verb: CommandKind, closed: &ClosedLoopResult, value_bytes: usize) -> io::Result<()> {
     let tally = &closed.tally;
     let right = match verb {
-        Verb::Set => tally.statuses == closed.ops,
-        Verb::Get => tally.bulks == closed.ops && tally.bulk_bytes == closed.ops * value_bytes as u64,
-        Verb::Hget => tally.bulks == closed.ops && tally.bulk_bytes == closed.ops * value_bytes as u64,
+        CommandKind::Set => tally.statuses == closed.ops,
+        CommandKind::Get => tally.bulks == closed.ops && tally.bulk_bytes == closed.ops * value_bytes as u64,
+        CommandKind::Hget => tally.bulks == closed.ops && tally.bulk_bytes == closed.ops * value_bytes as u64,
         // A list may have become empty before.
-        Verb::Lpop => tally.bulks + tally.nils == closed.ops && tally.bulks > closed.ops / 2,
-        Verb::Incr | Verb::Hset | Verb::Lpush | Verb::Sadd | Verb::Zadd | Verb::Evalsha | Verb::Publish => {
+        CommandKind::Lpop => tally.bulks + tally.nils == closed.ops && tally.bulks > closed.ops / 2,
+        CommandKind::Incr | CommandKind::Hset | CommandKind::Lpush | CommandKind::Sadd | CommandKind::Zadd | CommandKind::Evalsha | CommandKind::Publish => {
             tally.integers == closed.ops
         }
     };

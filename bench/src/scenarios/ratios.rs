@@ -3,8 +3,8 @@
 //! by 25% from one second to the next.
 
 use super::{CONNECTIONS, check, load};
-use crate::commands::{Commands, Keys, Verb};
-use crate::engine::{Closed, Engine, histogram};
+use crate::commands::{Commands, Keys, CommandKind};
+use crate::engine::{ClosedLoopResult, Engine, histogram};
 use crate::proc::{Cpu, load_average};
 use crate::report::{Row, short};
 use crate::servers::Server;
@@ -17,7 +17,7 @@ const SLICES: u64 = 8;
 /// One command at one pipeline depth, with its bound.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cell {
-    pub(crate) verb: Verb,
+    pub(crate) command: CommandKind,
     /// The pipeline depth.
     pub(crate) pipeline: usize,
     /// Number of commands per run.
@@ -59,9 +59,9 @@ impl Plan {
 fn both(cells: &[(usize, u64, f64)], scale: f64) -> Vec<Cell> {
     let cell = |verb, &(pipeline, ops, bound): &(usize, u64, f64)| {
         let ops = ((ops as f64 * scale) as u64).max(10_000);
-        Cell { verb, pipeline, ops, bound: Some(bound) }
+        Cell { command: verb, pipeline, ops, bound: Some(bound) }
     };
-    [Verb::Set, Verb::Get].iter().flat_map(|&verb| cells.iter().map(move |c| cell(verb, c))).collect()
+    [CommandKind::Set, CommandKind::Get].iter().flat_map(|&verb| cells.iter().map(move |c| cell(verb, c))).collect()
 }
 
 /// The results of one cell's runs on one server.
@@ -137,23 +137,23 @@ struct Run<'a> {
     commands: Commands,
     /// The server's CPU time at the start. All later CPU time counts, including that between slices.
     before: Cpu,
-    slices: Vec<Closed>,
+    slices: Vec<ClosedLoopResult>,
 }
 
 impl<'a> Run<'a> {
     fn warm(server: &'a Server, plan: &Plan, cell: Cell, seed: u64) -> io::Result<Self> {
         let (mut engine, value_bytes) = (Engine::connect(server.address, CONNECTIONS)?, plan.value_bytes);
         let mut commands =
-            Commands::new(&[cell.verb], cell.verb.letters(), Keys::random(plan.keys, seed), value_bytes);
+            Commands::new(&[cell.command], cell.command.letters(), Keys::random(plan.keys, seed), value_bytes);
         let warm = engine.closed(&mut commands, cell.pipeline, (cell.ops / 20).max(2_000))?;
-        check(server, cell.verb, &warm, value_bytes)?;
+        check(server, cell.command, &warm, value_bytes)?;
         let before = Cpu::of(server.pid)?;
         Ok(Self { server, cell, value_bytes, engine, commands, before, slices: Vec::new() })
     }
 
     fn slice(&mut self) -> io::Result<()> {
         let closed = self.engine.closed(&mut self.commands, self.cell.pipeline, self.cell.ops / SLICES)?;
-        check(self.server, self.cell.verb, &closed, self.value_bytes)?;
+        check(self.server, self.cell.command, &closed, self.value_bytes)?;
         self.slices.push(closed);
         Ok(())
     }
@@ -168,7 +168,7 @@ impl<'a> Run<'a> {
         }
         let (cpu_us, kops, latency) = (cpu as f64 / 1e3 / ops, ops / 1e3 / seconds, Latency::of(&latency));
         runs.push(cpu_us, kops, latency);
-        let (name, verb, pipeline) = (self.server.name, self.cell.verb.name(), self.cell.pipeline);
+        let (name, verb, pipeline) = (self.server.name, self.cell.command.name(), self.cell.pipeline);
         Ok(format!(
             "{name:<8} {verb} P{pipeline:<3} {} us CPU/op, {} kops/s, {latency}",
             short(cpu_us),
@@ -187,7 +187,7 @@ pub(crate) fn note(name: &str, runs: &Runs) -> String {
 
 fn row(plan: &Plan, cell: &Cell, [ours, theirs]: &[Runs; 2]) -> Row {
     Row {
-        name: format!("{} {} B pipeline {}", cell.verb.name(), plan.value_bytes, cell.pipeline),
+        name: format!("{} {} B pipeline {}", cell.command.name(), plan.value_bytes, cell.pipeline),
         unit: "us of server CPU an operation",
         result: paired_ratio(&ours.cpu_us, &theirs.cpu_us),
         bound: cell.bound,

@@ -3,7 +3,7 @@
 
 use super::ratios::{Cell, Runs, note};
 use super::{CONNECTIONS, VALUE_BYTES, check, load};
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::Engine;
 use crate::pairs::Pair;
 use crate::proc::{Cpu, load_average};
@@ -63,7 +63,7 @@ pub(crate) fn run(pairs: [&Pair; 2], plan: Plan, say: &mut dyn FnMut(String)) ->
     for round in 0..plan.rounds {
         for (&(pipeline, ops, bound, _), runs) in plan.depths.iter().zip(&mut runs) {
             let ops = ((ops as f64 * plan.scale) as u64).max(10_000);
-            let cell = Cell { verb: Verb::Set, pipeline, ops, bound: Some(bound) };
+            let cell = Cell { command: CommandKind::Set, pipeline, ops, bound: Some(bound) };
             for (pair, runs) in pairs.iter().zip(runs) {
                 let line = measure(pair, plan, cell, round as u64, runs)?;
                 say(format!("round {} load {:.1}: {line}", round + 1, load_average()));
@@ -80,16 +80,16 @@ pub(crate) fn run(pairs: [&Pair; 2], plan: Plan, say: &mut dyn FnMut(String)) ->
 fn measure(pair: &Pair, plan: Plan, cell: Cell, seed: u64, runs: &mut PairRuns) -> io::Result<String> {
     let server = &pair.primary;
     let mut engine = Engine::connect(server.address, CONNECTIONS)?;
-    let mut commands = Commands::new(&[cell.verb], "key:", Keys::random(plan.keys, seed), plan.value_bytes);
+    let mut commands = Commands::new(&[cell.command], "key:", Keys::random(plan.keys, seed), plan.value_bytes);
     let warm = engine.closed(&mut commands, cell.pipeline, (cell.ops / 20).max(2_000))?;
-    check(server, cell.verb, &warm, plan.value_bytes)?;
+    check(server, cell.command, &warm, plan.value_bytes)?;
     pair.level()?;
     let copies = server.admin()?.copies()?;
     let before = [Cpu::of(server.pid)?, Cpu::of(pair.replica.pid)?];
     let closed = engine.closed(&mut commands, cell.pipeline, cell.ops)?;
     pair.level()?;
     let after = [Cpu::of(server.pid)?, Cpu::of(pair.replica.pid)?];
-    check(server, cell.verb, &closed, plan.value_bytes)?;
+    check(server, cell.command, &closed, plan.value_bytes)?;
     if server.admin()?.copies()? != copies {
         return Err(io::Error::other(format!(
             "{}: the replica fell behind and was copied to anew",
@@ -105,7 +105,7 @@ fn measure(pair: &Pair, plan: Plan, cell: Cell, seed: u64, runs: &mut PairRuns) 
     Ok(format!(
         "{:<8} {} P{:<3} primary {} us, replica {} us CPU/op, {} kops/s, {latency}",
         server.name,
-        cell.verb.name(),
+        cell.command.name(),
         cell.pipeline,
         short(primary),
         short(replica),

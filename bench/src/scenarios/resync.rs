@@ -2,9 +2,9 @@
 //! the latency of the primary's clients meanwhile, and the primary's extra memory.
 
 use super::{CONNECTIONS, VALUE_BYTES, load, no_errors, present};
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::{Engine, now};
-use crate::paced::{self, Lasting, Source, Stream};
+use crate::paced::{self, StopCondition, Source, Stream};
 use crate::pairs::Pair;
 use crate::proc::family_bytes;
 use crate::report::Row;
@@ -15,12 +15,12 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const LETTERS: &str = "key:";
-const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+const KEY_PREFIX: &str = "key:";
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval for polling the replica.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for a full sync, which normally takes seconds.
-const WHOLE_MAX: Duration = Duration::from_secs(180);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(180);
 /// Maximum ratio of the primary's peak memory to its memory before the sync.
 const MEMORY_BOUND: f64 = 1.1;
 
@@ -39,7 +39,7 @@ pub(crate) struct Plan {
 
 /// The measurements of one full sync.
 #[derive(Debug, Clone, Copy)]
-struct Copied {
+struct SyncMeasurement {
     quiet: Latency,
     meanwhile: Latency,
     seconds: f64,
@@ -66,10 +66,10 @@ pub(crate) fn run(
     say: &mut dyn FnMut(String),
 ) -> io::Result<Vec<Row>> {
     for pair in &pairs {
-        load(&pair.primary, LETTERS, plan.keys, VALUE_BYTES)?;
+        load(&pair.primary, KEY_PREFIX, plan.keys, VALUE_BYTES)?;
         pair.level()?;
     }
-    let mut copies = <[Vec<Copied>; 2]>::default();
+    let mut copies = <[Vec<SyncMeasurement>; 2]>::default();
     for round in 0..plan.rounds {
         for (pair, copies) in pairs.iter_mut().zip(&mut copies) {
             let copied = one(pair, plan, round as u64)?;
@@ -95,9 +95,9 @@ pub(crate) fn run(
     Ok(rows(plan, &copies))
 }
 
-fn rows(plan: Plan, copies: &[Vec<Copied>; 2]) -> Vec<Row> {
+fn rows(plan: Plan, copies: &[Vec<SyncMeasurement>; 2]) -> Vec<Row> {
     let figures =
-        |pick: fn(&Copied) -> f64| copies.each_ref().map(|all| all.iter().map(pick).collect::<Vec<_>>());
+        |pick: fn(&SyncMeasurement) -> f64| copies.each_ref().map(|all| all.iter().map(pick).collect::<Vec<_>>());
     let worst = |all: &[f64]| all.iter().copied().fold(0.0, f64::max);
     let row = |what: &str, unit, [capstan, redis]: [Vec<f64>; 2], result, bound, notes| Row {
         name: what.to_owned(),
@@ -147,14 +147,14 @@ fn rows(plan: Plan, copies: &[Vec<Copied>; 2]) -> Vec<Row> {
     ]
 }
 
-fn one(pair: &mut Pair, plan: Plan, seed: u64) -> io::Result<Copied> {
+fn one(pair: &mut Pair, plan: Plan, seed: u64) -> io::Result<SyncMeasurement> {
     let source = pair.primary.clone();
     let mut engine = Engine::connect(source.address, CONNECTIONS)?;
     let clients = |seed| {
         vec![Stream {
             source: Source::Commands(Commands::new(
-                &[Verb::Get, Verb::Set],
-                LETTERS,
+                &[CommandKind::Get, CommandKind::Set],
+                KEY_PREFIX,
                 Keys::random(plan.keys, seed),
                 VALUE_BYTES,
             )),
@@ -166,7 +166,7 @@ fn one(pair: &mut Pair, plan: Plan, seed: u64) -> io::Result<Copied> {
         }]
     };
     let (quiet, before) =
-        with_peak(source.pid, || paced::run(&mut engine, clients(seed), Lasting::For(plan.quiet)))?;
+        with_peak(source.pid, || paced::run(&mut engine, clients(seed), StopCondition::After(plan.quiet)))?;
     no_errors(&source, &mut engine)?;
     let copies = source.admin()?.copies()?;
     let start = now();
@@ -178,7 +178,7 @@ fn one(pair: &mut Pair, plan: Plan, seed: u64) -> io::Result<Copied> {
                 done.store(true, Ordering::Release);
                 window
             });
-            let samples = paced::run(&mut engine, clients(seed + 1000), Lasting::Until(&done))?;
+            let samples = paced::run(&mut engine, clients(seed + 1000), StopCondition::Until(&done))?;
             Ok((joined(copying)?, samples))
         })
     })?;
@@ -190,13 +190,13 @@ fn one(pair: &mut Pair, plan: Plan, seed: u64) -> io::Result<Copied> {
     let mut replica = pair.replica.admin()?;
     replica.ok(&["READONLY"])?;
     let keys: Vec<u64> = (0..plan.keys).collect();
-    let missing = present(&mut replica, LETTERS, &keys)?.iter().filter(|there| !**there).count();
+    let missing = present(&mut replica, KEY_PREFIX, &keys)?.iter().filter(|there| !**there).count();
     if missing > 0 {
         return Err(io::Error::other(format!("{}: {missing} keys are missing in the copy", source.name)));
     }
     let seconds = Duration::from_nanos(window.end - window.start).as_secs_f64();
     let window = window.start - start..window.end - start;
-    Ok(Copied {
+    Ok(SyncMeasurement {
         quiet: Latency::within(&quiet[0], 0..u64::MAX),
         meanwhile: Latency::within(&samples[0], window),
         seconds,
@@ -214,13 +214,13 @@ fn copy(pair: &mut Pair, keys: u64) -> io::Result<Range<u64>> {
         if matches!(looked, Ok(true)) {
             return Ok(killed..time);
         }
-        if time > killed + WHOLE_MAX.as_nanos() as u64 {
+        if time > killed + SYNC_TIMEOUT.as_nanos() as u64 {
             return Err(io::Error::other(format!(
-                "{}: the replica is not whole after {WHOLE_MAX:?}: {looked:?}",
+                "{}: the replica is not whole after {SYNC_TIMEOUT:?}: {looked:?}",
                 pair.primary.name
             )));
         }
-        std::thread::park_timeout(LOOK_EVERY);
+        std::thread::park_timeout(POLL_INTERVAL);
     }
 }
 
@@ -232,7 +232,7 @@ pub(crate) fn with_peak<T>(pid: u32, work: impl FnOnce() -> io::Result<T>) -> io
             let mut peak = 0;
             loop {
                 // Once more after the end: what was done may have taken less than a pause.
-                let last = wait_until(SAMPLE_EVERY, || done.load(Ordering::Acquire));
+                let last = wait_until(MEMORY_SAMPLE_INTERVAL, || done.load(Ordering::Acquire));
                 peak = family_bytes(pid)?.max(peak);
                 if last {
                     return Ok(peak);

@@ -3,7 +3,7 @@
 
 use super::applications::cpu_row;
 use super::{CONNECTIONS, VALUE_BYTES, check, load};
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::Engine;
 use crate::proc::Cpu;
 use crate::report::Row;
@@ -108,7 +108,7 @@ impl Plan<'_> {
         bound: Option<f64>,
     ) -> io::Result<Vec<Row>> {
         let mut rows = Vec::new();
-        for verb in [Verb::Set, Verb::Get] {
+        for verb in [CommandKind::Set, CommandKind::Get] {
             for (pipeline, ops, with_tls) in DEPTHS {
                 let slice = ((ops as f64 * self.scale) as u64 / SLICES).max(1000);
                 let mut figures = vec![vec![0.0; self.rounds]; servers.len()];

@@ -7,7 +7,7 @@ use crate::engine::Engine;
 use crate::pairs::Pair;
 use crate::proc::Cpu;
 use crate::report::{Row, short};
-use crate::servers::{Configuration, Kind, READY_MAX};
+use crate::servers::{Configuration, Kind, READY_TIMEOUT};
 use crate::stats::{median, paired_ratio};
 use capstan_tests::wait::try_until;
 use capstan_tests::wire::info_field;
@@ -95,7 +95,7 @@ impl<'a> Side<'a> {
     fn enter_mode(&self) -> io::Result<()> {
         let Some(mode) = self.mode else { return Ok(()) };
         self.pair.set("write-safety", mode)?;
-        try_until(READY_MAX, "write-safety is not in force", || self.check_mode())
+        try_until(READY_TIMEOUT, "write-safety is not in force", || self.check_mode())
     }
 
     fn check_mode(&self) -> io::Result<()> {

@@ -2,9 +2,9 @@
 //! half of Redis' peak rate is compared with Redis' p99.9 when undisturbed.
 
 use super::{CONNECTIONS, VALUE_BYTES, load, no_errors};
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::Engine;
-use crate::paced::{self, Lasting, Sample, Source, Stream};
+use crate::paced::{self, StopCondition, Sample, Source, Stream};
 use crate::report::Row;
 use crate::servers::Server;
 use crate::stats::{Latency, median};
@@ -108,7 +108,7 @@ fn peak(server: &Server) -> io::Result<f64> {
 }
 
 fn probe_commands(seed: u64) -> Commands {
-    Commands::new(&[Verb::Get, Verb::Set], "prb:", Keys::random(PROBE_KEYS, seed), VALUE_BYTES)
+    Commands::new(&[CommandKind::Get, CommandKind::Set], "prb:", Keys::random(PROBE_KEYS, seed), VALUE_BYTES)
 }
 
 fn probes(rate: f64, seed: u64) -> Stream {
@@ -127,7 +127,7 @@ fn one_round(server: &Server, plan: &Plan, rate: f64, runs: &mut Runs) -> io::Re
     load(server, "prb:", PROBE_KEYS, VALUE_BYTES)?;
     let seed = runs.quiet.len() as u64;
     let mut engine = Engine::connect(server.address, CONNECTIONS + 2)?;
-    let samples = paced::run(&mut engine, vec![probes(rate, seed)], Lasting::For(plan.quiet))?;
+    let samples = paced::run(&mut engine, vec![probes(rate, seed)], StopCondition::After(plan.quiet))?;
     runs.quiet.push(Latency::within(&samples[0], 0..u64::MAX));
     if plan.phases.contains(&Phase::Growth) {
         runs.growth.push(grow(&mut engine, plan, rate, seed)?);
@@ -153,7 +153,7 @@ fn one_round(server: &Server, plan: &Plan, rate: f64, runs: &mut Runs) -> io::Re
 /// Two connections write new keys at a steady rate while the others go on.
 fn grow(engine: &mut Engine, plan: &Plan, rate: f64, seed: u64) -> io::Result<Latency> {
     let grower = Stream {
-        source: Source::Commands(Commands::new(&[Verb::Set], "key:", Keys::Sequence(0), VALUE_BYTES)),
+        source: Source::Commands(Commands::new(&[CommandKind::Set], "key:", Keys::Sequence(0), VALUE_BYTES)),
         conns: CONNECTIONS..CONNECTIONS + 2,
         starts: Duration::from_millis(500),
         rate: plan.growth_rate,
@@ -161,7 +161,7 @@ fn grow(engine: &mut Engine, plan: &Plan, rate: f64, seed: u64) -> io::Result<La
         limit: plan.keys,
     };
     let samples =
-        paced::run(engine, vec![probes(rate, seed), grower], Lasting::UntilDone { after: Duration::ZERO })?;
+        paced::run(engine, vec![probes(rate, seed), grower], StopCondition::UntilDone { after: Duration::ZERO })?;
     Ok(Latency::within(&samples[0], during(&samples[1], Duration::ZERO)))
 }
 
@@ -171,7 +171,7 @@ fn flush(engine: &mut Engine, rate: f64, seed: u64) -> io::Result<Latency> {
     encode_command(&["FLUSHALL"], &mut bytes);
     let conns = CONNECTIONS..CONNECTIONS + 1;
     let flush = Stream { source: Source::Fixed(bytes), conns, starts: MARGIN, rate: 1.0, burst: 1, limit: 1 };
-    let samples = paced::run(engine, vec![probes(rate, seed), flush], Lasting::UntilDone { after: MARGIN })?;
+    let samples = paced::run(engine, vec![probes(rate, seed), flush], StopCondition::UntilDone { after: MARGIN })?;
     Ok(Latency::within(&samples[0], during(&samples[1], MARGIN)))
 }
 

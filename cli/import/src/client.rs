@@ -4,7 +4,7 @@ use crate::connection::Connection;
 use crate::layout::{self, Layout, Route};
 use crate::resp::{self, Reply};
 use crate::{Endpoint, Error, Result, now};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::slot::Slot;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ pub(crate) struct Request {
     slot: Slot,
     command: Vec<u8>,
     /// The node that an ASK redirect has named.
-    asked: Option<String>,
+    ask_target: Option<String>,
 }
 
 impl Request {
     pub(crate) fn new(db: u8, key: &[u8], command: Vec<u8>) -> Self {
-        Self { db, slot: Slot::of_key(key), command, asked: None }
+        Self { db, slot: Slot::of_key(key), command, ask_target: None }
     }
 }
 
@@ -40,13 +40,13 @@ pub(crate) struct Pipeline {
 /// The backoff state of an operation that is being retried.
 #[derive(Default)]
 pub(crate) struct Retries {
-    first_failure: Option<Boot>,
+    first_failure: Option<BootInstant>,
 }
 
 impl Retries {
     /// Waits before the next attempt. Returns `error` instead if it is permanent, or if `timeout` has passed
     /// since the first failure.
-    pub(crate) async fn after(&mut self, error: Error, timeout: Duration) -> Result<()> {
+    pub(crate) async fn wait_or_fail(&mut self, error: Error, timeout: Duration) -> Result<()> {
         let Some(first) = self.first_failure else {
             self.first_failure = Some(now());
             return if let Error::Refused(_) = error { Err(error) } else { Ok(()) };
@@ -66,14 +66,14 @@ type Identity = (String, i64);
 /// A connection to one database of one node, reopened on demand. Each database has its own connection, so
 /// that no command can follow a failed SELECT.
 #[derive(Default)]
-struct Line {
+struct DbConnection {
     connection: Option<Connection>,
     identity: Option<Identity>,
     /// The run id of the server that the latest connection reached.
     run_id: String,
 }
 
-impl Line {
+impl DbConnection {
     async fn send(&mut self, endpoint: &Endpoint, route: &Route, pipeline: &Pipeline) -> Result<Vec<Reply>> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -88,7 +88,7 @@ impl Line {
         let Pipeline { address, db, .. } = pipeline;
         let mut connection = endpoint.connect(route).await?;
         let info = connection.call(&["INFO", "server"]).await?;
-        let info = accepted(info, "INFO", &connection.reader.label)?.text();
+        let info = check_reply(info, "INFO", &connection.reader.label)?.text();
         let run_id = resp::field(&info, "run_id").unwrap_or_default().to_owned();
         // Commands of the previous connection may still be in flight. Kill it, so that they cannot run after
         // newer ones.
@@ -103,7 +103,7 @@ impl Line {
                     endpoint.name
                 )));
             }
-            accepted(reply, "SELECT", &connection.reader.label)?;
+            check_reply(reply, "SELECT", &connection.reader.label)?;
         }
         // Without NO-TOUCH (Redis 7.2 and later), DUMP makes every key look recently used.
         optional(&mut connection, &["CLIENT", "NO-TOUCH", "ON"]).await?;
@@ -124,11 +124,11 @@ pub(crate) async fn optional(connection: &mut Connection, words: &[&str]) -> Res
 
 /// Turns a transient error reply into an error, and returns any other reply.
 pub(crate) fn unless_transient(reply: Reply, command: &str, server: &str) -> Result<Reply> {
-    if reply.is_transient() { accepted(reply, command, server) } else { Ok(reply) }
+    if reply.is_transient() { check_reply(reply, command, server) } else { Ok(reply) }
 }
 
 /// Converts an error reply to an `Error`, and returns any other reply.
-pub(crate) fn accepted(reply: Reply, command: &str, server: &str) -> Result<Reply> {
+pub(crate) fn check_reply(reply: Reply, command: &str, server: &str) -> Result<Reply> {
     let Reply::Error(why) = &reply else { return Ok(reply) };
     let advice = if why.starts_with("NOAUTH") {
         " Give its password with --source-password-file or --target-password-file."
@@ -144,10 +144,10 @@ pub(crate) struct Client {
     pub(crate) layout: Layout,
     pub(crate) is_cluster: bool,
     /// The node that reported the layout, which is asked first for the next one.
-    informant: String,
+    layout_source: String,
     /// Whether the cluster sends its clients to host names (`cluster-preferred-endpoint-type`).
     prefers_host_names: bool,
-    lines: HashMap<(String, u8), Line>,
+    connections: HashMap<(String, u8), DbConnection>,
 }
 
 impl Client {
@@ -158,9 +158,9 @@ impl Client {
             endpoint: Arc::new(endpoint.clone()),
             layout: Layout::single(seed),
             is_cluster: false,
-            informant: seed.clone(),
+            layout_source: seed.clone(),
             prefers_host_names: false,
-            lines: HashMap::new(),
+            connections: HashMap::new(),
         };
         match client.discover().await {
             Err(Error::Unavailable(_)) if endpoint.answers().await => client.retry(Self::discover).await?,
@@ -219,7 +219,7 @@ impl Client {
     /// Returns the run id of the process that last answered for `node` and `db`, or an empty string if it is
     /// unknown.
     pub(crate) fn run_id(&self, node: &str, db: u8) -> &str {
-        self.lines.get(&(node.to_owned(), db)).map_or("", |line| line.run_id.as_str())
+        self.connections.get(&(node.to_owned(), db)).map_or("", |line| line.run_id.as_str())
     }
 
     /// Learns the layout again, from the first node that answers.
@@ -227,8 +227,8 @@ impl Client {
         if !self.is_cluster {
             return Ok(());
         }
-        let mut candidates = vec![self.informant.clone()];
-        candidates.extend(self.layout.nodes.iter().filter(|node| **node != self.informant).cloned());
+        let mut candidates = vec![self.layout_source.clone()];
+        candidates.extend(self.layout.nodes.iter().filter(|node| **node != self.layout_source).cloned());
         let mut outcome = Ok(());
         for node in candidates {
             match self.ask(&node, 0, &["CLUSTER", "NODES"]).await {
@@ -236,7 +236,7 @@ impl Client {
                     let layout = Layout::parse(&reply.text(), &node, self.endpoint.tls.is_some());
                     // A node that was removed from its cluster knows no slots.
                     if !layout.serving().is_empty() || self.layout.nodes.len() == 1 {
-                        (self.layout, self.informant) = (layout, node);
+                        (self.layout, self.layout_source) = (layout, node);
                         return Ok(());
                     }
                     outcome = Err(Error::Unavailable(format!("{} knows no slots", self.label(&node))));
@@ -254,7 +254,7 @@ impl Client {
         let mut tasks = JoinSet::new();
         for (index, pipeline) in pipelines.into_iter().enumerate() {
             let place = (pipeline.address.clone(), pipeline.db);
-            let (mut line, endpoint) = (self.lines.remove(&place).unwrap_or_default(), self.endpoint.clone());
+            let (mut line, endpoint) = (self.connections.remove(&place).unwrap_or_default(), self.endpoint.clone());
             let route = self.route(&pipeline.address);
             tasks.spawn(async move {
                 let result = line.send(&endpoint, &route, &pipeline).await;
@@ -264,7 +264,7 @@ impl Client {
         while let Some(joined) = tasks.join_next().await {
             if let Ok((index, result, place, line)) = joined {
                 results[index] = result;
-                self.lines.insert(place, line);
+                self.connections.insert(place, line);
             }
         }
         results
@@ -289,7 +289,7 @@ impl Client {
 
     /// Sends one command to one node, without retries. An error reply is returned as an error.
     pub(crate) async fn ask(&mut self, node: &str, db: u8, words: &[&str]) -> Result<Reply> {
-        accepted(self.call(node, db, &resp::encode(words)).await?, words[0], &self.label(node))
+        check_reply(self.call(node, db, &resp::encode(words)).await?, words[0], &self.label(node))
     }
 
     /// Sends one command to every primary, without retries. An error reply is returned as an error.
@@ -299,13 +299,13 @@ impl Client {
         replies
             .into_iter()
             .zip(&nodes)
-            .map(|(reply, node)| accepted(reply?, words[0], &self.label(node)))
+            .map(|(reply, node)| check_reply(reply?, words[0], &self.label(node)))
             .collect()
     }
 
     /// Prepares another attempt after an error, or returns the error.
     pub(crate) async fn recover(&mut self, retries: &mut Retries, error: Error) -> Result<()> {
-        retries.after(error, self.endpoint.timeout).await?;
+        retries.wait_or_fail(error, self.endpoint.timeout).await?;
         match self.refresh().await {
             Ok(()) | Err(Error::Unavailable(_)) => Ok(()),
             Err(error @ Error::Refused(_)) => Err(error),
@@ -313,14 +313,14 @@ impl Client {
     }
 
     pub(crate) fn node_for(&self, slot: Slot) -> &str {
-        self.layout.owner(slot).unwrap_or(&self.informant)
+        self.layout.owner(slot).unwrap_or(&self.layout_source)
     }
 
     /// Sends each request once. Requests for the same key keep their order.
     pub(crate) async fn run_once(&mut self, requests: &[Request]) -> Vec<Result<Reply>> {
         let mut groups: HashMap<(&str, u8), Vec<usize>> = HashMap::new();
         for (index, request) in requests.iter().enumerate() {
-            let node = request.asked.as_deref().unwrap_or_else(|| self.node_for(request.slot));
+            let node = request.ask_target.as_deref().unwrap_or_else(|| self.node_for(request.slot));
             groups.entry((node, request.db)).or_default().push(index);
         }
         let (mut pipelines, mut members) = (Vec::new(), Vec::new());
@@ -329,7 +329,7 @@ impl Client {
                 Vec::with_capacity(indexes.iter().map(|index| requests[*index].command.len()).sum());
             let mut pipeline = Pipeline { address: address.to_owned(), db, commands, count: indexes.len() };
             for request in indexes.iter().map(|index| &requests[*index]) {
-                if request.asked.is_some() {
+                if request.ask_target.is_some() {
                     pipeline.commands.extend_from_slice(ASKING);
                     pipeline.count += 1;
                 }
@@ -342,7 +342,7 @@ impl Client {
         for (result, indexes) in self.exchange(pipelines).await.into_iter().zip(members) {
             let mut replies = result.map(Vec::into_iter);
             for index in indexes {
-                let skipped = usize::from(requests[index].asked.is_some());
+                let skipped = usize::from(requests[index].ask_target.is_some());
                 results[index] = match &mut replies {
                     Ok(replies) => Ok(replies.nth(skipped).unwrap_or(Reply::Nil)),
                     Err(error) => Err(error.clone()),
@@ -361,7 +361,7 @@ impl Client {
             let attempted = std::mem::take(&mut requests).into_iter().zip(std::mem::take(&mut places));
             let mut failure = None;
             for ((mut request, place), result) in attempted.zip(results) {
-                let asked = request.asked.take();
+                let asked = request.ask_target.take();
                 match result {
                     Ok(reply) if !reply.is_transient() => {
                         replies[place] = reply;
@@ -369,8 +369,8 @@ impl Client {
                     }
                     Ok(reply) => {
                         let node = asked.as_deref().unwrap_or_else(|| self.node_for(request.slot)).to_owned();
-                        request.asked = self.redirect(&reply, &node);
-                        failure = failure.or_else(|| accepted(reply, "a command", &self.label(&node)).err());
+                        request.ask_target = self.redirect(&reply, &node);
+                        failure = failure.or_else(|| check_reply(reply, "a command", &self.label(&node)).err());
                     }
                     Err(error @ Error::Refused(_)) => return Err(error),
                     Err(error) => failure = Some(error),
@@ -392,7 +392,7 @@ impl Client {
         match text.split(' ').collect::<Vec<_>>()[..] {
             ["ASK", _, address] => Some(layout::complete(address, node)),
             ["MOVED", ..] => {
-                node.clone_into(&mut self.informant);
+                node.clone_into(&mut self.layout_source);
                 None
             }
             _ => None,
@@ -407,6 +407,6 @@ impl Client {
         let requests = keys.map(|(db, key)| Request::new(db, key, resp::encode(&[&b"EXISTS"[..], key])));
         let replies = self.run(requests.collect()).await?;
         let label = format!("the {}", self.endpoint.name);
-        replies.into_iter().map(|reply| Ok(accepted(reply, "EXISTS", &label)? != Reply::Integer(0))).collect()
+        replies.into_iter().map(|reply| Ok(check_reply(reply, "EXISTS", &label)? != Reply::Integer(0))).collect()
     }
 }

@@ -101,7 +101,7 @@ impl Reader {
     }
 
     /// Reads at least one byte, and at most `limit` bytes.
-    pub(crate) async fn some(&mut self, limit: usize) -> Result<Bytes> {
+    pub(crate) async fn read_up_to(&mut self, limit: usize) -> Result<Bytes> {
         if self.decoder.buffered() == 0 {
             self.fill().await?;
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 const DEFAULT_PORT: u16 = 6379;
 /// The longest wait for a connection. A host that is down must not use up the whole timeout, because its
 /// replica may have taken over.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// An address as users write it: `HOST[:PORT]`, or `redis://[USER@]HOST[:PORT]`, or the same with `rediss`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl Endpoint {
             }
         };
         let with_tls = if self.tls.is_some() { " with TLS" } else { "" };
-        let stream = tokio::time::timeout(self.timeout.min(CONNECT_MAX), open)
+        let stream = tokio::time::timeout(self.timeout.min(CONNECT_TIMEOUT_MAX), open)
             .await
             .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
             .map_err(|why| Error::Unavailable(format!("cannot connect to {label}{with_tls}: {why}")))?;
@@ -98,7 +98,7 @@ impl Endpoint {
     /// Returns whether a server answers at the endpoint's own address, even if only with an error.
     pub(crate) async fn answers(&self) -> bool {
         let ping = async { self.dial(&self.address).await?.call(&["PING"]).await };
-        matches!(tokio::time::timeout(self.timeout.min(CONNECT_MAX), ping).await, Ok(Ok(_)))
+        matches!(tokio::time::timeout(self.timeout.min(CONNECT_TIMEOUT_MAX), ping).await, Ok(Ok(_)))
     }
 
     /// Connects to a node by `route`, and authenticates.

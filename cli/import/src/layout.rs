@@ -85,7 +85,7 @@ impl Layout {
     }
 
     /// Returns a primary's config epoch and its number of slots.
-    pub(crate) fn share(&self, node: &str) -> (u64, usize) {
+    pub(crate) fn epoch_and_slot_count(&self, node: &str) -> (u64, usize) {
         let Some(index) = self.primaries.iter().position(|it| it == node) else { return (0, 0) };
         (self.epochs[index], self.owners.iter().flatten().filter(|it| usize::from(**it) == index).count())
     }

@@ -21,7 +21,7 @@ mod walk;
 pub use endpoint::{Address, Endpoint};
 pub use selection::Selection;
 
-use capstan_proto::env::{Boot, Clock, RealClock};
+use capstan_proto::env::{BootInstant, Clock, RealClock};
 
 /// Why a job or one of its steps failed. No message contains a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -39,7 +39,7 @@ type Result<T> = std::result::Result<T, Error>;
 /// A long job. As a plain `async fn` it would be compiled in the caller's crate, with that crate's optimisation level.
 pub type Work<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + 'a>>;
 
-fn now() -> Boot {
+fn now() -> BootInstant {
     RealClock.boot()
 }
 

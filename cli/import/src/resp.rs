@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn maxclients_and_a_failed_fork_pass_and_a_refusal_does_not() {
+    fn maxclients_and_a_failed_fork_are_transient_errors() {
         for (text, is_transient) in [
             ("ERR max number of clients reached", true),
             ("ERR max number of clients + cluster connections reached", true),

@@ -3,7 +3,7 @@
 //! Redis counts unsent replies towards `maxmemory`, so a long pipeline of DUMPs can make it evict keys. The fetcher therefore asks
 //! for the sizes of the keys first, and splits its pipelines by them.
 
-use crate::client::{Client, Request, accepted};
+use crate::client::{Client, Request, check_reply};
 use crate::resp::{self, Reply};
 use crate::selection::{Key, Selection};
 use crate::{Result, unix_ms};
@@ -123,7 +123,7 @@ impl Fetcher {
         let (label, mut dumps) = (format!("the {}", client.endpoint.name), Vec::new());
         while let (Some(expiry), Some(payload)) = (replies.next(), replies.next()) {
             let (payload, expiry) =
-                (accepted(payload, "DUMP", &label)?, accepted(expiry, self.expiry_command, &label)?);
+                (check_reply(payload, "DUMP", &label)?, check_reply(expiry, self.expiry_command, &label)?);
             dumps.push(self.dump(&payload, &expiry));
         }
         Ok(dumps)

@@ -1,6 +1,6 @@
 //! SCAN over every database of every primary. It starts again if a node fails or slots change owner, since either can hide keys.
 
-use crate::client::{Client, Retries, accepted};
+use crate::client::{Client, Retries, check_reply};
 use crate::layout::Layout;
 use crate::resp;
 use crate::selection::{Key, Selection};
@@ -32,12 +32,12 @@ pub(crate) struct Walk {
 }
 
 /// Returns the primary, the database number and the key count for each selected database that has keys.
-pub(crate) async fn census(client: &mut Client, selection: &Selection) -> Result<Vec<(String, u8, u64)>> {
+pub(crate) async fn key_counts(client: &mut Client, selection: &Selection) -> Result<Vec<(String, u8, u64)>> {
     let (nodes, serving) = (client.layout.primaries.clone(), client.layout.serving());
     let replies = client.call_each(&nodes, 0, &resp::encode(&["INFO", "keyspace"])).await;
     let mut found = Vec::new();
     for (node, reply) in nodes.iter().zip(replies) {
-        let info = match reply.and_then(|reply| accepted(reply, "INFO", &client.label(node))) {
+        let info = match reply.and_then(|reply| check_reply(reply, "INFO", &client.label(node))) {
             Ok(reply) => reply.text(),
             Err(error) if serving.contains(node) => return Err(error),
             Err(_) => continue,
@@ -92,7 +92,7 @@ impl Walk {
             client.ask(&node, 0, &["SCAN", "0", "COUNT", "1"]).await?;
         }
         self.left =
-            census(client, &self.selection).await?.into_iter().map(|(node, db, _)| (node, db)).collect();
+            key_counts(client, &self.selection).await?.into_iter().map(|(node, db, _)| (node, db)).collect();
         (self.layout, self.cursor) = (Some(client.layout.clone()), "0".into());
         Ok(())
     }

@@ -7,7 +7,7 @@
 use super::client::Client;
 use super::health;
 use super::view::{Role, View};
-use crate::args::options::{Ask, WithKeys};
+use crate::args::options::{AdminOptions, WithKeys};
 use crate::output::{Ended, counted};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{NodeId, ShardId, Version};
@@ -15,10 +15,10 @@ use capstan_proto::level::Level;
 use capstan_proto::topology::NodeRow;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a newly started node to report its keys, and for a new cluster to reach its feature
 /// level.
-const START_LIMIT: Duration = Duration::from_secs(3);
+const STARTUP_WAIT: Duration = Duration::from_secs(3);
 
 /// Returns the number of keys on `node` that are not a copy of a shard. An error gives the reason that the
 /// number is not known yet.
@@ -36,7 +36,7 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     if row.dead {
         return unknown("is not running");
     }
-    if let Some(silent) = view.silent_for(node) {
+    if let Some(silent) = view.unreachable_for(node) {
         return unknown(&format!("has sent no heartbeat {silent}"));
     }
     let Some(report) = view.reports.get(&node).filter(|report| report.life == Some(row.incarnation)) else {
@@ -47,7 +47,7 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
         return unknown("is still loading its data");
     }
     // Keys of a shard or of slots that the node has just left are about to be freed.
-    let is_leaving = report.version < topology.version || row.shard.is_none() && report.whole_of.is_some();
+    let is_leaving = report.version < topology.version || row.shard.is_none() && report.synced_with.is_some();
     match report.health.keys {
         1.. if is_leaving => unknown("has not caught up with the cluster state"),
         keys => Ok(keys),
@@ -55,11 +55,11 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
 }
 
 /// Waits until the key counts of `nodes` are known, for at most `--timeout`. Returns the view that has them.
-pub(super) async fn known(
+pub(super) async fn wait_for_key_counts(
     client: &mut Client,
     mut view: View,
     nodes: &[NodeId],
-    ask: &Ask,
+    ask: &AdminOptions,
 ) -> Result<View, Ended> {
     let began = RealClock.boot();
     loop {
@@ -78,28 +78,28 @@ pub(super) async fn known(
                     "nothing was done: {why}, so it may hold keys. Try again when it is up, or raise --timeout"
                 )));
             }
-            None if waited >= START_LIMIT || !awaits_level() => return Ok(view),
-            Some(_) | None => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
+            None if waited >= STARTUP_WAIT || !awaits_level() => return Ok(view),
+            Some(_) | None => tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await,
         }
-        view = View::now(client).await?;
+        view = View::fetch(client).await?;
     }
 }
 
 /// Returns a view of the cluster once all running nodes without a shard have reported their key counts, or
 /// after `STARTUP_WAIT`.
 pub(super) async fn with_spares(client: &mut Client) -> Result<View, Ended> {
-    let until = RealClock.boot().after(START_LIMIT);
+    let until = RealClock.boot().after(STARTUP_WAIT);
     loop {
-        let view = View::now(client).await?;
+        let view = View::fetch(client).await?;
         if RealClock.boot() >= until || running_free(&view).all(|node| own_keys(&view, node).is_ok()) {
             return Ok(view);
         }
-        tokio::time::sleep(view.pause(LOOK_EVERY)).await;
+        tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await;
     }
 }
 
 /// Returns, for each running node without a shard that cannot be a spare, the reason.
-pub(super) fn no_spares(view: &View) -> impl Iterator<Item = String> {
+pub(super) fn unusable_spares(view: &View) -> impl Iterator<Item = String> {
     running_free(view)
         .filter_map(|node| must_be_empty(view, &[node]).err())
         .map(|why| format!("no spare: {why}"))
@@ -107,12 +107,12 @@ pub(super) fn no_spares(view: &View) -> impl Iterator<Item = String> {
 
 fn running_free(view: &View) -> impl Iterator<Item = NodeId> {
     let free = view.topology.nodes.values().filter(|row| row.shard.is_none() && !row.dead);
-    free.map(|row| row.id).filter(|node| view.silent_for(*node).is_none())
+    free.map(|row| row.id).filter(|node| view.unreachable_for(*node).is_none())
 }
 
 /// Fails for the first of `nodes` that has no shard and may have keys. For subcommands without `--with-keys`.
 pub(super) fn must_be_empty(view: &View, nodes: &[NodeId]) -> Result<(), String> {
-    free(view, nodes.iter().copied()).into_iter().try_for_each(|node| match own_keys(view, node)? {
+    unassigned(view, nodes.iter().copied()).into_iter().try_for_each(|node| match own_keys(view, node)? {
         0 => Ok(()),
         keys => Err(not_empty(view, node, keys)),
     })
@@ -141,7 +141,7 @@ pub(super) fn must_keep_keys(view: &View, node: NodeId) -> Result<(), String> {
 
 /// Describes what happens to a node's keys if it joins as `role`. Returns `None` if it has no keys, and an
 /// error if it may not join.
-pub(super) fn judge(view: &View, node: NodeId, role: Role, flag: WithKeys) -> Result<Option<String>, String> {
+pub(super) fn check_join(view: &View, node: NodeId, role: Role, flag: WithKeys) -> Result<Option<String>, String> {
     let keys = match own_keys(view, node)? {
         0 => return Ok(None),
         keys => counted(keys, "key"),
@@ -175,11 +175,11 @@ pub(super) async fn admit(
     view: View,
     (node, role): (NodeId, Role),
     flag: WithKeys,
-    ask: &Ask,
+    ask: &AdminOptions,
 ) -> Result<(View, Option<String>), Ended> {
-    let view = known(client, view, &[node], ask).await?;
+    let view = wait_for_key_counts(client, view, &[node], ask).await?;
     let flag = WithKeys { with_keys: flag.with_keys || view.topology.shards.is_empty() };
-    let note = judge(&view, node, role, flag).map_err(Ended::refused)?;
+    let note = check_join(&view, node, role, flag).map_err(Ended::refused)?;
     Ok((view, note))
 }
 
@@ -197,7 +197,7 @@ pub(super) fn must_have_copy(view: &View, shard: ShardId) -> Result<(), String> 
 }
 
 /// Returns the elements of `nodes` that have no shard.
-pub(super) fn free(view: &View, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+pub(super) fn unassigned(view: &View, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let is_free = |node: &NodeId| view.topology.nodes.get(node).is_some_and(|row| row.shard.is_none());
     nodes.into_iter().filter(is_free).collect()
 }
@@ -228,14 +228,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_is_empty_only_by_a_recent_heartbeat_of_this_incarnation_after_loading() {
+    fn key_count_needs_a_current_heartbeat_sent_after_loading() {
         assert_eq!(own_keys(&with(loaded(0)), NEW), Ok(0));
         assert_eq!(own_keys(&with(loaded(7)), NEW), Ok(7));
         for (report, why) in [
             (Report { version: Version::default(), ..loaded(0) }, "still loading"),
             (Report { life: Some(life(9)), ..loaded(0) }, "since its start"),
             (Report { heartbeat_age_ms: 4000, ..loaded(0) }, "no heartbeat for"),
-            (Report { whole_of: Some((SHARD, ShardEpoch(1))), ..loaded(7) }, "not caught up"),
+            (Report { synced_with: Some((SHARD, ShardEpoch(1))), ..loaded(7) }, "not caught up"),
         ] {
             let said = must_be_empty(&with(report), &[NEW]).expect_err(why);
             assert!(said.contains(why), "{said}");

@@ -31,7 +31,7 @@ pub(super) struct Change {
     pub(super) verb: Verb,
     pub(super) request_id: Option<RequestId>,
     /// A description of the change for the user.
-    pub(super) said: String,
+    pub(super) description: String,
     pub(super) json: bool,
 }
 
@@ -39,17 +39,17 @@ pub(super) struct Change {
 pub(super) async fn propose(client: &mut Client, change: Change) -> Result<Ended, Ended> {
     let request = request_id(change.request_id);
     let reply = client.propose(request, &author(), change.verb).await?;
-    let reply = in_words(client, reply).await;
-    answer(request, &reply, &change.said, change.json)
+    let reply = with_readable_names(client, reply).await;
+    print_reply(request, &reply, &change.description, change.json)
 }
 
 /// Prints the result of a dry run.
-pub(super) fn would(said: &str, json: bool) -> Ended {
+pub(super) fn print_dry_run(said: &str, json: bool) -> Ended {
     match json {
         true => output::json(&serde_json::json!({ "done": false, "said": said })),
         false => output::line(format!("would be done: {said}")),
     }
-    Ended::Well
+    Ended::Success
 }
 
 /// Proposes one step of a multi-step subcommand. A rejection is returned as an error, with ids replaced by
@@ -60,7 +60,7 @@ pub(crate) async fn ask(
     verb: Verb,
 ) -> Result<v1::ProposeReply, Ended> {
     let reply = client.propose(request_id(given), &author(), verb).await?;
-    let reply = in_words(client, reply).await;
+    let reply = with_readable_names(client, reply).await;
     if reply.done { Ok(reply) } else { Err(refused(&reply)) }
 }
 
@@ -69,16 +69,16 @@ fn refused(reply: &v1::ProposeReply) -> Ended {
 }
 
 /// Replaces the ids in a rejection with readable names. The meta group refers to shards and nodes only by id.
-pub(super) async fn in_words(client: &mut Client, mut reply: v1::ProposeReply) -> v1::ProposeReply {
+pub(super) async fn with_readable_names(client: &mut Client, mut reply: v1::ProposeReply) -> v1::ProposeReply {
     if !reply.done
-        && let Ok(view) = View::now(client).await
+        && let Ok(view) = View::fetch(client).await
     {
-        reply.rejected_why = names::in_words(&view, &reply.rejected_why);
+        reply.rejected_why = names::replace_ids(&view, &reply.rejected_why);
     }
     reply
 }
 
-pub(super) fn answer(
+pub(super) fn print_reply(
     request: RequestId,
     reply: &v1::ProposeReply,
     said: &str,
@@ -94,7 +94,7 @@ pub(super) fn answer(
     } else {
         output::line(line(&version, reply, said));
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 fn line(version: &str, reply: &v1::ProposeReply, said: &str) -> String {
@@ -132,7 +132,7 @@ mod tests {
     use crate::output::Code;
 
     #[test]
-    fn a_value_that_was_raised_to_its_floor_is_told_with_the_answer() {
+    fn output_notes_a_value_raised_to_its_minimum() {
         let note = "10 is out of bounds: set to 3000".to_owned();
         let reply = v1::ProposeReply { done: true, note, ..v1::ProposeReply::default() };
         let said = line("1.7", &reply, "cluster-node-timeout = 10");
@@ -146,8 +146,8 @@ mod tests {
             rejected_why: "slot 5 belongs to shard 1".into(),
             ..v1::ProposeReply::default()
         };
-        match answer(RequestId([1; 16]), &reply, "x", false) {
-            Err(Ended::Badly { code, message }) => {
+        match print_reply(RequestId([1; 16]), &reply, "x", false) {
+            Err(Ended::Failure { code, message }) => {
                 assert_eq!(code, Code::Refused);
                 assert!(message.contains("slot 5 belongs"), "{message}");
             }

@@ -37,7 +37,7 @@ pub(super) fn well() -> View {
         view.reports.insert(id, Report { life: Some(life(1)), ..Report::default() });
     }
     view.reports.entry(PRIMARY).or_default().lease_left_ms = 4000;
-    view.reports.entry(REPLICA).or_default().whole_of = Some((SHARD, ShardEpoch(1)));
+    view.reports.entry(REPLICA).or_default().synced_with = Some((SHARD, ShardEpoch(1)));
     view.topology.set(Row::Shard(ShardRow {
         id: SHARD,
         number: 1,

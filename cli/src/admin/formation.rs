@@ -6,12 +6,12 @@
 //! from a cluster whose slots an operator has placed. The latter is left alone.
 
 use super::admission;
-use super::plan::{self, Part, Step};
+use super::plan::{self, PlannedShard, Step};
 use super::view::{self, Role, View};
 use crate::args::options::WithKeys;
 use crate::output::counted;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::settings::UNFINISHED_CREATE;
@@ -30,7 +30,7 @@ pub(crate) enum Refusal {
 /// The planned shards, and what happens to the keys that their nodes have.
 #[derive(Debug)]
 pub(crate) struct Formation {
-    pub(super) parts: Vec<Part>,
+    pub(super) parts: Vec<PlannedShard>,
     /// Whether the first shard takes all slots, and the other shards get theirs from it by migration.
     pub(super) spreads: bool,
     /// The nodes that join with keys, each with a description of what happens to those keys.
@@ -45,12 +45,12 @@ impl Formation {
         flag: WithKeys,
     ) -> Result<Self, Refusal> {
         let mut with_keys = Vec::new();
-        for node in admission::free(view, rows.iter().map(|row| row.id)) {
+        for node in admission::unassigned(view, rows.iter().map(|row| row.id)) {
             let keys = admission::own_keys(view, node).map_err(Refusal::Keys)?;
             with_keys.extend((keys > 0).then_some((node, keys)));
         }
         if let ([(source, keys)], true) = (&with_keys[..], view.topology.shards.is_empty()) {
-            let parts = plan::plan(&led_by(rows, Some(*source)), replicas).map_err(Refusal::Count)?;
+            let parts = plan::plan(&with_first(rows, Some(*source)), replicas).map_err(Refusal::Count)?;
             admission::must_keep_keys(view, *source).map_err(Refusal::Keys)?;
             let then = match parts.len() {
                 1 => "",
@@ -62,12 +62,12 @@ impl Formation {
             return Ok(Self { parts, spreads: true, notes: vec![(*source, note)] });
         }
         let spreads = view.topology.setting_on(UNFINISHED_CREATE);
-        let parts = as_begun(view, rows, replicas, spreads).map_err(Refusal::Count)?;
+        let parts = resumed_plan(view, rows, replicas, spreads).map_err(Refusal::Count)?;
         let mut notes = Vec::new();
         for (node, _) in with_keys {
             let leads = parts.iter().any(|part| part.nodes.first() == Some(&node));
             let role = if leads { Role::Primary } else { Role::Replica };
-            let note = admission::judge(view, node, role, flag).map_err(Refusal::Keys)?;
+            let note = admission::check_join(view, node, role, flag).map_err(Refusal::Keys)?;
             notes.extend(note.map(|note| (node, note)));
         }
         Ok(Self { parts, spreads, notes })
@@ -106,8 +106,8 @@ impl Formation {
             let number = migration.target.and_then(|id| topology.shards.get(&id)).map_or(0, |row| row.number);
             return Step::Await(format!("keys are being copied to shard {number}: see `capstan migrations`"));
         }
-        let shard = |part: &Part| topology.shards.get(&topology.nodes.get(part.nodes.first()?)?.shard?);
-        let migration = |part: &Part| {
+        let shard = |part: &PlannedShard| topology.shards.get(&topology.nodes.get(part.nodes.first()?)?.shard?);
+        let migration = |part: &PlannedShard| {
             let (source, target) = (shard(self.parts.first()?)?.id, shard(part)?);
             let share = SlotRange { first: part.slots.first, last: part.slots.last };
             let slots =
@@ -115,9 +115,9 @@ impl Formation {
             let runs = slots.iter().map(|run| SlotRun { first: run.first, last: run.last, owner: None });
             let said = format!("slots {} move to shard {}", view::runs(&Vec::from_iter(runs)), target.number);
             let id = MigrationId { source, attempt: AttemptId(0) };
-            let wanted = Migration { id, target: Some(target.id), slots, way: Way::Copied };
+            let wanted = Migration { id, target: Some(target.id), slots, way: MigrationKind::Copied };
             (!wanted.slots.is_empty())
-                .then(|| Step::Propose { verb: Verb::BeginMigration((&wanted).into()), said })
+                .then(|| Step::Propose { verb: Verb::BeginMigration((&wanted).into()), summary: said })
         };
         let next = self.parts.iter().skip(1).find_map(migration);
         next.unwrap_or_else(|| mark("no", "every shard has its slots and their keys"))
@@ -126,19 +126,19 @@ impl Formation {
 
 fn mark(value: &str, said: &str) -> Step {
     let setting = v1::Setting { name: UNFINISHED_CREATE.to_owned(), value: value.to_owned() };
-    Step::Propose { verb: Verb::SetSetting(setting), said: said.to_owned() }
+    Step::Propose { verb: Verb::SetSetting(setting), summary: said.to_owned() }
 }
 
 /// Returns `rows` with the node `first` moved to the front, which makes it the primary of the plan's first
 /// shard.
-fn led_by<'v>(rows: &[&'v NodeRow], first: Option<NodeId>) -> Vec<&'v NodeRow> {
+fn with_first<'v>(rows: &[&'v NodeRow], first: Option<NodeId>) -> Vec<&'v NodeRow> {
     let mut rows = rows.to_vec();
     rows.sort_by_key(|row| Some(row.id) != first);
     rows
 }
 
 /// Returns a copy of `parts` in which the first part has all slots.
-fn widened(parts: &[Part]) -> Vec<Part> {
+fn widened(parts: &[PlannedShard]) -> Vec<PlannedShard> {
     let mut parts = parts.to_vec();
     if let (Some(first), Some(all)) = (parts.first_mut(), plan::slots(0, 1)) {
         first.slots = all;
@@ -148,14 +148,14 @@ fn widened(parts: &[Part]) -> Vec<Part> {
 
 /// Returns the plan that matches what an earlier run has done, or else the plan for the order given. If a
 /// node had keys in that run, it is now a member of the first shard.
-fn as_begun(view: &View, rows: &[&NodeRow], replicas: usize, spreads: bool) -> Result<Vec<Part>, String> {
+fn resumed_plan(view: &View, rows: &[&NodeRow], replicas: usize, spreads: bool) -> Result<Vec<PlannedShard>, String> {
     let as_named = plan::plan(rows, replicas)?;
     let first_shard = view.shards().into_iter().take(1);
     let members = first_shard.flat_map(|shard| [&shard.primary].into_iter().chain(&shard.replicas));
-    let mut plans: Vec<Vec<Part>> =
-        members.filter_map(|node| plan::plan(&led_by(rows, Some(*node)), replicas).ok()).collect();
+    let mut plans: Vec<Vec<PlannedShard>> =
+        members.filter_map(|node| plan::plan(&with_first(rows, Some(*node)), replicas).ok()).collect();
     plans.insert(if spreads { plans.len() } else { 0 }, as_named.clone());
-    let fits = |parts: &Vec<Part>| plan::fits(&if spreads { widened(parts) } else { parts.clone() }, view);
+    let fits = |parts: &Vec<PlannedShard>| plan::is_compatible(&if spreads { widened(parts) } else { parts.clone() }, view);
     Ok(plans.into_iter().find(fits).unwrap_or(as_named))
 }
 
@@ -163,7 +163,7 @@ fn as_begun(view: &View, rows: &[&NodeRow], replicas: usize, spreads: bool) -> R
 mod tests {
     use super::*;
     use crate::admin::admission::tests::loaded;
-    use crate::admin::plan::tests::{obey, registered};
+    use crate::admin::plan::tests::{apply_request, registered};
     use capstan_proto::ids::ShardEpoch;
     use capstan_proto::level::Level;
     use capstan_proto::topology::Row;
@@ -190,16 +190,16 @@ mod tests {
                     view.topology.set(Row::Slots(SlotRun { first, last, owner }));
                 }
             }
-            other => obey(view, &other),
+            other => apply_request(view, &other),
         }
         for (id, report) in &mut view.reports {
-            report.whole_of = view.topology.nodes[id].shard.map(|shard| (shard, ShardEpoch(1)));
+            report.synced_with = view.topology.nodes[id].shard.map(|shard| (shard, ShardEpoch(1)));
             report.lease_left_ms = 1;
         }
     }
 
     #[test]
-    fn the_node_with_keys_owns_every_slot_first_wherever_it_is_named_and_wherever_the_run_is_interrupted() {
+    fn node_with_keys_gets_all_slots_first_despite_order_or_interruption() {
         for place in 0..6 {
             let (mut view, ids) = started(&std::array::from_fn::<_, 6, _>(|at| u64::from(at == place) * 9));
             let first = formation(&view, &ids, false).expect("one node may have keys");
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn several_nodes_with_keys_need_the_flag_and_the_plan_says_what_becomes_of_each() {
+    fn several_nodes_with_keys_need_the_flag_and_each_gets_a_note() {
         let (mut view, ids) = started(&[5, 7]);
         assert!(
             matches!(formation(&view, &ids, false), Err(Refusal::Keys(why)) if why.contains("--with-keys"))

@@ -2,7 +2,7 @@
 
 use super::finding::Finding;
 use super::in_sync;
-use super::view::{self, DISK_HANGS_MS, View};
+use super::view::{self, DISK_STALL_MS, View};
 use crate::output;
 use capstan_meta::planner::{disks, validity};
 use capstan_proto::rpc::v1;
@@ -12,20 +12,20 @@ use capstan_proto::topology::{NodeRow, ShardRow};
 
 /// Slot counts, by what is known about the lease of each slot's primary.
 #[derive(Default)]
-pub(super) struct Served {
+pub(super) struct ServedSlots {
     /// Slots whose primary holds a lease.
-    pub(super) now: usize,
+    pub(super) confirmed: usize,
     /// Slots whose primary has not reported to a new meta leader yet. It may still serve under a lease from
     /// the previous leader.
-    pub(super) perhaps: usize,
+    pub(super) unconfirmed: usize,
 }
 
 /// Returns the number of served slots and the cluster's current problems.
-pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Finding>) {
-    let mut findings = of_meta(members);
-    let mut served = Served::default();
+pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (ServedSlots, Vec<Finding>) {
+    let mut findings = meta_findings(members);
+    let mut served = ServedSlots::default();
     for shard in view.shards() {
-        of_shard(view, shard, members.quorum, (&mut served, &mut findings));
+        assess_shard(view, shard, members.quorum, (&mut served, &mut findings));
     }
     let ownerless = view.unassigned_slots();
     if ownerless > 0 && !view.topology.nodes.is_empty() {
@@ -37,12 +37,12 @@ pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Fin
     }
     for (node, report) in &view.reports {
         let hangs_ms = report.health.disk_ms;
-        if hangs_ms >= DISK_HANGS_MS {
+        if hangs_ms >= DISK_STALL_MS {
             let (address, hangs) = (view.address(*node), output::duration(hangs_ms));
             let what = format!("node {address}: its disk has been stalled for {hangs}");
             findings.push(Finding::new("disk-hangs", address, what));
         }
-        findings.extend(view.topology.nodes.get(node).and_then(|row| of_disk(view, row)));
+        findings.extend(view.topology.nodes.get(node).and_then(|row| disk_finding(view, row)));
     }
     findings.extend(unfinished_restore(view));
     (served, findings)
@@ -50,17 +50,17 @@ pub(super) fn wrong(view: &View, members: &v1::MembersReply) -> (Served, Vec<Fin
 
 /// Returns the WAL status reported by the node's current incarnation, or `None` if the node is dead or
 /// unreachable.
-fn disk<'v>(view: &'v View, row: &NodeRow) -> Option<&'v v1::DiskLog> {
-    let is_heard = !row.dead && view.silent_for(row.id).is_none();
-    view.reports.get(&row.id).filter(|report| is_heard && report.life == Some(row.incarnation))?.disk.as_ref()
+fn wal_status<'v>(view: &'v View, row: &NodeRow) -> Option<&'v v1::DiskLog> {
+    let is_reachable = !row.dead && view.unreachable_for(row.id).is_none();
+    view.reports.get(&row.id).filter(|report| is_reachable && report.life == Some(row.incarnation))?.disk.as_ref()
 }
 
-pub(super) fn of_disk(view: &View, row: &NodeRow) -> Option<Finding> {
+pub(super) fn disk_finding(view: &View, row: &NodeRow) -> Option<Finding> {
     let address = view.address(row.id);
     if let Some(why) = view.unreadable(row.id).filter(|_| !view.is_lost(row)) {
         return Some(Finding::new("unreadable", &address, format!("node {address} cannot start: {why}")));
     }
-    let disk = disk(view, row)?;
+    let disk = wal_status(view, row)?;
     if disk.loading {
         return Some(Finding::new(
             "loading",
@@ -76,37 +76,37 @@ pub(super) fn of_disk(view: &View, row: &NodeRow) -> Option<Finding> {
 }
 
 /// Returns whether the node reports a WAL that belongs to its shard.
-fn has_log(view: &View, row: &NodeRow) -> bool {
-    disk(view, row).zip(row.shard).is_some_and(|(disk, shard)| disk.shard == shard.0[..])
+fn has_shard_wal(view: &View, row: &NodeRow) -> bool {
+    wal_status(view, row).zip(row.shard).is_some_and(|(disk, shard)| disk.shard == shard.0[..])
 }
 
 /// Returns whether the node's current incarnation is reachable and has finished loading from disk.
-fn has_shown(view: &View, row: &NodeRow) -> bool {
+fn has_loaded(view: &View, row: &NodeRow) -> bool {
     let report = view.reports.get(&row.id).filter(|report| report.life == Some(row.incarnation));
     !row.dead
-        && view.silent_for(row.id).is_none()
+        && view.unreachable_for(row.id).is_none()
         && report.is_some_and(|report| report.disk.as_ref().is_none_or(|disk| !disk.loading))
 }
 
 /// Returns whether the shard has no copy left: every holder was declared lost, or has reported that it has no
 /// data (rule `wait-for-holders`).
 pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
-    disks::has_no_copy(&view.topology, shard, Rules::ALL, |row| has_shown(view, row) && !has_log(view, row))
+    disks::has_no_copy(&view.topology, shard, Rules::ALL, |row| has_loaded(view, row) && !has_shard_wal(view, row))
 }
 
 /// Returns advice for a shard without a primary: which nodes it waits for, and how to end the wait.
-fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
+fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
     if has_no_copy(view, shard) {
         return Some(
             "every copy is lost: `capstan repair` brings its slots back into service, empty".to_owned(),
         );
     }
     let holders = disks::holders(&view.topology, shard);
-    let is_away = |row: &&NodeRow| row.dead || view.silent_for(row.id).is_some();
+    let is_away = |row: &&NodeRow| row.dead || view.unreachable_for(row.id).is_some();
     let away: Vec<String> = holders.into_iter().filter(is_away).map(|row| view.address(row.id)).collect();
     let (names, number) = (away.join(", "), shard.number);
     let mut advice = match away[..] {
-        [] => return in_sync::awaited(view, shard),
+        [] => return in_sync::waiting_advice(view, shard),
         [_] => format!(
             "it waits for {names}, whose disk may have newer data: start that node, or run `capstan lost {names}` if it \
              is gone for good"
@@ -117,13 +117,13 @@ fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
         ),
     };
     let mut members = [&shard.primary].into_iter().chain(&shard.replicas);
-    if members.any(|id| view.topology.nodes.get(id).is_some_and(|row| has_shown(view, row))) {
+    if members.any(|id| view.topology.nodes.get(id).is_some_and(|row| has_loaded(view, row))) {
         advice += &format!("; `capstan failover {number} --force` promotes the best running copy");
     }
     Some(advice)
 }
 
-fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
+fn meta_findings(members: &v1::MembersReply) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !members.quorum {
         let what = "the meta group has no quorum: the cluster state cannot change, and primaries stop serving when their leases expire";
@@ -135,7 +135,7 @@ fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
         if !reachable {
             let what = format!("meta server {id} at {address} is unreachable");
             findings.push(Finding::new("meta-silent", address, what));
-        } else if *disk_hangs_ms >= DISK_HANGS_MS {
+        } else if *disk_hangs_ms >= DISK_STALL_MS {
             let hangs = output::duration(*disk_hangs_ms);
             let what = format!("meta server {id} at {address}: its disk has been stalled for {hangs}");
             findings.push(Finding::new("disk-hangs", address, what));
@@ -151,22 +151,22 @@ fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
 }
 
 /// Adds the shard's slots to `served` if they are served, and its problems to `findings`.
-fn of_shard(
+fn assess_shard(
     view: &View,
     shard: &ShardRow,
     quorum: bool,
-    (served, findings): (&mut Served, &mut Vec<Finding>),
+    (served, findings): (&mut ServedSlots, &mut Vec<Finding>),
 ) {
     let (slots, number) = (view::count(&view.topology.runs_of(shard.id)), shard.number);
     if view.holds_lease(shard.primary) {
-        served.now += slots;
+        served.confirmed += slots;
     } else if view.leader_is_new && !view.reports.contains_key(&shard.primary) {
-        served.perhaps += slots;
+        served.unconfirmed += slots;
     } else if slots > 0 && quorum {
         let (primary, why) = (view.address(shard.primary), why_no_lease(view, shard));
         let what = format!("shard {number}: its primary {primary} holds no lease ({why})");
         findings
-            .push(Finding::new("not-served", number, what).advise(awaited(view, shard).unwrap_or_default()));
+            .push(Finding::new("not-served", number, what).advise(waiting_advice(view, shard).unwrap_or_default()));
     }
     let replicas: Vec<&NodeRow> =
         shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
@@ -177,20 +177,20 @@ fn of_shard(
     }
     // Without a quorum there are no current heartbeats to judge replicas by.
     let known = replicas.into_iter().filter(|row| quorum && !view.is_lost(row));
-    findings.extend(known.filter_map(|row| of_replica(view, row)));
-    findings.extend(in_sync::wrong(view, shard));
+    findings.extend(known.filter_map(|row| replica_finding(view, row)));
+    findings.extend(in_sync::finding(view, shard));
 }
 
-fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
+fn replica_finding(view: &View, row: &NodeRow) -> Option<Finding> {
     let replica = view.address(row.id);
     let lost = format!("if its host is gone for good, run `capstan lost {replica}`");
     let found = |kind, what| Some(Finding::new(kind, &replica, what));
-    match view.silent_for(row.id) {
+    match view.unreachable_for(row.id) {
         _ if view.unreadable(row.id).is_some() => None,
         _ if row.dead => found("dead", format!("node {replica} is dead")).map(|found| found.advise(lost)),
         Some(silent) => found("silent", format!("replica {replica} has been unreachable {silent}"))
             .map(|found| found.advise(lost)),
-        None if !row.whole && has_log(view, row) => found(
+        None if !row.whole && has_shard_wal(view, row) => found(
             "no-copy",
             format!(
                 "replica {replica} has loaded its data from disk, but has not caught up with a primary since"
@@ -221,7 +221,7 @@ fn of_replica(view: &View, row: &NodeRow) -> Option<Finding> {
                 "replica {replica} is disconnected from its primary and misses writes: it will not be promoted automatically"
             ),
         ),
-        None if !view.is_whole(row) => found(
+        None if !view.is_synced(row) => found(
             "behind",
             format!(
                 "replica {replica} has not caught up with its primary yet: a failover now would lose what it lacks"
@@ -250,11 +250,11 @@ fn why_no_lease(view: &View, shard: &ShardRow) -> String {
     if primary.dead {
         return "its process has exited".to_owned();
     }
-    if let Some(silent) = view.silent_for(primary.id) {
+    if let Some(silent) = view.unreachable_for(primary.id) {
         return format!("unreachable {silent}");
     }
     if primary.incarnation != shard.incarnation {
-        let why = match disk(view, primary) {
+        let why = match wal_status(view, primary) {
             Some(disk) if disk.loading => "it is loading its data from disk",
             Some(disk) if !disk.shard.is_empty() => {
                 "it has restarted, and another member may have newer data"

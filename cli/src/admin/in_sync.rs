@@ -25,26 +25,26 @@ pub(super) fn refusal(topology: &Topology, own: Option<WriteSafety>, replicas: u
 }
 
 /// Builds the request that sets the shard's `write-safety` override, or clears it if `own` is `None`.
-pub(super) fn set_own(shard: ShardId, own: Option<WriteSafety>) -> Verb {
+pub(super) fn set_override(shard: ShardId, own: Option<WriteSafety>) -> Verb {
     let value = own.map(WriteSafety::name).unwrap_or_default().to_owned();
     Verb::SetSetting(v1::Setting { name: WriteSafety::setting_of(shard), value })
 }
 
 /// Counts the shard's replicas that are neither dead nor unreachable.
-pub(super) fn living_replicas(view: &View, shard: &ShardRow) -> usize {
+pub(super) fn running_replicas(view: &View, shard: &ShardRow) -> usize {
     let rows = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
-    rows.filter(|row| !row.dead && view.silent_for(row.id).is_none()).count()
+    rows.filter(|row| !row.dead && view.unreachable_for(row.id).is_none()).count()
 }
 
 /// Returns why the shard would refuse writes with one running replica fewer, or `None` if it would accept
 /// them or has no slots.
 pub(super) fn refusal_without_one(view: &View, shard: &ShardRow) -> Option<String> {
-    let left = living_replicas(view, shard).saturating_sub(1);
+    let left = running_replicas(view, shard).saturating_sub(1);
     refusal(&view.topology, shard.safety.own, left).filter(|_| !view.topology.runs_of(shard.id).is_empty())
 }
 
 /// Returns the replicas in the in-sync set that still run the incarnation recorded in the set.
-fn running<'a>(view: &'a View, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+fn running_members<'a>(view: &'a View, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
     let row = |id| view.topology.nodes.get(id).filter(|row| !row.dead);
     let is_member = |row: &&NodeRow| shard.safety.in_sync.incarnation_of(row.id) == Some(row.incarnation);
     shard.replicas.iter().filter_map(row).filter(is_member)
@@ -55,7 +55,7 @@ pub(super) fn summary(view: &View) -> Option<String> {
     let strict: Vec<&ShardRow> =
         view.shards().into_iter().filter(|shard| view.topology.is_strict(shard)).collect();
     let min = view.topology.min_in_sync(strict.first()?);
-    let members: usize = strict.iter().map(|shard| running(view, shard).count()).sum();
+    let members: usize = strict.iter().map(|shard| running_members(view, shard).count()).sum();
     let replicas: usize = strict.iter().map(|shard| shard.replicas.len()).sum();
     let (count, all) = (strict.len(), view.topology.shards.len());
     Some(format!(
@@ -66,7 +66,7 @@ pub(super) fn summary(view: &View) -> Option<String> {
 /// Returns why the shard currently refuses writes, or `None` if it accepts them or is not being served.
 pub(super) fn refusal_now(view: &View, shard: &ShardRow) -> Option<String> {
     let topology = &view.topology;
-    let (members, min) = (running(view, shard).count() as u64, topology.min_in_sync(shard));
+    let (members, min) = (running_members(view, shard).count() as u64, topology.min_in_sync(shard));
     let is_served = view.holds_lease(shard.primary) && view::count(&topology.runs_of(shard.id)) > 0;
     (topology.is_strict(shard) && is_served && members < min).then(|| {
         format!("refuses writes: it has {} in sync, and min-in-sync is {min}", counted(members, "replica"))
@@ -75,13 +75,13 @@ pub(super) fn refusal_now(view: &View, shard: &ShardRow) -> Option<String> {
 
 /// Returns a finding if a strict shard is being served but has too few replicas in its in-sync set, or has a
 /// replica outside the set.
-pub(super) fn wrong(view: &View, shard: &ShardRow) -> Option<Finding> {
+pub(super) fn finding(view: &View, shard: &ShardRow) -> Option<Finding> {
     let (topology, number) = (&view.topology, shard.number);
     if !topology.is_strict(shard) || !view.holds_lease(shard.primary) {
         return None;
     }
     if let Some(refusal) = refusal_now(view, shard) {
-        let (what, members) = (format!("shard {number} {refusal}"), running(view, shard).count());
+        let (what, members) = (format!("shard {number} {refusal}"), running_members(view, shard).count());
         let advice = format!(
             "bring a replica back, add one with `capstan add-node HOST:PORT --shard {number}`, or accept fewer copies with \
              `capstan settings set min-in-sync {members}`"
@@ -89,7 +89,7 @@ pub(super) fn wrong(view: &View, shard: &ShardRow) -> Option<Finding> {
         return Some(Finding::new("too-few-in-sync", number, what).advise(advice));
     }
     let is_outside =
-        |row: &&NodeRow| !view.is_lost(row) && running(view, shard).all(|member| member.id != row.id);
+        |row: &&NodeRow| !view.is_lost(row) && running_members(view, shard).all(|member| member.id != row.id);
     let outside = shard.replicas.iter().filter_map(|id| topology.nodes.get(id)).filter(is_outside);
     let names: Vec<String> = outside.map(|row| view.address(row.id)).collect();
     let what =
@@ -99,7 +99,7 @@ pub(super) fn wrong(view: &View, shard: &ShardRow) -> Option<Finding> {
 
 /// Returns advice for a strict shard that has no primary although all its holders are back. Returns `None` if
 /// the in-sync set excludes no node.
-pub(super) fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
+pub(super) fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
     let members: Vec<String> =
         in_sync::members(&view.topology, shard).map(|row| view.address(row.id)).collect();
     (view.topology.is_strict(shard) && members.len() <= shard.replicas.len()).then(|| {
@@ -120,9 +120,9 @@ mod tests {
     use capstan_proto::topology::Row;
 
     #[test]
-    fn a_strict_shard_says_when_it_refuses_writes_and_when_a_replica_cannot_take_over() {
+    fn strict_shard_reports_refused_writes_and_unpromotable_replicas() {
         let mut view = well();
-        let kind = |view: &View| wrong(view, &view.topology.shards[&SHARD]).map(|found| found.kind);
+        let kind = |view: &View| finding(view, &view.topology.shards[&SHARD]).map(|found| found.kind);
         assert_eq!((kind(&view), summary(&view)), (None, None));
         let safety = &mut view.topology.shards.get_mut(&SHARD).expect("there").safety;
         safety.own = Some(WriteSafety::Strict);

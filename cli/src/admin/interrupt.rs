@@ -10,16 +10,16 @@ use crate::output::{self, Code, Ended};
 use capstan_proto::env::UnixMs;
 
 /// Returns the result to report if `command` is interrupted. `now` is the time at which it started.
-pub(super) fn left_behind(command: &AdminCommand, now: UnixMs) -> Ended {
-    let goes_on = match command {
-        AdminCommand::Monitoring(Monitoring::Status(args)) if args.watch => return Ended::Well,
-        AdminCommand::Monitoring(Monitoring::History(args)) if args.follow => return Ended::Well,
+pub(super) fn result_if_interrupted(command: &AdminCommand, now: UnixMs) -> Ended {
+    let consequence = match command {
+        AdminCommand::Monitoring(Monitoring::Status(args)) if args.watch => return Ended::Success,
+        AdminCommand::Monitoring(Monitoring::History(args)) if args.follow => return Ended::Success,
         AdminCommand::Monitoring(_)
         | AdminCommand::Maintenance(Maintenance::Outcome(_))
         | AdminCommand::Recovery(Recovery::Verify(_) | Recovery::Inspect(_) | Recovery::Aside(_)) => {
-            return Ended::Said { code: Code::Interrupted as u8 };
+            return Ended::Reported { code: Code::Interrupted as u8 };
         }
-        AdminCommand::Scaling(Scaling::Migrations(args)) if args.watch => return Ended::Well,
+        AdminCommand::Scaling(Scaling::Migrations(args)) if args.watch => return Ended::Success,
         AdminCommand::Scaling(Scaling::MoveSlots(_) | Scaling::Migrations(_)) => {
             "a migration that has started continues; `capstan migrations` shows it, and `--cancel` cancels it"
         }
@@ -62,5 +62,5 @@ pub(super) fn left_behind(command: &AdminCommand, now: UnixMs) -> Ended {
             BackupCommand::List { .. } | BackupCommand::Verify { .. } => "nothing was changed",
         },
     };
-    Ended::Badly { code: Code::Interrupted, message: format!("interrupted: {goes_on}") }
+    Ended::Failure { code: Code::Interrupted, message: format!("interrupted: {consequence}") }
 }

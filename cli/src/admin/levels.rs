@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_cluster_is_told_from_one_that_is_being_upgraded() {
+    fn new_cluster_is_distinguished_from_an_upgrading_one() {
         let heard = |level| {
             let last = Some(v1::HeartbeatRequest { level, ..Default::default() });
             Levels { reports: vec![v1::NodeReport { last, ..Default::default() }], ..Levels::default() }

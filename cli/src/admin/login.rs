@@ -1,13 +1,13 @@
 //! How an admin subcommand logs in to the meta group: with a token, else with the cluster secret, else with its certificate.
 
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::output::Ended;
 use crate::{secret, tls};
 use capstan_io::tls::Connector;
 use capstan_proto::access::Token;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
-use capstan_proto::rpc::login::{self, TokenWay};
+use capstan_proto::rpc::login::{self, TokenTransport};
 use capstan_proto::rpc::transport::{self, BadAddress};
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
@@ -20,13 +20,13 @@ use tonic::{Request, Status};
 /// The environment variable that holds the token. There is no flag for it, because flags are visible in the
 /// process list.
 const TOKEN_VARIABLE: &str = "CAPSTAN_TOKEN";
-const TOKEN_FILE_MAX: u64 = 4096;
+const TOKEN_FILE_BYTES_MAX: u64 = 4096;
 
 /// The credential presented to a meta server.
 pub(super) enum Login {
     /// The cluster secret. It may be unset, for servers that run without one.
     Secret(Secret),
-    Token(Token, TokenWay),
+    Token(Token, TokenTransport),
     Certificate(Connector),
 }
 
@@ -45,7 +45,7 @@ impl Interceptor for Bearer {
 
 impl Login {
     /// Returns the `Env` with its TLS credentials, and the login selected by flags and environment variables.
-    pub(super) fn of(ask: &Ask) -> Result<(Env, Self), Ended> {
+    pub(super) fn of(ask: &AdminOptions) -> Result<(Env, Self), Ended> {
         if let Some(token) = token(ask)? {
             let (env, way) = tls::for_token(ask)?;
             return Ok((env, Self::Token(token, way)));
@@ -58,7 +58,7 @@ impl Login {
 
     /// Returns the login for a subcommand that uses peer ports, which accept only the cluster secret. A token
     /// is ignored, because its role could hide ACL users from a backup.
-    pub(super) fn for_peer_ports(ask: &Ask) -> Result<(Env, Self), Ended> {
+    pub(super) fn for_peer_ports(ask: &AdminOptions) -> Result<(Env, Self), Ended> {
         let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
         if !secret.is_set() && token(ask)?.is_some() {
             return Err(needs_secret());
@@ -87,7 +87,7 @@ impl Login {
 
     /// Returns the TLS connector of a token login, for connecting to the client ports of data nodes.
     pub(super) fn connector(&self) -> Option<Connector> {
-        let Self::Token(_, TokenWay::Tls(tls) | TokenWay::TlsOrLoopback(tls)) = self else { return None };
+        let Self::Token(_, TokenTransport::Tls(tls) | TokenTransport::TlsOrLoopback(tls)) = self else { return None };
         Some(tls.clone())
     }
 }
@@ -101,7 +101,7 @@ pub(super) fn needs_secret() -> Ended {
 
 /// Reads the token from `--token-file` or the environment. Errors never include the text that was read, which
 /// may be another secret.
-fn token(ask: &Ask) -> Result<Option<Token>, Ended> {
+fn token(ask: &AdminOptions) -> Result<Option<Token>, Ended> {
     let (text, source) = match ask.token_file.as_deref().filter(|path| !path.as_os_str().is_empty()) {
         Some(path) if path.to_str().and_then(Token::from_text).is_some() => {
             return Err(Ended::usage("--token-file takes the name of a file, not the token"));
@@ -125,6 +125,6 @@ fn read(path: &Path) -> std::io::Result<String> {
     if about.is_file() && about.permissions().mode() & 0o077 != 0 {
         tracing::warn!(path = %path.display(), "the token file can be read by others: chmod 600 it");
     }
-    file.take(TOKEN_FILE_MAX).read_to_string(&mut text)?;
+    file.take(TOKEN_FILE_BYTES_MAX).read_to_string(&mut text)?;
     Ok(text)
 }

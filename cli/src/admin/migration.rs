@@ -4,7 +4,7 @@ use super::client::Client;
 use super::view::View;
 use crate::output::{self, Ended};
 use capstan_proto::ids::ShardId;
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
 use serde::Serialize;
@@ -43,16 +43,16 @@ impl MigrationProgress {
         };
         let wire = v1::MigrationId::from(&migration.id);
         let taken = report(migration.target)
-            .and_then(|report| report.taken_in.iter().find(|taken| taken.id.as_ref() == Some(&wire)));
+            .and_then(|report| report.imports.iter().find(|taken| taken.id.as_ref() == Some(&wire)));
         let taken = taken.cloned().unwrap_or_default();
         let source = report(Some(migration.id.source));
         let let_go =
-            source.is_some_and(|source| source.let_go.iter().any(|let_go| let_go.id.as_ref() == Some(&wire)));
+            source.is_some_and(|source| source.stopped_serving.iter().any(|let_go| let_go.id.as_ref() == Some(&wire)));
         let phase = match (migration.way, let_go) {
             (_, true) => "changes hands",
-            (Way::Copied, false) if taken.waits => "waits for its turn",
-            (Way::Copied, false) => "is copied",
-            (Way::Emptied | Way::Left, false) => "is let go",
+            (MigrationKind::Copied, false) if taken.waits => "waits for its turn",
+            (MigrationKind::Copied, false) => "is copied",
+            (MigrationKind::Emptied | MigrationKind::Left, false) => "is let go",
         };
         Self {
             name: name(view, migration.id),
@@ -60,14 +60,14 @@ impl MigrationProgress {
             to: migration.target.map(number),
             slots: migration.slots.iter().map(SlotRange::count).sum(),
             phase,
-            ..Self::counted(taken)
+            ..Self::from_counters(taken)
         }
     }
 
     /// Derives rates and percentage from the target's counters. The copy time of small keys depends on their
     /// number and that of large keys on their size, so key count and bytes each make up half of the
     /// percentage.
-    fn counted(taken: v1::TakenIn) -> Self {
+    fn from_counters(taken: v1::TakenIn) -> Self {
         let half = |done: u64, all: u64| (done.min(all).saturating_mul(500)).checked_div(all).unwrap_or(0);
         let permille = half(taken.keys, taken.keys_expected) + half(taken.bytes, taken.bytes_expected);
         let pace = |done: u64| done.saturating_mul(1000).checked_div(taken.took_ms);
@@ -168,11 +168,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pace_and_time_left_follow_from_one_look() {
+    fn rate_and_time_left_are_derived_from_one_report() {
         let progress = |taken| MigrationProgress {
             slots: 1000,
             phase: "is copied",
-            ..MigrationProgress::counted(taken)
+            ..MigrationProgress::from_counters(taken)
         };
         assert_eq!(progress(v1::TakenIn::default()).line(), "is copying");
         let later = progress(v1::TakenIn {

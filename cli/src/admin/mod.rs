@@ -40,7 +40,7 @@ pub(crate) fn run(command: AdminCommand) -> Ended {
         Ok(runtime) => runtime,
         Err(why) => return Ended::refused(format!("cannot start the async runtime: {why}")),
     };
-    let interrupted = interrupt::left_behind(&command, Env::real().clock.wall());
+    let interrupted = interrupt::result_if_interrupted(&command, Env::real().clock.wall());
     let ended = runtime.block_on(async {
         tokio::select! {
             biased;

@@ -23,31 +23,31 @@ const SHARD_DIGITS_MAX: usize = 5;
 /// Resolves `text` to a node: an id, an id prefix, `host:port`, or `:port` if that is unique. If several
 /// nodes match, the one that is not dead wins, because a replacement often reuses a lost node's address.
 pub(crate) fn node(view: &View, text: &str) -> Result<NodeId, String> {
-    node_that(view, text, |node| !node.dead)
+    node_preferring(view, text, |node| !node.dead)
 }
 
 /// Like [`node`], but if several nodes match, prefers the one that can join a shard.
 pub(crate) fn free_node(view: &View, text: &str) -> Result<NodeId, String> {
-    node_that(view, text, |node| !node.dead && node.shard.is_none())
+    node_preferring(view, text, |node| !node.dead && node.shard.is_none())
 }
 
 /// Like [`node`], but if several nodes match, prefers the one that is unreachable.
 pub(crate) fn unreachable_node(view: &View, text: &str) -> Result<NodeId, String> {
-    node_that(view, text, |node| !node.dead && view.silent_for(node.id).is_some())
+    node_preferring(view, text, |node| !node.dead && view.unreachable_for(node.id).is_some())
 }
 
-fn node_that(view: &View, text: &str, rather: impl Fn(&NodeRow) -> bool) -> Result<NodeId, String> {
-    let fits = |node: &&NodeRow| {
+fn node_preferring(view: &View, text: &str, is_preferred: impl Fn(&NodeRow) -> bool) -> Result<NodeId, String> {
+    let is_match = |node: &&NodeRow| {
         let at = address(&node.addresses);
         let by_id = text.len() >= PREFIX_MIN && node.id.to_string().starts_with(&text.to_ascii_lowercase());
         by_id || is_at(node, text) || text.starts_with(':') && at.ends_with(text)
     };
-    let found: Vec<&NodeRow> = view.topology.nodes.values().filter(fits).collect();
+    let found: Vec<&NodeRow> = view.topology.nodes.values().filter(is_match).collect();
     let found = if found.is_empty() { resolve::nodes_at(view, text) } else { found };
-    let better: Vec<&NodeRow> = found.iter().copied().filter(|node| rather(node)).collect();
+    let better: Vec<&NodeRow> = found.iter().copied().filter(|node| is_preferred(node)).collect();
     let found = if better.len() == 1 { better } else { found };
     let found: Vec<NodeId> = found.iter().map(|node| node.id).collect();
-    only(&found, "node", text, |id| told_apart(view, id))
+    only(&found, "node", text, |id| describe_node(view, id))
 }
 
 /// Resolves `text` to all running nodes on a host if it is a host without a port, and otherwise to one node,
@@ -82,18 +82,18 @@ pub(crate) fn is_at(node: &NodeRow, text: &str) -> bool {
 }
 
 /// Describes a node by id, role and state, to distinguish it from others at the same address.
-fn told_apart(view: &View, id: NodeId) -> String {
+fn describe_node(view: &View, id: NodeId) -> String {
     let Some(row) = view.topology.nodes.get(&id) else { return short(id) };
     let part = match view.shard_number(row) {
         Some(shard) => format!("{} of shard {shard}", view.role(row).name()),
         None => "without a shard".to_owned(),
     };
-    let heard = match view.silent_for(id) {
+    let state = match view.unreachable_for(id) {
         _ if row.dead => ", dead".to_owned(),
         Some(silent) => format!(", unreachable {silent}"),
         None => String::new(),
     };
-    format!("{} ({}, {part}{heard})", short(id), address(&row.addresses))
+    format!("{} ({}, {part}{state})", short(id), address(&row.addresses))
 }
 
 /// Resolves `text` to a shard: a number, an id or an id prefix.
@@ -121,39 +121,39 @@ fn only<T: Copy>(found: &[T], what: &str, text: &str, show: impl Fn(T) -> String
 
 /// Replaces the ids in a message from the meta group with readable names: shard numbers, node addresses and
 /// incarnation counters. An unknown id is shortened to a prefix.
-pub(crate) fn in_words(view: &View, text: &str) -> String {
-    let mut said = String::with_capacity(text.len());
+pub(crate) fn replace_ids(view: &View, text: &str) -> String {
+    let mut result = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
         let (before, from) = rest.split_at(at);
         let end = from.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(from.len());
         let (word, after) = from.split_at(end);
-        said.push_str(before);
+        result.push_str(before);
         rest = after;
         let is_id = word.bytes().all(|digit| digit.is_ascii_hexdigit());
         match (is_id, word.len()) {
             (true, ID_DIGITS) => {
                 let name = name(view, word);
                 // Collapse "shard 3 (ID)" to "shard 3".
-                match said.strip_suffix(&format!("{name} (")).zip(rest.strip_prefix(')')) {
-                    Some((begin, after)) => (said, rest) = (format!("{begin}{name}"), after),
-                    None => said.push_str(&name),
+                match result.strip_suffix(&format!("{name} (")).zip(rest.strip_prefix(')')) {
+                    Some((begin, after)) => (result, rest) = (format!("{begin}{name}"), after),
+                    None => result.push_str(&name),
                 }
             }
-            (true, TOKEN_DIGITS) if said.ends_with('/') => drop(said.pop()),
-            (true, TOKEN_DIGITS) => said.push_str(&short(word)),
+            (true, TOKEN_DIGITS) if result.ends_with('/') => drop(result.pop()),
+            (true, TOKEN_DIGITS) => result.push_str(&short(word)),
             // The history stores "life", the older term for an incarnation.
             (_, _)
                 if word == "life"
                     && before.trim().is_empty()
                     && !after.starts_with(['.', '@', ':', '-', '_']) =>
             {
-                said.push_str("incarnation")
+                result.push_str("incarnation")
             }
-            (_, _) => said.push_str(word),
+            (_, _) => result.push_str(word),
         }
     }
-    said + rest
+    result + rest
 }
 
 /// Returns the display name of the shard or node with this id.
@@ -234,14 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_fits_two_is_refused_with_what_tells_them_apart() {
+    fn ambiguous_name_is_refused_with_a_list_of_matches() {
         let error = node(&with_a_twin(false), ":7000").expect_err("two");
         assert!(error.contains("more than one") && error.contains("abababab (127.0.0.1:7000"), "{error}");
         assert!(error.contains("without a shard") && !error.contains(&"ab".repeat(5)), "{error}");
     }
 
     #[test]
-    fn a_host_without_a_port_means_every_living_node_there() {
+    fn host_without_a_port_matches_all_its_running_nodes() {
         assert_eq!(nodes(&view(), "127.0.0.1").map(|all| all.len()), Ok(2));
         assert_eq!(nodes(&view(), "127.0.0.1:7000"), Ok(vec![NodeId([0xab; 20])]));
         assert_eq!(
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_was_a_lost_node_s_means_the_living_one() {
+    fn reused_address_resolves_to_the_running_node() {
         assert_eq!(node(&with_a_twin(true), ":7000"), Ok(NodeId([0xab; 20])));
         let mut view = with_a_twin(false);
         view.topology.nodes.get_mut(&NodeId([0xab; 20])).expect("there").shard = Some(ShardId([0xab; 20]));
@@ -272,20 +272,20 @@ mod tests {
     }
 
     #[test]
-    fn ids_in_a_refusal_become_what_people_call_them() {
+    fn ids_in_a_refusal_are_replaced_with_names() {
         let (shard, node, nobody) = ("ab".repeat(20), "ac".repeat(20), "ad".repeat(20));
         let mut view = view();
         // Only in this test view do a node and a shard share an id.
         view.topology.shards.remove(&ShardId([0xac; 20]));
         let text = format!("shard {shard} is busy, node {node}: wait; {nobody} is a stranger");
         let said = "shard 1 is busy, node 127.0.0.1:17000: wait; adadadad is a stranger";
-        assert_eq!(in_words(&view, &text), said);
+        assert_eq!(replace_ids(&view, &text), said);
         let text = format!("founded shard 1 ({shard}) in life 2/{}, deadbeef", "12".repeat(16));
-        assert_eq!(in_words(&view, &text), "founded shard 1 in incarnation 2, deadbeef");
+        assert_eq!(replace_ids(&view, &text), "founded shard 1 in incarnation 2, deadbeef");
     }
 
     #[test]
-    fn slots_are_read_alone_or_as_a_run_and_nothing_else_is() {
+    fn only_single_slots_and_ranges_are_parsed() {
         let run = slots("0-5460").expect("a run");
         assert_eq!((run.first.number(), run.last.number()), (0, 5460));
         assert_eq!(slots("77").map(|run| run.first), slots("77-77").map(|run| run.last));

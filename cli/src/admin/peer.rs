@@ -4,7 +4,7 @@
 
 use super::client::Client;
 use super::view::{View, address};
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::output::Ended;
 use crate::secret;
 use capstan_node::backup::wire::{Greeting, Link};
@@ -16,13 +16,13 @@ use capstan_proto::topology::{Addresses, ShardRow};
 use std::io;
 use std::time::Duration;
 
-pub(super) use capstan_node::backup::account::Account;
+pub(super) use capstan_node::backup::account::AdoptionReport;
 pub(super) use capstan_node::backup::stamps::{LogRecord, Stamp, each_record};
-pub(super) use capstan_node::backup::wire::{self, Present, Reply, Request, Sum};
+pub(super) use capstan_node::backup::wire::{self, ExistingKeys, Reply, Request, SlotChecksum};
 pub(super) use capstan_node::config::PEER_PORT_OFFSET;
 pub(super) use capstan_node::log::Frame;
 
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection to one data node.
 pub(super) struct Peer {
@@ -41,7 +41,7 @@ fn failed(name: &str) -> impl Fn(io::Error) -> Ended {
 
 impl Peer {
     /// Connects to the peer port in `addresses`, without checking which node listens there.
-    pub(super) async fn at(ask: &Ask, addresses: &Addresses) -> Result<Self, Ended> {
+    pub(super) async fn at(ask: &AdminOptions, addresses: &Addresses) -> Result<Self, Ended> {
         let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
         let (name, port) = (address(addresses), addresses.peer_port);
         let opened = Link::open(
@@ -55,15 +55,15 @@ impl Peer {
     }
 
     /// Connects to `node`, and fails if a different node or a node of another meta group answers.
-    pub(super) async fn of(ask: &Ask, view: &View, node: NodeId) -> Result<Self, Ended> {
+    pub(super) async fn of(ask: &AdminOptions, view: &View, node: NodeId) -> Result<Self, Ended> {
         let gone = || Ended::refused(format!("{} is now a different node", view.address(node)));
         let peer = Self::at(ask, &view.topology.nodes.get(&node).ok_or_else(gone)?.addresses).await?;
         let Greeting { node: there, group, .. } = peer.greeting;
         ((there, group) == (node, view.topology.group)).then_some(peer).ok_or_else(gone)
     }
 
-    pub(super) async fn ask(&mut self, request: &Request, load: &[u8]) -> Result<(), Ended> {
-        self.link.ask(request, load).await.map_err(failed(&self.name))
+    pub(super) async fn send(&mut self, request: &Request, load: &[u8]) -> Result<(), Ended> {
+        self.link.send_request(request, load).await.map_err(failed(&self.name))
     }
 
     pub(super) async fn reply(&mut self) -> Result<Reply, Ended> {
@@ -71,15 +71,15 @@ impl Peer {
     }
 
     pub(super) async fn call(&mut self, request: &Request) -> Result<Reply, Ended> {
-        self.ask(request, &[]).await?;
+        self.send(request, &[]).await?;
         self.reply().await
     }
 }
 
 /// Sends `request` to all `peers` before waiting for any reply, and returns the replies in order.
-pub(super) async fn round(peers: &mut [Peer], request: &Request) -> Result<Vec<Reply>, Ended> {
+pub(super) async fn call_all(peers: &mut [Peer], request: &Request) -> Result<Vec<Reply>, Ended> {
     for peer in &mut *peers {
-        peer.ask(request, &[]).await?;
+        peer.send(request, &[]).await?;
     }
     let mut replies = Vec::new();
     for peer in peers {
@@ -94,7 +94,7 @@ pub(super) fn owners(view: &View) -> Vec<&ShardRow> {
 }
 
 /// Connects to the primary of every shard that owns slots, in the order of `owners`.
-pub(super) async fn primaries(ask: &Ask, view: &View) -> Result<Vec<Peer>, Ended> {
+pub(super) async fn primaries(ask: &AdminOptions, view: &View) -> Result<Vec<Peer>, Ended> {
     let mut all = Vec::new();
     for shard in owners(view) {
         all.push(Peer::of(ask, view, shard.primary).await?);
@@ -104,25 +104,25 @@ pub(super) async fn primaries(ask: &Ask, view: &View) -> Result<Vec<Peer>, Ended
 
 /// Waits until no slot is migrating or open, and every shard with slots is served by a primary that has the
 /// current cluster state. Returns that state.
-pub(super) async fn at_rest(client: &mut Client, ask: &Ask) -> Result<View, Ended> {
+pub(super) async fn wait_until_stable(client: &mut Client, ask: &AdminOptions) -> Result<View, Ended> {
     let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
     loop {
-        let view = View::now(client).await?;
+        let view = View::fetch(client).await?;
         let is_late = RealClock.boot() >= until;
         // If the state changes constantly, some primary is always behind, possibly on changes that do not
         // concern it. So this condition is dropped at the timeout.
-        let knows = |shard: &&ShardRow| {
+        let is_current = |shard: &&ShardRow| {
             view.reports.get(&shard.primary).is_some_and(|report| report.version >= view.topology.version)
         };
-        match unrest(&view) {
-            None if is_late || owners(&view).iter().all(knows) => return Ok(view),
+        match why_unstable(&view) {
+            None if is_late || owners(&view).iter().all(is_current) => return Ok(view),
             Some(why) if is_late => return Err(Ended::refused(why)),
-            Some(_) | None => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
+            Some(_) | None => tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await,
         }
     }
 }
 
-fn unrest(view: &View) -> Option<String> {
+fn why_unstable(view: &View) -> Option<String> {
     let (topology, owners) = (&view.topology, owners(view));
     if owners.is_empty() {
         return Some("no shard has slots: `capstan create` forms a cluster".to_owned());

@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum rounds of swapping replicas to move them off their primary's machine. A round that improves
 /// nothing is the last.
-const ROUNDS_MAX: usize = 16;
+const SWAP_ROUNDS_MAX: usize = 16;
 
 /// A shard to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct PlannedShard {
     /// The first primary, followed by the replicas.
     pub(super) nodes: Vec<NodeId>,
     pub(super) slots: SlotRun,
@@ -30,7 +30,7 @@ pub(crate) enum Step {
     /// Send the request `verb`.
     Propose {
         verb: Verb,
-        said: String,
+        summary: String,
     },
     /// All requests have been sent; wait for the condition described.
     Await(String),
@@ -39,16 +39,16 @@ pub(crate) enum Step {
 
 /// Returns the slot range at `index` when all slots are split into `parts` equal ranges, as by
 /// `redis-cli --cluster create`.
-pub(crate) fn slots(place: usize, parts: usize) -> Option<SlotRun> {
+pub(crate) fn slots(index: usize, parts: usize) -> Option<SlotRun> {
     let bound = |place: usize| (usize::from(SLOTS) * place + parts / 2) / parts.max(1);
     let slot = |number: usize| u16::try_from(number).ok().and_then(Slot::new);
-    let last = slot(bound(place + 1).checked_sub(1)?)?;
-    Some(SlotRun { first: slot(bound(place))?, last, owner: None })
+    let last = slot(bound(index + 1).checked_sub(1)?)?;
+    Some(SlotRun { first: slot(bound(index))?, last, owner: None })
 }
 
 /// Divides `nodes` into as many shards as can have `replicas` replicas each. Leftover nodes become extra
 /// replicas.
-pub(crate) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<Part>, String> {
+pub(crate) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<PlannedShard>, String> {
     let shards = nodes.len() / (replicas + 1);
     if shards == 0 {
         let needed = replicas + 1;
@@ -61,7 +61,7 @@ pub(crate) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<Part>, Str
     let parts = spread(&machines, shards).into_iter().enumerate().map(|(place, members)| {
         let slots = slots(place, shards).ok_or("there are more shards than slots")?;
         let nodes = members.into_iter().filter_map(|at| nodes.get(at)).map(|node| node.id).collect();
-        Ok(Part { nodes, slots })
+        Ok(PlannedShard { nodes, slots })
     });
     parts.collect()
 }
@@ -87,8 +87,8 @@ pub(super) fn spread(machines: &[&str], shards: usize) -> Vec<Vec<usize>> {
     // swap is needed afterwards.
     let mut parts: Vec<Vec<usize>> = vec![Vec::new(); shards];
     order.iter().enumerate().for_each(|(turn, (_, at))| parts[(turn + turn / shards) % shards].push(*at));
-    for _ in 0..ROUNDS_MAX {
-        if !change_places(&mut parts, machines) {
+    for _ in 0..SWAP_ROUNDS_MAX {
+        if !swap_replicas(&mut parts, machines) {
             break;
         }
     }
@@ -97,15 +97,15 @@ pub(super) fn spread(machines: &[&str], shards: usize) -> Vec<Vec<usize>> {
 
 /// Swaps replicas between shards wherever that leaves fewer copies on the same machine. Returns whether any
 /// were swapped.
-fn change_places(parts: &mut [Vec<usize>], machines: &[&str]) -> bool {
+fn swap_replicas(parts: &mut [Vec<usize>], machines: &[&str]) -> bool {
     let mut changed = false;
     for one in 0..parts.len() {
         for other in one + 1..parts.len() {
             for (here, there) in pairs(parts[one].len(), parts[other].len()) {
-                let before = crowded(&parts[one], machines) + crowded(&parts[other], machines);
+                let before = colocation_cost(&parts[one], machines) + colocation_cost(&parts[other], machines);
                 let mut swapped = (parts[one].clone(), parts[other].clone());
                 std::mem::swap(&mut swapped.0[here], &mut swapped.1[there]);
-                if crowded(&swapped.0, machines) + crowded(&swapped.1, machines) < before {
+                if colocation_cost(&swapped.0, machines) + colocation_cost(&swapped.1, machines) < before {
                     (parts[one], parts[other]) = swapped;
                     changed = true;
                 }
@@ -122,7 +122,7 @@ fn pairs(here: usize, there: usize) -> impl Iterator<Item = (usize, usize)> {
 
 /// Scores the pairs of a shard's nodes that share a machine. A pair that includes the primary outweighs all
 /// pairs of replicas.
-fn crowded(part: &[usize], machines: &[&str]) -> usize {
+fn colocation_cost(part: &[usize], machines: &[&str]) -> usize {
     let same = |one: usize, other: usize| usize::from(machines[part[one]] == machines[part[other]]);
     let pairs = (0..part.len()).flat_map(|one| (one + 1..part.len()).map(move |other| (one, other)));
     pairs.map(|(one, other)| same(one, other) * if one == 0 { part.len() * part.len() } else { 1 }).sum()
@@ -130,16 +130,16 @@ fn crowded(part: &[usize], machines: &[&str]) -> usize {
 
 /// Returns the next step of `plan`, or an error if the cluster has a conflicting layout. `fresh` generates
 /// the id of a new shard.
-pub(crate) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) -> Result<Step, String> {
-    let shards = founded(plan, view)?;
-    let said = |node: NodeId| view.address(node);
+pub(crate) fn next(plan: &[PlannedShard], view: &View, fresh: impl FnOnce() -> ShardId) -> Result<Step, String> {
+    let shards = existing_shards(plan, view)?;
+    let address_of = |node: NodeId| view.address(node);
     if let Some((part, _)) = plan.iter().zip(&shards).find(|(_, shard)| shard.is_none()) {
         let node = part.nodes[0];
         let new_shard = fresh().0.to_vec().into();
         let join = v1::JoinVerb { node: node.0.to_vec().into(), shard: None, new_shard };
         return Ok(Step::Propose {
             verb: Verb::Join(join),
-            said: format!("{} is the primary of a new shard", said(node)),
+            summary: format!("{} is the primary of a new shard", address_of(node)),
         });
     }
     let parts = || plan.iter().zip(shards.iter().flatten());
@@ -149,7 +149,7 @@ pub(crate) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) 
             let runs = free.iter().map(Into::into).collect();
             let verb = Verb::AddSlots(v1::AddSlotsVerb { shard: shard.id.0.to_vec().into(), runs });
             let said = format!("shard {} has slots {}", shard.number, view::runs(&free));
-            return Ok(Step::Propose { verb, said });
+            return Ok(Step::Propose { verb, summary: said });
         }
     }
     // Add replicas only after every slot has an owner, so that the cluster serves as early as possible.
@@ -159,31 +159,31 @@ pub(crate) fn next(plan: &[Part], view: &View, fresh: impl FnOnce() -> ShardId) 
             let to = Some(shard.id.0.to_vec().into());
             let join =
                 v1::JoinVerb { node: node.0.to_vec().into(), shard: to, new_shard: Default::default() };
-            let said = format!("{} is a replica of shard {}", said(*node), shard.number);
-            return Ok(Step::Propose { verb: Verb::Join(join), said });
+            let said = format!("{} is a replica of shard {}", address_of(*node), shard.number);
+            return Ok(Step::Propose { verb: Verb::Join(join), summary: said });
         }
     }
-    Ok(parts().find_map(|(_, shard)| awaited(view, shard)).map_or(Step::Formed, Step::Await))
+    Ok(parts().find_map(|(_, shard)| wait_reason(view, shard)).map_or(Step::Formed, Step::Await))
 }
 
 /// Returns whether nothing in the cluster contradicts `plan`.
-pub(super) fn fits(plan: &[Part], view: &View) -> bool {
-    founded(plan, view).is_ok()
+pub(super) fn is_compatible(plan: &[PlannedShard], view: &View) -> bool {
+    existing_shards(plan, view).is_ok()
 }
 
 /// Describes what the shard is still waiting for: its primary's lease, or a replica's sync.
-fn awaited(view: &View, shard: &ShardRow) -> Option<String> {
+fn wait_reason(view: &View, shard: &ShardRow) -> Option<String> {
     if !view.holds_lease(shard.primary) {
         return Some(format!("shard {}: {} has no lease yet", shard.number, view.address(shard.primary)));
     }
     let replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
-    let behind = replicas.into_iter().find(|row| !view.is_whole(row) || !view.reports.contains_key(&row.id));
+    let behind = replicas.into_iter().find(|row| !view.is_synced(row) || !view.reports.contains_key(&row.id));
     behind.map(|row| format!("shard {}: {} is syncing", shard.number, address(&row.addresses)))
 }
 
 /// Returns the existing shard for each entry of `plan`, or `None` where it is not created yet. Fails if the
 /// cluster contradicts the plan.
-fn founded<'v>(plan: &[Part], view: &'v View) -> Result<Vec<Option<&'v ShardRow>>, String> {
+fn existing_shards<'v>(plan: &[PlannedShard], view: &'v View) -> Result<Vec<Option<&'v ShardRow>>, String> {
     let mut taken = BTreeSet::new();
     let mut shards = Vec::with_capacity(plan.len());
     for part in plan {
@@ -191,12 +191,12 @@ fn founded<'v>(plan: &[Part], view: &'v View) -> Result<Vec<Option<&'v ShardRow>
         let own = part.nodes.first().and_then(of);
         for node in &part.nodes {
             if let Some(other) = of(node).filter(|other| Some(*other) != own) {
-                return Err(otherwise(view, *node, other));
+                return Err(conflict_message(view, *node, other));
             }
         }
         if let Some(own) = own {
             if !taken.insert(own) {
-                return Err(otherwise(view, part.nodes[0], own));
+                return Err(conflict_message(view, part.nodes[0], own));
             }
             let theirs = view.topology.runs_of(own).into_iter().find(|run| outside(run, part.slots));
             if let Some(run) = theirs {
@@ -219,7 +219,7 @@ fn founded<'v>(plan: &[Part], view: &'v View) -> Result<Vec<Option<&'v ShardRow>
     }
 }
 
-fn otherwise(view: &View, node: NodeId, shard: ShardId) -> String {
+fn conflict_message(view: &View, node: NodeId, shard: ShardId) -> String {
     let number = view.topology.shards.get(&shard).map_or(0, |shard| shard.number);
     format!(
         "{} is in shard {number} already, which contradicts this plan: list the nodes as before, or use `capstan add-node`",
@@ -265,13 +265,13 @@ pub(super) mod tests {
         (view, ids)
     }
 
-    fn planned(view: &View, ids: &[NodeId], replicas: usize) -> Vec<Part> {
+    fn planned(view: &View, ids: &[NodeId], replicas: usize) -> Vec<PlannedShard> {
         let rows: Vec<&NodeRow> = ids.iter().map(|id| &view.topology.nodes[id]).collect();
         plan(&rows, replicas).expect("enough nodes")
     }
 
     /// Applies a request to `view` as the meta group would.
-    pub(crate) fn obey(view: &mut View, verb: &Verb) {
+    pub(crate) fn apply_request(view: &mut View, verb: &Verb) {
         match verb {
             Verb::Join(join) => {
                 let node = NodeId::from_slice(&join.node).expect("an id");
@@ -309,7 +309,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn replicas_are_on_other_machines_than_their_primary_wherever_that_can_be() {
+    fn replicas_avoid_their_primarys_machine_where_possible() {
         for (machines, shards) in [
             (&["a", "a", "b", "b", "c", "c"][..], 3),
             (&["a", "b", "c", "a", "b", "c", "a", "b", "c"], 3),
@@ -317,7 +317,7 @@ pub(super) mod tests {
             (&["a", "a", "a", "b", "b", "b", "c", "c"], 4),
         ] {
             for part in spread(machines, shards) {
-                assert_eq!(crowded(&part, machines), 0, "{machines:?}: {part:?}");
+                assert_eq!(colocation_cost(&part, machines), 0, "{machines:?}: {part:?}");
             }
         }
         let mut alone: Vec<usize> = spread(&["a"; 7], 3).iter().map(Vec::len).collect();
@@ -326,14 +326,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_formation_that_is_interrupted_anywhere_is_finished_by_the_same_plan() {
+    fn interrupted_formation_resumes_with_the_same_plan() {
         let (mut view, ids) = registered(&["a", "a", "b", "b", "c", "c"]);
         let (mut sent, plan) = (0, planned(&view, &ids, 1));
         // Plan again before every step, as a new process would.
         while let Ok(Step::Propose { verb, .. }) =
             next(&planned(&view, &ids, 1), &view, || ShardId([100 + sent; 20]))
         {
-            obey(&mut view, &verb);
+            apply_request(&mut view, &verb);
             sent += 1;
             assert_eq!(planned(&view, &ids, 1), plan, "after {sent}");
         }
@@ -343,18 +343,18 @@ pub(super) mod tests {
         for id in ids {
             let shard = view.topology.nodes[&id].shard.expect("a member");
             let whole_of = Some((shard, ShardEpoch(1)));
-            view.reports.insert(id, Report { lease_left_ms: 1, whole_of, ..Report::default() });
+            view.reports.insert(id, Report { lease_left_ms: 1, synced_with: whole_of, ..Report::default() });
         }
         assert_eq!(next(&plan, &view, || ShardId([9; 20])), Ok(Step::Formed));
     }
 
     #[test]
-    fn a_cluster_that_is_formed_otherwise_is_left_as_it_is() {
+    fn cluster_with_a_different_layout_is_refused() {
         let (mut view, ids) = registered(&["a", "b", "c", "d"]);
         let first = planned(&view, &ids[..2], 0);
         let mut sent = 0;
         while let Ok(Step::Propose { verb, .. }) = next(&first, &view, || ShardId([100 + sent; 20])) {
-            obey(&mut view, &verb);
+            apply_request(&mut view, &verb);
             sent += 1;
         }
         let refused = |nodes: &[NodeId], replicas| {
@@ -366,7 +366,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn equal_parts_are_all_slots_once() {
+    fn equal_ranges_cover_every_slot_once() {
         for parts in [1, 2, 3, 7, 1000] {
             let runs: Vec<SlotRun> = (0..parts).filter_map(|place| slots(place, parts)).collect();
             assert_eq!(view::count(&runs), usize::from(SLOTS), "{parts}");

@@ -2,14 +2,14 @@
 
 use super::client::Client;
 use super::view::View;
-use crate::args::options::Steps;
+use crate::args::options::ConfirmOptions;
 use crate::output::{Code, Ended};
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
 use std::io::{IsTerminal, Write};
 
 /// Asks for confirmation on the terminal, unless `--yes` was given. Fails if there is no terminal.
-pub(super) async fn confirm(steps: Steps, question: &str) -> Result<(), Ended> {
+pub(super) async fn confirm(steps: ConfirmOptions, question: &str) -> Result<(), Ended> {
     if steps.yes {
         return Ok(());
     }
@@ -29,7 +29,7 @@ pub(super) async fn confirm(steps: Steps, question: &str) -> Result<(), Ended> {
         Ok(()) = tokio::signal::ctrl_c() => {
             let _ = writeln!(std::io::stderr());
             let message = "interrupted: nothing was done".to_owned();
-            return Err(Ended::Badly { code: Code::Interrupted, message });
+            return Err(Ended::Failure { code: Code::Interrupted, message });
         }
         answer = asked => answer,
     };
@@ -44,11 +44,11 @@ pub(super) async fn confirm(steps: Steps, question: &str) -> Result<(), Ended> {
 pub(super) async fn confirm_on(
     client: &mut Client,
     view: &View,
-    steps: Steps,
+    steps: ConfirmOptions,
     question: &str,
 ) -> Result<(), Ended> {
     confirm(steps, question).await?;
-    if steps.yes || is_as_planned(&view.topology, &View::now(client).await?.topology) {
+    if steps.yes || is_as_planned(&view.topology, &View::fetch(client).await?.topology) {
         return Ok(());
     }
     Err(Ended::refused(format!(

@@ -56,7 +56,7 @@ pub(crate) fn loss(event: &v1::HistoryEvent) -> Option<String> {
 
 /// Rewrites a stored text with names for ids, units for numbers, and log positions in words.
 pub(super) fn readable(view: &View, stored: &str) -> String {
-    let text = output::printable(&names::in_words(view, stored));
+    let text = output::printable(&names::replace_ids(view, stored));
     if let Some(sentence) = changed_setting(&text) {
         return sentence;
     }

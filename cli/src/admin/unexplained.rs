@@ -12,16 +12,16 @@ use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this many polls, a primary's last report is used even if it is outdated.
-const LOOKS_MAX: usize = 30;
+const POLLS_MAX: usize = 30;
 
 /// The unexplained keys reported by the primary of one shard.
 pub(crate) struct Unexplained<'v> {
     pub(crate) shard: &'v ShardRow,
     /// Slot ranges that contain all the keys. Some of their slots may have none.
     pub(crate) within: Vec<SlotRange>,
-    told: &'v v1::Unexplained,
+    report: &'v v1::Unexplained,
 }
 
 impl<'v> Unexplained<'v> {
@@ -30,12 +30,12 @@ impl<'v> Unexplained<'v> {
         view.shards().into_iter().filter_map(|shard| {
             let told = view.reports.get(&shard.primary)?.unexplained.as_ref().filter(|told| told.keys > 0)?;
             let within = told.within.iter().filter_map(|run| run.clone().try_into().ok()).collect();
-            Some(Self { shard, within, told })
+            Some(Self { shard, within, report: told })
         })
     }
 
     pub(crate) fn finding(&self) -> Finding {
-        let (keys, slots) = (counted(self.told.keys, "key"), counted(self.told.slots.into(), "slot"));
+        let (keys, slots) = (counted(self.report.keys, "key"), counted(self.report.slots.into(), "slot"));
         let what = format!(
             "shard {} holds {keys} in {slots} of other shards, where no client finds them",
             self.shard.number
@@ -47,9 +47,9 @@ impl<'v> Unexplained<'v> {
 
 /// Polls until every serving primary has counted its unexplained keys at the version of `view` or later, at
 /// most `POLLS_MAX` times. Returns the latest view.
-pub(crate) async fn counted_in(client: &mut Client, mut view: View) -> Result<View, AskError> {
+pub(crate) async fn wait_for_counts(client: &mut Client, mut view: View) -> Result<View, AskError> {
     let wanted = view.topology.version;
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         let is_behind = |shard: &ShardRow| {
             let told = view.reports.get(&shard.primary).and_then(|report| report.unexplained.as_ref());
             let version = told.and_then(|told| Version::try_from(told.version?).ok());
@@ -60,8 +60,8 @@ pub(crate) async fn counted_in(client: &mut Client, mut view: View) -> Result<Vi
         if !view.topology.shards.values().any(is_behind) {
             break;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
-        view = View::newest(client, true).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        view = View::fetch_or_stale(client, true).await?;
     }
     Ok(view)
 }

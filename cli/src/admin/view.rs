@@ -25,13 +25,13 @@ pub(crate) struct Report {
     pub(crate) version: Version,
     pub(crate) health: v1::Health,
     /// Its latest client pause for a planned failover or a migration.
-    pub(crate) held: Option<v1::Held>,
+    pub(crate) last_pause: Option<v1::Held>,
     /// The progress of the migrations that it is the target of.
-    pub(crate) taken_in: Vec<v1::TakenIn>,
+    pub(crate) imports: Vec<v1::TakenIn>,
     /// The migrations whose slots it has stopped serving.
-    pub(crate) let_go: Vec<v1::LetGo>,
+    pub(crate) stopped_serving: Vec<v1::LetGo>,
     /// The shard and epoch of the primary with which it is in sync.
-    pub(crate) whole_of: Option<(ShardId, ShardEpoch)>,
+    pub(crate) synced_with: Option<(ShardId, ShardEpoch)>,
     /// The status of its WAL, if it keeps one.
     pub(crate) disk: Option<v1::DiskLog>,
     /// Its keys in slots of other shards, if it is a primary that has counted them.
@@ -56,9 +56,9 @@ pub(crate) struct View {
 const LEADER_NEW_MS: u64 = 3000;
 /// A node without a heartbeat for this long counts as unreachable. Nodes send at least two heartbeats per
 /// second.
-pub(crate) const SILENT_MS: u64 = 3000;
+pub(crate) const UNREACHABLE_AFTER_MS: u64 = 3000;
 /// A disk counts as stalled once an operation has taken this long.
-pub(crate) const DISK_HANGS_MS: u64 = 1000;
+pub(crate) const DISK_STALL_MS: u64 = 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -79,13 +79,13 @@ impl Role {
 
 impl View {
     /// Fetches the view with a linearizable read.
-    pub(crate) async fn now(client: &mut Client) -> Result<Self, AskError> {
+    pub(crate) async fn fetch(client: &mut Client) -> Result<Self, AskError> {
         Ok(Self::read(client.state(true).await?)?)
     }
 
     /// Fetches the view with a linearizable read if `quorum` is true. Otherwise, or if that fails, returns
     /// the possibly stale state of the server that answers.
-    pub(crate) async fn newest(client: &mut Client, quorum: bool) -> Result<Self, AskError> {
+    pub(crate) async fn fetch_or_stale(client: &mut Client, quorum: bool) -> Result<Self, AskError> {
         match client.state(quorum).await {
             Err(_) if quorum => Ok(Self::read(client.state(false).await?)?),
             reply => Ok(Self::read(reply?)?),
@@ -94,7 +94,7 @@ impl View {
 
     /// Converts a reply to a view. Rows known only to a later version are skipped.
     pub(crate) fn read(reply: v1::StateReply) -> Result<Self, BadMessage> {
-        let mut view = Self { levels: Levels::heard(&reply), ..Self::default() };
+        let mut view = Self { levels: Levels::from_reply(&reply), ..Self::default() };
         for row in reply.rows {
             match Row::try_from(row) {
                 Ok(row) => view.topology.set(row),
@@ -116,13 +116,13 @@ impl View {
                 refused_why: report.refused_why,
                 version,
                 health: last.health.unwrap_or_default(),
-                held: last.held,
+                last_pause: last.held,
                 disk: last.disk,
                 unexplained: last.unexplained,
                 set_aside: last.set_aside,
-                taken_in: last.taken_in,
-                let_go: last.let_go,
-                whole_of: whole_of.map(|shard| (shard, ShardEpoch(last.whole_epoch))),
+                imports: last.taken_in,
+                stopped_serving: last.let_go,
+                synced_with: whole_of.map(|shard| (shard, ShardEpoch(last.whole_epoch))),
             };
             view.reports.insert(id, report);
         }
@@ -137,7 +137,7 @@ impl View {
 
     /// Returns the delay before the next poll, at least `at_least`. A poll costs the meta leader about 600
     /// bytes per node, so this limits polling to about 1 MB/s.
-    pub(crate) fn pause(&self, at_least: Duration) -> Duration {
+    pub(crate) fn poll_delay(&self, at_least: Duration) -> Duration {
         at_least.max(Duration::from_micros(600 * self.topology.nodes.len() as u64))
     }
 
@@ -156,20 +156,20 @@ impl View {
 
     /// Returns whether the node is in sync: the cluster state records a complete copy, and a replica has also
     /// caught up with the current primary. For a replica without a heartbeat, the record alone decides.
-    pub(crate) fn is_whole(&self, node: &NodeRow) -> bool {
+    pub(crate) fn is_synced(&self, node: &NodeRow) -> bool {
         let shard = node.shard.and_then(|id| self.topology.shards.get(&id));
         let follows = |shard: &ShardRow| {
             let report = self.reports.get(&node.id);
-            report.is_none_or(|report| report.whole_of == Some((shard.id, shard.epoch)))
+            report.is_none_or(|report| report.synced_with == Some((shard.id, shard.epoch)))
         };
         node.whole && shard.is_none_or(|shard| shard.primary == node.id || follows(shard))
     }
 
     /// Returns a phrase for how long the node has been unreachable, such as "for 5.0 s", or `None` if it is
     /// not unreachable.
-    pub(crate) fn silent_for(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn unreachable_for(&self, node: NodeId) -> Option<String> {
         match self.reports.get(&node) {
-            Some(report) if report.heartbeat_age_ms < SILENT_MS => None,
+            Some(report) if report.heartbeat_age_ms < UNREACHABLE_AFTER_MS => None,
             Some(report) => Some(format!("for {}", output::duration(report.heartbeat_age_ms))),
             None if self.leader_is_new => None,
             None => Some("since this meta leader was elected".to_owned()),
@@ -178,7 +178,7 @@ impl View {
 
     /// Returns whether an operator has declared the node lost.
     pub(crate) fn is_lost(&self, node: &NodeRow) -> bool {
-        capstan_meta::planner::disks::is_given_up(&self.topology, node)
+        capstan_meta::planner::disks::is_declared_lost(&self.topology, node)
     }
 
     /// Returns the shards, ordered by number.
@@ -237,16 +237,16 @@ pub(crate) struct Levels {
 }
 
 impl Levels {
-    pub(crate) fn heard(reply: &v1::StateReply) -> Self {
+    pub(crate) fn from_reply(reply: &v1::StateReply) -> Self {
         Self { reports: reply.reports.clone(), listening: Duration::from_millis(reply.leader_since_ms) }
     }
 
     /// Returns whether a cluster at `level` is partway through an upgrade. A new cluster goes from the first
     /// level straight to the newest.
     pub(crate) fn is_upgrading(&self, level: Level) -> bool {
-        let mut heard = self.reports.iter().filter_map(|report| report.last.as_ref());
+        let mut heartbeats = self.reports.iter().filter_map(|report| report.last.as_ref());
         level != Level::FIRST && level != Level::NEWEST
-            || heard.any(|last| Level::announced(last.level) < Level::NEWEST)
+            || heartbeats.any(|last| Level::announced(last.level) < Level::NEWEST)
     }
 }
 

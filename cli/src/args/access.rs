@@ -1,6 +1,6 @@
 //! Arguments of `capstan access`: admin tokens and certificate names.
 
-use super::options::{Ask, Step};
+use super::options::{AdminOptions, DryRunOptions};
 use capstan_proto::access::{Identity, Kind, Role};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
@@ -15,9 +15,9 @@ pub(crate) struct AccessArgs {
     #[command(subcommand)]
     pub(crate) command: AccessCommand,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Subcommand)]

@@ -55,7 +55,7 @@ fn flags(command: &Command, given: &ArgMatches, entries: &[Entry]) -> Result<Vec
     let mut added: Vec<(&Arg, Option<String>)> = Vec::new();
     for entry in entries {
         let arg = find(command, entry)?;
-        let word = word(command, arg, entry)?;
+        let word = to_argument(command, arg, entry)?;
         if !matches!(arg.get_action(), ArgAction::Append) {
             added.retain(|(other, _)| other.get_id() != arg.get_id());
         }
@@ -95,7 +95,7 @@ fn find<'c>(command: &'c Command, entry: &Entry) -> Result<&'c Arg, FileError> {
 
 /// Converts an entry to a command-line argument, or to `None` for a switch that is off. The value is
 /// validated here so that an error can name its line.
-fn word(command: &Command, arg: &Arg, entry: &Entry) -> Result<Option<String>, FileError> {
+fn to_argument(command: &Command, arg: &Arg, entry: &Entry) -> Result<Option<String>, FileError> {
     if !arg.get_action().takes_values() {
         let value = Kind::YesNo.read(&entry.value).map_err(|_| entry.error("it must be true or false"))?;
         return Ok((value != Value::Number(0)).then(|| format!("--{}", key(arg))));

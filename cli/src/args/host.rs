@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_or_a_mistyped_address_is_no_host() {
+    fn host_with_a_port_or_a_malformed_address_is_rejected() {
         for text in ["", "one:7000", "10.0.0.1:7000", "10.0.0.256", "10.0.1", "one two", "1@one"] {
             assert!(text.parse::<Host>().is_err(), "{text}");
         }

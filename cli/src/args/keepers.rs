@@ -5,7 +5,7 @@ use clap::Args;
 use std::path::PathBuf;
 
 /// The node settings that `capstan machine` chooses itself, and so does not offer as settings.
-pub(super) const LAID_OUT: &[&str] = &[
+pub(super) const MANAGED_SETTINGS: &[&str] = &[
     "port",
     "bind",
     "dir",

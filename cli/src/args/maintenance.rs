@@ -1,7 +1,7 @@
 //! Arguments of the subcommands for failovers, restarts, settings and the meta group's members.
 
 use super::amounts::duration;
-use super::options::{Ask, Request, Step, Steps};
+use super::options::{AdminOptions, Request, DryRunOptions, ConfirmOptions};
 use crate::time;
 use capstan_node::config::units::Unit;
 use capstan_proto::env::UnixMs;
@@ -44,7 +44,7 @@ pub(crate) struct FailoverArgs {
     #[arg(long, conflicts_with_all = ["to", "force"])]
     pub(crate) end: bool,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
     pub(crate) request: Request,
 }
@@ -55,7 +55,7 @@ pub(crate) struct DrainArgs {
     #[arg(value_name = "NODE|HOST")]
     pub(crate) node: String,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     /// End the drain: the node may be promoted again
     #[arg(long)]
     pub(crate) end: bool,
@@ -75,9 +75,9 @@ pub(crate) struct RestartArgs {
     #[arg(long, value_name = "SECONDS", default_value = "10m", value_parser = duration(Unit::Seconds, 1..=86_400))]
     pub(crate) wait: u64,
     #[command(flatten)]
-    pub(crate) steps: Steps,
+    pub(crate) steps: ConfirmOptions,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]
@@ -85,9 +85,9 @@ pub(crate) struct SettingsArgs {
     #[command(subcommand)]
     pub(crate) command: Option<SettingsCommand>,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Subcommand)]
@@ -121,7 +121,7 @@ pub(crate) struct LostArgs {
     /// Node: address, id or id prefix
     pub(crate) node: String,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
     pub(crate) request: Request,
 }
@@ -131,7 +131,7 @@ pub(crate) struct OutcomeArgs {
     /// Request id, from the error message
     pub(crate) request_id: RequestId,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Subcommand)]
@@ -149,9 +149,9 @@ pub(crate) struct MembersArgs {
     #[command(subcommand)]
     pub(crate) change: Option<MembersChange>,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Subcommand)]
@@ -194,9 +194,9 @@ pub(crate) struct TransferArgs {
     #[arg(value_name = "SERVER", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) to: Option<u64>,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]
@@ -208,7 +208,7 @@ pub(crate) struct MoveArgs {
     #[arg(value_name = "HOST:PORT")]
     pub(crate) address: String,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }

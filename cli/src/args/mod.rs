@@ -158,7 +158,7 @@ pub(crate) fn read() -> (Cli, Settings) {
             [settings_of(flags, &[]), node_settings::shared_of(flags), node_settings::foreign_of(flags)]
                 .concat()
         }
-        Some(("machine", flags)) => settings_of(flags, keepers::LAID_OUT),
+        Some(("machine", flags)) => settings_of(flags, keepers::MANAGED_SETTINGS),
         _ => Settings::new(),
     };
     (cli, settings)
@@ -168,7 +168,7 @@ pub(crate) fn read() -> (Cli, Settings) {
 pub(crate) fn command() -> clap::Command {
     let command = Cli::command()
         .mut_subcommand("node", |command| node_settings::with_foreign(with_settings(command, &[])))
-        .mut_subcommand("machine", |command| with_settings(command, keepers::LAID_OUT));
+        .mut_subcommand("machine", |command| with_settings(command, keepers::MANAGED_SETTINGS));
     help::complete(from_file::with_flag(command))
 }
 
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_gets_every_argument_but_whom_the_supervisor_dies_with() {
+    fn worker_gets_every_argument_except_die_with() {
         for line in ["node --port 1 --die-with=77 --dir d", "--die-with 77 node --port 1 --dir d"] {
             let kept = without_die_with(line.split(' ').map(OsString::from));
             assert_eq!(kept, ["node", "--port", "1", "--dir", "d", "--supervised"]);

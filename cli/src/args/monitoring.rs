@@ -1,6 +1,6 @@
 //! Arguments of the subcommands that only read the cluster state.
 
-use super::options::Ask;
+use super::options::AdminOptions;
 use crate::time;
 use capstan_proto::rpc::v1::{self, past_request::At};
 use clap::{Args, Subcommand};
@@ -12,9 +12,9 @@ pub(crate) enum MonitoringCommand {
     /// List errors and warnings with advice; exit with 1 on an error
     Check(CheckArgs),
     /// List the data nodes
-    Nodes(Ask),
+    Nodes(AdminOptions),
     /// List the shards
-    Shards(Ask),
+    Shards(AdminOptions),
     /// Show which shard owns which slots
     Slots(SlotsArgs),
     /// List past decisions: what changed, who decided it, and why
@@ -30,7 +30,7 @@ pub(crate) enum MonitoringCommand {
 #[derive(Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
     /// Exit with 1 unless the state is ok
     #[arg(long)]
     pub(crate) check: bool,
@@ -45,7 +45,7 @@ pub(crate) struct CheckArgs {
     #[arg(long)]
     pub(crate) strict: bool,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]
@@ -57,7 +57,7 @@ pub(crate) struct SlotsArgs {
     #[arg(long)]
     pub(crate) key: Option<String>,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]
@@ -81,7 +81,7 @@ pub(crate) struct HistoryArgs {
     #[arg(long, short)]
     pub(crate) follow: bool,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]
@@ -99,31 +99,31 @@ pub(crate) struct WhyArgs {
     #[arg(long, short = 'v', visible_alias = "verbose")]
     pub(crate) evidence: bool,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]
 pub(crate) struct TopologyArgs {
     /// A past state: a state version (0.37), a history index (37), an RFC 3339 time, or "10m ago"
-    #[arg(long, value_name = "VERSION|TIME", value_parser = moment)]
+    #[arg(long, value_name = "VERSION|TIME", value_parser = version_or_time)]
     pub(crate) at: Option<At>,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]
 pub(crate) struct DiffArgs {
     /// Older state: a state version (0.37), a history index (37), an RFC 3339 time, or "10m ago"
-    #[arg(value_parser = moment)]
+    #[arg(value_parser = version_or_time)]
     pub(crate) from: At,
     /// Newer state, in the same forms [default: now]
-    #[arg(value_parser = moment)]
+    #[arg(value_parser = version_or_time)]
     pub(crate) to: Option<At>,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
-fn moment(text: &str) -> Result<At, String> {
+fn version_or_time(text: &str) -> Result<At, String> {
     let version = || {
         let (generation, index) = text.split_once('.')?;
         Some(At::Version(v1::Version { generation: generation.parse().ok()?, index: index.parse().ok()? }))

@@ -13,14 +13,14 @@ const SHARED_FLAGS: [(&str, &str); 2] = [("secret-file", "secret_file"), ("log-f
 /// The `--help` heading of the flags that are settings.
 pub(super) const HEADING: &str = "Settings";
 
-fn flags(but: &[&str]) -> impl Iterator<Item = &'static Row> {
+fn flags(except: &[&str]) -> impl Iterator<Item = &'static Row> {
     ROWS.iter()
-        .filter(move |row| !but.contains(&row.name) && SHARED_FLAGS.iter().all(|(name, _)| *name != row.name))
+        .filter(move |row| !except.contains(&row.name) && SHARED_FLAGS.iter().all(|(name, _)| *name != row.name))
 }
 
 /// Adds a flag for each setting that is not in `except`.
-pub(super) fn with_settings(command: clap::Command, but: &[&str]) -> clap::Command {
-    flags(but).fold(command, |command, row| {
+pub(super) fn with_settings(command: clap::Command, except: &[&str]) -> clap::Command {
+    flags(except).fold(command, |command, row| {
         // clap needs `'static` strings.
         let value_name: &'static str = row.value_name().leak();
         // Dragonfly spells its flags with underscores.
@@ -59,9 +59,9 @@ pub(super) fn foreign_of(matches: &ArgMatches) -> Settings {
 }
 
 /// Returns the values given for the flags that `with_settings` adds.
-pub(super) fn settings_of(matches: &ArgMatches, but: &[&str]) -> Settings {
+pub(super) fn settings_of(matches: &ArgMatches, except: &[&str]) -> Settings {
     let mut settings = Settings::new();
-    for row in flags(but) {
+    for row in flags(except) {
         let mut given: Vec<String> = values(matches, row.name).map(str::to_owned).collect();
         if lists::is_list(row.name) && !given.is_empty() {
             // Join the values, because `machine` passes a secret setting on in a single environment variable.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 /// Options of every subcommand that contacts the meta group.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct AdminOptions {
     /// Meta servers [default: those of ./capstan-dev, else 127.0.0.1:7050 to 7052]
     #[arg(long, global = true, env = "CAPSTAN_META", value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) meta: Vec<String>,
@@ -32,7 +32,7 @@ pub(crate) struct Ask {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Request {
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
     /// Retry the request with this id; it is applied at most once
     #[arg(long, value_name = "ID")]
     pub(crate) request_id: Option<RequestId>,
@@ -40,7 +40,7 @@ pub(crate) struct Request {
 
 /// Options of a subcommand that prompts before it acts.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Steps {
+pub(crate) struct ConfirmOptions {
     /// Show what would be done, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -51,7 +51,7 @@ pub(crate) struct Steps {
 
 /// `--dry-run` and `--yes` for a subcommand that never prompts.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Step {
+pub(crate) struct DryRunOptions {
     /// Show what would be done, and change nothing
     #[arg(long, global = true)]
     pub(crate) dry_run: bool,

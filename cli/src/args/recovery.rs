@@ -1,6 +1,6 @@
 //! Arguments of the subcommands for backups, data checks and disaster recovery.
 
-use super::options::{Ask, Steps, WithKeys};
+use super::options::{AdminOptions, ConfirmOptions, WithKeys};
 use crate::time;
 use capstan_proto::env::UnixMs;
 use clap::{Args, Subcommand};
@@ -11,7 +11,7 @@ pub(crate) enum RecoveryCommand {
     /// Create, list, verify or restore backups of the cluster
     Backup(BackupArgs),
     /// Compare every replica with its primary, under load; exit with 1 on a difference
-    Verify(Ask),
+    Verify(AdminOptions),
     /// Attach running data nodes to a new meta group (--meta) after the old one is lost
     Adopt(AdoptArgs),
     /// Check a node's files for corruption, read-only; exit with 1 if one is corrupt
@@ -25,13 +25,13 @@ pub(crate) struct BackupArgs {
     #[command(subcommand)]
     pub(crate) command: BackupCommand,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Subcommand)]
 pub(crate) enum BackupCommand {
     /// Write a consistent backup of all shards, slots and settings to a local directory
-    Create(TakeArgs),
+    Create(BackupCreateArgs),
     /// List the backups in a directory
     List {
         /// A backup, or a directory of backups
@@ -45,11 +45,11 @@ pub(crate) enum BackupCommand {
     /// Restore a backup into any number of shards; an unformed cluster gets the backup's layout
     Restore(RestoreArgs),
     /// Keep the data of an interrupted restore, and clear its error in `capstan check`
-    AcceptPartial(Steps),
+    AcceptPartial(ConfirmOptions),
 }
 
 #[derive(Args)]
-pub(crate) struct TakeArgs {
+pub(crate) struct BackupCreateArgs {
     /// A new or empty directory
     pub(crate) dir: PathBuf,
     /// Back up shards, slots and settings, but no keys
@@ -80,7 +80,7 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) keys: WithKeys,
     #[command(flatten)]
-    pub(crate) steps: Steps,
+    pub(crate) steps: ConfirmOptions,
 }
 
 #[derive(Args)]
@@ -95,9 +95,9 @@ pub(crate) struct AdoptArgs {
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) without: Vec<String>,
     #[command(flatten)]
-    pub(crate) steps: Steps,
+    pub(crate) steps: ConfirmOptions,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]

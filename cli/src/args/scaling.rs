@@ -1,7 +1,7 @@
 //! Arguments of the subcommands that form a cluster and change its shards, nodes and slots.
 
 use super::amounts::duration;
-use super::options::{Ask, Request, Step, Steps, Wait, WithKeys};
+use super::options::{AdminOptions, Request, DryRunOptions, ConfirmOptions, Wait, WithKeys};
 use capstan_node::config::units::Unit;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -47,11 +47,11 @@ pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) keys: WithKeys,
     #[command(flatten)]
-    pub(crate) steps: Steps,
+    pub(crate) steps: ConfirmOptions,
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]
@@ -68,7 +68,7 @@ pub(crate) struct AddNodeArgs {
     #[command(flatten)]
     pub(crate) keys: WithKeys,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub(crate) struct ReplicateArgs {
     #[command(flatten)]
     pub(crate) keys: WithKeys,
     #[command(flatten)]
-    pub(crate) steps: Steps,
+    pub(crate) steps: ConfirmOptions,
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
@@ -104,7 +104,7 @@ pub(crate) struct JoinArgs {
     #[command(flatten)]
     pub(crate) keys: WithKeys,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
     pub(crate) request: Request,
 }
@@ -117,7 +117,7 @@ pub(crate) struct AddSlotsArgs {
     #[arg(required = true, value_name = "SLOT|FIRST-LAST", value_delimiter = ',')]
     pub(crate) slots: Vec<String>,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
     pub(crate) request: Request,
 }
@@ -138,7 +138,7 @@ pub(crate) struct MoveSlotsArgs {
     #[arg(long)]
     pub(crate) no_wait: bool,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
     pub(crate) request: Request,
 }
@@ -152,21 +152,21 @@ pub(crate) struct MigrationsArgs {
     #[arg(long, value_name = "SHARD.ATTEMPT")]
     pub(crate) cancel: Option<String>,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 /// Options of `rebalance`, `remove-node`, `repair` and `apply`.
 #[derive(Args)]
-pub(crate) struct Reshape {
+pub(crate) struct ReshapeOptions {
     #[command(flatten)]
-    pub(crate) steps: Steps,
+    pub(crate) steps: ConfirmOptions,
     /// Stop after this long without progress
     #[arg(long, value_name = "SECONDS", default_value = "10m", value_parser = duration(Unit::Seconds, 1..=86_400))]
     pub(crate) wait: u64,
     #[command(flatten)]
-    pub(crate) ask: Ask,
+    pub(crate) ask: AdminOptions,
 }
 
 #[derive(Args)]
@@ -192,7 +192,7 @@ pub(crate) struct RebalanceArgs {
     #[arg(long, value_enum, default_value = "slots")]
     pub(crate) by: Measure,
     /// Weight of a shard (default 1): `3=2` doubles the share of shard 3, `3=0` empties it. May be repeated
-    #[arg(long, value_name = "SHARD=WEIGHT", value_delimiter = ',', value_parser = weighed)]
+    #[arg(long, value_name = "SHARD=WEIGHT", value_delimiter = ',', value_parser = shard_weight)]
     pub(crate) weight: Vec<(String, u32)>,
     /// Move nothing if every shard is within this percentage of its share
     #[arg(long, value_name = "PERCENT", default_value = "2", value_parser = percent)]
@@ -200,7 +200,7 @@ pub(crate) struct RebalanceArgs {
     #[command(flatten)]
     pub(crate) password: Password,
     #[command(flatten)]
-    pub(crate) reshape: Reshape,
+    pub(crate) reshape: ReshapeOptions,
 }
 
 #[derive(Args)]
@@ -209,7 +209,7 @@ pub(crate) struct RemoveNodeArgs {
     #[arg(required = true, value_name = "NODE|HOST")]
     pub(crate) nodes: Vec<String>,
     #[command(flatten)]
-    pub(crate) reshape: Reshape,
+    pub(crate) reshape: ReshapeOptions,
 }
 
 #[derive(Args)]
@@ -220,7 +220,7 @@ pub(crate) struct RepairArgs {
     #[command(flatten)]
     pub(crate) password: Password,
     #[command(flatten)]
-    pub(crate) reshape: Reshape,
+    pub(crate) reshape: ReshapeOptions,
 }
 
 #[derive(Args)]
@@ -235,7 +235,7 @@ pub(crate) struct ApplyArgs {
     #[arg(long, value_enum, conflicts_with = "file")]
     pub(crate) format: Option<Format>,
     #[command(flatten)]
-    pub(crate) reshape: Reshape,
+    pub(crate) reshape: ReshapeOptions,
 }
 
 /// The output format of `apply --export`.
@@ -255,7 +255,7 @@ pub(crate) fn weight(text: &str) -> Result<u32, String> {
     Ok((number * f64::from(WEIGHT_ONE)).round() as u32)
 }
 
-fn weighed(text: &str) -> Result<(String, u32), String> {
+fn shard_weight(text: &str) -> Result<(String, u32), String> {
     let (shard, number) = text.split_once('=').ok_or("expected SHARD=WEIGHT, such as 3=1.5")?;
     Ok((shard.to_owned(), weight(number)?))
 }

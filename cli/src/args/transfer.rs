@@ -1,7 +1,7 @@
 //! The subcommands that work on two servers or clusters over their client ports: `import` and `compare`.
 
 use super::amounts::duration;
-use super::options::Step;
+use super::options::DryRunOptions;
 use capstan_node::config::units::Unit;
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -108,7 +108,7 @@ pub(crate) struct ImportArgs {
     #[command(flatten)]
     pub(crate) sides: Sides,
     #[command(flatten)]
-    pub(crate) step: Step,
+    pub(crate) step: DryRunOptions,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Maximum size of one file. Redis' default file, with all its comments, is about 110 KiB.
-const SIZE_MAX: u64 = 4 << 20;
+const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Maximum nesting depth of includes.
 const DEPTH_MAX: usize = 16;
 /// Maximum total number of included files.
@@ -19,11 +19,11 @@ const FILES_MAX: usize = 1000;
 /// Reads one file, and fails if it exceeds `FILE_BYTES_MAX`.
 pub(crate) fn bytes(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(SIZE_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > SIZE_MAX {
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(format!(
             "a configuration file may have {} MiB at most",
-            SIZE_MAX >> 20
+            FILE_BYTES_MAX >> 20
         )));
     }
     Ok(bytes)

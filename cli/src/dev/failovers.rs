@@ -23,7 +23,7 @@ pub(super) async fn report(mut client: Client, since_ms: u64) -> Infallible {
         let is_news = |event: &&v1::HistoryEvent| event.time_ms >= since_ms && is_reported(event);
         let news = Vec::from_iter(history.events.iter().filter(is_news));
         if !news.is_empty() {
-            let Ok(view) = View::newest(&mut client, false).await else { continue };
+            let Ok(view) = View::fetch_or_stale(&mut client, false).await else { continue };
             news.into_iter().for_each(|event| print(&view, event));
         }
         request.after_index = last_index.unwrap_or(request.after_index);

@@ -3,7 +3,7 @@
 //! It is level-triggered: it never remembers what was sent, so it can be stopped and restarted at any point.
 //! Request ids come from the layout, so a request that is sent twice is applied once.
 
-use super::layout::{Forming, Layout};
+use super::layout::{ShardIds, Layout};
 use crate::admin::admission;
 use crate::admin::view::View;
 use capstan_proto::ids::{NodeId, RequestId, ShardId};
@@ -20,11 +20,11 @@ pub(crate) enum Step {
     /// It is not known yet whether a data node is empty, for the given reason.
     AwaitReport(String),
     /// Send the request `verb` with the id `request`.
-    Propose { request: RequestId, verb: Verb, said: String },
+    Propose { request: RequestId, verb: Verb, summary: String },
     /// The primary on this port has no lease yet.
     AwaitLease(u16),
     /// The replica on this port is not in sync yet.
-    AwaitCopy(u16),
+    AwaitSync(u16),
     /// Every slot is served, and every replica could take over.
     Formed,
 }
@@ -43,13 +43,13 @@ pub(crate) fn next(layout: &Layout, view: &View) -> Result<Step, String> {
 
 /// Returns the next step without checking whether a joining node is empty.
 fn next_request(layout: &Layout, view: &View) -> Result<Step, String> {
-    let forming = layout.forming().map_err(|bad| bad.to_string())?;
+    let forming = layout.ids().map_err(|bad| bad.to_string())?;
     let mut waiting = None;
     for (place, ids) in forming.iter().enumerate() {
         let Some(shard) = view.topology.shards.get(&ids.shard) else {
             // Create shards in order, so that shard 1 is on the first port.
             let port = layout.ports_of(place).next().ok_or("no port for a shard")?;
-            return Ok(found(view, port, ids));
+            return Ok(create_shard(view, port, ids));
         };
         let run = layout.slots(place).ok_or("no slots for a shard")?;
         // Do not assign slots again that were later moved to another shard.
@@ -62,7 +62,7 @@ fn next_request(layout: &Layout, view: &View) -> Result<Step, String> {
                 runs: vec![(&run).into()],
             });
             let said = format!("shard {} has slots {}-{}", shard.number, run.first, run.last);
-            return Ok(Step::Propose { request: ids.slots, verb, said });
+            return Ok(Step::Propose { request: ids.slots, verb, summary: said });
         }
         if !view.holds_lease(shard.primary) {
             waiting.get_or_insert(Step::AwaitLease(port_of(view, shard.primary)));
@@ -72,7 +72,7 @@ fn next_request(layout: &Layout, view: &View) -> Result<Step, String> {
     for (place, ids) in forming.iter().enumerate() {
         for (port, request) in layout.ports_of(place).skip(1).zip(&ids.replicas) {
             match replica(view, port, ids.shard, *request) {
-                Some(step @ Step::AwaitCopy(_)) => drop(waiting.get_or_insert(step)),
+                Some(step @ Step::AwaitSync(_)) => drop(waiting.get_or_insert(step)),
                 Some(step) => return Ok(step),
                 None => {}
             }
@@ -82,12 +82,12 @@ fn next_request(layout: &Layout, view: &View) -> Result<Step, String> {
 }
 
 /// Returns the step that makes the node on `port` the primary of a new shard.
-fn found(view: &View, port: u16, ids: &Forming) -> Step {
+fn create_shard(view: &View, port: u16, ids: &ShardIds) -> Step {
     let Some(node) = unassigned_at(view, port) else { return Step::AwaitNode(port) };
     let (node, new_shard) = (node.0.to_vec(), ids.shard.0.to_vec());
     let join = v1::JoinVerb { node: node.into(), shard: None, new_shard: new_shard.into() };
     let said = format!("data node {port} is the primary of a new shard");
-    Step::Propose { request: ids.join, verb: Verb::Join(join), said }
+    Step::Propose { request: ids.join, verb: Verb::Join(join), summary: said }
 }
 
 /// Returns the step that makes the node on `port` a replica of `shard`, or `None` if it is already in a
@@ -103,7 +103,7 @@ fn replica(view: &View, port: u16, shard: ShardId, request: RequestId) -> Option
     let shard = Some(shard.0.to_vec().into());
     let join = v1::JoinVerb { node: node.0.to_vec().into(), shard, new_shard: Default::default() };
     let said = format!("data node {port} is a replica of shard {number}");
-    Some(Step::Propose { request, verb: Verb::Join(join), said })
+    Some(Step::Propose { request, verb: Verb::Join(join), summary: said })
 }
 
 /// Returns a wait for the first replica that is not in sync, is dead, or has sent no heartbeat. Without a
@@ -114,7 +114,7 @@ fn incomplete(view: &View) -> Option<Step> {
     let mut rows =
         replicas.filter(|id| view.unreadable(**id).is_none()).filter_map(|id| view.topology.nodes.get(id));
     rows.find(|row| !row.whole || row.dead || !view.reports.contains_key(&row.id))
-        .map(|row| Step::AwaitCopy(row.addresses.port))
+        .map(|row| Step::AwaitSync(row.addresses.port))
 }
 
 fn port_of(view: &View, node: NodeId) -> u16 {
@@ -128,7 +128,7 @@ fn unassigned_at(view: &View, port: u16) -> Option<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::Wish;
+    use super::super::layout::LayoutRequest;
     use super::*;
     use crate::admin::view::Report;
     use capstan_proto::env::Env;
@@ -155,7 +155,7 @@ mod tests {
     }
 
     /// Applies a request to `view` as the meta group would.
-    fn obey(view: &mut View, verb: &Verb) {
+    fn apply_request(view: &mut View, verb: &Verb) {
         match verb {
             Verb::Join(v1::JoinVerb { node, shard: Some(shard), .. }) => {
                 let id = ShardId::from_slice(shard).expect("an id");
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_cluster_forms_step_by_step_and_each_request_is_sent_once() {
-        let layout = Layout::found(&Env::real(), Wish::default()).expect("possible");
+        let layout = Layout::generate(&Env::real(), LayoutRequest::default()).expect("possible");
         let mut view = View::default();
         assert_eq!(next(&layout, &view), Ok(Step::AwaitNode(7000)));
         layout.node_ports().for_each(|port| register(&mut view, port));
@@ -207,7 +207,7 @@ mod tests {
         while let Ok(Step::Propose { request, verb, .. }) = next(&layout, &view) {
             assert!(!sent.contains(&request), "sent twice");
             sent.push(request);
-            obey(&mut view, &verb);
+            apply_request(&mut view, &verb);
         }
         assert_eq!(sent.len(), 9);
         assert_eq!(view.unassigned_slots(), 0);
@@ -215,7 +215,7 @@ mod tests {
         for node in view.topology.nodes.clone().keys().copied() {
             view.reports.insert(node, Report { lease_left_ms: 1, ..Report::default() });
         }
-        assert!(matches!(next(&layout, &view), Ok(Step::AwaitCopy(7003..=7005))));
+        assert!(matches!(next(&layout, &view), Ok(Step::AwaitSync(7003..=7005))));
         for row in view.topology.nodes.clone().values().cloned() {
             view.topology.set(Row::Node(NodeRow { whole: true, ..row }));
         }
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_node_that_loads_is_waited_for_and_one_with_keys_is_refused() {
-        let layout = Layout::found(&Env::real(), Wish::default()).expect("possible");
+        let layout = Layout::generate(&Env::real(), LayoutRequest::default()).expect("possible");
         let (mut view, first) = (View::default(), NodeId([7000u16 as u8; 20]));
         register(&mut view, 7000);
         view.reports.insert(first, Report { life: Some(INCARNATION), ..Report::default() });
@@ -234,31 +234,31 @@ mod tests {
     }
 
     #[test]
-    fn shards_are_founded_in_the_order_of_the_ports() {
-        let layout = Layout::found(&Env::real(), Wish::default()).expect("possible");
+    fn shards_are_created_in_port_order() {
+        let layout = Layout::generate(&Env::real(), LayoutRequest::default()).expect("possible");
         let mut view = View::default();
         register(&mut view, 7002);
         assert_eq!(next(&layout, &view), Ok(Step::AwaitNode(7000)));
         register(&mut view, 7000);
-        assert!(matches!(next(&layout, &view), Ok(Step::Propose { said, .. }) if said.contains("7000")));
+        assert!(matches!(next(&layout, &view), Ok(Step::Propose { summary, .. }) if summary.contains("7000")));
     }
 
     #[test]
-    fn replicas_join_the_shard_of_their_place_once_the_slots_are_given() {
+    fn replicas_join_their_shards_after_slots_are_assigned() {
         let layout =
-            Layout::found(&Env::real(), Wish { shards: Some(2), ..Wish::default() }).expect("possible");
+            Layout::generate(&Env::real(), LayoutRequest { shards: Some(2), ..LayoutRequest::default() }).expect("possible");
         let mut view = View::default();
         [7000, 7001].into_iter().for_each(|port| register(&mut view, port));
         while let Ok(Step::Propose { verb, .. }) = next(&layout, &view) {
-            obey(&mut view, &verb);
+            apply_request(&mut view, &verb);
         }
         assert_eq!((view.unassigned_slots(), next(&layout, &view)), (0, Ok(Step::AwaitNode(7002))));
         [7002, 7003].into_iter().for_each(|port| register(&mut view, port));
-        let ids = layout.forming().expect("ids");
+        let ids = layout.ids().expect("ids");
         for (port, place) in [(7002, 0), (7003, 1)] {
             let Ok(Step::Propose { request, verb, .. }) = next(&layout, &view) else { panic!("a replica") };
             assert_eq!(request, ids[place].replicas[0]);
-            obey(&mut view, &verb);
+            apply_request(&mut view, &verb);
             assert_eq!(view.topology.nodes[&NodeId([port as u8; 20])].shard, Some(ids[place].shard));
         }
     }
@@ -266,12 +266,12 @@ mod tests {
     #[test]
     fn slots_that_were_moved_later_are_not_taken_back() {
         let layout =
-            Layout::found(&Env::real(), Wish { shards: Some(1), replicas: Some(0), ..Wish::default() })
+            Layout::generate(&Env::real(), LayoutRequest { shards: Some(1), replicas: Some(0), ..LayoutRequest::default() })
                 .expect("possible");
         let mut view = View::default();
         register(&mut view, 7000);
         while let Ok(Step::Propose { verb, .. }) = next(&layout, &view) {
-            obey(&mut view, &verb);
+            apply_request(&mut view, &verb);
         }
         let all = layout.slots(0).expect("all");
         view.topology.set(Row::Slots(SlotRun { owner: Some(ShardId([9; 20])), ..all }));

@@ -17,15 +17,15 @@ use std::path::Path;
 const FORMAT: u32 = 2;
 /// The older format, which is accepted only for a cluster without replicas.
 const FORMAT_WITHOUT_REPLICAS: u32 = 1;
-const PORT: u16 = 7000;
-const SHARDS: u16 = 3;
-const REPLICAS: u16 = 1;
-const META: u16 = 3;
+const DEFAULT_PORT: u16 = 7000;
+const DEFAULT_SHARDS: u16 = 3;
+const DEFAULT_REPLICAS: u16 = 1;
+const DEFAULT_META_SERVERS: u16 = 3;
 
 /// The layout requested on the command line. `None` means the existing cluster's value, or the default for a
 /// new cluster.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Wish {
+pub(crate) struct LayoutRequest {
     pub(crate) port: Option<u16>,
     pub(crate) shards: Option<u16>,
     pub(crate) replicas: Option<u16>,
@@ -62,7 +62,7 @@ pub(crate) struct Layout {
 
 /// The parsed ids of a shard and of the requests that form it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Forming {
+pub(crate) struct ShardIds {
     pub(crate) shard: ShardId,
     pub(crate) join: RequestId,
     pub(crate) slots: RequestId,
@@ -71,13 +71,13 @@ pub(crate) struct Forming {
 
 impl Layout {
     /// Creates a layout with new random ids. Fails if `requested` is not a valid cluster.
-    pub(crate) fn found(env: &Env, wish: Wish) -> Result<Self, String> {
+    pub(crate) fn generate(env: &Env, requested: LayoutRequest) -> Result<Self, String> {
         let id = |bytes: usize| -> String {
             let mut id = vec![0; bytes];
             env.random.fill(&mut id);
             id.iter().map(|b| format!("{b:02x}")).collect()
         };
-        let replicas = wish.replicas.unwrap_or(REPLICAS);
+        let replicas = requested.replicas.unwrap_or(DEFAULT_REPLICAS);
         let shard = |_| Shard {
             id: id(20),
             join: id(16),
@@ -86,10 +86,10 @@ impl Layout {
         };
         let layout = Self {
             format: FORMAT,
-            port: wish.port.unwrap_or(PORT),
-            meta: wish.meta.unwrap_or(META),
+            port: requested.port.unwrap_or(DEFAULT_PORT),
+            meta: requested.meta.unwrap_or(DEFAULT_META_SERVERS),
             replicas,
-            shards: (0..wish.shards.unwrap_or(SHARDS)).map(shard).collect(),
+            shards: (0..requested.shards.unwrap_or(DEFAULT_SHARDS)).map(shard).collect(),
         };
         layout.check().map(|()| layout)
     }
@@ -116,17 +116,17 @@ impl Layout {
     }
 
     /// Checks that the layout agrees with every value given in `requested`.
-    pub(crate) fn matches(&self, wish: Wish) -> Result<(), String> {
+    pub(crate) fn matches(&self, requested: LayoutRequest) -> Result<(), String> {
         let differs = |name: &str, have: usize, want: Option<u16>| match want {
             Some(want) if usize::from(want) != have => Err(format!(
                 "this directory holds a cluster with --{name} {have}, not {want}: omit that flag, or choose another --dir"
             )),
             Some(_) | None => Ok(()),
         };
-        differs("port", usize::from(self.port), wish.port)?;
-        differs("shards", self.shards.len(), wish.shards)?;
-        differs("replicas", usize::from(self.replicas), wish.replicas)?;
-        differs("meta", usize::from(self.meta), wish.meta)
+        differs("port", usize::from(self.port), requested.port)?;
+        differs("shards", self.shards.len(), requested.shards)?;
+        differs("replicas", usize::from(self.replicas), requested.replicas)?;
+        differs("meta", usize::from(self.meta), requested.meta)
     }
 
     /// Loads the layout from `dir`, or returns `None` if no cluster was ever started there.
@@ -141,7 +141,7 @@ impl Layout {
             |why: String| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", path.display()));
         let layout: Self = serde_json::from_slice(&text).map_err(|e| bad(e.to_string()))?;
         layout.check().map_err(bad)?;
-        layout.forming().map_err(|e| bad(e.to_string()))?;
+        layout.ids().map_err(|e| bad(e.to_string()))?;
         Ok(Some(layout))
     }
 
@@ -162,8 +162,8 @@ impl Layout {
     }
 
     /// Returns the ports of the shard at `index`, its initial primary first.
-    pub(crate) fn ports_of(&self, place: usize) -> impl Iterator<Item = u16> + use<> {
-        self.node_ports().skip(place).step_by(self.shards.len().max(1))
+    pub(crate) fn ports_of(&self, index: usize) -> impl Iterator<Item = u16> + use<> {
+        self.node_ports().skip(index).step_by(self.shards.len().max(1))
     }
 
     /// Returns the id and port of each meta server.
@@ -177,14 +177,14 @@ impl Layout {
     }
 
     /// Returns the initial slots of the shard at `index`.
-    pub(crate) fn slots(&self, place: usize) -> Option<SlotRun> {
-        plan::slots(place, self.shards.len())
+    pub(crate) fn slots(&self, index: usize) -> Option<SlotRun> {
+        plan::slots(index, self.shards.len())
     }
 
     /// Parses the ids of each shard and of the requests that form it.
-    pub(crate) fn forming(&self) -> Result<Vec<Forming>, BadId> {
+    pub(crate) fn ids(&self) -> Result<Vec<ShardIds>, BadId> {
         let read = |shard: &Shard| {
-            Ok(Forming {
+            Ok(ShardIds {
                 shard: shard.id.parse()?,
                 join: shard.join.parse()?,
                 slots: shard.slots.parse()?,
@@ -201,12 +201,12 @@ mod tests {
     use capstan_proto::slot::SLOTS;
 
     fn layout(shards: u16) -> Layout {
-        let wish = Wish { shards: Some(shards), replicas: Some(0), ..Wish::default() };
-        Layout::found(&Env::real(), wish).expect("possible")
+        let wish = LayoutRequest { shards: Some(shards), replicas: Some(0), ..LayoutRequest::default() };
+        Layout::generate(&Env::real(), wish).expect("possible")
     }
 
     #[test]
-    fn the_slots_of_all_shards_are_all_slots_once() {
+    fn shards_cover_every_slot_once() {
         for shards in [1, 2, 3, 7, 50] {
             let layout = layout(shards);
             let mut next = 0;
@@ -229,31 +229,31 @@ mod tests {
         let layout = layout(3);
         layout.save(&env, dir.path()).expect("saved");
         assert_eq!(Layout::load(dir.path()).expect("there"), Some(layout.clone()));
-        assert_eq!(layout.matches(Wish::default()), Ok(()));
-        let error = layout.matches(Wish { shards: Some(5), ..Wish::default() }).expect_err("another shape");
+        assert_eq!(layout.matches(LayoutRequest::default()), Ok(()));
+        let error = layout.matches(LayoutRequest { shards: Some(5), ..LayoutRequest::default() }).expect_err("another shape");
         assert!(error.contains("--shards 3"), "{error}");
     }
 
     #[test]
-    fn what_cannot_be_a_cluster_is_refused_before_anything_starts() {
-        let found = |wish| Layout::found(&Env::real(), wish);
-        let many = Wish { shards: Some(30), replicas: Some(1), ..Wish::default() };
+    fn invalid_layout_is_refused_before_anything_starts() {
+        let found = |wish| Layout::generate(&Env::real(), wish);
+        let many = LayoutRequest { shards: Some(30), replicas: Some(1), ..LayoutRequest::default() };
         assert!(found(many).expect_err("60 data nodes").contains("1 to 50 data nodes"));
-        assert!(found(Wish { port: Some(60_000), ..Wish::default() }).is_err());
-        assert!(found(Wish { port: Some(22_000), meta: Some(1), ..Wish::default() }).is_ok());
+        assert!(found(LayoutRequest { port: Some(60_000), ..LayoutRequest::default() }).is_err());
+        assert!(found(LayoutRequest { port: Some(22_000), meta: Some(1), ..LayoutRequest::default() }).is_ok());
     }
 
     #[test]
-    fn the_nodes_of_a_shard_lie_as_many_ports_apart_as_there_are_shards() {
+    fn ports_of_a_shard_are_spaced_by_the_shard_count() {
         let layout =
-            Layout::found(&Env::real(), Wish { replicas: Some(2), ..Wish::default() }).expect("possible");
+            Layout::generate(&Env::real(), LayoutRequest { replicas: Some(2), ..LayoutRequest::default() }).expect("possible");
         assert_eq!(layout.node_ports().collect::<Vec<_>>(), (7000..7009).collect::<Vec<_>>());
         assert_eq!(layout.ports_of(1).collect::<Vec<_>>(), [7001, 7004, 7007]);
-        assert_eq!(layout.forming().expect("ids")[1].replicas.len(), 2);
+        assert_eq!(layout.ids().expect("ids")[1].replicas.len(), 2);
     }
 
     #[test]
-    fn a_cluster_from_before_there_were_replicas_is_read_as_it_is() {
+    fn format_without_replicas_is_still_read() {
         let dir = tempfile::tempdir().expect("a folder");
         let text = format!(
             r#"{{"format":1,"port":7000,"meta":3,"replicas":0,"shards":[{{"id":"{}","join":"{}","slots":"{}"}}]}}"#,
@@ -264,8 +264,8 @@ mod tests {
         std::fs::write(dir.path().join("dev.json"), text).expect("written");
         let layout = Layout::load(dir.path()).expect("readable").expect("there");
         assert_eq!(layout.node_ports().collect::<Vec<_>>(), [7000]);
-        assert_eq!(layout.matches(Wish::default()), Ok(()));
-        assert!(layout.matches(Wish { replicas: Some(1), ..Wish::default() }).is_err());
+        assert_eq!(layout.matches(LayoutRequest::default()), Ok(()));
+        assert!(layout.matches(LayoutRequest { replicas: Some(1), ..LayoutRequest::default() }).is_err());
     }
 
     #[test]

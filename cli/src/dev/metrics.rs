@@ -39,7 +39,7 @@ pub(super) fn choose(layout: &Layout, asked: Option<u16>) -> Result<MetricsPorts
 }
 
 /// Prints the metrics URL and ports.
-pub(super) fn say(layout: &Layout, metrics: &MetricsPorts) {
+pub(super) fn print_ports(layout: &Layout, metrics: &MetricsPorts) {
     output::verbatim(match metrics.first {
         0 => "  metrics: off; choose free ports with --metrics-port".to_owned(),
         first => format!(

@@ -17,10 +17,10 @@ use crate::args::{DevArgs, TlsArgs};
 use crate::keeper::{self, Extent, Keeper, Kind, MetricsPorts, Server, ready};
 use crate::output::{self, Ended};
 use crate::{certs, secret};
-use capstan_proto::env::{Boot, Env};
+use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::rpc::v1;
 use form::Step;
-use layout::{Layout, Wish};
+use layout::{Layout, LayoutRequest};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -28,8 +28,8 @@ use std::time::Duration;
 /// The address on which every server listens.
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The timeout for one request to the meta group.
-const ASK_LIMIT: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// If the cluster has not formed after this long, what it is waiting for is printed once.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
 /// The start fails after this many refusals without a successful request in between.
@@ -60,16 +60,16 @@ impl Cluster {
     /// Locks the directory, and loads or creates the layout.
     fn prepare(args: &DevArgs) -> Result<Self, Ended> {
         let env = Env::real();
-        let wish = Wish { port: args.port, shards: args.shards, replicas: args.replicas, meta: args.meta };
+        let requested = LayoutRequest { port: args.port, shards: args.shards, replicas: args.replicas, meta: args.meta };
         let failed = |why: io::Error| Ended::refused(format!("{}: {why}", args.dir.display()));
         if !args.dir.exists() {
             // Validate the flags before creating the directory.
-            Layout::found(&env, wish).map_err(Ended::usage)?;
+            Layout::generate(&env, requested).map_err(Ended::usage)?;
         }
-        let mut keeper = Keeper::take(env.clone(), &args.dir, Extent::Cluster)?;
+        let mut keeper = Keeper::open(env.clone(), &args.dir, Extent::Cluster)?;
         let known = Layout::load(&keeper.dir).map_err(failed)?;
-        let layout = known.clone().map_or_else(|| Layout::found(&env, wish), Ok).map_err(Ended::usage)?;
-        layout.matches(wish).map_err(Ended::refused)?;
+        let layout = known.clone().map_or_else(|| Layout::generate(&env, requested), Ok).map_err(Ended::usage)?;
+        layout.matches(requested).map_err(Ended::refused)?;
         let metrics = metrics::choose(&layout, args.metrics_port)?;
         let mut tls = TlsArgs::default();
         if args.tls {
@@ -81,7 +81,7 @@ impl Cluster {
         let cluster = Self { keeper, layout, metrics, tls, trace_serving: args.trace_serving };
         if known.is_none() {
             // Check the ports before saving the layout, so that the directory is not tied to unusable ports.
-            keeper::free_ports(HOST, &cluster.servers())?;
+            keeper::check_ports_free(HOST, &cluster.servers())?;
             cluster.layout.save(&env, &cluster.keeper.dir).map_err(failed)?;
         }
         secret::make(&env, &cluster.keeper.dir.join("secret")).map_err(failed)?;
@@ -118,7 +118,7 @@ impl Cluster {
 
     fn client(&self) -> Result<Client, Ended> {
         let secret = secret::read(Some(&self.keeper.dir.join("secret")))?;
-        Ok(Client::new(self.keeper.env.clone(), secret, self.layout.meta_addresses(), ASK_LIMIT))
+        Ok(Client::new(self.keeper.env.clone(), secret, self.layout.meta_addresses(), REQUEST_TIMEOUT))
     }
 
     /// Forms the cluster according to its layout, and reports when it is ready.
@@ -134,7 +134,7 @@ impl Cluster {
             ports(self.layout.meta_servers().map(|(_, port)| port)),
             self.keeper.dir.display(),
         ));
-        metrics::say(&self.layout, &self.metrics);
+        metrics::print_ports(&self.layout, &self.metrics);
         let view = self.until_formed(&mut client, begin).await?;
         let mut serving = Vec::new();
         for port in self.layout.node_ports() {
@@ -152,25 +152,25 @@ impl Cluster {
         }
         let clock = &self.keeper.env.clock;
         let began_ms = clock.wall().0.saturating_sub(clock.boot().since(begin).as_millis() as u64 + 1);
-        say_losses(&mut client, began_ms).await;
-        self.say_ready(begin);
+        print_losses(&mut client, began_ms).await;
+        self.print_ready(begin);
         Ok(())
     }
 
     /// Sends requests until the cluster is formed, and returns the final view.
-    async fn until_formed(&self, client: &mut Client, begin: Boot) -> Result<View, String> {
-        let mut said_slow = false;
+    async fn until_formed(&self, client: &mut Client, begin: BootInstant) -> Result<View, String> {
+        let mut is_delay_reported = false;
         let mut refusals = 0;
         loop {
-            let waits_for = match View::now(client).await {
+            let waits_for = match View::fetch(client).await {
                 Err(why) => why.to_string(),
                 Ok(view) => match form::next(&self.layout, &view)? {
                     Step::Formed => return Ok(view),
                     Step::AwaitNode(port) => format!("data node {port} has not registered"),
                     Step::AwaitReport(why) => why,
                     Step::AwaitLease(port) => format!("the primary on port {port} has no lease"),
-                    Step::AwaitCopy(port) => format!("the replica on port {port} is not in sync yet"),
-                    Step::Propose { request, verb, said } => {
+                    Step::AwaitSync(port) => format!("the replica on port {port} is not in sync yet"),
+                    Step::Propose { request, verb, summary: said } => {
                         match client.propose(request, "capstan dev", verb).await {
                             Ok(reply) if reply.done => {
                                 output::line(format!("  {said}"));
@@ -189,16 +189,16 @@ impl Cluster {
                     }
                 },
             };
-            if !said_slow && self.keeper.env.clock.boot().since(begin) > SLOW_AFTER {
-                said_slow = true;
+            if !is_delay_reported && self.keeper.env.clock.boot().since(begin) > SLOW_AFTER {
+                is_delay_reported = true;
                 crate::notify::status(&waits_for);
                 output::line(format!("  still waiting: {waits_for}"));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn say_ready(&self, begin: Boot) {
+    fn print_ready(&self, begin: BootInstant) {
         let here = std::env::current_dir().unwrap_or_default().join("capstan-dev");
         let flags = match std::fs::canonicalize(here).is_ok_and(|default| default == self.keeper.dir) {
             true => String::new(),
@@ -211,7 +211,7 @@ impl Cluster {
                 )
             }
         };
-        ready::say(self.keeper.env.clock.boot().since(begin));
+        ready::print_ready(self.keeper.env.clock.boot().since(begin));
         let tls = self.tls.tls_ca_cert_file.as_ref().map(|ca| format!(" --tls --cacert {}", ca.display()));
         let tls = tls.unwrap_or_default();
         output::verbatim(format!("  try:   redis-cli{tls} -c -p {} set hello world", self.layout.port));
@@ -222,7 +222,7 @@ impl Cluster {
 
 /// Prints the shards that restarted empty since `since_ms` because no copy survived. It reads the history,
 /// because that may have happened before the first poll.
-async fn say_losses(client: &mut Client, since_ms: u64) {
+async fn print_losses(client: &mut Client, since_ms: u64) {
     let request = v1::HistoryRequest { linearizable: true, ..v1::HistoryRequest::default() };
     match client.history(request).await {
         Ok(history) => {
@@ -230,8 +230,8 @@ async fn say_losses(client: &mut Client, since_ms: u64) {
                 .events
                 .into_iter()
                 .filter(|event| event.time_ms >= since_ms && event.what.contains("data lost"));
-            let view = View::now(client).await.unwrap_or_default();
-            lost.for_each(|event| output::line(format!("  {}", names::in_words(&view, &event.what))));
+            let view = View::fetch(client).await.unwrap_or_default();
+            lost.for_each(|event| output::line(format!("  {}", names::replace_ids(&view, &event.what))));
         }
         Err(why) => tracing::warn!(%why, "the history cannot be read to check for lost data"),
     }

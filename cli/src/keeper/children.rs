@@ -24,18 +24,18 @@ use tokio::net::unix::pipe;
 use tokio::sync::{Notify, watch};
 
 /// Initial delay before a child is restarted. It doubles up to `BACKOFF_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Maximum restart delay for a data node that refuses to load its data. Each try adds an entry to the
 /// history.
-const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(60);
+const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A child that has run this long counts as healthy, which resets its backoff.
-const WELL_AFTER: Duration = Duration::from_secs(10);
+const HEALTHY_UPTIME: Duration = Duration::from_secs(10);
 /// A child that has not exited this long after the stop signal is killed.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Stop timeout for a data node that hands over. It may wait a minute for its replica to sync, and then pause
 /// its clients.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(80);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(80);
 /// Startup fails if a child exits this many times in a row without ever having been healthy.
 const FAILURES_MAX: u32 = 5;
 
@@ -47,7 +47,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(super) const fn verb(self) -> &'static str {
+    pub(super) const fn subcommand(self) -> &'static str {
         match self {
             Self::Node => "node",
             Self::Meta => "meta",
@@ -71,7 +71,7 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    fn ends(self, kind: Kind) -> bool {
+    fn stops(self, kind: Kind) -> bool {
         match kind {
             Kind::Node => self >= Self::HandOver,
             Kind::Meta => self >= Self::StopAll,
@@ -99,26 +99,26 @@ pub(crate) struct Server {
 
 /// State shared by the tasks that run the children. `DIR/pids` lists workers and meta servers, and
 /// `DIR/supervisors` lists the data nodes' supervisors.
-pub(super) struct Family {
+pub(super) struct ChildProcesses {
     env: Env,
-    serving: Pids,
-    supervisors: Pids,
+    serving: PidFile,
+    supervisors: PidFile,
     /// Notified when a meta server has re-executed, which shows that the installed binary can run.
-    pub(super) renewed: Notify,
+    pub(super) meta_reexecuted: Notify,
     /// Notified when a data node reports that it is loading its data.
     pub(super) loading: Notify,
     /// One report for each data node that did not stop cleanly.
     pub(super) failed_stops: RefCell<Vec<String>>,
 }
 
-impl Family {
+impl ChildProcesses {
     pub(super) fn new(env: &Env, dir: &Path) -> Rc<Self> {
-        let [serving, supervisors] = ["pids", "supervisors"].map(|name| Pids::new(env, dir.join(name)));
+        let [serving, supervisors] = ["pids", "supervisors"].map(|name| PidFile::new(env, dir.join(name)));
         Rc::new(Self {
             env: env.clone(),
             serving,
             supervisors,
-            renewed: Notify::new(),
+            meta_reexecuted: Notify::new(),
             loading: Notify::new(),
             failed_stops: RefCell::default(),
         })
@@ -127,15 +127,15 @@ impl Family {
     /// Returns the server's process if this process started it before re-executing. Must be called before the
     /// PID files are rewritten.
     pub(super) fn inherit(&self, server: &Server) -> Option<Process> {
-        let list = self.of(server.kind);
-        let process = Process::inherit(list.written(server.port)?)?;
+        let list = self.pid_file(server.kind);
+        let process = Process::inherit(list.recorded_pid(server.port)?)?;
         list.running.borrow_mut().insert(server.port, process.pid);
         self.serving.running.borrow_mut().extend(process.child().map(|worker| (server.port, worker)));
         Some(process)
     }
 
     /// Returns the PID file that lists direct children of this kind.
-    fn of(&self, kind: Kind) -> &Pids {
+    fn pid_file(&self, kind: Kind) -> &PidFile {
         match kind {
             Kind::Node => &self.supervisors,
             Kind::Meta => &self.serving,
@@ -144,21 +144,21 @@ impl Family {
 }
 
 /// A file with one `PORT PID` line per process, replaced atomically on each change.
-struct Pids {
+struct PidFile {
     env: Env,
     path: PathBuf,
     running: RefCell<BTreeMap<u16, Pid>>,
 }
 
-impl Pids {
+impl PidFile {
     fn new(env: &Env, path: PathBuf) -> Self {
         Self { env: env.clone(), path, running: RefCell::default() }
     }
 
     /// Reads the PID recorded for `port` from the file.
-    fn written(&self, port: u16) -> Option<Pid> {
+    fn recorded_pid(&self, port: u16) -> Option<Pid> {
         let text = std::fs::read_to_string(&self.path).ok()?;
-        text.lines().find_map(|line| line.strip_prefix(&format!("{port} "))).and_then(process::number)
+        text.lines().find_map(|line| line.strip_prefix(&format!("{port} "))).and_then(process::parse_pid)
     }
 
     fn set(&self, port: u16, pid: Option<Pid>) {
@@ -176,25 +176,25 @@ impl Pids {
 
 /// Runs and restarts a server until the phase stops it. Fails if the server never comes up while the cluster
 /// is forming.
-pub(super) async fn keep(
+pub(super) async fn keep_running(
     server: Server,
     mut inherited: Option<Process>,
-    family: Rc<Family>,
+    family: Rc<ChildProcesses>,
     mut phase: watch::Receiver<Phase>,
 ) -> Result<(), String> {
-    let mut pause = PAUSE_MIN;
-    let (mut failures, mut ever_well) = (0, false);
-    while inherited.is_some() || !phase.borrow_and_update().ends(server.kind) {
+    let mut pause = BACKOFF_MIN;
+    let (mut failures, mut was_healthy) = (0, false);
+    while inherited.is_some() || !phase.borrow_and_update().stops(server.kind) {
         let started = family.env.clock.boot();
-        let (status, code) = match live(&server, inherited.take(), &family, &mut phase).await {
+        let (status, code) = match run_once(&server, inherited.take(), &family, &mut phase).await {
             Ok(None) => return Ok(()),
             Ok(Some(status)) => (status.to_string(), status.code()),
             Err(why) => (why.to_string(), None),
         };
         let refuses = server.has_data && code == Some(Code::Refused as i32);
-        let well = !refuses && family.env.clock.boot().since(started) >= WELL_AFTER;
-        failures = if well { 0 } else { failures + 1 };
-        ever_well |= well;
+        let healthy = !refuses && family.env.clock.boot().since(started) >= HEALTHY_UPTIME;
+        failures = if healthy { 0 } else { failures + 1 };
+        was_healthy |= healthy;
         if refuses && failures == 1 {
             output::line(format!(
                 "{} does not start, and is tried again:\n{}",
@@ -202,59 +202,59 @@ pub(super) async fn keep(
                 tail(&server.log)
             ));
         }
-        if !refuses && failures >= FAILURES_MAX && !ever_well && *phase.borrow() == Phase::Forming {
+        if !refuses && failures >= FAILURES_MAX && !was_healthy && *phase.borrow() == Phase::Forming {
             return Err(format!(
                 "{} exited {failures} times while starting ({status}):\n{}",
                 server.name,
                 tail(&server.log)
             ));
         }
-        pause = if well { PAUSE_MIN } else { pause };
+        pause = if healthy { BACKOFF_MIN } else { pause };
         tracing::warn!(server = server.name, %status, "the server exited: restarting it in {} ms", pause.as_millis());
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
-            () = stopped(&mut phase, server.kind) => return Ok(()),
+            () = stop_requested(&mut phase, server.kind) => return Ok(()),
         }
-        pause = (pause * 2).min(if refuses { REFUSED_PAUSE_MAX } else { PAUSE_MAX });
+        pause = (pause * 2).min(if refuses { REFUSED_BACKOFF_MAX } else { BACKOFF_MAX });
     }
     Ok(())
 }
 
 /// Runs one process of a server. Returns its exit status, or `None` if the keeper stopped it.
-async fn live(
+async fn run_once(
     server: &Server,
     inherited: Option<Process>,
-    family: &Family,
+    family: &ChildProcesses,
     phase: &mut watch::Receiver<Phase>,
 ) -> io::Result<Option<ExitStatus>> {
     let programs = u64::from(inherited.is_some());
     let mut process = inherited.map_or_else(|| spawn(server), Ok)?;
-    family.of(server.kind).set(server.port, Some(process.pid));
-    let listening = listen(process.said.take(), server.port, programs, family);
+    family.pid_file(server.kind).set(server.port, Some(process.pid));
+    let listening = read_reports(process.stdout.take(), server.port, programs, family);
     // Only the child holds the write end of the pipe, so reading ends when the child exits.
-    let (ended, ()) = tokio::join!(until_end(server, &process, family, phase), listening);
+    let (ended, ()) = tokio::join!(wait_or_stop(server, &process, family, phase), listening);
     family.serving.set(server.port, None);
     family.supervisors.set(server.port, None);
     ended
 }
 
 /// Maximum length of a line on a child's stdout.
-const LINE_MAX: u64 = 64;
+const LINE_BYTES_MAX: u64 = 64;
 
 /// Handles the reports on a child's stdout until it closes. `programs` counts the starts of a binary already
 /// seen in that process.
-async fn listen(said: Option<pipe::Receiver>, port: u16, mut programs: u64, family: &Family) {
+async fn read_reports(said: Option<pipe::Receiver>, port: u16, mut programs: u64, family: &ChildProcesses) {
     let Some(mut said) = said.map(BufReader::new) else { return };
     let mut line = String::new();
-    while (&mut said).take(LINE_MAX).read_line(&mut line).await.is_ok_and(|count| count > 0) {
-        if let Some(pid) = line.strip_prefix("worker ").and_then(process::number) {
+    while (&mut said).take(LINE_BYTES_MAX).read_line(&mut line).await.is_ok_and(|count| count > 0) {
+        if let Some(pid) = line.strip_prefix("worker ").and_then(process::parse_pid) {
             family.serving.set(port, Some(pid));
         } else if line.trim_end() == notify::LOADING {
             family.loading.notify_one();
         } else if line.trim_end() == notify::BEGUN {
             programs += 1;
             if programs > 1 {
-                family.renewed.notify_one();
+                family.meta_reexecuted.notify_one();
             }
         }
         line.clear();
@@ -270,24 +270,24 @@ fn spawn(server: &Server) -> io::Result<Process> {
     Process::start(command.args(&server.args).arg(die_with).stderr(log))
 }
 
-async fn until_end(
+async fn wait_or_stop(
     server: &Server,
     process: &Process,
-    family: &Family,
+    family: &ChildProcesses,
     phase: &mut watch::Receiver<Phase>,
 ) -> io::Result<Option<ExitStatus>> {
     tokio::select! {
-        ended = process.ended() => return ended.map(Some),
-        () = stopped(phase, server.kind) => {}
+        ended = process.wait() => return ended.map(Some),
+        () = stop_requested(phase, server.kind) => {}
     }
     let (signal, limit) = match server.kind {
-        Kind::Node if *phase.borrow() == Phase::HandOver => (Signal::TERM, HAND_OVER_LIMIT),
-        Kind::Node => (Signal::INT, STOP_LIMIT),
-        Kind::Meta => (Signal::TERM, STOP_LIMIT),
+        Kind::Node if *phase.borrow() == Phase::HandOver => (Signal::TERM, HAND_OVER_TIMEOUT),
+        Kind::Node => (Signal::INT, STOP_TIMEOUT),
+        Kind::Meta => (Signal::TERM, STOP_TIMEOUT),
     };
     process.signal(signal);
     let (gone, has_failed) = tokio::select! {
-        ended = tokio::time::timeout(limit, process.ended()) => match ended {
+        ended = tokio::time::timeout(limit, process.wait()) => match ended {
             Ok(ended) => (true, ended.is_ok_and(|status| status.code().is_some_and(|code| code != 0))),
             Err(_) => (false, true),
         },
@@ -304,14 +304,14 @@ async fn until_end(
             let _ = kill_process(worker, Signal::KILL);
         }
         process.signal(Signal::KILL);
-        process.ended().await?;
+        process.wait().await?;
     }
     Ok(None)
 }
 
 /// Waits until the phase requires servers of this kind to stop.
-async fn stopped(phase: &mut watch::Receiver<Phase>, kind: Kind) {
-    while !phase.borrow_and_update().ends(kind) {
+async fn stop_requested(phase: &mut watch::Receiver<Phase>, kind: Kind) {
+    while !phase.borrow_and_update().stops(kind) {
         if phase.changed().await.is_err() {
             return;
         }
@@ -334,22 +334,22 @@ mod tests {
 
     #[test]
     fn data_nodes_end_before_meta_servers() {
-        assert!(Phase::StopNodes.ends(Kind::Node) && !Phase::StopNodes.ends(Kind::Meta));
-        assert!(Phase::StopAll.ends(Kind::Meta) && Phase::KillAll.ends(Kind::Node));
-        assert!(!Phase::Running.ends(Kind::Node));
+        assert!(Phase::StopNodes.stops(Kind::Node) && !Phase::StopNodes.stops(Kind::Meta));
+        assert!(Phase::StopAll.stops(Kind::Meta) && Phase::KillAll.stops(Kind::Node));
+        assert!(!Phase::Running.stops(Kind::Node));
     }
 
     #[test]
     fn the_list_of_processes_is_one_line_each() {
         let dir = tempfile::tempdir().expect("a folder");
-        let pids = Pids::new(&Env::real(), dir.path().join("pids"));
+        let pids = PidFile::new(&Env::real(), dir.path().join("pids"));
         pids.set(7001, Pid::from_raw(11));
         pids.set(7000, Pid::from_raw(12));
         let read = || std::fs::read_to_string(dir.path().join("pids")).expect("written");
         assert_eq!(read(), "7000 12\n7001 11\n");
         pids.set(7001, None);
         assert_eq!(read(), "7000 12\n");
-        assert_eq!([7000, 700].map(|port| pids.written(port)), [Pid::from_raw(12), None]);
+        assert_eq!([7000, 700].map(|port| pids.recorded_pid(port)), [Pid::from_raw(12), None]);
     }
 
     #[test]

@@ -14,9 +14,9 @@ pub(crate) use metrics::MetricsPorts;
 
 use crate::notify;
 use crate::output::{self, Ended};
-use crate::supervisor::{Signals, Told};
+use crate::supervisor::{Signals, StopRequest};
 use capstan_proto::env::{Env, FolderLock};
-use children::{Family, Phase};
+use children::{ChildProcesses, Phase};
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
@@ -41,7 +41,7 @@ pub(crate) enum Extent {
 }
 
 impl Extent {
-    const fn verb(self) -> &'static str {
+    const fn subcommand(self) -> &'static str {
         match self {
             Self::Cluster => "dev",
             Self::Machine => "machine",
@@ -68,8 +68,8 @@ impl Server {
 
 impl Keeper {
     /// Creates the directory if needed, and locks it.
-    pub(crate) fn take(env: Env, dir: &Path, extent: Extent) -> Result<Self, Ended> {
-        let (shown, verb) = (dir.display(), extent.verb());
+    pub(crate) fn open(env: Env, dir: &Path, extent: Extent) -> Result<Self, Ended> {
+        let (shown, verb) = (dir.display(), extent.subcommand());
         let failed = |why: io::Error| match why.kind() {
             io::ErrorKind::WouldBlock => {
                 Ended::refused(format!("{shown}: another `capstan {verb}` runs in this directory"))
@@ -85,7 +85,7 @@ impl Keeper {
     /// Describes a server whose directory and log file are named after `name`, with additional `flags`.
     pub(crate) fn server(&self, kind: Kind, name: String, port: u16, flags: Vec<String>) -> Server {
         let dir = self.dir.join(&name).display().to_string();
-        let fixed = [kind.verb(), "--port", &port.to_string(), "--dir", &dir].map(str::to_owned);
+        let fixed = [kind.subcommand(), "--port", &port.to_string(), "--dir", &dir].map(str::to_owned);
         let args = fixed.into_iter().chain(flags).collect();
         let has_data = kind == Kind::Node && Path::new(&dir).join("data").exists();
         let log = self.dir.join("logs").join(format!("{name}.log"));
@@ -121,26 +121,26 @@ impl Keeper {
     ) -> Result<Ended, Ended> {
         let mut signals = Signals::new()
             .map_err(|why| Ended::refused(format!("signal handlers cannot be installed: {why}")))?;
-        let family = Family::new(&self.env, &self.dir);
+        let family = ChildProcesses::new(&self.env, &self.dir);
         let inherited: Vec<_> = servers.iter().map(|server| family.inherit(server)).collect();
         let (phase, watching) = watch::channel(Phase::Forming);
         match inherited.iter().any(Option::is_some) {
             true => raise(&phase, Phase::Running),
-            false => free_ports(host, &servers)?,
+            false => check_ports_free(host, &servers)?,
         }
         let (mut nodes, mut metas) = (JoinSet::new(), JoinSet::new());
         for (server, process) in servers.into_iter().zip(inherited) {
             let set = if server.kind == Kind::Node { &mut nodes } else { &mut metas };
-            set.spawn_local(children::keep(server, process, Rc::clone(&family), watching.clone()));
+            set.spawn_local(children::keep_running(server, process, Rc::clone(&family), watching.clone()));
         }
         let (mut form, mut forming) = (std::pin::pin!(form), true);
         let mut report = std::pin::pin!(report);
         notify::status("waiting for the cluster");
-        let failed = |why| (Ended::refused(why), Told::HandOver);
+        let failed = |why| (Ended::refused(why), StopRequest::HandOver);
         let (ended, told) = loop {
             tokio::select! {
                 biased;
-                told = signals.next() => break (Ended::Well, told),
+                told = signals.next() => break (Ended::Success, told),
                 result = &mut form, if forming => match result {
                     Ok(()) => {
                         forming = false;
@@ -149,20 +149,20 @@ impl Keeper {
                     }
                     Err(why) => break failed(why),
                 },
-                Some(result) = nodes.join_next() => if let Some(why) = gave_up(result) { break failed(why) },
-                Some(result) = metas.join_next() => if let Some(why) = gave_up(result) { break failed(why) },
+                Some(result) = nodes.join_next() => if let Some(why) = failure(result) { break failed(why) },
+                Some(result) = metas.join_next() => if let Some(why) = failure(result) { break failed(why) },
                 never = &mut report, if !forming => match never {},
                 () = family.loading.notified(), if forming => notify::loading(),
                 // Re-execute for an upgrade. The children keep running, and the new program inherits them.
-                () = family.renewed.notified(), if self.extent == Extent::Machine => return Ok(Ended::Anew),
+                () = family.meta_reexecuted.notified(), if self.extent == Extent::Machine => return Ok(Ended::Reexec),
             }
         };
-        let (first, said) = match (self.extent, told) {
-            (Extent::Machine, Told::HandOver) => (Phase::HandOver, "data nodes hand over first"),
-            (Extent::Cluster, _) | (_, Told::Stop) => (Phase::StopNodes, "data nodes first"),
+        let (first, order) = match (self.extent, told) {
+            (Extent::Machine, StopRequest::HandOver) => (Phase::HandOver, "data nodes hand over first"),
+            (Extent::Cluster, _) | (_, StopRequest::Stop) => (Phase::StopNodes, "data nodes first"),
         };
         notify::stopping();
-        output::line(format!("stopping: {said}, then meta servers (a second signal kills them)"));
+        output::line(format!("stopping: {order}, then meta servers (a second signal kills them)"));
         let killing = phase.clone();
         tokio::task::spawn_local(async move {
             signals.next().await;
@@ -176,7 +176,7 @@ impl Keeper {
         let failed_stops = family.failed_stops.take();
         // Ignore failed stops while forming: a node that is still starting may be killed by the stop signal
         // itself.
-        match ended == Ended::Well && !forming && !failed_stops.is_empty() {
+        match ended == Ended::Success && !forming && !failed_stops.is_empty() {
             true => Err(Ended::refused(failed_stops.concat())),
             false => Ok(ended),
         }
@@ -185,7 +185,7 @@ impl Keeper {
 
 /// Checks that all ports are free before any server starts, and lists those in use. A server that finds out
 /// later can only exit.
-pub(crate) fn free_ports(host: IpAddr, servers: &[Server]) -> Result<(), Ended> {
+pub(crate) fn check_ports_free(host: IpAddr, servers: &[Server]) -> Result<(), Ended> {
     let ports = servers.iter().flat_map(|Server { kind, name, port, metrics_port, .. }| {
         let peers = (*kind == Kind::Node).then(|| (port + PEER_OFFSET, format!("the peers of {name}")));
         let metrics = metrics_port.map(|port| (port, format!("the metrics of {name}, see --metrics-port")));
@@ -207,6 +207,6 @@ fn raise(phase: &watch::Sender<Phase>, to: Phase) {
 }
 
 /// Returns the error if a server's task has failed permanently.
-fn gave_up(result: Result<Result<(), String>, tokio::task::JoinError>) -> Option<String> {
+fn failure(result: Result<Result<(), String>, tokio::task::JoinError>) -> Option<String> {
     result.unwrap_or_else(|why| Err(why.to_string())).err()
 }

@@ -13,22 +13,22 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The children that a task will wait for. Any other child of PID 1 is an orphan that the kernel has
 /// reparented.
-static OURS: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
+static MANAGED_PIDS: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 
 /// A child process that has not been reaped yet.
 pub(super) struct Process {
     pub(super) pid: Pid,
     /// The child's stdout, if it could be opened.
-    pub(super) said: Option<pipe::Receiver>,
+    pub(super) stdout: Option<pipe::Receiver>,
 }
 
 impl Process {
     pub(super) fn start(command: &mut Command) -> io::Result<Self> {
-        let mut ours = OURS.lock();
+        let mut ours = MANAGED_PIDS.lock();
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         ours.push(Pid::from_child(&child));
         let said = child.stdout.take().and_then(|said| pipe::Receiver::from_owned_fd(said.into()).ok());
-        Ok(Self { pid: Pid::from_child(&child), said })
+        Ok(Self { pid: Pid::from_child(&child), stdout: said })
     }
 
     /// Takes over the process `pid` if it is a child of this process. Our end of its stdout pipe was closed
@@ -36,8 +36,8 @@ impl Process {
     pub(super) fn inherit(pid: Pid) -> Option<Self> {
         let said = || pipe::OpenOptions::new().open_receiver(format!("/proc/{pid}/fd/1")).ok();
         (parent_of(pid) == Some(getpid())).then(|| {
-            OURS.lock().push(pid);
-            Self { pid, said: said() }
+            MANAGED_PIDS.lock().push(pid);
+            Self { pid, stdout: said() }
         })
     }
 
@@ -52,11 +52,11 @@ impl Process {
     }
 
     /// Waits for the process to exit, and reaps it. Cancel safe.
-    pub(super) async fn ended(&self) -> io::Result<ExitStatus> {
+    pub(super) async fn wait(&self) -> io::Result<ExitStatus> {
         let mut some_child = signal(SignalKind::child())?;
         loop {
             if let Some((_, status)) = waitpid(Some(self.pid), WaitOptions::NOHANG)? {
-                OURS.lock().retain(|pid| *pid != self.pid);
+                MANAGED_PIDS.lock().retain(|pid| *pid != self.pid);
                 return Ok(ExitStatus::from_raw(status.as_raw()));
             }
             reap_orphans();
@@ -69,7 +69,7 @@ impl Process {
 /// supervisor.
 fn reap_orphans() {
     if getpid().is_init() {
-        let ours = OURS.lock();
+        let ours = MANAGED_PIDS.lock();
         for orphan in children_of(getpid()).filter(|pid| !ours.contains(pid)) {
             // An orphan that is still running is reaped by a later call.
             let _ = waitpid(Some(orphan), WaitOptions::NOHANG);
@@ -79,18 +79,18 @@ fn reap_orphans() {
 
 fn children_of(parent: Pid) -> impl Iterator<Item = Pid> {
     let names = std::fs::read_dir("/proc").into_iter().flatten().filter_map(Result::ok);
-    let all = names.filter_map(|entry| number(entry.file_name().to_str()?));
+    let all = names.filter_map(|entry| parse_pid(entry.file_name().to_str()?));
     all.filter(move |pid| parent_of(*pid) == Some(parent))
 }
 
 /// Parses a positive PID.
-pub(super) fn number(text: &str) -> Option<Pid> {
+pub(super) fn parse_pid(text: &str) -> Option<Pid> {
     text.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
 }
 
 fn parent_of(pid: Pid) -> Option<Pid> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix("PPid:")).and_then(number)
+    status.lines().find_map(|line| line.strip_prefix("PPid:")).and_then(parse_pid)
 }
 
 #[cfg(test)]
@@ -98,14 +98,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_child_is_inherited_and_its_end_is_learnt() {
+    async fn only_a_child_can_be_inherited_and_waited_for() {
         let pid = Process::start(Command::new("sleep").arg("60").env("PATH", "/usr/bin:/bin"))
             .expect("it starts")
             .pid;
         assert!(Process::inherit(getpid()).is_none());
         let inherited = Process::inherit(pid).expect("a child");
         inherited.signal(Signal::KILL);
-        assert_eq!(inherited.ended().await.expect("it ends").signal(), Some(9));
+        assert_eq!(inherited.wait().await.expect("it ends").signal(), Some(9));
         assert!(Process::inherit(pid).is_none());
     }
 }

@@ -13,16 +13,16 @@ use tokio::net::TcpStream;
 const CLUSTER_INFO: &[u8] = b"*2\r\n$7\r\nCLUSTER\r\n$4\r\nINFO\r\n";
 const INFO_SERVER: &[u8] = b"*2\r\n$4\r\nINFO\r\n$6\r\nSERVER\r\n";
 /// A new cluster raises its feature level about a second after its start.
-const LEVEL_LIMIT: Duration = Duration::from_secs(10);
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A reply is a few hundred bytes.
-const ANSWER_MAX: usize = 16 << 10;
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(20);
+const REPLY_BYTES_MAX: usize = 16 << 10;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits until the node reports `cluster_state:ok`. Also returns if the node requires a login or a different
 /// certificate, because its state cannot be checked then.
 pub(crate) async fn cluster_ok(at: SocketAddr, tls: Option<&Connector>) {
-    until_told((at, tls), CLUSTER_INFO, b"cluster_state:ok").await;
+    poll_until((at, tls), CLUSTER_INFO, b"cluster_state:ok").await;
 }
 
 /// Waits until `nodes` are at the newest feature level, for at most [`LEVEL_TIMEOUT`]. Use it only for a new
@@ -31,24 +31,24 @@ pub(crate) async fn newest_level(nodes: &[SocketAddr], tls: Option<&Connector>) 
     let wanted = format!("capstan_feature_level:{}\r\n", Level::NEWEST);
     let all = async {
         for at in nodes {
-            until_told((*at, tls), INFO_SERVER, wanted.as_bytes()).await;
+            poll_until((*at, tls), INFO_SERVER, wanted.as_bytes()).await;
         }
     };
-    if tokio::time::timeout(LEVEL_LIMIT, all).await.is_err() {
+    if tokio::time::timeout(LEVEL_TIMEOUT, all).await.is_err() {
         output::line(format!("  feature level {} is not reached yet: see `capstan status`", Level::NEWEST));
     }
 }
 
 /// Polls until the reply contains `wanted`, or the node requires a login or a different certificate.
-async fn until_told((at, tls): (SocketAddr, Option<&Connector>), question: &[u8], wanted: &[u8]) {
+async fn poll_until((at, tls): (SocketAddr, Option<&Connector>), question: &[u8], wanted: &[u8]) {
     loop {
-        match tokio::time::timeout(ANSWER_LIMIT, ask(at, tls, question)).await {
+        match tokio::time::timeout(REPLY_TIMEOUT, ask(at, tls, question)).await {
             Ok(Ok(answer)) if contains(&answer, wanted) || needs_login(&answer) => return,
             // Client certificates may be issued by a different CA than server certificates.
             Ok(Err(error)) if tls.is_some() && error.kind() == io::ErrorKind::PermissionDenied => return,
             Ok(_) | Err(_) => {}
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -58,7 +58,7 @@ fn needs_login(answer: &[u8]) -> bool {
 }
 
 /// Prints the "ready" line that users and scripts wait for.
-pub(crate) fn say(took: Duration) {
+pub(crate) fn print_ready(took: Duration) {
     let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
     output::line(format!("ready after {}", output::duration(took)));
 }
@@ -71,7 +71,7 @@ async fn ask(at: SocketAddr, tls: Option<&Connector>, question: &[u8]) -> io::Re
     stream.write_all(question).await?;
     let mut answer = Vec::new();
     let mut part = [0; 1024];
-    while answer.len() < ANSWER_MAX && !whole(&answer) {
+    while answer.len() < REPLY_BYTES_MAX && !is_complete(&answer) {
         let count = stream.read(&mut part).await?;
         if count == 0 {
             break;
@@ -83,7 +83,7 @@ async fn ask(at: SocketAddr, tls: Option<&Connector>, question: &[u8]) -> io::Re
 
 /// Returns whether enough of the reply has arrived: an error line, a complete text, or the `cluster_state`
 /// line.
-fn whole(answer: &[u8]) -> bool {
+fn is_complete(answer: &[u8]) -> bool {
     let error = answer.starts_with(b"-") && answer.ends_with(b"\r\n");
     error
         || answer.ends_with(b"\r\n\r\n")

@@ -8,16 +8,16 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 /// Maximum bytes of queued lines. Further lines are dropped.
-const WAITING_MAX: usize = 1 << 20;
+const QUEUED_BYTES_MAX: usize = 1 << 20;
 /// How long an exiting process waits for queued lines to be written.
-const FLUSH_MAX: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often an idle writer wakes.
 const TICK: Duration = Duration::from_secs(5);
 
 /// A bounded queue of log lines.
 #[derive(Debug, Default)]
-pub(crate) struct Lines {
+pub(crate) struct LineQueue {
     state: Mutex<State>,
     more: Condvar,
     written: Condvar,
@@ -32,52 +32,52 @@ struct State {
     /// Total number of lines that were dropped or could not be written.
     lost: u64,
     /// The value of `lost` that was last logged.
-    told: u64,
+    lost_reported: u64,
 }
 
-impl Lines {
+impl LineQueue {
     /// Writes queued lines to `out` in order, forever. Each line is a separate write, because several
     /// processes may share the output. `tick` is called at least every [`TICK`], and may log.
     pub(crate) fn write_to(&self, mut out: impl Write, tick: impl Fn()) {
-        let mut flows = true;
+        let mut is_writable = true;
         loop {
             tick();
-            let (lines, lost) = self.next(flows);
+            let (lines, lost) = self.next(is_writable);
             if let Some(lost) = lost {
                 // The warning is queued after the lines just taken, which are older than the lines that were
                 // dropped.
                 tracing::warn!(lost, "the log could not be written for a while: lines are missing here");
             }
             for line in lines {
-                flows = out.write_all(&line).is_ok();
-                self.state.lock().lost += u64::from(!flows);
+                is_writable = out.write_all(&line).is_ok();
+                self.state.lock().lost += u64::from(!is_writable);
             }
         }
     }
 
     /// Waits up to one tick for lines, and takes them. Also returns the total of lost lines if it has grown
     /// and the last write succeeded.
-    fn next(&self, flows: bool) -> (Vec<Vec<u8>>, Option<u64>) {
+    fn next(&self, is_writable: bool) -> (Vec<Vec<u8>>, Option<u64>) {
         let mut state = self.state.lock();
         state.writing = false;
         if state.waiting.is_empty() {
             self.written.notify_all();
         }
-        let is_idle = |state: &mut State| state.waiting.is_empty() && !(flows && state.lost > state.told);
+        let is_idle = |state: &mut State| state.waiting.is_empty() && !(is_writable && state.lost > state.lost_reported);
         self.more.wait_while_for(&mut state, is_idle, TICK);
         (state.writing, state.bytes) = (true, 0);
-        let news = flows && state.lost > state.told;
+        let news = is_writable && state.lost > state.lost_reported;
         if news {
-            state.told = state.lost;
+            state.lost_reported = state.lost;
         }
         (std::mem::take(&mut state.waiting), news.then_some(state.lost))
     }
 
     /// Queues a line, or drops it if the queue is full.
-    pub(crate) fn say(&self, line: &[u8]) {
+    pub(crate) fn push(&self, line: &[u8]) {
         let mut state = self.state.lock();
         // A panic message is always queued.
-        if state.bytes + line.len() > WAITING_MAX && !std::thread::panicking() {
+        if state.bytes + line.len() > QUEUED_BYTES_MAX && !std::thread::panicking() {
             state.lost += 1;
         } else {
             state.bytes += line.len();
@@ -87,17 +87,17 @@ impl Lines {
     }
 
     /// Waits until all queued lines are written, for at most `FLUSH_TIMEOUT`.
-    pub(crate) fn settle(&self) {
+    pub(crate) fn wait_until_written(&self) {
         let mut state = self.state.lock();
         let waits = |state: &mut State| state.writing || !state.waiting.is_empty();
-        self.written.wait_while_for(&mut state, waits, FLUSH_MAX);
+        self.written.wait_while_for(&mut state, waits, FLUSH_TIMEOUT);
     }
 }
 
 /// Each `write` queues one line and never fails.
-impl Write for &Lines {
+impl Write for &LineQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.say(line);
+        self.push(line);
         Ok(line.len())
     }
 

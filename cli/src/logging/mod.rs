@@ -13,7 +13,7 @@ use capstan_io::panics;
 use capstan_node::config::{Config, Key};
 use capstan_node::core::NodeCore;
 use capstan_proto::env::Env;
-use lines::Lines;
+use lines::LineQueue;
 use repeats::Repeats;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -30,7 +30,7 @@ const SERVER_FILTER: &str = "info,openraft=off,sled=warn,h2=warn,hyper=warn,toni
 const ADMIN_FILTER: &str = "warn,openraft=off";
 
 /// The log queue. Set only in servers.
-static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
+static LINES: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
 type Output = Box<dyn Layer<Registry> + Send + Sync>;
 
@@ -55,7 +55,7 @@ pub(crate) fn start(cli: &Cli) {
         directives.clear();
     }
     let repeats = serves.then(|| Repeats::new(Env::real().clock));
-    match repeats.clone().map(write_aside) {
+    match repeats.clone().map(spawn_writer) {
         Some(Ok(lines)) => drop(LINES.set(lines)),
         Some(Err(why)) => error(&format!("cannot start the log thread, writing directly: {why}")),
         None => {}
@@ -133,9 +133,9 @@ fn set_level(loglevel: &str) {
 
 /// Spawns the thread that writes a server's log. It uses a duplicate of stderr, so that a stalled reader does
 /// not block other threads on the standard library's stderr lock.
-fn write_aside(repeats: Repeats) -> io::Result<Arc<Lines>> {
+fn spawn_writer(repeats: Repeats) -> io::Result<Arc<LineQueue>> {
     let out = File::from(io::stderr().as_fd().try_clone_to_owned()?);
-    let lines = Arc::new(Lines::default());
+    let lines = Arc::new(LineQueue::default());
     let writer = Arc::clone(&lines);
     std::thread::Builder::new()
         .name("log".into())
@@ -146,18 +146,18 @@ fn write_aside(repeats: Repeats) -> io::Result<Arc<Lines>> {
 /// Prints an error message to stderr. In a server, it is queued after the pending log lines.
 pub(crate) fn error(text: &str) {
     let text = format!("capstan: {text}\n");
-    let text = if io::stderr().is_terminal() { output::within(&text, output::WIDTH) } else { text };
+    let text = if io::stderr().is_terminal() { output::wrap(&text, output::WIDTH) } else { text };
     match LINES.get() {
-        Some(lines) => lines.say(text.as_bytes()),
+        Some(lines) => lines.push(text.as_bytes()),
         // There is nowhere left to report a write failure.
         None => drop(io::stderr().write_all(text.as_bytes())),
     }
 }
 
 /// Waits briefly for queued log lines to be written. Call it before the process exits.
-pub(crate) fn end() {
+pub(crate) fn flush() {
     if let Some(lines) = LINES.get() {
-        lines.settle();
+        lines.wait_until_written();
     }
 }
 
@@ -173,6 +173,6 @@ fn on_panic(panic: &std::panic::PanicHookInfo<'_>) {
     let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
     let trace = std::backtrace::Backtrace::force_capture();
     tracing::error!(place, thread, "panic, the process exits: {text}\n{trace}");
-    end();
+    flush();
     std::process::abort();
 }

@@ -1,7 +1,7 @@
 //! Rate-limits identical log lines. The first few in a window are written, and the rest are counted and
 //! summarized in one line.
 
-use capstan_proto::env::{Boot, Clock};
+use capstan_proto::env::{BootInstant, Clock};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -16,7 +16,7 @@ use tracing_subscriber::layer::{Context, Layer};
 const BURST: u64 = 5;
 const WINDOW: Duration = Duration::from_secs(30);
 /// Maximum number of distinct lines tracked at once. Further lines are not rate-limited.
-const LINES_MAX: usize = 1024;
+const TRACKED_LINES_MAX: usize = 1024;
 
 /// A tracing layer that suppresses repeated lines.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub(super) struct Repeats {
 struct Counts(HashMap<u64, Count>);
 
 struct Count {
-    since: Boot,
+    since: BootInstant,
     seen: u64,
     level: Level,
     message: String,
@@ -38,8 +38,8 @@ struct Count {
 
 impl Counts {
     /// Counts a line, and returns whether it should be written.
-    fn admit(&mut self, hash: u64, level: Level, message: String, now: Boot) -> bool {
-        if self.0.len() >= LINES_MAX && !self.0.contains_key(&hash) {
+    fn admit(&mut self, hash: u64, level: Level, message: String, now: BootInstant) -> bool {
+        if self.0.len() >= TRACKED_LINES_MAX && !self.0.contains_key(&hash) {
             return true;
         }
         let count = self.0.entry(hash).or_insert(Count { since: now, seen: 0, level, message });
@@ -48,7 +48,7 @@ impl Counts {
     }
 
     /// Closes the windows that are over, and returns those in which lines were suppressed.
-    fn close(&mut self, now: Boot) -> Vec<Count> {
+    fn close(&mut self, now: BootInstant) -> Vec<Count> {
         let over = self.0.extract_if(|_, count| now.since(count.since) >= WINDOW);
         over.map(|(_, count)| count).filter(|count| count.seen > BURST).collect()
     }
@@ -101,11 +101,11 @@ mod tests {
     fn repeats_are_counted_per_line_and_written_again_in_the_next_window() {
         let mut counts = Counts::default();
         let mut written = |hash, times| {
-            (0..times).filter(|_| counts.admit(hash, Level::WARN, "full".into(), Boot(0))).count()
+            (0..times).filter(|_| counts.admit(hash, Level::WARN, "full".into(), BootInstant(0))).count()
         };
         assert_eq!((written(1, 200), written(2, 3)), (5, 3));
-        assert!(counts.close(Boot(1)).is_empty());
-        let later = Boot(0).after(WINDOW);
+        assert!(counts.close(BootInstant(1)).is_empty());
+        let later = BootInstant(0).after(WINDOW);
         assert_eq!(Vec::from_iter(counts.close(later).iter().map(|count| count.seen)), [200]);
         assert!(counts.admit(1, Level::WARN, "full".into(), later));
     }

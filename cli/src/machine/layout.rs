@@ -98,7 +98,7 @@ impl Layout {
     /// shard are in sync. Otherwise returns the reason for waiting. Heartbeats older than `since` are
     /// ignored, because they may predate this start.
     pub(super) fn members(&self, view: &View, since: Duration) -> Result<Vec<u16>, String> {
-        let speaks = |row: &&NodeRow| {
+        let is_reporting = |row: &&NodeRow| {
             view.reports.get(&row.id).is_some_and(|report| {
                 report.life == Some(row.incarnation) && Duration::from_millis(report.heartbeat_age_ms) < since
             })
@@ -106,10 +106,10 @@ impl Layout {
         let mut members = Vec::new();
         for port in self.node_ports() {
             let at = self.own.at(port);
-            match rows_at(view, &self.own, port).find(speaks) {
+            match rows_at(view, &self.own, port).find(is_reporting) {
                 None => return Err(format!("data node {at} has not registered")),
                 Some(row) if row.shard.is_none() => {}
-                Some(row) if view.is_whole(row) => members.push(port),
+                Some(row) if view.is_synced(row) => members.push(port),
                 Some(_) => return Err(format!("data node {at} holds no complete copy yet")),
             }
         }

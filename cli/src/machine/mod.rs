@@ -19,22 +19,22 @@ use crate::output::{self, Ended};
 use crate::secret;
 use capstan_node::config::{self, Key, load, rows};
 use capstan_proto::auth::Secret;
-use capstan_proto::env::{Boot, Env};
+use capstan_proto::env::{BootInstant, Env};
 use layout::Layout;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 /// Name of the marker file that records that this machine has seen the cluster formed.
-const FORMED: &str = "formed";
+const FORMED_FILE: &str = "formed";
 /// Name of the file that records the announced address of this machine's meta server.
-const ADDRESS: &str = "address";
+const ADDRESS_FILE: &str = "address";
 /// Timeout for one request to the meta group, or one readiness check of a data node.
-const ASK_LIMIT: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Poll interval while waiting for an operator, which may take indefinitely.
-const LOOK_IDLE_EVERY: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between "still waiting" messages.
-const SAY_EVERY: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// A reason for waiting that only an operator can resolve, so it is printed immediately and only once.
 const NO_SHARD: &str = "this machine's nodes are in no shard; `capstan add-node HOST:PORT` adds each one";
 
@@ -129,7 +129,7 @@ impl Machine {
         }
         settings.retain(|(name, _)| name != Key::AdminPort.row().name);
         let env = crate::tls::with_settings(Env::real(), &config)?;
-        let keeper = Keeper::take(env, &args.dir, Extent::Machine)?;
+        let keeper = Keeper::open(env, &args.dir, Extent::Machine)?;
         let machine =
             Self { keeper, layout, listen, args, settings, metrics, admin_port, secret, tls, tls_port };
         machine.record_address().map_err(Ended::refused)?;
@@ -141,7 +141,7 @@ impl Machine {
     /// likely than a move.
     fn record_address(&self) -> Result<(), String> {
         let Keeper { env, dir, .. } = &self.keeper;
-        let (file, port) = (dir.join(ADDRESS), self.layout.meta_port());
+        let (file, port) = (dir.join(ADDRESS_FILE), self.layout.meta_port());
         let now = self.layout.own.at(port);
         let is_abandoned = |before: &[u8]| {
             String::from_utf8_lossy(before).parse::<SocketAddr>().is_ok_and(|at| {
@@ -152,7 +152,7 @@ impl Machine {
         let failed = |why| format!("{}: {why}", file.display());
         match env.disk.read(&file).map_err(failed)? {
             Some(before) if before == now.as_bytes() => Ok(()),
-            Some(before) if dir.join(FORMED).exists() && is_abandoned(&before) => Err(format!(
+            Some(before) if dir.join(FORMED_FILE).exists() && is_abandoned(&before) => Err(format!(
                 "this directory's meta server was at {}, which this host still has, not at {now}: start it as before, \
                  or remove {} to move it",
                 before.escape_ascii(),
@@ -168,7 +168,7 @@ impl Machine {
             (1..).zip(layout.meta_addresses()).map(|(id, at)| format!("{id}@{at}")).collect();
         // For an existing member, `--peers` does not create a group. It only gives the current addresses of
         // the other servers.
-        let mut flags = match self.args.join && !keeper.dir.join(FORMED).exists() {
+        let mut flags = match self.args.join && !keeper.dir.join(FORMED_FILE).exists() {
             true => vec!["--join".to_owned()],
             false => vec![format!("--id={}", layout.number()), format!("--peers={}", peers.join(","))],
         };
@@ -225,19 +225,19 @@ impl Machine {
             let (first, meta) = (self.metrics.first, self.metrics.of(layout.meta_port()));
             output::line(format!("  metrics: ports {first} and {}, the meta server's on {meta}", first + 1));
         }
-        let mut client = Client::new(env.clone(), self.secret.clone(), meta.clone(), ASK_LIMIT);
+        let mut client = Client::new(env.clone(), self.secret.clone(), meta.clone(), REQUEST_TIMEOUT);
         let (mut said, mut is_idle) = (begin, false);
         while let Err(missing) = self.step(&mut client, begin).await {
             let was_idle = std::mem::replace(&mut is_idle, missing == NO_SHARD);
-            let is_due = if is_idle { !was_idle } else { env.clock.boot().since(said) > SAY_EVERY };
+            let is_due = if is_idle { !was_idle } else { env.clock.boot().since(said) > REPORT_INTERVAL };
             if is_due {
                 said = env.clock.boot();
                 output::line(format!("  still waiting: {missing}"));
             }
-            tokio::time::sleep(if is_idle { LOOK_IDLE_EVERY } else { LOOK_EVERY }).await;
+            tokio::time::sleep(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
         let secret = self.secret_flag().map(|flag| format!(" {flag}")).unwrap_or_default() + &self.tls.hint();
-        ready::say(env.clock.boot().since(begin));
+        ready::print_ready(env.clock.boot().since(begin));
         output::verbatim(format!("  look:  capstan status --meta={}{secret}", meta.join(",")));
         output::line(format!("  stop:  kill {} hands over first, Ctrl-C does not", std::process::id()));
         Ok(())
@@ -245,17 +245,17 @@ impl Machine {
 
     /// Polls the cluster and takes the next step. Returns `Ok` when this machine is ready, or else the reason
     /// for waiting.
-    async fn step(&self, client: &mut Client, begin: Boot) -> Result<(), String> {
+    async fn step(&self, client: &mut Client, begin: BootInstant) -> Result<(), String> {
         let Keeper { env, dir, .. } = &self.keeper;
         let since = env.clock.boot().since(begin);
-        let view = View::now(client).await.map_err(|why| {
+        let view = View::fetch(client).await.map_err(|why| {
             format!("a first start needs every machine, a later one most, all with the same list and secret: {why}")
         })?;
-        let formed = dir.join(FORMED);
+        let formed = dir.join(FORMED_FILE);
         if !formed.exists() {
             match if self.args.join { Step::Formed } else { self.layout.next(&view, change::new_shard_id) } {
                 Step::Await(what) => return Err(what),
-                Step::Propose { verb, said } => {
+                Step::Propose { verb, summary: said } => {
                     change::ask(client, None, verb).await.map_err(|ended| ended.why().to_owned())?;
                     output::line(format!("  {said}"));
                     return Err("the cluster is being formed".to_owned());
@@ -274,7 +274,7 @@ impl Machine {
         let tls = client.connector().filter(|_| self.tls_port == Some(self.layout.port));
         for node in &nodes {
             let at = self.layout.own.at(node.port());
-            let serves = tokio::time::timeout(ASK_LIMIT, ready::cluster_ok(*node, tls.as_ref())).await;
+            let serves = tokio::time::timeout(REQUEST_TIMEOUT, ready::cluster_ok(*node, tls.as_ref())).await;
             serves
                 .map_err(|_| format!("data node {at} says that the cluster is down: see `capstan check`"))?;
         }

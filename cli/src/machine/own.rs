@@ -10,11 +10,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, ToSocketAddrs};
 use std::time::Duration;
 
 /// How long to wait for a name in the list to resolve to this machine.
-const WAIT_LIMIT: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The facts about this host and its resolver that are needed to find its entry.
-struct Surroundings<'a> {
+struct LocalHost<'a> {
     /// In lower case.
     hostname: String,
     /// The wildcard address to listen on: `::` or `0.0.0.0`.
@@ -24,7 +24,7 @@ struct Surroundings<'a> {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum Unknown {
+enum FindError {
     #[error("this machine is not in the list: its host name or one of its own addresses must be")]
     NotListed,
     #[error("several addresses of the list are this machine's: say which it is with --bind")]
@@ -34,7 +34,7 @@ enum Unknown {
 /// Returns this machine's entry and the address to listen on. If no entry matches and the list has names,
 /// retries for up to `RESOLVE_TIMEOUT`.
 pub(super) fn wait(machines: &[Host], bind: Option<&Host>) -> Result<(Host, IpAddr), Ended> {
-    let here = Surroundings {
+    let here = LocalHost {
         hostname: rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase(),
         wildcard: wildcard(),
         resolve: &|name| (name, 0).to_socket_addrs().into_iter().flatten().map(|at| at.ip()).collect(),
@@ -42,21 +42,21 @@ pub(super) fn wait(machines: &[Host], bind: Option<&Host>) -> Result<(Host, IpAd
     };
     let has_names = machines.iter().any(|host| matches!(host, Host::Name(_)));
     let found = here.find(machines, bind);
-    if found != Err(Unknown::NotListed) || !has_names {
+    if found != Err(FindError::NotListed) || !has_names {
         return found.map_err(Ended::usage);
     }
     output::line(format!("waiting for a name of the list to resolve to this machine ({})", here.hostname));
     let timer =
         tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(Ended::refused)?;
     let begin = RealClock.boot();
-    while RealClock.boot().since(begin) < WAIT_LIMIT {
-        timer.block_on(async { tokio::time::sleep(LOOK_EVERY).await });
+    while RealClock.boot().since(begin) < RESOLVE_TIMEOUT {
+        timer.block_on(async { tokio::time::sleep(POLL_INTERVAL).await });
         match here.find(machines, bind) {
-            Err(Unknown::NotListed) => {}
+            Err(FindError::NotListed) => {}
             found => return found.map_err(Ended::usage),
         }
     }
-    Err(Ended::usage(format!("{}. Or name its entry with --bind", Unknown::NotListed)))
+    Err(Ended::usage(format!("{}. Or name its entry with --bind", FindError::NotListed)))
 }
 
 /// Returns whether `ip` is an address of this host.
@@ -73,8 +73,8 @@ fn wildcard() -> IpAddr {
     }
 }
 
-impl Surroundings<'_> {
-    fn find(&self, machines: &[Host], bind: Option<&Host>) -> Result<(Host, IpAddr), Unknown> {
+impl LocalHost<'_> {
+    fn find(&self, machines: &[Host], bind: Option<&Host>) -> Result<(Host, IpAddr), FindError> {
         let own = self.entry(machines, bind)?;
         let listen = match (bind, own) {
             (Some(Host::Ip(ip)), _) | (_, Host::Ip(ip)) => *ip,
@@ -83,7 +83,7 @@ impl Surroundings<'_> {
         Ok((own.clone(), listen))
     }
 
-    fn entry<'a>(&self, machines: &'a [Host], bind: Option<&Host>) -> Result<&'a Host, Unknown> {
+    fn entry<'a>(&self, machines: &'a [Host], bind: Option<&Host>) -> Result<&'a Host, FindError> {
         if let Some(own) = machines.iter().find(|host| Some(*host) == bind) {
             return Ok(own);
         }
@@ -91,8 +91,8 @@ impl Surroundings<'_> {
             let found: Vec<&'a Host> = machines.iter().filter(|host| fits(host)).collect();
             match found[..] {
                 [own] => Ok(own),
-                [] => Err(Unknown::NotListed),
-                _ => Err(Unknown::Several),
+                [] => Err(FindError::NotListed),
+                _ => Err(FindError::Several),
             }
         };
         let by_hostname = || only(&|host| self.is_hostname(host));
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     /// On the host `db-0` with the addresses 10.0.0.1 and 10.1.0.1.
-    fn find(list: &str, bind: &str) -> Result<String, Unknown> {
+    fn find(list: &str, bind: &str) -> Result<String, FindError> {
         let known = [
             ("a", "10.0.0.1"),
             ("b", "10.0.0.2"),
@@ -143,7 +143,7 @@ mod tests {
             ("l2", "127.0.0.2"),
             ("l3", "127.0.0.3"),
         ];
-        let here = Surroundings {
+        let here = LocalHost {
             hostname: "db-0".to_owned(),
             wildcard: Ipv6Addr::UNSPECIFIED.into(),
             resolve: &|name| {
@@ -175,9 +175,9 @@ mod tests {
 
     #[test]
     fn a_machine_that_is_in_the_list_twice_or_not_at_all_does_not_guess() {
-        assert_eq!(find("127.0.0.1,127.0.0.2,127.0.0.3", ""), Err(Unknown::Several));
-        assert_eq!(find("10.0.0.2,10.0.0.3,10.0.0.4", ""), Err(Unknown::NotListed));
-        assert_eq!(find("10.0.0.1,10.0.0.2,10.0.0.3", "10.1.0.1"), Err(Unknown::NotListed));
-        assert_eq!(find("b,c,d", ""), Err(Unknown::NotListed));
+        assert_eq!(find("127.0.0.1,127.0.0.2,127.0.0.3", ""), Err(FindError::Several));
+        assert_eq!(find("10.0.0.2,10.0.0.3,10.0.0.4", ""), Err(FindError::NotListed));
+        assert_eq!(find("10.0.0.1,10.0.0.2,10.0.0.3", "10.1.0.1"), Err(FindError::NotListed));
+        assert_eq!(find("b,c,d", ""), Err(FindError::NotListed));
     }
 }

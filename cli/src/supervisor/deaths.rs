@@ -5,7 +5,7 @@
 //! retry.
 
 use capstan_proto::auth::Secret;
-use capstan_proto::env::{Boot, Env};
+use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::ids::{NodeId, SpawnToken};
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::{redirect, transport, v1};
@@ -15,17 +15,17 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 
 /// Timeout for one request. It is longer than the leader's own timeout for a proposal.
-const ANSWER_LIMIT: Duration = Duration::from_secs(6);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Initial delay between rounds of requests. It doubles up to `BACKOFF_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How long the registration of an incarnation that exited while registering may still be in flight.
 const LATE_REGISTRATION: Duration = Duration::from_secs(10);
 /// Maximum time that the next worker's start waits for the meta group to confirm the previous worker's exit.
 const HEAD_START: Duration = Duration::from_millis(100);
 /// Maximum number of pending reports. Each incarnation supersedes the earlier ones, so more would add no
 /// information.
-const OPEN_MAX: usize = 64;
+const PENDING_REPORTS_MAX: usize = 64;
 
 /// An observed exit of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,26 +38,26 @@ pub(crate) struct Death {
     pub(crate) exit: Option<v1::Exit>,
 }
 
-enum Order {
+enum ReporterMessage {
     /// Report this exit. The sender is dropped when the report is finished, which wakes the waiting caller.
-    Tell(Death, oneshot::Sender<()>),
+    Report(Death, oneshot::Sender<()>),
     /// A later incarnation has registered, which ends all earlier ones.
     Superseded,
     /// Another meta group, with these servers, has adopted the node.
-    TurnTo(Vec<String>),
+    SetServers(Vec<String>),
 }
 
 /// Handle to the background task that reports exits.
 pub(crate) struct Deaths {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<ReporterMessage>,
     task: JoinHandle<()>,
 }
 
 impl Deaths {
     /// Spawns the reporting task. Must be called within a runtime.
     pub(crate) fn start(env: Env, secret: Secret, servers: Vec<String>) -> Self {
-        let (orders, received) = mpsc::channel(OPEN_MAX);
-        let teller = Teller { env, secret, servers, open: VecDeque::new() };
+        let (orders, received) = mpsc::channel(PENDING_REPORTS_MAX);
+        let teller = ReporterTask { env, secret, servers, pending: VecDeque::new() };
         Self { orders, task: tokio::spawn(teller.run(received)) }
     }
 
@@ -66,21 +66,21 @@ impl Deaths {
     /// the failover.
     pub(crate) async fn tell(&self, death: Death) {
         let (settled, known) = oneshot::channel();
-        self.order(Order::Tell(death, settled));
+        self.send(ReporterMessage::Report(death, settled));
         let _ = tokio::time::timeout(HEAD_START, known).await;
     }
 
     /// Discards the pending reports, because a later incarnation has registered.
     pub(crate) fn superseded(&self) {
-        self.order(Order::Superseded);
+        self.send(ReporterMessage::Superseded);
     }
 
     /// Sends reports to `servers` from now on.
-    pub(crate) fn turn_to(&self, servers: Vec<String>) {
-        self.order(Order::TurnTo(servers));
+    pub(crate) fn set_servers(&self, servers: Vec<String>) {
+        self.send(ReporterMessage::SetServers(servers));
     }
 
-    fn order(&self, order: Order) {
+    fn send(&self, order: ReporterMessage) {
         if self.orders.try_send(order).is_err() {
             tracing::warn!("too many exits wait to be reported to the meta group: this one is dropped");
         }
@@ -88,7 +88,7 @@ impl Deaths {
 
     /// Waits up to `within` for the pending reports. Giving up is safe, because the next start in the same
     /// directory also proves the exit.
-    pub(crate) async fn settled(self, within: Duration) {
+    pub(crate) async fn finish(self, within: Duration) {
         drop(self.orders);
         if tokio::time::timeout(within, self.task).await.is_err() {
             tracing::warn!(
@@ -98,40 +98,40 @@ impl Deaths {
     }
 }
 
-struct Open {
+struct PendingReport {
     death: Death,
-    seen: Boot,
+    seen: BootInstant,
     /// Dropped with this report, which wakes the waiting caller.
     _settled: oneshot::Sender<()>,
 }
 
 /// The result of reporting an exit to the meta group.
-enum Word {
-    Settled(String),
+enum ReportOutcome {
+    Recorded(String),
     /// No incarnation with that token has registered yet.
     Unknown(String),
-    Silent(String),
+    NoAnswer(String),
     /// No server could be connected to.
     Unreachable(String),
 }
 
-struct Teller {
+struct ReporterTask {
     env: Env,
     secret: Secret,
     servers: Vec<String>,
-    open: VecDeque<Open>,
+    pending: VecDeque<PendingReport>,
 }
 
-impl Teller {
-    async fn run(mut self, mut orders: mpsc::Receiver<Order>) {
-        let mut pause = PAUSE_MIN;
+impl ReporterTask {
+    async fn run(mut self, mut orders: mpsc::Receiver<ReporterMessage>) {
+        let mut pause = BACKOFF_MIN;
         let mut said = String::new();
         loop {
             while let Ok(order) = orders.try_recv() {
                 self.take(order);
             }
-            let Some(Open { death, seen, .. }) = self.open.front() else {
-                pause = PAUSE_MIN;
+            let Some(PendingReport { death, seen, .. }) = self.pending.front() else {
+                pause = BACKOFF_MIN;
                 match orders.recv().await {
                     Some(order) => self.take(order),
                     None => return,
@@ -141,15 +141,15 @@ impl Teller {
             let death = *death;
             let late = !death.registered && self.env.clock.boot().since(*seen) < LATE_REGISTRATION;
             let why = match self.ask(&death).await {
-                Word::Unknown(why) if late => why,
-                Word::Settled(what) | Word::Unknown(what) => {
+                ReportOutcome::Unknown(why) if late => why,
+                ReportOutcome::Recorded(what) | ReportOutcome::Unknown(what) => {
                     tracing::info!(node = %death.node, what, "the exit is reported to the meta group");
-                    self.open.pop_front();
+                    self.pending.pop_front();
                     continue;
                 }
                 // The supervisor is exiting and no server is reachable, so waiting for an election would not
                 // help.
-                Word::Unreachable(why) if orders.is_closed() => {
+                ReportOutcome::Unreachable(why) if orders.is_closed() => {
                     if death.registered {
                         tracing::warn!(
                             why,
@@ -158,7 +158,7 @@ impl Teller {
                     }
                     return;
                 }
-                Word::Silent(why) | Word::Unreachable(why) => why,
+                ReportOutcome::NoAnswer(why) | ReportOutcome::Unreachable(why) => why,
             };
             if why != said && death.registered {
                 tracing::warn!(node = %death.node, why, "the exit is not reported to the meta group yet");
@@ -167,73 +167,73 @@ impl Teller {
             tokio::select! {
                 biased;
                 Some(order) = orders.recv() => self.take(order),
-                () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
+                () = tokio::time::sleep(pause) => pause = (pause * 2).min(BACKOFF_MAX),
             }
         }
     }
 
-    fn take(&mut self, order: Order) {
+    fn take(&mut self, order: ReporterMessage) {
         match order {
-            Order::Superseded => self.open.clear(),
-            Order::TurnTo(servers) => self.servers = servers,
-            Order::Tell(death, settled) => {
-                if self.open.len() >= OPEN_MAX {
-                    self.open.pop_front();
+            ReporterMessage::Superseded => self.pending.clear(),
+            ReporterMessage::SetServers(servers) => self.servers = servers,
+            ReporterMessage::Report(death, settled) => {
+                if self.pending.len() >= PENDING_REPORTS_MAX {
+                    self.pending.pop_front();
                 }
-                self.open.push_back(Open { death, seen: self.env.clock.boot(), _settled: settled });
+                self.pending.push_back(PendingReport { death, seen: self.env.clock.boot(), _settled: settled });
             }
         }
     }
 
     /// Sends the report to all servers in parallel, and returns the first answer on behalf of the group.
-    async fn ask(&self, death: &Death) -> Word {
+    async fn ask(&self, death: &Death) -> ReportOutcome {
         let mut asked = JoinSet::new();
         for server in &self.servers {
-            asked.spawn(one(self.env.clone(), self.secret.clone(), server.clone(), *death));
+            asked.spawn(report_to_server(self.env.clone(), self.secret.clone(), server.clone(), *death));
         }
         let mut elsewhere = None;
         let (mut silent, mut reached) = (String::new(), false);
         while let Some(answer) = asked.join_next().await {
             reached |= !matches!(answer, Ok(Answer::Unreachable(_)));
             match answer {
-                Ok(Answer::Word(word)) => return word,
+                Ok(Answer::Outcome(word)) => return word,
                 // The leader may be missing from our list, which can be out of date.
                 Ok(Answer::Leader(leader)) if !self.servers.contains(&leader) && elsewhere.is_none() => {
-                    asked.spawn(one(self.env.clone(), self.secret.clone(), leader.clone(), *death));
+                    asked.spawn(report_to_server(self.env.clone(), self.secret.clone(), leader.clone(), *death));
                     elsewhere = Some(leader);
                 }
                 Ok(Answer::Leader(leader)) => silent = format!("the meta leader {leader} does not answer"),
-                Ok(Answer::Nothing(why) | Answer::Unreachable(why)) => silent = why,
+                Ok(Answer::Failed(why) | Answer::Unreachable(why)) => silent = why,
                 Err(error) => silent = error.to_string(),
             }
         }
-        if reached { Word::Silent(silent) } else { Word::Unreachable(silent) }
+        if reached { ReportOutcome::NoAnswer(silent) } else { ReportOutcome::Unreachable(silent) }
     }
 }
 
 enum Answer {
-    Word(Word),
+    Outcome(ReportOutcome),
     Leader(String),
-    Nothing(String),
+    Failed(String),
     Unreachable(String),
 }
 
-async fn one(env: Env, secret: Secret, server: String, death: Death) -> Answer {
+async fn report_to_server(env: Env, secret: Secret, server: String, death: Death) -> Answer {
     let channel = match transport::channel(&env, &secret, &server) {
         Ok(channel) => channel,
-        Err(bad) => return Answer::Nothing(bad.to_string()),
+        Err(bad) => return Answer::Failed(bad.to_string()),
     };
     let request = v1::DeadRequest {
         node: death.node.0.to_vec().into(),
         token: death.token.0.to_vec().into(),
         exit: death.exit,
     };
-    match tokio::time::timeout(ANSWER_LIMIT, NodesClient::new(channel).dead(request)).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, NodesClient::new(channel).dead(request)).await {
         Ok(Ok(reply)) => {
             let reply = reply.into_inner();
-            Answer::Word(match reply.known {
-                true => Word::Settled("recorded".to_owned()),
-                false => Word::Unknown(reply.why),
+            Answer::Outcome(match reply.known {
+                true => ReportOutcome::Recorded("recorded".to_owned()),
+                false => ReportOutcome::Unknown(reply.why),
             })
         }
         Ok(Err(status)) => match redirect::leader(&status) {
@@ -241,9 +241,9 @@ async fn one(env: Env, secret: Secret, server: String, death: Death) -> Answer {
             None if redirect::never_sent(&status) => {
                 Answer::Unreachable(format!("{server}: {}", redirect::reason(&status)))
             }
-            None => Answer::Nothing(format!("{server}: {}", redirect::reason(&status))),
+            None => Answer::Failed(format!("{server}: {}", redirect::reason(&status))),
         },
-        Err(_) => Answer::Nothing(format!("{server} does not answer")),
+        Err(_) => Answer::Failed(format!("{server} does not answer")),
     }
 }
 
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_next_worker_waits_until_the_group_knows_of_the_end_but_not_for_long() {
+    async fn next_worker_waits_briefly_for_the_exit_report() {
         let (orders, mut received) = mpsc::channel(1);
         let deaths = Deaths { orders, task: tokio::spawn(async {}) };
         let death = Death { node: NodeId([1; 20]), token: SpawnToken([1; 16]), registered: true, exit: None };

@@ -13,19 +13,19 @@ mod judge;
 mod signals;
 mod worker;
 
-pub(crate) use judge::{Respawn, Told};
+pub(crate) use judge::{Respawn, StopRequest};
 pub(crate) use signals::Signals;
 
 use crate::notify;
 use crate::output::{self, Ended};
 use capstan_node::control::adoption;
-use capstan_node::control::supervised::Word;
+use capstan_node::control::supervised::WorkerMessage;
 use capstan_node::server::ServiceState;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::ids::SpawnToken;
 use deaths::Deaths;
-use judge::{End, Heard, How, Next, Pace};
+use judge::{WorkerExit, WorkerReports, ExitKind, Next, RestartBackoff};
 use rustix::process::Signal;
 use std::ffi::OsString;
 use std::io;
@@ -34,11 +34,11 @@ use std::time::Duration;
 use worker::{Event, Worker};
 
 /// How long an exiting supervisor waits for the meta group to confirm the worker's exit.
-const LAST_DEATH_WITHIN: Duration = Duration::from_secs(3);
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Replaces `FINAL_REPORT_TIMEOUT` after SIGINT.
-const LAST_DEATH_IN_A_HURRY: Duration = Duration::from_secs(1);
+const SIGINT_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for reading the `adoption` file, which the worker has just accessed.
-const READ_WITHIN: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether to print reports, such as worker PIDs, to stdout for a parent like `capstan dev`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub(crate) struct Supervisor {
     pub(crate) announce: Announce,
 }
 
-fn listed(servers: &str) -> Vec<String> {
+fn split_servers(servers: &str) -> Vec<String> {
     servers.split(',').map(str::trim).filter(|server| !server.is_empty()).map(str::to_owned).collect()
 }
 
@@ -83,12 +83,12 @@ impl Supervisor {
             Ok(signals) => signals,
             Err(why) => return Ended::refused(format!("signal handlers cannot be installed: {why}")),
         };
-        let deaths = Deaths::start(self.env.clone(), self.secret.clone(), listed(&self.meta));
+        let deaths = Deaths::start(self.env.clone(), self.secret.clone(), split_servers(&self.meta));
         let began = self.env.clock.boot();
-        let mut pace = Pace::default();
-        let (mut started, mut patience) = (false, LAST_DEATH_WITHIN);
+        let mut pace = RestartBackoff::default();
+        let (mut started, mut patience) = (false, FINAL_REPORT_TIMEOUT);
         let ended = loop {
-            let token = self.draw();
+            let token = self.new_token();
             let after = match Worker::start(&self.args, token, began) {
                 Err(why) if !started => {
                     return Ended::refused(format!("the worker cannot be started: {why}"));
@@ -106,8 +106,8 @@ impl Supervisor {
                     if let Some(death) = end.death(token) {
                         deaths.tell(death).await;
                     }
-                    if end.told == Some(Told::Stop) {
-                        patience = LAST_DEATH_IN_A_HURRY;
+                    if end.stop_request == Some(StopRequest::Stop) {
+                        patience = SIGINT_REPORT_TIMEOUT;
                     }
                     match pace.next(&end, self.respawn) {
                         Next::Finish(ended) => break ended,
@@ -120,12 +120,12 @@ impl Supervisor {
                 biased;
                 _ = signals.next() => {
                     notify::stopping();
-                    break Ended::Well;
+                    break Ended::Success;
                 }
                 () = tokio::time::sleep(after) => {}
             }
         };
-        deaths.settled(patience).await;
+        deaths.finish(patience).await;
         ended
     }
 
@@ -136,72 +136,72 @@ impl Supervisor {
         token: SpawnToken,
         signals: &mut Signals,
         deaths: &Deaths,
-    ) -> io::Result<End> {
+    ) -> io::Result<WorkerExit> {
         let pid = worker.pid().unwrap_or_default();
         tracing::info!(pid, %token, "worker started");
         if self.announce == Announce::Workers {
             output::line(format!("worker {pid}"));
         }
         let begun = self.env.clock.boot();
-        let (mut heard, mut told) = (Heard::default(), None);
+        let (mut heard, mut told) = (WorkerReports::default(), None);
         let how = loop {
             tokio::select! {
                 biased;
                 signal = signals.next() => {
                     notify::stopping();
                     worker.signal(match signal {
-                        Told::Stop => Signal::INT,
-                        Told::HandOver => Signal::TERM,
+                        StopRequest::Stop => Signal::INT,
+                        StopRequest::HandOver => Signal::TERM,
                     });
                     // SIGINT overrides an earlier SIGTERM, but SIGTERM after SIGINT comes too late.
-                    told = if told.is_none() || signal == Told::Stop { Some(signal) } else { told };
+                    told = if told.is_none() || signal == StopRequest::Stop { Some(signal) } else { told };
                 }
                 event = worker.event() => match event? {
-                    Event::Ended(how) => break how,
-                    Event::Said(word) => {
-                        heard.take(word);
-                        self.pass_on(word);
-                        if word == Word::Registered {
+                    Event::Exited(how) => break how,
+                    Event::Reported(word) => {
+                        heard.record(word);
+                        self.forward_state(word);
+                        if word == WorkerMessage::Registered {
                             deaths.superseded();
-                        } else if word == Word::Adopted
-                            && let Some(servers) = self.adopters().await
+                        } else if word == WorkerMessage::Adopted
+                            && let Some(servers) = self.adopting_servers().await
                         {
-                            deaths.turn_to(listed(&servers));
+                            deaths.set_servers(split_servers(&servers));
                         }
                     }
                 },
             }
         };
-        let end = End { how, heard, told, lived: self.env.clock.boot().since(begun) };
-        let uptime_ms = u64::try_from(end.lived.as_millis()).unwrap_or(u64::MAX);
+        let end = WorkerExit { kind: how, reports: heard, stop_request: told, uptime: self.env.clock.boot().since(begun) };
+        let uptime_ms = u64::try_from(end.uptime.as_millis()).unwrap_or(u64::MAX);
         match how {
-            How::Code(0) => tracing::info!(pid, uptime_ms, "worker stopped"),
-            How::Code(_) => tracing::warn!(pid, uptime_ms, "worker failed ({how})"),
-            How::Signal(_) => tracing::warn!(pid, uptime_ms, "worker crashed ({how})"),
+            ExitKind::Code(0) => tracing::info!(pid, uptime_ms, "worker stopped"),
+            ExitKind::Code(_) => tracing::warn!(pid, uptime_ms, "worker failed ({how})"),
+            ExitKind::Signal(_) => tracing::warn!(pid, uptime_ms, "worker crashed ({how})"),
         }
         Ok(end)
     }
 
     /// Reports the worker's state to the service manager, or to the `dev` or `machine` that started this process.
-    fn pass_on(&self, word: Word) {
+    fn forward_state(&self, word: WorkerMessage) {
         notify::node(match word {
-            Word::Loading => ServiceState::Loading,
-            Word::Registering => ServiceState::Registering,
-            Word::Ready => ServiceState::Ready,
-            Word::Ending => ServiceState::Stopping,
-            Word::Node(_) | Word::Registered | Word::Anew | Word::Adopted | Word::NotPrimary => return,
+            WorkerMessage::Loading => ServiceState::Loading,
+            WorkerMessage::Registering => ServiceState::Registering,
+            WorkerMessage::Ready => ServiceState::Ready,
+            WorkerMessage::ShuttingDown => ServiceState::Stopping,
+            WorkerMessage::Node(_) | WorkerMessage::Registered | WorkerMessage::Reexec | WorkerMessage::Adopted | WorkerMessage::NotPrimary => return,
         });
-        if word == Word::Loading && self.announce == Announce::Workers {
+        if word == WorkerMessage::Loading && self.announce == Announce::Workers {
             output::line(notify::LOADING);
         }
     }
 
     /// Reads the meta servers from the data directory's `adoption` file. It has a timeout, so that a hung
     /// disk cannot hide the worker's exit.
-    async fn adopters(&self) -> Option<String> {
+    async fn adopting_servers(&self) -> Option<String> {
         let (env, dir, meta) = (self.env.clone(), self.dir.clone(), self.meta.clone());
         let reading = tokio::task::spawn_blocking(move || adoption::servers(&env, &dir, &meta));
-        let servers = tokio::time::timeout(READ_WITHIN, reading).await.ok().and_then(Result::ok).flatten();
+        let servers = tokio::time::timeout(READ_TIMEOUT, reading).await.ok().and_then(Result::ok).flatten();
         if servers.is_none() {
             tracing::warn!(
                 "the file `adoption` cannot be read: exits are reported to the meta servers that were known before"
@@ -210,7 +210,7 @@ impl Supervisor {
         servers
     }
 
-    fn draw(&self) -> SpawnToken {
+    fn new_token(&self) -> SpawnToken {
         let mut token = [0; 16];
         self.env.random.fill(&mut token);
         SpawnToken(token)

@@ -3,7 +3,7 @@
 //! A process started with SIGHUP ignored, as by `nohup`, is meant to outlive its terminal. A handler would
 //! override that, so none is installed in that case.
 
-use super::judge::Told;
+use super::judge::StopRequest;
 use crate::stops;
 use rustix::process::Signal;
 use std::future::pending;
@@ -28,7 +28,7 @@ impl Signals {
         })
     }
 
-    pub(crate) async fn next(&mut self) -> Told {
+    pub(crate) async fn next(&mut self) -> StopRequest {
         let Self { interrupt, terminate, hang_up } = self;
         let hung_up = async {
             match hang_up {
@@ -38,10 +38,10 @@ impl Signals {
         };
         tokio::select! {
             biased;
-            _ = interrupt.recv() => Told::Stop,
-            _ = terminate.recv() => Told::HandOver,
+            _ = interrupt.recv() => StopRequest::Stop,
+            _ = terminate.recv() => StopRequest::HandOver,
             // The terminal is gone: stop gracefully, as for SIGTERM.
-            _ = hung_up => Told::HandOver,
+            _ = hung_up => StopRequest::HandOver,
         }
     }
 }

@@ -3,10 +3,10 @@
 //! The worker is never looked up by PID. The kernel reports the exit of exactly this child, and does not
 //! reuse the PID until the child has been reaped.
 
-use super::judge::How;
+use super::judge::ExitKind;
 use crate::notify;
-use capstan_node::control::supervised::{LINE_MAX, Word};
-use capstan_proto::env::Boot;
+use capstan_node::control::supervised::{LINE_MAX, WorkerMessage};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::SpawnToken;
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
@@ -22,13 +22,13 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 
 /// Timeout for reading a worker's remaining reports after it has exited.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A report from a worker, or its exit.
 #[derive(Debug)]
 pub(super) enum Event {
-    Said(Word),
-    Ended(How),
+    Reported(WorkerMessage),
+    Exited(ExitKind),
 }
 
 /// A worker process that is running, or has exited and not been reaped yet.
@@ -42,7 +42,7 @@ pub(super) struct Worker {
 impl Worker {
     /// Starts this program as a worker with `args`, and sends it its token and the supervisor's start time.
     /// Must be called from the main thread, which lasts as long as the process.
-    pub(super) fn start(args: &[OsString], token: SpawnToken, began: Boot) -> io::Result<Self> {
+    pub(super) fn start(args: &[OsString], token: SpawnToken, began: BootInstant) -> io::Result<Self> {
         let (mut ours, theirs) = StdUnixStream::pair()?;
         writeln!(ours, "{token} {}", began.0)?;
         ours.set_nonblocking(true)?;
@@ -73,30 +73,30 @@ impl Worker {
     /// Cancel safe.
     pub(super) async fn event(&mut self) -> io::Result<Event> {
         loop {
-            if let Some(word) = self.word() {
-                return Ok(Event::Said(word));
+            if let Some(word) = self.next_report() {
+                return Ok(Event::Reported(word));
             }
             let mut part = [0; LINE_MAX];
             tokio::select! {
                 biased;
-                read = self.pipe.read(&mut part), if self.open => self.took(read, &part),
+                read = self.pipe.read(&mut part), if self.open => self.handle_read(read, &part),
                 ended = self.child.wait() => {
-                    let how = how(ended?);
+                    let how = exit_kind(ended?);
                     while self.open {
-                        match tokio::time::timeout(LAST_WORDS, self.pipe.read(&mut part)).await {
-                            Ok(read) => self.took(read, &part),
+                        match tokio::time::timeout(FINAL_READ_TIMEOUT, self.pipe.read(&mut part)).await {
+                            Ok(read) => self.handle_read(read, &part),
                             // Another process holds the worker's end of the pipe, which should not happen.
                             Err(_) => self.open = false,
                         }
                     }
                     // The next call to `wait` returns the same status.
-                    return Ok(self.word().map_or(Event::Ended(how), Event::Said));
+                    return Ok(self.next_report().map_or(Event::Exited(how), Event::Reported));
                 }
             }
         }
     }
 
-    fn took(&mut self, read: io::Result<usize>, part: &[u8]) {
+    fn handle_read(&mut self, read: io::Result<usize>, part: &[u8]) {
         match read {
             Ok(count @ 1..) => self.line.extend_from_slice(&part[..count]),
             Ok(0) | Err(_) => self.open = false,
@@ -104,11 +104,11 @@ impl Worker {
     }
 
     /// Removes and returns the next complete report in the buffer, skipping unknown lines.
-    fn word(&mut self) -> Option<Word> {
+    fn next_report(&mut self) -> Option<WorkerMessage> {
         while let Some(end) = self.line.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = self.line.drain(..=end).collect();
             let text = String::from_utf8_lossy(&line[..end]).into_owned();
-            match Word::parse(&text) {
+            match WorkerMessage::parse(&text) {
                 Some(word) => return Some(word),
                 None => tracing::debug!(text, "the worker sent an unknown report"),
             }
@@ -126,9 +126,9 @@ fn program() -> PathBuf {
     here.unwrap_or_else(|| PathBuf::from("/proc/self/exe"))
 }
 
-fn how(status: ExitStatus) -> How {
+fn exit_kind(status: ExitStatus) -> ExitKind {
     match (status.code(), status.signal()) {
-        (Some(code), _) => How::Code(u8::try_from(code).unwrap_or(u8::MAX)),
-        (None, signal) => How::Signal(signal.unwrap_or_default()),
+        (Some(code), _) => ExitKind::Code(u8::try_from(code).unwrap_or(u8::MAX)),
+        (None, signal) => ExitKind::Signal(signal.unwrap_or_default()),
     }
 }

@@ -16,19 +16,19 @@ pub(super) async fn run(args: CompareArgs) -> Result<Ended, Ended> {
     let interruption = super::interruption()?;
     let report = tokio::select! {
         report = compare::run(&options, &mut show) => report,
-        () = interruption => return Ok(Ended::Said { code: Code::Interrupted as u8 }),
+        () = interruption => return Ok(Ended::Reported { code: Code::Interrupted as u8 }),
     };
     drop(meter);
-    let report = report.map_err(|why| Ended::Badly { code: Code::Unknown, message: why.to_string() })?;
+    let report = report.map_err(|why| Ended::Failure { code: Code::Unknown, message: why.to_string() })?;
     if json {
         output::json(&report);
     } else {
         print(&report);
     }
     Ok(match (report.different, report.changing) {
-        (0, 0) => Ended::Well,
-        (0, _) => Ended::Said { code: Code::Unknown as u8 },
-        _ => Ended::Said { code: Code::Refused as u8 },
+        (0, 0) => Ended::Success,
+        (0, _) => Ended::Reported { code: Code::Unknown as u8 },
+        _ => Ended::Reported { code: Code::Refused as u8 },
     })
 }
 

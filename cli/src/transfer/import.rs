@@ -5,15 +5,15 @@ use crate::output::{self, Code, Ended, counted};
 use capstan_import::import::{
     Conflict, Cutover, Event, Import, Method, Options, Outcome, Phase, Progress, Until,
 };
-use capstan_proto::env::{Boot, Clock, RealClock};
+use capstan_proto::env::{BootInstant, Clock, RealClock};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
-const SHOW_EVERY: Duration = Duration::from_secs(2);
-const SHOW_ON_A_TERMINAL_EVERY: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const TERMINAL_PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 fn options(args: &ImportArgs) -> Result<Options, Ended> {
     let (source, target, selection) = super::read(&args.sides)?;
@@ -67,7 +67,7 @@ impl Screen {
         Self { status: ProgressBar::with_draw_target(None, target).with_style(style), json }
     }
 
-    fn say(&self, event: &str, text: &str, fields: impl Serialize) {
+    fn print_event(&self, event: &str, text: &str, fields: impl Serialize) {
         #[derive(Serialize)]
         struct Line<'a, T> {
             event: &'a str,
@@ -98,7 +98,7 @@ struct Status {
 }
 
 impl Status {
-    fn new(progress: Progress, total: u64, before: &(Boot, Progress), now: Boot) -> Self {
+    fn new(progress: Progress, total: u64, before: &(BootInstant, Progress), now: BootInstant) -> Self {
         let ms = (now.since(before.0).as_millis() as u64).max(1);
         let done = |it: &Progress| it.written + it.deleted + it.replayed;
         let (rate, read) =
@@ -150,25 +150,25 @@ pub(super) async fn run(args: ImportArgs) -> Result<Ended, Ended> {
         counted(survey.target_primaries.len() as u64, "shard"),
         state.display()
     );
-    screen.say("plan", &plan, &survey);
+    screen.print_event("plan", &plan, &survey);
     if args.step.dry_run {
-        screen.say("dry_run", "dry run: nothing was changed", json!({}));
-        return Ok(Ended::Well);
+        screen.print_event("dry_run", "dry run: nothing was changed", json!({}));
+        return Ok(Ended::Success);
     }
     let printer = screen.clone();
     let on_event = move |event| {
         match event {
-        Event::Notice(text) => printer.say("notice", &text, json!({})),
-        Event::InSync if follows => printer.say(
+        Event::Notice(text) => printer.print_event("notice", &text, json!({})),
+        Event::InSync if follows => printer.print_event(
             "in_sync",
             "in sync, and following the source; to finish, press Ctrl-C and run the same command with --cutover",
             json!({}),
         ),
-        Event::InSync => printer.say("in_sync", "in sync", json!({})),
+        Event::InSync => printer.print_event("in_sync", "in sync", json!({})),
     }
     };
     let mut running = import.run(Box::new(on_event), Box::pin(super::interruption()?));
-    let every = if screen.status.is_hidden() { SHOW_EVERY } else { SHOW_ON_A_TERMINAL_EVERY };
+    let every = if screen.status.is_hidden() { PROGRESS_INTERVAL } else { TERMINAL_PROGRESS_INTERVAL };
     let mut before = (began, Progress::default());
     let outcome = loop {
         if let Ok(outcome) = tokio::time::timeout(every, &mut running).await {
@@ -178,7 +178,7 @@ pub(super) async fn run(args: ImportArgs) -> Result<Ended, Ended> {
         let status = Status::new(progress.clone(), survey.source_keys, &before, now);
         before = (now, progress);
         if screen.status.is_hidden() {
-            screen.say("progress", &status.text(), &status);
+            screen.print_event("progress", &status.text(), &status);
         } else {
             screen.status.set_message(status.text());
         }
@@ -217,14 +217,14 @@ fn conclude(
                  The source blocks writes for {}. To go back to it, run CLIENT UNPAUSE on each of its primaries.",
                 output::duration(hold * 1000)
             );
-            screen.say("switch", &advice, json!({ "paused_ms": paused_ms, "hold_seconds": hold }));
+            screen.print_event("switch", &advice, json!({ "paused_ms": paused_ms, "hold_seconds": hold }));
             "cut_over"
         }
     };
-    screen.say("done", &text, json!({ "outcome": name, "took_ms": took_ms, "progress": progress }));
+    screen.print_event("done", &text, json!({ "outcome": name, "took_ms": took_ms, "progress": progress }));
     if outcome == Outcome::Interrupted {
         let message = "interrupted: run the same command again to resume".into();
-        return Err(Ended::Badly { code: Code::Interrupted, message });
+        return Err(Ended::Failure { code: Code::Interrupted, message });
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }

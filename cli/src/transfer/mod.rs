@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Maximum size of a password file. A larger file is assumed to be the wrong file.
-const PASSWORD_MAX: u64 = 64 << 10;
+const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 /// Runtime threads for the replication links and node connections, which run alongside the main task.
 const WORKERS: usize = 2;
 
@@ -69,7 +69,7 @@ fn endpoint(
     let address: Address =
         address.parse().map_err(|why| Ended::usage(format!("the address of the {name} {why}")))?;
     let password = match password_file {
-        Some(path) => Some(password_in(path)?),
+        Some(path) => Some(read_password(path)?),
         None => {
             std::env::var_os(format!("CAPSTAN_{}_PASSWORD", name.to_uppercase())).map(OsStringExt::into_vec)
         }
@@ -92,14 +92,14 @@ fn endpoint(
 }
 
 /// Reads a password file, stripping a byte order mark and a final line break.
-fn password_in(path: &Path) -> Result<Vec<u8>, Ended> {
+fn read_password(path: &Path) -> Result<Vec<u8>, Ended> {
     let bad = |why: String| Ended::usage(format!("cannot read the password file {}: {why}", path.display()));
     let mut bytes = Vec::new();
     let file = std::fs::File::open(path);
-    file.and_then(|file| file.take(PASSWORD_MAX + 1).read_to_end(&mut bytes))
+    file.and_then(|file| file.take(PASSWORD_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|why| bad(why.to_string()))?;
-    if bytes.len() as u64 > PASSWORD_MAX {
-        return Err(bad(format!("it has more than {PASSWORD_MAX} bytes")));
+    if bytes.len() as u64 > PASSWORD_BYTES_MAX {
+        return Err(bad(format!("it has more than {PASSWORD_BYTES_MAX} bytes")));
     }
     let password = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
     let password =

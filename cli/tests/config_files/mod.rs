@@ -120,7 +120,7 @@ fn a_node_that_expects_a_cluster_and_has_no_meta_group_says_how_to_start_one() {
 }
 
 #[test]
-fn a_packaged_file_starts_a_plain_redis_that_keeps_its_data_and_its_changed_settings() {
+fn packaged_redis_conf_keeps_data_and_changed_settings() {
     let text = "# packaged\nbind 127.0.0.1 -::1\nport 6379\ndaemonize yes\nsupervised auto\npidfile /run/x.pid\n\
         logfile /var/log/x.log\nunixsocket /run/x.sock\nmasterauth hunter2\nhz 10\nhz 20\nlazyfree-lazy-eviction no\n\
         appendonly no\ndir ./\n";
@@ -154,7 +154,7 @@ const HELM: &str = "# User-supplied common configuration:\nappendonly yes\nsave 
     slave-read-only yes\nprotected-mode no\nrequirepass \"hunter2#x\"\nmasterauth \"hunter2#x\"";
 
 #[test]
-fn a_helm_charts_files_start_a_node_that_asks_for_the_password_and_keeps_its_data() {
+fn helm_chart_files_require_the_password_and_keep_data() {
     let (dir, port) = (Dir::with("redis.conf", HELM), port());
     std::fs::write(dir.path("master.conf"), "dir \"volume\"\nappendfsync always").expect("a file");
     std::fs::create_dir(dir.path("volume")).expect("a directory");
@@ -291,7 +291,7 @@ fn a_node_without_cluster_support_answers_as_redis_does_and_knows_its_settings()
 }
 
 #[test]
-fn an_emulated_cluster_has_all_slots_and_the_databases_and_commands_of_a_plain_server() {
+fn emulated_cluster_has_all_slots_and_standalone_features() {
     let (dir, port) = (Dir::with("redis.conf", "timeout 0"), port());
     let _node = dir.ready(&format!("node redis.conf --port={port} --cluster_mode=emulated"));
     let mut client = Talk::to(port);

@@ -71,7 +71,7 @@ fn a_standalone_server_becomes_a_cluster_with_every_key_though_create_is_killed(
 
     // The migration must still be running when the subcommand is killed.
     run(&servers, "settings set migration-rate 100kb");
-    let creating = servers.going_on(&words(&create));
+    let creating = servers.spawn_subcommand(&words(&create));
     creating.line_with("move to shard 2");
     drop(creating);
     has_every_key(&servers);
@@ -93,7 +93,7 @@ fn a_standalone_server_becomes_a_cluster_with_every_key_though_create_is_killed(
 }
 
 #[test]
-fn a_dump_becomes_a_cluster_and_keys_of_another_database_stop_that_until_they_are_moved() {
+fn dump_becomes_a_cluster_once_other_databases_are_empty() {
     let mut servers = Servers::start(1, &[]);
     let nodes = [0, 1].map(|number| servers.address(number));
     fill_alone(&mut servers, &nodes[1], &[], &["MOVE key7 3", "SAVE"]);
@@ -120,7 +120,7 @@ fn a_dump_becomes_a_cluster_and_keys_of_another_database_stop_that_until_they_ar
 }
 
 #[test]
-fn no_verb_and_no_command_takes_a_node_with_keys_into_a_cluster_without_the_flag() {
+fn node_with_keys_cannot_join_without_the_flag() {
     let mut servers = Servers::start(1, &[]);
     let [primary, full, other] = [0, 1, 2].map(|number| servers.address(number));
     for address in [&full, &other] {
@@ -188,7 +188,7 @@ fn a_shard_without_any_copy_gets_no_replica_and_the_advice_serves_it_again() {
 }
 
 #[test]
-fn an_address_means_the_node_that_runs_there_and_not_one_whose_host_was_lost() {
+fn reused_address_names_the_running_node_not_the_lost_one() {
     let mut servers = Servers::start(1, &[]);
     let [reused, other] = [0, 1].map(|number| servers.address(number));
     start(&mut servers, &[&reused, &other]);

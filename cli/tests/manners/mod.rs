@@ -5,7 +5,7 @@ use crate::servers::Servers;
 use crate::{addresses, list};
 
 #[test]
-fn nothing_is_done_by_a_dry_run_nor_after_ctrl_c_nor_by_a_plan_that_has_gone_stale() {
+fn dry_run_ctrl_c_and_stale_plan_change_nothing() {
     let mut servers = formed(1, 4);
     servers.json(&["settings", "set", "cluster-node-timeout", "60000"]);
     let free = servers.node("127.0.0.1");

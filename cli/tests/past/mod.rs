@@ -72,7 +72,7 @@ fn an_orphaned_primary_gets_a_replica_and_the_cluster_shows_how_it_was_before() 
 }
 
 #[test]
-fn a_rolling_restart_waits_for_another_one_and_does_what_it_has_shown_though_a_worker_has_crashed() {
+fn rolling_restart_waits_for_another_and_keeps_its_plan_after_a_crash() {
     let servers = formed(1, 2);
     assert_eq!(servers.set("hello", "world"), "+OK");
     // Commit a change, so that the topology's time is later than the start of every process.
@@ -93,9 +93,9 @@ fn a_rolling_restart_waits_for_another_one_and_does_what_it_has_shown_though_a_w
         shown,
         ["meta server 1".to_owned(), format!("data node {replica}"), format!("data node {primary}")]
     );
-    let first = servers.going_on(&restart("--yes"));
+    let first = servers.spawn_subcommand(&restart("--yes"));
     assert!(first.line_with(" -> ").contains(&shown[0]));
-    let second = servers.going_on(&restart("--yes"));
+    let second = servers.spawn_subcommand(&restart("--yes"));
     second.line_with("is under way");
     shown[1..].iter().for_each(|process| assert!(first.line_with(" -> ").contains(process)));
     first.line_with("3 processes were restarted");

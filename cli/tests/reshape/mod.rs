@@ -28,7 +28,7 @@ fn a_cluster_changes_its_shape_as_each_dry_run_said_and_keeps_its_keys() {
 
     let id_d = text(&node(&servers.json(&["nodes"]), d)["id"]).to_owned();
     is_repaired(&servers, [a, b]);
-    assert_eq!(kinds(&as_it_said(&servers, &["remove-node", c, e])), ["leave"], "the repair has used one");
+    assert_eq!(kinds(&run_as_planned(&servers, &["remove-node", c, e])), ["leave"], "the repair has used one");
     grows(&servers, c);
     let (_, exported, _) = servers.verb(&["apply", "--export"]);
     let before = owners(&servers);
@@ -36,8 +36,8 @@ fn a_cluster_changes_its_shape_as_each_dry_run_said_and_keeps_its_keys() {
     applied(&servers, &exported);
     assert!(owners(&servers) == before, "{exported}");
 
-    assert_eq!(kinds(&as_it_said(&servers, &["remove-node", a])), ["lead", "leave"]);
-    assert_eq!(kinds(&as_it_said(&servers, &["remove-node", b])).last(), Some(&"dissolve"));
+    assert_eq!(kinds(&run_as_planned(&servers, &["remove-node", a])), ["lead", "leave"]);
+    assert_eq!(kinds(&run_as_planned(&servers, &["remove-node", b])).last(), Some(&"dissolve"));
     servers.wait("it knows that it has left", |all| {
         all.tell(b, &format!("CLUSTER REPLICAS {id_d}")).contains("Unknown")
     });
@@ -59,7 +59,7 @@ fn outlives_the_loss_of_every_copy(servers: &mut Servers, nodes: [&str; 2]) {
         servers.stop_node(at);
         servers.wait("it is given up", |all| all.verb(&["lost", at]).0 == 0);
     }
-    assert_eq!(kinds(&as_it_said(servers, &["repair"]))[..2], ["inherit", "follow"]);
+    assert_eq!(kinds(&run_as_planned(servers, &["repair"]))[..2], ["inherit", "follow"]);
     assert_eq!((servers.set("anew", "1"), addresses(servers).len()), ("+OK".to_owned(), 2));
 }
 
@@ -103,7 +103,7 @@ fn until_it_can_weigh(servers: &Servers, verb: &[&str]) {
 
 /// Checks that a dry run and an unconfirmed run change nothing, that the real run moves slots as planned, and
 /// that a second run has nothing to do.
-fn as_it_said(servers: &Servers, verb: &[&str]) -> Value {
+fn run_as_planned(servers: &Servers, verb: &[&str]) -> Value {
     let (dry, yes) = ([verb, &["--dry-run"]].concat(), [verb, &["--yes"]].concat());
     until_it_can_weigh(servers, verb);
     let (mut expected, plan) = (owners(servers), servers.json(&dry));
@@ -128,7 +128,7 @@ fn as_it_said(servers: &Servers, verb: &[&str]) -> Value {
 fn applied(servers: &Servers, text: &str) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, text).expect("room");
-    as_it_said(servers, &["apply", "-f", &file.path().to_string_lossy()]);
+    run_as_planned(servers, &["apply", "-f", &file.path().to_string_lossy()]);
 }
 
 /// Breaks and repairs three slots of the first shard: one half moved, one with keys on the wrong shard, and
@@ -163,7 +163,7 @@ fn is_repaired(servers: &Servers, [a, b]: [&str; 2]) {
     assert_eq!(kinds(&plan), ["move", "gather", "own", "gather", "close", "follow"]);
     let (code, _, why) = servers.verb(&["repair", "--yes"]);
     assert!(code == 1 && why.contains("step 4/6") && why.contains("\"{c}both\" is on both"), "{why}");
-    assert_eq!(kinds(&as_it_said(servers, &["repair", "--drop-duplicates"])), ["gather", "close", "follow"]);
+    assert_eq!(kinds(&run_as_planned(servers, &["repair", "--drop-duplicates"])), ["gather", "close", "follow"]);
     let owners = owners(servers);
     assert_eq!([half, astray, given_up].map(|slot| owners[slot.index()]), [2, 1, 1].map(Some));
     keys.iter().for_each(|key| assert_eq!(servers.get(key), "seen", "{key}"));
@@ -174,14 +174,14 @@ fn grows(servers: &Servers, fresh: &str) {
     servers.json(&["add-node", fresh, "--new-shard"]);
     // The target has no free memory, so the first move never finishes and can be interrupted.
     assert_eq!(servers.tell(fresh, "CONFIG SET maxmemory 1"), "+OK");
-    let going = servers.going_on(&["rebalance", "--yes"]);
+    let going = servers.spawn_subcommand(&["rebalance", "--yes"]);
     going.line_with("... migration");
     let under_way = servers.json(&["migrations"]);
     for how in ["--dry-run", "--yes"] {
         servers.json(&["migrations", "--cancel", text(&under_way[0]["name"]), how]);
     }
     assert_eq!((going.end(), servers.json(&["migrations"])), (Some(1), json!([])), "nothing is begun again");
-    let going = servers.going_on(&["rebalance", "--yes"]);
+    let going = servers.spawn_subcommand(&["rebalance", "--yes"]);
     going.line_with("... migration");
     assert_eq!(going.interrupt(), Some(130));
     assert_eq!(servers.json(&["migrations"])[0]["to"], 3);
@@ -191,11 +191,11 @@ fn grows(servers: &Servers, fresh: &str) {
     servers.json(&["rebalance", "--yes"]);
     assert!(counts(servers).iter().all(|count| [5461, 5462].contains(count)));
 
-    let by_keys = as_it_said(servers, &["rebalance", "--by", "keys", "--weight", "3=4"]);
+    let by_keys = run_as_planned(servers, &["rebalance", "--by", "keys", "--weight", "3=4"]);
     let keys = &by_keys["shards"][2]["load"][1];
     assert_eq!(*keys, (KEYS + 6) * 4 / 6);
     servers.wait("it has as many", |all| all.tell(fresh, "DBSIZE") == format!(":{keys}"));
-    as_it_said(servers, &["rebalance", "--by", "bytes", "--threshold", "10"]);
+    run_as_planned(servers, &["rebalance", "--by", "bytes", "--threshold", "10"]);
 }
 
 fn moves_what_was_named(servers: &Servers) {

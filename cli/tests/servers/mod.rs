@@ -21,7 +21,7 @@ use std::time::Duration;
 /// Timeout for waits. It is long because many processes start slowly on a busy two-core machine.
 const LIMIT: Duration = Duration::from_secs(90);
 /// Number of consecutive ports per test, for the meta servers, a spare port and the data nodes.
-const PORTS: u16 = 20;
+const PORT_COUNT: u16 = 20;
 
 pub(crate) struct Servers {
     pub(crate) fleet: Fleet,
@@ -32,7 +32,7 @@ pub(crate) struct Servers {
 
 impl Servers {
     fn empty() -> Self {
-        let first = free_ports(&Vec::from_iter(0..PORTS)).expect("free ports");
+        let first = free_ports(&Vec::from_iter(0..PORT_COUNT)).expect("free ports");
         Self { fleet: Fleet::default(), first, nodes: Vec::new() }
     }
 
@@ -152,15 +152,15 @@ impl Servers {
     }
 
     /// Starts a subcommand in the background.
-    pub(crate) fn going_on(&self, args: &[&str]) -> GoingOn {
-        GoingOn::start(&mut self.fleet.meta_admin().command(args)).expect("the binary runs")
+    pub(crate) fn spawn_subcommand(&self, args: &[&str]) -> RunningSubcommand {
+        RunningSubcommand::start(&mut self.fleet.meta_admin().command(args)).expect("the binary runs")
     }
 
     /// Starts a shell command line on a terminal. Returns `None` if `script` is not installed.
-    pub(crate) fn on_a_terminal(&self, line: &str) -> Option<GoingOn> {
+    pub(crate) fn on_a_terminal(&self, line: &str) -> Option<RunningSubcommand> {
         let (Admin { binary, meta, .. }, mut script) = (self.fleet.meta_admin(), Command::new("script"));
         script.args(["-qefc", &format!("exec '{}' {line}", binary.display()), "/dev/null"]);
-        GoingOn::start(script.env("SHELL", "/bin/sh").env("CAPSTAN_META", meta).stdin(Stdio::piped()))
+        RunningSubcommand::start(script.env("SHELL", "/bin/sh").env("CAPSTAN_META", meta).stdin(Stdio::piped()))
     }
 
     /// Returns whether all processes that the test has not stopped are still running.
@@ -186,12 +186,12 @@ impl Servers {
 }
 
 /// A subcommand that is running in the background.
-pub(crate) struct GoingOn {
+pub(crate) struct RunningSubcommand {
     process: Process,
     lines: Receiver<String>,
 }
 
-impl GoingOn {
+impl RunningSubcommand {
     fn start(command: &mut Command) -> Option<Self> {
         let mut process = Process::spawn(command.stdout(Stdio::piped())).ok()?;
         let said = BufReader::new(process.child.stdout.take().expect("a pipe"));

@@ -63,7 +63,7 @@ impl Drop for Load {
 }
 
 /// Asserts that the cluster's data is a consistent cut taken between the counts `before` and `after`.
-pub(super) fn is_a_cut(client: &mut Client, [before, after]: [Counts; 2]) {
+pub(super) fn assert_consistent_cut(client: &mut Client, [before, after]: [Counts; 2]) {
     for writer in 0..PAIRS.len() {
         let [cause, effect] = keys(writer).map(|key| {
             let count = number(client, &format!("SCARD {key}"));

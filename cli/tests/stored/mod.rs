@@ -77,7 +77,7 @@ fn members<const SHARDS: usize>(of: &Value) -> [Vec<String>; SHARDS] {
 fn restores(servers: &Servers, what: &str, between: [Counts; 2]) {
     run(servers, &format!("backup restore --yes {what}"));
     let mut client = client(servers);
-    load::is_a_cut(&mut client, between);
+    load::assert_consistent_cut(&mut client, between);
     FILLED.iter().for_each(|(command, answer)| assert_eq!(client.ask(command), *answer, "{command}"));
 }
 
@@ -94,7 +94,7 @@ fn backed_up(servers: &Servers, load: &Load, dir: &str) -> [Counts; 2] {
 }
 
 #[test]
-fn a_backup_under_load_is_a_cut_in_three_shards_and_in_five_and_outlives_the_meta_group() {
+fn backup_under_load_restores_consistently_into_three_or_five_shards() {
     let folder = tempfile::tempdir().expect("a folder");
     let (dir, old) = (folder.path().display(), formed(6, 1));
     run(&old, "settings set hold-limit 5000");
@@ -103,7 +103,7 @@ fn a_backup_under_load_is_a_cut_in_three_shards_and_in_five_and_outlives_the_met
     let first = backed_up(&old, &load, &format!("{dir}/1"));
     assert_eq!(list(&run(&old, "verify")).len(), 3);
     let changing = ["failover 1 --patience 60", "move-slots 2 3 6000-8000 --patience 60"]
-        .map(|line| old.going_on(&Vec::from_iter(line.split(' '))));
+        .map(|line| old.spawn_subcommand(&Vec::from_iter(line.split(' '))));
     let second = backed_up(&old, &load, &format!("{dir}/2"));
     // On a slow machine, either may be aborted at `hold-limit`.
     assert!(matches!(changing.map(|verb| verb.end()), [Some(0 | 1), Some(0 | 1)]));
@@ -167,7 +167,7 @@ fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() 
 }
 
 #[test]
-fn a_restore_ends_when_a_new_replica_has_it_on_disk_and_verify_finds_one_that_differs() {
+fn restore_waits_for_replica_disks_and_verify_finds_a_difference() {
     let (folder, servers) = (tempfile::tempdir().expect("a folder"), started(2));
     run(&servers, "backup restore tests/stored/version-1 --yes");
     let holds = |file: &Path, text: &[u8]| {

@@ -20,7 +20,7 @@ fn leave_a_mixture(servers: &Servers, backup: &str, keys: &[String]) {
     let first = keys.iter().max_by_key(|key| Slot::of_key(key.as_bytes())).expect("keys");
     servers.wait("a restore is killed half way", |all| {
         keys.iter().for_each(|key| drop(client.ask(&format!("SET {key} new"))));
-        let restore = all.going_on(&["backup", "restore", backup, "--replace", "--yes"]);
+        let restore = all.spawn_subcommand(&["backup", "restore", backup, "--replace", "--yes"]);
         all.wait("the first key is restored", |_| client.ask(&format!("STRLEN {first}")) != ":3");
         drop(restore);
         keys.iter().any(|key| client.ask(&format!("STRLEN {key}")) == ":3")

@@ -113,7 +113,7 @@ impl Shards {
     }
 
     /// Returns the kinds of problem that `capstan check` finds.
-    fn wrong(&self) -> Vec<String> {
+    fn problem_kinds(&self) -> Vec<String> {
         let report: serde_json::Value =
             serde_json::from_str(&self.servers.verb(&["check", "--json"]).1).expect("JSON");
         list(&report["wrong"]).iter().map(|found| text(&found["kind"]).to_owned()).collect()
@@ -125,7 +125,7 @@ fn keys() -> Vec<String> {
 }
 
 #[test]
-fn a_copy_that_was_cancelled_while_its_target_was_down_does_not_come_back_with_the_slots() {
+fn copy_cancelled_while_the_target_was_down_stays_deleted() {
     let mut shards = Shards::of(&[0, 1]);
     shards.each("INCR KEY");
     shards.copy_slowly();
@@ -150,7 +150,7 @@ fn a_copy_that_was_cancelled_while_its_target_was_down_does_not_come_back_with_t
 }
 
 #[test]
-fn a_replica_that_got_a_returned_slot_by_a_full_sync_keeps_its_keys_when_it_is_promoted() {
+fn promoted_replica_keeps_a_returned_slot_from_its_full_sync() {
     let mut shards = Shards::of(&[0, 1]);
     shards.each("INCR KEY");
     run(&shards.servers, "move-slots 1 2 0-15");
@@ -165,7 +165,7 @@ fn a_replica_that_got_a_returned_slot_by_a_full_sync_keeps_its_keys_when_it_is_p
 }
 
 #[test]
-fn a_dump_from_before_a_move_brings_no_key_back_and_a_later_one_keeps_the_keys_of_a_returned_slot() {
+fn old_dump_revives_no_moved_key_and_new_dump_keeps_a_returned_slot() {
     let mut shards = Shards::of(&[1, 0]);
     let dir = shards.dir(1);
     shards.stop(1);
@@ -221,19 +221,19 @@ fn imported_keys_outlast_moves_and_closed_slots_and_repair_brings_them_home() {
     shards.stop(3);
     std::fs::write(dir.join("appendonly.aof"), String::from_iter(keys().iter().map(set))).expect("a file");
     shards.start(3);
-    shards.servers.wait("their slots are open", |_| shards.wrong() == ["open-slots"]);
+    shards.servers.wait("their slots are open", |_| shards.problem_kinds() == ["open-slots"]);
     is_refused(&shards.servers, "move-slots 1 2 0-15", "is open");
 
     // The state after an interrupted `redis-cli --cluster fix`: one slot has a new owner, and others are
     // closed.
     shards.hand_to(2, 0..1);
     (1..SLOTS).for_each(|slot| assert_eq!(shards.tell(3, &format!("CLUSTER SETSLOT {slot} STABLE")), "+OK"));
-    shards.servers.wait("check reports them", |_| shards.wrong() == ["open-slots", "unexplained-keys"]);
+    shards.servers.wait("check reports them", |_| shards.problem_kinds() == ["open-slots", "unexplained-keys"]);
     is_refused(&shards.servers, "move-slots 1 3 1-15", "run `capstan repair` first");
     run(&shards.servers, "move-slots 1 2 1-2");
     assert_eq!(shards.held(3), keys().len());
     run(&shards.servers, "repair --yes");
-    assert_eq!((shards.wrong(), shards.held(3), shards.each("EXISTS KEY")), (Vec::new(), 0, keys().len()));
+    assert_eq!((shards.problem_kinds(), shards.held(3), shards.each("EXISTS KEY")), (Vec::new(), 0, keys().len()));
 }
 
 #[test]
@@ -244,16 +244,16 @@ fn a_backup_warns_of_unexplained_keys_and_a_restore_leaves_none_behind() {
     let sets = keys().iter().flat_map(|key| encode(&["SET", key, "1"])).collect::<Vec<u8>>();
     std::fs::write(dir.join("appendonly.aof"), sets).expect("a file");
     shards.start(2);
-    shards.servers.wait("their slots are open", |_| shards.wrong() == ["open-slots"]);
+    shards.servers.wait("their slots are open", |_| shards.problem_kinds() == ["open-slots"]);
     (0..SLOTS).for_each(|slot| assert_eq!(shards.tell(2, &format!("CLUSTER SETSLOT {slot} STABLE")), "+OK"));
-    shards.servers.wait("check reports them", |_| shards.wrong() == ["unexplained-keys"]);
+    shards.servers.wait("check reports them", |_| shards.problem_kinds() == ["unexplained-keys"]);
     let (code, out, errors) = shards.servers.verb(&["backup", "create", &backup]);
     assert!(code == 0 && (out + &errors).contains("this backup will lack them"), "{errors}");
     let restore = format!("backup restore {backup} --replace --yes");
     is_refused(&shards.servers, &restore, "run `capstan repair` first");
     run(&shards.servers, "repair --yes");
     run(&shards.servers, &restore);
-    assert_eq!((shards.wrong(), shards.held(1), shards.held(2)), (Vec::new(), 0, 0));
+    assert_eq!((shards.problem_kinds(), shards.held(1), shards.held(2)), (Vec::new(), 0, 0));
 }
 
 fn adopt(shards: &mut Shards) {

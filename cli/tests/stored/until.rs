@@ -67,7 +67,7 @@ fn checkpoints(servers: &Servers, nodes: &[String]) {
 }
 
 #[test]
-fn a_time_is_restored_across_failovers_restarts_and_slots_that_move_and_then_another() {
+fn point_in_time_restore_spans_failovers_restarts_and_slot_moves() {
     let (folder, mut servers) = (tempfile::tempdir().expect("a folder"), formed(4, 1));
     let (dir, nodes) = (&folder.path().display().to_string(), addresses(&servers));
     let restore = |time: &str| format!("backup restore {dir} --replace --yes --until {time}");

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 /// The counter's value before and after a completed operation.
 #[derive(Clone, Copy)]
-struct Seen<'h> {
+struct Observation<'h> {
     op: &'h Op,
     before: i64,
     after: i64,
@@ -20,9 +20,9 @@ pub(super) fn check<'h>(ops: &[&'h Op], found: &mut Vec<Anomaly<'h>>) -> Result<
     for op in ops.iter().filter(|op| op.is_ok()) {
         if let Action::Incr { value } = op.action {
             let after = value.ok_or("an increment is ok and has no value")?;
-            seen.push(Seen { op, before: after.saturating_sub(1), after });
+            seen.push(Observation { op, before: after.saturating_sub(1), after });
         } else if let Action::Count { value } = op.action {
-            seen.push(Seen { op, before: value.unwrap_or(0), after: value.unwrap_or(0) });
+            seen.push(Observation { op, before: value.unwrap_or(0), after: value.unwrap_or(0) });
         }
     }
     let sent = |by: u64| increments.partition_point(|op| op.start <= by) as i64;
@@ -37,7 +37,7 @@ pub(super) fn check<'h>(ops: &[&'h Op], found: &mut Vec<Anomaly<'h>>) -> Result<
     let mut by_end = seen.clone();
     by_end.sort_by_key(|seen| seen.op.end);
     let mut returned = HashMap::new();
-    for Seen { op, after, .. } in by_end.iter().filter(|seen| seen.before != seen.after) {
+    for Observation { op, after, .. } in by_end.iter().filter(|seen| seen.before != seen.after) {
         if let Some(first) = returned.insert(*after, *op) {
             let text = format!("Two increments returned {after}, so one of them was lost.");
             found.push(Anomaly::loss("lost-write", text, first, &[first, op]));
@@ -48,9 +48,9 @@ pub(super) fn check<'h>(ops: &[&'h Op], found: &mut Vec<Anomaly<'h>>) -> Result<
 }
 
 /// Reports each operation that saw less than one that had ended before it started.
-fn falls<'h>(seen: &[Seen<'h>], by_end: &[Seen<'h>], increments: &[&Op], found: &mut Vec<Anomaly<'h>>) {
+fn falls<'h>(seen: &[Observation<'h>], by_end: &[Observation<'h>], increments: &[&Op], found: &mut Vec<Anomaly<'h>>) {
     let mut ended = by_end.iter().peekable();
-    let (mut highest, mut since): (Option<Seen<'h>>, u64) = (None, 0);
+    let (mut highest, mut since): (Option<Observation<'h>>, u64) = (None, 0);
     for (at, now) in seen.iter().enumerate() {
         while let Some(earlier) = ended.next_if(|earlier| earlier.op.end < now.op.start) {
             if earlier.op.start >= since && highest.is_none_or(|highest| earlier.after > highest.after) {
@@ -62,7 +62,7 @@ fn falls<'h>(seen: &[Seen<'h>], by_end: &[Seen<'h>], increments: &[&Op], found: 
         (highest, since) = (None, now.op.start);
         let text = format!("The counter fell from {} to {}", high.after, now.before);
         let next = seen[at..].iter().find(|next| next.op.start > now.op.end);
-        let between = |next: &Seen<'_>| {
+        let between = |next: &Observation<'_>| {
             increments.iter().filter(|op| op.deadline() >= now.op.start && op.start <= next.op.end).count()
                 as i64
         };

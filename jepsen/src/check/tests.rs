@@ -214,7 +214,7 @@ fn each_anomaly_of_sets_counters_queues_and_streams_has_its_name() {
 }
 
 #[test]
-fn a_window_allows_only_its_own_slots_and_times_and_no_stale_read_of_an_asynchronous_store() {
+fn window_allows_only_its_slots_and_times_and_no_async_stale_read() {
     let members = |values: &[i64]| Action::Members { values: values.to_vec() };
     let verdict = |last: &[i64], promise, start, slots| {
         let mut history = in_turn([Action::Add { value: 1 }, members(&[]), members(last)]);

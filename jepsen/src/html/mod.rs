@@ -59,7 +59,7 @@ pub(crate) fn render(judgement: &Judgement<'_>) -> String {
 
 fn counterexample(group: &Group<'_>) -> String {
     let anomaly = &group.smallest;
-    let class = if group.excuse.is_some() { "mixed" } else { "bad" };
+    let class = if group.allowed_by.is_some() { "mixed" } else { "bad" };
     let standing = escape(&group.standing());
     let mut part =
         format!("<h3>{} ({}) <span class=\"{class}\">{standing}</span></h3>\n", anomaly.name, group.count);

@@ -4,14 +4,14 @@
 use super::load::Shared;
 use crate::facts;
 use capstan_jepsen::connection::Options;
-use capstan_proto::env::{Boot, Clock, RealClock};
+use capstan_proto::env::{BootInstant, Clock, RealClock};
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A shard counts as serving if it has acknowledged a command within this time.
-const FRESH: Duration = Duration::from_millis(200);
+const SERVING_WINDOW: Duration = Duration::from_millis(200);
 
 /// Whether a primary is killed only while it has a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(crate) struct Plan {
 /// The record of one kill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Kill {
-    pub(crate) at: Boot,
+    pub(crate) at: BootInstant,
     pub(crate) shard: usize,
     pub(crate) node: String,
     pub(crate) pid: u32,
@@ -71,7 +71,7 @@ impl Plan {
             if RealClock.boot().since(begun) > self.ready_within {
                 return Err(format!("shard {shard} has not recovered after {:?}: {why}", self.ready_within));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -81,7 +81,7 @@ impl Plan {
         let range = ranges.into_iter().find(|range| (range.from..=range.to).contains(&first));
         let primary = range.ok_or("no node serves its first slot")?.primary;
         let silent = RealClock.boot().since(shared.timeline(shard).last());
-        if silent > FRESH {
+        if silent > SERVING_WINDOW {
             return Err(format!("nothing was acknowledged for {silent:?}"));
         }
         if self.replicas == Replicas::Needed {

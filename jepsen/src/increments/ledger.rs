@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_lost_and_what_nobody_made_is_surplus() {
+    fn missing_increments_are_lost_and_extra_ones_are_surplus() {
         let ledger = Ledger::new(vec!["a".into()]);
         (0..5).for_each(|_| ledger.acknowledge(0));
         (0..2).for_each(|_| ledger.leave_unknown(0));

@@ -10,7 +10,7 @@ use capstan_jepsen::cluster::{ClusterClient, is_refusal};
 use capstan_jepsen::connection::{CallError, Options};
 use capstan_jepsen::resp::Value;
 use capstan_jepsen::slots::Redirect;
-use capstan_proto::env::{Boot, Clock, Random, RealClock, RealRandom};
+use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealRandom};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde::Serialize;
@@ -81,9 +81,9 @@ pub(crate) struct Shared {
     pub(crate) ledger: Ledger,
     timelines: Vec<Mutex<Timeline>>,
     counts: Mutex<Counts>,
-    strange: Mutex<Option<String>>,
+    first_unexpected: Mutex<Option<String>>,
     end: AtomicBool,
-    begun: Boot,
+    begun: BootInstant,
 }
 
 /// A running load.
@@ -105,16 +105,16 @@ impl Shared {
 
     /// The first error that no client expects.
     pub(crate) fn strange(&self) -> Option<String> {
-        self.strange.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.first_unexpected.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn begun(&self) -> Boot {
+    pub(crate) fn begun(&self) -> BootInstant {
         self.begun
     }
 
     fn note_strange(&self, error: String) {
         self.counts().other_errors += 1;
-        self.strange.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+        self.first_unexpected.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
     }
 }
 
@@ -124,7 +124,7 @@ impl Load {
         let begun = RealClock.boot();
         let timelines = shards.iter().map(|_| Mutex::new(Timeline::new(begun))).collect();
         let (counts, strange, end) = (Mutex::default(), Mutex::default(), AtomicBool::new(false));
-        let shared = Arc::new(Shared { shards, ledger, timelines, counts, strange, end, begun });
+        let shared = Arc::new(Shared { shards, ledger, timelines, counts, first_unexpected: strange, end, begun });
         let count = flags.clients * shared.shards.len();
         let one = |number: usize| {
             let worker = Worker {
@@ -155,33 +155,33 @@ impl Load {
 /// The rate limiter of one connection.
 struct Pace {
     /// Nanoseconds between commands, or 0 for no limit.
-    every: u64,
+    interval_ns: u64,
     most: usize,
-    next: Boot,
+    next: BootInstant,
 }
 
 impl Pace {
-    fn new(flags: &Flags, workers: usize, begun: Boot) -> Self {
+    fn new(flags: &Flags, workers: usize, begun: BootInstant) -> Self {
         let every = match flags.rate {
             0 => 0,
             rate => 1_000_000_000 * workers as u64 / rate,
         };
-        Self { every, most: flags.pipeline.max(1), next: begun.after(spread(every)) }
+        Self { interval_ns: every, most: flags.pipeline.max(1), next: begun.after(spread(every)) }
     }
 
     /// How many commands are due; nothing, and how long until one is. What a stop has kept from being sent is not made
     /// up for.
-    fn due(&mut self, now: Boot) -> Result<usize, Duration> {
-        if self.every == 0 {
+    fn due(&mut self, now: BootInstant) -> Result<usize, Duration> {
+        if self.interval_ns == 0 {
             return Ok(self.most);
         }
         if now < self.next {
             return Err(self.next.since(now));
         }
-        let behind = now.since(self.next).as_nanos() as u64 / self.every + 1;
+        let behind = now.since(self.next).as_nanos() as u64 / self.interval_ns + 1;
         let due = (behind as usize).min(self.most);
         let from = if behind as usize > self.most { now } else { self.next };
-        self.next = from.after(Duration::from_nanos(self.every * due as u64));
+        self.next = from.after(Duration::from_nanos(self.interval_ns * due as u64));
         Ok(due)
     }
 }
@@ -203,11 +203,11 @@ struct Worker {
 /// What a worker does before it sends its next commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
-    GoOn,
+    Continue,
     /// Look up the shard's current primary.
-    Look,
+    Refresh,
     /// Wait briefly, and then look up the shard's current primary.
-    WaitAndLook,
+    WaitAndRefresh,
 }
 
 impl Worker {
@@ -231,9 +231,9 @@ impl Worker {
             match self.pace.due(RealClock.boot()) {
                 Err(wait) => tokio::time::sleep(wait).await,
                 Ok(due) => match self.send(&mut client, due).await {
-                    Next::GoOn => {}
-                    Next::Look => drop(client.refresh().await),
-                    Next::WaitAndLook => {
+                    Next::Continue => {}
+                    Next::Refresh => drop(client.refresh().await),
+                    Next::WaitAndRefresh => {
                         self.pause().await;
                         // Whoever does not answer now is asked again in a moment.
                         let _ = client.refresh().await;
@@ -248,16 +248,16 @@ impl Worker {
         let of_shard = &shared.shards[self.shard].keys;
         let keys: Vec<usize> = (0..count).map(|_| of_shard[self.rng.gen_range(0..of_shard.len())]).collect();
         let Some(node) = client.owner(shared.ledger.name(keys[0]).as_bytes()).map(str::to_owned) else {
-            return Next::WaitAndLook;
+            return Next::WaitAndRefresh;
         };
         let commands: Vec<Vec<&str>> =
             keys.iter().map(|key| vec!["INCR", shared.ledger.name(*key)]).collect();
         let (replies, error) = client.pipeline_at(&node, &commands).await;
         self.note_acknowledged(&keys, &replies, &node);
-        let mut next = Next::GoOn;
+        let mut next = Next::Continue;
         for reply in &replies {
             next = match self.judge(client, reply, &node) {
-                Next::GoOn => next,
+                Next::Continue => next,
                 other => other,
             };
         }
@@ -266,12 +266,12 @@ impl Worker {
         match error {
             CallError::NotSent { .. } => {
                 self.shared.counts().not_sent += rest.len() as u64;
-                Next::WaitAndLook
+                Next::WaitAndRefresh
             }
             CallError::Unknown { .. } => {
                 self.shared.counts().unknown += rest.len() as u64;
                 rest.iter().for_each(|key| shared.ledger.leave_unknown(*key));
-                Next::Look
+                Next::Refresh
             }
         }
     }
@@ -293,21 +293,21 @@ impl Worker {
             if !matches!(reply, Value::Integer(_)) {
                 self.shared.note_strange(format!("{node} answered INCR with {reply:?}"));
             }
-            return Next::GoOn;
+            return Next::Continue;
         };
         match Redirect::parse(&error, node) {
             Some(Redirect::Moved { to, .. }) => {
                 self.shared.counts().redirected += 1;
                 self.shared.shards[self.shard].slots().for_each(|slot| client.set_owner(slot, &to));
-                Next::GoOn
+                Next::Continue
             }
             None if is_refusal(&error) => {
                 self.shared.counts().refused += 1;
-                Next::WaitAndLook
+                Next::WaitAndRefresh
             }
             Some(Redirect::Ask { .. }) | None => {
                 self.shared.note_strange(format!("{node}: {error}"));
-                Next::WaitAndLook
+                Next::WaitAndRefresh
             }
         }
     }
@@ -318,12 +318,12 @@ mod tests {
     use super::*;
 
     fn pace(every_ms: u64, most: usize) -> Pace {
-        Pace { every: every_ms * 1_000_000, most, next: Boot(0) }
+        Pace { interval_ns: every_ms * 1_000_000, most, next: BootInstant(0) }
     }
 
     #[test]
     fn commands_are_due_at_their_pace_and_a_stop_is_not_made_up_for() {
-        let at = |ms: u64| Boot(ms * 1_000_000);
+        let at = |ms: u64| BootInstant(ms * 1_000_000);
         let mut pace = pace(10, 4);
         assert_eq!(pace.due(at(0)), Ok(1));
         assert_eq!(pace.due(at(4)), Err(Duration::from_millis(6)));
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_pace_as_many_as_fit_are_always_due() {
-        assert_eq!(pace(0, 4).due(Boot(7)), Ok(4));
+    fn full_pipeline_is_always_due_with_no_rate_limit() {
+        assert_eq!(pace(0, 4).due(BootInstant(7)), Ok(4));
     }
 }

@@ -1,14 +1,14 @@
 //! The marks file, which records externally injected faults. Each line has a time in nanoseconds of
 //! `CLOCK_BOOTTIME`, and a label.
 
-use capstan_proto::env::{Boot, Clock, RealClock};
+use capstan_proto::env::{BootInstant, Clock, RealClock};
 use std::io::{self, Write};
 use std::path::Path;
 
 /// The time and label of one fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mark {
-    pub(crate) at: Boot,
+    pub(crate) at: BootInstant,
     pub(crate) label: String,
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn read(text: &str) -> Result<Vec<Mark>, String> {
         let (at, label) = line.split_once(' ').unwrap_or((line, ""));
         let at =
             at.parse().map_err(|_| format!("line {}: '{at}' is not a time in nanoseconds", number + 1))?;
-        Ok(Mark { at: Boot(at), label: label.to_owned() })
+        Ok(Mark { at: BootInstant(at), label: label.to_owned() })
     };
     lines.map(mark).collect()
 }

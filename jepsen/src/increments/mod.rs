@@ -14,7 +14,7 @@ mod timeline;
 
 use crate::{Increments, Kills, facts};
 use capstan_jepsen::cluster::ClusterClient;
-use capstan_proto::env::{Boot, Clock, Random, RealClock, RealRandom};
+use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealRandom};
 use kill::{Kill, Plan, Replicas};
 use ledger::{Ledger, Verdict};
 use load::{Flags, Load, Shared};
@@ -27,7 +27,7 @@ use std::time::Duration;
 /// How long the load runs before the first fault.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// Timeout for reading all keys at the end.
-const READ_WITHIN: Duration = Duration::from_secs(60);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Per-millisecond acknowledgement counts are saved from this long before each kill until `RAW_AFTER` after
 /// it.
 const RAW_BEFORE: Duration = Duration::from_millis(500);
@@ -35,7 +35,7 @@ const RAW_AFTER: Duration = Duration::from_secs(10);
 /// Bucket width of the plot of the rate over time.
 const SPAN_MS: usize = 200;
 
-fn now() -> Boot {
+fn now() -> BootInstant {
     RealClock.boot()
 }
 
@@ -148,7 +148,7 @@ impl<'a> Run<'a> {
         summary: &Summary<'_>,
         verdicts: &[Verdict],
         kills: &[Kill],
-        end: Boot,
+        end: BootInstant,
     ) -> io::Result<()> {
         let file = |name: &str| std::fs::File::create(self.out.join(name)).map(BufWriter::new);
         serde_json::to_writer_pretty(file("summary.json")?, summary)?;
@@ -184,7 +184,7 @@ impl<'a> Run<'a> {
 fn write_acknowledgements(shared: &Shared, kills: &[Kill], mut file: impl Write) -> io::Result<()> {
     writeln!(file, "kill,shard,ms_from_kill,acknowledged")?;
     for (number, kill) in kills.iter().enumerate() {
-        let from = Boot(kill.at.0.saturating_sub(RAW_BEFORE.as_nanos() as u64)).max(shared.begun());
+        let from = BootInstant(kill.at.0.saturating_sub(RAW_BEFORE.as_nanos() as u64)).max(shared.begun());
         let before = kill.at.since(from).as_millis() as i64;
         let counts = shared.timeline(kill.shard).counts(from, kill.at.after(RAW_AFTER), 1);
         for (ms, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
@@ -194,7 +194,7 @@ fn write_acknowledgements(shared: &Shared, kills: &[Kill], mut file: impl Write)
     file.flush()
 }
 
-fn rates(shared: &Shared, kills: &[Kill], end: Boot) -> io::Result<String> {
+fn rates(shared: &Shared, kills: &[Kill], end: BootInstant) -> io::Result<String> {
     let per_second = 1000.0 / SPAN_MS as f64;
     let shard = |shard| {
         let counts = shared.timeline(shard).counts(shared.begun(), end, SPAN_MS);
@@ -208,7 +208,7 @@ fn rates(shared: &Shared, kills: &[Kill], end: Boot) -> io::Result<String> {
 
 /// Reads every key, once nobody writes any more.
 async fn read_all(flags: &Flags, shared: &Shared) -> Result<Vec<Verdict>, String> {
-    let deadline = now().after(READ_WITHIN);
+    let deadline = now().after(FINAL_READ_TIMEOUT);
     let mut client =
         ClusterClient::connect(&flags.nodes, flags.options()).await.map_err(|e| e.to_string())?;
     let mut verdicts = Vec::with_capacity(shared.ledger.len());

@@ -3,7 +3,7 @@
 use super::kill::Kill;
 use super::ledger::Verdict;
 use super::load::{Counts, Shared};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn ms(duration: Duration) -> f64 {
 }
 
 /// What the clients of its shard noticed of each kill, until the next one of the same shard, at most for `window`.
-pub(crate) fn outages(shared: &Shared, kills: &[Kill], end: Boot, window: Duration) -> Vec<Outage> {
+pub(crate) fn outages(shared: &Shared, kills: &[Kill], end: BootInstant, window: Duration) -> Vec<Outage> {
     let outage = |(number, kill): (usize, &Kill)| {
         let next = kills[number + 1..].iter().find(|next| next.shard == kill.shard);
         let until = next.map_or(end, |next| next.at).min(kill.at.after(window));
@@ -97,7 +97,7 @@ pub(crate) fn totals(verdicts: &[Verdict]) -> Totals {
 }
 
 /// `shard 0: longest silence 12 ms`, for whole runs and around marks.
-pub(crate) fn silences(shared: &Shared, from: Boot, to: Boot) -> Vec<f64> {
+pub(crate) fn silences(shared: &Shared, from: BootInstant, to: BootInstant) -> Vec<f64> {
     (0..shared.shards.len()).map(|shard| ms(shared.timeline(shard).longest_silence(from, to))).collect()
 }
 

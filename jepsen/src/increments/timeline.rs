@@ -1,33 +1,33 @@
 //! Records one shard's acknowledgements: the count per millisecond, the answering node, and the gaps
 //! ("silences") between them. Pure.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
 /// Shorter silences are not recorded individually.
-const NOTED: Duration = Duration::from_millis(3);
+const SILENCE_MIN: Duration = Duration::from_millis(3);
 
 /// The acknowledgements of one shard, in order.
 #[derive(Debug)]
 pub(crate) struct Timeline {
-    begun: Boot,
-    last: Boot,
+    begun: BootInstant,
+    last: BootInstant,
     /// The start and end of each recorded silence.
-    silences: Vec<(Boot, Boot)>,
+    silences: Vec<(BootInstant, BootInstant)>,
     /// Acknowledgements in each millisecond since the beginning.
     per_ms: Vec<u32>,
     /// Each change of the answering node, with its time.
-    answered_by: Vec<(Boot, String)>,
+    answered_by: Vec<(BootInstant, String)>,
 }
 
 impl Timeline {
-    pub(crate) fn new(begun: Boot) -> Self {
+    pub(crate) fn new(begun: BootInstant) -> Self {
         Self { begun, last: begun, silences: Vec::new(), per_ms: Vec::new(), answered_by: Vec::new() }
     }
 
     /// So many operations were acknowledged at this instant.
-    pub(crate) fn note(&mut self, at: Boot, count: u32, node: &str) {
-        if at.since(self.last) >= NOTED {
+    pub(crate) fn note(&mut self, at: BootInstant, count: u32, node: &str) {
+        if at.since(self.last) >= SILENCE_MIN {
             self.silences.push((self.last, at));
         }
         self.last = self.last.max(at);
@@ -41,18 +41,18 @@ impl Timeline {
         }
     }
 
-    fn ms(&self, at: Boot) -> usize {
+    fn ms(&self, at: BootInstant) -> usize {
         at.since(self.begun).as_millis() as usize
     }
 
     /// The newest acknowledgement.
-    pub(crate) fn last(&self) -> Boot {
+    pub(crate) fn last(&self) -> BootInstant {
         self.last
     }
 
     /// The longest time without an acknowledgement between two instants: the clock starts at the first of them.
-    pub(crate) fn longest_silence(&self, from: Boot, to: Boot) -> Duration {
-        let within = |(begin, end): &(Boot, Boot)| {
+    pub(crate) fn longest_silence(&self, from: BootInstant, to: BootInstant) -> Duration {
+        let within = |(begin, end): &(BootInstant, BootInstant)| {
             let (begin, end) = ((*begin).max(from), (*end).min(to));
             if end > begin { end.since(begin) } else { Duration::ZERO }
         };
@@ -61,13 +61,13 @@ impl Timeline {
     }
 
     /// The first acknowledgement by another node than this one after an instant.
-    pub(crate) fn first_by_another(&self, node: &str, after: Boot) -> Option<(Boot, &str)> {
+    pub(crate) fn first_by_another(&self, node: &str, after: BootInstant) -> Option<(BootInstant, &str)> {
         let mut later = self.answered_by.iter().filter(|(at, who)| *at > after && who != node);
         later.next().map(|(at, who)| (*at, who.as_str()))
     }
 
     /// Acknowledgements in each span of so many milliseconds between two instants.
-    pub(crate) fn counts(&self, from: Boot, to: Boot, ms: usize) -> Vec<u32> {
+    pub(crate) fn counts(&self, from: BootInstant, to: BootInstant, ms: usize) -> Vec<u32> {
         let (from, to) = (self.ms(from), self.ms(to));
         let count = |at: usize| -> u32 {
             let (begin, end) = (at.min(self.per_ms.len()), (at + ms).min(self.per_ms.len()));
@@ -81,8 +81,8 @@ impl Timeline {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Boot {
-        Boot(ms * 1_000_000)
+    fn at(ms: u64) -> BootInstant {
+        BootInstant(ms * 1_000_000)
     }
 
     fn ms(ms: u64) -> Duration {

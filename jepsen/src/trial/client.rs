@@ -5,7 +5,7 @@ use super::secure::{NodeConnection, TLS};
 use capstan_jepsen::cluster::is_refusal;
 use capstan_jepsen::connection::Options;
 use capstan_jepsen::resp::{Decoder, Value, encode_command};
-use capstan_proto::env::{Boot, Clock, RealClock, Stream};
+use capstan_proto::env::{BootInstant, Clock, RealClock, Stream};
 use redis::cluster::ClusterClient;
 use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
 use std::io;
@@ -64,7 +64,7 @@ pub(super) struct Client {
 }
 
 enum Kind {
-    Cluster { seeds: Vec<String>, connection: Option<ClusterConnection>, opened: Boot },
+    Cluster { seeds: Vec<String>, connection: Option<ClusterConnection>, opened: BootInstant },
     Naive { node: String, link: Option<Box<Link>> },
 }
 
@@ -80,7 +80,7 @@ struct Link {
 
 impl Client {
     pub(super) fn cluster(seeds: Vec<String>, options: Options) -> Self {
-        Self { options, kind: Kind::Cluster { seeds, connection: None, opened: Boot(0) } }
+        Self { options, kind: Kind::Cluster { seeds, connection: None, opened: BootInstant(0) } }
     }
 
     pub(super) fn naive(node: String, options: Options) -> Self {

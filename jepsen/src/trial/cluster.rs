@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// How long a cluster may take to form or recover, and a planned change to finish.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+pub(super) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The `capstan` binary, and the options that connect it to the run's meta group.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ impl Admin {
         let mut command = tokio::process::Command::new(&self.program);
         command.args(arguments).args(&self.options).stdin(Stdio::null()).kill_on_drop(true);
         let failed = |why: &str| format!("`capstan {}` failed: {}", arguments.join(" "), why.trim());
-        let output = timeout(PATIENCE, command.output()).await.map_err(|_| failed("it took too long"))?;
+        let output = timeout(CLUSTER_TIMEOUT, command.output()).await.map_err(|_| failed("it took too long"))?;
         let output = output.map_err(|why| failed(&why.to_string()))?;
         let [out, error] =
             [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
@@ -117,10 +117,10 @@ pub(super) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, St
                 Ok(done) => return done,
                 Err(why) => last = why,
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(PATIENCE, tries).await.map_err(|_| last)
+    timeout(CLUSTER_TIMEOUT, tries).await.map_err(|_| last)
 }
 
 impl Cluster {

@@ -20,7 +20,7 @@ const REPLICATION_LAG: u64 = SECOND;
 /// Maximum age of unsynced writes with `appendfsync everysec`: one second, plus the time of one fsync.
 const FSYNC_LAG: u64 = 2 * SECOND;
 /// A failover is attributed to a fault for this long after the fault ends.
-const AFTERMATH: u64 = 5 * SECOND;
+const ATTRIBUTION_WINDOW: u64 = 5 * SECOND;
 
 /// Number of cluster state versions that are fetched concurrently.
 const VERSIONS_AT_ONCE: usize = 3;
@@ -51,7 +51,7 @@ pub(super) fn all_slots(start: u64, end: u64, why: String) -> Window {
 /// Redis promises nothing around any fault, and to lose nothing by a planned change.
 pub(super) fn of_redis(flags: &Flags, hosts: &[Host], history: &mut History) {
     for fault in history.faults.iter().filter(|fault| !fault.planned) {
-        let end = fault.end + flags.node_timeout * MILLISECOND + AFTERMATH;
+        let end = fault.end + flags.node_timeout * MILLISECOND + ATTRIBUTION_WINDOW;
         history.windows.push(all_slots(
             fault.start.saturating_sub(FSYNC_LAG),
             end,
@@ -162,7 +162,7 @@ fn windows(
 /// From when on a promotion may have lost writes, by docs/guarantees.md; nothing if it may have lost none.
 fn loss_begins(promotion: &Event, time: u64, lease: u64, faults: &[Fault]) -> Option<u64> {
     let cause =
-        faults.iter().rfind(|fault| !fault.planned && fault.start <= time && time <= fault.end + AFTERMATH);
+        faults.iter().rfind(|fault| !fault.planned && fault.start <= time && time <= fault.end + ATTRIBUTION_WINDOW);
     let is_harmless = |fault: &Fault| Kind::from_str(&fault.name, false).is_ok_and(Kind::loses_nothing);
     if promotion.why.starts_with("planned failover") || cause.is_some_and(is_harmless) {
         return None;

@@ -62,7 +62,7 @@ pub(crate) enum Kind {
 
 /// The features of a target and its hosts, which determine the available faults.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Means {
+pub(crate) struct Capabilities {
     pub(crate) is_capstan: bool,
     pub(crate) has_namespaces: bool,
     /// Whether the binary is a debug build of Capstan, which supports disk fault injection.
@@ -87,7 +87,7 @@ impl Kind {
     }
 
     /// Why it cannot be made real, if it cannot.
-    fn obstacle(self, means: Means) -> Option<&'static str> {
+    fn obstacle(self, means: Capabilities) -> Option<&'static str> {
         let (needs_disk_faults, is_clock) =
             (matches!(self, Self::DiskSlow | Self::PowerLoss), self == Self::Clock);
         let obstacles = [
@@ -142,7 +142,7 @@ impl Choice {
 }
 
 /// The chosen kinds that are available, and a line for each that is not. One that was asked for by name is an error.
-pub(crate) fn select(choices: &[Choice], means: Means) -> Result<(Vec<Kind>, Vec<String>), String> {
+pub(crate) fn select(choices: &[Choice], means: Capabilities) -> Result<(Vec<Kind>, Vec<String>), String> {
     let (mut kinds, mut unavailable) = (Vec::new(), Vec::new());
     for kind in Kind::value_variants() {
         let is_named = choices.contains(&Choice::One(*kind));
@@ -173,7 +173,7 @@ pub(crate) struct Round {
 }
 
 /// Number of early rounds whose kinds rotate with the seed, so that consecutive seeds cover all kinds.
-const IN_TURN: usize = 4;
+const ROTATED_ROUNDS: usize = 4;
 
 /// All kinds in a random order, again and again.
 ///
@@ -184,7 +184,7 @@ pub(crate) fn schedule(kinds: &[Kind], is_capstan: bool, seed: u64) -> impl Iter
     // Redis cannot resume a slot move that a fault has interrupted.
     let overlaps = |kind: &Kind| *kind == Kind::Failover || *kind == Kind::MoveSlot && is_capstan;
     let changes: Vec<Kind> = kinds.iter().copied().filter(overlaps).collect();
-    let stride = kinds.len().div_ceil(IN_TURN).max(1);
+    let stride = kinds.len().div_ceil(ROTATED_ROUNDS).max(1);
     let is_in_turn =
         |kind: &Kind| kinds.iter().skip((seed % stride as u64) as usize).step_by(stride).any(|it| it == kind);
     // Rounds are taken from the end.
@@ -224,8 +224,8 @@ mod tests {
         let kinds = Kind::value_variants();
         for first in 0..50 {
             let mut missing = kinds.to_vec();
-            for seed in first..first + kinds.len().div_ceil(IN_TURN) as u64 {
-                let rounds: Vec<_> = schedule(kinds, true, seed).take(1 + IN_TURN).collect();
+            for seed in first..first + kinds.len().div_ceil(ROTATED_ROUNDS) as u64 {
+                let rounds: Vec<_> = schedule(kinds, true, seed).take(1 + ROTATED_ROUNDS).collect();
                 assert!(rounds[0].kind.deposes(), "seed {seed}");
                 missing.retain(|kind| rounds.iter().all(|round| round.kind != *kind));
             }
@@ -235,11 +235,11 @@ mod tests {
 
     #[test]
     fn an_unavailable_fault_is_named_and_is_an_error_if_it_was_asked_for() {
-        let (kinds, unavailable) = select(&[Choice::All], Means::default()).unwrap();
+        let (kinds, unavailable) = select(&[Choice::All], Capabilities::default()).unwrap();
         assert_eq!(kinds.len() + unavailable.len(), Kind::value_variants().len());
         assert!(unavailable.contains(&"cut-meta: the target has no meta servers".to_owned()));
         assert!(
-            select(&[Choice::One(Kind::Loss)], Means::default())
+            select(&[Choice::One(Kind::Loss)], Capabilities::default())
                 .unwrap_err()
                 .contains("loss is not available")
         );

@@ -25,7 +25,7 @@ const OPERATIONS_PER_KEY: u64 = 500;
 const MOVED_PAUSE_INTERVALS: u64 = 8;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the final read of one key is retried, in nanoseconds.
-const FINAL_READ_WITHIN: u64 = 20 * SECOND;
+const FINAL_READ_TIMEOUT: u64 = 20 * SECOND;
 
 /// The keys that were used, each with its workload.
 type Keys = BTreeSet<(Workload, String)>;
@@ -35,7 +35,7 @@ struct Shared {
     prefix: String,
     tags: Vec<(String, u16)>,
     workloads: Vec<Workload>,
-    key_life: u64,
+    key_lifetime: u64,
     /// The mean time between two operations of a client, in nanoseconds.
     interval: u64,
     next_value: AtomicI64,
@@ -66,7 +66,7 @@ impl Load {
             prefix: format!("{}:{:012x}:", flags.prefix, RealRandom.u64() >> 16),
             tags: cluster.tags.clone(),
             workloads: workloads.to_vec(),
-            key_life: (OPERATIONS_PER_KEY * keys * SECOND / flags.rate).min(10 * SECOND),
+            key_lifetime: (OPERATIONS_PER_KEY * keys * SECOND / flags.rate).min(10 * SECOND),
             interval: u64::from(flags.clients) * SECOND / flags.rate,
             next_value: AtomicI64::new(1),
             is_over: AtomicBool::new(false),
@@ -129,7 +129,7 @@ async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<S
             shared.prefix,
             shared.tags[tag].0,
             name_of(&workload),
-            now / shared.key_life
+            now / shared.key_lifetime
         );
         let (known, entry) = memory.get(&key).cloned().unzip();
         let action = synthetic::request(
@@ -205,7 +205,7 @@ impl Recorded {
     pub(super) async fn read_all(&mut self, cluster: &Cluster, process: u32) -> Result<(), String> {
         let mut client = Client::cluster(cluster.nodes.clone(), cluster.options.clone());
         for (workload, key) in &self.keys {
-            let deadline = self.stopwatch.now() + FINAL_READ_WITHIN;
+            let deadline = self.stopwatch.now() + FINAL_READ_TIMEOUT;
             loop {
                 if *workload == Workload::Stream {
                     // It is refused if the group exists; any other failure shows in the read.

@@ -2,7 +2,7 @@
 
 use super::Stopwatch;
 use super::cluster::{Cluster, Node, Owner, eventually};
-use super::faults::{Kind, Means, Round};
+use super::faults::{Kind, Capabilities, Round};
 use super::flags::Flags;
 use super::site::{self, Site};
 use super::target::{CLOCK_FILE, DISK_FAULT_FILE, DISK_SIZE};
@@ -19,12 +19,12 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Undisturbed time before each round, and after the last one.
-const CALM: Duration = Duration::from_secs(1);
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 const BALLAST_FILE: &str = "ballast";
 
 pub(super) struct Nemesis<'r> {
     pub(super) flags: &'r Flags,
-    pub(super) means: Means,
+    pub(super) capabilities: Capabilities,
     pub(super) site: &'r mut Site,
     pub(super) cluster: &'r Cluster,
     pub(super) stopwatch: Stopwatch,
@@ -70,7 +70,7 @@ impl Nemesis<'_> {
     pub(super) async fn run(&mut self, rounds: impl Iterator<Item = Round>) -> Result<(), String> {
         let end = self.flags.seconds * SECOND;
         for round in rounds {
-            sleep(CALM).await;
+            sleep(QUIET_PERIOD).await;
             let nodes = self.recover().await?;
             if self.stopwatch.now() >= end {
                 return Ok(());
@@ -183,7 +183,7 @@ impl Nemesis<'_> {
             }
             Kind::KillMeta => return self.kill_meta_leader().await,
             Kind::KillWorker => {
-                if self.means.is_capstan {
+                if self.capabilities.is_capstan {
                     site.signal_worker(victim, Signal::KILL)
                 } else {
                     site.kill(&[victim])
@@ -227,7 +227,7 @@ impl Nemesis<'_> {
                 .try_for_each(|host| cut_power(&host.data(), rng.gen_range(0..3)))?;
             text += ", and the data nodes' files lost what was not synced";
         }
-        sleep(CALM).await;
+        sleep(QUIET_PERIOD).await;
         self.site.heal().map(|()| text)
     }
 
@@ -284,7 +284,7 @@ impl Nemesis<'_> {
                 .then_some(())
                 .ok_or_else(String::new)
         });
-        let (has_stepped, ()) = tokio::join!(timeout(time + 3 * CALM, has_stepped), sleep(time));
+        let (has_stepped, ()) = tokio::join!(timeout(time + 3 * QUIET_PERIOD, has_stepped), sleep(time));
         set(0)?;
         match has_stepped {
             Ok(Ok(())) => Ok(format!("its clock stepped by {step:+} s, and back")),
@@ -295,11 +295,11 @@ impl Nemesis<'_> {
     async fn impair_disk(&self, kind: Kind, victim: usize) -> io::Result<String> {
         let state = if kind == Kind::DiskFull { "full" } else { "slow" };
         let dir = self.site.hosts[victim].data();
-        let file = dir.join(if self.means.has_disk_faults { DISK_FAULT_FILE } else { BALLAST_FILE });
+        let file = dir.join(if self.capabilities.has_disk_faults { DISK_FAULT_FILE } else { BALLAST_FILE });
         let resize = |size: &str| {
             site::run(Command::new("mount").arg("-o").arg(format!("remount,size={size}")).arg(&dir))
         };
-        if self.means.has_disk_faults {
+        if self.capabilities.has_disk_faults {
             fs::write(&file, state)?;
         } else {
             // The data directory is a tmpfs. It shrinks to little more than its files, and ballast takes the rest.
@@ -313,7 +313,7 @@ impl Nemesis<'_> {
         }
         sleep(self.flags.fault_time()).await;
         fs::remove_file(file)?;
-        if !self.means.has_disk_faults {
+        if !self.capabilities.has_disk_faults {
             resize(DISK_SIZE)?;
         }
         Ok(format!("its disk is {state}"))

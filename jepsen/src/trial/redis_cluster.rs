@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Timeout for forming the cluster, which takes several seconds of gossip.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the servers are checked for having exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -59,7 +59,7 @@ pub(crate) async fn run(flags: Flags) -> io::Result<()> {
         tags: Vec::new(),
     };
     let serve = async {
-        let formed = timeout(READY_WITHIN, form(&cluster)).await;
+        let formed = timeout(READY_TIMEOUT, form(&cluster)).await;
         formed
             .unwrap_or_else(|_| Err("the cluster did not form in time".to_owned()))
             .map_err(io::Error::other)?;

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 /// The time, on top of the node timeout, that a cluster needs to replace a primary or stop waiting for a
 /// replica.
-const REACTION: Duration = Duration::from_millis(1500);
+const REACTION_TIME: Duration = Duration::from_millis(1500);
 
 impl Nemesis<'_> {
     pub(super) fn others(&self, host: usize) -> Vec<usize> {
@@ -26,7 +26,7 @@ impl Nemesis<'_> {
     }
 
     fn reaction_time(&self) -> Duration {
-        Duration::from_millis(self.flags.node_timeout) + REACTION
+        Duration::from_millis(self.flags.node_timeout) + REACTION_TIME
     }
 
     /// The next meta leader has not granted the lease under which the primary still serves.

@@ -4,7 +4,7 @@
 //! Every command that changes a network or a mount runs inside the run's own namespaces. Signals go only to
 //! the run's own processes, and dropping the `Site` kills them all.
 
-use capstan_jepsen::hosts::{self, Bed};
+use capstan_jepsen::hosts::{self, TestBed};
 use capstan_proto::env::{Random, RealRandom};
 use capstan_testkit::ports::local;
 use capstan_testkit::process::process_tree;
@@ -26,7 +26,7 @@ pub(super) struct Host {
     pub(super) name: String,
     pub(super) ip: Ipv4Addr,
     /// The port that the server listens on. Others connect to `port`.
-    pub(super) listens: u16,
+    pub(super) listen_port: u16,
     pub(super) port: u16,
     /// The directory with the host's log, its serving trace and its `data` directory.
     pub(super) dir: PathBuf,
@@ -42,7 +42,7 @@ impl Host {
         Self {
             name,
             ip,
-            listens,
+            listen_port: listens,
             port,
             dir,
             arguments: Vec::new(),
@@ -67,7 +67,7 @@ impl Host {
 }
 
 enum Network {
-    Namespaces(Bed),
+    Namespaces(TestBed),
     /// Each server announces the port of a relay. The proxy knows a server by the index of its host.
     Loopback(Arc<Cuts>),
     /// Loopback without a proxy. It has no network faults.
@@ -138,7 +138,7 @@ impl Site {
         }
         let proxy = (!hosts::is_isolated()).then(Arc::<Cuts>::default);
         let network = match &proxy {
-            None => Network::Namespaces(Bed::new()?),
+            None => Network::Namespaces(TestBed::new()?),
             Some(proxy) => Network::Loopback(Arc::clone(proxy)),
         };
         let first = if hosts::is_isolated() { 7000 } else { free_ports(port, 2 * names.len() as u16)? };
@@ -282,7 +282,7 @@ impl Site {
         Ok(())
     }
 
-    fn shell(&self, bed: &Bed, at: usize, script: &str) -> io::Result<()> {
+    fn shell(&self, bed: &TestBed, at: usize, script: &str) -> io::Result<()> {
         run(bed.command(&self.hosts[at].name, "sh")?.args(["-ec", script]))
     }
 

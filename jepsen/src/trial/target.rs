@@ -1,7 +1,7 @@
 //! Starts and forms the cluster of a run, or finds a running one.
 
 use super::cluster::{Admin, Cluster, eventually, parse_nodes};
-use super::faults::{Choice, Kind, Means};
+use super::faults::{Choice, Kind, Capabilities};
 use super::flags::{Flags, Product};
 use super::site::{self, BUS_OFFSET, Host, Site};
 use super::workload::{tags, words};
@@ -62,7 +62,7 @@ fn runs_under_faketime(program: &Path) -> bool {
     .is_ok()
 }
 
-pub(super) fn means(flags: &Flags, program: &Path, dir: &Path) -> Means {
+pub(super) fn means(flags: &Flags, program: &Path, dir: &Path) -> Capabilities {
     let may_step_clock =
         flags.faults.iter().any(|choice| [Choice::All, Choice::One(Kind::Clock)].contains(choice));
     // libfaketime leaves files in /dev/shm, so each host needs its own, which would hide a directory there.
@@ -70,7 +70,7 @@ pub(super) fn means(flags: &Flags, program: &Path, dir: &Path) -> Means {
     let is_capstan = flags.target == Product::Capstan;
     let knows_disk_faults =
         || site::run(std::process::Command::new("grep").args(["-qF", DISK_FAULTS]).arg(program)).is_ok();
-    Means {
+    Capabilities {
         is_capstan,
         has_namespaces: hosts::is_isolated(),
         has_disk_faults: is_capstan && knows_disk_faults(),
@@ -142,7 +142,7 @@ pub(super) fn with_needed_settings(flags: &Flags, kinds: &[Kind]) -> Flags {
 }
 
 /// Starts all servers. The data nodes are the first hosts.
-pub(super) fn start(flags: &Flags, means: Means, kinds: &[Kind], dir: &Path) -> io::Result<(Site, Cluster)> {
+pub(super) fn start(flags: &Flags, means: Capabilities, kinds: &[Kind], dir: &Path) -> io::Result<(Site, Cluster)> {
     let program = program(flags).map_err(io::Error::other)?;
     let (replicas, more) = flags.replicas();
     let count = usize::from(flags.shards) * (replicas + 1) + more;
@@ -200,7 +200,7 @@ fn prepare_meta_group(metas: &mut [Host], dir: &Path) -> io::Result<Vec<String>>
         let place = format!(
             "meta --id {id} --bind {} --port {} --announce {} --peers {}",
             meta.ip,
-            meta.listens,
+            meta.listen_port,
             meta.address(),
             peers.join(",")
         );
@@ -223,7 +223,7 @@ fn prepare_meta_group(metas: &mut [Host], dir: &Path) -> io::Result<Vec<String>>
 fn node_arguments(flags: &Flags, node: &Host, shared: &[String]) -> Vec<String> {
     let mut settings = vec![
         ("bind", node.ip.to_string()),
-        ("port", node.listens.to_string()),
+        ("port", node.listen_port.to_string()),
         ("dir", node.data().display().to_string()),
         ("cluster-announce-ip", node.ip.to_string()),
         ("cluster-announce-port", node.port.to_string()),
@@ -255,7 +255,7 @@ fn node_arguments(flags: &Flags, node: &Host, shared: &[String]) -> Vec<String> 
 }
 
 /// Gives a node the disk and the clock that the chosen faults need.
-fn prepare_faults(node: &mut Host, means: Means, kinds: &[Kind]) -> io::Result<()> {
+fn prepare_faults(node: &mut Host, means: Capabilities, kinds: &[Kind]) -> io::Result<()> {
     let needs_disk =
         [Kind::DiskFull, Kind::DiskSlow, Kind::PowerLoss].iter().any(|kind| kinds.contains(kind));
     if needs_disk && means.has_disk_faults {

@@ -6,7 +6,7 @@
 //! would not work: they arrive in separate heartbeats, so in a busy shard the candidate would always seem
 //! behind.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::topology::{ShardRow, Topology};
 use std::collections::BTreeMap;
@@ -14,63 +14,63 @@ use std::time::Duration;
 
 /// How often a node's position is sampled. A candidate is close enough if it has reached the primary's
 /// position of one to two intervals ago.
-const MOMENT: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The backoff after the first failed attempt.
-const PAUSE_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
 /// The longest backoff. At three events per attempt, the history then still covers weeks.
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 /// The last two sampled positions of a node, and the time of the latest sample.
 #[derive(Debug, Clone, Copy, Default)]
-struct Marks {
+struct PositionSamples {
     before: Position,
     last: Position,
-    at: Boot,
+    at: BootInstant,
 }
 
 /// The failed attempts in one epoch of a shard.
 #[derive(Debug, Clone, Copy)]
-struct Tries {
+struct FailedAttempts {
     epoch: ShardEpoch,
     failed: u32,
-    not_before: Boot,
+    not_before: BootInstant,
 }
 
 /// The sampled positions of all nodes, and the failed attempts of all shards.
 #[derive(Debug, Default)]
 pub(super) struct Drains {
-    marks: BTreeMap<NodeId, Marks>,
-    tries: BTreeMap<ShardId, Tries>,
+    samples: BTreeMap<NodeId, PositionSamples>,
+    tries: BTreeMap<ShardId, FailedAttempts>,
 }
 
 impl Drains {
     /// Records the log position that a node has reported.
-    pub(super) fn heard(&mut self, node: NodeId, position: Position, now: Boot) {
-        let marks = self.marks.entry(node).or_default();
-        if now.since(marks.at) >= MOMENT {
-            *marks = Marks { before: marks.last, last: position, at: now };
+    pub(super) fn record_position(&mut self, node: NodeId, position: Position, now: BootInstant) {
+        let marks = self.samples.entry(node).or_default();
+        if now.since(marks.at) >= SAMPLE_INTERVAL {
+            *marks = PositionSamples { before: marks.last, last: position, at: now };
         }
     }
 
     /// Records that a planned failover of `shard` ended without a promotion.
-    pub(super) fn failed(&mut self, shard: &ShardRow, now: Boot) {
+    pub(super) fn failed(&mut self, shard: &ShardRow, now: BootInstant) {
         let known = self.tries.get(&shard.id).filter(|tries| tries.epoch == shard.epoch);
         let failed = known.map_or(0, |tries| tries.failed);
-        let pause = PAUSE_MIN.saturating_mul(1 << failed.min(16)).min(PAUSE_MAX);
-        let tries = Tries { epoch: shard.epoch, failed: failed + 1, not_before: now.after(pause) };
+        let pause = BACKOFF_MIN.saturating_mul(1 << failed.min(16)).min(BACKOFF_MAX);
+        let tries = FailedAttempts { epoch: shard.epoch, failed: failed + 1, not_before: now.after(pause) };
         self.tries.insert(shard.id, tries);
     }
 
     /// Returns whether a planned failover may begin now, to a candidate at position `candidate`.
-    pub(super) fn may_begin(&self, shard: &ShardRow, candidate: Position, now: Boot) -> bool {
+    pub(super) fn may_begin(&self, shard: &ShardRow, candidate: Position, now: BootInstant) -> bool {
         let waits = self.tries.get(&shard.id).filter(|tries| tries.epoch == shard.epoch);
-        let before = self.marks.get(&shard.primary).map(|marks| marks.before).unwrap_or_default();
+        let before = self.samples.get(&shard.primary).map(|marks| marks.before).unwrap_or_default();
         candidate >= before && waits.is_none_or(|tries| tries.not_before <= now)
     }
 
     /// Removes the entries of nodes and shards that no longer exist.
     pub(super) fn tidy(&mut self, topology: &Topology) {
-        self.marks.retain(|node, _| topology.nodes.contains_key(node));
+        self.samples.retain(|node, _| topology.nodes.contains_key(node));
         self.tries.retain(|shard, _| topology.shards.contains_key(shard));
     }
 }
@@ -80,29 +80,29 @@ mod tests {
     use super::*;
     use crate::planner::scene::{PRIMARY, Scene, at};
 
-    fn ms(ms: u64) -> Boot {
-        Boot(ms * 1_000_000)
+    fn ms(ms: u64) -> BootInstant {
+        BootInstant(ms * 1_000_000)
     }
 
     #[test]
-    fn a_candidate_is_near_when_it_has_what_the_primary_had_a_moment_ago() {
+    fn candidate_at_a_recent_primary_position_may_take_over() {
         let (mut drains, mut scene) = (Drains::default(), Scene::new(&[]));
         // 1000 batches per second, reported twice per second.
-        (0..20).for_each(|n| drains.heard(PRIMARY, at(4, 500 * n), ms(10_000 + 500 * n)));
+        (0..20).for_each(|n| drains.record_position(PRIMARY, at(4, 500 * n), ms(10_000 + 500 * n)));
         let mut near = |batch| drains.may_begin(scene.shard(), at(4, batch), ms(19_500));
         assert!(near(9_500) && near(9_000), "it was heard half a second before");
     }
 
     #[test]
-    fn a_candidate_that_falls_behind_is_not_waited_for_by_clients() {
+    fn no_attempt_begins_for_a_lagging_candidate() {
         let (mut drains, mut scene) = (Drains::default(), Scene::new(&[]));
-        (0..20).for_each(|n| drains.heard(PRIMARY, at(4, 500 * n), ms(10_000 + 500 * n)));
+        (0..20).for_each(|n| drains.record_position(PRIMARY, at(4, 500 * n), ms(10_000 + 500 * n)));
         assert!(!drains.may_begin(scene.shard(), at(4, 5_000), ms(19_500)));
         assert!(!drains.may_begin(scene.shard(), Position::default(), ms(19_500)));
     }
 
     #[test]
-    fn the_pause_after_a_try_that_came_to_nothing_doubles_until_the_next_epoch() {
+    fn backoff_doubles_after_each_failed_attempt_until_the_next_epoch() {
         let (mut drains, mut scene) = (Drains::default(), Scene::new(&[]));
         let (mut now, mut tries) = (ms(0), 0);
         while now < ms(3_600_000) {

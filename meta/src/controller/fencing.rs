@@ -10,22 +10,22 @@ use super::Controller;
 use super::leader_state::LeaderState;
 use crate::raft::ProposeError;
 use crate::state::{Body, Command, Outcome, Promote};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The delay before retrying a check that cannot be decided yet, or a proposal with an unknown outcome.
-const JUDGE_LATER: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The longest retry delay given to a caller that waits for a lease to expire.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The result of trying to fence an incarnation that is to be replaced or declared dead (rules
 /// `stop-granting-first` and `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum EndOfLife {
+pub(crate) enum FenceResult {
     /// The incarnation holds no lease, and gets none until [`Controller::propose_end`] has settled.
-    Over {
+    Fenced {
         /// The leader id that owns the lease table (rule `decision-names-leader`).
         leader: LeaderId,
         /// Why the lease is known to have expired, for the history.
@@ -40,39 +40,39 @@ pub(crate) enum EndOfLife {
     },
 }
 
-fn wait(left: Duration, why: String) -> EndOfLife {
-    EndOfLife::Wait { at_least: left.clamp(Duration::from_millis(1), WAIT_MAX), why }
+fn wait(left: Duration, why: String) -> FenceResult {
+    FenceResult::Wait { at_least: left.clamp(Duration::from_millis(1), WAIT_MAX), why }
 }
 
 impl Controller {
     /// Stops granting to an incarnation if its lease has expired. Every `Fenced` result must be followed by
     /// [`Controller::propose_end`].
-    pub(crate) fn end_of_life(&self, node: NodeId, incarnation: Incarnation) -> EndOfLife {
-        let judged = self.raft.leads().and_then(|mine| self.judge_end(mine, (node, incarnation)));
-        judged.unwrap_or_else(|| wait(JUDGE_LATER, "the meta group has no leader".to_owned()))
+    pub(crate) fn try_fence(&self, node: NodeId, incarnation: Incarnation) -> FenceResult {
+        let judged = self.raft.leads().and_then(|mine| self.try_fence_under(mine, (node, incarnation)));
+        judged.unwrap_or_else(|| wait(RETRY_DELAY, "the meta group has no leader".to_owned()))
     }
 
     /// Returns the time since this leader received the incarnation's last heartbeat.
-    pub(crate) fn heard(&self, node: NodeId, incarnation: Incarnation) -> Option<Duration> {
-        self.with_book(self.raft.leads()?, |book, now| heard(book, (node, incarnation), now))?
+    pub(crate) fn heartbeat_age(&self, node: NodeId, incarnation: Incarnation) -> Option<Duration> {
+        self.with_leader(self.raft.leads()?, |leader, now| heartbeat_age(leader, (node, incarnation), now))?
     }
 
-    fn judge_end(&self, mine: LeaderId, (node, life): (NodeId, Incarnation)) -> Option<EndOfLife> {
-        self.with_book(mine, |book, now| {
-            if !book.ready {
-                return wait(JUDGE_LATER, "the meta leader was only just elected".to_owned());
+    fn try_fence_under(&self, mine: LeaderId, (node, life): (NodeId, Incarnation)) -> Option<FenceResult> {
+        self.with_leader(mine, |leader_state, now| {
+            if !leader_state.ready {
+                return wait(RETRY_DELAY, "the meta leader was only just elected".to_owned());
             }
-            if is_promoted(book, node, life) {
-                return wait(JUDGE_LATER, format!("incarnation {life} is being promoted"));
+            if is_being_promoted(leader_state, node, life) {
+                return wait(RETRY_DELAY, format!("incarnation {life} is being promoted"));
             }
             let ttl_max = self.ttl_max(&self.raft.state());
-            if let Err(left) = book.table.stop_life(node, life, ttl_max, now) {
+            if let Err(left) = leader_state.table.stop_incarnation(node, life, ttl_max, now) {
                 return wait(
                     left,
                     format!("incarnation {life} may hold a lease for {} ms", left.as_millis()),
                 );
             }
-            let evidence = match heard(book, (node, life), now) {
+            let evidence = match heartbeat_age(leader_state, (node, life), now) {
                 Some(ago) => {
                     format!(
                         "its last heartbeat came {} ms before, and its lease has expired",
@@ -81,7 +81,7 @@ impl Controller {
                 }
                 None => "this leader has had no heartbeat from it, and the grace period is over".to_owned(),
             };
-            EndOfLife::Over { leader: mine, evidence }
+            FenceResult::Fenced { leader: mine, evidence }
         })
     }
 
@@ -103,7 +103,7 @@ impl Controller {
             // The caller may have been cancelled.
             let _ = tell.send(answer);
             while open {
-                tokio::time::sleep(JUDGE_LATER).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 let Some(controller) = me.upgrade() else { return };
                 if controller.raft.leader_now().0.is_some_and(|now| now != leader) {
                     return;
@@ -115,20 +115,20 @@ impl Controller {
                 // The outcome has been applied, so the current state includes it (rule
                 // `stop-granting-first`).
                 let version = controller.raft.state().version();
-                controller.with_book(leader, |book, _| book.table.life_stays(node, life, version));
+                controller.with_leader(leader, |leader_state, _| leader_state.table.resume_incarnation(node, life, version));
             }
         });
         told.await.unwrap_or(Err(ProposeError::Stopping))
     }
 }
 
-fn heard(book: &LeaderState, (node, life): (NodeId, Incarnation), now: Boot) -> Option<Duration> {
-    let said = book.said.get(&node).filter(|said| said.incarnation == life)?;
+fn heartbeat_age(leader: &LeaderState, (node, life): (NodeId, Incarnation), now: BootInstant) -> Option<Duration> {
+    let said = leader.heartbeats.get(&node).filter(|said| said.incarnation == life)?;
     Some(now.since(said.received))
 }
 
 /// Returns whether a promotion of this incarnation is pending.
-fn is_promoted(book: &LeaderState, node: NodeId, life: Incarnation) -> bool {
-    let to = |body: &Body| matches!(body, Body::Promote(Promote { candidate, incarnation, .. }) if (*candidate, *incarnation) == (node, life));
-    book.pending.values().any(|pending| to(&pending.command.body))
+fn is_being_promoted(leader: &LeaderState, node: NodeId, wanted: Incarnation) -> bool {
+    let to = |body: &Body| matches!(body, Body::Promote(Promote { candidate, incarnation, .. }) if (*candidate, *incarnation) == (node, wanted));
+    leader.pending.values().any(|pending| to(&pending.command.body))
 }

@@ -7,18 +7,18 @@
 
 use super::Controller;
 use super::leader_state::LeaderState;
-use crate::state::{Body, Rejection, Request, State};
+use crate::state::{Body, Rejection, MigrationRequest, State};
 use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::level::Level;
-use capstan_proto::migration::Way;
+use capstan_proto::migration::MigrationKind;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
 /// How long to wait for the target to count its keys.
-const COUNT_LIMIT: Duration = Duration::from_secs(3);
-const ASK_EVERY: Duration = Duration::from_millis(10);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The result of checking the target's last heartbeat.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,41 +31,41 @@ enum Verdict {
 
 impl Controller {
     /// Rejects `body` if it begins a migration that could overwrite unexplained keys.
-    pub(crate) async fn judge_import(&self, body: &Body) -> Result<(), Rejection> {
+    pub(crate) async fn check_migration_target(&self, body: &Body) -> Result<(), Rejection> {
         let Body::BeginMigration { request, .. } = body else { return Ok(()) };
-        let until = self.env.clock.boot().after(COUNT_LIMIT);
+        let until = self.env.clock.boot().after(COUNT_TIMEOUT);
         // A non-leader skips the check, because it cannot propose anyway.
         while let Some(mine) = self.raft.leads() {
-            match self.with_book(mine, |book, _| verdict(&self.raft.state(), book, request)) {
+            match self.with_leader(mine, |leader, _| verdict(&self.raft.state(), leader, request)) {
                 Some(Verdict::Empty) => break,
                 Some(Verdict::Refused(why)) => return Err(why),
                 Some(Verdict::Unknown(_, why)) if self.env.clock.boot() >= until => return Err(why),
-                Some(Verdict::Unknown(primary, _)) => self.ask(mine, &[primary].into()),
+                Some(Verdict::Unknown(primary, _)) => self.request_heartbeats(mine, &[primary].into()),
                 None => {}
             }
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 }
 
-fn verdict(state: &State, book: &LeaderState, request: &Request) -> Verdict {
+fn verdict(state: &State, leader: &LeaderState, request: &MigrationRequest) -> Verdict {
     let topology = state.topology();
     // Below level 6, nodes report no count. `apply` rejects a target that does not exist.
-    let target = request.target.filter(|_| request.way == Way::Copied && topology.level >= Level::SIXTH);
+    let target = request.target.filter(|_| request.way == MigrationKind::Copied && topology.level >= Level::SIXTH);
     let Some(target) = target.and_then(|id| topology.shards.get(&id)) else { return Verdict::Empty };
     // The keys of an open slot are not counted, and the slot may be closed before this move is committed.
     let is_moved = |slot| request.slots.iter().any(|run| run.has(slot));
     if let Some(&(slot, _)) = topology.open.keys().find(|(slot, at)| *at == target.id && is_moved(*slot)) {
         return Verdict::Refused(Rejection::SlotOpen { slot });
     }
-    let told = book.reports.get(&target.primary).and_then(|report| report.last.unexplained.as_ref());
-    judge(target, told, state.touched(target.id), &request.slots)
+    let reported = leader.reports.get(&target.primary).and_then(|report| report.last.unexplained.as_ref());
+    judge(target, reported, state.grant_version(target.id), &request.slots)
 }
 
 fn judge(
     target: &ShardRow,
-    told: Option<&v1::Unexplained>,
+    reported: Option<&v1::Unexplained>,
     changed: Version,
     slots: &[SlotRange],
 ) -> Verdict {
@@ -74,7 +74,7 @@ fn judge(
     let is_current = |told: &&v1::Unexplained| {
         told.version.and_then(|version| Version::try_from(version).ok()).is_some_and(|at| at >= changed)
     };
-    let Some(told) = told.filter(is_current) else {
+    let Some(told) = reported.filter(is_current) else {
         let text =
             format!("shard {number} has not reported which keys it holds: try again when it is served");
         return Verdict::Unknown(target.primary, refusal("TARGETAWAY", text));

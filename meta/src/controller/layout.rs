@@ -7,9 +7,9 @@
 
 use super::Controller;
 use super::leader_state::LeaderState;
-use crate::planner::layout::{self as planner, Facts, Next, Step};
+use crate::planner::layout::{self as planner, LayoutFacts, NextSteps, Step};
 use crate::state::{Body, LayoutChange, Outcome, Rejection, State, layout};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId, Version};
 use capstan_proto::layout::{Layout, LayoutPlan, Progress};
 use capstan_proto::rpc::v1;
@@ -19,12 +19,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for newly started nodes to register and report that they are empty.
-const ADMIT_WITHIN: Duration = Duration::from_secs(2);
+const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The backoff after the first try of a step.
-const PAUSE_FIRST: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// A plan is reported as stalled once it has been blocked for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// The value of `role` in the heartbeat of a node without a shard.
@@ -35,20 +35,20 @@ const UNASSIGNED: u32 = 0;
 struct Tries {
     plan: u64,
     /// For each [`Step::what`], the number of tries and the earliest time of the next one.
-    steps: BTreeMap<String, (u32, Boot)>,
+    steps: BTreeMap<String, (u32, BootInstant)>,
     /// The steps whose last try was rejected, with the reason.
     refused: BTreeMap<String, String>,
-    troubled_since: Option<Boot>,
+    troubled_since: Option<BootInstant>,
 }
 
 impl Tries {
-    fn may_try(&self, step: &Step, now: Boot) -> bool {
+    fn may_try(&self, step: &Step, now: BootInstant) -> bool {
         self.steps.get(&step.what).is_none_or(|(_, not_before)| *not_before <= now)
     }
 
-    fn note(&mut self, what: String, refused: Option<String>, now: Boot) {
+    fn note(&mut self, what: String, refused: Option<String>, now: BootInstant) {
         let (count, not_before) = self.steps.entry(what.clone()).or_default();
-        *not_before = now.after(PAUSE_FIRST.saturating_mul(1 << (*count).min(16)).min(PAUSE_MAX));
+        *not_before = now.after(BACKOFF_MIN.saturating_mul(1 << (*count).min(16)).min(BACKOFF_MAX));
         *count = count.saturating_add(1);
         match refused {
             Some(why) => self.refused.insert(what, why),
@@ -56,7 +56,7 @@ impl Tries {
         };
     }
 
-    fn progress(&mut self, next: &Next, now: Boot) -> Progress {
+    fn progress(&mut self, next: &NextSteps, now: BootInstant) -> Progress {
         // A rejection is forgotten shortly after its step is due again, so it does not linger if the step is
         // no longer needed.
         let steps = &self.steps;
@@ -77,8 +77,8 @@ impl Tries {
 impl Controller {
     /// Checks whether a layout may be proposed. Only heartbeats show whether a node has keys that it would
     /// stop serving.
-    pub(crate) async fn judge_layout(&self, wanted: &Layout) -> Result<(), Rejection> {
-        let until = self.env.clock.boot().after(ADMIT_WITHIN);
+    pub(crate) async fn check_layout(&self, wanted: &Layout) -> Result<(), Rejection> {
+        let until = self.env.clock.boot().after(NEW_NODE_TIMEOUT);
         // A non-leader skips the check, because it cannot propose anyway.
         while let Some(mine) = self.raft.leads() {
             let (state, mut unsure) = (self.raft.state(), BTreeSet::new());
@@ -88,7 +88,7 @@ impl Controller {
             }
             let judged = layout::check_nodes(state.topology(), wanted).and_then(|()| {
                 let nodes = layout::must_be_empty(state.topology(), wanted);
-                let judged = self.with_book(mine, |book, _| all_empty(&state, book, &nodes, &mut unsure));
+                let judged = self.with_leader(mine, |leader, _| all_empty(&state, leader, &nodes, &mut unsure));
                 judged.unwrap_or_else(|| {
                     Err(layout::refusal("the meta leader has just changed: send it again"))
                 })
@@ -96,8 +96,8 @@ impl Controller {
             if judged.is_ok() || self.env.clock.boot() >= until {
                 return judged;
             }
-            self.ask(mine, &unsure);
-            tokio::time::sleep(LOOK_EVERY).await;
+            self.request_heartbeats(mine, &unsure);
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -116,11 +116,11 @@ impl Controller {
                 tries = Tries { plan: plan.number, ..Tries::default() };
             }
             if let Some(next) =
-                self.with_book(mine, |book, now| self.look(book, &plan, &tries, now)).flatten()
+                self.with_leader(mine, |leader, now| self.next_steps(leader, &plan, &tries, now)).flatten()
             {
                 self.take_steps(mine, &plan, next, &mut tries).await;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -128,23 +128,23 @@ impl Controller {
         self.raft.state().topology().layout.clone().filter(|plan| plan.is_active())
     }
 
-    fn look(&self, book: &LeaderState, plan: &LayoutPlan, tries: &Tries, now: Boot) -> Option<Next> {
+    fn next_steps(&self, leader: &LeaderState, plan: &LayoutPlan, tries: &Tries, now: BootInstant) -> Option<NextSteps> {
         // Wait during a rolling restart: the nodes that it has stopped will return.
-        if !book.ready || book.restarts.is_under_way(now) {
+        if !leader.ready || leader.restarts.is_under_way(now) {
             return None;
         }
         let state = self.raft.state();
-        let moment = book.moment(&state, self.ttl_max(&state), now);
-        let is_empty = |row: &NodeRow| own_keys(&state, book, row) == Ok(0);
+        let moment = leader.snapshot(&state, self.ttl_max(&state), now);
+        let is_empty = |row: &NodeRow| own_keys(&state, leader, row) == Ok(0);
         let may_try =
-            |step: &Step| tries.may_try(step, now) && !book.begins_later(state.topology(), &step.body, now);
+            |step: &Step| tries.may_try(step, now) && !leader.must_delay_failover(state.topology(), &step.body, now);
         let mut next =
-            planner::next(&book.view(&moment), plan, &Facts { is_empty: &is_empty, may_try: &may_try });
-        next.trouble = next.trouble.or_else(|| stalled_migration(state.topology(), book, plan));
+            planner::next(&leader.view(&moment), plan, &LayoutFacts { is_empty: &is_empty, may_try: &may_try });
+        next.trouble = next.trouble.or_else(|| stalled_migration(state.topology(), leader, plan));
         Some(next)
     }
 
-    async fn take_steps(&self, mine: LeaderId, plan: &LayoutPlan, next: Next, tries: &mut Tries) {
+    async fn take_steps(&self, mine: LeaderId, plan: &LayoutPlan, next: NextSteps, tries: &mut Tries) {
         let progress = match tries.progress(&next, self.env.clock.boot()) {
             Progress::Stalled(why) => layout::stalled(&self.named(why)),
             progress @ (Progress::Running | Progress::Done | Progress::Stopped) => progress,
@@ -158,7 +158,7 @@ impl Controller {
             let _ = self.raft.propose(self.command(mine, report)).await;
         }
         for Step { what, body } in next.steps {
-            let judged = self.judge_import(&body).await.and_then(|()| self.judge_leaving(&body));
+            let judged = self.check_migration_target(&body).await.and_then(|()| self.check_leaving(&body));
             if self.active_plan().is_none_or(|active| active.number != plan.number) {
                 return;
             }
@@ -170,10 +170,10 @@ impl Controller {
                     Err(error) => Some(error.to_string()),
                 },
             };
-            let said = self.named(format!("cluster configuration {}: {what}", plan.number));
+            let message = self.named(format!("cluster configuration {}: {what}", plan.number));
             match &refused {
-                None => tracing::info!("{said}"),
-                Some(why) => tracing::warn!(why = self.named(why), "{said} was refused"),
+                None => tracing::info!("{message}"),
+                Some(why) => tracing::warn!(why = self.named(why), "{message} was refused"),
             }
             tries.note(what, refused, self.env.clock.boot());
         }
@@ -182,9 +182,9 @@ impl Controller {
 
 /// Describes a migration whose target reports that it is stalled, if there is one. Nodes recognise the text
 /// by its prefix.
-fn stalled_migration(topology: &Topology, book: &LeaderState, plan: &LayoutPlan) -> Option<String> {
+fn stalled_migration(topology: &Topology, leader: &LeaderState, plan: &LayoutPlan) -> Option<String> {
     topology.migrations.values().find_map(|migration| {
-        let report = book.reports.get(&topology.shards.get(&migration.target?)?.primary)?;
+        let report = leader.reports.get(&topology.shards.get(&migration.target?)?.primary)?;
         let id = Some(v1::MigrationId::from(&migration.id));
         let taken = report.last.taken_in.iter().find(|taken| taken.id == id && !taken.trouble.is_empty())?;
         let subject = format!("migration {} is stalled", topology.migration_name(migration.id));
@@ -203,13 +203,13 @@ fn stalled_migration(topology: &Topology, book: &LeaderState, plan: &LayoutPlan)
 /// `unsure`.
 fn all_empty(
     state: &State,
-    book: &LeaderState,
+    leader: &LeaderState,
     nodes: &[&NodeRow],
     unsure: &mut BTreeSet<NodeId>,
 ) -> Result<(), Rejection> {
     let mut first = None;
     for row in nodes {
-        let why = match own_keys(state, book, row) {
+        let why = match own_keys(state, leader, row) {
             _ if row.is_failed() => "is down: start it first",
             Ok(0) => continue,
             Ok(_) => {
@@ -225,8 +225,8 @@ fn all_empty(
 
 /// Returns the key count of a node that has no shard, or is the primary of a shard without slots. The error
 /// explains why the count is unknown.
-fn own_keys(state: &State, book: &LeaderState, row: &NodeRow) -> Result<u64, &'static str> {
-    let last = book.reports.get(&row.id).map(|report| &report.last);
+fn own_keys(state: &State, leader: &LeaderState, row: &NodeRow) -> Result<u64, &'static str> {
+    let last = leader.reports.get(&row.id).map(|report| &report.last);
     let last = last.filter(|last| last.incarnation == Some((&row.incarnation).into()));
     let last = last.ok_or("has sent no heartbeat yet: send the configuration again")?;
     let version = last.version.and_then(|it| Version::try_from(it).ok()).unwrap_or_default();
@@ -235,7 +235,7 @@ fn own_keys(state: &State, book: &LeaderState, row: &NodeRow) -> Result<u64, &'s
         return Err("is still loading its data: send the configuration again");
     }
     let is_current = match row.shard {
-        Some(shard) => version >= state.touched(shard),
+        Some(shard) => version >= state.grant_version(shard),
         None => last.role == UNASSIGNED && last.whole_of.is_empty(),
     };
     match is_current {

@@ -9,9 +9,9 @@ use super::pauses::{Pauses, Situation};
 use super::restarts::Restarts;
 use crate::lease::{Holder, LeaseTable};
 use crate::planner::reach::Detector;
-use crate::planner::{Asked, Said, View, migrations};
+use crate::planner::{PositionQuery, LastHeartbeat, View, migrations};
 use crate::state::{Body, Command, Rejection, State};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1;
@@ -47,23 +47,23 @@ pub(super) struct Report {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PromotionTimes {
     pub(super) epoch: ShardEpoch,
-    pub(super) proposed: Boot,
-    pub(super) committed: Boot,
-    pub(super) granted: Option<Boot>,
+    pub(super) proposed: BootInstant,
+    pub(super) committed: BootInstant,
+    pub(super) granted: Option<BootInstant>,
 }
 
 /// The cluster state and the leases at one instant: the input of one planner pass.
-pub(super) struct Moment<'a> {
+pub(super) struct PlanningSnapshot<'a> {
     pub(super) state: &'a State,
-    pub(super) now: Boot,
+    pub(super) now: BootInstant,
     /// The longest lease that an earlier leader can have granted (rule `delay-shorter-lease`).
     pub(super) ttl_max: Duration,
     /// The next instant at which `expired` or `young` changes through time alone.
-    pub(super) next: Option<Boot>,
+    pub(super) next: Option<BootInstant>,
     /// Shards that the planner must skip.
     busy: BTreeSet<ShardId>,
     /// Shards whose primary's lease has expired.
-    over: BTreeSet<ShardId>,
+    expired: BTreeSet<ShardId>,
     /// Shards whose epoch began less than one lease ago.
     young: BTreeSet<ShardId>,
 }
@@ -75,24 +75,24 @@ pub(super) struct LeaderState {
     /// everything that earlier leaders committed.
     pub(super) ready: bool,
     pub(super) reports: BTreeMap<NodeId, Report>,
-    pub(super) said: BTreeMap<NodeId, Said>,
+    pub(super) heartbeats: BTreeMap<NodeId, LastHeartbeat>,
     /// The number of heartbeats received.
-    pub(super) beats: u64,
-    pub(super) asked: BTreeMap<ShardId, Asked>,
-    pub(super) attempts: BTreeMap<ShardId, (AttemptId, Boot)>,
+    pub(super) heartbeat_count: u64,
+    pub(super) asked: BTreeMap<ShardId, PositionQuery>,
+    pub(super) attempts: BTreeMap<ShardId, (AttemptId, BootInstant)>,
     /// The migrations in progress.
     pub(super) migrations: BTreeMap<MigrationId, migrations::MigrationTimes>,
     /// The most recently aborted migrations with their reasons, oldest first, for callers that wait for the
     /// outcome.
     pub(super) undone: VecDeque<(MigrationId, Rejection)>,
     /// Each shard's current epoch, and when this leader first saw it.
-    pub(super) known: BTreeMap<ShardId, (ShardEpoch, Boot)>,
+    pub(super) epoch_seen: BTreeMap<ShardId, (ShardEpoch, BootInstant)>,
     /// Holders that a forced failover has stopped (rule `stop-granting-first`).
     pub(super) forced: BTreeMap<ShardId, Holder>,
     pub(super) pending: BTreeMap<ShardId, Pending>,
     /// When each pending promotion was first proposed.
-    pub(super) proposed: BTreeMap<ShardId, Boot>,
-    pub(super) courses: BTreeMap<ShardId, PromotionTimes>,
+    pub(super) proposed: BTreeMap<ShardId, BootInstant>,
+    pub(super) promotion_times: BTreeMap<ShardId, PromotionTimes>,
     pub(super) detector: Detector,
     pub(super) drains: Drains,
     pub(super) marks: super::loss::Marks,
@@ -110,17 +110,17 @@ impl LeaderState {
             table,
             ready: false,
             reports: BTreeMap::new(),
-            said: BTreeMap::new(),
-            beats: 0,
+            heartbeats: BTreeMap::new(),
+            heartbeat_count: 0,
             asked: BTreeMap::new(),
             attempts: BTreeMap::new(),
             migrations: BTreeMap::new(),
             undone: VecDeque::new(),
-            known: BTreeMap::new(),
+            epoch_seen: BTreeMap::new(),
             forced: BTreeMap::new(),
             pending: BTreeMap::new(),
             proposed: BTreeMap::new(),
-            courses: BTreeMap::new(),
+            promotion_times: BTreeMap::new(),
             detector: Detector::default(),
             drains: Drains::default(),
             marks: Default::default(),
@@ -144,24 +144,24 @@ impl LeaderState {
         }
     }
 
-    pub(super) fn moment<'a>(&self, state: &'a State, ttl_max: Duration, now: Boot) -> Moment<'a> {
-        let (over, next_end) = self.over(state.topology(), ttl_max, now);
-        let (young, next_grown) = self.young(state.topology(), now);
+    pub(super) fn snapshot<'a>(&self, state: &'a State, ttl_max: Duration, now: BootInstant) -> PlanningSnapshot<'a> {
+        let (over, next_end) = self.expired_shards(state.topology(), ttl_max, now);
+        let (young, next_grown) = self.young_shards(state.topology(), now);
         let next = [next_end, next_grown].into_iter().flatten().min();
         // Skip shards that have an unsettled proposal or a recently rejected one.
         let busy = self.pending.keys().chain(self.pauses.shards()).copied().collect();
-        Moment { state, now, ttl_max, next, busy, over, young }
+        PlanningSnapshot { state, now, ttl_max, next, busy, expired: over, young }
     }
 
     /// Returns the planner's input.
-    pub(super) fn view<'a>(&'a self, moment: &'a Moment<'a>) -> View<'a> {
-        let Moment { state, now, busy, over, young, .. } = moment;
+    pub(super) fn view<'a>(&'a self, snapshot: &'a PlanningSnapshot<'a>) -> View<'a> {
+        let PlanningSnapshot { state, now, busy, expired: over, young, .. } = snapshot;
         View {
             topology: state.topology(),
-            said: &self.said,
+            heartbeats: &self.heartbeats,
             busy,
-            over,
-            young,
+            lease_expired: over,
+            newly_promoted: young,
             asked: &self.asked,
             attempts: &self.attempts,
             migrations: &self.migrations,
@@ -172,7 +172,7 @@ impl LeaderState {
 
     /// Returns the shards whose primary's lease has expired, and the next instant at which another lease
     /// expires.
-    fn over(&self, topology: &Topology, ttl_max: Duration, now: Boot) -> (BTreeSet<ShardId>, Option<Boot>) {
+    fn expired_shards(&self, topology: &Topology, ttl_max: Duration, now: BootInstant) -> (BTreeSet<ShardId>, Option<BootInstant>) {
         let grace = self.table.grace_left(ttl_max, now);
         if !grace.is_zero() {
             return (BTreeSet::new(), Some(now.after(grace)));
@@ -185,22 +185,22 @@ impl LeaderState {
 
     /// Returns the shards whose epoch began less than one lease ago, and the next instant at which one of
     /// them leaves that set.
-    fn young(&self, topology: &Topology, now: Boot) -> (BTreeSet<ShardId>, Option<Boot>) {
+    fn young_shards(&self, topology: &Topology, now: BootInstant) -> (BTreeSet<ShardId>, Option<BootInstant>) {
         let ttl = Duration::from_millis(topology.lease_ttl_ms());
-        let young = self.known.iter().map(|(shard, (_, since))| (*shard, since.after(ttl)));
-        let young: Vec<(ShardId, Boot)> = young.filter(|(_, until)| *until > now).collect();
+        let young = self.epoch_seen.iter().map(|(shard, (_, since))| (*shard, since.after(ttl)));
+        let young: Vec<(ShardId, BootInstant)> = young.filter(|(_, until)| *until > now).collect();
         (young.iter().map(|(shard, _)| *shard).collect(), young.iter().map(|(_, until)| *until).min())
     }
 
     /// Returns whether `body` begins a planned failover that must be delayed. A primary that is about to stop
     /// gets no second chance, so its handover is never delayed.
-    pub(super) fn begins_later(&self, topology: &Topology, body: &Body, now: Boot) -> bool {
+    pub(super) fn must_delay_failover(&self, topology: &Topology, body: &Body, now: BootInstant) -> bool {
         let Body::BeginPlanned { shard, candidate, .. } = body else { return false };
         let Some(shard) = topology.shards.get(shard) else { return false };
-        if self.said.get(&shard.primary).is_some_and(|said| said.wants_handover) {
+        if self.heartbeats.get(&shard.primary).is_some_and(|said| said.wants_handover) {
             return false;
         }
-        let position = self.said.get(candidate).and_then(|said| said.position).unwrap_or_default();
+        let position = self.heartbeats.get(candidate).and_then(|said| said.position).unwrap_or_default();
         !self.drains.may_begin(shard, position, now)
     }
 
@@ -216,31 +216,31 @@ impl LeaderState {
 
     /// Brings the leader state in line with the cluster state, and drops obsolete entries so that its size
     /// stays bounded.
-    pub(super) fn tidy(&mut self, state: &State, now: Boot) {
+    pub(super) fn tidy(&mut self, state: &State, now: BootInstant) {
         let topology = state.topology();
         self.reports.retain(|node, _| topology.nodes.contains_key(node));
-        self.said.retain(|node, _| topology.nodes.contains_key(node));
+        self.heartbeats.retain(|node, _| topology.nodes.contains_key(node));
         self.refused.retain(|node, _| topology.nodes.contains_key(node));
         self.pauses.tidy(topology, now);
         self.drains.tidy(topology);
         self.marks.tidy(topology);
-        self.doubt_old_copies(state);
+        self.ignore_stale_copy_reports(state);
         let holds = |holder: &Holder| {
             let shard = topology.shards.get(&holder.shard);
             shard.is_some_and(|shard| crate::planner::holder(shard) == *holder)
         };
         self.asked.retain(|_, asked| holds(&asked.old));
-        self.known.retain(|id, _| topology.shards.contains_key(id));
+        self.epoch_seen.retain(|id, _| topology.shards.contains_key(id));
         // A new leader cannot know how old an epoch is, so it treats every epoch as new.
-        let is_rash = self.known.is_empty() && self.table.rules.is_broken(Break::NoGracePeriod);
+        let is_rash = self.epoch_seen.is_empty() && self.table.rules.is_broken(Break::NoGracePeriod);
         for shard in topology.shards.values() {
             let known =
-                self.known.entry(shard.id).or_insert((shard.epoch, if is_rash { Boot(0) } else { now }));
+                self.epoch_seen.entry(shard.id).or_insert((shard.epoch, if is_rash { BootInstant(0) } else { now }));
             if known.0 != shard.epoch {
                 *known = (shard.epoch, now);
             }
         }
-        self.courses.retain(|id, c| topology.shards.get(id).is_some_and(|shard| shard.epoch == c.epoch));
+        self.promotion_times.retain(|id, c| topology.shards.get(id).is_some_and(|shard| shard.epoch == c.epoch));
         self.follow_attempts(topology, now, state.version(), holds);
         self.follow_migrations(topology, now);
         for shard in topology.shards.values() {
@@ -249,7 +249,7 @@ impl LeaderState {
                 .get(&shard.primary)
                 .is_some_and(|row| row.dead || row.incarnation.counter > shard.incarnation.counter);
             if ended {
-                self.table.life_ended(shard.primary, shard.incarnation);
+                self.table.incarnation_exited(shard.primary, shard.incarnation);
             }
         }
     }
@@ -257,31 +257,31 @@ impl LeaderState {
     /// Ignores outdated reports of a complete copy. A replica that leaves its shard and rejoins it discards
     /// its copy in between, so its report counts only if it has seen the shard's latest change (rule
     /// `validate-promotion`).
-    fn doubt_old_copies(&mut self, state: &State) {
-        for (node, said) in &mut self.said {
+    fn ignore_stale_copy_reports(&mut self, state: &State) {
+        for (node, said) in &mut self.heartbeats {
             let is_unrecorded = || state.topology().nodes.get(node).is_some_and(|row| !row.whole);
             let seen = || Version::try_from(self.reports.get(node)?.last.version?).ok();
-            said.whole_of.take_if(|(shard, _)| {
-                is_unrecorded() && seen().is_some_and(|seen| seen < state.touched(*shard))
+            said.synced_with.take_if(|(shard, _)| {
+                is_unrecorded() && seen().is_some_and(|seen| seen < state.grant_version(*shard))
             });
         }
     }
 
     /// Tracks the migrations in progress, and when each source stopped serving the slots.
-    fn follow_migrations(&mut self, topology: &Topology, now: Boot) {
+    fn follow_migrations(&mut self, topology: &Topology, now: BootInstant) {
         self.migrations.retain(|id, _| topology.migrations.contains_key(id));
         for id in topology.migrations.keys() {
-            let fresh = migrations::MigrationTimes { begun: now, let_go: None, not_before: Boot::default() };
+            let fresh = migrations::MigrationTimes { begun: now, source_stopped: None, not_before: BootInstant::default() };
             let course = self.migrations.entry(*id).or_insert(fresh);
             let primary = topology.shards.get(&id.source).map(|source| source.primary);
-            let said = primary.and_then(|primary| self.said.get(&primary));
-            let let_go = said.is_some_and(|said| said.let_go.iter().any(|(let_go, _)| let_go == id));
-            course.let_go = let_go.then(|| course.let_go.unwrap_or(now));
+            let said = primary.and_then(|primary| self.heartbeats.get(&primary));
+            let let_go = said.is_some_and(|said| said.stopped_serving.iter().any(|(let_go, _)| let_go == id));
+            course.source_stopped = let_go.then(|| course.source_stopped.unwrap_or(now));
         }
     }
 
     /// Records why a migration was aborted, for callers that wait for it.
-    pub(super) fn is_undone(&mut self, id: MigrationId, why: Rejection) {
+    pub(super) fn record_undone(&mut self, id: MigrationId, why: Rejection) {
         if self.undone.len() >= UNDONE_MAX {
             self.undone.pop_front();
         }
@@ -293,7 +293,7 @@ impl LeaderState {
     fn follow_attempts(
         &mut self,
         topology: &Topology,
-        now: Boot,
+        now: BootInstant,
         version: Version,
         holds: impl Fn(&Holder) -> bool,
     ) {

@@ -6,20 +6,20 @@
 
 use super::Controller;
 use crate::planner::{View, candidates, failover};
-use crate::state::{Ask, Body, Rejection, holders};
+use crate::state::{ClusterRequest, Body, Rejection, holders};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rules::Rule;
 
 impl Controller {
     /// Rejects `body` if it would remove a needed copy from a shard that is not being served.
-    pub(crate) fn judge_leaving(&self, body: &Body) -> Result<(), Rejection> {
+    pub(crate) fn check_leaving(&self, body: &Body) -> Result<(), Rejection> {
         if leaver(body).is_none() {
             return Ok(());
         }
         let judged = self.raft.leads().and_then(|mine| {
-            self.with_book(mine, |book, now| {
+            self.with_leader(mine, |leader, now| {
                 let state = self.raft.state();
-                judge(&book.view(&book.moment(&state, self.ttl_max(&state), now)), body)
+                judge(&leader.view(&leader.snapshot(&state, self.ttl_max(&state), now)), body)
             })
         });
         // A non-leader skips the check, because it cannot propose anyway.
@@ -30,7 +30,7 @@ impl Controller {
 /// Returns the node that `body` removes from its shard, and the shard that the node would join instead, if
 /// any.
 fn leaver(body: &Body) -> Option<(&NodeId, Option<ShardId>)> {
-    if let Body::Asked { node, ask: Ask::Reset } | Body::Asked { ask: Ask::Forget { node }, .. } = body {
+    if let Body::Asked { node, ask: ClusterRequest::Reset } | Body::Asked { ask: ClusterRequest::Forget { node }, .. } = body {
         return Some((node, None));
     }
     let Body::Replicate { node, shard } = body else { return None };
@@ -45,12 +45,12 @@ fn judge(view: &View<'_>, body: &Body) -> Result<(), Rejection> {
     };
     // An in-sync replica has its own link to the primary. For any other replica, only the primary's
     // heartbeats show whether it is up.
-    let is_in_sync = row.whole && !row.dead && view.present(row.id).is_some();
+    let is_in_sync = row.whole && !row.dead && view.current_heartbeat(row.id).is_some();
     let is_unserved =
-        failover::fence(view, shard).is_some() || !is_in_sync && !failover::is_heard(view, shard);
+        failover::fence(view, shard).is_some() || !is_in_sync && !failover::is_primary_reachable(view, shard);
     match is_unserved && shard.primary != row.id && view.rules.on(Rule::HoldersAreAwaited) {
         true => holders::may_leave_unserved(view.topology, shard, row, |other| {
-            candidates::why_not(view, shard, other).is_none()
+            candidates::why_ineligible(view, shard, other).is_none()
         }),
         false => Ok(()),
     }
@@ -59,7 +59,7 @@ fn judge(view: &View<'_>, body: &Body) -> Result<(), Rejection> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::planner::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, life};
+    use crate::planner::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, nth_incarnation};
     use capstan_proto::level::Level;
     use capstan_proto::slot::Slot;
     use capstan_proto::topology::{Row, SlotRun};
@@ -69,18 +69,18 @@ mod tests {
         let (mut scene, slot) = (Scene::new(&[REPLICA, OTHER]), Slot::of_key(b""));
         scene.topology.level = Level::SIXTH;
         scene.topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner: Some(SHARD) }));
-        (scene.node(REPLICA).incarnation, scene.node(REPLICA).whole) = (life(2), false);
+        (scene.node(REPLICA).incarnation, scene.node(REPLICA).whole) = (nth_incarnation(2), false);
         let ways = [
-            Body::Asked { node: PRIMARY, ask: Ask::Forget { node: REPLICA } },
-            Body::Asked { node: REPLICA, ask: Ask::Reset },
+            Body::Asked { node: PRIMARY, ask: ClusterRequest::Forget { node: REPLICA } },
+            Body::Asked { node: REPLICA, ask: ClusterRequest::Reset },
             Body::Replicate { node: REPLICA, shard: ShardId([1; 20]) },
         ];
-        scene.hear(PRIMARY);
+        scene.heartbeat(PRIMARY);
         assert!(ways.iter().all(|way| judge(&scene.view(), way).is_ok()));
-        scene.pass(3000);
+        scene.advance(3000);
         assert!(ways.iter().all(|way| judge(&scene.view(), way).is_err_and(|why| why.code() == "COPYLEFT")));
         assert_eq!(judge(&scene.view(), &Body::Replicate { node: REPLICA, shard: SHARD }), Ok(()));
-        scene.hear(OTHER);
+        scene.heartbeat(OTHER);
         assert_eq!(judge(&scene.view(), &ways[0]), Ok(()), "the other replica is there, and takes over");
     }
 }

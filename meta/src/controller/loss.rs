@@ -2,11 +2,11 @@
 //! estimate itself is made in `planner/loss`.
 
 use super::Controller;
-use super::leader_state::{LeaderState, Moment};
-use crate::planner::Said;
-use crate::planner::loss::{self, Mark, Times};
+use super::leader_state::{LeaderState, PlanningSnapshot};
+use crate::planner::LastHeartbeat;
+use crate::planner::loss::{self, TimeMark, Times};
 use crate::state::{Body, State};
-use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::{ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::Topology;
@@ -18,11 +18,11 @@ const MARKS_MAX: usize = 64;
 
 /// The marks of each shard's primaries, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Marks(BTreeMap<ShardId, Vec<Mark>>);
+pub(super) struct Marks(BTreeMap<ShardId, Vec<TimeMark>>);
 
 impl Marks {
     /// Records the position in a primary's heartbeat.
-    pub(super) fn heard(&mut self, said: &Said, beat: &v1::HeartbeatRequest) {
+    pub(super) fn record(&mut self, said: &LastHeartbeat, beat: &v1::HeartbeatRequest) {
         if let Some(((shard, _), mark)) = said.claim.zip(mark(said, beat)) {
             add(self.0.entry(shard).or_default(), mark);
         }
@@ -33,7 +33,7 @@ impl Marks {
     }
 }
 
-fn add(marks: &mut Vec<Mark>, mark: Mark) {
+fn add(marks: &mut Vec<TimeMark>, mark: TimeMark) {
     marks.pop_if(|last| last.position == mark.position);
     if marks.len() >= MARKS_MAX {
         let mut keeps = (0..).map(|n| n >= MARKS_MAX / 2 || n % 2 == 0);
@@ -42,13 +42,13 @@ fn add(marks: &mut Vec<Mark>, mark: Mark) {
     marks.push(mark);
 }
 
-fn mark(said: &Said, beat: &v1::HeartbeatRequest) -> Option<Mark> {
+fn mark(said: &LastHeartbeat, beat: &v1::HeartbeatRequest) -> Option<TimeMark> {
     let health = beat.health.as_ref()?;
     let lag_ms = health.lag_ms?;
-    Some(Mark {
+    Some(TimeMark {
         position: said.position?,
         wall: UnixMs(health.wall_ms.saturating_sub(lag_ms)),
-        at: Boot(said.received.0.saturating_sub(lag_ms.saturating_mul(1_000_000))),
+        at: BootInstant(said.received.0.saturating_sub(lag_ms.saturating_mul(1_000_000))),
     })
 }
 
@@ -65,21 +65,21 @@ fn began(state: &State, shard: ShardId, epoch: ShardEpoch) -> Option<UnixMs> {
 
 impl Controller {
     /// If `body` is a promotion, prepends an estimate of the lost writes to its evidence.
-    pub(super) fn with_loss(&self, book: &LeaderState, moment: &Moment<'_>, mut body: Body) -> Body {
-        let (view, now) = (book.view(moment), self.env.clock.wall());
+    pub(super) fn with_loss(&self, leader: &LeaderState, moment: &PlanningSnapshot<'_>, mut body: Body) -> Body {
+        let (view, now) = (leader.view(moment), self.env.clock.wall());
         if let Body::Promote(promote) = &mut body
             && let Some(shard) = view.topology.shards.get(&promote.shard)
         {
-            let beat = book.reports.get(&promote.candidate).map(|report| &report.last);
-            let last = view.present(promote.candidate).zip(beat);
-            let mut marks = book.marks.0.get(&shard.id).cloned().unwrap_or_default();
+            let beat = leader.reports.get(&promote.candidate).map(|report| &report.last);
+            let last = view.current_heartbeat(promote.candidate).zip(beat);
+            let mut marks = leader.marks.0.get(&shard.id).cloned().unwrap_or_default();
             marks.extend(last.and_then(|(said, beat)| mark(said, beat)));
             let candidate_now = last.and_then(|(said, beat)| {
                 let since = view.now.since(said.received).as_millis() as u64;
                 Some(UnixMs(beat.health.as_ref()?.wall_ms.saturating_add(since)))
             });
             let began = |epoch| began(moment.state, shard.id, epoch);
-            let loss = loss::judge(
+            let loss = loss::assess(
                 &view,
                 shard,
                 promote,
@@ -100,7 +100,7 @@ mod tests {
     fn marks_are_bounded_and_the_newest_and_the_oldest_stay() {
         let mut marks = Vec::new();
         for (batch, wall) in (1..=1000).map(|n| (n, n)).chain([(1000, 2000)]) {
-            add(&mut marks, Mark { position: at(4, batch), wall: UnixMs(wall), at: Boot(0) });
+            add(&mut marks, TimeMark { position: at(4, batch), wall: UnixMs(wall), at: BootInstant(0) });
             assert!(marks.len() <= MARKS_MAX);
         }
         let walls: Vec<u64> = marks.iter().map(|mark| mark.wall.0).collect();

@@ -6,7 +6,7 @@
 //! therefore time their expiry on its own clock, from when it saw the change.
 
 use crate::state::LoweredTtl;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use capstan_proto::timing::counted_by_leader;
 use std::time::Duration;
@@ -16,18 +16,18 @@ type Lowering = (LoweredTtl, Version);
 
 /// The most recently observed lowering, and when it was first seen.
 #[derive(Debug, Default)]
-pub(super) struct Lowered(Option<(Lowering, Boot)>);
+pub(super) struct Lowered(Option<(Lowering, BootInstant)>);
 
 impl Lowered {
     /// Records the lowering that the cluster state currently has.
-    pub(super) fn look(&mut self, lowered: Option<Lowering>, now: Boot) {
+    pub(super) fn observe(&mut self, lowered: Option<Lowering>, now: BootInstant) {
         if self.0.map(|(seen, _)| seen) != lowered {
             self.0 = lowered.map(|lowered| (lowered, now));
         }
     }
 
     /// Returns whether every lease of the old length has expired, regardless of wall clocks.
-    pub(super) fn is_over(&self, lowered: Option<Lowering>, now: Boot) -> bool {
+    pub(super) fn is_over(&self, lowered: Option<Lowering>, now: BootInstant) -> bool {
         self.0.is_some_and(|(seen, since)| {
             let old = Duration::from_millis(seen.0.ttl_ms);
             Some(seen) == lowered && now.since(since) > counted_by_leader(old)
@@ -41,20 +41,20 @@ mod tests {
     use capstan_proto::env::UnixMs;
 
     #[test]
-    fn an_old_ttl_ends_by_our_own_clock_though_a_wrong_one_has_stamped_it() {
-        let at = |ms: u64| Boot(ms * 1_000_000);
+    fn old_ttl_expires_on_the_local_clock_despite_a_wrong_timestamp() {
+        let at = |ms: u64| BootInstant(ms * 1_000_000);
         let lowered = |index| {
             let until = UnixMs(4_000_000_000_000);
             Some((LoweredTtl { ttl_ms: 10_000, until }, Version { generation: 0, index }))
         };
         let mut seen = Lowered::default();
         assert!(!seen.is_over(lowered(7), at(99_000)), "never seen before: it may be new");
-        (0..=10).for_each(|second| seen.look(lowered(7), at(second * 1000)));
+        (0..=10).for_each(|second| seen.observe(lowered(7), at(second * 1000)));
         assert!(!seen.is_over(lowered(7), at(10_000)));
         assert!(seen.is_over(lowered(7), at(10_200)));
         // The TTL was raised and lowered again: the wrong timestamp is unchanged, but there are new leases.
         assert!(!seen.is_over(lowered(9), at(10_200)));
-        seen.look(lowered(9), at(11_000));
+        seen.observe(lowered(9), at(11_000));
         assert!(!seen.is_over(lowered(9), at(21_000)) && seen.is_over(lowered(9), at(21_200)));
     }
 }

@@ -37,14 +37,14 @@ mod spread;
 pub mod streams;
 mod users;
 
-pub(crate) use fencing::EndOfLife;
-pub(crate) use manual_failover::{Begun, FailoverKind, FailoverWish};
+pub(crate) use fencing::FenceResult;
+pub(crate) use manual_failover::{FailoverCommands, FailoverKind, ManualFailover};
 pub(crate) use restarts::{Restarts, Run};
 
 use crate::lease::LeaseTable;
 use crate::raft::MetaRaft;
 use crate::state::{Rejection, State};
-use capstan_proto::env::{Boot, Env, UnixMs};
+use capstan_proto::env::{BootInstant, Env, UnixMs};
 use capstan_proto::ids::{LeaderId, NodeId};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::{redirect, v1};
@@ -66,11 +66,11 @@ const WALL_CLOCK_ERROR_MS: u64 = 3_600_000;
 pub struct Controller {
     env: Env,
     raft: MetaRaft,
-    book: Mutex<Option<LeaderState>>,
+    leader_state: Mutex<Option<LeaderState>>,
     streams: Mutex<Streams>,
-    heartbeat_came: Notify,
+    heartbeat_arrived: Notify,
     /// Wakes the reconcile loop when a heartbeat brings news for the planner.
-    stirred: Notify,
+    planner_wakeup: Notify,
     lowered: Mutex<Lowered>,
     me: Weak<Controller>,
 }
@@ -89,10 +89,10 @@ impl Controller {
             me: me.clone(),
             env: env.clone(),
             raft,
-            book: Mutex::new(None),
+            leader_state: Mutex::new(None),
             streams: Mutex::new(Streams::default()),
-            heartbeat_came: Notify::new(),
-            stirred: Notify::new(),
+            heartbeat_arrived: Notify::new(),
+            planner_wakeup: Notify::new(),
             lowered: Mutex::default(),
         })
     }
@@ -107,10 +107,10 @@ impl Controller {
                 tokio::select! {
                     biased;
                     () = self.answer_rounds(mine) => {}
-                    () = self.act(mine) => {}
-                    () = self.look_after_orphans(mine) => {}
+                    () = self.reconcile(mine) => {}
+                    () = self.migrate_replicas(mine) => {}
                     () = self.follow_layout(mine) => {}
-                    () = lost(&self.raft, &mut leader, mine) => {}
+                    () = leadership_lost(&self.raft, &mut leader, mine) => {}
                 }
                 tracing::info!(term = mine.term, "this server is no longer the meta leader");
                 // Redirect the nodes to the next leader. Keep the leader state, in case the same leader id
@@ -125,7 +125,7 @@ impl Controller {
     /// Prepares the leader state. A new leader id starts with an empty lease table (rule `new-leader-waits`),
     /// and the same id keeps its state.
     fn begin(&self, mine: LeaderId) {
-        let mut guard = self.book.lock();
+        let mut guard = self.leader_state.lock();
         match guard.as_mut().filter(|state| state.table.leader() == mine) {
             Some(state) => state.table.abandon_round(),
             None => {
@@ -138,8 +138,8 @@ impl Controller {
 
     /// Calls `work` with the leader state and the current time. Returns `None` if the state does not belong
     /// to leader id `mine`.
-    fn with_book<T>(&self, mine: LeaderId, work: impl FnOnce(&mut LeaderState, Boot) -> T) -> Option<T> {
-        let mut guard = self.book.lock();
+    fn with_leader<T>(&self, mine: LeaderId, work: impl FnOnce(&mut LeaderState, BootInstant) -> T) -> Option<T> {
+        let mut guard = self.leader_state.lock();
         let state = guard.as_mut().filter(|state| state.table.leader() == mine)?;
         Some(work(state, self.env.clock.boot()))
     }
@@ -156,13 +156,13 @@ impl Controller {
 
     /// Records whether the TTL was lowered. Every server must call this regularly, because any of them may
     /// become the next leader.
-    pub(crate) fn look_at_ttl(&self, state: &State) {
-        self.lowered.lock().look(state.lowered_ttl(), self.env.clock.boot());
+    pub(crate) fn observe_ttl(&self, state: &State) {
+        self.lowered.lock().observe(state.lowered_ttl(), self.env.clock.boot());
     }
 }
 
 /// Waits until this server is no longer the leader under `mine`.
-async fn lost(raft: &MetaRaft, leader: &mut tokio::sync::watch::Receiver<Option<LeaderId>>, mine: LeaderId) {
+async fn leadership_lost(raft: &MetaRaft, leader: &mut tokio::sync::watch::Receiver<Option<LeaderId>>, mine: LeaderId) {
     while raft.leads() == Some(mine) {
         if leader.changed().await.is_err() {
             return;
@@ -175,7 +175,7 @@ impl Controller {
     pub(crate) fn heartbeat(&self, heartbeats: Heartbeats) -> Result<HeartbeatReplies, Status> {
         let not_leader = || redirect::not_leader(self.raft.leader_address().as_deref());
         let mine = self.raft.leads().ok_or_else(not_leader)?;
-        self.with_book(mine, |_, _| ()).ok_or_else(not_leader)?;
+        self.with_leader(mine, |_, _| ()).ok_or_else(not_leader)?;
         self.open_stream(mine, heartbeats)
     }
 
@@ -187,49 +187,49 @@ impl Controller {
 
     /// Like `reports`, for leader id `mine`. Returns `None` if the leader state does not belong to that id.
     pub(crate) fn reports_under(&self, mine: LeaderId) -> Option<Vec<v1::NodeReport>> {
-        self.with_book(mine, |book, now| all_reports(book, &self.raft.state(), now))
+        self.with_leader(mine, |leader, now| all_reports(leader, &self.raft.state(), now))
     }
 
     /// Calls `work` with the state of rolling restarts. Fails with a redirect if this server is not the
     /// leader.
-    pub(crate) fn restarts<T>(&self, work: impl FnOnce(&mut Restarts, Boot) -> T) -> Result<T, Status> {
+    pub(crate) fn restarts<T>(&self, work: impl FnOnce(&mut Restarts, BootInstant) -> T) -> Result<T, Status> {
         let worked = self
             .raft
             .leads()
-            .and_then(|mine| self.with_book(mine, |book, now| work(&mut book.restarts, now)));
+            .and_then(|mine| self.with_leader(mine, |leader, now| work(&mut leader.restarts, now)));
         worked.ok_or_else(|| redirect::not_leader(self.raft.leader_address().as_deref()))
     }
 
     /// Returns why a migration was aborted, if this leader aborted it.
     pub(crate) fn why_undone(&self, migration: MigrationId) -> Option<Rejection> {
         let mine = self.raft.leads()?;
-        let why = |book: &mut LeaderState, _| {
-            let undone = book.undone.iter().rev().find(|(id, _)| *id == migration);
+        let why = |leader: &mut LeaderState, _| {
+            let undone = leader.undone.iter().rev().find(|(id, _)| *id == migration);
             undone.map(|(_, why)| why.clone())
         };
-        self.with_book(mine, why).flatten()
+        self.with_leader(mine, why).flatten()
     }
 
     /// Plans a requested failover. Returns the commands that begin it and the leader id that made the
     /// decision (rule `decision-names-leader`), or a rejection. Returns `None` if this server is not the
     /// leader.
-    pub(crate) fn failover(&self, wish: &FailoverWish) -> Option<Result<(LeaderId, Begun), Rejection>> {
+    pub(crate) fn failover(&self, request: &ManualFailover) -> Option<Result<(LeaderId, FailoverCommands), Rejection>> {
         let mine = self.raft.leads()?;
-        self.with_book(mine, |book, now| self.judge_wish(book, wish, now)).map(|begun| Ok((mine, begun?)))
+        self.with_leader(mine, |leader, now| self.plan_manual_failover(leader, request, now)).map(|begun| Ok((mine, begun?)))
     }
 }
 
-fn all_reports(book: &LeaderState, state: &State, now: Boot) -> Vec<v1::NodeReport> {
+fn all_reports(leader: &LeaderState, state: &State, now: BootInstant) -> Vec<v1::NodeReport> {
     let leads_since = |node| state.topology().led_by(node).map(|shard| shard.epoch).unwrap_or_default();
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let report = |(node, report): (&NodeId, &leader_state::Report)| v1::NodeReport {
         node: report.last.node.clone(),
         heartbeat_age_ms: millis(
-            book.said.get(node).map(|said| now.since(said.received)).unwrap_or_default(),
+            leader.heartbeats.get(node).map(|said| now.since(said.received)).unwrap_or_default(),
         ),
         last: Some(report.last.clone()),
-        lease_left_ms: millis(book.table.granted_left(*node, leads_since(*node), now)),
+        lease_left_ms: millis(leader.table.granted_left(*node, leads_since(*node), now)),
         refused_why: report.refused.clone(),
     };
-    book.reports.iter().map(report).collect()
+    leader.reports.iter().map(report).collect()
 }

@@ -3,23 +3,23 @@
 //! A reply carries only a limited number of offsets, so in a large cluster successive replies cycle through
 //! the nodes.
 
-use crate::planner::Said;
+use crate::planner::LastHeartbeat;
 use bytes::Bytes;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use std::collections::BTreeMap;
 
-const PER_REPLY: usize = 32;
+const OFFSETS_PER_REPLY: usize = 32;
 
 /// Returns the offsets of all nodes, from their last heartbeats.
-pub(super) fn of(said: &BTreeMap<NodeId, Said>) -> Vec<(NodeId, u64)> {
-    said.iter().map(|(node, said)| (*node, said.position.unwrap_or_default().batch.0)).collect()
+pub(super) fn of(heartbeats: &BTreeMap<NodeId, LastHeartbeat>) -> Vec<(NodeId, u64)> {
+    heartbeats.iter().map(|(node, said)| (*node, said.position.unwrap_or_default().batch.0)).collect()
 }
 
 /// Returns the subset of `all` to send in reply to the heartbeat with number `sequence`.
 pub(super) fn share(all: &[(NodeId, u64)], sequence: u64) -> Vec<v1::Offset> {
-    let turn = sequence.checked_rem(all.len().div_ceil(PER_REPLY) as u64).unwrap_or_default();
-    let part = all.chunks(PER_REPLY).nth(turn as usize).unwrap_or_default();
+    let turn = sequence.checked_rem(all.len().div_ceil(OFFSETS_PER_REPLY) as u64).unwrap_or_default();
+    let part = all.chunks(OFFSETS_PER_REPLY).nth(turn as usize).unwrap_or_default();
     part.iter()
         .map(|(node, offset)| v1::Offset { node: Bytes::copy_from_slice(&node.0), offset: *offset })
         .collect()

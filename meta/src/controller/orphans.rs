@@ -5,22 +5,22 @@
 //! the next pass.
 
 use super::Controller;
-use crate::planner::orphans::{LOOK_EVERY, Orphans, Sight};
+use crate::planner::orphans::{POLL_INTERVAL, Orphans, PollInput};
 use crate::state::Body;
 use capstan_proto::ids::LeaderId;
 
 impl Controller {
     /// Moves spare replicas to primaries without one, for as long as this server is the leader under `mine`.
-    pub(super) async fn look_after_orphans(&self, mine: LeaderId) {
+    pub(super) async fn migrate_replicas(&self, mine: LeaderId) {
         let mut orphans = Orphans::default();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let due = self.with_book(mine, |book, now| {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let due = self.with_leader(mine, |leader, now| {
                 let due =
-                    orphans.look(Sight { topology: self.raft.state().topology(), said: &book.said, now });
+                    orphans.poll(PollInput { topology: self.raft.state().topology(), heartbeats: &leader.heartbeats, now });
                 // Do nothing during a rolling restart, whose nodes will return, or while a declared layout is
                 // placing replicas itself.
-                due.filter(|_| !book.restarts.is_under_way(now) && self.active_plan().is_none())
+                due.filter(|_| !leader.restarts.is_under_way(now) && self.active_plan().is_none())
             });
             let Some(what) = due.flatten() else { continue };
             let (node, shard) = (what.node, what.to);

@@ -5,7 +5,7 @@
 //! A proposal that merely lost a race against an operator's failover therefore does not delay that failover,
 //! for which clients are already paused.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, ShardEpoch, ShardId};
 use capstan_proto::topology::Topology;
 use std::collections::BTreeMap;
@@ -35,16 +35,16 @@ impl Situation {
 
 /// At most one pause for each shard.
 #[derive(Debug, Default)]
-pub(super) struct Pauses(BTreeMap<ShardId, (Situation, Boot)>);
+pub(super) struct Pauses(BTreeMap<ShardId, (Situation, BootInstant)>);
 
 impl Pauses {
     /// Pauses planning for `shard` until `until`, or until its situation changes.
-    pub(super) fn begin(&mut self, shard: ShardId, situation: Option<Situation>, until: Boot) {
+    pub(super) fn begin(&mut self, shard: ShardId, situation: Option<Situation>, until: BootInstant) {
         self.0.extend(situation.map(|situation| (shard, (situation, until))));
     }
 
     /// Removes the pauses that have ended.
-    pub(super) fn tidy(&mut self, topology: &Topology, now: Boot) {
+    pub(super) fn tidy(&mut self, topology: &Topology, now: BootInstant) {
         self.0.retain(|shard, (situation, until)| {
             *until > now && Situation::of(topology, *shard) == Some(*situation)
         });
@@ -59,7 +59,7 @@ impl Pauses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::planner::scene::{PRIMARY, REPLICA, SHARD, Scene, life};
+    use crate::planner::scene::{PRIMARY, REPLICA, SHARD, Scene, nth_incarnation};
     use capstan_proto::topology::ShardPhase;
     use std::time::Duration;
 
@@ -74,18 +74,18 @@ mod tests {
 
     #[test]
     fn a_pause_lasts_its_time_while_the_shard_stays_as_it_was() {
-        assert!(holds_after(|scene| scene.pass(999)));
+        assert!(holds_after(|scene| scene.advance(999)));
         assert!(holds_after(|scene| scene.node(REPLICA).whole = false));
-        assert!(!holds_after(|scene| scene.pass(1000)));
+        assert!(!holds_after(|scene| scene.advance(1000)));
     }
 
     #[test]
-    fn a_pause_delays_neither_a_failover_that_another_began_nor_one_from_a_primary_that_has_exited() {
+    fn pause_ends_when_another_failover_begins_or_the_primary_exits() {
         let planned = ShardPhase::Planned { attempt: AttemptId(8), candidate: REPLICA };
         assert!(!holds_after(|scene| scene.shard().phase = planned));
         assert!(!holds_after(|scene| scene.shard().last_attempt = AttemptId(8)));
         assert!(!holds_after(|scene| scene.shard().epoch = ShardEpoch(5)));
         assert!(!holds_after(|scene| scene.node(PRIMARY).dead = true));
-        assert!(!holds_after(|scene| scene.node(PRIMARY).incarnation = life(2)));
+        assert!(!holds_after(|scene| scene.node(PRIMARY).incarnation = nth_incarnation(2)));
     }
 }

@@ -9,11 +9,11 @@
 //! deadlines, so it acts on a proof of death within milliseconds.
 
 use super::Controller;
-use super::leader_state::{LeaderState, Moment, Pending, PromotionTimes};
+use super::leader_state::{LeaderState, PlanningSnapshot, Pending, PromotionTimes};
 use super::pauses::Situation;
-use crate::planner::{self, Asked, Decision, Promotion};
-use crate::state::{Body, Command, Done, End, Fence, Outcome, Promote};
-use capstan_proto::env::Boot;
+use crate::planner::{self, PositionQuery, Decision, Promotion};
+use crate::state::{Body, Command, Done, MigrationOutcome, Fence, Outcome, Promote};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId, RequestId, ShardId};
 use capstan_proto::migration::MigrationId;
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ const TICK_MIN: Duration = Duration::from_millis(1);
 /// The minimum interval between planner passes, per node in the cluster. A pass costs about a microsecond per
 /// node, under the lock that heartbeats need. The interval is 4 ms for a thousand nodes, and too short for a
 /// timer below 250.
-const APART_PER_NODE: Duration = Duration::from_micros(4);
+const PASS_INTERVAL_PER_NODE: Duration = Duration::from_micros(4);
 /// How long the planner skips a shard after a promotion or planned failover was rejected or aborted.
 const REJECTED_PAUSE: Duration = Duration::from_secs(1);
 /// How long the planner skips a shard whose candidates did not answer, so that a primary that has returned
@@ -36,10 +36,10 @@ const UNANSWERED_PAUSE: Duration = Duration::from_millis(200);
 /// The delay before retrying after the end of a migration was rejected.
 const MIGRATION_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of commands in one Raft log entry.
-const BATCH: usize = 256;
+const BATCH_COMMANDS_MAX: usize = 256;
 
 /// A command that is proposed once. If it fails, the planner decides again.
-struct Wish {
+struct Proposal {
     about: About,
     body: Body,
 }
@@ -54,31 +54,31 @@ enum About {
 struct Due {
     ask: BTreeSet<NodeId>,
     promotions: Vec<(ShardId, Command)>,
-    wishes: Vec<Wish>,
-    next: Option<Boot>,
+    proposals: Vec<Proposal>,
+    next: Option<BootInstant>,
 }
 
 impl Controller {
     /// Runs the reconcile loop for as long as this server is the leader under `mine`.
-    pub(super) async fn act(&self, mine: LeaderId) {
+    pub(super) async fn reconcile(&self, mine: LeaderId) {
         // Everything that earlier leaders committed must be applied before any decision.
         while self.raft.read_index().await.is_err() {
             tokio::time::sleep(TICK).await;
         }
-        self.with_book(mine, |book, _| book.ready = true);
+        self.with_leader(mine, |leader, _| leader.ready = true);
         let mut changes = self.raft.watch();
         loop {
             // Skip the queued notifications: one pass covers all changes so far.
             changes = changes.resubscribe();
             let nodes = self.raft.state().topology().nodes.len() as u32;
-            let not_before = self.env.clock.boot().after(APART_PER_NODE * nodes);
-            let Some(due) = self.with_book(mine, |book, now| self.due(mine, book, now)) else { return };
-            self.ask(mine, &due.ask);
-            for chunk in due.promotions.chunks(BATCH) {
+            let not_before = self.env.clock.boot().after(PASS_INTERVAL_PER_NODE * nodes);
+            let Some(due) = self.with_leader(mine, |leader, now| self.due(mine, leader, now)) else { return };
+            self.request_heartbeats(mine, &due.ask);
+            for chunk in due.promotions.chunks(BATCH_COMMANDS_MAX) {
                 self.promote(mine, chunk).await;
             }
-            for chunk in due.wishes.chunks(BATCH) {
-                self.wish(mine, chunk).await;
+            for chunk in due.proposals.chunks(BATCH_COMMANDS_MAX) {
+                self.propose_once(mine, chunk).await;
             }
             let left = due.next.map_or(TICK, |next| next.since(self.env.clock.boot()));
             tokio::select! {
@@ -87,7 +87,7 @@ impl Controller {
                     Ok(_) | Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return,
                 },
-                () = self.stirred.notified() => {}
+                () = self.planner_wakeup.notified() => {}
                 () = tokio::time::sleep(left.clamp(TICK_MIN, TICK)) => {}
             }
             let early = not_before.since(self.env.clock.boot());
@@ -97,90 +97,90 @@ impl Controller {
         }
     }
 
-    fn due(&self, mine: LeaderId, book: &mut LeaderState, now: Boot) -> Due {
+    fn due(&self, mine: LeaderId, leader: &mut LeaderState, now: BootInstant) -> Due {
         let state = self.raft.state();
-        book.tidy(&state, now);
-        let moment = book.moment(&state, self.ttl_max(&state), now);
-        let mut detector = std::mem::take(&mut book.detector);
-        let view = book.view(&moment);
+        leader.tidy(&state, now);
+        let moment = leader.snapshot(&state, self.ttl_max(&state), now);
+        let mut detector = std::mem::take(&mut leader.detector);
+        let view = leader.view(&moment);
         let mut decisions = planner::plan(&view);
         decisions.extend(detector.plan(&view));
         let deadline = planner::next_deadline(&view);
-        book.detector = detector;
+        leader.detector = detector;
         let mut due = Due { next: [moment.next, deadline].into_iter().flatten().min(), ..Due::default() };
         for decision in decisions {
-            self.take_up(mine, book, &moment, decision, &mut due);
+            self.handle_decision(mine, leader, &moment, decision, &mut due);
         }
-        due.promotions = book.pending.iter().map(|(shard, p)| (*shard, p.command.clone())).collect();
+        due.promotions = leader.pending.iter().map(|(shard, p)| (*shard, p.command.clone())).collect();
         due
     }
 
-    fn take_up(
+    fn handle_decision(
         &self,
         mine: LeaderId,
-        book: &mut LeaderState,
-        moment: &Moment<'_>,
+        leader: &mut LeaderState,
+        snapshot: &PlanningSnapshot<'_>,
         decision: Decision,
         due: &mut Due,
     ) {
-        let Moment { state, now, ttl_max, .. } = *moment;
+        let PlanningSnapshot { state, now, ttl_max, .. } = *snapshot;
         let situation = |shard| Situation::of(state.topology(), shard);
         // Rule `stop-granting-first`: checking the lease and stopping the grants happen under the same lock.
-        let stop = |book: &mut LeaderState, old, fence| match fence {
+        let stop = |leader: &mut LeaderState, old, fence| match fence {
             Fence::ProvenDead | Fence::HandedOver => {
-                book.table.stop_ended(old);
+                leader.table.stop_ended(old);
                 true
             }
-            Fence::LeaseOver => book.table.stop(old, ttl_max, now).is_ok(),
+            Fence::LeaseOver => leader.table.stop(old, ttl_max, now).is_ok(),
         };
         match decision {
             Decision::Ask { old, fence, candidates } => {
-                if stop(book, old, fence) {
-                    book.asked.insert(old.shard, Asked { old, at: now, after: book.beats });
+                if stop(leader, old, fence) {
+                    leader.asked.insert(old.shard, PositionQuery { old, at: now, after: leader.heartbeat_count });
                     due.ask.extend(candidates);
                 }
             }
-            Decision::GiveUp(old) => {
-                book.asked.remove(&old.shard);
-                book.resume(old, state.version());
-                book.pauses.begin(old.shard, situation(old.shard), now.after(UNANSWERED_PAUSE));
+            Decision::ResumeGranting(old) => {
+                leader.asked.remove(&old.shard);
+                leader.resume(old, state.version());
+                leader.pauses.begin(old.shard, situation(old.shard), now.after(UNANSWERED_PAUSE));
             }
-            Decision::Stop(old) => {
-                book.table.stop_ended(old);
-                book.forced.insert(old.shard, old);
+            Decision::StopGranting(old) => {
+                leader.table.stop_ended(old);
+                leader.forced.insert(old.shard, old);
             }
             // The candidate's next incarnation is about to register. Choose again after that.
             Decision::Promote(promotion)
-                if book.table.is_leaving(promotion.candidate, promotion.incarnation) => {}
+                if leader.table.is_leaving(promotion.candidate, promotion.incarnation) => {}
             Decision::Promote(promotion) => {
-                if stop(book, promotion.old, promotion.fence) {
+                if stop(leader, promotion.old, promotion.fence) {
                     let old = promotion.old;
-                    let command = self.command(mine, self.with_loss(book, moment, promote(*promotion)));
-                    book.pending.insert(old.shard, Pending { command, old, situation: situation(old.shard) });
-                    book.proposed.insert(old.shard, now);
+                    let command = self.command(mine, self.with_loss(leader, snapshot, promote(*promotion)));
+                    leader.pending.insert(old.shard, Pending { command, old, situation: situation(old.shard) });
+                    leader.proposed.insert(old.shard, now);
                 }
             }
-            Decision::Attempt { body, .. } if book.begins_later(state.topology(), &body, now) => {}
+            Decision::Attempt { body, .. } if leader.must_delay_failover(state.topology(), &body, now) => {}
             Decision::Attempt { shard, body } => {
-                due.wishes.push(Wish { about: About::Attempt(shard, situation(shard)), body })
+                due.proposals.push(Proposal { about: About::Attempt(shard, situation(shard)), body })
             }
             Decision::Migration { id, end, why } => {
-                why.into_iter().for_each(|why| book.is_undone(id, why));
-                let body = Body::EndMigration { migration: id, end: counted(book, id, end) };
-                due.wishes.push(Wish { about: About::Migration(id), body });
+                why.into_iter().for_each(|why| leader.record_undone(id, why));
+                let body = Body::EndMigration { migration: id, end: counted(leader, id, end) };
+                due.proposals.push(Proposal { about: About::Migration(id), body });
             }
-            Decision::News { node, body } => {
-                if book.refused.get(&node).is_some_and(|refused| refused.iter().any(|b| same(b, &body))) {
+            Decision::Record { node, body } => {
+                if leader.refused.get(&node).is_some_and(|refused| refused.iter().any(|b| is_same_report(b, &body))) {
                     return;
                 }
                 // An earlier leader has already recorded this note.
                 if let Body::Note { shard, what, .. } = &body
                     && state.is_noted(*shard, node, *what)
                 {
-                    return book.refuse(node, body);
+                    return leader.refuse(node, body);
                 }
-                let body = explained(book, body);
-                due.wishes.push(Wish { about: About::News(node), body });
+                let body = with_failover_timeline(leader, body);
+                due.proposals.push(Proposal { about: About::News(node), body });
             }
         }
     }
@@ -228,12 +228,12 @@ impl Controller {
     }
 
     fn settle(&self, mine: LeaderId, shard: ShardId, outcome: &Outcome) {
-        self.with_book(mine, |book, now| {
-            let Some(pending) = book.pending.remove(&shard) else { return };
-            let proposed = book.proposed.remove(&shard).unwrap_or(now);
-            book.asked.remove(&shard);
+        self.with_leader(mine, |leader, now| {
+            let Some(pending) = leader.pending.remove(&shard) else { return };
+            let proposed = leader.proposed.remove(&shard).unwrap_or(now);
+            leader.asked.remove(&shard);
             // This version includes the outcome, so no older state is used for grants from now on.
-            book.resume(pending.old, self.raft.state().version());
+            leader.resume(pending.old, self.raft.state().version());
             match outcome {
                 Outcome::Done { version, done } => {
                     let primary = self.raft.state().topology().shards.get(&shard).map(|row| row.primary.to_string());
@@ -241,23 +241,23 @@ impl Controller {
                     tracing::info!(%version, old = %self.named(pending.old.node), "{}", self.named(text));
                     if let Done::Promoted { epoch, .. } = done {
                         let course = PromotionTimes { epoch: *epoch, proposed, committed: now, granted: None };
-                        book.courses.insert(shard, course);
+                        leader.promotion_times.insert(shard, course);
                     }
                 }
                 Outcome::Rejected(rejection) => {
                     tracing::warn!(shard = %self.named(shard), why = self.named(rejection), "a promotion was rejected");
-                    book.pauses.begin(shard, pending.situation, now.after(REJECTED_PAUSE));
+                    leader.pauses.begin(shard, pending.situation, now.after(REJECTED_PAUSE));
                 }
             }
         });
     }
 
-    async fn wish(&self, mine: LeaderId, wishes: &[Wish]) {
-        let commands = wishes.iter().map(|wish| self.command(mine, wish.body.clone())).collect();
+    async fn propose_once(&self, mine: LeaderId, proposals: &[Proposal]) {
+        let commands = proposals.iter().map(|wish| self.command(mine, wish.body.clone())).collect();
         // If the outcome is unknown, the next pass decides again.
         let Some(outcomes) = self.propose(mine, commands).await else { return };
-        self.with_book(mine, |book, now| {
-            for (Wish { about, body }, outcome) in wishes.iter().zip(outcomes) {
+        self.with_leader(mine, |leader, now| {
+            for (Proposal { about, body }, outcome) in proposals.iter().zip(outcomes) {
                 match (about, outcome) {
                     (About::Attempt(shard, _), Outcome::Done { done, .. }) => {
                         let step = if matches!(done, Done::AttemptEnded) { "ended without a promotion" } else { "began" };
@@ -266,32 +266,32 @@ impl Controller {
                         // request has to wait briefly.
                         if matches!(done, Done::AttemptEnded) {
                             let situation = Situation::of(self.raft.state().topology(), *shard);
-                            book.pauses.begin(*shard, situation, now.after(REJECTED_PAUSE));
+                            leader.pauses.begin(*shard, situation, now.after(REJECTED_PAUSE));
                             if let Some(row) = self.raft.state().topology().shards.get(shard) {
-                                book.drains.failed(row, now);
+                                leader.drains.failed(row, now);
                             }
                         }
                     }
                     (About::Attempt(shard, situation), Outcome::Rejected(rejection)) => {
                         tracing::warn!(shard = %self.named(shard), why = self.named(rejection), "a planned failover was rejected");
-                        book.pauses.begin(*shard, *situation, now.after(REJECTED_PAUSE));
+                        leader.pauses.begin(*shard, *situation, now.after(REJECTED_PAUSE));
                     }
                     (About::Migration(id), Outcome::Done { .. }) => {
                         tracing::info!("migration {} has ended", self.named(id))
                     }
                     (About::Migration(id), Outcome::Rejected(rejection)) => {
                         tracing::warn!(migration = self.named(id), why = self.named(rejection), "the end of a migration was rejected");
-                        if let Some(course) = book.migrations.get_mut(id) {
+                        if let Some(course) = leader.migrations.get_mut(id) {
                             course.not_before = now.after(MIGRATION_PAUSE);
                         }
                     }
                     (About::News(node), Outcome::Done { .. }) if matches!(body, Body::Note { .. }) => {
-                        book.refuse(*node, body.clone());
+                        leader.refuse(*node, body.clone());
                     }
                     (About::News(_), Outcome::Done { .. }) => {}
                     (About::News(node), Outcome::Rejected(rejection)) => {
                         tracing::warn!(node = %self.named(node), why = self.named(rejection), "a node's report was rejected");
-                        book.refuse(*node, body.clone());
+                        leader.refuse(*node, body.clone());
                     }
                 }
             }
@@ -300,7 +300,7 @@ impl Controller {
 }
 
 /// Returns whether two commands report the same fact. The evidence of notes is ignored.
-fn same(known: &Body, body: &Body) -> bool {
+fn is_same_report(known: &Body, body: &Body) -> bool {
     match (known, body) {
         (Body::Note { shard, node, what, .. }, Body::Note { shard: s, node: n, what: w, .. }) => {
             (shard, node, what) == (s, n, w)
@@ -310,19 +310,19 @@ fn same(known: &Body, body: &Body) -> bool {
 }
 
 /// Adds the statistics that the target has reported to the end of a migration.
-fn counted(book: &LeaderState, id: MigrationId, end: End) -> End {
-    planner::migrations::counted(end, id, book.reports.values().flat_map(|report| &report.last.taken_in))
+fn counted(leader: &LeaderState, id: MigrationId, end: MigrationOutcome) -> MigrationOutcome {
+    planner::migrations::with_statistics(end, id, leader.reports.values().flat_map(|report| &report.last.taken_in))
 }
 
 /// If `body` notes a new primary's first command, replaces its evidence with the timeline of the failover as
 /// this leader saw it.
-fn explained(book: &LeaderState, body: Body) -> Body {
+fn with_failover_timeline(leader: &LeaderState, body: Body) -> Body {
     let Body::Note { shard, node, what, evidence } = body else { return body };
-    let evidence = match (book.courses.get(&shard), what, book.said.get(&node)) {
-        (Some(course), crate::state::Noted::FirstServed { epoch }, Some(said)) if course.epoch == epoch => {
+    let evidence = match (leader.promotion_times.get(&shard), what, leader.heartbeats.get(&node)) {
+        (Some(course), crate::state::NodeEvent::FirstServed { epoch }, Some(said)) if course.epoch == epoch => {
             let ago = said.first_served.map(|(_, ago)| ago).unwrap_or_default();
-            let since = |later: Boot| format!("{:.1} ms", later.since(course.proposed).as_secs_f64() * 1e3);
-            let served = Boot(said.received.0.saturating_sub(ago.as_nanos() as u64));
+            let since = |later: BootInstant| format!("{:.1} ms", later.since(course.proposed).as_secs_f64() * 1e3);
+            let served = BootInstant(said.received.0.saturating_sub(ago.as_nanos() as u64));
             format!(
                 "after the promotion was proposed: committed {}, granted {}, first command {}",
                 since(course.committed),

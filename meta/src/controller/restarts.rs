@@ -7,12 +7,12 @@
 //! The lock is kept only in the leader's memory, because it is needed most during an upgrade, when no new
 //! format may be written. After a change of leader, a run must acquire the lock and check again.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
 /// The lock expires if it is not renewed for this long; a run renews it five times a second. By then, the
 /// last process that the run restarted is seen as down.
-const LAPSES: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One run of `capstan rolling-restart`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,11 +24,11 @@ pub(crate) struct Run {
 
 /// The run that last held the restart lock, and when it last renewed it.
 #[derive(Debug, Default)]
-pub(crate) struct Restarts(Option<(Run, Boot)>);
+pub(crate) struct Restarts(Option<(Run, BootInstant)>);
 
 impl Restarts {
     /// Acquires or renews the lock for `run`. The error is the other run that holds it.
-    pub(crate) fn ask(&mut self, run: &Run, now: Boot) -> Result<(), Run> {
+    pub(crate) fn acquire(&mut self, run: &Run, now: BootInstant) -> Result<(), Run> {
         if let Some((other, _)) = self.0.as_ref().filter(|(has, _)| has != run && self.is_under_way(now)) {
             return Err(other.clone());
         }
@@ -38,12 +38,12 @@ impl Restarts {
 
     /// Returns whether `run` was the last to hold the lock, and so may restart a process. If so, renews the
     /// lock.
-    pub(crate) fn obeys(&mut self, run: &Run, now: Boot) -> bool {
-        self.0.as_ref().is_some_and(|(has, _)| has == run) && self.ask(run, now).is_ok()
+    pub(crate) fn may_restart(&mut self, run: &Run, now: BootInstant) -> bool {
+        self.0.as_ref().is_some_and(|(has, _)| has == run) && self.acquire(run, now).is_ok()
     }
 
-    pub(super) fn is_under_way(&self, now: Boot) -> bool {
-        self.0.as_ref().is_some_and(|(_, heard)| now.since(*heard) < LAPSES)
+    pub(super) fn is_under_way(&self, now: BootInstant) -> bool {
+        self.0.as_ref().is_some_and(|(_, heard)| now.since(*heard) < LOCK_TIMEOUT)
     }
 }
 
@@ -52,16 +52,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_restart_has_the_floor_and_one_that_was_overtaken_is_not_obeyed_before_it_asks_again() {
+    fn restart_lock_is_exclusive_and_must_be_reacquired_once_lost() {
         let [ada, bob] = [1, 2].map(|number| Run { number, author: "root@here".to_owned() });
-        let second = |count: u64| Boot(count * 1_000_000_000);
+        let second = |count: u64| BootInstant(count * 1_000_000_000);
         let mut restarts = Restarts::default();
-        assert!(!restarts.obeys(&ada, second(0)), "she has asked another leader");
-        assert_eq!(restarts.ask(&ada, second(0)), Ok(()));
-        assert!(restarts.obeys(&ada, second(4)) && !restarts.obeys(&bob, second(4)));
-        assert_eq!(restarts.ask(&bob, second(8)), Err(ada.clone()));
-        assert_eq!(restarts.ask(&bob, second(9)), Ok(()));
+        assert!(!restarts.may_restart(&ada, second(0)), "she has asked another leader");
+        assert_eq!(restarts.acquire(&ada, second(0)), Ok(()));
+        assert!(restarts.may_restart(&ada, second(4)) && !restarts.may_restart(&bob, second(4)));
+        assert_eq!(restarts.acquire(&bob, second(8)), Err(ada.clone()));
+        assert_eq!(restarts.acquire(&bob, second(9)), Ok(()));
         assert!(!restarts.is_under_way(second(60)));
-        assert!(!restarts.obeys(&ada, second(60)), "what she saw is older than what he did");
+        assert!(!restarts.may_restart(&ada, second(60)), "what she saw is older than what he did");
     }
 }

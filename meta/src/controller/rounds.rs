@@ -8,7 +8,7 @@ use super::leader_state::LeaderState;
 use super::{Controller, offsets};
 use crate::lease::{Answer, NodeStatus, Read, Refusal, RoundId, Verdict};
 use bytes::Bytes;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::LeaderId;
 use capstan_proto::rpc::v1;
 use capstan_proto::timing::GRANT_ROUND_MIN_MS;
@@ -19,9 +19,9 @@ impl Controller {
     /// Answers heartbeats for as long as this server is the leader under `mine`.
     pub(super) async fn answer_rounds(&self, mine: LeaderId) {
         loop {
-            self.heartbeat_came.notified().await;
+            self.heartbeat_arrived.notified().await;
             let pause = tokio::time::sleep(Duration::from_millis(GRANT_ROUND_MIN_MS));
-            let Some(started) = self.with_book(mine, |book, _| book.table.start_round()) else { return };
+            let Some(started) = self.with_leader(mine, |leader, _| leader.table.start_round()) else { return };
             let Some(round) = started else { continue };
             // This read must start after every heartbeat of the round has arrived (docs/internals/leases.md).
             let confirmed = self.raft.read_index().await.is_ok();
@@ -31,30 +31,30 @@ impl Controller {
     }
 
     fn finish_round(&self, mine: LeaderId, round: RoundId, confirmed: bool) {
-        let answered = self.with_book(mine, |book, now| {
+        let answered = self.with_leader(mine, |leader, now| {
             // Read the state after the confirmation and under the lock, so that it reflects every known stop
             // and outcome (rule `stop-granting-first`).
             let state = self.raft.state();
             let topology = state.topology();
             let read = Read { version: state.version(), ttl: Duration::from_millis(topology.lease_ttl_ms()) };
             let mut answers = if confirmed && self.raft.leads() == Some(mine) {
-                book.ready = true;
-                book.table.round_confirmed(round, read, |node| NodeStatus::of(topology, node), now)
+                leader.ready = true;
+                leader.table.round_confirmed(round, read, |node| NodeStatus::of(topology, node), now)
             } else {
-                book.table.round_failed(round)
+                leader.table.round_failed(round)
             };
             for answer in &mut answers {
                 if let Verdict::Granted(grant) = &mut answer.verdict {
                     // Rule `grant-waits-for-version`: the holder needs the last change to its own shard, but
                     // not later changes to other shards.
-                    grant.version = state.touched(grant.holder.shard);
+                    grant.version = state.grant_version(grant.holder.shard);
                 }
-                note_first_grant(book, &answer.verdict, now);
-                if let Some(report) = book.reports.get_mut(&answer.node) {
+                note_first_grant(leader, &answer.verdict, now);
+                if let Some(report) = leader.reports.get_mut(&answer.node) {
                     report.refused = refused_why(&answer.verdict);
                 }
             }
-            (answers, topology.lease_ttl_ms(), state.version(), offsets::of(&book.said))
+            (answers, topology.lease_ttl_ms(), state.version(), offsets::of(&leader.heartbeats))
         });
         let Some((answers, ttl_ms, version, all_offsets)) = answered else { return };
         let mut streams = self.streams.lock();
@@ -80,10 +80,10 @@ impl Controller {
 }
 
 /// Records when the primary of a new epoch got its first grant, for the history.
-fn note_first_grant(book: &mut LeaderState, verdict: &Verdict, now: Boot) {
+fn note_first_grant(leader: &mut LeaderState, verdict: &Verdict, now: BootInstant) {
     let Verdict::Granted(grant) = verdict else { return };
     let course =
-        book.courses.get_mut(&grant.holder.shard).filter(|course| course.epoch == grant.holder.epoch);
+        leader.promotion_times.get_mut(&grant.holder.shard).filter(|course| course.epoch == grant.holder.epoch);
     if let Some(course) = course {
         course.granted.get_or_insert(now);
     }

@@ -9,15 +9,15 @@ use std::time::Duration;
 use tonic::Status;
 
 /// The longest delay that an unreachable member can cause before it is marked as failed.
-const LIMIT: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial pause between polls. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Returns the live members whose last heartbeat reports a version older than `version`.
-fn behind(book: &LeaderState, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
+fn behind(leader: &LeaderState, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
     let reached = |node: &NodeRow| {
-        let reported = book.reports.get(&node.id).and_then(|report| report.last.version);
+        let reported = leader.reports.get(&node.id).and_then(|report| report.last.version);
         reported.and_then(|reported| Version::try_from(reported).ok()).unwrap_or_default()
     };
     let live = topology.nodes.values().filter(|node| node.shard.is_some() && !node.is_failed());
@@ -32,15 +32,15 @@ impl Controller {
         loop {
             let lost = || Status::unknown("the meta leader has changed: ask for the outcome again");
             let (mine, state) = (self.raft.leads().ok_or_else(lost)?, self.raft.state());
-            let nodes = self.with_book(mine, |book, _| behind(book, state.topology(), version));
+            let nodes = self.with_leader(mine, |leader, _| behind(leader, state.topology(), version));
             let nodes = nodes.ok_or_else(lost)?;
             let Some(first) = nodes.first() else { return Ok(()) };
-            if self.env.clock.boot().since(began) >= LIMIT {
+            if self.env.clock.boot().since(began) >= WAIT_TIMEOUT {
                 let (node, nodes) = (state.topology().node_name(*first), nodes.len());
                 tracing::warn!(%version, %node, nodes, "a change of the function libraries has not reached every node");
                 return Ok(());
             }
-            self.ask(mine, &nodes);
+            self.request_heartbeats(mine, &nodes);
             tokio::time::sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 2);
         }

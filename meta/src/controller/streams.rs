@@ -9,11 +9,11 @@ use super::Controller;
 use super::leader_state::{LeaderState, Report};
 use crate::group_fencing;
 use crate::lease::{Heartbeat, StreamId};
-use crate::planner::Said;
-use crate::planner::disks::{Disk, Reached};
-use crate::planner::migrations::TakenIn;
+use crate::planner::LastHeartbeat;
+use crate::planner::disks::{Disk, PrimaryProgress};
+use crate::planner::migrations::ImportReport;
 use crate::state::{MIGRATIONS_MAX, NODES_MAX};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{
     AttemptId, BatchNumber, Incarnation, LeaderId, NodeId, Position, ShardEpoch, ShardId, SpawnToken, Version,
 };
@@ -35,7 +35,7 @@ const STREAMS_MAX: usize = NODES_MAX + 256;
 /// The maximum number of replies queued for one node.
 const REPLIES_MAX: usize = 8;
 /// A stream is closed after this long without a heartbeat. A running node sends at least two per second.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum length of a text in a heartbeat, in bytes. Some of its lists have the same limit.
 const TEXT_MAX: usize = 512;
 
@@ -45,7 +45,7 @@ pub type HeartbeatReplies = Pin<Box<dyn Stream<Item = Reply> + Send>>;
 /// The heartbeats of one incarnation of a node.
 pub type Heartbeats = Pin<Box<dyn Stream<Item = Result<v1::HeartbeatRequest, Status>> + Send>>;
 
-struct Open {
+struct OpenStream {
     life: Option<(NodeId, Incarnation)>,
     replies: mpsc::Sender<Reply>,
     /// Dropping this stops the stream's reader task.
@@ -55,10 +55,10 @@ struct Open {
 /// All open streams of this server.
 #[derive(Default)]
 pub(super) struct Streams {
-    numbered: u64,
-    open: BTreeMap<StreamId, Open>,
+    last_id: u64,
+    open: BTreeMap<StreamId, OpenStream>,
     /// The stream of each incarnation.
-    lives: BTreeMap<(NodeId, Incarnation), StreamId>,
+    by_incarnation: BTreeMap<(NodeId, Incarnation), StreamId>,
 }
 
 impl Streams {
@@ -66,21 +66,21 @@ impl Streams {
         if self.open.len() >= STREAMS_MAX {
             return None;
         }
-        self.numbered += 1;
-        let stream = StreamId(self.numbered);
-        self.open.insert(stream, Open { life: None, replies, _reader: reader });
+        self.last_id += 1;
+        let stream = StreamId(self.last_id);
+        self.open.insert(stream, OpenStream { life: None, replies, _reader: reader });
         Some(stream)
     }
 
     /// Binds `stream` to an incarnation, and closes that incarnation's previous stream. Returns `false` if
     /// the stream is closed or bound to another incarnation.
-    fn speaks(&mut self, stream: StreamId, life: (NodeId, Incarnation)) -> bool {
+    fn bind(&mut self, stream: StreamId, life: (NodeId, Incarnation)) -> bool {
         let Some(open) = self.open.get_mut(&stream) else { return false };
         match open.life {
             Some(known) => known == life,
             None => {
                 open.life = Some(life);
-                if let Some(earlier) = self.lives.insert(life, stream) {
+                if let Some(earlier) = self.by_incarnation.insert(life, stream) {
                     self.open.remove(&earlier);
                 }
                 true
@@ -107,9 +107,9 @@ impl Streams {
     }
 
     /// Sends a restart request to the incarnation with this token. Returns whether the request was queued.
-    fn renew(&self, life: SpawnToken, renew: &v1::HeartbeatReply) -> bool {
+    fn renew(&self, token: SpawnToken, renew: &v1::HeartbeatReply) -> bool {
         let mut theirs =
-            self.open.values().filter(|open| open.life.is_some_and(|(_, own)| own.token == life));
+            self.open.values().filter(|open| open.life.is_some_and(|(_, own)| own.token == token));
         theirs.any(|open| open.replies.try_send(Ok(renew.clone())).is_ok())
     }
 
@@ -117,7 +117,7 @@ impl Streams {
     pub(super) fn close(&mut self, stream: StreamId, why: Option<Status>) {
         let Some(open) = self.open.remove(&stream) else { return };
         if let Some(life) = open.life {
-            self.lives.remove(&life);
+            self.by_incarnation.remove(&life);
         }
         if let Some(why) = why {
             // If the queue is full, the stream is closed without the error.
@@ -127,10 +127,10 @@ impl Streams {
 }
 
 /// A validated heartbeat.
-struct Beat {
+struct ParsedHeartbeat {
     heartbeat: Heartbeat,
     /// The planner's part of the heartbeat. The receiver fills in `number` and `received`.
-    said: Said,
+    said: LastHeartbeat,
     last: v1::HeartbeatRequest,
 }
 
@@ -157,14 +157,14 @@ impl Controller {
             };
             if let Some(controller) = me.upgrade() {
                 controller.streams.lock().close(stream, why);
-                controller.with_book(mine, |book, _| book.table.stream_closed(stream));
+                controller.with_leader(mine, |leader, _| leader.table.stream_closed(stream));
             }
         });
         Ok(Box::pin(ReceiverStream::new(answers)))
     }
 
     /// Asks `nodes` for an immediate heartbeat. A node without an open stream will send one soon anyway.
-    pub(super) fn ask(&self, mine: LeaderId, nodes: &BTreeSet<NodeId>) {
+    pub(super) fn request_heartbeats(&self, mine: LeaderId, nodes: &BTreeSet<NodeId>) {
         if nodes.is_empty() {
             return;
         }
@@ -177,28 +177,28 @@ impl Controller {
 
     /// Asks the incarnation with this token to hand over and exit, and its supervisor to re-execute its
     /// binary. Returns whether the request could be sent.
-    pub(crate) fn renew(&self, life: SpawnToken) -> bool {
-        let (ttl_ms, renew) = (self.raft.state().topology().lease_ttl_ms(), life.0.to_vec().into());
+    pub(crate) fn renew(&self, token: SpawnToken) -> bool {
+        let (ttl_ms, renew) = (self.raft.state().topology().lease_ttl_ms(), token.0.to_vec().into());
         let renew = v1::HeartbeatReply { ask: true, ttl_ms, renew, ..v1::HeartbeatReply::default() };
-        self.streams.lock().renew(life, &renew)
+        self.streams.lock().renew(token, &renew)
     }
 
     /// Closes all streams with a redirect to the new leader, after this server has lost leadership.
     pub(super) fn close_streams(&self) {
         let leader = self.raft.leader_address();
         let mut streams = self.streams.lock();
-        streams.lives.clear();
+        streams.by_incarnation.clear();
         for (_, open) in std::mem::take(&mut streams.open) {
             let _ = open.replies.try_send(Err(redirect::not_leader(leader.as_deref())));
         }
     }
 
-    fn take(&self, mine: LeaderId, stream: StreamId, request: v1::HeartbeatRequest) -> Result<(), Status> {
-        group_fencing::answers(&self.raft.state(), request.obeys.as_ref(), self.env.rules)
+    fn receive_heartbeat(&self, mine: LeaderId, stream: StreamId, request: v1::HeartbeatRequest) -> Result<(), Status> {
+        group_fencing::check_group(&self.raft.state(), request.obeys.as_ref(), self.env.rules)
             .map_err(Status::unavailable)?;
-        let beat = beat(stream, request).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
-        let life = (beat.heartbeat.node, beat.heartbeat.incarnation);
-        if !self.streams.lock().speaks(stream, life) {
+        let beat = parse_heartbeat(stream, request).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+        let sender = (beat.heartbeat.node, beat.heartbeat.incarnation);
+        if !self.streams.lock().bind(stream, sender) {
             return Err(Status::invalid_argument("another incarnation is using this heartbeat stream"));
         }
         let not_leader = || redirect::not_leader(self.raft.leader_address().as_deref());
@@ -210,37 +210,37 @@ impl Controller {
             // heartbeat only for status output.
             let (sequence, refused_why) = (beat.last.sequence, why.clone());
             let report = Report { last: beat.last, refused: why };
-            self.with_book(mine, |book, _| book.reports.insert(life.0, report));
+            self.with_leader(mine, |leader, _| leader.reports.insert(sender.0, report));
             let ttl_ms = self.raft.state().topology().lease_ttl_ms();
             let reply = v1::HeartbeatReply { sequence, refused_why, ttl_ms, ..v1::HeartbeatReply::default() };
             self.streams.lock().reply(stream, reply);
             return Ok(());
         }
-        let taken = self.with_book(mine, |book, now| {
+        let taken = self.with_leader(mine, |leader, now| {
             let users = beat.last.users.and_then(|version| version.try_into().ok()).unwrap_or_default();
-            book.users.heard(life, users, self.ttl_max(&self.raft.state()), now);
-            let known = self.raft.state().topology().nodes.get(&life.0).map(|row| (row.shard, row.reach));
-            let mut stirs = false;
+            leader.users.record(sender, users, self.ttl_max(&self.raft.state()), now);
+            let known = self.raft.state().topology().nodes.get(&sender.0).map(|row| (row.shard, row.reach));
+            let mut wakes_planner = false;
             if let Some((shard, reach)) = known {
-                let refused = book.reports.remove(&life.0).map(|old| old.refused).unwrap_or_default();
-                let Beat { said, last, .. } = beat;
-                book.beats += 1;
-                book.drains.heard(life.0, said.position.unwrap_or_default(), now);
-                let reached = said.reached.or_else(|| book.said.get(&life.0)?.reached);
+                let refused = leader.reports.remove(&sender.0).map(|old| old.refused).unwrap_or_default();
+                let ParsedHeartbeat { said, last, .. } = beat;
+                leader.heartbeat_count += 1;
+                leader.drains.record_position(sender.0, said.position.unwrap_or_default(), now);
+                let reached = said.reached.or_else(|| leader.heartbeats.get(&sender.0)?.reached);
                 let seen = last.version.and_then(|version| version.try_into().ok()).unwrap_or_default();
-                let whole_of = said.whole_of.filter(|_| self.raft.state().believes_copy(life.0, seen));
-                let said = Said { received: now, number: book.beats, reached, whole_of, ..said };
-                stirs = reach.unreachable || is_awaited(book, (life.0, shard), &said);
-                book.marks.heard(&said, &last);
-                book.said.insert(life.0, said);
-                book.reports.insert(life.0, Report { last, refused });
+                let whole_of = said.synced_with.filter(|_| self.raft.state().believes_copy(sender.0, seen));
+                let said = LastHeartbeat { received: now, number: leader.heartbeat_count, reached, synced_with: whole_of, ..said };
+                wakes_planner = reach.unreachable || is_awaited(leader, (sender.0, shard), &said);
+                leader.marks.record(&said, &last);
+                leader.heartbeats.insert(sender.0, said);
+                leader.reports.insert(sender.0, Report { last, refused });
             }
-            book.table.arrived(beat.heartbeat, now);
-            stirs
+            leader.table.arrived(beat.heartbeat, now);
+            wakes_planner
         });
-        self.heartbeat_came.notify_one();
+        self.heartbeat_arrived.notify_one();
         if taken.ok_or_else(not_leader)? {
-            self.stirred.notify_one();
+            self.planner_wakeup.notify_one();
         }
         Ok(())
     }
@@ -253,20 +253,20 @@ async fn read(
     mut heartbeats: Heartbeats,
 ) -> Option<Status> {
     loop {
-        let request = match tokio::time::timeout(SILENCE_MAX, heartbeats.next()).await {
+        let request = match tokio::time::timeout(IDLE_TIMEOUT, heartbeats.next()).await {
             Ok(Some(Ok(request))) => request,
             Ok(Some(Err(_)) | None) => return None,
             Err(_) => return Some(Status::deadline_exceeded("no heartbeat arrived")),
         };
         let controller = me.upgrade()?;
-        if let Err(why) = controller.take(mine, stream, request) {
+        if let Err(why) = controller.receive_heartbeat(mine, stream, request) {
             return Some(why);
         }
     }
 }
 
 /// Validates and parses a heartbeat. A missing or oversized field is an error (I12).
-fn beat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<Beat, BadMessage> {
+fn parse_heartbeat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<ParsedHeartbeat, BadMessage> {
     let health = last.health.take().unwrap_or_default();
     if health.busy_command.len() > TEXT_MAX {
         return Err(BadMessage::Field { field: "busy command", why: "it is too long".to_owned() });
@@ -302,17 +302,17 @@ fn beat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<Beat, BadMes
     let incarnation: Incarnation = incarnation.try_into()?;
     let node = NodeId::from_slice(&last.node)?;
     let heartbeat = Heartbeat { stream, sequence: last.sequence, node, incarnation, claim, confirmed };
-    let said = said(&last, incarnation, addresses, claim)?;
-    Ok(Beat { heartbeat, said, last })
+    let said = planner_input(&last, incarnation, addresses, claim)?;
+    Ok(ParsedHeartbeat { heartbeat, said, last })
 }
 
 /// Extracts the parts of a heartbeat that the planner uses.
-fn said(
+fn planner_input(
     last: &v1::HeartbeatRequest,
     incarnation: Incarnation,
     addresses: Addresses,
     claim: Option<(ShardId, ShardEpoch)>,
-) -> Result<Said, BadMessage> {
+) -> Result<LastHeartbeat, BadMessage> {
     let handed_over = |over: &v1::HandedOver| {
         let position = over.position.ok_or(BadMessage::Missing("position"))?;
         Ok::<_, BadMessage>((AttemptId(over.attempt), Position::try_from(position)?))
@@ -327,29 +327,29 @@ fn said(
     let served = |first: v1::FirstServed| (ShardEpoch(first.epoch), Duration::from_micros(first.ago_us));
     let position = last.position.map(Position::try_from).transpose()?;
     let led = position.filter(|_| claim.is_some()).zip(last.disk.as_ref());
-    Ok(Said {
+    Ok(LastHeartbeat {
         incarnation,
-        received: Boot(0),
+        received: BootInstant(0),
         number: 0,
         addresses,
         claim,
         position,
         handed_over: last.handed_over.as_ref().map(handed_over).transpose()?,
-        whole_of,
+        synced_with: whole_of,
         wants_handover: last.wants_handover,
         busy: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.busy_ms)),
         link_down: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.link_down_ms)),
         first_served: last.first_served.map(served),
-        held: last.held.as_ref().map(held).transpose()?,
-        let_go: last.let_go.iter().map(let_go).collect::<Result<_, _>>()?,
-        broken: last.let_go.iter().filter(|said| said.broken).flat_map(let_go).map(|(id, _)| id).collect(),
-        taken_in: last.taken_in.iter().map(taken_in).collect::<Result<_, _>>()?,
+        client_pause: last.held.as_ref().map(held).transpose()?,
+        stopped_serving: last.let_go.iter().map(let_go).collect::<Result<_, _>>()?,
+        broken_links: last.let_go.iter().filter(|said| said.broken).flat_map(let_go).map(|(id, _)| id).collect(),
+        imports: last.taken_in.iter().map(taken_in).collect::<Result<_, _>>()?,
         disk: last.disk.as_ref().map(disk),
         outrun_by: nodes(last.disk.iter().flat_map(|disk| &disk.outrun_by))?,
         disconnected: nodes(last.disk.iter().flat_map(|disk| &disk.disconnected))?,
         in_sync: last.in_sync.as_ref().map(in_sync).transpose()?,
         reached: led
-            .map(|(last, disk)| Reached { last, near: Position { batch: BatchNumber(disk.near), ..last } }),
+            .map(|(last, disk)| PrimaryProgress { last, near: Position { batch: BatchNumber(disk.near), ..last } }),
     })
 }
 
@@ -357,50 +357,50 @@ fn nodes<'a>(ids: impl Iterator<Item = &'a bytes::Bytes>) -> Result<Vec<NodeId>,
     Ok(ids.map(|id| NodeId::from_slice(id)).collect::<Result<_, _>>()?)
 }
 
-fn in_sync(said: &v1::InSyncProposal) -> Result<(ShardEpoch, capstan_proto::in_sync::InSyncSet), BadMessage> {
-    let set = said.set.as_ref().filter(|set| set.members.len() <= crate::state::REPLICAS_MAX);
-    Ok((ShardEpoch(said.epoch), set.ok_or(BadMessage::Missing("in-sync set"))?.clone().try_into()?))
+fn in_sync(report: &v1::InSyncProposal) -> Result<(ShardEpoch, capstan_proto::in_sync::InSyncSet), BadMessage> {
+    let set = report.set.as_ref().filter(|set| set.members.len() <= crate::state::REPLICAS_MAX);
+    Ok((ShardEpoch(report.epoch), set.ok_or(BadMessage::Missing("in-sync set"))?.clone().try_into()?))
 }
 
-fn disk(said: &v1::DiskLog) -> Disk {
-    let (of, sick) = (ShardId::from_slice(&said.shard).ok(), !said.trouble.is_empty());
-    let v1::DiskLog { loading, intact, stale, basing, astray, was_outrun, .. } = *said;
-    Disk { loading, of, intact, stale, basing, astray, sick, was_outrun }
+fn disk(report: &v1::DiskLog) -> Disk {
+    let (of, sick) = (ShardId::from_slice(&report.shard).ok(), !report.trouble.is_empty());
+    let v1::DiskLog { loading, intact, stale, basing, astray, was_outrun, .. } = *report;
+    Disk { loading, of, intact, stale, needs_checkpoint: basing, long_disconnected: astray, failed: sick, was_outrun }
 }
 
-fn let_go(said: &v1::LetGo) -> Result<(MigrationId, u64), BadMessage> {
-    Ok((said.id.clone().ok_or(BadMessage::Missing("migration"))?.try_into()?, said.keys))
+fn let_go(report: &v1::LetGo) -> Result<(MigrationId, u64), BadMessage> {
+    Ok((report.id.clone().ok_or(BadMessage::Missing("migration"))?.try_into()?, report.keys))
 }
 
-fn taken_in(said: &v1::TakenIn) -> Result<TakenIn, BadMessage> {
-    Ok(TakenIn {
-        id: said.id.clone().ok_or(BadMessage::Missing("migration"))?.try_into()?,
-        source: ShardEpoch(said.source_epoch),
-        whole_at: said.whole_at.map(Position::try_from).transpose()?,
+fn taken_in(report: &v1::TakenIn) -> Result<ImportReport, BadMessage> {
+    Ok(ImportReport {
+        id: report.id.clone().ok_or(BadMessage::Missing("migration"))?.try_into()?,
+        source: ShardEpoch(report.source_epoch),
+        complete_at: report.whole_at.map(Position::try_from).transpose()?,
     })
 }
 
 /// Returns whether a heartbeat should wake the planner: it has news, or comes from a shard whose candidates
 /// were asked for their positions.
-fn is_awaited(book: &LeaderState, (node, shard): (NodeId, Option<ShardId>), said: &Said) -> bool {
-    shard.is_some_and(|shard| book.asked.contains_key(&shard))
-        || book.said.get(&node).is_none_or(|old| differs(old, said))
+fn is_awaited(leader: &LeaderState, (node, shard): (NodeId, Option<ShardId>), said: &LastHeartbeat) -> bool {
+    shard.is_some_and(|shard| leader.asked.contains_key(&shard))
+        || leader.heartbeats.get(&node).is_none_or(|old| differs(old, said))
 }
 
 /// Returns whether `new` differs from `old` in a way that the planner should see immediately.
-fn differs(old: &Said, new: &Said) -> bool {
+fn differs(old: &LastHeartbeat, new: &LastHeartbeat) -> bool {
     old.incarnation != new.incarnation
         || old.handed_over != new.handed_over
-        || old.whole_of != new.whole_of
+        || old.synced_with != new.synced_with
         || old.wants_handover != new.wants_handover
         || old.disk != new.disk
         || old.outrun_by != new.outrun_by
         || old.disconnected != new.disconnected
         || old.in_sync != new.in_sync
-        || old.held != new.held
-        || old.let_go != new.let_go
-        || old.broken != new.broken
-        || old.taken_in != new.taken_in
+        || old.client_pause != new.client_pause
+        || old.stopped_serving != new.stopped_serving
+        || old.broken_links != new.broken_links
+        || old.imports != new.imports
         || old.first_served.map(|(epoch, _)| epoch) != new.first_served.map(|(epoch, _)| epoch)
 }
 
@@ -409,21 +409,21 @@ mod tests {
     use super::*;
     use crate::lease::LeaseTable;
     use crate::planner::scene::{REPLICA, SHARD, Scene};
-    use crate::planner::{Asked, holder};
+    use crate::planner::{PositionQuery, holder};
     use bytes::Bytes;
     use capstan_proto::ids::MetaId;
     use capstan_proto::rules::Rules;
 
     #[test]
-    fn while_one_shard_is_asked_the_heartbeats_of_the_others_do_not_wake_the_planner() {
-        let mut book =
-            LeaderState::new(LeaseTable::new(LeaderId { term: 1, node: MetaId(1) }, Boot(0), Rules::ALL));
+    fn only_heartbeats_of_the_asked_shard_wake_the_planner() {
+        let mut leader =
+            LeaderState::new(LeaseTable::new(LeaderId { term: 1, node: MetaId(1) }, BootInstant(0), Rules::ALL));
         let mut scene = Scene::new(&[REPLICA]);
-        let said = scene.hear(REPLICA).clone();
-        book.said.insert(REPLICA, said.clone());
-        book.asked.insert(SHARD, Asked { old: holder(scene.shard()), at: Boot(0), after: 0 });
-        assert!(is_awaited(&book, (REPLICA, Some(SHARD)), &said));
-        assert!(!is_awaited(&book, (REPLICA, Some(ShardId([77; 20]))), &said));
+        let said = scene.heartbeat(REPLICA).clone();
+        leader.heartbeats.insert(REPLICA, said.clone());
+        leader.asked.insert(SHARD, PositionQuery { old: holder(scene.shard()), at: BootInstant(0), after: 0 });
+        assert!(is_awaited(&leader, (REPLICA, Some(SHARD)), &said));
+        assert!(!is_awaited(&leader, (REPLICA, Some(ShardId([77; 20]))), &said));
     }
 
     #[test]
@@ -434,7 +434,7 @@ mod tests {
             incarnation: Some(v1::Incarnation { counter: 1, token: Bytes::from_static(&[1; 16]) }),
             ..v1::HeartbeatRequest::default()
         };
-        assert!(beat(StreamId(1), whole.clone()).is_ok());
+        assert!(parse_heartbeat(StreamId(1), whole.clone()).is_ok());
         let health = v1::Health { busy_command: "x".repeat(TEXT_MAX + 1), ..v1::Health::default() };
         for broken in [
             v1::HeartbeatRequest { node: Bytes::from_static(b"short"), ..whole.clone() },
@@ -442,12 +442,12 @@ mod tests {
             v1::HeartbeatRequest { shard: Bytes::from_static(b"short"), ..whole.clone() },
             v1::HeartbeatRequest { health: Some(health), ..whole.clone() },
         ] {
-            assert!(beat(StreamId(1), broken).is_err());
+            assert!(parse_heartbeat(StreamId(1), broken).is_err());
         }
     }
 
     #[test]
-    fn a_life_that_opens_another_stream_loses_its_first_and_nobody_speaks_for_another_life() {
+    fn incarnations_and_streams_are_bound_one_to_one() {
         let mut streams = Streams::default();
         let mut open = || {
             let (replies, answers) = mpsc::channel(1);
@@ -460,10 +460,10 @@ mod tests {
             let token = capstan_proto::ids::SpawnToken([counter as u8; 16]);
             (NodeId([1; 20]), Incarnation { counter, token })
         };
-        assert!(streams.speaks(first, life(1)) && streams.speaks(first, life(1)));
-        assert!(!streams.speaks(first, life(2)));
-        assert!(streams.speaks(second, life(1)));
-        assert!(!streams.speaks(first, life(1)));
+        assert!(streams.bind(first, life(1)) && streams.bind(first, life(1)));
+        assert!(!streams.bind(first, life(2)));
+        assert!(streams.bind(second, life(1)));
+        assert!(!streams.bind(first, life(1)));
         assert!(closed.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Closed));
     }
 }

@@ -9,7 +9,7 @@
 use super::Controller;
 use super::leader_state::LeaderState;
 use crate::state::Rejection;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, Version};
 use capstan_proto::timing::counted_by_leader;
 use capstan_proto::topology::Topology;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tonic::Status;
 
 /// How long the first change of the default user waits for all nodes.
-const ALL_WITHIN: Duration = Duration::from_secs(5);
+const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial pause between polls. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -27,30 +27,30 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// users that it reported.
 #[derive(Debug, Default)]
 pub(super) struct UserLeases {
-    heard: BTreeMap<(NodeId, Incarnation), (Boot, Version)>,
-    pruned: Boot,
+    last_heartbeat: BTreeMap<(NodeId, Incarnation), (BootInstant, Version)>,
+    pruned: BootInstant,
 }
 
 impl UserLeases {
     /// Records a heartbeat. `ttl_max` is the longest TTL of any lease that may still be running.
-    pub(super) fn heard(
+    pub(super) fn record(
         &mut self,
-        life: (NodeId, Incarnation),
+        sender: (NodeId, Incarnation),
         version: Version,
         ttl_max: Duration,
-        now: Boot,
+        now: BootInstant,
     ) {
-        self.heard.insert(life, (now, version));
+        self.last_heartbeat.insert(sender, (now, version));
         let lasts = counted_by_leader(ttl_max);
         if now.since(self.pruned) >= lasts {
             self.pruned = now;
-            self.heard.retain(|_, (at, _)| now.since(*at) < lasts);
+            self.last_heartbeat.retain(|_, (at, _)| now.since(*at) < lasts);
         }
     }
 
     /// Returns the registered nodes that have not reported `version` or a later one.
     fn behind(&self, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
-        let has = |life| self.heard.get(&life).is_some_and(|(_, reported)| *reported >= version);
+        let has = |life| self.last_heartbeat.get(&life).is_some_and(|(_, reported)| *reported >= version);
         topology.nodes.values().filter(|node| !has((node.id, node.incarnation))).map(|node| node.id).collect()
     }
 
@@ -59,17 +59,17 @@ impl UserLeases {
     fn trusting(
         &self,
         topology: &Topology,
-        (version, applied): (Version, Boot),
+        (version, applied): (Version, BootInstant),
         ttl_max: Duration,
-        now: Boot,
+        now: BootInstant,
     ) -> BTreeSet<NodeId> {
         let has_exited = |(node, incarnation): &(NodeId, Incarnation)| {
             topology.nodes.get(node).is_some_and(|row| row.dead && row.incarnation == *incarnation)
         };
-        let trusting = self.heard.iter().filter(|(life, (at, reported))| {
+        let trusting = self.last_heartbeat.iter().filter(|(sender, (at, reported))| {
             *reported < version
                 && now.since(applied.min(*at)) < counted_by_leader(ttl_max)
-                && !has_exited(life)
+                && !has_exited(sender)
         });
         trusting.map(|((node, _), _)| *node).collect()
     }
@@ -80,17 +80,17 @@ impl Controller {
     /// loses leadership; the sender then retries with the next leader, under the same request id.
     pub(crate) async fn until_users_apply(&self, version: Version) -> Result<(), Status> {
         let mut applied = None;
-        let awaited = |book: &LeaderState, now: Boot| {
+        let awaited = |leader: &LeaderState, now: BootInstant| {
             let state = self.raft.state();
             if state.version() < version {
                 return state.topology().nodes.values().map(|node| node.id).collect();
             }
             let (topology, ttl_max) = (state.topology(), self.ttl_max(&state));
             let change = (version, *applied.get_or_insert(now));
-            let mut nodes = book.users.trusting(topology, change, ttl_max, now);
-            if !book.table.grace_left(ttl_max, now).is_zero() {
+            let mut nodes = leader.users.trusting(topology, change, ttl_max, now);
+            if !leader.table.grace_left(ttl_max, now).is_zero() {
                 // During the grace period, any node may still trust a reply from an earlier leader.
-                let behind = book.users.behind(topology, version).into_iter();
+                let behind = leader.users.behind(topology, version).into_iter();
                 nodes.extend(behind.filter(|node| topology.nodes.get(node).is_some_and(|row| !row.dead)));
             }
             nodes
@@ -105,8 +105,8 @@ impl Controller {
         &self,
         version: Version,
     ) -> Result<Result<(), Rejection>, Status> {
-        let behind = |book: &LeaderState, _| book.users.behind(self.raft.state().topology(), version);
-        let Some(node) = self.until_none(ALL_WITHIN, behind).await? else { return Ok(Ok(())) };
+        let behind = |leader: &LeaderState, _| leader.users.behind(self.raft.state().topology(), version);
+        let Some(node) = self.until_none(ALL_NODES_TIMEOUT, behind).await? else { return Ok(Ok(())) };
         let text = format!(
             "the default user is unchanged: its first change needs every node, and {} does not confirm. Start that node \
              or remove it from the cluster, and try again",
@@ -120,17 +120,17 @@ impl Controller {
     async fn until_none(
         &self,
         limit: Duration,
-        mut awaited: impl FnMut(&LeaderState, Boot) -> BTreeSet<NodeId>,
+        mut awaited: impl FnMut(&LeaderState, BootInstant) -> BTreeSet<NodeId>,
     ) -> Result<Option<NodeId>, Status> {
         let (began, mut pause) = (self.env.clock.boot(), PAUSE_MIN);
         loop {
             let lost = || Status::unknown("the meta leader has changed: ask for the outcome again");
             let mine = self.raft.leads().ok_or_else(lost)?;
-            let nodes = self.with_book(mine, |book, now| awaited(book, now)).ok_or_else(lost)?;
+            let nodes = self.with_leader(mine, |leader, now| awaited(leader, now)).ok_or_else(lost)?;
             if nodes.is_empty() || self.env.clock.boot().since(began) >= limit {
                 return Ok(nodes.first().copied());
             }
-            self.ask(mine, &nodes);
+            self.request_heartbeats(mine, &nodes);
             tokio::time::sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 2);
         }
@@ -143,13 +143,13 @@ mod tests {
     use capstan_proto::ids::SpawnToken;
 
     #[test]
-    fn a_node_is_awaited_until_it_reports_or_one_ttl_after_its_last_heartbeat_before_the_change() {
+    fn node_is_awaited_until_it_confirms_or_its_user_lease_expires() {
         let life = |n| (NodeId([n; 20]), Incarnation { counter: 1, token: SpawnToken([n; 16]) });
-        let (at, version) = (|s: u64| Boot(s * 1_000_000_000), |index| Version { generation: 0, index });
+        let (at, version) = (|s: u64| BootInstant(s * 1_000_000_000), |index| Version { generation: 0, index });
         let (mut leases, ttl) = (UserLeases::default(), Duration::from_secs(5));
-        leases.heard(life(1), version(1), ttl, at(8));
-        leases.heard(life(2), version(1), ttl, at(11));
-        leases.heard(life(3), version(2), ttl, at(11));
+        leases.record(life(1), version(1), ttl, at(8));
+        leases.record(life(2), version(1), ttl, at(11));
+        leases.record(life(3), version(2), ttl, at(11));
         let awaited = |now| leases.trusting(&Topology::default(), (version(2), at(10)), ttl, at(now)).len();
         assert_eq!([13, 14, 15, 16].map(awaited), [2, 1, 1, 0]);
     }

@@ -16,7 +16,7 @@
 //! The table reads no clock, knows nothing of the transport, and proposes nothing. The controller does the
 //! I/O, and the planner decides what to propose.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::timing::counted_by_leader;
@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-mod lives;
+mod incarnations;
 #[cfg(test)]
 mod tests;
 
@@ -170,7 +170,7 @@ pub struct Read {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Waiting {
     heartbeat: Heartbeat,
-    received: Boot,
+    received: BootInstant,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -191,12 +191,12 @@ struct Round {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct LeaseTable {
     leader: LeaderId,
-    elected: Boot,
+    elected: BootInstant,
     pub(crate) rules: Rules,
     waiting: BTreeMap<(StreamId, u64), Waiting>,
     running: Option<Round>,
     rounds: u64,
-    leases: BTreeMap<Holder, Boot>,
+    leases: BTreeMap<Holder, BootInstant>,
     stopped: BTreeSet<Holder>,
     /// Incarnations that are about to be replaced or declared dead, each with its number of unsettled
     /// proposals.
@@ -208,7 +208,7 @@ pub struct LeaseTable {
 impl LeaseTable {
     /// Creates an empty table for a leader that was elected no later than `elected` on its own clock.
     #[must_use]
-    pub fn new(leader: LeaderId, elected: Boot, rules: Rules) -> Self {
+    pub fn new(leader: LeaderId, elected: BootInstant, rules: Rules) -> Self {
         Self {
             leader,
             elected,
@@ -233,7 +233,7 @@ impl LeaseTable {
 
     /// Queues a heartbeat that was received at `now`. A duplicate keeps the first arrival time, which is safe
     /// because the node sent it before then.
-    pub fn arrived(&mut self, heartbeat: Heartbeat, now: Boot) {
+    pub fn arrived(&mut self, heartbeat: Heartbeat, now: BootInstant) {
         let stream = heartbeat.stream;
         let key = (stream, heartbeat.sequence);
         self.waiting.entry(key).or_insert(Waiting { heartbeat, received: now });
@@ -269,8 +269,8 @@ impl LeaseTable {
         &mut self,
         round: RoundId,
         read: Read,
-        standing: impl Fn(NodeId) -> Option<NodeStatus>,
-        now: Boot,
+        status_of: impl Fn(NodeId) -> Option<NodeStatus>,
+        now: BootInstant,
     ) -> Vec<Answer> {
         let heartbeats = self.take_round(round);
         if read.version < self.floor {
@@ -279,13 +279,13 @@ impl LeaseTable {
         if read.version > self.floor {
             // This visits every node, so do it only when the state has changed, not in each of up to 200
             // rounds per second.
-            self.confirmed.retain(|node, _| standing(*node).is_some());
+            self.confirmed.retain(|node, _| status_of(*node).is_some());
         }
         self.floor = read.version;
-        self.tidy(&standing, now);
+        self.tidy(&status_of, now);
         let mut answers = Vec::with_capacity(heartbeats.len());
         for Waiting { heartbeat, received } in heartbeats {
-            let verdict = self.judge(&heartbeat, standing(heartbeat.node), (received, now), read);
+            let verdict = self.judge(&heartbeat, status_of(heartbeat.node), (received, now), read);
             let Heartbeat { stream, sequence, node, .. } = heartbeat;
             answers.push(Answer { stream, sequence, node, verdict });
         }
@@ -313,7 +313,7 @@ impl LeaseTable {
         &mut self,
         heartbeat: &Heartbeat,
         standing: Option<NodeStatus>,
-        (received, now): (Boot, Boot),
+        (received, now): (BootInstant, BootInstant),
         read: Read,
     ) -> Verdict {
         let Some(standing) = standing else { return Verdict::Refused(Refusal::Unregistered) };
@@ -368,15 +368,15 @@ impl LeaseTable {
     }
 
     /// Removes expired leases, and stops that the state has made obsolete.
-    fn tidy(&mut self, standing: &impl Fn(NodeId) -> Option<NodeStatus>, now: Boot) {
+    fn tidy(&mut self, status_of: &impl Fn(NodeId) -> Option<NodeStatus>, now: BootInstant) {
         self.leases.retain(|_, until| *until > now);
         let leads = |holder: &Holder| {
             let Holder { node, incarnation, shard, epoch } = *holder;
-            standing(node)
+            status_of(node)
                 .is_some_and(|s| s.incarnation == incarnation && s.leads == Some((shard, incarnation, epoch)))
         };
         self.stopped.retain(leads);
-        self.leaving.retain(|(node, life), _| standing(*node).is_some_and(|s| s.incarnation == *life));
+        self.leaving.retain(|(node, life), _| status_of(*node).is_some_and(|s| s.incarnation == *life));
     }
 
     /// Returns how long the leader counts a lease: longer than the node, to allow for different clock rates
@@ -389,7 +389,7 @@ impl LeaseTable {
     /// running (rule `new-leader-waits`). `ttl_max` is the longest TTL of such a lease according to the
     /// applied state (rule `delay-shorter-lease`).
     #[must_use]
-    pub fn grace_left(&self, ttl_max: Duration, now: Boot) -> Duration {
+    pub fn grace_left(&self, ttl_max: Duration, now: BootInstant) -> Duration {
         if !self.rules.on(Rule::NewLeaderWaits) {
             return Duration::ZERO;
         }
@@ -399,11 +399,11 @@ impl LeaseTable {
     /// Returns how long any primary of `shard` may still be serving. Zero means that its lease has expired,
     /// provided that granting was stopped first (rule `stop-granting-first`).
     #[must_use]
-    pub fn left_of_shard(&self, shard: ShardId, ttl_max: Duration, now: Boot) -> Duration {
+    pub fn remaining_shard_lease(&self, shard: ShardId, ttl_max: Duration, now: BootInstant) -> Duration {
         self.left(|holder| holder.shard == shard, ttl_max, now)
     }
 
-    fn left(&self, of: impl Fn(&Holder) -> bool, ttl_max: Duration, now: Boot) -> Duration {
+    fn left(&self, of: impl Fn(&Holder) -> bool, ttl_max: Duration, now: BootInstant) -> Duration {
         let leases = self.leases.iter().filter(|(holder, _)| of(holder));
         let left = leases.map(|(_, until)| until.since(now)).max().unwrap_or_default();
         left.max(self.grace_left(ttl_max, now))
@@ -412,7 +412,7 @@ impl LeaseTable {
     /// Returns, for each shard, when the last lease granted by this leader expires. The grace period is not
     /// included.
     #[must_use]
-    pub fn held(&self) -> BTreeMap<ShardId, Boot> {
+    pub fn held(&self) -> BTreeMap<ShardId, BootInstant> {
         let mut held = BTreeMap::new();
         for (holder, until) in &self.leases {
             let latest = held.entry(holder.shard).or_insert(*until);
@@ -424,7 +424,7 @@ impl LeaseTable {
     /// Returns the remaining time of the leases that this leader granted to `node` for epoch `since` or
     /// later, for status reports.
     #[must_use]
-    pub fn granted_left(&self, node: NodeId, since: ShardEpoch, now: Boot) -> Duration {
+    pub fn granted_left(&self, node: NodeId, since: ShardEpoch, now: BootInstant) -> Duration {
         let leases = self.leases_of(node).filter(|(holder, _)| holder.epoch >= since);
         leases.map(|(_, until)| until.since(now)).max().unwrap_or_default()
     }
@@ -435,7 +435,7 @@ impl LeaseTable {
     ///
     /// After `Ok`, the caller makes its proposal, and calls [`LeaseTable::resume`] only once it knows the
     /// outcome.
-    pub fn stop(&mut self, holder: Holder, ttl_max: Duration, now: Boot) -> Result<(), Duration> {
+    pub fn stop(&mut self, holder: Holder, ttl_max: Duration, now: BootInstant) -> Result<(), Duration> {
         let left = self.left(|other| other.shard == holder.shard, ttl_max, now);
         if !left.is_zero() {
             return Err(left);
@@ -476,7 +476,7 @@ impl LeaseTable {
     /// locked since (rule `check-under-lane-lock`).
     #[must_use]
     pub fn confirmed(&self, node: NodeId, incarnation: Incarnation) -> Version {
-        let known = self.confirmed.get(&node).filter(|(life, _)| *life == incarnation);
+        let known = self.confirmed.get(&node).filter(|(reporter, _)| *reporter == incarnation);
         known.map(|(_, version)| *version).unwrap_or_default()
     }
 }

@@ -10,8 +10,8 @@ const SHARD: ShardId = ShardId([9; 20]);
 const TTL: Duration = Duration::from_secs(5);
 const STREAM: StreamId = StreamId(1);
 
-fn ms(ms: u64) -> Boot {
-    Boot(ms * 1_000_000)
+fn ms(ms: u64) -> BootInstant {
+    BootInstant(ms * 1_000_000)
 }
 
 fn life(counter: u64) -> Incarnation {
@@ -32,7 +32,7 @@ fn leader(term: u64) -> LeaderId {
 
 /// Returns the table of a leader elected at time zero. Its grace period ends at 5.05 s.
 fn table() -> LeaseTable {
-    LeaseTable::new(leader(1), Boot(0), Rules::ALL)
+    LeaseTable::new(leader(1), BootInstant(0), Rules::ALL)
 }
 
 fn beat(sequence: u64, counter: u64, epoch: u64) -> Heartbeat {
@@ -61,12 +61,12 @@ fn read(index: u64, ttl: Duration) -> Read {
 }
 
 /// Sends one heartbeat that arrives and is answered at `at`.
-fn ask(table: &mut LeaseTable, sequence: u64, at: Boot) -> Verdict {
+fn ask(table: &mut LeaseTable, sequence: u64, at: BootInstant) -> Verdict {
     table.arrived(beat(sequence, 1, 1), at);
     answer(table, TTL, at)
 }
 
-fn answer(table: &mut LeaseTable, ttl: Duration, at: Boot) -> Verdict {
+fn answer(table: &mut LeaseTable, ttl: Duration, at: BootInstant) -> Verdict {
     let round = table.start_round().expect("somebody waits");
     let answers = table.round_confirmed(round, read(1, ttl), primary(1, 1), at);
     answers.last().expect("everybody who waits is answered").verdict
@@ -86,29 +86,29 @@ fn the_leader_counts_from_receipt_and_one_percent_longer_than_the_node() {
     let round = table.start_round().expect("one waits");
     // The quorum takes a second, but the lease is counted from the heartbeat's arrival.
     table.round_confirmed(round, read(1, TTL), primary(1, 1), ms(11_000));
-    assert_eq!(table.left_of_shard(SHARD, TTL, ms(15_049)), Duration::from_millis(1));
-    assert_eq!(table.left_of_shard(SHARD, TTL, ms(15_050)), Duration::ZERO);
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(15_049)), Duration::from_millis(1));
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(15_050)), Duration::ZERO);
 }
 
 #[test]
-fn a_new_leader_waits_out_the_longest_lease_that_an_earlier_one_can_have_granted() {
+fn new_leader_waits_for_the_longest_possible_earlier_lease() {
     let table = LeaseTable::new(leader(2), ms(1000), Rules::ALL);
-    assert_eq!(table.left_of_shard(SHARD, TTL, ms(1000)), Duration::from_millis(5050));
-    assert_eq!(table.left_of_shard(SHARD, TTL, ms(6050)), Duration::ZERO);
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(1000)), Duration::from_millis(5050));
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(6050)), Duration::ZERO);
     // Rule `delay-shorter-lease`: the TTL was lowered, but leases of the old length may still be running.
     let longest = Duration::from_secs(20);
-    assert_eq!(table.left_of_shard(SHARD, longest, ms(6050)), Duration::from_millis(15_150));
+    assert_eq!(table.remaining_shard_lease(SHARD, longest, ms(6050)), Duration::from_millis(15_150));
 }
 
 #[test]
-fn a_ttl_that_is_lowered_or_raised_leaves_leases_that_were_granted_as_long_as_they_were() {
+fn changing_the_ttl_does_not_change_granted_leases() {
     let mut table = table();
     table.arrived(beat(1, 1, 1), ms(10_000));
     answer(&mut table, Duration::from_secs(20), ms(10_000));
     table.arrived(beat(2, 1, 1), ms(11_000));
     answer(&mut table, Duration::from_secs(3), ms(11_000));
-    assert_eq!(table.left_of_shard(SHARD, TTL, ms(30_199)), Duration::from_millis(1));
-    assert_eq!(table.left_of_shard(SHARD, TTL, ms(30_200)), Duration::ZERO);
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(30_199)), Duration::from_millis(1));
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(30_200)), Duration::ZERO);
     table.arrived(beat(3, 1, 1), ms(31_000));
     answer(&mut table, Duration::from_secs(40), ms(31_000));
     assert_eq!(table.granted_left(NODE, ShardEpoch(1), ms(31_000)), Duration::from_millis(40_400));
@@ -120,7 +120,7 @@ fn a_ttl_that_is_lowered_or_raised_leaves_leases_that_were_granted_as_long_as_th
 }
 
 #[test]
-fn a_living_primary_is_never_stopped_by_somebody_who_asks_whether_it_is_over() {
+fn primary_with_a_valid_lease_is_never_stopped() {
     let mut table = table();
     ask(&mut table, 1, ms(10_000));
     assert_eq!(table.stop(holder(1, 1), TTL, ms(12_000)), Err(Duration::from_millis(3050)));
@@ -159,7 +159,7 @@ fn a_state_that_is_older_than_the_outcome_grants_nothing() {
 }
 
 #[test]
-fn who_is_not_the_promoted_life_of_the_primary_in_this_epoch_is_told_why() {
+fn invalid_claims_are_refused_with_a_reason() {
     let asks = |counter, epoch, standing: NodeStatus| {
         let mut table = table();
         table.arrived(beat(1, counter, epoch), ms(10_000));
@@ -218,7 +218,7 @@ fn a_round_that_no_quorum_confirms_grants_nothing_and_extends_nothing() {
     table.arrived(beat(1, 1, 1), ms(10_000));
     let round = table.start_round().expect("one waits");
     assert_eq!(table.round_failed(round)[0].verdict, Verdict::Refused(Refusal::NoQuorum));
-    assert_eq!(table.left_of_shard(SHARD, TTL, ms(10_000)), Duration::ZERO);
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(10_000)), Duration::ZERO);
     assert!(table.round_confirmed(round, read(1, TTL), primary(1, 1), ms(10_001)).is_empty());
 }
 
@@ -248,19 +248,19 @@ fn a_closed_stream_is_not_waited_for() {
 }
 
 #[test]
-fn a_life_whose_end_is_proved_holds_no_lease_and_the_other_lives_keep_theirs() {
+fn proved_exit_ends_only_that_incarnations_lease() {
     let mut table = table();
     ask(&mut table, 1, ms(10_000));
-    assert!(!table.left_of_life(NODE, life(1), TTL, ms(10_000)).is_zero());
-    table.life_ended(OTHER, life(1));
-    table.life_ended(NODE, life(2));
-    assert!(!table.left_of_shard(SHARD, TTL, ms(10_000)).is_zero());
-    table.life_ended(NODE, life(1));
-    assert!(table.left_of_shard(SHARD, TTL, ms(10_000)).is_zero());
+    assert!(!table.remaining_lease(NODE, life(1), TTL, ms(10_000)).is_zero());
+    table.incarnation_exited(OTHER, life(1));
+    table.incarnation_exited(NODE, life(2));
+    assert!(!table.remaining_shard_lease(SHARD, TTL, ms(10_000)).is_zero());
+    table.incarnation_exited(NODE, life(1));
+    assert!(table.remaining_shard_lease(SHARD, TTL, ms(10_000)).is_zero());
 }
 
 #[test]
-fn a_confirmed_version_belongs_to_the_life_that_confirmed_it_and_only_grows() {
+fn confirmed_version_is_per_incarnation_and_only_grows() {
     let mut table = table();
     let confirm = |table: &mut LeaseTable, sequence, counter, index| {
         table.arrived(Heartbeat { confirmed: version(index), ..beat(sequence, counter, 1) }, ms(10_000));
@@ -277,7 +277,7 @@ fn a_confirmed_version_belongs_to_the_life_that_confirmed_it_and_only_grows() {
 }
 
 #[test]
-fn leases_and_stops_that_are_history_are_forgotten() {
+fn expired_leases_and_obsolete_stops_are_removed() {
     let mut table = table();
     ask(&mut table, 1, ms(10_000));
     assert_eq!(table.stop(holder(1, 1), TTL, ms(20_000)), Ok(()));
@@ -293,27 +293,27 @@ fn leases_and_stops_that_are_history_are_forgotten() {
 /// fails. The new incarnation is about to register because the replica holds no lease, but the replica is
 /// promoted first.
 #[test]
-fn a_life_that_is_about_to_be_replaced_gets_no_lease_in_a_role_that_it_takes_meanwhile() {
+fn incarnation_being_replaced_gets_no_lease_in_a_new_role() {
     let mut table = table();
     assert_eq!(
-        table.stop_life(NODE, life(1), TTL, ms(1000)),
+        table.stop_incarnation(NODE, life(1), TTL, ms(1000)),
         Err(Duration::from_millis(4050)),
         "new-leader-waits"
     );
-    assert_eq!(table.stop_life(NODE, life(1), TTL, ms(6000)), Ok(()));
+    assert_eq!(table.stop_incarnation(NODE, life(1), TTL, ms(6000)), Ok(()));
     assert_eq!(ask(&mut table, 1, ms(6010)), Verdict::Refused(Refusal::Stopped), "it is promoted now");
     // The registration was rejected, so the incarnation gets grants again.
-    table.life_stays(NODE, life(1), version(1));
+    table.resume_incarnation(NODE, life(1), version(1));
     assert!(matches!(ask(&mut table, 2, ms(6020)), Verdict::Granted(_)));
-    assert_eq!(table.stop_life(NODE, life(1), TTL, ms(6030)), Err(Duration::from_millis(5040)));
+    assert_eq!(table.stop_incarnation(NODE, life(1), TTL, ms(6030)), Err(Duration::from_millis(5040)));
 }
 
 #[test]
-fn a_life_stays_stopped_until_the_last_proposal_against_it_is_settled() {
+fn incarnation_stays_stopped_until_all_its_proposals_are_settled() {
     let mut table = table();
-    (0..2).for_each(|_| assert_eq!(table.stop_life(NODE, life(1), TTL, ms(6000)), Ok(())));
-    table.life_stays(NODE, life(1), version(1));
+    (0..2).for_each(|_| assert_eq!(table.stop_incarnation(NODE, life(1), TTL, ms(6000)), Ok(())));
+    table.resume_incarnation(NODE, life(1), version(1));
     assert_eq!(ask(&mut table, 1, ms(6010)), Verdict::Refused(Refusal::Stopped));
-    table.life_stays(NODE, life(1), version(1));
+    table.resume_incarnation(NODE, life(1), version(1));
     assert!(matches!(ask(&mut table, 2, ms(6020)), Verdict::Granted(_)));
 }

@@ -23,7 +23,7 @@ use crate::controller::Controller;
 use crate::members;
 use crate::raft::MetaRaft;
 use crate::state::{Body, Command, NODES_MAX, Outcome};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId, RequestId};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
@@ -33,12 +33,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A data node that has been unreachable for this long is no longer waited for, unless it may hold data.
-pub const GONE: Duration = Duration::from_secs(600);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub const ABANDONED_AFTER: Duration = Duration::from_secs(600);
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer gap between two passes means that the process or its machine was paused.
-const GAP: Duration = Duration::from_secs(5);
+const PASS_GAP_MAX: Duration = Duration::from_secs(5);
 /// The number of rows in the node table that are kept free for new nodes.
-const ROOM: usize = 64;
+const SPARE_NODE_ROWS: usize = 64;
 
 /// The data nodes of the cluster, as the leader knows them.
 #[derive(Debug, Clone, Copy)]
@@ -65,9 +65,9 @@ impl Census<'_> {
     }
 
     fn nodes_behind(&self, level: Level) -> Vec<String> {
-        let behind = |(row, stands): (&NodeRow, Stands)| match stands {
-            Stands::Behind(why) => Some(format!("node {}:{} ({why})", row.addresses.ip, row.addresses.port)),
-            Stands::Reads | Stands::Gone => None,
+        let behind = |(row, stands): (&NodeRow, LevelSupport)| match stands {
+            LevelSupport::Behind(why) => Some(format!("node {}:{} ({why})", row.addresses.ip, row.addresses.port)),
+            LevelSupport::Supported | LevelSupport::Gone => None,
         };
         self.standings(level).into_iter().filter_map(behind).collect()
     }
@@ -75,7 +75,7 @@ impl Census<'_> {
     /// Describes the abandoned nodes that raising the level to `level` does not wait for.
     fn left_behind(&self, level: Level) -> String {
         let standings = self.standings(level).into_iter();
-        let gone = standings.filter(|(_, stands)| matches!(stands, Stands::Gone));
+        let gone = standings.filter(|(_, stands)| matches!(stands, LevelSupport::Gone));
         let gone: Vec<_> =
             gone.map(|(row, _)| format!("{}:{}", row.addresses.ip, row.addresses.port)).collect();
         match gone.is_empty() {
@@ -84,8 +84,8 @@ impl Census<'_> {
         }
     }
 
-    fn standings(&self, level: Level) -> Vec<(&NodeRow, Stands)> {
-        let heard = self.heard();
+    fn standings(&self, level: Level) -> Vec<(&NodeRow, LevelSupport)> {
+        let heard = self.last_heartbeats();
         let stands = |row: &NodeRow| {
             let (reads, silence) = match heard.get(&row.id) {
                 // The level of an earlier incarnation does not apply to the current one.
@@ -96,14 +96,14 @@ impl Census<'_> {
             };
             let has_copy = row.whole && !row.dead && row.shard.is_some();
             match reads {
-                Some(reads) if reads >= level => Stands::Reads,
-                _ if silence >= GONE && !has_copy => Stands::Gone,
-                _ if silence >= GONE => Stands::Behind(
+                Some(reads) if reads >= level => LevelSupport::Supported,
+                _ if silence >= ABANDONED_AFTER && !has_copy => LevelSupport::Gone,
+                _ if silence >= ABANDONED_AFTER => LevelSupport::Behind(
                     "unreachable, and may hold the only copy of its shard: `capstan lost` gives it up"
                         .to_owned(),
                 ),
-                Some(reads) => Stands::Behind(format!("supports level {reads}")),
-                None => Stands::Behind("no heartbeat yet".to_owned()),
+                Some(reads) => LevelSupport::Behind(format!("supports level {reads}")),
+                None => LevelSupport::Behind("no heartbeat yet".to_owned()),
             }
         };
         self.topology.nodes.values().map(|row| (row, stands(row))).collect()
@@ -112,11 +112,11 @@ impl Census<'_> {
     /// Returns as many nodes to evict as are needed to free the spare rows: exited nodes first, and then the
     /// longest unreachable.
     fn evictable(&self) -> Vec<(NodeId, Incarnation, String)> {
-        let over = (self.topology.nodes.len() + ROOM).saturating_sub(NODES_MAX);
-        let heard = self.heard();
+        let over = (self.topology.nodes.len() + SPARE_NODE_ROWS).saturating_sub(NODES_MAX);
+        let heard = self.last_heartbeats();
         let silent = |row: &&NodeRow| heard.get(&row.id).map_or(self.listening, |(.., ago)| *ago);
         let idle = self.topology.nodes.values().filter(|row| row.shard.is_none());
-        let mut gone: Vec<&NodeRow> = idle.filter(|row| row.dead || silent(row) >= GONE).collect();
+        let mut gone: Vec<&NodeRow> = idle.filter(|row| row.dead || silent(row) >= ABANDONED_AFTER).collect();
         gone.sort_by_key(|row| (!row.dead, std::cmp::Reverse(silent(row))));
         let why = |row: &NodeRow| match row.dead {
             true => "its process has exited".to_owned(),
@@ -125,7 +125,7 @@ impl Census<'_> {
         gone.into_iter().take(over).map(|row| (row.id, row.incarnation, why(row))).collect()
     }
 
-    fn heard(&self) -> BTreeMap<NodeId, (Incarnation, Level, Duration)> {
+    fn last_heartbeats(&self) -> BTreeMap<NodeId, (Incarnation, Level, Duration)> {
         let read = |report: &v1::NodeReport| {
             let last = report.last.as_ref()?;
             let life = Incarnation::try_from(last.incarnation.clone()?).ok()?;
@@ -137,8 +137,8 @@ impl Census<'_> {
 }
 
 /// Whether a node supports a feature level.
-enum Stands {
-    Reads,
+enum LevelSupport {
+    Supported,
     /// The node has been unreachable for [`ABANDONED_AFTER`] and has no copy of a shard.
     Gone,
     /// The node holds the level back, for the given reason.
@@ -148,20 +148,20 @@ enum Stands {
 /// Measures how long this server has been receiving heartbeats without interruption: as the leader under one
 /// id, and without being paused.
 #[derive(Debug, Clone, Copy)]
-struct Ear {
-    office: Option<LeaderId>,
-    since: Boot,
-    looked: Boot,
+struct ListeningTimer {
+    leader: Option<LeaderId>,
+    since: BootInstant,
+    last_pass: BootInstant,
 }
 
-impl Ear {
+impl ListeningTimer {
     /// Returns the uninterrupted time so far. Call this in every pass *after* reading the nodes' reports, so
     /// that a pause before that read counts as a gap in which heartbeats may have been missed.
-    fn listening(&mut self, office: Option<LeaderId>, now: Boot) -> Duration {
-        if self.office != office || now.since(self.looked) > GAP {
+    fn listening(&mut self, leader: Option<LeaderId>, now: BootInstant) -> Duration {
+        if self.leader != leader || now.since(self.last_pass) > PASS_GAP_MAX {
             self.since = now;
         }
-        (self.office, self.looked) = (office, now);
+        (self.leader, self.last_pass) = (leader, now);
         now.since(self.since)
     }
 }
@@ -169,22 +169,22 @@ impl Ear {
 /// Runs the maintenance loop for as long as the server runs. It proposes nothing unless the server is the
 /// leader.
 pub(crate) async fn run(raft: MetaRaft, leases: Arc<Controller>) {
-    let mut said = Vec::new();
+    let mut last_logged = Vec::new();
     let clock = raft.env().clock.clone();
-    let mut ear = Ear { office: None, since: clock.boot(), looked: clock.boot() };
-    let mut pause = LOOK_EVERY;
+    let mut timer = ListeningTimer { leader: None, since: clock.boot(), last_pass: clock.boot() };
+    let mut pause = PASS_INTERVAL;
     loop {
-        tokio::time::sleep(std::mem::replace(&mut pause, LOOK_EVERY)).await;
-        leases.look_at_ttl(&raft.state());
+        tokio::time::sleep(std::mem::replace(&mut pause, PASS_INTERVAL)).await;
+        leases.observe_ttl(&raft.state());
         let mine = raft.leads();
-        let _kept = raft.keep_level().await;
+        let _kept = raft.lock_level().await;
         let reports = mine.and_then(|mine| leases.reports_under(mine));
-        let listening = ear.listening(mine, clock.boot());
+        let listening = timer.listening(mine, clock.boot());
         let state = raft.state();
         let (Some(mine), Some(reports), Some(_)) = (mine, reports, state.group()) else { continue };
         let census = Census { topology: state.topology(), reports: &reports, listening };
         let body = match census.topology.level < Level::NEWEST {
-            true => raise(&raft, census, &mut said).await,
+            true => raise(&raft, census, &mut last_logged).await,
             false => batch(&raft, mine, [settings::initial(&state, &reports), evictions(census)].concat()),
         };
         drop(state);
@@ -206,7 +206,7 @@ pub(crate) async fn run(raft: MetaRaft, leases: Arc<Controller>) {
 
 /// Returns a command that raises the feature level to the highest one that all processes support, if that is
 /// above the current level.
-async fn raise(raft: &MetaRaft, census: Census<'_>, said: &mut Vec<String>) -> Option<Body> {
+async fn raise(raft: &MetaRaft, census: Census<'_>, last_logged: &mut Vec<String>) -> Option<Body> {
     let present = census.topology.level;
     // Query the meta servers only when no data node holds the level back.
     let waits = census.nodes_behind(Level(present.0 + 1));
@@ -215,9 +215,9 @@ async fn raise(raft: &MetaRaft, census: Census<'_>, said: &mut Vec<String>) -> O
     let next = next.into_iter().find(|next| waits.is_empty() && census.behind(*next, &members).is_empty());
     let Some(level) = next else {
         let behind = if waits.is_empty() { census.behind(Level::NEWEST, &members) } else { waits };
-        if *said != behind {
+        if *last_logged != behind {
             tracing::info!(waiting_for = behind.join(", "), "the feature level stays at {present}");
-            *said = behind;
+            *last_logged = behind;
         }
         return None;
     };
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_waits_for_every_server_and_every_life_of_a_node_but_not_for_nodes_that_are_gone() {
+    fn level_waits_for_all_servers_and_nodes_except_abandoned_ones() {
         let mut topology = Topology::default();
         (1..=4).for_each(|number| topology.set(row(number, None, number == 4)));
         let (now, second) = (Duration::ZERO, Level::SECOND);
@@ -323,17 +323,17 @@ mod tests {
             ]
         );
         // Nodes that have been unreachable for long, whether or not they ever sent a heartbeat.
-        let reports = [report(1, life(2), 2, now), report(2, life(2), 0, GONE), report(3, life(2), 2, now)];
-        assert_eq!(behind(&reports, GONE, &[]), [""; 0]);
+        let reports = [report(1, life(2), 2, now), report(2, life(2), 0, ABANDONED_AFTER), report(3, life(2), 2, now)];
+        assert_eq!(behind(&reports, ABANDONED_AFTER, &[]), [""; 0]);
         let server = |id, level, reachable| v1::Member { id, level, reachable, ..v1::Member::default() };
-        let waits = behind(&reports, GONE, &[server(1, 2, true), server(2, 0, true), server(3, 0, false)]);
+        let waits = behind(&reports, ABANDONED_AFTER, &[server(1, 2, true), server(2, 0, true), server(3, 0, false)]);
         assert_eq!(waits, ["meta server 2 at  (supports level 1)", "meta server 3 at  (unreachable)"]);
     }
 
     /// If the node were rejected for its level, it could not pass on its copy, and its replacement would
     /// start empty.
     #[test]
-    fn the_level_waits_for_a_silent_node_that_may_hold_the_only_copy_until_it_is_declared_lost() {
+    fn level_waits_for_an_unreachable_holder_until_it_is_declared_lost() {
         let mut topology = Topology::default();
         let member = |number, whole, dead| {
             let Row::Node(node) = row(number, Some(ShardId([1; 20])), dead) else { unreachable!() };
@@ -341,15 +341,15 @@ mod tests {
         };
         topology.set(member(1, true, false));
         topology.set(member(2, false, false));
-        let reports = [report(1, life(2), 1, GONE), report(2, life(2), 1, GONE)];
-        let census = Census { topology: &topology, reports: &reports, listening: GONE };
+        let reports = [report(1, life(2), 1, ABANDONED_AFTER), report(2, life(2), 1, ABANDONED_AFTER)];
+        let census = Census { topology: &topology, reports: &reports, listening: ABANDONED_AFTER };
         let waits = census.behind(Level::NEWEST, &[]);
         assert!(
             waits.len() == 1 && waits[0].contains("::1:1 (unreachable") && waits[0].contains("lost"),
             "{waits:?}"
         );
         topology.set(member(1, true, true));
-        let census = Census { topology: &topology, reports: &reports, listening: GONE };
+        let census = Census { topology: &topology, reports: &reports, listening: ABANDONED_AFTER };
         assert_eq!(census.behind(Level::NEWEST, &[]), [""; 0]);
         let left = census.left_behind(Level::NEWEST);
         assert!(left.contains("::1:1, ::1:2"), "the history names them: {left}");
@@ -357,22 +357,22 @@ mod tests {
 
     /// Returns the timer of a leader that has run one pass per second for longer than [`ABANDONED_AFTER`],
     /// and the current time.
-    fn long_in_office(mine: LeaderId) -> (Ear, Boot) {
-        let mut ear = Ear { office: None, since: Boot(0), looked: Boot(0) };
-        let (mut now, mut listening) = (Boot(0), Duration::ZERO);
-        while listening <= GONE {
-            now = now.after(LOOK_EVERY);
+    fn long_running_leader(mine: LeaderId) -> (ListeningTimer, BootInstant) {
+        let mut ear = ListeningTimer { leader: None, since: BootInstant(0), last_pass: BootInstant(0) };
+        let (mut now, mut listening) = (BootInstant(0), Duration::ZERO);
+        while listening <= ABANDONED_AFTER {
+            now = now.after(PASS_INTERVAL);
             listening = ear.listening(Some(mine), now);
         }
         (ear, now)
     }
 
     #[test]
-    fn a_leader_that_was_paused_takes_nobody_for_gone_whom_it_could_not_hear() {
+    fn paused_leader_treats_no_node_as_abandoned() {
         let mine = LeaderId { term: 3, node: MetaId(1) };
-        let (mut ear, paused) = long_in_office(mine);
-        let pause = 6 * GONE;
-        let listening = ear.listening(Some(mine), paused.after(pause));
+        let (mut timer, paused) = long_running_leader(mine);
+        let pause = 6 * ABANDONED_AFTER;
+        let listening = timer.listening(Some(mine), paused.after(pause));
         let mut topology = Topology::default();
         (0..NODES_MAX).for_each(|number| topology.set(row(number, None, false)));
         // All nodes sent a heartbeat just before the pause, except those that never sent one to this leader.
@@ -383,28 +383,28 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_in_another_office_has_heard_nobody_yet() {
+    fn new_leader_id_resets_the_listening_time() {
         let mine = LeaderId { term: 3, node: MetaId(1) };
-        let (mut ear, now) = long_in_office(mine);
+        let (mut timer, now) = long_running_leader(mine);
         let next = LeaderId { term: 5, ..mine };
-        assert!(ear.listening(Some(mine), now.after(LOOK_EVERY)) > GONE);
-        assert_eq!(ear.listening(Some(next), now.after(2 * LOOK_EVERY)), Duration::ZERO);
+        assert!(timer.listening(Some(mine), now.after(PASS_INTERVAL)) > ABANDONED_AFTER);
+        assert_eq!(timer.listening(Some(next), now.after(2 * PASS_INTERVAL)), Duration::ZERO);
     }
 
     #[test]
-    fn a_nearly_full_table_forgets_ended_and_silent_nodes_without_a_shard_and_nobody_else() {
+    fn nearly_full_table_evicts_only_dead_or_abandoned_spare_nodes() {
         let mut topology = Topology::default();
         let alive: Vec<_> = (0..NODES_MAX - 1).map(|n| report(n, life(2), 2, Duration::ZERO)).collect();
         (0..NODES_MAX - 1)
             .for_each(|n| topology.set(row(n, Some(ShardId([1; 20])).filter(|_| n < 9), n < 12)));
-        let census = Census { topology: &topology, reports: &alive, listening: GONE };
+        let census = Census { topology: &topology, reports: &alive, listening: ABANDONED_AFTER };
         let evicted =
             |census: Census<'_>| census.evictable().into_iter().map(|(node, ..)| node).collect::<Vec<_>>();
         assert_eq!(evicted(census), [id(9), id(10), id(11)]);
         let silent = Census { reports: &alive[..50], ..census };
-        assert_eq!(evicted(silent).len(), ROOM - 1);
+        assert_eq!(evicted(silent).len(), SPARE_NODE_ROWS - 1);
         topology.set(Row::NodeGone(id(0)));
         (100..200).for_each(|n| topology.set(Row::NodeGone(id(n))));
-        assert!(evicted(Census { topology: &topology, reports: &alive[..50], listening: GONE }).is_empty());
+        assert!(evicted(Census { topology: &topology, reports: &alive[..50], listening: ABANDONED_AFTER }).is_empty());
     }
 }

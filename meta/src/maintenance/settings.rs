@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A new cluster reaches its feature level within this time.
-const LEVEL_WITHIN: Duration = Duration::from_secs(4);
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(4);
 const LEVEL_POLL: Duration = Duration::from_millis(50);
 
 /// Returns one command for each reported setting that has never been set.
@@ -65,6 +65,6 @@ pub(crate) async fn await_level(raft: &MetaRaft, needs: Level) -> Result<(), Rej
             tokio::time::sleep(LEVEL_POLL).await;
         }
     };
-    let reached = tokio::time::timeout(LEVEL_WITHIN, reached).await;
+    let reached = tokio::time::timeout(LEVEL_TIMEOUT, reached).await;
     reached.map_err(|_| Rejection::LevelTooLow { needs, level: raft.level() })
 }

@@ -20,12 +20,12 @@ use std::time::Duration;
 use tonic::Status;
 
 /// How long a new server may take to copy the state.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
-const CATCH_UP_LOOK_EVERY: Duration = Duration::from_millis(20);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A new server becomes a voter once it lags by at most this many log entries.
-const LEVEL: u64 = 100;
+const CATCH_UP_LAG_MAX: u64 = 100;
 /// The timeout for one step of a change, including its commit by both the old and the new members.
-const STEP_LIMIT: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A requested change of the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,10 +64,10 @@ fn refuse(why: impl Into<String>) -> Status {
 pub(crate) async fn change(raft: &MetaRaft, change: &Change) -> Result<(), Status> {
     match change {
         Change::Add { id, address } => {
-            let id = take_in(raft, *id, address).await?;
+            let id = add_caught_up_learner(raft, *id, address).await?;
             let mut wanted = raft.voters().wanted;
             wanted.insert(id);
-            elect_by(raft, wanted).await?;
+            set_voters(raft, wanted).await?;
         }
         Change::Remove { id } => remove(raft, *id).await?,
         Change::Replace { old, id, address } => replace(raft, *old, *id, address).await?,
@@ -80,7 +80,7 @@ pub(crate) async fn change(raft: &MetaRaft, change: &Change) -> Result<(), Statu
 }
 
 /// Makes `wanted` the set of voters, completing any interrupted change.
-async fn elect_by(raft: &MetaRaft, wanted: BTreeSet<u64>) -> Result<(), Status> {
+async fn set_voters(raft: &MetaRaft, wanted: BTreeSet<u64>) -> Result<(), Status> {
     let now = raft.voters();
     if now.wanted == wanted && !now.joint {
         return Ok(());
@@ -93,12 +93,12 @@ async fn elect_by(raft: &MetaRaft, wanted: BTreeSet<u64>) -> Result<(), Status> 
 
 /// Completes a change of the voters whose leader was lost between its two steps.
 pub(crate) async fn finish(raft: &MetaRaft) -> Result<(), Status> {
-    elect_by(raft, raft.voters().wanted).await
+    set_voters(raft, raft.voters().wanted).await
 }
 
 /// Adds the server at `address` as a learner, waits until it has nearly caught up, and returns its id.
-async fn take_in(raft: &MetaRaft, wanted: Option<u64>, address: &str) -> Result<u64, Status> {
-    let status = who_is_at(raft, address).await?;
+async fn add_caught_up_learner(raft: &MetaRaft, wanted: Option<u64>, address: &str) -> Result<u64, Status> {
+    let status = status_at(raft, address).await?;
     let store: [u8; 16] = status.store[..]
         .try_into()
         .map_err(|_| Status::internal("its status does not identify a directory"))?;
@@ -117,12 +117,12 @@ async fn take_in(raft: &MetaRaft, wanted: Option<u64>, address: &str) -> Result<
             status.seat
         )));
     }
-    let id = give_seat(raft, wanted, (node, status)).await?;
+    let id = invite_learner(raft, wanted, (node, status)).await?;
     catch_up(raft, id).await?;
     Ok(id)
 }
 
-async fn who_is_at(raft: &MetaRaft, address: &str) -> Result<v1::ServerStatus, Status> {
+async fn status_at(raft: &MetaRaft, address: &str) -> Result<v1::ServerStatus, Status> {
     raft.links().status(address).await.map_err(|status| {
         let why = redirect::reason(&status);
         refuse(format!("no meta server answers at {address} ({why}): start it there with --join first"))
@@ -131,7 +131,7 @@ async fn who_is_at(raft: &MetaRaft, address: &str) -> Result<v1::ServerStatus, S
 
 /// Assigns an id to a new server and adds it as a learner, provided that it supports the group's feature
 /// level.
-async fn give_seat(
+async fn invite_learner(
     raft: &MetaRaft,
     wanted: Option<u64>,
     (node, status): (MetaNode, v1::ServerStatus),
@@ -141,11 +141,11 @@ async fn give_seat(
         let why = raft.level().refuses(Level::announced(status.level));
         why.map_or(Ok(()), |why| Err(refuse(format!("the server at {address} cannot join: {why}"))))
     };
-    let _kept = raft.keep_level().await;
+    let _kept = raft.lock_level().await;
     may_join()?;
     let id = free_number(raft, wanted, status.seat)?;
-    let seat = v1::Invitation { store: status.store.clone(), id };
-    raft.links().invite(&address, seat).await.map_err(|status| {
+    let invitation = v1::Invitation { store: status.store.clone(), id };
+    raft.links().invite(&address, invitation).await.map_err(|status| {
         refuse(format!("the server at {address} did not join the group: {}", redirect::reason(&status)))
     })?;
     // Adding a learner does not change the quorum.
@@ -161,7 +161,7 @@ async fn give_seat(
 /// Returns an id that no member has ever had. `offered`, the id from an earlier invitation to this server, is
 /// reused if no other server has taken it.
 fn free_number(raft: &MetaRaft, wanted: Option<u64>, offered: u64) -> Result<u64, Status> {
-    let ever = raft.machine().ever();
+    let ever = raft.machine().used_ids();
     if let Some(wanted) = wanted {
         return match ever.contains(&wanted) {
             false => Ok(wanted),
@@ -180,22 +180,22 @@ async fn catch_up(raft: &MetaRaft, id: u64) -> Result<(), Status> {
             let Some(replication) = &metrics.replication else {
                 return Err(Status::unavailable("this server lost its leadership: try again"));
             };
-            if replication.get(&id).copied().flatten().is_some_and(|log| log.index + LEVEL >= last) {
+            if replication.get(&id).copied().flatten().is_some_and(|log| log.index + CATCH_UP_LAG_MAX >= last) {
                 return Ok(());
             }
-            tokio::time::sleep(CATCH_UP_LOOK_EVERY).await;
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
     };
     let slow = format!(
         "meta server {id} has not copied the state within {} s; it stays a learner: try again",
-        CATCH_UP_LIMIT.as_secs()
+        CATCH_UP_TIMEOUT.as_secs()
     );
-    tokio::time::timeout(CATCH_UP_LIMIT, level).await.unwrap_or(Err(Status::unavailable(slow)))
+    tokio::time::timeout(CATCH_UP_TIMEOUT, level).await.unwrap_or(Err(Status::unavailable(slow)))
 }
 
 async fn remove(raft: &MetaRaft, id: u64) -> Result<(), Status> {
     let Some(member) = raft.members().into_iter().find(|row| row.id.0 == id) else {
-        return match raft.machine().ever().contains(&id) {
+        return match raft.machine().used_ids().contains(&id) {
             true => Ok(()),
             false => Err(refuse(format!("there is no meta server {id}: see `capstan meta members`"))),
         };
@@ -208,19 +208,19 @@ async fn remove(raft: &MetaRaft, id: u64) -> Result<(), Status> {
     if rest.is_empty() {
         return Err(refuse("the last meta server cannot be removed"));
     }
-    elect_by(raft, rest).await
+    set_voters(raft, rest).await
 }
 
 async fn replace(raft: &MetaRaft, old: u64, id: Option<u64>, address: &str) -> Result<(), Status> {
     let is_member = raft.members().iter().any(|row| row.id.0 == old);
-    if !is_member && !raft.machine().ever().contains(&old) {
+    if !is_member && !raft.machine().used_ids().contains(&old) {
         return Err(refuse(format!("there is no meta server {old}: see `capstan meta members`")));
     }
-    let fresh = take_in(raft, id, address).await?;
+    let fresh = add_caught_up_learner(raft, id, address).await?;
     let mut wanted = raft.voters().wanted;
     wanted.remove(&old);
     wanted.insert(fresh);
-    elect_by(raft, wanted).await?;
+    set_voters(raft, wanted).await?;
     // If the old server was only a learner, it is still a member.
     if raft.members().iter().any(|row| row.id.0 == old) {
         step(raft, ChangeMembers::RemoveNodes(BTreeSet::from([old])), false).await?;
@@ -271,7 +271,7 @@ async fn relocate(raft: &MetaRaft, id: u64, address: &str) -> Result<(), Status>
             "{address} is a loopback address: give an address of meta server {id} that the others can reach"
         )));
     }
-    if who_is_at(raft, address).await?.store[..] != member.node.store.0[..] {
+    if status_at(raft, address).await?.store[..] != member.node.store.0[..] {
         return Err(refuse(format!(
             "the server at {address} does not have the directory of meta server {id}: start it on that directory, or add it with `capstan meta members replace`"
         )));
@@ -291,7 +291,7 @@ async fn hand_over(raft: &MetaRaft, to: Option<u64>) -> Result<(), Status> {
                 "meta server {to} does not vote yet: wait until it has copied the state"
             )));
         }
-        who_is_at(raft, &member.node.address).await?;
+        status_at(raft, &member.node.address).await?;
     }
     if !raft.members().iter().any(|row| row.voter && row.id != raft.me()) {
         return Err(refuse("no other meta server can become the leader"));
@@ -321,7 +321,7 @@ async fn step(raft: &MetaRaft, change: ChangeMembers<u64, MetaNode>, retain: boo
     let changing = raft.raft().change_membership(change, retain);
     let unknown =
         |why: &str| Status::unknown(format!("outcome unknown: {why}; run it again to finish the change"));
-    match tokio::time::timeout(STEP_LIMIT, changing).await {
+    match tokio::time::timeout(STEP_TIMEOUT, changing).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
             Err(unknown("this server lost its leadership in the meantime"))

@@ -21,9 +21,9 @@ use std::time::Duration;
 use tonic::Status;
 
 /// The pause between two searches.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a server may take to answer the request to record an address.
-const ASK_LIMIT: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The flags of this server that the search needs.
 pub(crate) struct Config {
@@ -38,11 +38,11 @@ pub(crate) struct Config {
 /// Runs until every member answers at its recorded address. Does nothing if `--peers` agrees with the record.
 pub(crate) async fn run(raft: MetaRaft, config: Config) {
     while raft.members().is_empty() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(SEARCH_INTERVAL).await;
     }
     let Some(address) = config.announce.as_deref().filter(|_| disagrees(&raft, &config)) else { return };
     let mut found: BTreeMap<u64, String> = BTreeMap::new();
-    let mut said = String::new();
+    let mut last_logged = String::new();
     loop {
         let answers = ask_all(&raft, raft.members()).await;
         let present: Vec<v1::ServerStatus> =
@@ -50,7 +50,7 @@ pub(crate) async fn run(raft: MetaRaft, config: Config) {
         let missing: Vec<MemberRow> =
             answers.into_iter().filter(|(_, status)| status.is_none()).map(|(row, _)| row).collect();
         if missing.is_empty() {
-            return raft.links().set_detours(BTreeMap::new());
+            return raft.links().set_address_overrides(BTreeMap::new());
         }
         let mut listed = Vec::new();
         for peer in &config.peers {
@@ -63,20 +63,20 @@ pub(crate) async fn run(raft: MetaRaft, config: Config) {
                 "the meta servers at {original} and {copy} run on copies of one directory, so no new address is recorded. Stop \
                  the copy: it can corrupt the meta group"
             );
-            return raft.links().set_detours(BTreeMap::new());
+            return raft.links().set_address_overrides(BTreeMap::new());
         }
         note_found(&listed, &missing, &mut found);
         let detour =
             |row: &MemberRow| Some(((row.id.0, row.node.address.clone()), found.get(&row.id.0)?.clone()));
-        raft.links().set_detours(missing.iter().filter_map(detour).collect());
+        raft.links().set_address_overrides(missing.iter().filter_map(detour).collect());
         if missing.iter().any(|row| row.id == raft.me() && row.node.address != address)
             && let Err(why) = record(&raft, &config, address).await
-            && why != said
+            && why != last_logged
         {
             tracing::info!("the meta group has not recorded this server's new address {address} yet: {why}");
-            said = why;
+            last_logged = why;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(SEARCH_INTERVAL).await;
     }
 }
 
@@ -135,7 +135,7 @@ async fn ask(raft: &MetaRaft, config: &Config, server: &str, address: &str) -> R
     };
     let channel = transport::channel(raft.env(), &config.secret, server);
     let mut client = AdminClient::new(channel.map_err(|why| Status::invalid_argument(why.to_string()))?);
-    let answer = tokio::time::timeout(ASK_LIMIT, client.change_members(request)).await;
+    let answer = tokio::time::timeout(REQUEST_TIMEOUT, client.change_members(request)).await;
     answer.map_err(|_| Status::deadline_exceeded("no answer in time"))?.map(drop)
 }
 

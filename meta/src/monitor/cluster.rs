@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A node counts as down if its last heartbeat is older than this, as in `capstan check`.
-const SILENT_MS: u64 = 3000;
+const HEARTBEAT_AGE_MAX_MS: u64 = 3000;
 
 /// Adds the metrics about past failovers and migrations, which every server reports.
 pub(super) fn history(page: &mut Page, state: &State) {
@@ -83,7 +83,7 @@ struct Cluster<'a> {
 impl Cluster<'_> {
     /// Returns the node's last heartbeat, or `None` if the node is down.
     fn heartbeat(&self, node: &NodeRow) -> Option<&v1::HeartbeatRequest> {
-        let report = self.reports.get(&node.id).filter(|it| !node.dead && it.heartbeat_age_ms < SILENT_MS);
+        let report = self.reports.get(&node.id).filter(|it| !node.dead && it.heartbeat_age_ms < HEARTBEAT_AGE_MAX_MS);
         report?.last.as_ref()
     }
 

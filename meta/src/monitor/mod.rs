@@ -3,7 +3,7 @@
 
 mod cluster;
 
-use crate::host::{Host, SOFTWARE, Seated};
+use crate::host::{Host, SOFTWARE, GroupMember};
 use crate::raft::MetaRaft;
 use capstan_io::metrics::{Page, Reason, Source};
 use std::sync::{Arc, OnceLock, Weak};
@@ -26,7 +26,7 @@ impl Monitor {
 impl Source for Monitor {
     fn collect(&self, page: &mut Page) {
         let host = self.0.get().and_then(Weak::upgrade);
-        let seated = host.as_ref().and_then(|host| host.seated().ok());
+        let seated = host.as_ref().and_then(|host| host.member().ok());
         let id = seated.map(|seated| seated.raft.me().0.to_string()).unwrap_or_default();
         let help = "Always 1. The id label is empty until the server is a member of a group";
         page.gauges("capstan_meta_info", help, ["id", "version"], [([id, SOFTWARE.to_owned()], true)]);
@@ -38,7 +38,7 @@ impl Source for Monitor {
             leader.is_some(),
         );
         page.gauge("capstan_raft_is_leader", "1 if this server is the leader and has a quorum", leads.is_some());
-        let (Some(host), Some(Seated { raft, controller })) = (&host, seated) else { return };
+        let (Some(host), Some(GroupMember { raft, controller })) = (&host, seated) else { return };
         raft_log(page, raft);
         page.gauge("capstan_raft_log_bytes", "Size of the retained Raft log", host.log.bytes());
         let state = raft.state();
@@ -56,7 +56,7 @@ impl Source for Monitor {
         let Some(host) = host.upgrade().filter(|host| !*host.stopping().borrow()) else {
             return vec![Reason::new("stopping", "the server is shutting down")];
         };
-        let Ok(Seated { raft, .. }) = host.seated() else {
+        let Ok(GroupMember { raft, .. }) = host.member() else {
             let text = "the server waits for the other founders, or for `capstan meta members add`";
             return vec![Reason::new("no-group", text)];
         };
@@ -68,7 +68,7 @@ impl Source for Monitor {
         } else if raft.state().group().is_none() {
             reasons.push(Reason::new("no-group", "the server has not received the cluster state yet"));
         }
-        let stall = Duration::from_millis(raft.disk_hangs_ms());
+        let stall = Duration::from_millis(raft.disk_stall_ms());
         if stall >= DISK_STALL {
             let text = format!("the disk has been stalled for {} s", stall.as_secs());
             reasons.push(Reason::new("disk-stalled", text));
@@ -88,7 +88,7 @@ fn raft_log(page: &mut Page, raft: &MetaRaft) {
     page.gauge("capstan_raft_applied_index", "Index of the last applied entry", applied);
     let snapshot = metrics.snapshot.map_or(0, |id| id.index);
     page.gauge("capstan_raft_snapshot_index", "Index of the last entry in the snapshot", snapshot);
-    let stall = Duration::from_millis(raft.disk_hangs_ms());
+    let stall = Duration::from_millis(raft.disk_stall_ms());
     page.gauge("capstan_raft_disk_stall_seconds", "How long a pending write has been waiting for the disk", stall);
 }
 

@@ -10,18 +10,18 @@
 //! a last resort. A drained node is chosen only if it has data that no other copy has, because losing data is
 //! worse than ignoring the drain for a while.
 
-use super::{Said, View, disks};
+use super::{LastHeartbeat, View, disks};
 use capstan_proto::ids::{NodeId, Position};
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
 /// A replica whose last heartbeat is older than this is not chosen for a planned failover. Equals 2.5
 /// heartbeat intervals.
-pub(super) const RECENT: Duration = Duration::from_millis(1250);
+pub(super) const HEARTBEAT_AGE_MAX: Duration = Duration::from_millis(1250);
 
-const ENDED: &str = "its process has exited";
-const SILENT: &str = "it is unreachable";
-const BASING: &str = "it is still writing its copy to disk";
+const EXITED: &str = "its process has exited";
+const UNREACHABLE: &str = "it is unreachable";
+const WRITING_CHECKPOINT: &str = "it is still writing its copy to disk";
 const BEHIND: &str = "it has not caught up with its primary yet";
 
 /// The log position that a candidate has reported.
@@ -45,43 +45,43 @@ pub fn of<'a>(view: &View<'a>, shard: &ShardRow) -> Vec<&'a NodeRow> {
 /// Returns whether the last heartbeat of `node` reports a complete copy from the shard's current primary.
 #[must_use]
 pub fn follows(view: &View<'_>, shard: &ShardRow, node: NodeId) -> bool {
-    view.present(node).is_some_and(|said| said.whole_of == Some((shard.id, shard.epoch)))
+    view.current_heartbeat(node).is_some_and(|said| said.synced_with == Some((shard.id, shard.epoch)))
 }
 
 /// Returns the best replica for a planned failover: the eligible one with the highest position.
 #[must_use]
 pub fn best(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
-    let free = replicas(view, shard).filter(|row| why_not(view, shard, row).is_none());
-    highest(free.filter_map(|row| standing(view, row.id))).map(|standing| standing.node)
+    let free = replicas(view, shard).filter(|row| why_ineligible(view, shard, row).is_none());
+    highest(free.filter_map(|row| reported_position(view, row.id))).map(|candidate| candidate.node)
 }
 
 /// Returns the best eligible replica whose disk is ahead of the primary's stalled disk, and has not recently
 /// stalled itself.
-pub(super) fn quicker(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
-    let said = view.present(shard.primary).filter(|said| said.claim == Some((shard.id, shard.epoch)))?;
+pub(super) fn best_with_faster_disk(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
+    let said = view.current_heartbeat(shard.primary).filter(|said| said.claim == Some((shard.id, shard.epoch)))?;
     let is_steady =
-        |row: &NodeRow| view.present(row.id).and_then(|it| it.disk).is_some_and(|it| !it.was_outrun);
+        |row: &NodeRow| view.current_heartbeat(row.id).and_then(|it| it.disk).is_some_and(|it| !it.was_outrun);
     let ahead = said
         .outrun_by
         .iter()
         .filter(|id| shard.replicas.contains(id))
         .filter_map(|id| view.topology.nodes.get(id));
-    let free = ahead.filter(|row| is_steady(row) && why_not(view, shard, row).is_none());
-    highest(free.filter_map(|row| standing(view, row.id))).map(|standing| standing.node)
+    let free = ahead.filter(|row| is_steady(row) && why_ineligible(view, shard, row).is_none());
+    highest(free.filter_map(|row| reported_position(view, row.id))).map(|candidate| candidate.node)
 }
 
 /// Returns whether the `named` replica (any replica, if `None`) would be eligible once it has written its
 /// first checkpoint.
-pub(crate) fn is_nearly_fit(view: &View<'_>, shard: &ShardRow, named: Option<NodeId>) -> bool {
+pub(crate) fn is_nearly_eligible(view: &View<'_>, shard: &ShardRow, named: Option<NodeId>) -> bool {
     replicas(view, shard)
-        .any(|row| named.is_none_or(|id| id == row.id) && why_not(view, shard, row) == Some(BASING))
+        .any(|row| named.is_none_or(|id| id == row.id) && why_ineligible(view, shard, row) == Some(WRITING_CHECKPOINT))
 }
 
 /// Returns why a replica cannot be chosen for a planned failover, or `None` if it can.
 #[must_use]
-pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'static str> {
+pub fn why_ineligible(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'static str> {
     if row.dead {
-        return Some(ENDED);
+        return Some(EXITED);
     }
     if view.topology.drained.contains(&row.id) {
         return Some("it is drained");
@@ -89,27 +89,27 @@ pub fn why_not(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'sta
     if !row.whole {
         return Some("it has not completed a full sync yet");
     }
-    if is_silent(view, row.id) {
-        return Some(SILENT);
+    if is_unreachable(view, row.id) {
+        return Some(UNREACHABLE);
     }
     if !follows(view, shard, row.id) {
         return Some(BEHIND);
     }
-    if view.present(row.id).is_some_and(Said::is_sick) {
+    if view.current_heartbeat(row.id).is_some_and(LastHeartbeat::has_failed_disk) {
         return Some("its disk has failed");
     }
     // The floor need not be checked: a replica that follows the primary catches up during the attempt.
-    view.present(row.id)?.disk?.basing.then_some(BASING)
+    view.current_heartbeat(row.id)?.disk?.needs_checkpoint.then_some(WRITING_CHECKPOINT)
 }
 
 /// Returns why a member cannot be chosen even for a forced failover, or `None` if it can. Promoting an
 /// unavailable node would only take the shard down.
 #[must_use]
-pub fn why_never(view: &View<'_>, row: &NodeRow) -> Option<&'static str> {
+pub fn why_unavailable(view: &View<'_>, row: &NodeRow) -> Option<&'static str> {
     match row.dead {
-        true => Some(ENDED),
-        false if is_silent(view, row.id) => Some(SILENT),
-        false => disks::shown(view, row).is_none().then_some("it is still loading its data"),
+        true => Some(EXITED),
+        false if is_unreachable(view, row.id) => Some(UNREACHABLE),
+        false => disks::loaded_heartbeat(view, row).is_none().then_some("it is still loading its data"),
     }
 }
 
@@ -117,48 +117,48 @@ pub fn why_never(view: &View<'_>, row: &NodeRow) -> Option<&'static str> {
 /// else the available member with the highest position. On a tie, a replica wins over a restarted primary.
 #[must_use]
 pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
-    let there = |row: &&NodeRow| why_never(view, row).is_none();
-    let replica = highest(replicas(view, shard).filter(there).filter_map(|row| standing(view, row.id)));
+    let there = |row: &&NodeRow| why_unavailable(view, row).is_none();
+    let replica = highest(replicas(view, shard).filter(there).filter_map(|row| reported_position(view, row.id)));
     let restarted =
         view.topology.nodes.get(&shard.primary).filter(|row| row.incarnation != shard.incarnation);
-    let restarted = restarted.filter(there).and_then(|row| standing(view, row.id));
-    let most = restarted.into_iter().chain(replica).max_by_key(|standing| standing.position);
+    let restarted = restarted.filter(there).and_then(|row| reported_position(view, row.id));
+    let most = restarted.into_iter().chain(replica).max_by_key(|candidate| candidate.position);
     // Replicas do not catch up during a forced attempt, and a running checkpoint is no reason to choose a
     // replica with less data.
-    let fit = replicas(view, shard).filter(|row| matches!(why_not(view, shard, row), None | Some(BASING)));
-    let best = highest(fit.filter_map(|row| standing(view, row.id)))
+    let fit = replicas(view, shard).filter(|row| matches!(why_ineligible(view, shard, row), None | Some(WRITING_CHECKPOINT)));
+    let best = highest(fit.filter_map(|row| reported_position(view, row.id)))
         .filter(|best| Some(best.position) >= shard.floor);
-    best.or(most).map(|standing| standing.node)
+    best.or(most).map(|candidate| candidate.node)
 }
 
-fn is_silent(view: &View<'_>, node: NodeId) -> bool {
-    view.present(node).is_none_or(|said| view.now.since(said.received) > RECENT)
+fn is_unreachable(view: &View<'_>, node: NodeId) -> bool {
+    view.current_heartbeat(node).is_none_or(|said| view.now.since(said.received) > HEARTBEAT_AGE_MAX)
 }
 
 /// Returns the position that the current incarnation of `node` last reported.
 #[must_use]
-pub fn standing(view: &View<'_>, node: NodeId) -> Option<CandidatePosition> {
-    view.present(node).map(|said| CandidatePosition { node, position: said.position.unwrap_or_default() })
+pub fn reported_position(view: &View<'_>, node: NodeId) -> Option<CandidatePosition> {
+    view.current_heartbeat(node).map(|said| CandidatePosition { node, position: said.position.unwrap_or_default() })
 }
 
 /// Returns the candidate with the highest position. The lowest node id wins a tie, so that the choice is
 /// stable.
 #[must_use]
-pub fn highest(standings: impl Iterator<Item = CandidatePosition>) -> Option<CandidatePosition> {
-    standings.max_by_key(|standing| (standing.position, std::cmp::Reverse(standing.node)))
+pub fn highest(candidates: impl Iterator<Item = CandidatePosition>) -> Option<CandidatePosition> {
+    candidates.max_by_key(|candidate| (candidate.position, std::cmp::Reverse(candidate.node)))
 }
 
 /// Returns the candidate with the highest position. Ties go, in this order, to a node that is not drained,
 /// has a working disk, is recorded as in sync, or is the old primary.
 #[must_use]
-pub fn highest_free(
+pub fn highest_preferred(
     view: &View<'_>,
     shard: &ShardRow,
-    standings: &[CandidatePosition],
+    candidates: &[CandidatePosition],
 ) -> Option<CandidatePosition> {
-    standings.iter().copied().max_by_key(|&CandidatePosition { node, position }| {
+    candidates.iter().copied().max_by_key(|&CandidatePosition { node, position }| {
         let free = !view.topology.drained.contains(&node);
-        let writes = !view.present(node).is_some_and(Said::is_sick);
+        let writes = !view.current_heartbeat(node).is_some_and(LastHeartbeat::has_failed_disk);
         let lived_on = view.topology.nodes.get(&node).is_some_and(|row| row.whole);
         (position, free, writes, lived_on, node == shard.primary, std::cmp::Reverse(node))
     })
@@ -166,11 +166,11 @@ pub fn highest_free(
 
 /// Lists the replicas that cannot be promoted, each with the reason, for the reply to a failover request.
 #[must_use]
-pub fn all_refused(view: &View<'_>, shard: &ShardRow) -> String {
+pub fn describe_ineligible(view: &View<'_>, shard: &ShardRow) -> String {
     if shard.replicas.is_empty() {
         return "it has none".to_owned();
     }
-    let one = |row: &NodeRow| why_not(view, shard, row).map(|why| format!("node {}: {why}", row.id));
+    let one = |row: &NodeRow| why_ineligible(view, shard, row).map(|why| format!("node {}: {why}", row.id));
     replicas(view, shard).filter_map(one).collect::<Vec<_>>().join("; ")
 }
 

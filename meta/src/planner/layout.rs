@@ -6,10 +6,10 @@
 //! removed only after its slots have moved. A shard takes part in one step at a time.
 
 use super::{View, candidates, failover};
-use crate::state::{Ask, Body, JoinRole, Request, replicas};
+use crate::state::{ClusterRequest, Body, JoinRole, MigrationRequest, replicas};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{LayoutPlan, LayoutShard, PlannedShard};
-use capstan_proto::migration::Way;
+use capstan_proto::migration::MigrationKind;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ pub(crate) struct Step {
 
 /// The current status of a layout plan.
 #[derive(Debug, Default)]
-pub(crate) struct Next {
+pub(crate) struct NextSteps {
     /// The steps to propose now. They are independent of each other.
     pub(crate) steps: Vec<Step>,
     /// The cluster differs from the layout.
@@ -34,7 +34,7 @@ pub(crate) struct Next {
 }
 
 /// The leader's knowledge that is not part of the `View`.
-pub(crate) struct Facts<'a> {
+pub(crate) struct LayoutFacts<'a> {
     /// Whether a node is known to hold no key.
     pub(crate) is_empty: &'a dyn Fn(&NodeRow) -> bool,
     /// Whether a step may be tried now.
@@ -50,32 +50,32 @@ enum Wait {
 
 /// A step and the shards that it involves, or `Ok(None)` if the cluster already matches the layout in this
 /// respect.
-type Due = Result<Option<(Step, Vec<ShardId>)>, Wait>;
+type StepResult = Result<Option<(Step, Vec<ShardId>)>, Wait>;
 
-struct Look<'a> {
+struct LayoutPass<'a> {
     view: &'a View<'a>,
     plan: &'a LayoutPlan,
-    facts: &'a Facts<'a>,
+    facts: &'a LayoutFacts<'a>,
     staying: BTreeSet<ShardId>,
 }
 
-pub(crate) fn next(view: &View<'_>, plan: &LayoutPlan, facts: &Facts<'_>) -> Next {
-    let look = Look { view, plan, facts, staying: plan.shards.iter().map(|shard| shard.id).collect() };
-    let mut all: Vec<Due> = Vec::new();
+pub(crate) fn next(view: &View<'_>, plan: &LayoutPlan, facts: &LayoutFacts<'_>) -> NextSteps {
+    let look = LayoutPass { view, plan, facts, staying: plan.shards.iter().map(|shard| shard.id).collect() };
+    let mut all: Vec<StepResult> = Vec::new();
     for (wanted, shard) in plan.layout.shards().iter().zip(&plan.shards) {
         match view.topology.shards.get(&shard.id) {
-            None => all.push(look.found(wanted.primary, shard.id)),
+            None => all.push(look.create_shard(wanted.primary, shard.id)),
             Some(row) => {
                 all.extend(wanted.nodes().map(|node| look.join(node, row)));
-                all.push(look.lead(wanted, *shard, row));
+                all.push(look.change_primary(wanted, *shard, row));
             }
         }
     }
     all.extend(
-        plan.misplaced(view.topology).into_iter().map(|((from, to), slots)| look.give(from, to, slots)),
+        plan.misplaced(view.topology).into_iter().map(|((from, to), slots)| look.move_slots(from, to, slots)),
     );
     all.extend(look.leaving().into_iter().map(|node| look.leave(node)));
-    let (mut next, mut used) = (Next::default(), BTreeSet::<ShardId>::new());
+    let (mut next, mut used) = (NextSteps::default(), BTreeSet::<ShardId>::new());
     for due in all {
         match due {
             Ok(None) => continue,
@@ -93,7 +93,7 @@ pub(crate) fn next(view: &View<'_>, plan: &LayoutPlan, facts: &Facts<'_>) -> Nex
     next
 }
 
-impl Look<'_> {
+impl LayoutPass<'_> {
     fn why(&self) -> String {
         format!("cluster configuration {}", self.plan.number)
     }
@@ -103,23 +103,23 @@ impl Look<'_> {
     }
 
     /// Succeeds if `shard` is being served and has no failover or slot migration in progress.
-    fn until_at_rest(&self, shard: &ShardRow) -> Result<(), Wait> {
-        if failover::fence(self.view, shard).is_some() || !failover::is_heard(self.view, shard) {
+    fn require_idle(&self, shard: &ShardRow) -> Result<(), Wait> {
+        if failover::fence(self.view, shard).is_some() || !failover::is_primary_reachable(self.view, shard) {
             return Err(Wait::Trouble(format!("shard {} is not being served", shard.number)));
         }
-        replicas::is_at_rest(self.view.topology, shard).then_some(()).ok_or(Wait::Turn)
+        replicas::is_stable(self.view.topology, shard).then_some(()).ok_or(Wait::Turn)
     }
 
-    fn until_empty(&self, node: &NodeRow) -> Result<(), Wait> {
+    fn require_empty(&self, node: &NodeRow) -> Result<(), Wait> {
         let why = "holds keys that no shard serves, or does not report: see `capstan check`";
         (node.dead || (self.facts.is_empty)(node)).then_some(()).ok_or_else(|| self.trouble(node.id, why))
     }
 
     /// Succeeds if `node` may discard its data.
-    fn until_spare(&self, node: &NodeRow) -> Result<(), Wait> {
+    fn require_spare(&self, node: &NodeRow) -> Result<(), Wait> {
         let topology = self.view.topology;
         let Some(shard) = node.shard.and_then(|id| topology.shards.get(&id)) else {
-            return self.until_empty(node);
+            return self.require_empty(node);
         };
         let is_primary = shard.primary == node.id;
         if !self.staying.contains(&shard.id) {
@@ -128,41 +128,41 @@ impl Look<'_> {
                 || is_primary && !shard.replicas.is_empty();
             return match (is_needed, is_primary) {
                 (true, _) => Err(Wait::Turn),
-                (false, true) => self.until_empty(node),
+                (false, true) => self.require_empty(node),
                 (false, false) => Ok(()),
             };
         }
         if is_primary {
             return Err(Wait::Turn);
         }
-        self.until_at_rest(shard)?;
+        self.require_idle(shard)?;
         // The only in-sync replica stays until another one has finished syncing.
-        let others = replicas::of(topology, shard).filter(|row| row.id != node.id && !row.is_failed());
+        let others = replicas::replicas_of(topology, shard).filter(|row| row.id != node.id && !row.is_failed());
         match others.map(|row| row.whole).max() {
             Some(false) if node.whole && !node.is_failed() => Err(Wait::Turn),
             Some(_) | None => Ok(()),
         }
     }
 
-    fn found(&self, node: NodeId, shard: ShardId) -> Due {
+    fn create_shard(&self, node: NodeId, shard: ShardId) -> StepResult {
         let row = self.view.topology.nodes.get(&node).filter(|row| !row.is_failed());
         let row = row.ok_or_else(|| self.trouble(node, "is down"))?;
         if row.shard.is_some() {
             return self.leave(node);
         }
-        self.until_empty(row)?;
+        self.require_empty(row)?;
         let body = Body::Join { node, role: JoinRole::Primary { new_shard: shard } };
         Ok(Some((Step { what: format!("founding a shard on {node}"), body }, vec![shard])))
     }
 
-    fn join(&self, node: NodeId, shard: &ShardRow) -> Due {
+    fn join(&self, node: NodeId, shard: &ShardRow) -> StepResult {
         let Some(row) = self.view.topology.nodes.get(&node).filter(|row| row.shard != Some(shard.id)) else {
             return Ok(None);
         };
         if row.is_failed() {
             return Err(self.trouble(node, "is down"));
         }
-        self.until_spare(row)?;
+        self.require_spare(row)?;
         let what = format!("adding {node} to shard {}", shard.number);
         let shards = row.shard.into_iter().chain([shard.id]).collect();
         Ok(Some((Step { what, body: Body::Replicate { node, shard: shard.id } }, shards)))
@@ -171,7 +171,7 @@ impl Look<'_> {
     /// Plans a failover to the declared primary, unless that node is down or drained, or another failover has
     /// happened since the layout was declared. In those cases, a primary that must leave the shard hands over
     /// to any node that stays.
-    fn lead(&self, wanted: &LayoutShard, planned: PlannedShard, shard: &ShardRow) -> Due {
+    fn change_primary(&self, wanted: &LayoutShard, planned: PlannedShard, shard: &ShardRow) -> StepResult {
         let topology = self.view.topology;
         if shard.phase.planned().is_some() {
             return Err(Wait::Turn);
@@ -189,11 +189,11 @@ impl Look<'_> {
         if heirs.contains(&shard.primary) {
             return Ok(None);
         }
-        self.until_at_rest(shard)?;
+        self.require_idle(shard)?;
         let is_fit =
-            |row: &&NodeRow| heirs.contains(&row.id) && candidates::why_not(self.view, shard, row).is_none();
+            |row: &&NodeRow| heirs.contains(&row.id) && candidates::why_ineligible(self.view, shard, row).is_none();
         let Some(heir) =
-            replicas::of(topology, shard).filter(is_fit).min_by_key(|row| row.id != wanted.primary)
+            replicas::replicas_of(topology, shard).filter(is_fit).min_by_key(|row| row.id != wanted.primary)
         else {
             let is_coming = |id: &NodeId| {
                 topology.nodes.get(id).is_some_and(|row| !row.is_failed()) && !topology.drained.contains(id)
@@ -216,21 +216,21 @@ impl Look<'_> {
         Ok(Some((Step { what: format!("the failover of shard {}", shard.number), body }, vec![shard.id])))
     }
 
-    fn give(&self, from: Option<ShardId>, to: ShardId, slots: Vec<SlotRange>) -> Due {
+    fn move_slots(&self, from: Option<ShardId>, to: ShardId, slots: Vec<SlotRange>) -> StepResult {
         let shards = &self.view.topology.shards;
         let target = shards.get(&to).ok_or(Wait::Turn)?;
         let Some(source) = from.and_then(|id| shards.get(&id)) else {
             let what = format!("giving slots to shard {}", target.number);
             return Ok(Some((Step { what, body: Body::AddSlots { shard: to, ranges: slots } }, vec![to])));
         };
-        self.until_at_rest(source)?;
-        self.until_at_rest(target)?;
+        self.require_idle(source)?;
+        self.require_idle(target)?;
         // The source frees the keys when the migration ends, so the target's replicas must be in sync first.
-        if replicas::of(self.view.topology, target).any(|row| !row.whole && !row.is_failed()) {
+        if replicas::replicas_of(self.view.topology, target).any(|row| !row.whole && !row.is_failed()) {
             return Err(Wait::Turn);
         }
         let what = format!("moving slots from shard {} to shard {}", source.number, target.number);
-        let request = Request { source: source.id, target: Some(to), slots, way: Way::Copied };
+        let request = MigrationRequest { source: source.id, target: Some(to), slots, way: MigrationKind::Copied };
         Ok(Some((
             Step { what, body: Body::BeginMigration { request, why: self.why() } },
             vec![source.id, to],
@@ -252,15 +252,15 @@ impl Look<'_> {
         replicas.chain(&planned).copied().collect()
     }
 
-    fn leave(&self, node: NodeId) -> Due {
+    fn leave(&self, node: NodeId) -> StepResult {
         let nodes = &self.view.topology.nodes;
         let Some((row, shard)) = nodes.get(&node).and_then(|row| Some((row, row.shard?))) else {
             return Ok(None);
         };
-        self.until_spare(row)?;
+        self.require_spare(row)?;
         // Proposed as a CLUSTER FORGET, which must name a running node as its receiver.
         let asked = nodes.values().find(|row| !row.dead).ok_or(Wait::Turn)?;
-        let body = Body::Asked { node: asked.id, ask: Ask::Forget { node } };
+        let body = Body::Asked { node: asked.id, ask: ClusterRequest::Forget { node } };
         Ok(Some((Step { what: format!("removing {node} from its shard"), body }, vec![shard])))
     }
 }

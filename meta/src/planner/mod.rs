@@ -32,23 +32,23 @@ pub(crate) mod scene;
 pub mod validity;
 
 use crate::lease::Holder;
-use crate::state::{Body, Consent, End, Fence, Rejection};
-use capstan_proto::env::Boot;
+use crate::state::{Body, Consent, MigrationOutcome, Fence, Rejection};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rules::Rules;
 use capstan_proto::topology::{Addresses, ShardRow, Topology};
-use migrations::TakenIn;
+use migrations::ImportReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The contents of a node's last heartbeat to this leader.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Said {
+pub struct LastHeartbeat {
     /// The incarnation that sent the heartbeat.
     pub incarnation: Incarnation,
     /// When the leader received the heartbeat.
-    pub received: Boot,
+    pub received: BootInstant,
     /// The heartbeat's sequence number among all heartbeats that this leader has received. It shows whether
     /// the heartbeat arrived after the candidates were asked for their positions.
     pub number: u64,
@@ -62,7 +62,7 @@ pub struct Said {
     pub handed_over: Option<(AttemptId, Position)>,
     /// Set if the node has a complete copy, taken from the primary of this shard and epoch (rule
     /// `validate-promotion`).
-    pub whole_of: Option<(ShardId, ShardEpoch)>,
+    pub synced_with: Option<(ShardId, ShardEpoch)>,
     /// The node is about to stop and requests a planned failover.
     pub wants_handover: bool,
     /// How long the node's longest-running current command has been running.
@@ -73,14 +73,14 @@ pub struct Said {
     pub first_served: Option<(ShardEpoch, Duration)>,
     /// The shard and attempt for which the node paused its clients, and the length of the pause in
     /// microseconds.
-    pub held: Option<(ShardId, AttemptId, u64)>,
+    pub client_pause: Option<(ShardId, AttemptId, u64)>,
     /// The migrations whose slots the node has stopped serving, each with the number of keys left in those
     /// slots (rule `owner-stops-first`).
-    pub let_go: Vec<(MigrationId, u64)>,
+    pub stopped_serving: Vec<(MigrationId, u64)>,
     /// The migrations in `stopped_serving` whose link to the target has since broken.
-    pub broken: Vec<MigrationId>,
+    pub broken_links: Vec<MigrationId>,
     /// The migrations that the node is importing as the target.
-    pub taken_in: Vec<TakenIn>,
+    pub imports: Vec<ImportReport>,
     /// The state of the node's WAL, or `None` if it keeps no WAL.
     pub disk: Option<disks::Disk>,
     /// While the node's writers wait for its disk, the replicas that have already fsynced those writes.
@@ -91,24 +91,24 @@ pub struct Said {
     pub in_sync: Option<(ShardEpoch, capstan_proto::in_sync::InSyncSet)>,
     /// The node's progress when it was last a primary. This is the only field that is carried over to later
     /// heartbeats and incarnations.
-    pub reached: Option<disks::Reached>,
+    pub reached: Option<disks::PrimaryProgress>,
 }
 
-impl Said {
+impl LastHeartbeat {
     /// Returns whether the node reports that its disk has failed.
-    fn is_sick(&self) -> bool {
-        self.disk.is_some_and(|disk| disk.sick)
+    fn has_failed_disk(&self) -> bool {
+        self.disk.is_some_and(|disk| disk.failed)
     }
 }
 
 /// A request for the candidates' log positions, sent after granting leases to the old primary had stopped
 /// (rule `stop-granting-first`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Asked {
+pub struct PositionQuery {
     /// The primary whose lease is no longer renewed.
     pub old: Holder,
     /// When the candidates were asked.
-    pub at: Boot,
+    pub at: BootInstant,
     /// The number of the last heartbeat received before the request. Only later heartbeats count as answers.
     pub after: u64,
 }
@@ -119,21 +119,21 @@ pub struct View<'a> {
     /// The applied state, read after this leader was confirmed.
     pub topology: &'a Topology,
     /// The last heartbeat of each node.
-    pub said: &'a BTreeMap<NodeId, Said>,
+    pub heartbeats: &'a BTreeMap<NodeId, LastHeartbeat>,
     /// Shards to skip, because the outcome of a proposal is not yet known or because they are backing off.
     pub busy: &'a BTreeSet<ShardId>,
     /// Shards whose primary's lease has expired, by this leader's count.
-    pub over: &'a BTreeSet<ShardId>,
+    pub lease_expired: &'a BTreeSet<ShardId>,
     /// Shards whose primary was promoted so recently that it may not have requested its first lease yet.
-    pub young: &'a BTreeSet<ShardId>,
+    pub newly_promoted: &'a BTreeSet<ShardId>,
     /// Shards whose candidates have been asked for their positions.
-    pub asked: &'a BTreeMap<ShardId, Asked>,
+    pub asked: &'a BTreeMap<ShardId, PositionQuery>,
     /// Each shard's running attempt, and when this leader first saw it.
-    pub attempts: &'a BTreeMap<ShardId, (AttemptId, Boot)>,
+    pub attempts: &'a BTreeMap<ShardId, (AttemptId, BootInstant)>,
     /// When this leader first saw each stage of each migration.
     pub migrations: &'a BTreeMap<MigrationId, migrations::MigrationTimes>,
     /// The leader's clock.
-    pub now: Boot,
+    pub now: BootInstant,
     /// The safety rules in force. Only tests disable a rule, to show what breaks without it.
     pub rules: Rules,
 }
@@ -141,9 +141,9 @@ pub struct View<'a> {
 impl View<'_> {
     /// Returns the last heartbeat of `node`, if its current incarnation sent it.
     #[must_use]
-    pub fn present(&self, node: NodeId) -> Option<&Said> {
+    pub fn current_heartbeat(&self, node: NodeId) -> Option<&LastHeartbeat> {
         let row = self.topology.nodes.get(&node)?;
-        self.said.get(&node).filter(|said| said.incarnation == row.incarnation)
+        self.heartbeats.get(&node).filter(|said| said.incarnation == row.incarnation)
     }
 }
 
@@ -190,10 +190,10 @@ pub enum Decision {
     },
     /// Resume granting leases without proposing anything, because no candidate answered or the primary is
     /// back.
-    GiveUp(Holder),
+    ResumeGranting(Holder),
     /// Stop granting leases to a primary that is still running, because a forced failover waits for its lease
     /// to expire.
-    Stop(Holder),
+    StopGranting(Holder),
     /// Propose a promotion.
     Promote(Box<Promotion>),
     /// Begin or end a planned failover.
@@ -203,7 +203,7 @@ pub enum Decision {
         body: Body,
     },
     /// Record a change in a node's status.
-    News {
+    Record {
         node: NodeId,
         /// `Update` or `Note`.
         body: Body,
@@ -212,7 +212,7 @@ pub enum Decision {
     Migration {
         id: MigrationId,
         /// Whether the migration is completed or aborted.
-        end: End,
+        end: MigrationOutcome,
         /// The error for the caller that waits for the migration, if it is aborted.
         why: Option<Rejection>,
     },
@@ -236,7 +236,7 @@ pub fn plan(view: &View<'_>) -> Vec<Decision> {
 /// Returns the next instant at which the passage of time alone may change the result of [`plan`]. Lease
 /// expiry is not included, because the lease table tracks it.
 #[must_use]
-pub fn next_deadline(view: &View<'_>) -> Option<Boot> {
+pub fn next_deadline(view: &View<'_>) -> Option<BootInstant> {
     let asked = view.asked.values().flat_map(|asked| failover::deadlines(view, asked));
     let attempts = view.topology.shards.values().filter_map(|shard| planned::deadline(view, shard));
     let moving = view.topology.migrations.values();
@@ -246,7 +246,7 @@ pub fn next_deadline(view: &View<'_>) -> Option<Boot> {
 
 /// Describes the age of the old primary's last heartbeat, for the history.
 fn last_heartbeat(view: &View<'_>, old: Holder) -> String {
-    match view.said.get(&old.node).filter(|said| said.incarnation == old.incarnation) {
+    match view.heartbeats.get(&old.node).filter(|said| said.incarnation == old.incarnation) {
         Some(said) => format!("last heartbeat {} ms before", view.now.since(said.received).as_millis()),
         None => "this leader has had no heartbeat from it".to_owned(),
     }

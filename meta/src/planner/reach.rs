@@ -6,7 +6,7 @@
 
 use super::{Decision, View};
 use crate::state::{Body, NodeUpdate};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId};
 use capstan_proto::level::Level;
 use capstan_proto::topology::NodeRow;
@@ -16,8 +16,8 @@ use std::time::Duration;
 /// Tracks since when this leader has been listening for each node's heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Detector {
-    since: BTreeMap<NodeId, (Incarnation, Boot)>,
-    last_look: Boot,
+    since: BTreeMap<NodeId, (Incarnation, BootInstant)>,
+    last_poll: BootInstant,
 }
 
 impl Detector {
@@ -26,7 +26,7 @@ impl Detector {
     pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Decision> {
         let (topology, now) = (view.topology, view.now);
         let timeout = Duration::from_millis(topology.lease_ttl_ms());
-        let was_stalled = now.since(std::mem::replace(&mut self.last_look, now)) > timeout / 2;
+        let was_stalled = now.since(std::mem::replace(&mut self.last_poll, now)) > timeout / 2;
         if was_stalled || topology.level < Level::SIXTH {
             self.since.clear();
             return Vec::new();
@@ -36,14 +36,14 @@ impl Detector {
         });
         let change = |row: &NodeRow| {
             let (_, listening) = *self.since.entry(row.id).or_insert((row.incarnation, now));
-            let is_heard = view.present(row.id).is_some_and(|said| now.since(said.received) < timeout);
+            let is_heard = view.current_heartbeat(row.id).is_some_and(|said| now.since(said.received) < timeout);
             let is_due = match row.reach.unreachable {
                 true => is_heard,
                 false => !is_heard && row.shard.is_some() && now.since(listening) >= timeout,
             };
             let what = NodeUpdate::Reachable(is_heard);
             let body = Body::Update { node: row.id, incarnation: row.incarnation, what };
-            is_due.then_some(Decision::News { node: row.id, body })
+            is_due.then_some(Decision::Record { node: row.id, body })
         };
         topology.nodes.values().filter(|row| !row.dead).filter_map(change).collect()
     }
@@ -51,14 +51,14 @@ impl Detector {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scene::{PRIMARY, REPLICA, Scene, life};
+    use super::super::scene::{PRIMARY, REPLICA, Scene, nth_incarnation};
     use super::*;
     use capstan_proto::timing::LEASE_TTL_DEFAULT_MS as TIMEOUT;
 
     fn scene() -> (Scene, Detector) {
         let mut scene = Scene::new(&[REPLICA]);
         scene.topology.level = Level::SIXTH;
-        let detector = Detector { last_look: scene.now, ..Detector::default() };
+        let detector = Detector { last_poll: scene.now, ..Detector::default() };
         (scene, detector)
     }
 
@@ -67,8 +67,8 @@ mod tests {
     fn listen(scene: &mut Scene, detector: &mut Detector, ms: u64) -> Vec<Decision> {
         let mut decisions = detector.plan(&scene.view());
         for _ in 0..ms / 100 {
-            scene.pass(100);
-            scene.hear(PRIMARY);
+            scene.advance(100);
+            scene.heartbeat(PRIMARY);
             decisions = detector.plan(&scene.view());
         }
         decisions
@@ -76,19 +76,19 @@ mod tests {
 
     fn replica_is(reachable: bool) -> [Decision; 1] {
         let what = NodeUpdate::Reachable(reachable);
-        [Decision::News { node: REPLICA, body: Body::Update { node: REPLICA, incarnation: life(1), what } }]
+        [Decision::Record { node: REPLICA, body: Body::Update { node: REPLICA, incarnation: nth_incarnation(1), what } }]
     }
 
     #[test]
-    fn a_member_is_marked_after_a_node_timeout_of_silence_and_cleared_by_its_next_heartbeat() {
+    fn member_is_marked_after_a_node_timeout_and_cleared_by_a_heartbeat() {
         let (mut scene, mut detector) = scene();
         assert_eq!(listen(&mut scene, &mut detector, 1000), []);
-        scene.hear(REPLICA);
+        scene.heartbeat(REPLICA);
         assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), []);
         assert_eq!(listen(&mut scene, &mut detector, 100), replica_is(false));
         scene.node(REPLICA).reach.unreachable = true;
         assert_eq!(listen(&mut scene, &mut detector, 3 * TIMEOUT), []);
-        scene.hear(REPLICA);
+        scene.heartbeat(REPLICA);
         assert_eq!(listen(&mut scene, &mut detector, 0), replica_is(true));
     }
 
@@ -104,11 +104,11 @@ mod tests {
     #[test]
     fn a_stall_of_the_leader_and_a_restart_of_the_node_start_the_timeout_again() {
         let (mut scene, mut detector) = scene();
-        scene.hear(REPLICA);
+        scene.heartbeat(REPLICA);
         listen(&mut scene, &mut detector, 1000);
-        scene.pass(2 * TIMEOUT);
+        scene.advance(2 * TIMEOUT);
         assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), []);
-        scene.node(REPLICA).incarnation = life(2);
+        scene.node(REPLICA).incarnation = nth_incarnation(2);
         assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), []);
         assert_eq!(listen(&mut scene, &mut detector, 100).len(), 1);
     }

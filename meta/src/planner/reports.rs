@@ -5,8 +5,8 @@
 //! was rejected. A completed sync counts only for the node's current shard, incarnation and epoch (rule
 //! `validate-promotion`).
 
-use super::{Decision, Said, View};
-use crate::state::{Body, NodeUpdate, Noted, replicas};
+use super::{Decision, LastHeartbeat, View};
+use crate::state::{Body, NodeUpdate, NodeEvent, replicas};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::topology::NodeRow;
@@ -14,21 +14,21 @@ use capstan_proto::topology::NodeRow;
 /// Returns the updates to propose from the nodes' last heartbeats.
 pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
     let mut news = Vec::new();
-    for (node, said) in view.said {
+    for (node, said) in view.heartbeats {
         let Some(row) = view.topology.nodes.get(node) else { continue };
         if row.incarnation != said.incarnation || row.dead {
             continue;
         }
         let bodies = [
-            moved(row, said),
-            log(view, row, said),
-            whole(view, row, said),
+            address_update(row, said),
+            wal_update(view, row, said),
+            sync_update(view, row, said),
             super::in_sync::proposal(view, row, said),
-            served(view, row, said),
-            held(view, *node, said),
+            first_served_note(view, row, said),
+            pause_note(view, *node, said),
         ];
         let bodies = bodies.into_iter().flatten().chain(missed_writes(view, row, said));
-        news.extend(bodies.map(|body| Decision::News { node: *node, body }));
+        news.extend(bodies.map(|body| Decision::Record { node: *node, body }));
     }
     news
 }
@@ -37,20 +37,20 @@ fn update(row: &NodeRow, what: NodeUpdate) -> Body {
     Body::Update { node: row.id, incarnation: row.incarnation, what }
 }
 
-fn moved(row: &NodeRow, said: &Said) -> Option<Body> {
+fn address_update(row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
     (row.addresses != said.addresses).then(|| update(row, NodeUpdate::Addresses(said.addresses.clone())))
 }
 
 /// Records whether a member keeps a WAL. This is proposed before [`sync_update`], so that the state lists a
 /// node as a holder before it records its copy as complete (rule `wait-for-holders`).
-fn log(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Body> {
+fn wal_update(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
     let (shard, kept) = (row.shard.filter(|_| view.topology.level >= Level::SIXTH)?, said.disk.is_some());
     (row.holding.log.after(kept) != row.holding.log).then(|| update(row, NodeUpdate::KeptLog { shard, kept }))
 }
 
 /// Records which in-sync replicas have missed writes, as reported by their primary. Restarted replicas are
 /// skipped, because their promotion waits for the primary's disk anyway.
-fn missed_writes(view: &View<'_>, row: &NodeRow, said: &Said) -> Vec<Body> {
+fn missed_writes(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Vec<Body> {
     let led = view.topology.led_by(row.id).filter(|shard| said.claim == Some((shard.id, shard.epoch)));
     let Some(shard) = led.filter(|_| view.topology.level >= Level::SIXTH) else { return Vec::new() };
     let news = |replica: &NodeRow| {
@@ -59,76 +59,76 @@ fn missed_writes(view: &View<'_>, row: &NodeRow, said: &Said) -> Vec<Body> {
         (replica.whole && !replica.dead && replica.holding.missed_writes != missed)
             .then(|| update(replica, what))
     };
-    replicas::of(view.topology, shard).filter_map(news).collect()
+    replicas::replicas_of(view.topology, shard).filter_map(news).collect()
 }
 
-fn whole(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Body> {
-    let (id, epoch) = said.whole_of?;
+fn sync_update(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
+    let (id, epoch) = said.synced_with?;
     let shard = view.topology.shards.get(&id)?;
     let fits = row.shard == Some(id) && shard.epoch == epoch && shard.primary != row.id && !row.whole;
     fits.then(|| update(row, NodeUpdate::Whole { shard: id, epoch }))
 }
 
-fn served(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Body> {
+fn first_served_note(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
     let (epoch, ago) = said.first_served?;
     let shard = view.topology.led_by(row.id).filter(|shard| shard.epoch == epoch)?;
     let before = (view.now.since(said.received) + ago).as_millis();
-    let what = Noted::FirstServed { epoch };
+    let what = NodeEvent::FirstServed { epoch };
     Some(Body::Note { shard: shard.id, node: row.id, what, evidence: format!("{before} ms before") })
 }
 
-fn held(view: &View<'_>, node: NodeId, said: &Said) -> Option<Body> {
-    let (shard, attempt, hold_us) = said.held?;
+fn pause_note(view: &View<'_>, node: NodeId, said: &LastHeartbeat) -> Option<Body> {
+    let (shard, attempt, hold_us) = said.client_pause?;
     view.topology.shards.get(&shard)?;
-    Some(Body::Note { shard, node, what: Noted::Held { attempt, hold_us }, evidence: String::new() })
+    Some(Body::Note { shard, node, what: NodeEvent::Held { attempt, hold_us }, evidence: String::new() })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, life};
+    use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, nth_incarnation};
     use super::*;
     use capstan_proto::ids::ShardEpoch;
     use capstan_proto::topology::Addresses;
 
     #[test]
-    fn a_node_that_is_reached_elsewhere_is_updated_in_its_present_life_only() {
+    fn address_change_is_proposed_only_for_the_current_incarnation() {
         let addresses = Addresses { ip: "10.0.0.9".into(), ..Addresses::default() };
         let mut scene = Scene::new(&[]);
-        scene.hear(PRIMARY).addresses = addresses.clone();
+        scene.heartbeat(PRIMARY).addresses = addresses.clone();
         let what = NodeUpdate::Addresses(addresses);
-        let body = Body::Update { node: PRIMARY, incarnation: life(1), what };
-        assert_eq!(scene.plan(), [Decision::News { node: PRIMARY, body }]);
-        scene.hear(PRIMARY).incarnation = life(2);
+        let body = Body::Update { node: PRIMARY, incarnation: nth_incarnation(1), what };
+        assert_eq!(scene.plan(), [Decision::Record { node: PRIMARY, body }]);
+        scene.heartbeat(PRIMARY).incarnation = nth_incarnation(2);
         assert_eq!(scene.plan(), []);
     }
 
     #[test]
-    fn a_copy_is_whole_only_of_the_present_shard_epoch_and_life() {
+    fn sync_counts_only_for_the_current_shard_epoch_and_incarnation() {
         let mut scene = Scene::new(&[REPLICA]);
         scene.node(REPLICA).whole = false;
         let with = |scene: &mut Scene, of, epoch| {
-            scene.hear(REPLICA).whole_of = Some((of, ShardEpoch(epoch)));
+            scene.heartbeat(REPLICA).synced_with = Some((of, ShardEpoch(epoch)));
             scene.plan().len()
         };
         assert_eq!(with(&mut scene, SHARD, 4), 1);
         assert_eq!(with(&mut scene, SHARD, 3), 0);
         assert_eq!(with(&mut scene, capstan_proto::ids::ShardId([1; 20]), 4), 0);
-        scene.hear(REPLICA).whole_of = Some((SHARD, ShardEpoch(4)));
-        scene.node(REPLICA).incarnation = life(2);
+        scene.heartbeat(REPLICA).synced_with = Some((SHARD, ShardEpoch(4)));
+        scene.node(REPLICA).incarnation = nth_incarnation(2);
         assert_eq!(scene.plan(), []);
     }
 
     #[test]
     fn the_first_command_of_the_present_epoch_is_noted() {
         let mut scene = Scene::new(&[]);
-        scene.hear(PRIMARY).first_served = Some((ShardEpoch(4), std::time::Duration::from_millis(3)));
+        scene.heartbeat(PRIMARY).first_served = Some((ShardEpoch(4), std::time::Duration::from_millis(3)));
         let decisions = scene.plan();
-        let [Decision::News { body: Body::Note { what, evidence, .. }, .. }] = &decisions[..] else {
+        let [Decision::Record { body: Body::Note { what, evidence, .. }, .. }] = &decisions[..] else {
             panic!("{decisions:?}")
         };
-        assert_eq!(*what, Noted::FirstServed { epoch: ShardEpoch(4) });
+        assert_eq!(*what, NodeEvent::FirstServed { epoch: ShardEpoch(4) });
         assert_eq!(evidence, "3 ms before");
-        scene.hear(PRIMARY).first_served = Some((ShardEpoch(3), std::time::Duration::ZERO));
+        scene.heartbeat(PRIMARY).first_served = Some((ShardEpoch(3), std::time::Duration::ZERO));
         assert_eq!(scene.plan(), []);
     }
 }

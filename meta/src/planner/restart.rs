@@ -17,8 +17,8 @@ use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 #[must_use]
 pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let node = view.topology.nodes.get(&shard.primary)?;
-    let is_back = node.incarnation != shard.incarnation && disks::shown(view, node).is_some();
-    if !(is_back || disks::is_given_up(view.topology, node)) || other_copy_lives(view.topology, shard) {
+    let is_back = node.incarnation != shard.incarnation && disks::loaded_heartbeat(view, node).is_some();
+    if !(is_back || disks::is_declared_lost(view.topology, node)) || has_synced_replica(view.topology, shard) {
         return None;
     }
     let has = |row: &NodeRow| disks::recovered(view, shard, row);
@@ -53,14 +53,14 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     })))
 }
 
-fn other_copy_lives(topology: &Topology, shard: &ShardRow) -> bool {
+fn has_synced_replica(topology: &Topology, shard: &ShardRow) -> bool {
     let replicas = shard.replicas.iter().filter_map(|id| topology.nodes.get(id));
     replicas.into_iter().any(|replica| replica.whole && !replica.dead)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::scene::{PRIMARY, SHARD, Scene, life};
+    use super::super::scene::{PRIMARY, SHARD, Scene, nth_incarnation};
     use super::*;
     use capstan_proto::ids::ShardEpoch;
 
@@ -68,9 +68,9 @@ mod tests {
     /// incarnation `counter`.
     fn alone(counter: u64) -> Scene {
         let mut scene = Scene::new(&[]);
-        scene.node(PRIMARY).incarnation = life(counter);
+        scene.node(PRIMARY).incarnation = nth_incarnation(counter);
         scene.node(PRIMARY).whole = counter == 1;
-        scene.hear(PRIMARY);
+        scene.heartbeat(PRIMARY);
         scene
     }
 
@@ -80,10 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn the_next_life_of_a_primary_without_copies_is_promoted_and_the_loss_is_said() {
+    fn restarted_primary_without_copies_is_promoted_with_loss_recorded() {
         let promotion = alone(2).promotion();
-        assert_eq!((promotion.candidate, promotion.incarnation), (PRIMARY, life(2)));
-        assert_eq!((promotion.old.incarnation, promotion.old.epoch), (life(1), ShardEpoch(4)));
+        assert_eq!((promotion.candidate, promotion.incarnation), (PRIMARY, nth_incarnation(2)));
+        assert_eq!((promotion.old.incarnation, promotion.old.epoch), (nth_incarnation(1), ShardEpoch(4)));
         assert_eq!((promotion.fence, &promotion.consent), (Fence::ProvenDead, &Consent::NoCopyLeft));
     }
 
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_died_again_is_not_promoted() {
+    fn restarted_primary_that_died_again_is_not_promoted() {
         let mut scene = alone(2);
         scene.node(PRIMARY).dead = true;
         assert_eq!(scene.plan(), []);

@@ -1,9 +1,9 @@
 //! The fixture for the planner's tests: one shard and its nodes.
 
 use super::migrations::MigrationTimes;
-use super::{Asked, Decision, Promotion, Said, View, plan};
+use super::{PositionQuery, Decision, Promotion, LastHeartbeat, View, plan};
 use crate::state::Body;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{
     AttemptId, BatchNumber, ConfigEpoch, Incarnation, NodeId, Position, ShardEpoch, ShardId, SpawnToken,
 };
@@ -18,7 +18,7 @@ pub(crate) const REPLICA: NodeId = NodeId([2; 20]);
 pub(crate) const OTHER: NodeId = NodeId([3; 20]);
 pub(crate) const SHARD: ShardId = ShardId([9; 20]);
 
-pub(crate) fn life(counter: u64) -> Incarnation {
+pub(crate) fn nth_incarnation(counter: u64) -> Incarnation {
     Incarnation { counter, token: SpawnToken([counter as u8; 16]) }
 }
 
@@ -30,14 +30,14 @@ pub(crate) fn at(epoch: u64, batch: u64) -> Position {
 /// no heartbeat yet.
 pub(crate) struct Scene {
     pub(crate) topology: Topology,
-    pub(crate) said: BTreeMap<NodeId, Said>,
+    pub(crate) heartbeats: BTreeMap<NodeId, LastHeartbeat>,
     pub(crate) busy: BTreeSet<ShardId>,
-    pub(crate) over: BTreeSet<ShardId>,
-    pub(crate) young: BTreeSet<ShardId>,
-    pub(crate) asked: BTreeMap<ShardId, Asked>,
-    pub(crate) attempts: BTreeMap<ShardId, (AttemptId, Boot)>,
+    pub(crate) lease_expired: BTreeSet<ShardId>,
+    pub(crate) newly_promoted: BTreeSet<ShardId>,
+    pub(crate) asked: BTreeMap<ShardId, PositionQuery>,
+    pub(crate) attempts: BTreeMap<ShardId, (AttemptId, BootInstant)>,
     pub(crate) migrations: BTreeMap<MigrationId, MigrationTimes>,
-    pub(crate) now: Boot,
+    pub(crate) now: BootInstant,
     pub(crate) rules: Rules,
     beats: u64,
 }
@@ -48,7 +48,7 @@ impl Scene {
         for id in replicas.iter().copied().chain([PRIMARY]) {
             topology.set(Row::Node(NodeRow {
                 id,
-                incarnation: life(1),
+                incarnation: nth_incarnation(1),
                 place: ProcessPlace::default(),
                 addresses: Addresses::default(),
                 shard: Some(SHARD),
@@ -63,7 +63,7 @@ impl Scene {
             id: SHARD,
             number: 1,
             primary: PRIMARY,
-            incarnation: life(1),
+            incarnation: nth_incarnation(1),
             epoch: ShardEpoch(4),
             config_epoch: ConfigEpoch(4),
             replicas: replicas.to_vec(),
@@ -74,14 +74,14 @@ impl Scene {
         }));
         Self {
             topology,
-            said: BTreeMap::new(),
+            heartbeats: BTreeMap::new(),
             busy: BTreeSet::new(),
-            over: BTreeSet::new(),
-            young: BTreeSet::new(),
+            lease_expired: BTreeSet::new(),
+            newly_promoted: BTreeSet::new(),
             asked: BTreeMap::new(),
             attempts: BTreeMap::new(),
             migrations: BTreeMap::new(),
-            now: Boot(60_000_000_000),
+            now: BootInstant(60_000_000_000),
             rules: Rules::ALL,
             beats: 0,
         }
@@ -97,13 +97,13 @@ impl Scene {
 
     /// Delivers a heartbeat from the current incarnation of `id`, in which an in-sync replica follows its
     /// primary. The caller can fill in the other fields.
-    pub(crate) fn hear(&mut self, id: NodeId) -> &mut Said {
+    pub(crate) fn heartbeat(&mut self, id: NodeId) -> &mut LastHeartbeat {
         self.beats += 1;
         let row = &self.topology.nodes[&id];
         let leads = self.topology.led_by(id).filter(|shard| shard.incarnation == row.incarnation);
         let follows = row.whole && leads.is_none();
         let shard = &self.topology.shards[&SHARD];
-        let said = Said {
+        let said = LastHeartbeat {
             incarnation: row.incarnation,
             received: self.now,
             number: self.beats,
@@ -111,36 +111,36 @@ impl Scene {
             claim: leads.map(|shard| (shard.id, shard.epoch)),
             position: None,
             handed_over: None,
-            whole_of: follows.then_some((shard.id, shard.epoch)),
+            synced_with: follows.then_some((shard.id, shard.epoch)),
             wants_handover: false,
             busy: Duration::ZERO,
             link_down: Duration::ZERO,
             first_served: None,
-            held: None,
-            let_go: Vec::new(),
-            broken: Vec::new(),
-            taken_in: Vec::new(),
+            client_pause: None,
+            stopped_serving: Vec::new(),
+            broken_links: Vec::new(),
+            imports: Vec::new(),
             disk: None,
             outrun_by: Vec::new(),
             disconnected: Vec::new(),
             in_sync: None,
-            reached: self.said.get(&id).and_then(|said| said.reached),
+            reached: self.heartbeats.get(&id).and_then(|said| said.reached),
         };
-        self.said.insert(id, said);
-        self.said.get_mut(&id).expect("just put in")
+        self.heartbeats.insert(id, said);
+        self.heartbeats.get_mut(&id).expect("just put in")
     }
 
-    pub(crate) fn pass(&mut self, ms: u64) {
+    pub(crate) fn advance(&mut self, ms: u64) {
         self.now = self.now.after(Duration::from_millis(ms));
     }
 
     pub(crate) fn view(&self) -> View<'_> {
         View {
             topology: &self.topology,
-            said: &self.said,
+            heartbeats: &self.heartbeats,
             busy: &self.busy,
-            over: &self.over,
-            young: &self.young,
+            lease_expired: &self.lease_expired,
+            newly_promoted: &self.newly_promoted,
             asked: &self.asked,
             attempts: &self.attempts,
             migrations: &self.migrations,
@@ -158,7 +158,7 @@ impl Scene {
     pub(crate) fn ask(&mut self) -> Vec<NodeId> {
         let decisions = self.plan();
         let [Decision::Ask { old, candidates, .. }] = &decisions[..] else { panic!("{decisions:?}") };
-        self.asked.insert(old.shard, Asked { old: *old, at: self.now, after: self.beats });
+        self.asked.insert(old.shard, PositionQuery { old: *old, at: self.now, after: self.beats });
         candidates.clone()
     }
 

@@ -26,7 +26,7 @@ pub fn limit(topology: &Topology) -> Option<Duration> {
 pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> bool {
     let primary = view.topology.nodes.get(&shard.primary);
     limit(view.topology).is_some_and(|limit| missed_writes_for(view, shard, best) > limit)
-        && primary.is_some_and(|row| !disks::is_given_up(view.topology, row))
+        && primary.is_some_and(|row| !disks::is_declared_lost(view.topology, row))
 }
 
 /// Describes for the history what may be lost, if `best` was disconnected for longer than a lease duration.
@@ -44,18 +44,18 @@ pub(super) fn loss(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -
 /// Returns how long `best` had been disconnected at the primary's last heartbeat, or zero if it is not known
 /// to lack writes.
 fn missed_writes_for(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Duration {
-    let last = view.said.get(&shard.primary);
+    let last = view.heartbeats.get(&shard.primary);
     let last =
         last.filter(|said| said.incarnation == shard.incarnation && said.position > Some(best.position));
-    last.zip(view.present(best.node)).map_or(Duration::ZERO, |(last, replica)| {
+    last.zip(view.current_heartbeat(best.node)).map_or(Duration::ZERO, |(last, replica)| {
         replica.link_down.saturating_sub(replica.received.since(last.received))
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::disks::{Disk, Reached};
-    use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, at, life};
+    use super::super::disks::{Disk, PrimaryProgress};
+    use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
     use super::*;
     use capstan_proto::level::Level;
 
@@ -65,11 +65,11 @@ mod tests {
         let mut scene = Scene::new(&[REPLICA]);
         scene.topology.level = Level::FIFTH;
         scene.topology.settings.insert(VALIDITY_FACTOR.to_owned(), factor.to_string());
-        scene.hear(PRIMARY).position = Some(at(4, 100));
+        scene.heartbeat(PRIMARY).position = Some(at(4, 100));
         scene.node(PRIMARY).dead = true;
-        scene.pass(HOUR_MS);
+        scene.advance(HOUR_MS);
         scene.ask();
-        let said = scene.hear(REPLICA);
+        let said = scene.heartbeat(REPLICA);
         said.position = Some(at(4, batch));
         said.link_down = Duration::from_millis(HOUR_MS + disconnected_ms);
         scene
@@ -99,11 +99,11 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_primary_that_wanted_to_hand_over_begins_no_planned_failover() {
+    fn handover_request_of_an_unreachable_primary_is_ignored() {
         let mut scene = failed(1, 20_000, 50);
         scene.node(PRIMARY).dead = false;
-        scene.over.insert(SHARD);
-        scene.said.get_mut(&PRIMARY).expect("heard").wants_handover = true;
+        scene.lease_expired.insert(SHARD);
+        scene.heartbeats.get_mut(&PRIMARY).expect("heard").wants_handover = true;
         assert_eq!(scene.plan(), []);
     }
 
@@ -112,8 +112,8 @@ mod tests {
         let mut scene = failed(1, 20_000, 50);
         assert_eq!(scene.plan(), []);
         let primary = scene.node(PRIMARY);
-        (primary.incarnation, primary.whole, primary.dead) = (life(2), false, false);
-        scene.hear(PRIMARY);
+        (primary.incarnation, primary.whole, primary.dead) = (nth_incarnation(2), false, false);
+        scene.heartbeat(PRIMARY);
         assert_eq!(scene.promotion().candidate, REPLICA);
     }
 
@@ -122,11 +122,11 @@ mod tests {
         for (factor, decisions) in [(0, 1), (10, 0)] {
             let mut scene = failed(factor, 8000, 50);
             scene.node(REPLICA).holding.missed_writes = true;
-            let said = scene.said.get_mut(&PRIMARY).expect("heard");
+            let said = scene.heartbeats.get_mut(&PRIMARY).expect("heard");
             said.disk = Some(Disk { of: Some(SHARD), ..Disk::default() });
-            said.reached = Some(Reached { last: at(4, 100), near: at(4, 80) });
+            said.reached = Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) });
             assert_eq!(scene.plan(), []);
-            scene.pass(10_000);
+            scene.advance(10_000);
             assert_eq!(scene.plan().len(), decisions, "factor {factor}");
         }
     }

@@ -57,7 +57,7 @@ impl PartialEq for Change {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Start {
     /// The full state, which replaces whatever the watcher had.
-    Whole(Change),
+    Full(Change),
     /// The changes that the watcher missed, in order. May be empty.
     Since(Vec<Change>),
     /// This server has only reached this version, which is older than the watcher's. The watcher should retry
@@ -80,7 +80,7 @@ pub(super) struct Feed {
     rows: usize,
     live: broadcast::Sender<Change>,
     /// The full state as of the last change, cached once a watcher has needed it.
-    whole: OnceLock<Change>,
+    full_state: OnceLock<Change>,
 }
 
 impl Feed {
@@ -90,12 +90,12 @@ impl Feed {
             window: VecDeque::new(),
             rows: 0,
             live: broadcast::channel(LIVE_CHANGES).0,
-            whole: OnceLock::new(),
+            full_state: OnceLock::new(),
         }
     }
 
     pub(super) fn publish(&mut self, change: Change) {
-        self.whole.take();
+        self.full_state.take();
         self.rows += change.weight();
         self.window.push_back(change.clone());
         while self.window.len() > WINDOW_CHANGES || (self.rows > WINDOW_ROWS && self.window.len() > 1) {
@@ -115,7 +115,7 @@ impl Feed {
                 Start::Since(self.window.iter().filter(|change| change.version > from).cloned().collect())
             }
             Some(_) | None => {
-                Start::Whole(self.whole.get_or_init(|| Change::new(now.version, now.rows())).clone())
+                Start::Full(self.full_state.get_or_init(|| Change::new(now.version, now.rows())).clone())
             }
         };
         Follow { start, live: self.live.subscribe() }
@@ -154,10 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_and_one_who_missed_too_much_get_everything() {
+    fn new_watcher_and_one_outside_the_window_get_the_full_state() {
         let (feed, now) = feed((1..=WINDOW_CHANGES as u64 + 3).map(|n| change(n, 1)));
         for from in [None, Some(at(2))] {
-            let Start::Whole(whole) = feed.follow(from, &now).start else { panic!("out of the window") };
+            let Start::Full(whole) = feed.follow(from, &now).start else { panic!("out of the window") };
             assert_eq!((whole.version, whole.rows.len()), (now.version, now.rows().len()));
         }
         assert!(matches!(feed.follow(Some(at(3)), &now).start, Start::Since(_)));
@@ -167,12 +167,12 @@ mod tests {
     fn the_window_is_bounded_by_rows_too() {
         let (feed, now) = feed((1..=9).map(|n| change(n, WINDOW_ROWS / 4)));
         assert!(feed.rows <= WINDOW_ROWS);
-        assert!(matches!(feed.follow(Some(at(2)), &now).start, Start::Whole(_)));
+        assert!(matches!(feed.follow(Some(at(2)), &now).start, Start::Full(_)));
         assert!(matches!(feed.follow(Some(at(8)), &now).start, Start::Since(_)));
     }
 
     #[test]
-    fn a_watcher_from_the_future_is_told_so() {
+    fn watcher_ahead_of_the_server_gets_behind() {
         let (feed, now) = feed([change(1, 1)]);
         assert_eq!(feed.follow(Some(at(2)), &now).start, Start::Behind(at(1)));
     }
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn newcomers_share_one_encoding_of_everything_until_the_next_change() {
         let whole = |feed: &Feed, now: &Topology| match feed.follow(None, now).start {
-            Start::Whole(whole) => whole,
+            Start::Full(whole) => whole,
             other @ (Start::Since(_) | Start::Behind(_)) => panic!("{other:?}"),
         };
         let (mut feed, mut now) = feed([change(1, 1)]);

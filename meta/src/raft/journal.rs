@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The maximum number of writes queued for the thread. openraft awaits each of its writes, so this is never
 /// reached in practice.
-const QUEUE: usize = 64;
+const QUEUED_WRITES_MAX: usize = 64;
 
 /// The point at which a write counts as complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,12 +34,12 @@ pub(super) struct Job {
 
 /// Counters of started and completed writes.
 #[derive(Debug, Default)]
-struct Count {
+struct WriteCounters {
     begun: AtomicU64,
     ended: AtomicU64,
 }
 
-impl Count {
+impl WriteCounters {
     fn begin(&self) {
         self.begun.fetch_add(1, Ordering::Relaxed);
     }
@@ -51,18 +51,18 @@ impl Count {
 
 /// A snapshot of the journal's write counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Work {
+pub(super) struct WriteProgress {
     /// The number of writes that have not completed yet.
-    pub(super) open: u64,
+    pub(super) pending: u64,
     /// The total number of completed writes.
-    pub(super) ended: u64,
+    pub(super) completed: u64,
 }
 
 /// The handle to the writer thread.
 #[derive(Clone)]
 pub(super) struct Writer {
     jobs: mpsc::Sender<Job>,
-    count: Arc<Count>,
+    count: Arc<WriteCounters>,
 }
 
 impl Writer {
@@ -90,23 +90,23 @@ impl Journal {
         match store.pace() {
             Pace::Inline(flush_takes) => Ok(Self::Inline(store, flush_takes)),
             Pace::Blocking => {
-                let (jobs, queue) = mpsc::channel(QUEUE);
-                let count = Arc::new(Count::default());
+                let (jobs, queue) = mpsc::channel(QUEUED_WRITES_MAX);
+                let count = Arc::new(WriteCounters::default());
                 let counts = Arc::clone(&count);
                 let thread = std::thread::Builder::new().name("meta-journal".to_owned());
-                thread.spawn(move || work(&*store, queue, &counts))?;
+                thread.spawn(move || run_writer(&*store, queue, &counts))?;
                 Ok(Self::Thread(Writer { jobs, count }))
             }
         }
     }
 
     /// Returns the current write counters. They are always zero for a store that does not block.
-    pub(super) fn work(&self) -> Work {
-        let Self::Thread(Writer { count, .. }) = self else { return Work::default() };
+    pub(super) fn progress(&self) -> WriteProgress {
+        let Self::Thread(Writer { count, .. }) = self else { return WriteProgress::default() };
         // Read this counter first, so that a write that completes in between is counted as pending, never the
         // reverse.
         let ended = count.ended.load(Ordering::Relaxed);
-        Work { open: count.begun.load(Ordering::Relaxed).saturating_sub(ended), ended }
+        WriteProgress { pending: count.begun.load(Ordering::Relaxed).saturating_sub(ended), completed: ended }
     }
 
     /// Writes `ops` atomically, and returns once they are visible or durable, as `until` specifies.
@@ -163,11 +163,11 @@ async fn flush(store: &dyn Store, takes: Duration) -> io::Result<()> {
     store.flush()
 }
 
-fn again(error: &io::Error) -> io::Error {
+fn clone_error(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), error.to_string())
 }
 
-fn work(store: &dyn Store, mut queue: mpsc::Receiver<Job>, count: &Count) {
+fn run_writer(store: &dyn Store, mut queue: mpsc::Receiver<Job>, count: &WriteCounters) {
     let mut failed: Option<io::Error> = None;
     let mut waiting: Vec<Done> = Vec::new();
     while let Some(first) = queue.blocking_recv() {
@@ -176,11 +176,11 @@ fn work(store: &dyn Store, mut queue: mpsc::Receiver<Job>, count: &Count) {
         while let Some(job) = next {
             taken += 1;
             let result = match &failed {
-                Some(error) => Err(again(error)),
+                Some(error) => Err(clone_error(error)),
                 None => store.write(job.ops),
             };
             if let (Err(error), None) = (&result, &failed) {
-                failed = Some(again(error));
+                failed = Some(clone_error(error));
             }
             waiting.extend(job.durable);
             if let Some(visible) = job.visible {
@@ -197,7 +197,7 @@ fn work(store: &dyn Store, mut queue: mpsc::Receiver<Job>, count: &Count) {
             failed = store.flush().err();
         }
         for done in waiting.drain(..) {
-            done(failed.as_ref().map_or(Ok(()), |error| Err(again(error))));
+            done(failed.as_ref().map_or(Ok(()), |error| Err(clone_error(error))));
         }
         count.end(taken);
     }

@@ -32,7 +32,7 @@ pub(super) const SNAPSHOT: &[u8] = b"snapshot";
 const ENTRIES: &[u8] = b"L";
 const ENTRIES_END: &[u8] = b"M";
 /// How many entries are read from the store at a time when it is opened.
-const LOAD_AT_ONCE: usize = 1024;
+const LOAD_PAGE_ENTRIES: usize = 1024;
 /// The maximum bytes of entries in one message to a follower. A message always carries at least one entry.
 const SEND_BYTES_MAX: usize = 256 << 10;
 
@@ -42,7 +42,7 @@ pub(crate) struct Identity {
     /// A random token, generated when the data directory was initialized.
     pub(crate) store: StoreToken,
     /// The server's id in the meta group, or `None` until it has founded the group or been invited.
-    pub(crate) seat: Option<u64>,
+    #[serde(rename = "seat")] pub(crate) member_id: Option<u64>,
 }
 
 #[derive(Default)]
@@ -81,7 +81,7 @@ pub struct LogStore {
 }
 
 /// The records other than the log that were read when the store was opened.
-pub(crate) struct Found {
+pub(crate) struct LoadedRecords {
     pub(crate) identity: Option<Identity>,
     pub(crate) snapshot: Option<Vec<u8>>,
 }
@@ -110,7 +110,7 @@ fn entry_key(index: u64) -> Vec<u8> {
 
 impl LogStore {
     /// Reads and validates the entire store, and starts its writer. Blocking, if the store blocks.
-    pub(crate) fn open(store: Arc<dyn Store>) -> io::Result<(Self, Found)> {
+    pub(crate) fn open(store: Arc<dyn Store>) -> io::Result<(Self, LoadedRecords)> {
         let mut mirror = Mirror {
             vote: read(&*store, VOTE)?,
             purged: read(&*store, PURGED)?,
@@ -119,7 +119,7 @@ impl LogStore {
         };
         let mut from = ENTRIES.to_vec();
         loop {
-            let page = store.scan(&from, ENTRIES_END, LOAD_AT_ONCE)?;
+            let page = store.scan(&from, ENTRIES_END, LOAD_PAGE_ENTRIES)?;
             let Some((last, _)) = page.last() else { break };
             from = [last, &[0][..]].concat();
             for (_, bytes) in &page {
@@ -128,8 +128,8 @@ impl LogStore {
                 mirror.insert(entry, bytes.len());
             }
         }
-        check_whole(&mirror)?;
-        let found = Found { identity: read(&*store, IDENTITY)?, snapshot: store.get(SNAPSHOT)? };
+        check_contiguous(&mirror)?;
+        let found = LoadedRecords { identity: read(&*store, IDENTITY)?, snapshot: store.get(SNAPSHOT)? };
         let journal = Journal::start(store)?;
         Ok((Self { journal, mirror: Arc::new(Mutex::new(mirror)) }, found))
     }
@@ -177,7 +177,7 @@ impl LogStore {
 }
 
 /// Checks that the log has no gaps and begins right after the last purged entry.
-fn check_whole(mirror: &Mirror) -> io::Result<()> {
+fn check_contiguous(mirror: &Mirror) -> io::Result<()> {
     let mut next = mirror.purged.map(|purged| purged.index + 1);
     for index in mirror.entries.keys() {
         if next.is_some_and(|next| next != *index) {

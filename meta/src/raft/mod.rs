@@ -12,7 +12,7 @@
 //! leader, and `propose` submits commands to the log.
 
 mod feed;
-mod hang;
+mod stall;
 mod journal;
 mod lead;
 mod log_store;
@@ -27,12 +27,12 @@ pub(crate) mod wire;
 pub use feed::{Change, Follow, Start};
 pub use lead::QUORUM_WINDOW;
 pub use log_store::LogStore;
-pub use propose::{PROPOSE_LIMIT, ProposeError, Proposed};
+pub use propose::{PROPOSE_TIMEOUT, ProposeError, Proposed};
 pub use state_machine::{Machine, StateMachine};
 pub use types::{MetaNode, Raft, Reply, StoreToken, TypeConfig};
 
-pub(crate) use lead::Lead;
-pub(crate) use log_store::{Found, Identity};
+pub(crate) use lead::LeaderTracker;
+pub(crate) use log_store::{LoadedRecords, Identity};
 pub(crate) use network::{Links, REMOVED};
 
 use crate::state::{Command, Outcome, State};
@@ -40,7 +40,7 @@ use capstan_proto::env::Env;
 use capstan_proto::ids::{LeaderId, MetaId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::timing::{ELECTION_MAX_MS, RAFT_HEARTBEAT_MS, election_window_ms};
-use hang::Hang;
+use stall::StallDetector;
 use network::Factory;
 use openraft::error::{CheckIsLeaderError, Fatal, RaftError};
 use openraft::{Config, RaftMetrics, SnapshotPolicy};
@@ -50,14 +50,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use wire::{End, Ends};
+use wire::{MemberIdentity, Addressing};
 
 /// The log filter directive that silences openraft, which logs every unreachable peer at every heartbeat.
 /// This crate logs the important events itself.
 pub const LOG_DIRECTIVE: &str = "openraft=off";
 
 /// How long a linearizable read waits for a quorum's confirmation.
-const READ_LIMIT: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The base number of log entries between snapshots. Each server adds a multiple of `SNAPSHOT_STEP` that
 /// depends on its id, because a snapshot keeps the disk busy and must not happen on all servers at once.
 const SNAPSHOT_EVERY: u64 = 1000;
@@ -66,18 +66,18 @@ const SNAPSHOT_STEPS: u64 = 5;
 /// A snapshot is also taken when the Raft log exceeds this many bytes.
 const LOG_BYTES_MAX: usize = 64 << 20;
 /// The number of log entries kept after a snapshot, for followers that lag slightly.
-const LOG_KEPT: u64 = 100;
+const LOG_ENTRIES_KEPT: u64 = 100;
 /// A follower that lags by more entries than this gets a snapshot.
 const LAG_MAX: u64 = 2000;
-const SNAPSHOT_CHUNK: u64 = 256 << 10;
+const SNAPSHOT_CHUNK_BYTES: u64 = 256 << 10;
 /// openraft's timeout for one snapshot chunk. It is longer than the timeout in `network::transfer`, which
 /// also detects a dead follower.
-const SNAPSHOT_CHUNK_LIMIT_MS: u64 = 60_000;
+const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 60_000;
 /// How often to check the size of the Raft log and whether the disk is stalled.
-const LOG_LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a leader waits for a successor during a handover: two election windows, plus time for the
 /// successor to catch up.
-const HAND_OVER_LIMIT: Duration = Duration::from_millis(2 * ELECTION_MAX_MS + 1500);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(2 * ELECTION_MAX_MS + 1500);
 
 const _: () = assert!(
     LAG_MAX > SNAPSHOT_EVERY + SNAPSHOT_STEPS * SNAPSHOT_STEP,
@@ -129,17 +129,17 @@ pub struct MetaRaft {
 
 struct Shared {
     env: Env,
-    me: End,
+    me: MemberIdentity,
     raft: Raft,
     machine: Arc<Machine>,
     log: LogStore,
-    lead: Lead,
+    lead: LeaderTracker,
     links: Links,
     proposals: Proposals,
     /// See [`MetaRaft::lock_level`].
-    level_kept: tokio::sync::Mutex<()>,
+    level_lock: tokio::sync::Mutex<()>,
     /// How long the disk has been stalled, in milliseconds.
-    hangs_ms: AtomicU64,
+    stall_ms: AtomicU64,
 }
 
 fn config(me: u64) -> Config {
@@ -150,10 +150,10 @@ fn config(me: u64) -> Config {
         election_timeout_min,
         election_timeout_max,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY + me % SNAPSHOT_STEPS * SNAPSHOT_STEP),
-        max_in_snapshot_log_to_keep: LOG_KEPT,
+        max_in_snapshot_log_to_keep: LOG_ENTRIES_KEPT,
         replication_lag_threshold: LAG_MAX,
-        snapshot_max_chunk_size: SNAPSHOT_CHUNK,
-        install_snapshot_timeout: SNAPSHOT_CHUNK_LIMIT_MS,
+        snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
+        install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
         ..Config::default()
     }
 }
@@ -162,19 +162,19 @@ impl MetaRaft {
     /// Starts Raft on an opened store, as the member `me` that the data directory belongs to.
     pub(crate) async fn start(
         env: &Env,
-        me: End,
+        me: MemberIdentity,
         log: LogStore,
         machine: Arc<Machine>,
         links: Links,
     ) -> Result<Self, Fatal<u64>> {
         log.stand_down(me.id);
         let factory = Factory { links: links.clone(), me };
-        machine.take_break(env.rules);
+        machine.inject_bugs(env.rules);
         let state_machine = StateMachine::new(Arc::clone(&machine), &log);
         // openraft draws its election timeout in the first poll of `new`, on this thread.
-        types::seed_chance(env.random.u64());
+        types::seed_rng(env.random.u64());
         let raft = Raft::new(me.id, Arc::new(config(me.id)), factory, log.clone(), state_machine).await?;
-        let lead = Lead::new(MetaId(me.id), Arc::clone(&env.clock));
+        let lead = LeaderTracker::new(MetaId(me.id), Arc::clone(&env.clock));
         tokio::spawn(lead.clone().run(raft.clone()));
         let proposals = Proposals::start(env, raft.clone(), lead.clone());
         let shared = Shared {
@@ -186,11 +186,11 @@ impl MetaRaft {
             lead,
             links,
             proposals,
-            level_kept: tokio::sync::Mutex::default(),
-            hangs_ms: AtomicU64::new(0),
+            level_lock: tokio::sync::Mutex::default(),
+            stall_ms: AtomicU64::new(0),
         };
         let this = Self { shared: Arc::new(shared) };
-        tokio::spawn(look_after_the_log(Arc::downgrade(&this.shared)));
+        tokio::spawn(monitor_log(Arc::downgrade(&this.shared)));
         Ok(this)
     }
 
@@ -228,7 +228,7 @@ impl MetaRaft {
     pub async fn read_index(&self) -> Result<Version, ReadError> {
         let not_leader = || ReadError::NotLeader { leader: self.leader_address() };
         self.leads().ok_or_else(not_leader)?;
-        match tokio::time::timeout(READ_LIMIT, self.shared.raft.ensure_linearizable()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.shared.raft.ensure_linearizable()).await {
             Ok(Ok(_)) => Ok(self.shared.machine.state().version()),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => Err(not_leader()),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) | Err(_) => {
@@ -253,8 +253,8 @@ impl MetaRaft {
 
     /// Takes the lock that serializes raising the feature level with joins on this server, so that neither is
     /// decided on a stale view of the other.
-    pub(crate) async fn keep_level(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.shared.level_kept.lock().await
+    pub(crate) async fn lock_level(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.shared.level_lock.lock().await
     }
 
     /// Returns the changes after version `from` (or the full state), and a subscription to all later changes.
@@ -325,12 +325,12 @@ impl MetaRaft {
     /// Returns whether `id` was once a member and no longer is. This uses the applied membership, because
     /// openraft reports the newest one in the log, which another leader may still overwrite.
     pub(crate) fn was_removed(&self, id: u64) -> bool {
-        self.shared.machine.ever().contains(&id) && !self.shared.machine.is_member(id)
+        self.shared.machine.used_ids().contains(&id) && !self.shared.machine.is_member(id)
     }
 
     /// Returns how long this server's disk has been stalled, in milliseconds.
-    pub(crate) fn disk_hangs_ms(&self) -> u64 {
-        self.shared.hangs_ms.load(Ordering::Relaxed)
+    pub(crate) fn disk_stall_ms(&self) -> u64 {
+        self.shared.stall_ms.load(Ordering::Relaxed)
     }
 
     pub(crate) fn metrics(&self) -> RaftMetrics<u64, MetaNode> {
@@ -375,7 +375,7 @@ impl MetaRaft {
     /// Stops Raft. A leader first hands over, so that the group is not left without a leader.
     pub(crate) async fn stop(&self) {
         if self.leads().is_some()
-            && tokio::time::timeout(HAND_OVER_LIMIT, self.hand_over(None)).await.is_err()
+            && tokio::time::timeout(HAND_OVER_TIMEOUT, self.hand_over(None)).await.is_err()
         {
             tracing::warn!("no other meta server took over in time");
         }
@@ -387,15 +387,15 @@ impl MetaRaft {
     /// Transfers leadership to the voter `to`, or to the most advanced voter, and continues as a follower.
     /// Returns whether another server is now the leader.
     pub(crate) async fn hand_over_to(&self, to: Option<u64>) -> bool {
-        let _ = tokio::time::timeout(HAND_OVER_LIMIT, self.hand_over(to)).await;
+        let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, self.hand_over(to)).await;
         self.shared.raft.runtime_config().heartbeat(true);
         self.metrics().current_leader.is_some_and(|leader| leader != self.me().0)
     }
 
     /// Asks `member` to restart by executing the binary that is now at its path.
     pub(crate) async fn renew(&self, member: &MemberRow) -> Result<(), tonic::Status> {
-        let to = End { id: member.id.0, store: member.node.store };
-        self.shared.links.renew(Ends { from: self.shared.me, to }, &member.node.address).await
+        let to = MemberIdentity { id: member.id.0, store: member.node.store };
+        self.shared.links.renew(Addressing { from: self.shared.me, to }, &member.node.address).await
     }
 
     /// Makes the voter `to`, or the most advanced voter, start an election, and waits until another server is
@@ -424,8 +424,8 @@ impl MetaRaft {
             self.shared.raft.runtime_config().heartbeat(false);
             tokio::time::sleep(Duration::from_millis(ELECTION_MAX_MS)).await;
         }
-        let to = End { id: successor.id.0, store: successor.node.store };
-        let ends = Ends { from: self.shared.me, to };
+        let to = MemberIdentity { id: successor.id.0, store: successor.node.store };
+        let ends = Addressing { from: self.shared.me, to };
         if let Err(status) = self.shared.links.campaign(ends, &successor.node.address).await {
             tracing::warn!(to = %successor.id, why = status.message(), "the successor did not answer");
             return;
@@ -438,17 +438,17 @@ impl MetaRaft {
 
 /// Triggers a snapshot when the log exceeds `LOG_BYTES_MAX`, and detects a stalled disk. openraft only counts
 /// entries, and does not report stalls.
-async fn look_after_the_log(shared: std::sync::Weak<Shared>) {
-    let mut hang = Hang::default();
+async fn monitor_log(shared: std::sync::Weak<Shared>) {
+    let mut hang = StallDetector::default();
     loop {
-        tokio::time::sleep(LOG_LOOK_EVERY).await;
+        tokio::time::sleep(LOG_CHECK_INTERVAL).await;
         let Some(shared) = shared.upgrade() else { return };
-        let hangs = hang.look(shared.log.journal().work(), shared.env.clock.boot());
+        let hangs = hang.poll(shared.log.journal().progress(), shared.env.clock.boot());
         let hangs_ms = u64::try_from(hangs.as_millis()).unwrap_or(u64::MAX);
-        if hangs_ms != 0 && shared.hangs_ms.load(Ordering::Relaxed) == 0 {
+        if hangs_ms != 0 && shared.stall_ms.load(Ordering::Relaxed) == 0 {
             tracing::error!(hangs_ms, "the disk is stalled");
         }
-        shared.hangs_ms.store(hangs_ms, Ordering::Relaxed);
+        shared.stall_ms.store(hangs_ms, Ordering::Relaxed);
         if shared.log.bytes() > LOG_BYTES_MAX && shared.raft.trigger().snapshot().await.is_err() {
             return;
         }

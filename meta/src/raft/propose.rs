@@ -6,7 +6,7 @@
 //! has an unknown outcome. A command with an unknown outcome may still commit, so its sender retries with the
 //! same request id.
 
-use super::lead::Lead;
+use super::lead::LeaderTracker;
 use super::types::{MetaNode, Raft, Reply, TypeConfig};
 use crate::state::{BATCH_MAX, Body, Command, Done, Outcome};
 use capstan_proto::codec;
@@ -21,19 +21,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// How long a proposal waits for its outcome. After that, the outcome of a command that was already written
 /// is unknown.
-pub const PROPOSE_LIMIT: Duration = Duration::from_secs(5);
+pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of commands waiting to be written.
-const QUEUE: usize = 4096;
+const QUEUED_COMMANDS_MAX: usize = 4096;
 /// The maximum number of entries being written or replicated at once. Commands that arrive meanwhile are
 /// combined into one entry.
-const IN_FLIGHT: usize = 4;
+const IN_FLIGHT_ENTRIES_MAX: usize = 4;
 /// The maximum number of commands in one entry.
-const GATHER_MAX: usize = if BATCH_MAX < 256 { BATCH_MAX } else { 256 };
+const ENTRY_COMMANDS_MAX: usize = if BATCH_MAX < 256 { BATCH_MAX } else { 256 };
 /// The maximum size of a command. It is limited because no later entry can commit until this one is on the
 /// disks of a quorum.
 const COMMAND_BYTES_MAX: usize = 3 << 19;
 /// Commands are combined into one entry only up to this total size.
-const GATHER_BYTES_MAX: usize = 1 << 20;
+const COMBINED_BYTES_MAX: usize = 1 << 20;
 
 /// Why a proposal has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -76,9 +76,9 @@ type Answer = Result<Proposed, ProposeError>;
 
 const QUEUED: u8 = 0;
 const WRITTEN: u8 = 1;
-const GIVEN_UP: u8 = 2;
+const ABANDONED: u8 = 2;
 
-struct Item {
+struct QueuedCommand {
     command: Command,
     /// The command's encoded size.
     bytes: usize,
@@ -94,13 +94,13 @@ fn claim(stage: &AtomicU8, to: u8) -> bool {
 /// The sending end of the queue.
 #[derive(Clone)]
 pub(super) struct Proposals {
-    queue: mpsc::Sender<Item>,
+    queue: mpsc::Sender<QueuedCommand>,
 }
 
 impl Proposals {
     /// Starts the writer task, which exits when the last clone of the returned handle is dropped.
-    pub(super) fn start(env: &Env, raft: Raft, lead: Lead) -> Self {
-        let (queue, items) = mpsc::channel(QUEUE);
+    pub(super) fn start(env: &Env, raft: Raft, lead: LeaderTracker) -> Self {
+        let (queue, items) = mpsc::channel(QUEUED_COMMANDS_MAX);
         tokio::spawn(write(env.clone(), raft, lead, items));
         Self { queue }
     }
@@ -110,28 +110,28 @@ impl Proposals {
         let bytes = size(&command)?;
         let (answer, answered) = oneshot::channel();
         let stage = Arc::new(AtomicU8::new(QUEUED));
-        let item = Item { command, bytes, stage: Arc::clone(&stage), answer };
+        let item = QueuedCommand { command, bytes, stage: Arc::clone(&stage), answer };
         match self.queue.try_send(item) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => return Err(ProposeError::Busy),
             Err(mpsc::error::TrySendError::Closed(_)) => return Err(ProposeError::Stopping),
         }
-        match tokio::time::timeout(PROPOSE_LIMIT, answered).await {
+        match tokio::time::timeout(PROPOSE_TIMEOUT, answered).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) if claim(&stage, GIVEN_UP) => Err(ProposeError::Stopping),
+            Ok(Err(_)) if claim(&stage, ABANDONED) => Err(ProposeError::Stopping),
             Ok(Err(_)) => Err(ProposeError::Unknown("this meta server stopped".to_owned())),
-            Err(_) if claim(&stage, GIVEN_UP) => Err(ProposeError::Busy),
+            Err(_) if claim(&stage, ABANDONED) => Err(ProposeError::Busy),
             Err(_) => {
-                let text = format!("no quorum confirmed it within {} s", PROPOSE_LIMIT.as_secs());
+                let text = format!("no quorum confirmed it within {} s", PROPOSE_TIMEOUT.as_secs());
                 Err(ProposeError::Unknown(text))
             }
         }
     }
 }
 
-async fn write(env: Env, raft: Raft, lead: Lead, mut items: mpsc::Receiver<Item>) {
-    let places = Arc::new(Semaphore::new(IN_FLIGHT));
-    let mut held_back: Option<Item> = None;
+async fn write(env: Env, raft: Raft, lead: LeaderTracker, mut items: mpsc::Receiver<QueuedCommand>) {
+    let places = Arc::new(Semaphore::new(IN_FLIGHT_ENTRIES_MAX));
+    let mut held_back: Option<QueuedCommand> = None;
     loop {
         // Acquire the permit before taking a command, so that commands that arrive while no permit is free
         // share one entry.
@@ -152,13 +152,13 @@ async fn write(env: Env, raft: Raft, lead: Lead, mut items: mpsc::Receiver<Item>
 
 /// Collects the queued commands that can share an entry with `first`. Also returns the next command, if one
 /// was dequeued but cannot join the entry.
-fn gather(first: Item, mut next: impl FnMut() -> Option<Item>) -> (Vec<Item>, Option<Item>) {
+fn gather(first: QueuedCommand, mut next: impl FnMut() -> Option<QueuedCommand>) -> (Vec<QueuedCommand>, Option<QueuedCommand>) {
     let mut bytes = first.bytes;
     let mut together = vec![first];
-    while gathers(&together[0]) && together.len() < GATHER_MAX {
+    while can_share_entry(&together[0]) && together.len() < ENTRY_COMMANDS_MAX {
         let Some(item) = next() else { break };
         bytes += item.bytes;
-        if !gathers(&item) || bytes > GATHER_BYTES_MAX {
+        if !can_share_entry(&item) || bytes > COMBINED_BYTES_MAX {
             return (together, Some(item));
         }
         together.push(item);
@@ -178,11 +178,11 @@ fn size(command: &Command) -> Result<usize, ProposeError> {
 }
 
 /// Returns whether the command may share an entry. `Found` and `Batch` each need an entry of their own.
-fn gathers(item: &Item) -> bool {
+fn can_share_entry(item: &QueuedCommand) -> bool {
     !matches!(item.command.body, Body::Batch(_) | Body::Found { .. })
 }
 
-async fn submit(env: &Env, raft: &Raft, lead: &Lead, mut items: Vec<Item>, place: OwnedSemaphorePermit) {
+async fn submit(env: &Env, raft: &Raft, lead: &LeaderTracker, mut items: Vec<QueuedCommand>, place: OwnedSemaphorePermit) {
     if items.is_empty() {
         return;
     }
@@ -203,8 +203,8 @@ async fn submit(env: &Env, raft: &Raft, lead: &Lead, mut items: Vec<Item>, place
         Ok(written) => {
             tokio::spawn(async move {
                 let _place = place;
-                let result = match tokio::time::timeout(PROPOSE_LIMIT, written).await {
-                    Ok(Ok(result)) => result.map_err(|error| lost(&error)),
+                let result = match tokio::time::timeout(PROPOSE_TIMEOUT, written).await {
+                    Ok(Ok(result)) => result.map_err(|error| unknown_outcome(&error)),
                     Ok(Err(_)) => {
                         Err(ProposeError::Unknown("the leader stopped before it was confirmed".to_owned()))
                     }
@@ -212,7 +212,7 @@ async fn submit(env: &Env, raft: &Raft, lead: &Lead, mut items: Vec<Item>, place
                     Err(_) => return,
                 };
                 match result {
-                    Ok(response) => hand_out(items, response),
+                    Ok(response) => send_outcomes(items, response),
                     Err(error) => refuse(std::mem::take(&mut items), &error),
                 }
             });
@@ -223,21 +223,21 @@ async fn submit(env: &Env, raft: &Raft, lead: &Lead, mut items: Vec<Item>, place
 /// Converts an openraft write error to an unknown outcome. openraft returns `ForwardToLeader` both for a
 /// command that it never accepted and for one that another leader's log overwrote here. The latter may still
 /// be in a third server's log and commit from there, so neither case is a definite failure.
-fn lost(error: &ClientWriteError<u64, MetaNode>) -> ProposeError {
+fn unknown_outcome(error: &ClientWriteError<u64, MetaNode>) -> ProposeError {
     ProposeError::Unknown(match error {
         ClientWriteError::ForwardToLeader(_) => "this server lost its leadership in the meantime".to_owned(),
         ClientWriteError::ChangeMembershipError(error) => error.to_string(),
     })
 }
 
-fn refuse(items: Vec<Item>, error: &ProposeError) {
+fn refuse(items: Vec<QueuedCommand>, error: &ProposeError) {
     for item in items {
         // The sender may have stopped waiting.
         let _ = item.answer.send(Err(error.clone()));
     }
 }
 
-fn hand_out(items: Vec<Item>, response: ClientWriteResponse<TypeConfig>) {
+fn send_outcomes(items: Vec<QueuedCommand>, response: ClientWriteResponse<TypeConfig>) {
     let Reply::Applied { outcome, repeated, members_repeated } = response.data else {
         return refuse(items, &ProposeError::Unknown("the Raft log entry was not a command".to_owned()));
     };
@@ -275,8 +275,8 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_arrive_together_share_an_entry_as_far_as_its_bytes_go() {
-        let item = |command: Command| Item {
+    fn queued_commands_share_an_entry_up_to_the_size_limit() {
+        let item = |command: Command| QueuedCommand {
             bytes: size(&command).expect("not too large"),
             command,
             stage: Arc::default(),
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn a_command_that_would_hold_up_the_log_is_refused_before_it_is_written() {
-        assert!(size(&adding(16_384)).is_ok_and(|bytes| bytes < GATHER_BYTES_MAX), "every slot on its own");
+        assert!(size(&adding(16_384)).is_ok_and(|bytes| bytes < COMBINED_BYTES_MAX), "every slot on its own");
         let error = size(&adding(10_000_000)).expect_err("60 MB");
         assert!(error.to_string().contains("send it in parts"), "{error}");
     }

@@ -46,7 +46,7 @@ struct Record {
 }
 
 #[derive(Clone)]
-struct Kept {
+struct CachedSnapshot {
     meta: SnapshotMeta,
     image: Arc<Vec<u8>>,
 }
@@ -56,9 +56,9 @@ struct Inner {
     applied: Option<LogId>,
     membership: StoredMembership,
     /// The ids of all past and present members. An id is never reused.
-    ever: BTreeSet<u64>,
+    used_ids: BTreeSet<u64>,
     feed: Feed,
-    snapshot: Option<Kept>,
+    snapshot: Option<CachedSnapshot>,
     switches: Switches,
 }
 
@@ -76,7 +76,7 @@ impl Machine {
             state: Arc::new(State::default()),
             applied: None,
             membership: StoredMembership::default(),
-            ever: BTreeSet::new(),
+            used_ids: BTreeSet::new(),
             feed: Feed::starting_at(Version::default()),
             snapshot: None,
             switches: Switches::default(),
@@ -91,14 +91,14 @@ impl Machine {
             };
             let record: Record = codec::decode(FORMAT, bytes).map_err(|why| bad(&why))?;
             let (image, state) = read_image(&record.image).map_err(|why| bad(&why))?;
-            inner.restore(image, state, Kept { meta: record.meta, image: Arc::new(record.image) });
+            inner.restore(image, state, CachedSnapshot { meta: record.meta, image: Arc::new(record.image) });
         }
         Ok(Arc::new(Self { inner: Mutex::new(inner), saving: tokio::sync::Mutex::default() }))
     }
 
     /// Passes `rules` to `apply` if they inject a bug that affects it. Rules that a simulation merely
     /// disables are not passed on.
-    pub(super) fn take_break(&self, rules: Rules) {
+    pub(super) fn inject_bugs(&self, rules: Rules) {
         if rules.is_broken(Break::StaleReplicaPromoted) || rules.is_broken(Break::OldEpochAcknowledgement) {
             self.inner.lock().switches.rules = rules;
         }
@@ -121,8 +121,8 @@ impl Machine {
     }
 
     /// Returns the ids of all past and present members, according to the applied log.
-    pub(crate) fn ever(&self) -> BTreeSet<u64> {
-        self.inner.lock().ever.clone()
+    pub(crate) fn used_ids(&self) -> BTreeSet<u64> {
+        self.inner.lock().used_ids.clone()
     }
 
     /// Returns whether `id` is a member, according to the applied log.
@@ -130,7 +130,7 @@ impl Machine {
         self.inner.lock().membership.membership().get_node(&id).is_some()
     }
 
-    fn snapshot_is_older_than(&self, fresh: &Kept) -> bool {
+    fn snapshot_is_older_than(&self, fresh: &CachedSnapshot) -> bool {
         let inner = self.inner.lock();
         inner.snapshot.as_ref().is_none_or(|old| old.meta.last_log_id <= fresh.meta.last_log_id)
     }
@@ -142,12 +142,12 @@ impl Machine {
 }
 
 impl Inner {
-    fn restore(&mut self, image: Image, state: State, kept: Kept) {
+    fn restore(&mut self, image: Image, state: State, kept: CachedSnapshot) {
         self.feed = Feed::starting_at(state.version());
         self.state = Arc::new(state);
         self.applied = image.applied;
         self.membership = image.membership;
-        self.ever = image.ever;
+        self.used_ids = image.ever;
         self.snapshot = Some(kept);
     }
 
@@ -157,7 +157,7 @@ impl Inner {
         match entry.payload {
             EntryPayload::Blank => Reply::Nothing,
             EntryPayload::Membership(membership) => {
-                self.ever.extend(membership.nodes().map(|(id, _)| *id));
+                self.used_ids.extend(membership.nodes().map(|(id, _)| *id));
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 Reply::Nothing
             }
@@ -204,7 +204,7 @@ pub struct SnapshotBuilder {
     state: Arc<State>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    ever: BTreeSet<u64>,
+    used_ids: BTreeSet<u64>,
 }
 
 impl StateMachine {
@@ -215,7 +215,7 @@ impl StateMachine {
 
 /// Runs `work` on a blocking thread if the journal uses threads, and otherwise inline. Encoding or decoding a
 /// large state takes milliseconds.
-async fn aside<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     journal: &Journal,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
@@ -225,10 +225,10 @@ async fn aside<T: Send + 'static>(
     }
 }
 
-async fn save(journal: &Journal, kept: &Kept) -> io::Result<()> {
+async fn save(journal: &Journal, kept: &CachedSnapshot) -> io::Result<()> {
     let kept = kept.clone();
     let encode = move || codec::encode(FORMAT, &Record { meta: kept.meta, image: kept.image.to_vec() });
-    let bytes = aside(journal, encode).await?.map_err(io::Error::other)?;
+    let bytes = run_blocking(journal, encode).await?.map_err(io::Error::other)?;
     journal.write(vec![Op::Put(SNAPSHOT.to_vec(), bytes)], Until::Durable).await
 }
 
@@ -236,19 +236,19 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
         let failed = |error: io::Error| snapshot_failed(ErrorVerb::Write, &error);
         let state = Arc::clone(&self.state);
-        let (applied, membership, ever) = (self.applied, self.membership.clone(), self.ever.clone());
+        let (applied, membership, ever) = (self.applied, self.membership.clone(), self.used_ids.clone());
         let encode = move || {
             let state = state.encode()?;
             let checksum = crc32c::crc32c(&state);
             codec::encode(FORMAT, &Image { applied, membership, ever, state, checksum })
         };
-        let image = aside(&self.journal, encode).await.map_err(failed)?;
+        let image = run_blocking(&self.journal, encode).await.map_err(failed)?;
         let image = image.map_err(|error| snapshot_failed(ErrorVerb::Write, &error))?;
         // The id is derived from the log and not from a clock, so that a simulation seed reproduces it.
         let snapshot_id = self.applied.map_or_else(|| "empty".to_owned(), |at| format!("{at}"));
         let meta =
             SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone(), snapshot_id };
-        let kept = Kept { meta: meta.clone(), image: Arc::new(image) };
+        let kept = CachedSnapshot { meta: meta.clone(), image: Arc::new(image) };
         let image = kept.image.to_vec();
         let _saving = self.machine.saving.lock().await;
         // A newer snapshot may have been installed meanwhile. It must not be replaced, because the log before
@@ -286,7 +286,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             state: Arc::clone(&inner.state),
             applied: inner.applied,
             membership: inner.membership.clone(),
-            ever: inner.ever.clone(),
+            used_ids: inner.used_ids.clone(),
         }
     }
 
@@ -301,8 +301,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), StorageError> {
         let failed = |error: io::Error| snapshot_failed(ErrorVerb::Write, &error);
         let image = Arc::new(snapshot.into_inner());
-        let kept = Kept { meta: meta.clone(), image: Arc::clone(&image) };
-        let read = aside(&self.journal, move || read_image(&image)).await.map_err(failed)?;
+        let kept = CachedSnapshot { meta: meta.clone(), image: Arc::clone(&image) };
+        let read = run_blocking(&self.journal, move || read_image(&image)).await.map_err(failed)?;
         let (image, state) = read.map_err(|why| snapshot_failed(ErrorVerb::Read, &io::Error::other(why)))?;
         let _saving = self.machine.saving.lock().await;
         save(&self.journal, &kept).await.map_err(failed)?;

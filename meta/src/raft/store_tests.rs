@@ -52,7 +52,7 @@ fn open(store: &Arc<dyn Store>) -> (LogStore, StateMachine, Arc<Machine>) {
 #[tokio::test]
 async fn a_restart_finds_vote_log_identity_and_snapshot_as_they_were() {
     let store: Arc<dyn Store> = Arc::new(MemStore::new());
-    let identity = Identity { store: StoreToken([7; 16]), seat: Some(3) };
+    let identity = Identity { store: StoreToken([7; 16]), member_id: Some(3) };
     {
         let (mut log, mut machine, _) = open(&store);
         log.save_identity(identity).await.expect("memory");
@@ -92,7 +92,7 @@ async fn a_leader_that_restarts_is_only_a_candidate_of_its_term() {
 }
 
 #[tokio::test]
-async fn a_damaged_record_or_a_hole_in_the_log_refuses_the_start_with_the_way_out() {
+async fn damaged_record_or_log_gap_fails_startup_with_recovery_advice() {
     let damage: [(&[u8], Vec<u8>); 4] = [
         (b"vote", b"\x01\xff\xff\xff".to_vec()),
         (b"L\0\0\0\0\0\0\0\x02", b"\x01garbage".to_vec()),

@@ -47,7 +47,7 @@ pub struct StoreToken(pub [u8; 16]);
 impl StoreToken {
     /// Generates a random token.
     #[must_use]
-    pub fn draw(random: &dyn Random) -> Self {
+    pub fn generate(random: &dyn Random) -> Self {
         let mut token = [0; 16];
         random.fill(&mut token);
         Self(token)
@@ -106,15 +106,15 @@ thread_local! {
 
 /// Seeds the random numbers that openraft draws on this thread. openraft draws only once, for its election
 /// timeout at startup. The servers' election windows are disjoint, so the default seed is harmless too.
-pub(super) fn seed_chance(seed: u64) {
+pub(super) fn seed_rng(seed: u64) {
     CHANCE.with_borrow_mut(|chance| *chance = Some(SmallRng::seed_from_u64(seed)));
 }
 
 /// The thread-local random number generator that [`seed_rng`] seeds.
 #[derive(Debug)]
-pub struct Chance;
+pub struct SeededRng;
 
-impl RngCore for Chance {
+impl RngCore for SeededRng {
     fn next_u32(&mut self) -> u32 {
         (self.next_u64() >> 32) as u32
     }
@@ -133,7 +133,7 @@ impl RngCore for Chance {
     }
 }
 
-fn rand_core_fill(chance: &mut Chance, dest: &mut [u8]) {
+fn rand_core_fill(chance: &mut SeededRng, dest: &mut [u8]) {
     for chunk in dest.chunks_mut(8) {
         chunk.copy_from_slice(&chance.next_u64().to_le_bytes()[..chunk.len()]);
     }
@@ -147,7 +147,7 @@ impl AsyncRuntime for MetaRuntime {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + openraft::OptionalSend> =
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = Chance;
+    type ThreadLocalRng = SeededRng;
     type OneshotSender<T: openraft::OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
     type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
     type OneshotReceiver<T: openraft::OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
@@ -187,7 +187,7 @@ impl AsyncRuntime for MetaRuntime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        Chance
+        SeededRng
     }
 
     fn oneshot<T>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>)

@@ -16,7 +16,7 @@ use tonic::Status;
 /// The envelope version that this release writes. It is the only version so far, and the only one accepted.
 pub(crate) const VERSION: u32 = 1;
 /// The version byte of Raft bodies.
-const BODY: u8 = 1;
+const BODY_VERSION: u8 = 1;
 
 /// The kind of message in an envelope. The numbers are part of the wire format and must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,21 +60,21 @@ impl Kind {
 
 /// The sender or receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct End {
+pub(crate) struct MemberIdentity {
     pub(crate) id: u64,
     pub(crate) store: StoreToken,
 }
 
 /// The sender and receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ends {
-    pub(crate) from: End,
-    pub(crate) to: End,
+pub(crate) struct Addressing {
+    pub(crate) from: MemberIdentity,
+    pub(crate) to: MemberIdentity,
 }
 
 /// Encodes `body` with bincode and wraps it in an envelope.
 pub(crate) fn pack<T: Serialize>(kind: Kind, body: &T) -> Result<v1::Envelope, codec::CodecError> {
-    Ok(envelope(kind, codec::encode(BODY, body)?.into()))
+    Ok(envelope(kind, codec::encode(BODY_VERSION, body)?.into()))
 }
 
 /// Wraps an already encoded body in an envelope.
@@ -84,7 +84,7 @@ pub(crate) fn envelope(kind: Kind, body: Bytes) -> v1::Envelope {
 
 /// Decodes the bincode body of `envelope`.
 pub(crate) fn unpack<T: DeserializeOwned>(envelope: &v1::Envelope) -> Result<T, Status> {
-    codec::decode(BODY, &envelope.body)
+    codec::decode(BODY_VERSION, &envelope.body)
         .map_err(|why| Status::invalid_argument(format!("Raft message: {why}")))
 }
 
@@ -106,7 +106,7 @@ mod tests {
     fn a_body_of_garbage_is_an_error() {
         for body in [&b""[..], b"\x01", b"\x02xxxx", b"\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff"] {
             let envelope = envelope(Kind::Append, Bytes::copy_from_slice(body));
-            assert!(unpack::<(Ends, Vec<u8>)>(&envelope).is_err(), "{body:?}");
+            assert!(unpack::<(Addressing, Vec<u8>)>(&envelope).is_err(), "{body:?}");
         }
     }
 }

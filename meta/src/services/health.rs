@@ -13,7 +13,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_server};
 /// The service name for which only the leader reports `SERVING`. Intended for load balancers.
 const LEADER: &str = "leader";
 /// How often a watched status is checked for changes.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct HealthService(pub(crate) Arc<Host>);
 
@@ -62,7 +62,7 @@ impl health_server::Health for HealthService {
                 if is_last {
                     return;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))

@@ -3,7 +3,7 @@
 
 use super::admin::reply;
 use super::read_status;
-use crate::host::Seated;
+use crate::host::GroupMember;
 use crate::state::{Done, Outcome, Rejection};
 use capstan_proto::layout::Layout;
 use capstan_proto::level::Level;
@@ -11,13 +11,13 @@ use capstan_proto::rpc::v1;
 use tonic::Status;
 
 /// Checks whether `layout` may be proposed.
-pub(super) async fn admit(seated: &Seated, layout: &Layout) -> Result<(), Rejection> {
+pub(super) async fn admit(seated: &GroupMember, layout: &Layout) -> Result<(), Rejection> {
     crate::maintenance::await_level(&seated.raft, Level::SIXTH).await?;
-    seated.controller.judge_layout(layout).await
+    seated.controller.check_layout(layout).await
 }
 
 /// Returns a success reply if the cluster already has the requested layout.
-pub(super) async fn known(seated: &Seated, verb: &v1::Verb) -> Result<Option<v1::ProposeReply>, Status> {
+pub(super) async fn known(seated: &GroupMember, verb: &v1::Verb) -> Result<Option<v1::ProposeReply>, Status> {
     let Some(v1::verb::Verb::Layout(layout)) = &verb.verb else { return Ok(None) };
     seated.raft.read_index().await.map_err(read_status)?;
     let state = seated.raft.state();

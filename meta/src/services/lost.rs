@@ -5,10 +5,10 @@
 //! must expire first. The incarnation is then recorded as dead, so that the planner no longer waits for it.
 //! The node is also drained, so that it does not become a primary if it returns after all.
 
-use super::admin::{last_of, reply};
-use super::{read_status, refused};
-use crate::controller::EndOfLife;
-use crate::host::Seated;
+use super::admin::{own_outcome, reply};
+use super::{read_status, propose_status};
+use crate::controller::FenceResult;
+use crate::host::GroupMember;
 use crate::state::{Body, Command, Draining, Outcome, Rejection};
 use capstan_proto::ids::{LeaderId, NodeId, RequestId};
 use capstan_proto::rpc::v1;
@@ -16,11 +16,11 @@ use std::time::Duration;
 use tonic::Status;
 
 /// A node counts as alive if its last heartbeat is newer than this. Spans several heartbeat intervals.
-const HEARD: Duration = Duration::from_millis(2500);
+const ALIVE_WINDOW: Duration = Duration::from_millis(2500);
 
 /// Declares `node` lost, or returns a rejection that explains why that is not possible yet.
 pub(super) async fn declare(
-    seated: &Seated,
+    seated: &GroupMember,
     node: NodeId,
     (request, other): (RequestId, RequestId),
     command: impl Fn(RequestId, Option<LeaderId>, Body) -> Command,
@@ -42,14 +42,14 @@ pub(super) async fn declare(
         let leader =
             raft.leads().ok_or_else(|| Status::unavailable("this server is no longer the meta leader"))?;
         let lost = command(other, Some(leader), Body::Dead { node, token: life.token });
-        let lost = raft.submit(lost).await.map_err(|error| refused(&error))?;
+        let lost = raft.submit(lost).await.map_err(|error| propose_status(&error))?;
         if let Outcome::Rejected(_) = lost.outcome {
             return Ok(reply(&lost.outcome, false, raft.state().version()));
         }
-        let drained = raft.submit(command(request, None, drain)).await.map_err(|error| refused(&error))?;
+        let drained = raft.submit(command(request, None, drain)).await.map_err(|error| propose_status(&error))?;
         return Ok(reply(&drained.outcome, drained.repeated, raft.state().version()));
     }
-    if let Some(ago) = controller.heard(node, life).filter(|ago| *ago < HEARD) {
+    if let Some(ago) = controller.heartbeat_age(node, life).filter(|ago| *ago < ALIVE_WINDOW) {
         let ago = ago.as_millis();
         return Ok(no(
             "ALIVE",
@@ -58,9 +58,9 @@ pub(super) async fn declare(
             ),
         ));
     }
-    let leader = match controller.end_of_life(node, life) {
-        EndOfLife::Wait { why, .. } => return Ok(no("MUSTWAIT", format!("node {node}: {why}"))),
-        EndOfLife::Over { leader, .. } => leader,
+    let leader = match controller.try_fence(node, life) {
+        FenceResult::Wait { why, .. } => return Ok(no("MUSTWAIT", format!("node {node}: {why}"))),
+        FenceResult::Fenced { leader, .. } => leader,
     };
     // Use one log entry, so that the node is never seen as dead but not drained.
     let both = vec![
@@ -69,6 +69,6 @@ pub(super) async fn declare(
     ];
     let both = command(other, Some(leader), Body::Batch(both));
     let outcome =
-        controller.propose_end((node, life), leader, both).await.map_err(|error| refused(&error))?;
-    Ok(reply(&last_of(raft, outcome)?, false, raft.state().version()))
+        controller.propose_end((node, life), leader, both).await.map_err(|error| propose_status(&error))?;
+    Ok(reply(&own_outcome(raft, outcome)?, false, raft.state().version()))
 }

@@ -26,7 +26,7 @@ use capstan_proto::rpc::redirect;
 use tonic::Status;
 
 /// Converts a proposal error to a gRPC status.
-fn refused(error: &ProposeError) -> Status {
+fn propose_status(error: &ProposeError) -> Status {
     match error {
         ProposeError::NotLeader { leader } => redirect::not_leader(leader.as_deref()),
         ProposeError::Busy => Status::unavailable(error.to_string()),

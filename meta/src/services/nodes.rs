@@ -5,11 +5,11 @@
 //! dead, or if it holds the lock on the predecessor's data directory. Any other registration waits until the
 //! lease table shows that the old incarnation's lease has expired.
 
-use super::{read_status, refused};
-use crate::controller::EndOfLife;
+use super::{read_status, propose_status};
+use crate::controller::FenceResult;
 use crate::controller::streams::HeartbeatReplies;
 use crate::group_fencing;
-use crate::host::{Host, Seated};
+use crate::host::{Host, GroupMember};
 use crate::raft::MetaRaft;
 use crate::state::{Body, Command, Done, LeaseOver, Outcome, Register, Rejection};
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, SpawnToken, Version};
@@ -22,19 +22,19 @@ use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
 /// How long a node should wait before retrying after a temporary rejection.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 pub(crate) struct NodesService(pub(crate) Arc<Host>);
 
 /// A parsed and validated registration request.
-struct Asked {
+struct ParsedRegistration {
     register: Register,
     reads: Level,
     group: Option<GroupId>,
     adopted: bool,
 }
 
-fn read(request: v1::RegisterRequest) -> Result<Asked, Status> {
+fn read(request: v1::RegisterRequest) -> Result<ParsedRegistration, Status> {
     let bad = |why: &dyn std::fmt::Display| Status::invalid_argument(format!("registration: {why}"));
     let missing = |what: &str| bad(&format!("without {what}"));
     let group = match request.group.is_empty() {
@@ -55,7 +55,7 @@ fn read(request: v1::RegisterRequest) -> Result<Asked, Status> {
         software: request.software,
         lease_over: None,
     };
-    Ok(Asked { register, reads, group, adopted: request.adopted })
+    Ok(ParsedRegistration { register, reads, group, adopted: request.adopted })
 }
 
 /// Returns the node's current row if the registration must wait for that incarnation's lease to expire. A
@@ -81,8 +81,8 @@ fn wait(raft: &MetaRaft, at_least: Duration, why: String) -> v1::RegisterReply {
 }
 
 impl NodesService {
-    async fn register_here(&self, seated: &Seated, asked: Asked) -> Result<v1::RegisterReply, Status> {
-        let Asked { mut register, reads, group, adopted } = asked;
+    async fn register_here(&self, seated: &GroupMember, asked: ParsedRegistration) -> Result<v1::RegisterReply, Status> {
+        let ParsedRegistration { mut register, reads, group, adopted } = asked;
         let raft = &seated.raft;
         raft.read_index().await.map_err(read_status)?;
         let state = raft.state();
@@ -90,7 +90,7 @@ impl NodesService {
         // then not be adopted.
         if state.is_fresh() || adopted || state.topology().nodes.contains_key(&register.node) {
             let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted });
-            group_fencing::answers(&state, obeys.as_ref(), self.0.env.rules).map_err(Status::unavailable)?;
+            group_fencing::check_group(&state, obeys.as_ref(), self.0.env.rules).map_err(Status::unavailable)?;
         }
         if let (Some(theirs), Some(ours)) = (group, state.group().filter(|ours| group != Some(*ours))) {
             return Err(Status::failed_precondition(format!(
@@ -105,9 +105,9 @@ impl NodesService {
         let waits = self.0.env.rules.on(Rule::DeathNeedsProof);
         if let Some(present) = to_wait_for(&register, present, state.version()).filter(|_| waits) {
             let life = present.incarnation;
-            match seated.controller.end_of_life(register.node, life) {
-                EndOfLife::Wait { at_least, why } => return Ok(wait(raft, at_least, why)),
-                EndOfLife::Over { leader, evidence } => {
+            match seated.controller.try_fence(register.node, life) {
+                FenceResult::Wait { at_least, why } => return Ok(wait(raft, at_least, why)),
+                FenceResult::Fenced { leader, evidence } => {
                     register.lease_over = Some(LeaseOver { incarnation: life, evidence });
                     waited_for = Some((life, leader));
                 }
@@ -128,7 +128,7 @@ impl NodesService {
             Some((life, leader)) => seated.controller.propose_end((node, life), leader, command).await,
             None => raft.propose(command).await,
         };
-        reply(raft, node, answer.map_err(|error| refused(&error))?)
+        reply(raft, node, answer.map_err(|error| propose_status(&error))?)
     }
 }
 
@@ -136,7 +136,7 @@ impl NodesService {
     /// Records a supervisor's report that its worker has exited (rule `death-needs-proof`).
     async fn dead_here(
         &self,
-        seated: &Seated,
+        seated: &GroupMember,
         node: NodeId,
         token: SpawnToken,
         exit: Option<v1::Exit>,
@@ -154,7 +154,7 @@ impl NodesService {
             },
         };
         let raft = &seated.raft;
-        let outcome = raft.propose(command).await.map_err(|error| refused(&error))?;
+        let outcome = raft.propose(command).await.map_err(|error| propose_status(&error))?;
         let version = Some((&raft.state().version()).into());
         match outcome {
             Outcome::Done { .. } => Ok(v1::DeadReply { known: true, why: String::new(), version }),
@@ -177,7 +177,7 @@ fn reply(raft: &MetaRaft, node: NodeId, outcome: Outcome) -> Result<v1::Register
         }),
         Outcome::Done { .. } => Err(Status::internal("a registration had the outcome of another command")),
         Outcome::Rejected(why @ (Rejection::MustWait { .. } | Rejection::ForeignLeader { .. })) => {
-            Ok(wait(raft, ASK_AGAIN, why.to_string()))
+            Ok(wait(raft, RETRY_DELAY, why.to_string()))
         }
         Outcome::Rejected(why) => Ok(v1::RegisterReply {
             group,
@@ -225,7 +225,7 @@ mod tests {
     use capstan_proto::topology::{Addresses, ProcessPlace};
 
     #[test]
-    fn a_registration_that_comes_to_nothing_anyway_stops_nobody() {
+    fn invalid_registration_does_not_stop_the_current_lease() {
         let life = |counter| Incarnation { counter, token: SpawnToken([counter as u8; 16]) };
         let (node, addresses, software) = (NodeId([1; 20]), Addresses::default(), String::new());
         let present = NodeRow {

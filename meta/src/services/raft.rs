@@ -5,7 +5,7 @@
 //! informs it of its removal.
 
 use crate::host::Host;
-use crate::raft::wire::{self, Ends, Kind};
+use crate::raft::wire::{self, Addressing, Kind};
 use crate::raft::{MetaRaft, REMOVED, TypeConfig};
 use capstan_proto::rpc::v1;
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 /// The maximum size of a snapshot. A cluster state at all its limits is far smaller.
-const SNAPSHOT_MAX: u64 = 256 << 20;
+const SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
 
 pub(crate) struct RaftService(pub(crate) Arc<Host>);
 
@@ -54,20 +54,20 @@ impl RaftService {
         if self.0.identity().await.store.0[..] != seat.store[..] {
             return Err(bad("it is for another directory"));
         }
-        self.0.take_seat(seat.id).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        self.0.accept_member_id(seat.id).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(self.status().await)
     }
 
     async fn append(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        let (ends, rpc): (Ends, AppendEntriesRequest<TypeConfig>) = wire::unpack(envelope)?;
+        let (ends, rpc): (Addressing, AppendEntriesRequest<TypeConfig>) = wire::unpack(envelope)?;
         self.0.is_for_me(ends.to).await?;
-        packed(Kind::Append, &self.0.seated()?.raft.raft().append_entries(rpc).await)
+        packed(Kind::Append, &self.0.member()?.raft.raft().append_entries(rpc).await)
     }
 
     async fn vote(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        let (ends, rpc): (Ends, VoteRequest<u64>) = wire::unpack(envelope)?;
+        let (ends, rpc): (Addressing, VoteRequest<u64>) = wire::unpack(envelope)?;
         self.0.is_for_me(ends.to).await?;
-        let raft = &self.0.seated()?.raft;
+        let raft = &self.0.member()?.raft;
         // Refuse only a server that is known to be removed or replaced. A new member may not be known here
         // yet, and may be needed as the leader.
         let known = raft.members().into_iter().find(|row| row.id.0 == ends.from.id);
@@ -79,19 +79,19 @@ impl RaftService {
     }
 
     async fn snapshot(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        let (ends, rpc): (Ends, InstallSnapshotRequest<TypeConfig>) = wire::unpack(envelope)?;
+        let (ends, rpc): (Addressing, InstallSnapshotRequest<TypeConfig>) = wire::unpack(envelope)?;
         self.0.is_for_me(ends.to).await?;
-        if rpc.offset.saturating_add(rpc.data.len() as u64) > SNAPSHOT_MAX {
+        if rpc.offset.saturating_add(rpc.data.len() as u64) > SNAPSHOT_BYTES_MAX {
             return Err(Status::invalid_argument("the snapshot is larger than any cluster state can be"));
         }
-        packed(Kind::Snapshot, &self.0.seated()?.raft.raft().install_snapshot(rpc).await)
+        packed(Kind::Snapshot, &self.0.member()?.raft.raft().install_snapshot(rpc).await)
     }
 
     /// Checks that the message comes from the leader and is addressed to this server.
-    async fn by_leader(&self, envelope: &v1::Envelope) -> Result<&MetaRaft, Status> {
-        let ends: Ends = wire::unpack(envelope)?;
+    async fn require_from_leader(&self, envelope: &v1::Envelope) -> Result<&MetaRaft, Status> {
+        let ends: Addressing = wire::unpack(envelope)?;
         self.0.is_for_me(ends.to).await?;
-        let raft = &self.0.seated()?.raft;
+        let raft = &self.0.member()?.raft;
         match raft.leader_now().0.is_some_and(|leader| leader.node.0 == ends.from.id) {
             true => Ok(raft),
             false => Err(Status::failed_precondition("only the meta leader may send this message")),
@@ -99,13 +99,13 @@ impl RaftService {
     }
 
     async fn renew(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        self.by_leader(envelope).await?;
+        self.require_from_leader(envelope).await?;
         self.0.renew();
         Ok(wire::envelope(Kind::Renew, bytes::Bytes::new()))
     }
 
     async fn campaign(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        let raft = self.by_leader(envelope).await?;
+        let raft = self.require_from_leader(envelope).await?;
         let triggered = raft.raft().trigger().elect().await;
         triggered.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(wire::envelope(Kind::Campaign, bytes::Bytes::new()))

@@ -2,7 +2,7 @@
 //! binary that is now at its path.
 
 use crate::controller::Run;
-use crate::host::{Host, Seated};
+use crate::host::{Host, GroupMember};
 use crate::members;
 use capstan_proto::ids::SpawnToken;
 use capstan_proto::rpc::v1::{self, renew_request::Process};
@@ -28,7 +28,7 @@ pub(super) async fn renew(
     request: v1::RenewRequest,
     is_owner: bool,
 ) -> Result<v1::RenewReply, Status> {
-    let Seated { raft, controller } = host.in_group()?;
+    let GroupMember { raft, controller } = host.in_group()?;
     raft.read_index().await.map_err(super::read_status)?;
     if let (Some(Process::Life(life)), false) = (&request.process, is_owner)
         && let Some(not_now) = why_needed(raft.state().topology(), life)
@@ -38,12 +38,12 @@ pub(super) async fn renew(
     let run = Run { number: request.run, author: request.author };
     // The CLI of an earlier release sends no run number, and does not reserve the run beforehand.
     if (request.process.is_none() || run.number == 0)
-        && let Err(other) = controller.restarts(|restarts, now| restarts.ask(&run, now))?
+        && let Err(other) = controller.restarts(|restarts, now| restarts.acquire(&run, now))?
     {
         return Ok(v1::RenewReply { not_now: format!("a rolling restart by {} is under way", other.author) });
     }
     let Some(process) = request.process else { return Ok(v1::RenewReply::default()) };
-    if !controller.restarts(|restarts, now| restarts.obeys(&run, now))? {
+    if !controller.restarts(|restarts, now| restarts.may_restart(&run, now))? {
         let not_now = "the meta leader has changed, or another rolling restart has started".to_owned();
         return Ok(v1::RenewReply { not_now });
     }

@@ -3,32 +3,32 @@
 //! The first commit begins a migration of slots that are being served. Their owner stops serving them, and
 //! the planner ends the migration. The caller then gets the migration's outcome.
 
-use crate::host::Seated;
-use crate::state::{Ask, Done, Outcome, Rejection};
+use crate::host::GroupMember;
+use crate::state::{ClusterRequest, Done, Outcome, Rejection};
 use capstan_proto::migration::MigrationId;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tonic::Status;
 
 /// How long to wait for the migration to end. The planner normally aborts a stalled migration sooner.
-const LIMIT: Duration = Duration::from_secs(8);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Returns the final outcome of `ask`. If it began a migration, waits for that migration and returns its
 /// outcome.
-pub(super) async fn settled(seated: &Seated, ask: &Ask, outcome: Outcome) -> Result<Outcome, Status> {
+pub(super) async fn settled(seated: &GroupMember, ask: &ClusterRequest, outcome: Outcome) -> Result<Outcome, Status> {
     let Outcome::Done { done: Done::MigrationBegun { migration }, .. } = outcome else { return Ok(outcome) };
     let late = |_| Status::unknown(format!("migration {migration} is still under way: ask for its outcome"));
-    tokio::time::timeout(LIMIT, over(seated, migration)).await.map_err(late)?;
+    tokio::time::timeout(MIGRATION_TIMEOUT, wait_for_end(seated, migration)).await.map_err(late)?;
     // A leader that aborted the migration itself knows why. Otherwise the slots' owners show how it ended.
     let state = seated.raft.state();
     Ok(match seated.controller.why_undone(migration) {
         Some(why) => Outcome::Rejected(why),
-        None if ask.is_so(&state) => Outcome::Done { version: state.version(), done: Done::MigrationEnded },
+        None if ask.is_fulfilled(&state) => Outcome::Done { version: state.version(), done: Done::MigrationEnded },
         None => Outcome::Rejected(Rejection::Undone { migration, why: "see `capstan history`".to_owned() }),
     })
 }
 
-async fn over(seated: &Seated, id: MigrationId) {
+async fn wait_for_end(seated: &GroupMember, id: MigrationId) {
     let mut changes = seated.raft.watch();
     while seated.raft.state().topology().migrations.contains_key(&id) {
         if let Err(RecvError::Closed) = changes.recv().await {

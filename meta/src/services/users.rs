@@ -1,28 +1,28 @@
 //! The Admin service's steps before and after proposing a change to the ACL users: announcing it, and waiting
 //! for nodes to apply it.
 
-use super::admin::Judged;
-use super::refused;
-use crate::controller::Begun;
-use crate::host::Seated;
+use super::admin::PreparedProposal;
+use super::propose_status;
+use crate::controller::FailoverCommands;
+use crate::host::GroupMember;
 use crate::state::{Body, Command, Outcome};
 use capstan_proto::users::{DEFAULT_USER, UserChange};
 use tonic::Status;
 
 /// Before the first change of the default user, tells every node that the cluster uses ACL users.
 pub(super) async fn prepare(
-    seated: &Seated,
-    judged: Judged,
+    seated: &GroupMember,
+    judged: PreparedProposal,
     command: impl FnOnce(Body) -> Command,
-) -> Result<Judged, Status> {
-    let Ok((_, Begun { body: Body::Users(change), .. })) = &judged else { return Ok(judged) };
+) -> Result<PreparedProposal, Status> {
+    let Ok((_, FailoverCommands { body: Body::Users(change), .. })) = &judged else { return Ok(judged) };
     let users = seated.raft.state().topology().users.clone();
     let changes_default = change.edits.iter().any(|edit| edit.name == DEFAULT_USER);
     if !changes_default || users.get(DEFAULT_USER).is_some() || users.judge(change, 1).is_err() {
         return Ok(judged);
     }
     let announced = seated.raft.submit(command(Body::Users(UserChange::default()))).await;
-    match announced.map_err(|error| refused(&error))?.outcome {
+    match announced.map_err(|error| propose_status(&error))?.outcome {
         Outcome::Done { version, .. } => {
             Ok(seated.controller.until_all_know_of_users(version).await?.and(judged))
         }
@@ -32,28 +32,28 @@ pub(super) async fn prepare(
 
 /// The nodes that must apply a committed change before the reply is sent.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Spread {
-    Nobody,
+pub(super) enum Propagation {
+    NoNodes,
     LiveMembers,
     /// Every node, except those that are refusing commands.
     AllNodes,
 }
 
-impl Spread {
+impl Propagation {
     pub(super) const fn of(body: &Body) -> Self {
         if matches!(body, Body::Users(_)) {
             Self::AllNodes
         } else if matches!(body, Body::Libraries(_)) {
             Self::LiveMembers
         } else {
-            Self::Nobody
+            Self::NoNodes
         }
     }
 
-    pub(super) async fn wait(self, seated: &Seated, outcome: &Outcome) -> Result<(), Status> {
+    pub(super) async fn wait(self, seated: &GroupMember, outcome: &Outcome) -> Result<(), Status> {
         let Outcome::Done { version, .. } = outcome else { return Ok(()) };
         match self {
-            Self::Nobody => Ok(()),
+            Self::NoNodes => Ok(()),
             Self::LiveMembers => seated.controller.until_spread(*version).await,
             Self::AllNodes => seated.controller.until_users_apply(*version).await,
         }

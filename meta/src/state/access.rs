@@ -92,6 +92,6 @@ pub(super) fn judge(state: &State, change: &AccessChange, command: &Command) -> 
             format!("revoked the role {} of {identity}", after.remove(identity).ok_or_else(unknown)?.role)
         }
     };
-    let told = Change::told(Done::Updated, Vec::new(), EventText::plain(told, Subject::default()));
+    let told = Change::with_event(Done::Updated, Vec::new(), EventText::plain(told, Subject::default()));
     Ok(Change { credentials: Some(Credentials(Arc::new(after))), ..told })
 }

@@ -4,13 +4,13 @@
 //! Validation takes `&State` and returns a [`Change`] value, which only [`State::commit`] writes. So a
 //! command that is rejected halfway cannot have changed anything.
 
-use super::change::{Change, EventText, within};
+use super::change::{Change, EventText, check_length};
 use super::command::{Body, Command};
 use super::history::{EVIDENCE_MAX, Event, WHY_MAX, clip};
 use super::outcome::{Applied, Done, Outcome};
 use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
-use super::requests::{Digest, Finished};
+use super::requests::{Digest, FinishedRequest};
 use super::{
     State, access, asked, failover, layout, levels, libraries, members, migrations, notes, past, planned,
     replicas, restore, settings, slots, touched, users,
@@ -50,7 +50,7 @@ impl State {
         let Body::Batch(members) = &command.body else {
             return self.apply_one(entry, command);
         };
-        if let Err(rejection) = judge_envelope(entry, command, members) {
+        if let Err(rejection) = validate_batch(entry, command, members) {
             return rejected(rejection);
         }
         let mut rows = Vec::new();
@@ -85,14 +85,14 @@ impl State {
             Err(rejection) => (Outcome::Rejected(rejection), Vec::new()),
         };
         if let Some(outcome) = levels::remembered(self.topology.level, &outcome) {
-            self.requests.remember(Finished { request: command.request, digest, outcome });
+            self.requests.remember(FinishedRequest { request: command.request, digest, outcome });
         }
         Applied { outcome, rows, repeated: false }
     }
 
     fn judge(&self, entry: Entry, command: &Command) -> Result<Change, Rejection> {
-        judge_leader(entry, command)?;
-        within("author", &command.author, AUTHOR_MAX)?;
+        validate_leader(entry, command)?;
+        check_length("author", &command.author, AUTHOR_MAX)?;
         if self.topology.group.is_none() && !matches!(command.body, Body::Found { .. }) {
             return Err(Rejection::NotFounded);
         }
@@ -124,7 +124,7 @@ impl State {
                 planned::begin(self, *shard, *candidate, seen, why)
             }
             Body::BeginForced { shard, candidate, expected_epoch, last_attempt, who, why } => {
-                within("operator", who, AUTHOR_MAX)?;
+                check_length("operator", who, AUTHOR_MAX)?;
                 let seen = (*expected_epoch, *last_attempt);
                 planned::begin_forced(self, *shard, *candidate, seen, (who, why))
             }
@@ -163,7 +163,7 @@ impl State {
         let mut rows = Vec::with_capacity(change.rows.len());
         let mut replaced = Vec::new();
         for row in change.rows {
-            let concerned = touched::concerned(&self.topology, &row);
+            let concerned = touched::affected_shards(&self.topology, &row);
             let old = past::replaced_by(&self.topology, &row);
             if self.topology.change(row.clone()) {
                 self.touched.note(&row, &concerned, version);
@@ -176,24 +176,24 @@ impl State {
             self.topology.version = version;
         }
         if rows.iter().any(|row| matches!(row, Row::Level(_))) {
-            self.requests.reword();
+            self.requests.convert_rejections_to_text();
         }
         self.latest = self.latest.max(command.at);
         if let Some(credentials) = change.credentials {
             self.credentials = credentials;
         }
         self.lowered = change.lowered.or(self.lowered);
-        self.shards_founded = self.shards_founded.saturating_add(change.founds);
+        self.shards_founded = self.shards_founded.saturating_add(change.shards_created);
         if let Some((shard, what)) = change.noted {
             self.notes.keep(shard, what);
         }
-        if let Some(told) = change.told {
+        if let Some(told) = change.event {
             self.history.push(event(version, command.at, &command.author, told));
         }
         let length = self.topology.setting_number(HISTORY_LENGTH);
         let bytes = levels::history_bytes_max(self.topology.level);
-        self.history.keep(usize::try_from(length).unwrap_or(usize::MAX), bytes);
-        self.past.keep(&self.history);
+        self.history.trim(usize::try_from(length).unwrap_or(usize::MAX), bytes);
+        self.past.trim(&self.history);
         (Outcome::Done { version: self.topology.version, done: change.done }, rows)
     }
 }
@@ -202,8 +202,8 @@ fn rejected(rejection: Rejection) -> Applied {
     Applied { outcome: Outcome::Rejected(rejection), rows: Vec::new(), repeated: false }
 }
 
-fn judge_envelope(entry: Entry, command: &Command, members: &[Command]) -> Result<(), Rejection> {
-    judge_leader(entry, command)?;
+fn validate_batch(entry: Entry, command: &Command, members: &[Command]) -> Result<(), Rejection> {
+    validate_leader(entry, command)?;
     match members.is_empty() || members.len() > BATCH_MAX {
         true => Err(Rejection::BadBatch { most: BATCH_MAX as u32 }),
         false => Ok(()),
@@ -212,7 +212,7 @@ fn judge_envelope(entry: Entry, command: &Command, members: &[Command]) -> Resul
 
 /// Rejects a decision that was made under one leader id but appears in a log entry of another (rule
 /// `decision-names-leader`).
-fn judge_leader(entry: Entry, command: &Command) -> Result<(), Rejection> {
+fn validate_leader(entry: Entry, command: &Command) -> Result<(), Rejection> {
     match command.leader {
         Some(decided)
             if decided != entry.leader && entry.switches.rules.on(Rule::DecisionsNameTheirLeader) =>

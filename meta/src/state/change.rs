@@ -2,7 +2,7 @@
 //! commits it.
 
 use super::access::Credentials;
-use super::command::Noted;
+use super::command::NodeEvent;
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
@@ -19,13 +19,13 @@ pub(super) struct Change {
     /// The changed rows, in order.
     pub(super) rows: Vec<Row>,
     /// The event to add to the history, if any.
-    pub(super) told: Option<EventText>,
+    pub(super) event: Option<EventText>,
     /// A previous lease duration that stays in force alongside the new one (rule `delay-shorter-lease`).
     pub(super) lowered: Option<LoweredTtl>,
     /// The number of shards that the command creates.
-    pub(super) founds: u32,
+    pub(super) shards_created: u32,
     /// A note about a shard, to remember as recorded in the history.
-    pub(super) noted: Option<(ShardId, Noted)>,
+    pub(super) noted: Option<(ShardId, NodeEvent)>,
     /// The new generation, if the command begins one (rule `one-meta-group`).
     pub(super) generation: Option<u64>,
     /// The new set of admin credentials, if it changes.
@@ -66,9 +66,9 @@ impl Change {
         Self {
             done,
             rows: Vec::new(),
-            told: None,
+            event: None,
             lowered: None,
-            founds: 0,
+            shards_created: 0,
             noted: None,
             generation: None,
             credentials: None,
@@ -76,13 +76,13 @@ impl Change {
     }
 
     /// Creates a change with modified rows and a history event.
-    pub(super) fn told(done: Done, rows: Vec<Row>, told: EventText) -> Self {
-        Self { rows, told: Some(told), ..Self::nothing(done) }
+    pub(super) fn with_event(done: Done, rows: Vec<Row>, told: EventText) -> Self {
+        Self { rows, event: Some(told), ..Self::nothing(done) }
     }
 }
 
 /// Checks that `text` is at most `most` bytes long.
-pub(super) fn within(field: &str, text: &str, most: usize) -> Result<(), Rejection> {
+pub(super) fn check_length(field: &str, text: &str, most: usize) -> Result<(), Rejection> {
     match text.len() <= most {
         true => Ok(()),
         false => Err(Rejection::TooLong {

@@ -8,10 +8,10 @@
 //! variant must be `#[serde(skip)]` and be written as a protobuf message (`message.rs`), once the feature
 //! level allows it (`levels.rs`).
 
-use super::asked::Ask;
+use super::asked::ClusterRequest;
 use super::layout::LayoutChange;
 use super::message::Message;
-use super::migrations::{End, Request};
+use super::migrations::{MigrationOutcome, MigrationRequest};
 use super::replicas::ReplicaMove;
 use super::restore::Restore;
 use capstan_proto::env::UnixMs;
@@ -143,7 +143,7 @@ pub enum Body {
         shard: ShardId,
         /// The node that reported the event.
         node: NodeId,
-        what: Noted,
+        what: NodeEvent,
         /// Details added by the leader.
         evidence: String,
     },
@@ -195,12 +195,12 @@ pub enum Body {
     Asked {
         /// The node that received the command.
         node: NodeId,
-        ask: Ask,
+        ask: ClusterRequest,
     },
     /// Begins a migration. The slots do not change owner yet.
     #[serde(skip)]
     BeginMigration {
-        request: Request,
+        request: MigrationRequest,
         /// The reason, for the history.
         why: String,
     },
@@ -208,7 +208,7 @@ pub enum Body {
     #[serde(skip)]
     EndMigration {
         migration: MigrationId,
-        end: End,
+        end: MigrationOutcome,
     },
     /// Declares a layout, or records the leader's progress towards it.
     #[serde(skip)]
@@ -236,7 +236,7 @@ pub enum Draining {
 
 /// An event on a node that is recorded in the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Noted {
+pub enum NodeEvent {
     /// The node executed its first command in an epoch.
     FirstServed {
         epoch: ShardEpoch,

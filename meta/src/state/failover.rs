@@ -37,13 +37,13 @@ pub(super) fn promote(
     let judged = switches.rules.on(Rule::PromotionIsJudged);
     let candidate = candidate(state, shard, promote, judged)?;
     if switches.rules.on(Rule::AttemptEndsByCommit) {
-        judge_attempt(shard, promote)?;
+        validate_attempt(shard, promote)?;
     }
-    judge_fence(state, shard, promote)?;
+    validate_fence(state, shard, promote)?;
     if judged {
-        judge_copy(state, shard, candidate, promote)?;
+        validate_copy(state, shard, candidate, promote)?;
     }
-    in_sync::judge_promotion(&state.topology, shard, promote, switches.rules)?;
+    in_sync::validate_promotion(&state.topology, shard, promote, switches.rules)?;
     let Some(group) = state.topology.group else { return Err(Rejection::NotFounded) };
 
     let config_epoch = state.topology.config_epoch.next();
@@ -77,7 +77,7 @@ pub(super) fn promote(
         Row::Cluster { group, config_epoch },
     ];
     rows.extend(old_primary(state, shard, candidate, promote).map(Row::Node));
-    Ok(Change::told(Done::Promoted { epoch, config_epoch }, rows, told(shard, candidate, promote, epoch)))
+    Ok(Change::with_event(Done::Promoted { epoch, config_epoch }, rows, promotion_event(shard, candidate, promote, epoch)))
 }
 
 /// Returns the old primary's updated row, if it changes. The row records that the node was replaced without a
@@ -87,7 +87,7 @@ fn old_primary(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &P
     let old = state.node(shard.primary).ok().filter(|old| old.id != candidate.id)?;
     let may_lack_more = promote.consent != Consent::None
         || candidate.holding.missed_writes && promote.fence != Fence::HandedOver
-        || holders::is_given_up(&state.topology, old);
+        || holders::is_declared_lost(&state.topology, old);
     let holding = Holding { passed_over: may_lack_more || old.holding.passed_over, ..old.holding };
     let shard_failed_over = promote.attempt.is_none() && old.incarnation == shard.incarnation;
     let fresh = NodeRow { holding, reach: Reach { deposed: shard_failed_over, ..old.reach }, ..old.clone() };
@@ -114,11 +114,11 @@ fn candidate<'a>(
     if shard.primary == node && shard.incarnation == row.incarnation {
         return Err(Rejection::AlreadyPrimary { node, incarnation: row.incarnation, shard: shard.id });
     }
-    state.living(node)
+    state.live_node(node)
 }
 
 /// Checks that an attempt named by the promotion is still in progress (rule `commit-ends-attempt`).
-fn judge_attempt(shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
+fn validate_attempt(shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
     let Some(named) = promote.attempt else { return Ok(()) };
     match shard.phase.planned() == Some((named, promote.candidate)) {
         true => Ok(()),
@@ -127,7 +127,7 @@ fn judge_attempt(shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
 }
 
 /// Checks that the current primary has stopped (I4), as far as the cluster state can verify that.
-fn judge_fence(state: &State, shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
+fn validate_fence(state: &State, shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
     let primary = state.node(shard.primary)?;
     let holds = match promote.fence {
         Fence::ProvenDead => primary.dead || primary.incarnation != shard.incarnation,
@@ -142,7 +142,7 @@ fn judge_fence(state: &State, shard: &ShardRow, promote: &Promote) -> Result<(),
 
 /// Checks that the candidate is in sync and at or above the floor, unless the consent waives that (rule
 /// `validate-promotion`).
-fn judge_copy(
+fn validate_copy(
     state: &State,
     shard: &ShardRow,
     candidate: &NodeRow,
@@ -172,7 +172,7 @@ fn judge_copy(
     }
 }
 
-fn told(shard: &ShardRow, candidate: &NodeRow, promote: &Promote, epoch: ShardEpoch) -> EventText {
+fn promotion_event(shard: &ShardRow, candidate: &NodeRow, promote: &Promote, epoch: ShardEpoch) -> EventText {
     let loss = match &promote.consent {
         Consent::None => "",
         _ if !candidate.whole && promote.position == Position::default() => ", empty: data lost",

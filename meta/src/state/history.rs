@@ -109,7 +109,7 @@ impl History {
     }
 
     /// Drops the oldest events until at most `length` events and `bytes` bytes remain.
-    pub(super) fn keep(&mut self, length: usize, bytes: usize) {
+    pub(super) fn trim(&mut self, length: usize, bytes: usize) {
         while self.events.len() > length || self.bytes > bytes {
             let Some(oldest) = self.events.pop_front() else { return };
             self.bytes -= oldest.bytes();
@@ -173,7 +173,7 @@ mod tests {
         let mut history = History::default();
         for index in 1..=10 {
             history.push(event(index));
-            history.keep(4, BYTES_MAX);
+            history.trim(4, BYTES_MAX);
         }
         assert_eq!(history.len(), 4);
         assert_eq!(history.after(8).map(|e| e.version.index).collect::<Vec<_>>(), [9, 10]);
@@ -182,17 +182,17 @@ mod tests {
     }
 
     #[test]
-    fn long_events_are_forgotten_by_what_they_take_however_many_are_wanted() {
+    fn byte_limit_applies_regardless_of_history_length() {
         let mut history = History::default();
         for index in 1..=10_000 {
             history.push(Event { evidence: "x".repeat(EVIDENCE_MAX), ..event(index) });
-            history.keep(100_000, BYTES_MAX);
+            history.trim(100_000, BYTES_MAX);
         }
         assert!((3000..4100).contains(&history.len()), "{} of 2 KiB each", history.len());
         assert_eq!(history.iter().next_back().map(|event| event.version.index), Some(10_000));
         // A history restored from a snapshot behaves like the original.
         let mut read = History::from(Vec::from(history.clone()));
-        [&mut history, &mut read].into_iter().for_each(|history| history.keep(100_000, BYTES_MAX / 2));
+        [&mut history, &mut read].into_iter().for_each(|history| history.trim(100_000, BYTES_MAX / 2));
         assert_eq!(read, history);
     }
 

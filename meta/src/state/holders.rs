@@ -19,7 +19,7 @@ use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
 /// Returns whether an operator has declared the node lost. Below feature level 5, this cannot be
 /// distinguished from a drained node that has exited.
 #[must_use]
-pub fn is_given_up(topology: &Topology, row: &NodeRow) -> bool {
+pub fn is_declared_lost(topology: &Topology, row: &NodeRow) -> bool {
     row.dead
         && topology.drained.contains(&row.id)
         && (topology.level < Level::FIFTH || row.place.folder == FOLDER_LOST)
@@ -27,21 +27,21 @@ pub fn is_given_up(topology: &Topology, row: &NodeRow) -> bool {
 
 /// Returns whether a member that is not declared lost may have a copy of its shard, in memory or on disk.
 #[must_use]
-pub fn holds(topology: &Topology, row: &NodeRow) -> bool {
+pub fn may_hold_copy(topology: &Topology, row: &NodeRow) -> bool {
     let on_disk = match row.holding.log {
         DiskLog::Kept => true,
         DiskLog::Absent => false,
         // Releases before feature level 5 have no WAL.
         DiskLog::Unknown => topology.level >= Level::FIFTH,
     };
-    !is_given_up(topology, row) && (on_disk || row.whole && !row.dead)
+    !is_declared_lost(topology, row) && (on_disk || row.whole && !row.dead)
 }
 
 /// Returns the members that may hold a copy of `shard`, primary first.
 #[must_use]
 pub fn holders<'a>(topology: &'a Topology, shard: &ShardRow) -> Vec<&'a NodeRow> {
     let members = [&shard.primary].into_iter().chain(&shard.replicas);
-    members.filter_map(|id| topology.nodes.get(id)).filter(|row| holds(topology, row)).collect()
+    members.filter_map(|id| topology.nodes.get(id)).filter(|row| may_hold_copy(topology, row)).collect()
 }
 
 /// Returns whether no copy of `shard` is left, so that an empty node may become its primary. That is so if
@@ -56,7 +56,7 @@ pub fn has_no_copy(
 ) -> bool {
     let has_none =
         |row: &NodeRow| !row.whole && (!rules.on(Rule::HoldersAreAwaited) || !row.dead && is_empty(row));
-    topology.nodes.get(&shard.primary).is_some_and(|row| is_given_up(topology, row))
+    topology.nodes.get(&shard.primary).is_some_and(|row| is_declared_lost(topology, row))
         && holders(topology, shard).into_iter().all(has_none)
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn may_leave_unserved(
             && !row.holding.missed_writes
             && super::in_sync::may_succeed(topology, shard, row.id, Rules::ALL)
     };
-    if !holds(topology, node)
+    if !may_hold_copy(topology, node)
         || holders(topology, shard).into_iter().any(|row| is_current(row) && is_in_touch(row))
         || topology.runs_of(shard.id).is_empty()
     {
@@ -97,13 +97,13 @@ impl State {
     #[must_use]
     pub fn believes_copy(&self, node: NodeId, seen: Version) -> bool {
         let joined = self.topology.nodes.get(&node).filter(|row| !row.whole).and_then(|row| row.shard);
-        joined.is_none_or(|shard| seen >= self.touched(shard))
+        joined.is_none_or(|shard| seen >= self.grant_version(shard))
     }
 }
 
 /// Records whether a member keeps a WAL. A member that once kept one remains a holder, because its files
 /// still exist.
-pub(super) fn log_is(row: &NodeRow, shard: ShardId, kept: bool) -> Result<Change, Rejection> {
+pub(super) fn set_keeps_wal(row: &NodeRow, shard: ShardId, kept: bool) -> Result<Change, Rejection> {
     if row.shard != Some(shard) {
         return Err(Rejection::NotMember { node: row.id, shard });
     }
@@ -136,7 +136,7 @@ pub(super) fn missed_writes(
         }
     };
     let fresh = NodeRow { holding: Holding { missed_writes, ..row.holding }, ..row.clone() };
-    Ok(Change::told(
+    Ok(Change::with_event(
         Done::Updated,
         vec![Row::Node(fresh)],
         EventText::plain(what, Subject::shard(shard, &[node])),

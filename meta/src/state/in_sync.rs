@@ -32,12 +32,12 @@ pub fn may_succeed(topology: &Topology, shard: &ShardRow, node: NodeId, rules: R
     !topology.is_strict(shard)
         || !rules.on(Rule::OnlyMembersArePromoted)
         || members(topology, shard).any(|row| row.id == node)
-        || members(topology, shard).all(|row| holders::is_given_up(topology, row))
+        || members(topology, shard).all(|row| holders::is_declared_lost(topology, row))
 }
 
 /// Checks a promotion against the in-sync set (I7). A handover is exempt, because its candidate has
 /// acknowledged the primary's entire log.
-pub(super) fn judge_promotion(
+pub(super) fn validate_promotion(
     topology: &Topology,
     shard: &ShardRow,
     promote: &Promote,
@@ -109,7 +109,7 @@ pub(super) fn propose(
     }
     let joining = || in_sync.members.iter().filter(|member| !before.members.contains(member));
     for member in joining() {
-        let (node, row) = (member.node, state.living(member.node)?);
+        let (node, row) = (member.node, state.live_node(member.node)?);
         if !shard.replicas.contains(&node) {
             return Err(Rejection::NotMember { node, shard: id });
         }
@@ -133,7 +133,7 @@ pub(super) fn propose(
         subject: Subject::shard(id, &nodes),
     });
     let row = ShardRow { safety: Safety { in_sync, ..shard.safety }, ..shard.clone() };
-    Ok(Change { rows: vec![Row::Shard(row)], told, ..Change::nothing(Done::Updated) })
+    Ok(Change { rows: vec![Row::Shard(row)], event: told, ..Change::nothing(Done::Updated) })
 }
 
 fn why_left(topology: &Topology, member: &Member) -> &'static str {
@@ -184,5 +184,5 @@ pub(super) fn set_own(state: &State, id: ShardId, value: &str, rules: Rules) -> 
         before.name()
     );
     let done = Done::SettingStored { value: after.name().to_owned(), clamped_from: None };
-    Ok(Change::told(done, vec![Row::Shard(row)], EventText::plain(what, Subject::shard(id, &[]))))
+    Ok(Change::with_event(done, vec![Row::Shard(row)], EventText::plain(what, Subject::shard(id, &[]))))
 }

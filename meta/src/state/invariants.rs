@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
+pub enum InvariantViolation {
     /// A slot's owner is not an existing shard (I2).
     #[error("I2: slot {0} belongs to shard {1}, which does not exist")]
     OwnerUnknown(Slot, ShardId),
@@ -32,11 +32,11 @@ pub enum Broken {
     ReplicasUnordered(ShardId),
     /// A member of an in-sync set is not a replica of the shard (I7).
     #[error("the in-sync set of shard {0} names a node that is not its replica")]
-    InSyncUnfit(ShardId),
+    InvalidInSyncSet(ShardId),
     /// An attempt's number was never allocated, or its candidate is not a replica (rule
     /// `commit-ends-attempt`).
     #[error("shard {0} is in an attempt that does not fit it")]
-    AttemptUnfit(ShardId),
+    InvalidAttempt(ShardId),
     /// Two shards have the same config epoch, or one exceeds the highest allocated (rule `shard-epoch-only`).
     #[error("the config epoch of shard {0} is not its own")]
     ConfigEpochShared(ShardId),
@@ -51,7 +51,7 @@ pub enum Broken {
     NodeMisplaced(NodeId),
     /// A setting is unknown or has an invalid value.
     #[error("setting {0} holds a value that it does not take")]
-    SettingUnfit(String),
+    InvalidSetting(String),
     /// A drained node does not exist.
     #[error("node {0} is drained and does not exist")]
     DrainedUnknown(NodeId),
@@ -67,13 +67,13 @@ pub enum Broken {
     /// A migration has an invalid target, or includes a slot that its source does not own or that is already
     /// migrating.
     #[error("slot {0} is in a migration that does not fit it")]
-    MigrationUnfit(Slot),
+    InvalidMigration(Slot),
     /// An open slot refers to a shard that does not exist.
     #[error("slot {0} is open at or to a shard that does not exist")]
-    MarkUnfit(Slot),
+    InvalidOpenSlot(Slot),
     /// Slots or an epoch are staged for a node that already has a shard or does not exist.
     #[error("node {0} brings something along and has a shard, or does not exist")]
-    StagedUnfit(NodeId),
+    InvalidStaged(NodeId),
     /// The group's identity, a shard or a node disappeared when it was not allowed to.
     #[error("{0} vanished")]
     Vanished(String),
@@ -87,17 +87,17 @@ pub enum Broken {
 }
 
 /// Checks that `after` may follow `before` by one log entry.
-pub fn check(before: &State, after: &State) -> Result<(), Broken> {
+pub fn check(before: &State, after: &State) -> Result<(), InvariantViolation> {
     well_formed(after)?;
     let (old, new) = (&before.topology, &after.topology);
     if new.version < old.version {
-        return Err(Broken::WentBack("the version"));
+        return Err(InvariantViolation::WentBack("the version"));
     }
     if new.config_epoch < old.config_epoch {
-        return Err(Broken::WentBack("the config epoch"));
+        return Err(InvariantViolation::WentBack("the config epoch"));
     }
     if old.group.is_some() && new.group != old.group {
-        return Err(Broken::Vanished("the group's identity".to_owned()));
+        return Err(InvariantViolation::Vanished("the group's identity".to_owned()));
     }
     for (id, was) in old.shards.iter() {
         match new.shards.get(id) {
@@ -105,7 +105,7 @@ pub fn check(before: &State, after: &State) -> Result<(), Broken> {
             // A shard without slots and replicas is removed when its primary leaves. The check below ensures
             // that no slot is lost.
             None if was.replicas.is_empty() && new.level >= Level::THIRD => {}
-            None => return Err(Broken::Vanished(format!("shard {id}"))),
+            None => return Err(InvariantViolation::Vanished(format!("shard {id}"))),
         }
     }
     for (id, was) in old.nodes.iter() {
@@ -114,14 +114,14 @@ pub fn check(before: &State, after: &State) -> Result<(), Broken> {
             if was.shard.is_none() {
                 continue;
             }
-            return Err(Broken::Vanished(format!("node {id}")));
+            return Err(InvariantViolation::Vanished(format!("node {id}")));
         };
         let (was_life, now_life) = (was.incarnation, now.incarnation);
         if now_life != was_life && now_life.counter <= was_life.counter {
-            return Err(Broken::LifeNotGrown(*id));
+            return Err(InvariantViolation::LifeNotGrown(*id));
         }
         if now_life == was_life && was.dead && !now.dead {
-            return Err(Broken::LifeNotGrown(*id));
+            return Err(InvariantViolation::LifeNotGrown(*id));
         }
     }
     let left = |slot: &Slot| old.owner(*slot).is_some() && old.owner(*slot) != new.owner(*slot);
@@ -131,13 +131,13 @@ pub fn check(before: &State, after: &State) -> Result<(), Broken> {
         })
     };
     match Slot::all().filter(left).find(|slot| !moved(*slot)) {
-        Some(slot) => Err(Broken::SlotMoved(slot)),
+        Some(slot) => Err(InvariantViolation::SlotMoved(slot)),
         None => Ok(()),
     }
 }
 
 /// Checks migrations, open slots and staged slots.
-fn moving(topology: &Topology) -> Result<(), Broken> {
+fn check_moving_slots(topology: &Topology) -> Result<(), InvariantViolation> {
     let known = |shard: &ShardId| topology.shards.contains_key(shard);
     let mut seen = BTreeSet::new();
     for migration in topology.migrations.values() {
@@ -145,56 +145,56 @@ fn moving(topology: &Topology) -> Result<(), Broken> {
         let fits = migration.target.is_none_or(|target| target != source && known(&target));
         for slot in migration.slots.iter().flat_map(SlotRange::slots) {
             if !fits || topology.owner(slot) != Some(source) || !seen.insert(slot) {
-                return Err(Broken::MigrationUnfit(slot));
+                return Err(InvariantViolation::InvalidMigration(slot));
             }
         }
     }
     for ((slot, shard), mark) in &topology.open {
         let (Mark::Migrating { to: other } | Mark::Importing { from: other }) = mark;
         if !known(shard) || !known(other) {
-            return Err(Broken::MarkUnfit(*slot));
+            return Err(InvariantViolation::InvalidOpenSlot(*slot));
         }
     }
     let outside = |node: &NodeId| topology.nodes.get(node).is_some_and(|row| row.shard.is_none());
     match topology.staged.keys().find(|node| !outside(node)) {
-        Some(node) => Err(Broken::StagedUnfit(*node)),
+        Some(node) => Err(InvariantViolation::InvalidStaged(*node)),
         None => Ok(()),
     }
 }
 
 /// Checks one shard against I3 and the rules `shard-epoch-only` and `commit-ends-attempt`.
-fn check_shard(was: &ShardRow, now: &ShardRow) -> Result<(), Broken> {
+fn check_shard(was: &ShardRow, now: &ShardRow) -> Result<(), InvariantViolation> {
     let same_primary = (was.primary, was.incarnation) == (now.primary, now.incarnation);
     if now.epoch < was.epoch || (now.epoch == was.epoch) != same_primary {
-        return Err(Broken::EpochNotGrown(was.id));
+        return Err(InvariantViolation::EpochNotGrown(was.id));
     }
     if now.config_epoch < was.config_epoch || now.last_attempt < was.last_attempt {
-        return Err(Broken::WentBack("an epoch or attempt of a shard"));
+        return Err(InvariantViolation::WentBack("an epoch or attempt of a shard"));
     }
     Ok(())
 }
 
 /// Checks that `state` is one that `apply` could have produced.
-pub fn well_formed(state: &State) -> Result<(), Broken> {
+pub fn well_formed(state: &State) -> Result<(), InvariantViolation> {
     let topology = &state.topology;
     for slot in Slot::all() {
         match topology.owner(slot) {
             Some(owner) if !topology.shards.contains_key(&owner) => {
-                return Err(Broken::OwnerUnknown(slot, owner));
+                return Err(InvariantViolation::OwnerUnknown(slot, owner));
             }
             Some(_) | None => {}
         }
     }
-    members(topology)?;
-    moving(topology)?;
-    numbers(state)?;
+    check_members(topology)?;
+    check_moving_slots(topology)?;
+    check_numbers(state)?;
     if let Some(stranger) = topology.drained.iter().find(|node| !topology.nodes.contains_key(node)) {
-        return Err(Broken::DrainedUnknown(*stranger));
+        return Err(InvariantViolation::DrainedUnknown(*stranger));
     }
     for (name, value) in &topology.settings {
         let accepted = ClusterSetting::find(name).and_then(|row| row.check(value).ok());
         if accepted.is_none_or(|accepted| accepted.value != *value) {
-            return Err(Broken::SettingUnfit(name.clone()));
+            return Err(InvariantViolation::InvalidSetting(name.clone()));
         }
     }
     let limits = [
@@ -206,63 +206,63 @@ pub fn well_formed(state: &State) -> Result<(), Broken> {
         ("events", state.history.len(), topology.setting_number(HISTORY_LENGTH)),
     ];
     match limits.into_iter().find(|(_, len, most)| *len as u64 > *most) {
-        Some((what, _, _)) => Err(Broken::TooMany(what)),
+        Some((what, _, _)) => Err(InvariantViolation::TooMany(what)),
         None => Ok(()),
     }
 }
 
 /// Checks that each shard has exactly one primary, and that each node is in at most one shard (I2).
-fn members(topology: &Topology) -> Result<(), Broken> {
+fn check_members(topology: &Topology) -> Result<(), InvariantViolation> {
     let mut seen = BTreeSet::new();
     for (id, shard) in topology.shards.iter() {
         let member = |node: &NodeId| topology.nodes.get(node).is_some_and(|row| row.shard == Some(*id));
         if !member(&shard.primary) {
-            return Err(Broken::PrimaryNoMember(*id, shard.primary));
+            return Err(InvariantViolation::PrimaryNoMember(*id, shard.primary));
         }
         for node in shard.replicas.iter().chain([&shard.primary]) {
             if !seen.insert(*node) {
-                return Err(Broken::MemberTwice(*node));
+                return Err(InvariantViolation::MemberTwice(*node));
             }
             if !member(node) {
-                return Err(Broken::MembershipOneSided(*node));
+                return Err(InvariantViolation::MembershipOneSided(*node));
             }
         }
         if !shard.replicas.is_sorted() || shard.replicas.len() > REPLICAS_MAX {
-            return Err(Broken::ReplicasUnordered(*id));
+            return Err(InvariantViolation::ReplicasUnordered(*id));
         }
         if shard.safety.in_sync.members.iter().any(|member| !shard.replicas.contains(&member.node)) {
-            return Err(Broken::InSyncUnfit(*id));
+            return Err(InvariantViolation::InvalidInSyncSet(*id));
         }
         if let Some((attempt, candidate)) = shard.phase.planned()
             && (attempt > shard.last_attempt || !shard.replicas.contains(&candidate))
         {
-            return Err(Broken::AttemptUnfit(*id));
+            return Err(InvariantViolation::InvalidAttempt(*id));
         }
     }
     for (id, node) in topology.nodes.iter() {
         if node.id != *id {
-            return Err(Broken::NodeMisplaced(*id));
+            return Err(InvariantViolation::NodeMisplaced(*id));
         }
         if node.shard.is_some() && !seen.contains(id) {
-            return Err(Broken::MembershipOneSided(*id));
+            return Err(InvariantViolation::MembershipOneSided(*id));
         }
     }
     Ok(())
 }
 
 /// Checks that config epochs and shard numbers are unique and were allocated (rule `shard-epoch-only`).
-fn numbers(state: &State) -> Result<(), Broken> {
+fn check_numbers(state: &State) -> Result<(), InvariantViolation> {
     let topology = &state.topology;
     let (mut epochs, mut numbers) = (BTreeSet::new(), BTreeSet::new());
     for (id, shard) in topology.shards.iter() {
         if shard.id != *id || shard.epoch.0 == 0 {
-            return Err(Broken::ShardUnfounded(*id));
+            return Err(InvariantViolation::ShardUnfounded(*id));
         }
         if shard.config_epoch > topology.config_epoch || !epochs.insert(shard.config_epoch) {
-            return Err(Broken::ConfigEpochShared(*id));
+            return Err(InvariantViolation::ConfigEpochShared(*id));
         }
         if shard.number == 0 || shard.number > state.shards_founded || !numbers.insert(shard.number) {
-            return Err(Broken::NumberShared(*id));
+            return Err(InvariantViolation::NumberShared(*id));
         }
     }
     Ok(())

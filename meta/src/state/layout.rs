@@ -9,7 +9,7 @@ use super::change::{Change, EventText};
 use super::command::JoinRole;
 use super::history::{Subject, WHY_MAX, clip};
 use super::members::joining;
-use super::migrations::{self, End};
+use super::migrations::{self, MigrationOutcome};
 use super::outcome::Done;
 use super::rejection::Rejection;
 use super::{REPLICAS_MAX, SHARDS_MAX, State};
@@ -17,7 +17,7 @@ use capstan_proto::ids::{NodeId, RequestId, ShardEpoch, ShardId};
 use capstan_proto::layout::{
     Layout, LayoutPlan, LayoutShard, PlannedMove, PlannedShard, Progress, json, merged,
 };
-use capstan_proto::migration::{Migration, Staged, Way};
+use capstan_proto::migration::{Migration, Staged, MigrationKind};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, layout_change::Change as Wire};
 use capstan_proto::rules::Rules;
@@ -92,7 +92,7 @@ fn report(state: &State, number: u64, progress: &Progress) -> Change {
     };
     let told = EventText::plain(format!("cluster configuration {number} {what}"), Subject::default());
     let row = Row::Layout(Some(Arc::new(LayoutPlan { progress, ..plan.clone() })));
-    Change::told(Done::Updated, vec![row], told)
+    Change::with_event(Done::Updated, vec![row], told)
 }
 
 /// Extends `change` to stop the active plan if an operator begins or cancels a migration. Otherwise the plan
@@ -100,7 +100,7 @@ fn report(state: &State, number: u64, progress: &Progress) -> Change {
 pub(super) fn stopped_by(state: &State, is_operator: bool, mut change: Change) -> Change {
     if let Some(plan) = state.topology.layout.as_deref().filter(|plan| is_operator && plan.is_active()) {
         change.rows.extend(report(state, plan.number, &Progress::Stopped).rows);
-        if let Some(told) = &mut change.told {
+        if let Some(told) = &mut change.event {
             told.why = format!("{}; this stops cluster configuration {}", told.why, plan.number);
         }
     }
@@ -111,7 +111,7 @@ pub(super) fn stopped_by(state: &State, is_operator: bool, mut change: Change) -
 /// command.
 pub(super) fn explained(state: &State, is_leader: bool, mut change: Change) -> Change {
     let plan = state.topology.layout.as_deref().filter(|plan| is_leader && plan.is_active());
-    if let Some((plan, told)) = plan.zip(change.told.as_mut()) {
+    if let Some((plan, told)) = plan.zip(change.event.as_mut()) {
         told.why = format!("cluster configuration {}", plan.number);
     }
     change
@@ -191,7 +191,7 @@ impl Draft {
     }
 
     fn take(&mut self, change: Change) {
-        self.state.shards_founded = self.state.shards_founded.saturating_add(change.founds);
+        self.state.shards_founded = self.state.shards_founded.saturating_add(change.shards_created);
         change.rows.into_iter().for_each(|row| self.put(row));
     }
 
@@ -238,7 +238,7 @@ fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> 
     }
     draft.give_unowned_slots(layout, &shards);
     let leads_elsewhere = |it: &&Migration| {
-        it.way == Way::Copied
+        it.way == MigrationKind::Copied
             && it
                 .slots
                 .iter()
@@ -247,7 +247,7 @@ fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> 
     };
     let mut cancelled = Vec::new();
     for migration in before.migrations.values().filter(leads_elsewhere) {
-        let end = End::Undone { why: String::new() };
+        let end = MigrationOutcome::Aborted { why: String::new() };
         draft.take(migrations::end(&draft.state, migration.id, &end, None, rules)?);
         cancelled.push(format!("cancelled migration {}", before.migration_name(migration.id)));
     }
@@ -270,7 +270,7 @@ fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> 
     let why = "a client ran DFLYCLUSTER CONFIG".to_owned();
     let told = EventText { what, why, evidence: cancelled.join(", "), subject: Subject::default() };
     let founds = draft.state.shards_founded - state.shards_founded;
-    Ok(Change { founds, ..Change::told(Done::Updated, draft.rows, told) })
+    Ok(Change { shards_created: founds, ..Change::with_event(Done::Updated, draft.rows, told) })
 }
 
 /// Returns the id and epoch of each shard of `layout`. The ids of new shards are derived from the random

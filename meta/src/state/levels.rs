@@ -30,7 +30,7 @@ pub(super) fn raise(state: &State, level: Level, evidence: &str) -> Result<Chang
         evidence: evidence.to_owned(),
         subject: Subject::default(),
     };
-    Ok(Change::told(Done::Updated, vec![Row::Level(level)], told))
+    Ok(Change::with_event(Done::Updated, vec![Row::Level(level)], told))
 }
 
 /// Returns the form in which `outcome` is remembered, or `None` if it is not remembered. From feature level 2
@@ -41,7 +41,7 @@ pub(super) fn remembered(level: Level, outcome: &Outcome) -> Option<Outcome> {
         Outcome::Done { .. } => Some(outcome.clone()),
         Outcome::Rejected(_) if level < Level::SECOND => Some(outcome.clone()),
         Outcome::Rejected(Rejection::ForeignLeader { .. }) => None,
-        Outcome::Rejected(why) => Some(Outcome::Rejected(why.in_words())),
+        Outcome::Rejected(why) => Some(Outcome::Rejected(why.to_text_form())),
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) fn judge(state: &State, change: &LibraryChange) -> Result<Change, Rej
     if rows.is_empty() {
         return Ok(Change::nothing(Done::Updated));
     }
-    Ok(Change::told(Done::Updated, rows, EventText::plain(told.join(", "), Subject::default())))
+    Ok(Change::with_event(Done::Updated, rows, EventText::plain(told.join(", "), Subject::default())))
 }
 
 fn rejection(conflict: &Conflict) -> Rejection {

@@ -40,7 +40,7 @@ impl TryFrom<(Level, Vec<u8>)> for Message {
 impl Message {
     /// Encodes `body`, or returns `None` if it has only the first release's format.
     pub(super) fn of(body: &Body) -> Option<Self> {
-        let (needs, deed) = deed(body)?;
+        let (needs, deed) = to_protobuf(body)?;
         Some(Self { needs, deed: v1::Deed { deed: Some(deed) }.encode_to_vec() })
     }
 
@@ -57,23 +57,23 @@ impl Message {
             Deed::Register(register) => Body::Register(register.try_into()?),
             Deed::Addresses(new) => Body::Update {
                 node: NodeId::from_slice(&new.node)?,
-                incarnation: life(new.incarnation)?,
+                incarnation: read_incarnation(new.incarnation)?,
                 what: NodeUpdate::Addresses(new.addresses.unwrap_or_default().try_into()?),
             },
             Deed::KeptLog(v1::KeptLog { node, incarnation, shard, kept }) => Body::Update {
                 node: NodeId::from_slice(&node)?,
-                incarnation: life(incarnation)?,
+                incarnation: read_incarnation(incarnation)?,
                 what: NodeUpdate::KeptLog { shard: ShardId::from_slice(&shard)?, kept },
             },
             Deed::MissedWrites(v1::MissedWrites { node, incarnation, shard, epoch, missed }) => {
                 let (shard, epoch) = (ShardId::from_slice(&shard)?, ShardEpoch(epoch));
                 let what = NodeUpdate::MissedWrites { shard, epoch, missed };
-                Body::Update { node: NodeId::from_slice(&node)?, incarnation: life(incarnation)?, what }
+                Body::Update { node: NodeId::from_slice(&node)?, incarnation: read_incarnation(incarnation)?, what }
             }
             Deed::InSync(change) => in_sync(change)?,
             Deed::Reachable(v1::Reachable { node, incarnation, reachable }) => Body::Update {
                 node: NodeId::from_slice(&node)?,
-                incarnation: life(incarnation)?,
+                incarnation: read_incarnation(incarnation)?,
                 what: NodeUpdate::Reachable(reachable),
             },
             Deed::Raise(raise) => {
@@ -81,7 +81,7 @@ impl Message {
             }
             Deed::Evict(evict) => Body::Evict {
                 node: NodeId::from_slice(&evict.node)?,
-                incarnation: life(evict.incarnation)?,
+                incarnation: read_incarnation(evict.incarnation)?,
                 why: evict.why,
             },
             Deed::Exited(v1::DeadRequest { node, token, exit }) => Body::Exited {
@@ -117,16 +117,16 @@ impl Message {
 fn in_sync(change: v1::InSyncChange) -> Result<Body, BadMessage> {
     let (shard, epoch) = (ShardId::from_slice(&change.shard)?, ShardEpoch(change.epoch));
     let what = NodeUpdate::InSync { shard, epoch, set: change.set.unwrap_or_default().try_into()? };
-    Ok(Body::Update { node: NodeId::from_slice(&change.node)?, incarnation: life(change.incarnation)?, what })
+    Ok(Body::Update { node: NodeId::from_slice(&change.node)?, incarnation: read_incarnation(change.incarnation)?, what })
 }
 
-fn life(life: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
+fn read_incarnation(life: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
     life.ok_or(BadMessage::Missing("incarnation"))?.try_into()
 }
 
 /// Returns the protobuf form of `body` and the feature level needed to read it, or `None` if it has no such
 /// form.
-fn deed(body: &Body) -> Option<(Level, Deed)> {
+fn to_protobuf(body: &Body) -> Option<(Level, Deed)> {
     let id = |node: &NodeId| node.0.to_vec().into();
     Some(match body {
         Body::Register(register) => (Level::SECOND, Deed::Register(register.into())),
@@ -235,7 +235,7 @@ impl TryFrom<v1::Registration> for Register {
 
     fn try_from(read: v1::Registration) -> Result<Self, BadMessage> {
         let lease_over = |over: v1::LeaseEnd| {
-            Ok::<_, BadMessage>(LeaseOver { incarnation: life(over.incarnation)?, evidence: over.evidence })
+            Ok::<_, BadMessage>(LeaseOver { incarnation: read_incarnation(over.incarnation)?, evidence: over.evidence })
         };
         Ok(Self {
             node: NodeId::from_slice(&read.node)?,

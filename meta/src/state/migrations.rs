@@ -13,7 +13,7 @@ use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::ids::{AttemptId, LeaderId, Position, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
+use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
@@ -25,7 +25,7 @@ pub const MIGRATIONS_MAX: usize = 1024;
 
 /// A request to migrate slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub struct MigrationRequest {
     /// The shard that owns the slots.
     pub source: ShardId,
     /// The new owner, or `None` to leave the slots unowned.
@@ -33,14 +33,14 @@ pub struct Request {
     /// The slots, as sorted and disjoint ranges.
     pub slots: Vec<SlotRange>,
     /// What happens to the keys in the slots.
-    pub way: Way,
+    pub way: MigrationKind,
 }
 
 /// How a migration ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum MigrationOutcome {
     /// The migration completed, and the slots belong to the target.
-    Arrived {
+    Completed {
         /// The epoch in which the source stopped serving the slots (rule `owner-stops-first`).
         source: ShardEpoch,
         /// The epoch in which the target has the slots' data, or `None` if there is no target.
@@ -52,28 +52,28 @@ pub enum End {
         evidence: String,
     },
     /// The migration was aborted, and the slots keep their owner.
-    Undone {
+    Aborted {
         /// The reason, for the history.
         why: String,
     },
 }
 
 /// Validates a new migration, and assigns it the source shard's next attempt number.
-pub(super) fn begin(state: &State, request: &Request, why: &str) -> Result<Change, Rejection> {
-    let Request { source, target, slots, way } = request;
+pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Result<Change, Rejection> {
+    let MigrationRequest { source, target, slots, way } = request;
     let row = state.shard(*source)?;
     let to = target.map(|target| state.shard(target)).transpose()?;
     if *target == Some(*source) {
         let slot = slots.first().map_or_else(|| Slot::of_key(b""), |range| range.first);
         return Err(Rejection::OwnsAlready { slot, shard: *source });
     }
-    let named = super::slots::named(slots, |slot| {
+    let named = super::slots::checked_slots(slots, |slot| {
         if state.topology.owner(slot) != Some(*source) {
             return Err(Rejection::NotOwner { slot, shard: *source });
         }
         let is_in_the_way =
             |shard| state.topology.level >= Level::SIXTH || [Some(*source), *target].contains(&Some(shard));
-        match *way == Way::Copied && open_at(state, slot).any(is_in_the_way) {
+        match *way == MigrationKind::Copied && open_at(state, slot).any(is_in_the_way) {
             true => Err(Rejection::SlotOpen { slot }),
             false => Ok(()),
         }
@@ -93,7 +93,7 @@ pub(super) fn begin(state: &State, request: &Request, why: &str) -> Result<Chang
     let what = format!("began migration {attempt} of shard {}: {}", row.number, course(&migration, to));
     let told = EventText { what, why: why.to_owned(), evidence: String::new(), subject: subject(row, to) };
     let rows = vec![Row::Shard(ShardRow { last_attempt: attempt, ..row.clone() }), Row::Migration(migration)];
-    Ok(Change::told(Done::MigrationBegun { migration: id }, rows, told))
+    Ok(Change::with_event(Done::MigrationBegun { migration: id }, rows, told))
 }
 
 /// Returns the shards at which `slot` is open.
@@ -120,7 +120,7 @@ fn course(migration: &Migration, target: Option<&ShardRow>) -> String {
 pub(super) fn end(
     state: &State,
     id: MigrationId,
-    end: &End,
+    end: &MigrationOutcome,
     leader: Option<LeaderId>,
     rules: Rules,
 ) -> Result<Change, Rejection> {
@@ -132,13 +132,13 @@ pub(super) fn end(
     let (number, attempt, course) = (source.number, id.attempt, course(migration, target));
     let mut rows = vec![Row::MigrationGone(id)];
     let told = match end {
-        End::Undone { why } => EventText {
+        MigrationOutcome::Aborted { why } => EventText {
             what: format!("undid migration {attempt} of shard {number}: {course}"),
             why: why.clone(),
             evidence: String::new(),
             subject: subject(source, target),
         },
-        End::Arrived { source: given, target: taken, floor, evidence } => {
+        MigrationOutcome::Completed { source: given, target: taken, floor, evidence } => {
             if leader.is_none() {
                 return Err(Rejection::LeaderUnnamed { what: "migration's end".to_owned() });
             }
@@ -160,22 +160,22 @@ pub(super) fn end(
     if state.topology.level >= Level::SIXTH {
         rows.extend(versions(&state.topology.slot_versions, migration, end));
     }
-    Ok(Change::told(Done::MigrationEnded, rows, told))
+    Ok(Change::with_event(Done::MigrationEnded, rows, told))
 }
 
 /// Returns the rows that record which shard releases the slots and which acquires them. Only a release allows
 /// a node to free keys (rule `free-on-release`).
-fn versions(versions: &SlotVersions, migration: &Migration, end: &End) -> Vec<Row> {
+fn versions(versions: &SlotVersions, migration: &Migration, end: &MigrationOutcome) -> Vec<Row> {
     let (slots, number) = (&migration.slots, versions.next(&migration.slots));
     match (end, migration.way, migration.target) {
-        (End::Arrived { .. }, Way::Copied | Way::Emptied, Some(target)) => {
+        (MigrationOutcome::Completed { .. }, MigrationKind::Copied | MigrationKind::Emptied, Some(target)) => {
             let released = SlotVersions::release(migration.id.source, slots, number);
             [released, versions.acquire(target, slots, number)].concat()
         }
-        (End::Undone { .. }, Way::Copied, Some(target)) => SlotVersions::release(target, slots, number),
+        (MigrationOutcome::Aborted { .. }, MigrationKind::Copied, Some(target)) => SlotVersions::release(target, slots, number),
         // No release: keys that were left behind, or moved one by one, exist nowhere else.
-        (End::Arrived { .. }, Way::Left, _)
-        | (End::Undone { .. }, Way::Emptied | Way::Left, _)
+        (MigrationOutcome::Completed { .. }, MigrationKind::Left, _)
+        | (MigrationOutcome::Aborted { .. }, MigrationKind::Emptied | MigrationKind::Left, _)
         | (_, _, None) => Vec::new(),
     }
 }
@@ -229,15 +229,15 @@ pub(super) fn marks_to(state: &State, gone: ShardId) -> impl Iterator<Item = Row
     open.map(|((slot, shard), _)| Row::Open { slot: *slot, shard: *shard, mark: None })
 }
 
-impl From<&Request> for v1::Migration {
-    fn from(request: &Request) -> Self {
+impl From<&MigrationRequest> for v1::Migration {
+    fn from(request: &MigrationRequest) -> Self {
         let id = MigrationId { source: request.source, attempt: AttemptId(0) };
         let (target, way) = (request.target, request.way);
         (&Migration { id, target, slots: request.slots.clone(), way }).into()
     }
 }
 
-impl TryFrom<v1::Migration> for Request {
+impl TryFrom<v1::Migration> for MigrationRequest {
     type Error = BadMessage;
 
     fn try_from(read: v1::Migration) -> Result<Self, BadMessage> {
@@ -247,11 +247,11 @@ impl TryFrom<v1::Migration> for Request {
 }
 
 /// Encodes the end of a migration for the Raft log.
-pub(super) fn write_end(id: MigrationId, end: &End) -> v1::MigrationEnd {
+pub(super) fn write_end(id: MigrationId, end: &MigrationOutcome) -> v1::MigrationEnd {
     use v1::migration_end::End as Wire;
     let end = match end {
-        End::Undone { why } => Wire::Undone(why.clone()),
-        End::Arrived { source, target, floor, evidence } => Wire::Arrived(v1::MigrationArrival {
+        MigrationOutcome::Aborted { why } => Wire::Undone(why.clone()),
+        MigrationOutcome::Completed { source, target, floor, evidence } => Wire::Arrived(v1::MigrationArrival {
             source_epoch: source.0,
             target_epoch: target.map(|epoch| epoch.0),
             floor: floor.as_ref().map(Into::into),
@@ -261,11 +261,11 @@ pub(super) fn write_end(id: MigrationId, end: &End) -> v1::MigrationEnd {
     v1::MigrationEnd { id: Some((&id).into()), end: Some(end) }
 }
 
-pub(super) fn read_end(read: v1::MigrationEnd) -> Result<(MigrationId, End), BadMessage> {
+pub(super) fn read_end(read: v1::MigrationEnd) -> Result<(MigrationId, MigrationOutcome), BadMessage> {
     use v1::migration_end::End as Wire;
     let end = match read.end.ok_or(BadMessage::Missing("an end that this version knows"))? {
-        Wire::Undone(why) => End::Undone { why },
-        Wire::Arrived(v1::MigrationArrival { source_epoch, target_epoch, floor, evidence }) => End::Arrived {
+        Wire::Undone(why) => MigrationOutcome::Aborted { why },
+        Wire::Arrived(v1::MigrationArrival { source_epoch, target_epoch, floor, evidence }) => MigrationOutcome::Completed {
             source: ShardEpoch(source_epoch),
             target: target_epoch.map(ShardEpoch),
             floor: floor.map(Position::try_from).transpose()?,

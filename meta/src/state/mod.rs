@@ -49,22 +49,22 @@ mod tests;
 pub use access::Credentials;
 pub use apply::BATCH_MAX;
 pub(crate) use asked::read as read_asked;
-pub use asked::{Ask, Side};
+pub use asked::{ClusterRequest, OpenDirection};
 pub use change::LoweredTtl;
 pub use command::{
-    Body, Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeUpdate, Noted, Promote, Register,
+    Body, Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeUpdate, NodeEvent, Promote, Register,
 };
 pub use history::{Event, History, Subject};
 pub use layout::LayoutChange;
 pub use message::Message;
-pub use migrations::{End, MIGRATIONS_MAX, Request};
+pub use migrations::{MigrationOutcome, MIGRATIONS_MAX, MigrationRequest};
 pub use outcome::{Applied, Done, Outcome};
 pub use past::NotKept;
 pub use planted::{Bug, Planted, Switches};
 pub use rejection::Rejection;
 pub use replicas::ReplicaMove;
 pub use requests::REQUESTS_KEPT;
-pub(crate) use restore::LEAP;
+pub(crate) use restore::EPOCH_JUMP;
 pub use restore::Restore;
 pub use snapshot::{BadSnapshot, SNAPSHOT_FORMAT};
 
@@ -74,7 +74,7 @@ use capstan_proto::topology::Topology;
 use notes::Notes;
 use past::Past;
 use requests::Requests;
-use touched::Touched;
+use touched::GrantVersions;
 
 /// The maximum number of data nodes registered with one meta group.
 pub const NODES_MAX: usize = 2000;
@@ -103,7 +103,7 @@ pub struct State {
     /// The number of shards ever created, which is also the number of the newest shard.
     shards_founded: u32,
     notes: Notes,
-    touched: Touched,
+    touched: GrantVersions,
 }
 
 impl Default for State {
@@ -127,7 +127,7 @@ impl State {
             latest: UnixMs::default(),
             shards_founded: 0,
             notes: Notes::default(),
-            touched: Touched::default(),
+            touched: GrantVersions::default(),
         }
     }
 
@@ -152,7 +152,7 @@ impl State {
     /// Returns the version of the last change to what the primary of `shard` may serve. A node that has
     /// reached this version knows everything that its grant depends on (rule `grant-waits-for-version`).
     #[must_use]
-    pub fn touched(&self, shard: ShardId) -> Version {
+    pub fn grant_version(&self, shard: ShardId) -> Version {
         self.touched.at(shard)
     }
 
@@ -170,7 +170,7 @@ impl State {
 
     /// Returns whether this note from `node` is already in the history.
     #[must_use]
-    pub fn is_noted(&self, shard: ShardId, node: NodeId, what: Noted) -> bool {
+    pub fn is_noted(&self, shard: ShardId, node: NodeId, what: NodeEvent) -> bool {
         notes::is_noted(self, shard, node, what)
     }
 

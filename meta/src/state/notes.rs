@@ -7,7 +7,7 @@
 
 use super::State;
 use super::change::{Change, EventText};
-use super::command::Noted;
+use super::command::NodeEvent;
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
@@ -22,19 +22,19 @@ use std::collections::BTreeMap;
 pub(super) struct Notes(pub(super) BTreeMap<ShardId, (ShardEpoch, AttemptId)>);
 
 impl Notes {
-    pub(super) fn keep(&mut self, shard: ShardId, what: Noted) {
+    pub(super) fn keep(&mut self, shard: ShardId, what: NodeEvent) {
         let (served, held) = self.0.entry(shard).or_default();
         match what {
-            Noted::FirstServed { epoch } => *served = epoch.max(*served),
-            Noted::Held { attempt, .. } => *held = attempt.max(*held),
+            NodeEvent::FirstServed { epoch } => *served = epoch.max(*served),
+            NodeEvent::Held { attempt, .. } => *held = attempt.max(*held),
         }
     }
 
-    fn has(&self, shard: ShardId, what: Noted) -> bool {
+    fn has(&self, shard: ShardId, what: NodeEvent) -> bool {
         let (served, held) = self.0.get(&shard).copied().unwrap_or_default();
         match what {
-            Noted::FirstServed { epoch } => epoch <= served,
-            Noted::Held { attempt, .. } => attempt <= held,
+            NodeEvent::FirstServed { epoch } => epoch <= served,
+            NodeEvent::Held { attempt, .. } => attempt <= held,
         }
     }
 }
@@ -44,12 +44,12 @@ pub(super) fn note(
     state: &State,
     shard: ShardId,
     node: NodeId,
-    what: Noted,
+    what: NodeEvent,
     evidence: &str,
 ) -> Result<Change, Rejection> {
     let row = state.shard(shard)?;
     state.node(node)?;
-    if let Noted::FirstServed { epoch } = what
+    if let NodeEvent::FirstServed { epoch } = what
         && row.epoch < epoch
     {
         return Err(Rejection::StaleEpoch { shard, expected: epoch, current: row.epoch });
@@ -64,11 +64,11 @@ pub(super) fn note(
         subject: Subject::shard(shard, &[node]),
     };
     let noted = (state.topology.level >= Level::SECOND).then_some((shard, what));
-    Ok(Change { noted, ..Change::told(Done::Noted, Vec::new(), told) })
+    Ok(Change { noted, ..Change::with_event(Done::Noted, Vec::new(), told) })
 }
 
 /// Returns whether the note has already been recorded.
-pub(super) fn is_noted(state: &State, shard: ShardId, node: NodeId, what: Noted) -> bool {
+pub(super) fn is_noted(state: &State, shard: ShardId, node: NodeId, what: NodeEvent) -> bool {
     let Ok(row) = state.shard(shard) else { return false };
     if state.topology.level >= Level::SECOND {
         return state.notes.has(shard, what) && !was_overtaken(state, row, node, what);
@@ -79,8 +79,8 @@ pub(super) fn is_noted(state: &State, shard: ShardId, node: NodeId, what: Noted)
 
 /// Returns whether this is the unrecorded pause of a migration whose end is in the history. Migrations can
 /// end in any order, so a later attempt may have been recorded first.
-fn was_overtaken(state: &State, shard: &ShardRow, node: NodeId, what: Noted) -> bool {
-    let Noted::Held { attempt, .. } = what else { return false };
+fn was_overtaken(state: &State, shard: &ShardRow, node: NodeId, what: NodeEvent) -> bool {
+    let NodeEvent::Held { attempt, .. } = what else { return false };
     let (ended, held) = (super::migrations::ended(shard, attempt), text(shard, node, what));
     let mut told = state.history.iter().rev().map(|event| &event.what);
     state.topology.level >= Level::FOURTH
@@ -89,13 +89,13 @@ fn was_overtaken(state: &State, shard: &ShardRow, node: NodeId, what: Noted) -> 
 
 /// Returns the text of a note. Do not change the wording: below feature level 2 it identifies duplicates, and
 /// every release that reads a log must get the same result (I1).
-fn text(shard: &ShardRow, node: NodeId, what: Noted) -> String {
+fn text(shard: &ShardRow, node: NodeId, what: NodeEvent) -> String {
     let number = shard.number;
     match what {
-        Noted::FirstServed { epoch } => {
+        NodeEvent::FirstServed { epoch } => {
             format!("node {node} served its first command of shard {number} in epoch {epoch}")
         }
-        Noted::Held { attempt, hold_us } => {
+        NodeEvent::Held { attempt, hold_us } => {
             format!("node {node} held the clients of shard {number} for {hold_us} us in attempt {attempt}")
         }
     }

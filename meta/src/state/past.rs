@@ -42,7 +42,7 @@ pub enum NotKept {
 
 /// The rows that undo one command, leading from version `from` back to `to`.
 #[derive(Debug, PartialEq, Eq)]
-struct Step {
+struct UndoStep {
     from: Version,
     /// Equal to `from` if an earlier command of the same batch also changed rows.
     to: Version,
@@ -54,7 +54,7 @@ struct Step {
 /// total size.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Past {
-    steps: VecDeque<Arc<Step>>,
+    steps: VecDeque<Arc<UndoStep>>,
     bytes: usize,
 }
 
@@ -64,17 +64,17 @@ impl Past {
     pub(super) fn note(&mut self, (before, now): (Version, Version), replaced: &[Row]) {
         if !replaced.is_empty() {
             let rows = v1::Rows { rows: replaced.iter().rev().map(Into::into).collect() };
-            self.push(Step { from: now, to: before, rows: rows.encode_to_vec().into() });
+            self.push(UndoStep { from: now, to: before, rows: rows.encode_to_vec().into() });
         }
     }
 
-    fn push(&mut self, step: Step) {
+    fn push(&mut self, step: UndoStep) {
         self.bytes += STEP_BYTES + step.rows.len();
         self.steps.push_back(Arc::new(step));
     }
 
     /// Drops the steps that are older than the oldest event in `history`, or that exceed the size limit.
-    pub(super) fn keep(&mut self, history: &History) {
+    pub(super) fn trim(&mut self, history: &History) {
         let told = history.iter().next().map(|oldest| oldest.version).unwrap_or_default();
         while let Some(oldest) = self.steps.front().filter(|step| step.from < told || self.bytes > BYTES_MAX)
         {
@@ -84,7 +84,7 @@ impl Past {
     }
 
     pub(super) fn write(&self) -> Vec<v1::StepBack> {
-        let write = |step: &Arc<Step>| v1::StepBack {
+        let write = |step: &Arc<UndoStep>| v1::StepBack {
             from: Some((&step.from).into()),
             to: Some((&step.to).into()),
             rows: step.rows.clone(),
@@ -95,7 +95,7 @@ impl Past {
     pub(super) fn read(steps: Vec<v1::StepBack>) -> Result<Self, BadMessage> {
         let mut past = Self::default();
         for v1::StepBack { from, to, rows } in steps {
-            past.push(Step { from: super::stored::version(from)?, to: super::stored::version(to)?, rows });
+            past.push(UndoStep { from: super::stored::version(from)?, to: super::stored::version(to)?, rows });
         }
         Ok(past)
     }
@@ -199,14 +199,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_changes_are_forgotten_by_what_they_take() {
+    fn undo_log_is_limited_by_size() {
         let (mut past, at) = (Past::default(), |index| Version { generation: 0, index });
         for index in 0..9 {
             past.note(
                 (at(index), at(index + 1)),
                 &[Row::Setting { name: "x".repeat(BYTES_MAX / 4), value: String::new() }],
             );
-            past.keep(&History::default());
+            past.trim(&History::default());
         }
         assert_eq!(past.steps.iter().map(|step| step.to.index).collect::<Vec<_>>(), [6, 7, 8]);
     }

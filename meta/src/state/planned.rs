@@ -21,11 +21,11 @@ pub(super) fn begin(
     seen: (ShardEpoch, AttemptId),
     why: &str,
 ) -> Result<Change, Rejection> {
-    let row = free_shard(state, shard, candidate, seen)?;
+    let row = check_can_begin(state, shard, candidate, seen)?;
     if state.topology.drained.contains(&candidate) {
         return Err(Rejection::NodeDrained { node: candidate });
     }
-    if !state.living(candidate)?.whole {
+    if !state.live_node(candidate)?.whole {
         return Err(Rejection::NotWhole { node: candidate, shard });
     }
     let attempt = seen.1.next();
@@ -43,8 +43,8 @@ pub(super) fn begin_forced(
     seen: (ShardEpoch, AttemptId),
     (who, why): (&str, &str),
 ) -> Result<Change, Rejection> {
-    let row = free_shard(state, shard, candidate, seen)?;
-    state.living(candidate)?;
+    let row = check_can_begin(state, shard, candidate, seen)?;
+    state.live_node(candidate)?;
     let attempt = seen.1.next();
     let who = if who.is_empty() { "an operator" } else { who };
     let phase = ShardPhase::Forced { attempt, candidate, who: who.to_owned() };
@@ -57,7 +57,7 @@ pub(super) fn begin_forced(
 
 /// Returns the shard's row, after checking that its epoch and last attempt are as expected, no attempt is in
 /// progress, and `candidate` is a replica.
-fn free_shard(
+fn check_can_begin(
     state: &State,
     shard: ShardId,
     candidate: NodeId,
@@ -88,7 +88,7 @@ fn begun(
     let subject = Subject::shard(row.id, &[candidate, row.primary]);
     let told = EventText { what, why: why.to_owned(), evidence: String::new(), subject };
     let fresh = ShardRow { phase, last_attempt: attempt, ..row.clone() };
-    Change::told(Done::AttemptBegun { attempt }, vec![Row::Shard(fresh)], told)
+    Change::with_event(Done::AttemptBegun { attempt }, vec![Row::Shard(fresh)], told)
 }
 
 /// Aborts an attempt, so that any later promotion that names it is rejected (rule `commit-ends-attempt`).
@@ -103,7 +103,7 @@ pub(super) fn end(state: &State, shard: ShardId, attempt: AttemptId, why: &str) 
                 subject: Subject::shard(shard, &[candidate, row.primary]),
             };
             let fresh = ShardRow { phase: ShardPhase::Steady, ..row.clone() };
-            Ok(Change::told(Done::AttemptEnded, vec![Row::Shard(fresh)], told))
+            Ok(Change::with_event(Done::AttemptEnded, vec![Row::Shard(fresh)], told))
         }
         Some(_) | None => Err(Rejection::AttemptOver { shard, attempt, last: row.last_attempt }),
     }
@@ -134,5 +134,5 @@ pub(super) fn drain(state: &State, node: NodeId, what: Draining) -> Result<Chang
         Draining::Ends => format!("node {node} is not drained any more"),
     };
     let subject = Subject { shard: row.shard, nodes: vec![node] };
-    Ok(Change::told(Done::Drained, vec![Row::Drain { node, on }], EventText::plain(text, subject)))
+    Ok(Change::with_event(Done::Drained, vec![Row::Drain { node, on }], EventText::plain(text, subject)))
 }

@@ -409,7 +409,7 @@ pub enum Rejection {
 impl Rejection {
     /// Converts the rejection to the form in which it is stored: its code and messages as text.
     #[must_use]
-    pub fn in_words(&self) -> Self {
+    pub fn to_text_form(&self) -> Self {
         Self::InWords { code: self.code().to_owned(), text: self.to_string(), redis: self.redis_text() }
     }
 }

@@ -55,18 +55,18 @@ pub(super) fn judge(
     if !topology.setting_on(REPLICA_MIGRATION) {
         return stays("replica migration is switched off");
     }
-    if !is_at_rest(topology, from) || !is_at_rest(topology, to) {
+    if !is_stable(topology, from) || !is_stable(topology, to) {
         return stays("one of the two shards changes its primary or its slots");
     }
-    if of(topology, to).any(|row| !row.dead && !what.absent.contains(&row.incarnation.token)) {
+    if replicas_of(topology, to).any(|row| !row.dead && !what.absent.contains(&row.incarnation.token)) {
         return stays("the other shard has a replica again");
     }
-    let heirs: Vec<&NodeRow> =
-        heirs(topology, from).filter(|row| what.following.contains(&row.incarnation.token)).collect();
-    if !can_spare(topology, from, &heirs, node) {
+    let candidates: Vec<&NodeRow> =
+        promotable(topology, from).filter(|row| what.following.contains(&row.incarnation.token)).collect();
+    if !can_spare(topology, from, &candidates, node) {
         return stays("its shard cannot spare it");
     }
-    let staying = heirs.iter().filter(|row| row.id != node).map(|row| row.id.to_string());
+    let staying = candidates.iter().filter(|row| row.id != node).map(|row| row.id.to_string());
     let told = EventText {
         what: format!("node {node} migrated from shard {} to shard {} as a replica", from.number, to.number),
         why: format!("shard {} had no living replica", to.number),
@@ -74,28 +74,28 @@ pub(super) fn judge(
             "none was heard for {} ms; shard {} must keep {} and keeps {}",
             what.alone_ms,
             from.number,
-            kept_min(topology, from),
+            replicas_to_keep(topology, from),
             staying.collect::<Vec<_>>().join(", ")
         ),
         subject: Subject::shard(to.id, &[node, to.primary, from.primary]),
     };
-    Ok(Change { told: Some(told), ..joining::replicate(state, node, to.id)? })
+    Ok(Change { event: Some(told), ..joining::replicate(state, node, to.id)? })
 }
 
 /// Returns the replicas of `shard`.
-pub(crate) fn of<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+pub(crate) fn replicas_of<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
     shard.replicas.iter().filter_map(|id| topology.nodes.get(id))
 }
 
 /// Returns the replicas of `shard` that could be promoted, according to the cluster state. Drained replicas
 /// are excluded because they are about to go away.
-pub(crate) fn heirs<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
-    of(topology, shard).filter(|row| row.whole && !row.dead && !topology.drained.contains(&row.id))
+pub(crate) fn promotable<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+    replicas_of(topology, shard).filter(|row| row.whole && !row.dead && !topology.drained.contains(&row.id))
 }
 
 /// Returns whether `shard` has a running primary, and no planned failover or slot migration that depends on
 /// its current replicas (rules `commit-ends-attempt`, `target-has-all-data`).
-pub(crate) fn is_at_rest(topology: &Topology, shard: &ShardRow) -> bool {
+pub(crate) fn is_stable(topology: &Topology, shard: &ShardRow) -> bool {
     let leads = |row: &NodeRow| !row.dead && row.incarnation == shard.incarnation;
     let concerns = |slots: &Migration| slots.id.source == shard.id || slots.target == Some(shard.id);
     shard.phase == ShardPhase::Steady
@@ -107,11 +107,11 @@ pub(crate) fn is_at_rest(topology: &Topology, shard: &ShardRow) -> bool {
 ///
 /// Enough replicas must remain, and `node` must not be the only one on a different machine than the primary.
 /// A shard whose primary is drained spares none, because it is about to need them.
-pub(crate) fn can_spare(topology: &Topology, shard: &ShardRow, heirs: &[&NodeRow], node: NodeId) -> bool {
+pub(crate) fn can_spare(topology: &Topology, shard: &ShardRow, candidates: &[&NodeRow], node: NodeId) -> bool {
     let home = topology.nodes.get(&shard.primary).map(NodeRow::machine);
-    let elsewhere = heirs.iter().filter(|row| Some(row.machine()) != home).map(|row| row.id);
-    heirs.iter().any(|row| row.id == node)
-        && heirs.len() as u64 > kept_min(topology, shard)
+    let elsewhere = candidates.iter().filter(|row| Some(row.machine()) != home).map(|row| row.id);
+    candidates.iter().any(|row| row.id == node)
+        && candidates.len() as u64 > replicas_to_keep(topology, shard)
         && !elsewhere.eq([node])
         && !topology.drained.contains(&shard.primary)
 }
@@ -119,7 +119,7 @@ pub(crate) fn can_spare(topology: &Topology, shard: &ShardRow, heirs: &[&NodeRow
 /// Returns how many replicas `shard` must keep: the migration barrier or the number that writes need,
 /// whichever is higher. Always at least one, since a shard that gave away its last replica would be the next
 /// to need one.
-fn kept_min(topology: &Topology, shard: &ShardRow) -> u64 {
+fn replicas_to_keep(topology: &Topology, shard: &ShardRow) -> u64 {
     let for_writes = topology.setting_number(MIN_REPLICAS_TO_WRITE).max(topology.min_in_sync(shard));
     topology.setting_number(MIGRATION_BARRIER).max(for_writes).max(1)
 }

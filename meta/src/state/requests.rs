@@ -20,7 +20,7 @@ pub const REQUESTS_KEPT: u32 = 10_000;
 pub(super) struct Digest(pub(super) [u8; 16]);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Finished {
+pub(super) struct FinishedRequest {
     pub(super) request: RequestId,
     pub(super) digest: Digest,
     pub(super) outcome: Outcome,
@@ -33,9 +33,9 @@ pub(super) struct Finished {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Kept", into = "Kept")]
 pub(super) struct Requests {
-    kept: u32,
+    #[serde(rename = "kept")] capacity: u32,
     first: u64,
-    ring: VecDeque<Arc<Finished>>,
+    ring: VecDeque<Arc<FinishedRequest>>,
     index: BTreeMap<RequestId, u64>,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Requests {
 #[derive(Serialize, Deserialize)]
 struct Kept {
     kept: u32,
-    ring: Vec<Finished>,
+    ring: Vec<FinishedRequest>,
 }
 
 impl From<Kept> for Requests {
@@ -56,29 +56,29 @@ impl From<Kept> for Requests {
 
 impl From<Requests> for Kept {
     fn from(requests: Requests) -> Self {
-        let ring = requests.ring.iter().map(|finished| Finished::clone(finished)).collect();
-        Self { kept: requests.kept, ring }
+        let ring = requests.ring.iter().map(|finished| FinishedRequest::clone(finished)).collect();
+        Self { kept: requests.capacity, ring }
     }
 }
 
 impl Requests {
     pub(super) fn new(kept: u32) -> Self {
-        Self { kept: kept.max(1), first: 0, ring: VecDeque::new(), index: BTreeMap::new() }
+        Self { capacity: kept.max(1), first: 0, ring: VecDeque::new(), index: BTreeMap::new() }
     }
 
-    pub(super) fn find(&self, request: &RequestId) -> Option<&Finished> {
+    pub(super) fn find(&self, request: &RequestId) -> Option<&FinishedRequest> {
         let at = self.index.get(request)?.checked_sub(self.first)?;
         self.ring.get(usize::try_from(at).ok()?).map(AsRef::as_ref)
     }
 
     /// Records an outcome. An id that is already known keeps its first outcome.
-    pub(super) fn remember(&mut self, finished: Finished) {
+    pub(super) fn remember(&mut self, finished: FinishedRequest) {
         if self.index.contains_key(&finished.request) {
             return;
         }
         self.index.insert(finished.request, self.first + self.ring.len() as u64);
         self.ring.push_back(Arc::new(finished));
-        while self.ring.len() > self.kept as usize {
+        while self.ring.len() > self.capacity as usize {
             if let Some(oldest) = self.ring.pop_front() {
                 self.index.remove(&oldest.request);
                 self.first += 1;
@@ -87,16 +87,16 @@ impl Requests {
     }
 
     /// Iterates over the finished requests, oldest first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Finished> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &FinishedRequest> {
         self.ring.iter().map(AsRef::as_ref)
     }
 
     /// Converts all stored rejections to their text form.
-    pub(super) fn reword(&mut self) {
+    pub(super) fn convert_rejections_to_text(&mut self) {
         for finished in &mut self.ring {
             if let Outcome::Rejected(why) = &finished.outcome {
-                let outcome = Outcome::Rejected(why.in_words());
-                *finished = Arc::new(Finished { outcome, ..Finished::clone(finished) });
+                let outcome = Outcome::Rejected(why.to_text_form());
+                *finished = Arc::new(FinishedRequest { outcome, ..FinishedRequest::clone(finished) });
             }
         }
     }
@@ -106,12 +106,12 @@ impl Requests {
     }
 
     pub(super) fn limit(&self) -> u32 {
-        self.kept
+        self.capacity
     }
 
     /// Removes all entries. Used only to inject a bug in tests.
     pub(super) fn forget_all(&mut self) {
-        *self = Self::new(self.kept);
+        *self = Self::new(self.capacity);
     }
 }
 
@@ -120,9 +120,9 @@ mod tests {
     use super::super::rejection::Rejection;
     use super::*;
 
-    fn finished(n: u8) -> Finished {
+    fn finished(n: u8) -> FinishedRequest {
         let outcome = Outcome::Rejected(Rejection::NoSlots);
-        Finished { request: RequestId([n; 16]), digest: Digest([n; 16]), outcome }
+        FinishedRequest { request: RequestId([n; 16]), digest: Digest([n; 16]), outcome }
     }
 
     #[test]
@@ -140,7 +140,7 @@ mod tests {
     fn an_id_keeps_its_first_outcome() {
         let mut requests = Requests::new(3);
         requests.remember(finished(1));
-        requests.remember(Finished { digest: Digest([9; 16]), ..finished(1) });
+        requests.remember(FinishedRequest { digest: Digest([9; 16]), ..finished(1) });
         assert_eq!(requests.find(&RequestId([1; 16])), Some(&finished(1)));
         assert_eq!(requests.len(), 1);
     }

@@ -20,7 +20,7 @@ use capstan_proto::topology::{Row, ShardPhase, ShardRow, Topology};
 
 /// How far epochs and attempt ids jump in a restore. It exceeds any plausible number of unobserved promotions
 /// (one a second for eleven days), and is round so that the old value stays recognizable.
-pub(crate) const LEAP: u64 = 1_000_000;
+pub(crate) const EPOCH_JUMP: u64 = 1_000_000;
 
 /// A command that restores the state of a lost meta group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub(super) fn judge(state: &State, restore: &Restore, rules: Rules) -> Result<Ch
     if last.level > state.topology.level {
         return Err(Rejection::LevelTooLow { needs: last.level, level: state.topology.level });
     }
-    let rows = rows(last, group, if rules.on(Rule::LostGroupIsFenced) { LEAP } else { 0 });
+    let rows = rows(last, group, if rules.on(Rule::LostGroupIsFenced) { EPOCH_JUMP } else { 0 });
     let founds = last.shards.values().map(|shard| shard.number).max().unwrap_or_default();
     let mut after = State { shards_founded: founds, history: Default::default(), ..state.clone() };
     rows.iter().for_each(|row| after.topology.set(row.clone()));
@@ -65,7 +65,7 @@ pub(super) fn judge(state: &State, restore: &Restore, rules: Rules) -> Result<Ch
         subject: Subject::default(),
     };
     let generation = Some(last.version.generation.saturating_add(1));
-    Ok(Change { founds, generation, ..Change::told(Done::Updated, rows, told) })
+    Ok(Change { shards_created: founds, generation, ..Change::with_event(Done::Updated, rows, told) })
 }
 
 fn rows(last: &Topology, group: GroupId, leap: u64) -> Vec<Row> {

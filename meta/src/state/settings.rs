@@ -1,7 +1,7 @@
 //! Changes to cluster-wide settings, validated against their definitions in `capstan_proto::settings`. When
 //! the lease duration is lowered, the old one stays in force for a while (rule `delay-shorter-lease`).
 
-use super::change::{Change, EventText, LoweredTtl, within};
+use super::change::{Change, EventText, LoweredTtl, check_length};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
@@ -25,8 +25,8 @@ pub(super) fn set_setting(
     now: UnixMs,
     rules: Rules,
 ) -> Result<Change, Rejection> {
-    within("the name of a setting", name, NAME_MAX)?;
-    within("the value of a setting", value, VALUE_MAX)?;
+    check_length("the name of a setting", name, NAME_MAX)?;
+    check_length("the value of a setting", value, VALUE_MAX)?;
     // While an older release may still apply the log, validate exactly as that release does (I1).
     let has_strict_mode = state.topology.level >= Level::SIXTH;
     if let Some(shard) = WriteSafety::shard_of(name).filter(|_| has_strict_mode) {
@@ -71,7 +71,7 @@ pub(super) fn set_setting(
         _ => None,
     };
     let done = Done::SettingStored { value: accepted.value, clamped_from };
-    Ok(Change { lowered, ..Change::told(done, rows, told) })
+    Ok(Change { lowered, ..Change::with_event(done, rows, told) })
 }
 
 /// Applies a value from a node's configuration, but only if the setting has never been set: the first value
@@ -87,7 +87,7 @@ pub(super) fn init_setting(
         return Ok(Change::nothing(Done::Updated));
     }
     let mut change = set_setting(state, (name, value), now, rules)?;
-    if let Some(told) = &mut change.told {
+    if let Some(told) = &mut change.event {
         told.why = match value.is_empty() {
             true => format!("an earlier reset overrides the configuration of node {node}"),
             false => format!("node {node} has it in its configuration, and it had not been set"),
@@ -101,9 +101,9 @@ pub(super) fn init_setting(
 /// `delay-shorter-lease`).
 ///
 /// If an earlier lowering is still in force, the result has the longer duration and the later end of the two.
-fn lowered_ttl(state: &State, fresh: &str, now: UnixMs) -> Option<LoweredTtl> {
+fn lowered_ttl(state: &State, new_ttl: &str, now: UnixMs) -> Option<LoweredTtl> {
     let ttl_ms = state.topology.lease_ttl_ms();
-    if fresh.parse::<u64>().is_ok_and(|fresh| fresh >= ttl_ms) {
+    if new_ttl.parse::<u64>().is_ok_and(|fresh| fresh >= ttl_ms) {
         return None;
     }
     let counted = counted_by_leader(Duration::from_millis(ttl_ms)).as_millis();

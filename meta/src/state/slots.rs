@@ -28,7 +28,7 @@ pub(super) fn add_slots(
         Subject { shard: Some(shard), nodes: Vec::new() },
     );
     let given = runs.iter().map(|run| SlotRun { first: run.first, last: run.last, owner: Some(shard) });
-    Ok(Change::told(Done::SlotsAdded { slots }, given.map(Row::Slots).collect(), told))
+    Ok(Change::with_event(Done::SlotsAdded { slots }, given.map(Row::Slots).collect(), told))
 }
 
 /// Returns the slots in `ranges`, or a rejection if one of them has an owner.
@@ -37,7 +37,7 @@ pub(super) fn unowned(
     ranges: &[SlotRange],
     planted: Planted,
 ) -> Result<BTreeSet<Slot>, Rejection> {
-    named(ranges, |slot| match state.topology.owner(slot) {
+    checked_slots(ranges, |slot| match state.topology.owner(slot) {
         Some(owner) if !planted.has(Bug::OwnedSlotTaken) => Err(Rejection::SlotBusy { slot, owner }),
         Some(_) | None => Ok(()),
     })
@@ -48,9 +48,9 @@ pub(super) fn unowned(
 ///
 /// A repeated slot ends the loop, so the work is bounded by the number of slots, however many ranges there
 /// are.
-pub(super) fn named(
+pub(super) fn checked_slots(
     ranges: &[SlotRange],
-    judge: impl Fn(Slot) -> Result<(), Rejection>,
+    check: impl Fn(Slot) -> Result<(), Rejection>,
 ) -> Result<BTreeSet<Slot>, Rejection> {
     let mut named = BTreeSet::new();
     for range in ranges {
@@ -61,7 +61,7 @@ pub(super) fn named(
             if !named.insert(slot) {
                 return Err(Rejection::SlotTwice { slot });
             }
-            judge(slot)?;
+            check(slot)?;
         }
     }
     match named.is_empty() {

@@ -7,12 +7,12 @@
 
 use super::change::LoweredTtl;
 use super::history::History;
-use super::invariants::{self, Broken};
+use super::invariants::{self, InvariantViolation};
 use super::notes::Notes;
 use super::past::Past;
 use super::planted::{Bug, Switches};
 use super::requests::Requests;
-use super::touched::Touched;
+use super::touched::GrantVersions;
 use super::{Credentials, State, stored};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::UnixMs;
@@ -23,7 +23,7 @@ use capstan_proto::topology::{Row, Topology};
 use serde::{Deserialize, Serialize};
 
 /// The snapshot format of the first release.
-const FIRST: u8 = 1;
+const FORMAT_V1: u8 = 1;
 /// The newest snapshot format. A change that readers cannot ignore needs a new number; all older decoders are
 /// kept.
 pub const SNAPSHOT_FORMAT: u8 = 2;
@@ -42,7 +42,7 @@ pub enum BadSnapshot {
     Newer(Level),
     /// The snapshot decodes to a state that `apply` could not have produced.
     #[error("a snapshot that breaks an invariant: {0}")]
-    Broken(#[from] Broken),
+    Broken(#[from] InvariantViolation),
 }
 
 /// A snapshot in format 1. The fields and their order define the format.
@@ -81,13 +81,13 @@ impl State {
             latest: self.latest,
             shards_founded: self.shards_founded,
         };
-        codec::encode(FIRST, &stored)
+        codec::encode(FORMAT_V1, &stored)
     }
 
     /// Decodes a state that [`State::encode`] wrote, in this release or an earlier one.
     pub fn decode(bytes: &[u8]) -> Result<Self, BadSnapshot> {
         let state = match bytes {
-            [FIRST, ..] => Self::of_first(codec::decode(FIRST, bytes)?),
+            [FORMAT_V1, ..] => Self::from_v1(codec::decode(FORMAT_V1, bytes)?),
             [SNAPSHOT_FORMAT, message @ ..] => stored::read(message)?,
             [] => return Err(CodecError::Empty.into()),
             [found, ..] => return Err(CodecError::Version { found: *found, known: SNAPSHOT_FORMAT }.into()),
@@ -96,7 +96,7 @@ impl State {
         Ok(state)
     }
 
-    fn of_first(stored: Stored) -> Self {
+    fn from_v1(stored: Stored) -> Self {
         let mut topology = Topology::default();
         stored.rows.into_iter().for_each(|row| topology.set(row));
         topology.version = stored.version;
@@ -110,7 +110,7 @@ impl State {
             latest: stored.latest,
             shards_founded: stored.shards_founded,
             notes: Notes::default(),
-            touched: Touched::since(stored.version),
+            touched: GrantVersions::since(stored.version),
         }
     }
 }

@@ -11,9 +11,9 @@ use super::notes::Notes;
 use super::outcome::{Done, Outcome};
 use super::past::Past;
 use super::rejection::Rejection;
-use super::requests::{Digest, Finished, Requests};
+use super::requests::{Digest, FinishedRequest, Requests};
 use super::snapshot::BadSnapshot;
-use super::touched::Touched;
+use super::touched::GrantVersions;
 use bytes::Bytes;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{AttemptId, ConfigEpoch, GroupId, NodeId, RequestId, ShardEpoch, ShardId, Version};
@@ -23,7 +23,7 @@ use capstan_proto::rpc::v1::{self, finished_request::Outcome as Wire};
 use capstan_proto::topology::{Row, Topology};
 use prost::Message;
 
-fn out(bytes: &[u8]) -> Bytes {
+fn to_bytes(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
@@ -70,7 +70,7 @@ pub(super) fn read(message: &[u8]) -> Result<State, BadSnapshot> {
     }
     let events = stored.events.into_iter().map(read_event).collect::<Result<Vec<_>, _>>()?;
     Ok(State {
-        touched: Touched::since(topology.version),
+        touched: GrantVersions::since(topology.version),
         topology,
         requests,
         history: History::from(events),
@@ -86,7 +86,7 @@ pub(super) fn read(message: &[u8]) -> Result<State, BadSnapshot> {
 }
 
 fn noted((shard, (epoch, attempt)): (&ShardId, &(ShardEpoch, AttemptId))) -> v1::NotedShard {
-    v1::NotedShard { shard: out(&shard.0), epoch: epoch.0, attempt: attempt.0 }
+    v1::NotedShard { shard: to_bytes(&shard.0), epoch: epoch.0, attempt: attempt.0 }
 }
 
 fn read_noted(noted: v1::NotedShard) -> Result<(ShardId, (ShardEpoch, AttemptId)), BadMessage> {
@@ -105,8 +105,8 @@ fn event(event: &Event) -> v1::StoredEvent {
         what: event.what.clone(),
         why: event.why.clone(),
         evidence: event.evidence.clone(),
-        shard: event.subject.shard.map(|shard| out(&shard.0)),
-        nodes: event.subject.nodes.iter().map(|node| out(&node.0)).collect(),
+        shard: event.subject.shard.map(|shard| to_bytes(&shard.0)),
+        nodes: event.subject.nodes.iter().map(|node| to_bytes(&node.0)).collect(),
     }
 }
 
@@ -123,10 +123,10 @@ fn read_event(event: v1::StoredEvent) -> Result<Event, BadMessage> {
     })
 }
 
-fn finished(finished: &Finished) -> v1::FinishedRequest {
+fn finished(finished: &FinishedRequest) -> v1::FinishedRequest {
     v1::FinishedRequest {
-        request: out(&finished.request.0),
-        digest: out(&finished.digest.0),
+        request: to_bytes(&finished.request.0),
+        digest: to_bytes(&finished.digest.0),
         ..(&finished.outcome).into()
     }
 }
@@ -135,7 +135,7 @@ impl From<&Outcome> for v1::FinishedRequest {
     /// Converts the outcome, leaving the request id and digest empty.
     fn from(outcome: &Outcome) -> Self {
         let (version, outcome) = match outcome {
-            Outcome::Done { version, done } => (Some(version.into()), done_out(done)),
+            Outcome::Done { version, done } => (Some(version.into()), done_to_wire(done)),
             Outcome::Rejected(why) => (None, Some(Wire::Refused(why.into()))),
         };
         Self { version, outcome, ..Self::default() }
@@ -149,14 +149,14 @@ impl From<&Rejection> for v1::Refusal {
     }
 }
 
-fn done_out(done: &Done) -> Option<Wire> {
+fn done_to_wire(done: &Done) -> Option<Wire> {
     Some(match done {
-        Done::Founded { group } => Wire::Founded(out(&group.0)),
+        Done::Founded { group } => Wire::Founded(to_bytes(&group.0)),
         Done::Registered { incarnation } => Wire::Registered(incarnation.into()),
         Done::Dead { incarnation } => Wire::Dead(incarnation.into()),
         Done::Updated => Wire::Updated(v1::Nothing {}),
         Done::Joined { shard, epoch } => {
-            Wire::Joined(v1::JoinedShard { shard: out(&shard.0), epoch: epoch.0 })
+            Wire::Joined(v1::JoinedShard { shard: to_bytes(&shard.0), epoch: epoch.0 })
         }
         Done::SlotsAdded { slots } => Wire::SlotsAdded(*slots),
         Done::Replicating => Wire::Replicating(v1::Nothing {}),
@@ -180,7 +180,7 @@ fn done_out(done: &Done) -> Option<Wire> {
     })
 }
 
-fn read_finished(finished: v1::FinishedRequest) -> Result<Finished, BadMessage> {
+fn read_finished(finished: v1::FinishedRequest) -> Result<FinishedRequest, BadMessage> {
     let digest = finished.digest[..].try_into().map_err(|_| BadMessage::Missing("digest"))?;
     let done = match finished.outcome.ok_or(BadMessage::Missing("outcome"))? {
         Wire::Refused(v1::Refusal { code, text, redis }) => {
@@ -215,5 +215,5 @@ fn read_finished(finished: v1::FinishedRequest) -> Result<Finished, BadMessage> 
         Ok(done) => Outcome::Done { version: version(finished.version)?, done },
         Err(refused) => Outcome::Rejected(refused),
     };
-    Ok(Finished { request: RequestId::from_slice(&finished.request)?, digest: Digest(digest), outcome })
+    Ok(FinishedRequest { request: RequestId::from_slice(&finished.request)?, digest: Digest(digest), outcome })
 }

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// *Invariant:* neither what a shard's primary may serve nor the lease duration has changed after the version
 /// recorded for it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Touched {
+pub(super) struct GrantVersions {
     since: Version,
     ttl: Version,
     shards: BTreeMap<ShardId, Version>,
@@ -35,15 +35,15 @@ pub(super) struct Touched {
 
 /// Always equal: the contents depend on where the replay of the log began, so they may differ between equal
 /// states.
-impl PartialEq for Touched {
+impl PartialEq for GrantVersions {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Touched {}
+impl Eq for GrantVersions {}
 
-impl Touched {
+impl GrantVersions {
     /// Creates the table for a state that was loaded at `version`.
     pub(super) fn since(version: Version) -> Self {
         Self { since: version, ttl: version, shards: BTreeMap::new() }
@@ -68,7 +68,7 @@ impl Touched {
 
 /// Returns the shards whose primaries are affected by `row`. `before` is the topology before the row is
 /// applied.
-pub(super) fn concerned(before: &Topology, row: &Row) -> Vec<ShardId> {
+pub(super) fn affected_shards(before: &Topology, row: &Row) -> Vec<ShardId> {
     match row {
         Row::Shard(shard) => vec![shard.id],
         Row::Slots(run) => {

@@ -30,7 +30,7 @@ pub(super) fn judge(state: &State, change: &UserChange) -> Result<Change, Reject
     let told = Some(Vec::from_iter(told).join(", ")).filter(|told| !told.is_empty());
     let told = told.unwrap_or_else(|| "prepared the nodes for ACL users".to_owned());
     let rows = rows.into_iter().map(Row::User).collect();
-    Ok(Change::told(Done::Updated, rows, EventText::plain(told, Subject::default())))
+    Ok(Change::with_event(Done::Updated, rows, EventText::plain(told, Subject::default())))
 }
 
 fn rejection(conflict: &Conflict) -> Rejection {

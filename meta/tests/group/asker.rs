@@ -13,11 +13,11 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 /// The timeout of one call to one server. It is longer than any answer may take.
-const CALL_LIMIT: Duration = Duration::from_secs(8);
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// The message of a call that timed out in the test.
 pub(crate) const NO_ANSWER: &str = "did not answer the test";
 
-pub(crate) struct Asker {
+pub(crate) struct TestClient {
     pub(crate) env: Env,
     secret: Secret,
     addresses: Vec<String>,
@@ -40,14 +40,14 @@ pub(crate) enum Answer {
 
 /// The consistency level of a history read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Confirmed {
+pub(crate) enum Consistency {
     /// At least as new as the request.
-    ByQuorum,
+    Linearizable,
     /// The local state of the answering server.
-    ByNobody,
+    Local,
 }
 
-impl Asker {
+impl TestClient {
     pub(crate) fn of(servers: &[Server]) -> Self {
         let addresses = servers.iter().map(|server| server.address().to_owned()).collect();
         Self {
@@ -58,7 +58,7 @@ impl Asker {
         }
     }
 
-    pub(crate) fn knows(&mut self, address: &str) {
+    pub(crate) fn add_address(&mut self, address: &str) {
         self.addresses.push(address.to_owned());
     }
 
@@ -87,7 +87,7 @@ impl Asker {
             let address = hint.take().unwrap_or_else(|| self.addresses[turn % self.addresses.len()].clone());
             turn += 1;
             let admin = self.admin(&address);
-            let status = match tokio::time::timeout(CALL_LIMIT, call(admin)).await {
+            let status = match tokio::time::timeout(CALL_TIMEOUT, call(admin)).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded(format!("{address} {NO_ANSWER}")),
@@ -131,17 +131,17 @@ impl Asker {
     }
 
     /// Returns the number of history events by author, from a linearizable read.
-    pub(crate) async fn done_by(&mut self) -> BTreeMap<String, usize> {
-        self.told(Confirmed::ByQuorum, Duration::from_secs(20)).await.expect("a quorum")
+    pub(crate) async fn events_by_author(&mut self) -> BTreeMap<String, usize> {
+        self.try_events_by_author(Consistency::Linearizable, Duration::from_secs(20)).await.expect("a quorum")
     }
 
     /// Returns the number of history events by author, if a server answers in time at the given consistency.
-    pub(crate) async fn told(
+    pub(crate) async fn try_events_by_author(
         &mut self,
-        confirmed: Confirmed,
+        confirmed: Consistency,
         within: Duration,
     ) -> Result<BTreeMap<String, usize>, Status> {
-        let linearizable = confirmed == Confirmed::ByQuorum;
+        let linearizable = confirmed == Consistency::Linearizable;
         let request = v1::HistoryRequest { linearizable, ..v1::HistoryRequest::default() };
         let history = |mut admin: AdminClient<Channel>| -> Call<_> {
             let request = request.clone();

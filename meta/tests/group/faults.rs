@@ -1,9 +1,9 @@
 //! Faults under a stream of commands: each acknowledged command is applied exactly once, rejected ones are
 //! not applied, and unknown outcomes are resolved by request id.
 
-use crate::asker::{Answer, Asker, Confirmed, NO_ANSWER};
+use crate::asker::{Answer, TestClient, Consistency, NO_ANSWER};
 use crate::cut::{isolate, relay_between};
-use crate::servers::{Server, group, group_to_be};
+use crate::servers::{Server, group, unstarted_group};
 use capstan_proto::env::{Disk, Env, Fault, FaultyStore, FolderLock, MemDisk, Store};
 use capstan_proto::ids::RequestId;
 use std::io;
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 const SOON: Duration = Duration::from_secs(20);
 /// The time after which a client stops waiting for a command and records its outcome as unknown.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const COMMAND_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The outcomes that the clients received.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Stream {
     fn start(servers: &[Server], clients: usize) -> Self {
         let (end, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let client = |_| {
-            let (mut asker, end, count) = (Asker::of(servers), Arc::clone(&end), Arc::clone(&acknowledged));
+            let (mut asker, end, count) = (TestClient::of(servers), Arc::clone(&end), Arc::clone(&acknowledged));
             tokio::spawn(async move {
                 let mut told = Outcomes::default();
                 let mut n = 0u32;
@@ -45,7 +45,7 @@ impl Stream {
                     let id = asker.fresh_id();
                     let value =
                         if n.is_multiple_of(7) { "nonsense".to_owned() } else { (1000 + n).to_string() };
-                    match asker.set(id, &value, PATIENCE).await {
+                    match asker.set(id, &value, COMMAND_TIMEOUT).await {
                         Answer::Done { .. } => {
                             told.done.push(id);
                             count.fetch_add(1, Ordering::Relaxed);
@@ -62,7 +62,7 @@ impl Stream {
     }
 
     /// Waits until `by` more commands have been acknowledged.
-    async fn goes_on(&self, by: usize) {
+    async fn wait_for_progress(&self, by: usize) {
         let wanted = self.acknowledged.load(Ordering::Relaxed) + by;
         let grows = async {
             while self.acknowledged.load(Ordering::Relaxed) < wanted {
@@ -86,7 +86,7 @@ impl Stream {
             all.unknown.extend(told.unknown);
         }
         let counts = (all.done.len(), all.rejected.len(), all.unknown.len());
-        let mut asker = Asker::of(servers);
+        let mut asker = TestClient::of(servers);
         for (id, value) in all.unknown {
             match asker.set(id, &value, SOON).await {
                 Answer::Done { .. } => all.done.push(id),
@@ -94,7 +94,7 @@ impl Stream {
                 Answer::Unknown(why) => panic!("{id} stays unknown: {why}"),
             }
         }
-        let done = asker.done_by().await;
+        let done = asker.events_by_author().await;
         for id in all.done {
             assert_eq!(done.get(&id.to_string()), Some(&1), "{id} was acknowledged");
         }
@@ -110,9 +110,9 @@ fn by_id(servers: &mut [Server], id: u64) -> &mut Server {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaders_are_killed_under_a_stream_of_commands_and_nothing_acknowledged_is_lost_or_done_twice() {
+async fn killing_leaders_loses_and_duplicates_no_acknowledged_command() {
     let mut servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     asker.leader().await;
     let stream = Stream::start(&servers, 4);
     let mut worst = Duration::ZERO;
@@ -124,7 +124,7 @@ async fn leaders_are_killed_under_a_stream_of_commands_and_nothing_acknowledged_
         assert!(matches!(asker.set(id, "1", SOON).await, Answer::Done { .. } | Answer::Rejected(_)));
         worst = worst.max(asker.env.clock.boot().since(begun));
         by_id(&mut servers, leader).start();
-        stream.goes_on(40).await;
+        stream.wait_for_progress(40).await;
     }
     let (done, rejected, unknown) = stream.check(&servers).await;
     println!(
@@ -134,15 +134,15 @@ async fn leaders_are_killed_under_a_stream_of_commands_and_nothing_acknowledged_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_changes_are_refused_or_unknown_in_bounded_time_and_it_comes_back_by_itself() {
+async fn changes_fail_in_bounded_time_until_the_quorum_returns() {
     let mut servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     let leader = asker.leader().await;
     let stream = Stream::start(&servers, 2);
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    stream.goes_on(20).await;
+    stream.wait_for_progress(20).await;
     others.iter().for_each(|id| by_id(&mut servers, *id).kill());
-    let mut lonely = Asker::of(std::slice::from_ref(by_id(&mut servers, leader)));
+    let mut lonely = TestClient::of(std::slice::from_ref(by_id(&mut servers, leader)));
     let id = lonely.fresh_id();
     let answer = lonely.set(id, "1000", Duration::from_secs(1)).await;
     assert!(matches!(answer, Answer::Unknown(_)), "{answer:?}");
@@ -157,17 +157,17 @@ async fn without_a_quorum_changes_are_refused_or_unknown_in_bounded_time_and_it_
 /// The queried server is partitioned from the others while they commit a change, so its state is stale and it
 /// cannot know that.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_history_that_a_quorum_must_confirm_is_not_told_by_a_server_that_missed_its_end() {
-    let mut servers = group_to_be(3);
+async fn a_stale_server_does_not_answer_a_linearizable_history_read() {
+    let mut servers = unstarted_group(3);
     let cuts = relay_between(&mut servers);
     servers.iter_mut().for_each(Server::start);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     let before = asker.fresh_id();
     assert_eq!(asker.set(before, "1000", SOON).await, Answer::Done { repeated: false });
     let late = asker.leader().await % 3 + 1;
-    let mut alone = Asker::of(std::slice::from_ref(by_id(&mut servers, late)));
-    assert_eq!(alone.done_by().await.get(&before.to_string()), Some(&1), "the leader was asked instead");
-    let all_it_has = async |alone: &mut Asker| alone.told(Confirmed::ByNobody, SOON).await.expect("some");
+    let mut alone = TestClient::of(std::slice::from_ref(by_id(&mut servers, late)));
+    assert_eq!(alone.events_by_author().await.get(&before.to_string()), Some(&1), "the leader was asked instead");
+    let all_it_has = async |alone: &mut TestClient| alone.try_events_by_author(Consistency::Local, SOON).await.expect("some");
     while !all_it_has(&mut alone).await.contains_key(&before.to_string()) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -177,25 +177,25 @@ async fn a_history_that_a_quorum_must_confirm_is_not_told_by_a_server_that_misse
     let old = all_it_has(&mut alone).await;
     assert!(old.contains_key(&before.to_string()) && !old.contains_key(&after.to_string()), "{old:?}");
     // The server may redirect to the leader, but must not answer from its own state.
-    if let Ok(told) = alone.told(Confirmed::ByQuorum, Duration::from_secs(2)).await {
+    if let Ok(told) = alone.try_events_by_author(Consistency::Linearizable, Duration::from_secs(2)).await {
         assert!(told.contains_key(&after.to_string()), "an old history was told as a confirmed one");
     }
     cuts.mend();
-    assert_eq!(alone.done_by().await.get(&after.to_string()), Some(&1));
+    assert_eq!(alone.events_by_author().await.get(&after.to_string()), Some(&1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_servers_lose_power_at_once_and_everything_acknowledged_is_there() {
     let mut servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     asker.leader().await;
     let stream = Stream::start(&servers, 4);
     for _ in 0..3 {
-        stream.goes_on(60).await;
+        stream.wait_for_progress(60).await;
         servers.iter_mut().for_each(Server::kill);
         servers.iter_mut().for_each(Server::start);
     }
-    stream.goes_on(20).await;
+    stream.wait_for_progress(20).await;
     stream.check(&servers).await;
 }
 
@@ -228,10 +228,10 @@ impl Disk for FaultyDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_whose_disk_fails_ends_with_a_clear_error_and_nothing_acknowledged_is_lost() {
+async fn disk_failure_stops_the_server_and_loses_nothing_acknowledged() {
     for fault in [Fault::Write(40), Fault::Flush(40)] {
         let mut servers = group(3);
-        let mut asker = Asker::of(&servers);
+        let mut asker = TestClient::of(&servers);
         let leader = asker.leader().await;
         // The same directory, on a disk that is about to fail.
         let server = by_id(&mut servers, leader);
@@ -244,7 +244,7 @@ async fn a_server_whose_disk_fails_ends_with_a_clear_error_and_nothing_acknowled
         let text = how.to_string();
         assert!(text.contains("cannot continue") && text.contains("injected fault"), "{fault:?}: {text}");
         by_id(&mut servers, leader).kill();
-        stream.goes_on(20).await;
+        stream.wait_for_progress(20).await;
         stream.check(&servers).await;
     }
 }

@@ -8,7 +8,7 @@ mod refusals;
 mod servers;
 mod slow;
 
-use asker::{Answer, Asker};
+use asker::{Answer, TestClient};
 use servers::{Server, founders, group};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const SOON: Duration = Duration::from_secs(20);
 #[tokio::test(flavor = "multi_thread")]
 async fn three_servers_found_one_group_and_a_follower_names_the_leader() {
     let servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     let leader = asker.leader().await;
     let state = asker.state().await;
     assert!(
@@ -25,7 +25,7 @@ async fn three_servers_found_one_group_and_a_follower_names_the_leader() {
     );
     let follower = servers.iter().find(|server| server.config.id != leader).expect("two followers");
     // The quorum may not have included this follower yet.
-    Asker::of(std::slice::from_ref(follower)).leader().await;
+    TestClient::of(std::slice::from_ref(follower)).leader().await;
     let request = capstan_proto::rpc::v1::StateRequest { linearizable: true };
     let status = asker.admin(follower.address()).state(request).await.expect_err("it does not lead");
     let address = servers.iter().find(|server| server.config.id == leader).expect("one leads").address();
@@ -37,7 +37,7 @@ async fn three_servers_found_one_group_and_a_follower_names_the_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_request_is_done_once_and_answered_again() {
     let servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     let (good, bad) = (asker.fresh_id(), asker.fresh_id());
     assert_eq!(asker.set(good, "1000", SOON).await, Answer::Done { repeated: false });
     assert_eq!(asker.set(good, "1000", SOON).await, Answer::Done { repeated: true });
@@ -49,14 +49,14 @@ async fn the_same_request_is_done_once_and_answered_again() {
     let many: Vec<_> = (0..40).map(|_| asker.fresh_id()).collect();
     for round in [false, true] {
         let tasks = many.iter().map(|id| {
-            let (id, mut asker) = (*id, Asker::of(&servers));
+            let (id, mut asker) = (*id, TestClient::of(&servers));
             tokio::spawn(async move { asker.set(id, "3000", SOON).await })
         });
         for task in tasks.collect::<Vec<_>>() {
             assert_eq!(task.await.expect("no panic"), Answer::Done { repeated: round });
         }
     }
-    let done = asker.done_by().await;
+    let done = asker.events_by_author().await;
     assert_eq!(done.get(&good.to_string()), Some(&1));
     assert_eq!(done.get(&bad.to_string()), None);
     assert!(many.iter().all(|id| done.get(&id.to_string()) == Some(&1)));
@@ -74,7 +74,7 @@ async fn a_whole_group_on_sled_restarts_complete_after_a_stop() {
     let mut ids = Vec::new();
     for _life in 0..3 {
         servers.iter_mut().for_each(Server::start);
-        let mut asker = Asker::of(&servers);
+        let mut asker = TestClient::of(&servers);
         for n in 0..400 {
             let id = asker.fresh_id();
             // A stalled flush causes a retry. The history shows that the command was applied only once.
@@ -82,24 +82,24 @@ async fn a_whole_group_on_sled_restarts_complete_after_a_stop() {
             assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
             ids.push(id);
         }
-        let done = asker.done_by().await;
+        let done = asker.events_by_author().await;
         assert!(ids.iter().all(|id| done.get(&id.to_string()) == Some(&1)));
         for server in &mut servers {
             server.stop().await.expect("a stop in good order");
         }
     }
     servers.iter_mut().for_each(Server::start);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     assert_eq!(asker.set(ids[0], "1000", SOON).await, Answer::Done { repeated: true });
     // 1200 commands are enough for a snapshot, so the logs have been compacted.
-    let done = asker.done_by().await;
+    let done = asker.events_by_author().await;
     assert!(ids.iter().all(|id| done.get(&id.to_string()) == Some(&1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_of_one_founds_itself_and_comes_back() {
     let mut servers = group(1);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     let id = asker.fresh_id();
     assert_eq!(asker.set(id, "1000", SOON).await, Answer::Done { repeated: false });
     servers[0].kill();
@@ -112,7 +112,7 @@ async fn a_group_of_one_founds_itself_and_comes_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_stops_hands_over_first() {
     let mut servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     let index = |id: u64| usize::try_from(id - 1).expect("a small number");
     let down = asker.leader().await % 3 + 1;
     servers[index(down)].kill();
@@ -121,14 +121,14 @@ async fn a_leader_that_stops_hands_over_first() {
     let leader = asker.leader().await;
     let successor = 6 - leader - down;
     servers[index(leader)].stop().await.expect("a stop in good order");
-    let members = Asker::of(std::slice::from_ref(&servers[index(successor)])).members().await;
+    let members = TestClient::of(std::slice::from_ref(&servers[index(successor)])).members().await;
     assert_eq!(members.expect("any server shows the members").leader, successor);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaders_that_stop_are_replaced() {
     let mut servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     for _ in 0..3 {
         let leader = asker.leader().await;
         let stopping = servers.iter_mut().find(|server| server.config.id == leader).expect("one leads");

@@ -1,6 +1,6 @@
 //! Adding, removing and replacing meta servers while the group keeps working.
 
-use crate::asker::{Answer, Asker};
+use crate::asker::{Answer, TestClient};
 use crate::servers::{Server, free_address, group};
 use capstan_meta::server::MetaError;
 use capstan_proto::rpc::v1::change_members_request::Change;
@@ -24,12 +24,12 @@ fn replace(old: u64, id: u64, server: &Server) -> Change {
     Change::Replace(ReplaceMember { old, fresh })
 }
 
-async fn done(asker: &mut Asker) {
+async fn done(asker: &mut TestClient) {
     let id = asker.fresh_id();
     assert_eq!(asker.set(id, "1000", SOON).await, Answer::Done { repeated: false });
 }
 
-async fn voters(asker: &mut Asker) -> Vec<u64> {
+async fn voters(asker: &mut TestClient) -> Vec<u64> {
     let members = asker.members().await.expect("a group");
     members.members.into_iter().filter(|member| member.voter).map(|member| member.id).collect()
 }
@@ -37,7 +37,7 @@ async fn voters(asker: &mut Asker) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_grows_from_one_to_three_and_survives_its_founder() {
     let mut servers = group(1);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     for _ in 0..1200 {
         done(&mut asker).await;
     }
@@ -49,14 +49,14 @@ async fn a_group_grows_from_one_to_three_and_survives_its_founder() {
         assert!(reply.members.iter().any(|member| member.id == id && member.voter));
         // Repeating the change is a no-op.
         asker.change(add(id, &server)).await.expect("nothing is left to do");
-        asker.knows(server.address());
+        asker.add_address(server.address());
         servers.push(server);
     }
     assert_eq!(voters(&mut asker).await, [1, 2, 3]);
-    let before = asker.done_by().await;
+    let before = asker.events_by_author().await;
     servers[0].kill();
     done(&mut asker).await;
-    let after = asker.done_by().await;
+    let after = asker.events_by_author().await;
     assert!(
         before.keys().all(|author| after.contains_key(author)),
         "a newcomer lacks what was there before it"
@@ -66,7 +66,7 @@ async fn a_group_grows_from_one_to_three_and_survives_its_founder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_server_ends_and_says_so_and_its_number_is_not_given_again() {
     let mut servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     let leader = asker.leader().await;
     // The leader can be removed too: it passes the change to its successor.
     for gone in [if leader == 1 { 2 } else { 1 }, leader] {
@@ -91,9 +91,9 @@ async fn a_removed_server_ends_and_says_so_and_its_number_is_not_given_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_lost_its_folder_takes_no_part_until_it_replaces_itself_under_a_new_number() {
+async fn a_server_that_lost_its_dir_rejoins_only_under_a_new_id() {
     let mut servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     done(&mut asker).await;
     let leader = asker.leader().await;
     let lost = if leader == 3 { 2 } else { 3 };
@@ -122,7 +122,7 @@ async fn a_server_that_lost_its_folder_takes_no_part_until_it_replaces_itself_un
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_that_would_leave_no_quorum_or_name_nobody_are_refused() {
     let mut servers = group(3);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     let leader = asker.leader().await;
     let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     servers.iter_mut().find(|server| server.config.id == followers[0]).expect("it was there").kill();

@@ -1,6 +1,6 @@
 //! Configurations that a meta server refuses to start with, and its error messages.
 
-use crate::asker::Asker;
+use crate::asker::TestClient;
 use crate::servers::{Server, founders, free_address, group};
 use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::MetaError;
@@ -31,7 +31,7 @@ async fn a_second_server_on_the_same_folder_is_refused() {
     let server = || Server::on(Env::real(), 1, &free_address(), &[], dir.path().to_owned());
     let mut first = server();
     first.start();
-    Asker::of(std::slice::from_ref(&first)).leader().await;
+    TestClient::of(std::slice::from_ref(&first)).leader().await;
     let error = refused(server()).await;
     assert!(matches!(error, MetaError::InUse(_)), "{error}");
 }
@@ -52,13 +52,13 @@ async fn a_list_of_founders_without_this_server_or_with_doubles_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_founded_while_a_founder_is_silent_or_was_told_of_other_founders() {
+async fn no_group_is_founded_while_a_founder_is_unreachable_or_disagrees() {
     let peers = founders(3);
     let mut servers: Vec<Server> =
         peers.iter().map(|peer| Server::in_memory(peer.id, &peer.address, &peers)).collect();
     servers[2].config.peers = vec![peers[2].clone(), Peer { id: 9, address: free_address() }];
     servers.iter_mut().for_each(Server::start);
-    let mut asker = Asker::of(&servers);
+    let mut asker = TestClient::of(&servers);
     let within = std::time::Duration::from_secs(2);
     let asked = asker.members_within(within).await;
     assert!(asked.expect_err("no group").message().contains("not in a group yet"));
@@ -71,7 +71,7 @@ async fn nothing_is_founded_while_a_founder_is_silent_or_was_told_of_other_found
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_with_another_secret_is_told_nothing() {
     let servers = group(1);
-    Asker::of(&servers).leader().await;
+    TestClient::of(&servers).leader().await;
     let stranger = Secret::from_text("another").expect("not empty");
     let channel = capstan_proto::rpc::transport::channel(&Env::real(), &stranger, servers[0].address());
     let mut admin = capstan_proto::rpc::v1::admin_client::AdminClient::new(channel.expect("an address"));

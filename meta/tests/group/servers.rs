@@ -19,7 +19,7 @@ pub(crate) struct Server {
     pub(crate) config: MetaConfig,
     pub(crate) env: Env,
     disk: Option<MemDisk>,
-    life: Option<(Runtime, oneshot::Sender<()>)>,
+    running: Option<(Runtime, oneshot::Sender<()>)>,
     pub(crate) ended: Ended,
 }
 
@@ -50,7 +50,7 @@ impl Server {
             joins: false,
             secret: Secret::from_text("a secret of the tests").expect("not empty"),
         };
-        Self { config, env, disk: None, life: None, ended: Ended::default() }
+        Self { config, env, disk: None, running: None, ended: Ended::default() }
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -58,7 +58,7 @@ impl Server {
     }
 
     pub(crate) fn start(&mut self) {
-        assert!(self.life.is_none(), "it runs already");
+        assert!(self.running.is_none(), "it runs already");
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(2).enable_all().build().expect("threads");
         let (stop, stopped) = oneshot::channel();
@@ -73,7 +73,7 @@ impl Server {
             let how = run(env, config, stop).await;
             *ended.lock().expect("nobody panics with it") = Some(how);
         });
-        self.life = Some((runtime, stop));
+        self.running = Some((runtime, stop));
     }
 
     /// Waits until the server accepts connections.
@@ -87,10 +87,10 @@ impl Server {
 
     /// Simulates SIGKILL and a power loss. Returns when all of the server's tasks have stopped.
     pub(crate) fn kill(&mut self) {
-        let Some((runtime, stop)) = self.life.take() else { return };
+        let Some((runtime, stop)) = self.running.take() else { return };
         // Leak the sender: the server must not shut down gracefully.
         std::mem::forget(stop);
-        end_of(runtime);
+        shut_down(runtime);
         if let Some(disk) = &self.disk {
             disk.lose_power();
         }
@@ -98,10 +98,10 @@ impl Server {
 
     /// Simulates SIGTERM, and returns the server's result once it has exited.
     pub(crate) async fn stop(&mut self) -> Result<(), MetaError> {
-        let (runtime, stop) = self.life.take().expect("it runs");
+        let (runtime, stop) = self.running.take().expect("it runs");
         let _ = stop.send(());
         let how = self.end().await;
-        end_of(runtime);
+        shut_down(runtime);
         how
     }
 
@@ -124,13 +124,13 @@ impl Server {
 
     /// Simulates the loss of the data directory.
     pub(crate) fn lose_folder(&mut self) {
-        assert!(self.life.is_none(), "kill it first");
+        assert!(self.running.is_none(), "kill it first");
         self.disk.as_ref().expect("a disk in memory").lose_folder(&self.config.dir);
     }
 }
 
 /// Shuts `runtime` down, and returns when no task is left that could hold the port or the directory.
-fn end_of(runtime: Runtime) {
+fn shut_down(runtime: Runtime) {
     let gone = std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(20)));
     gone.join().expect("the runtime ends");
 }
@@ -147,14 +147,14 @@ pub(crate) fn founders(count: u64) -> Vec<Peer> {
 }
 
 /// Creates a group with in-memory disks, without starting it.
-pub(crate) fn group_to_be(count: u64) -> Vec<Server> {
+pub(crate) fn unstarted_group(count: u64) -> Vec<Server> {
     let peers = founders(count);
     peers.iter().map(|peer| Server::in_memory(peer.id, &peer.address, &peers)).collect()
 }
 
 /// Creates and starts a group with in-memory disks.
 pub(crate) fn group(count: u64) -> Vec<Server> {
-    let mut servers = group_to_be(count);
+    let mut servers = unstarted_group(count);
     servers.iter_mut().for_each(Server::start);
     servers
 }

@@ -1,7 +1,7 @@
 //! A server behind a slow link or on a slow disk catches up, and then forms a quorum with the leader.
 
-use crate::asker::{Answer, Asker, Call};
-use crate::servers::{Server, group_to_be};
+use crate::asker::{Answer, TestClient, Call};
+use crate::servers::{Server, unstarted_group};
 use capstan_proto::env::{BoxFuture, Listener, MemDisk, Net, RealNet, Stream};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient};
 use std::io;
@@ -57,7 +57,7 @@ async fn forward_slowly(client: Stream, server: Stream) {
 }
 
 fn group_with_slow_link_to_third() -> Vec<Server> {
-    let mut servers = group_to_be(3);
+    let mut servers = unstarted_group(3);
     let slow = servers[2].address().to_owned();
     for server in &mut servers {
         server.env.net = Arc::new(SlowTo(slow.clone()));
@@ -67,7 +67,7 @@ fn group_with_slow_link_to_third() -> Vec<Server> {
 
 /// Waits until the leader reports that every server has all entries.
 async fn wait_until_caught_up(servers: &[Server]) {
-    let mut askers: Vec<_> = servers.chunks(1).map(Asker::of).collect();
+    let mut askers: Vec<_> = servers.chunks(1).map(TestClient::of).collect();
     let deadline = askers[0].env.clock.boot().after(LIMIT);
     loop {
         for asker in &mut askers {
@@ -85,7 +85,7 @@ async fn wait_until_caught_up(servers: &[Server]) {
     }
 }
 
-async fn load_library(asker: &mut Asker, bytes: usize) {
+async fn load_library(asker: &mut TestClient, bytes: usize) {
     let mut code = vec![0; bytes];
     asker.env.random.fill(&mut code);
     let functions = vec![v1::Function { name: "one".to_owned(), ..Default::default() }];
@@ -105,15 +105,15 @@ async fn load_library(asker: &mut Asker, bytes: usize) {
     assert!(reply.done, "{}", reply.rejected_why);
 }
 
-async fn commit_setting(asker: &mut Asker) {
+async fn commit_setting(asker: &mut TestClient) {
     let answer = asker.set(asker.fresh_id(), "1000", LIMIT).await;
     assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
 }
 
 /// Starts the group, and kills the third server once the feature level allows libraries.
-async fn start_and_kill_third(servers: &mut [Server]) -> Asker {
+async fn start_and_kill_third(servers: &mut [Server]) -> TestClient {
     servers.iter_mut().for_each(Server::start);
-    let mut asker = Asker::of(&servers[..2]);
+    let mut asker = TestClient::of(&servers[..2]);
     let deadline = asker.env.clock.boot().after(LIMIT);
     let allows_libraries = |row: &v1::Row| matches!(row.row, Some(v1::row::Row::Level(6..)));
     while !asker.state().await.rows.iter().any(allows_libraries) {
@@ -126,10 +126,10 @@ async fn start_and_kill_third(servers: &mut [Server]) -> Asker {
 }
 
 /// Starts the third server, waits until it has caught up, and kills the other follower.
-async fn replace_follower_by_third(servers: &mut [Server]) -> Asker {
+async fn replace_follower_by_third(servers: &mut [Server]) -> TestClient {
     servers[2].start();
     wait_until_caught_up(servers).await;
-    let mut asker = Asker::of(servers);
+    let mut asker = TestClient::of(servers);
     let follower = usize::from(asker.leader().await == 1);
     servers[follower].kill();
     commit_setting(&mut asker).await;
@@ -162,7 +162,7 @@ async fn a_snapshot_crosses_a_slow_link() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_catches_up_although_a_flush_takes_longer_than_a_heartbeat() {
-    let mut servers = group_to_be(3);
+    let mut servers = unstarted_group(3);
     servers[2].env.disk = Arc::new(MemDisk::new(Duration::from_millis(150)));
     let mut asker = start_and_kill_third(&mut servers).await;
     for _ in 0..5 {

@@ -1,7 +1,7 @@
 //! The `redis` table.
 
 use crate::call::{Call, Module, number};
-use crate::errors::{self, Raised, refusal};
+use crate::errors::{self, Raised, api_error};
 use crate::host::LogLevel;
 use crate::run::{Request, Run};
 use crate::{Sha, from_resp, library};
@@ -72,9 +72,9 @@ enum OnError {
 
 fn command(call: &Call<'_>, on_error: OnError) -> Result<Value> {
     let (lua, run) = (call.lua, call.run);
-    if let Err(problem) = gather(call) {
+    if let Err(problem) = collect_arguments(call) {
         return match on_error {
-            OnError::Raise => Err(refusal(problem)),
+            OnError::Raise => Err(api_error(problem)),
             OnError::Return => run.fields.wrap(lua, &run.fields.err, format!("ERR {problem}").as_bytes()),
         };
     }
@@ -95,7 +95,7 @@ fn command(call: &Call<'_>, on_error: OnError) -> Result<Value> {
 }
 
 /// Copies the call's arguments into `Run::command`.
-fn gather(call: &Call<'_>) -> std::result::Result<(), &'static str> {
+fn collect_arguments(call: &Call<'_>) -> std::result::Result<(), &'static str> {
     if call.count() == 0 {
         return Err("Please specify at least one argument for this redis lib call");
     }
@@ -156,7 +156,7 @@ fn status_reply(call: &Call<'_>) -> Result<Value> {
 
 fn sha1hex(call: &Call<'_>) -> Result<Value> {
     if call.count() != 1 {
-        return Err(refusal("wrong number of arguments"));
+        return Err(api_error("wrong number of arguments"));
     }
     let text = call.to_text(1)?.map(|text| text.as_bytes());
     let text = text.as_deref().unwrap_or_default();
@@ -166,12 +166,12 @@ fn sha1hex(call: &Call<'_>) -> Result<Value> {
 
 fn setresp(call: &Call<'_>) -> Result<()> {
     if call.count() != 1 {
-        return Err(refusal("redis.setresp() requires one argument."));
+        return Err(api_error("redis.setresp() requires one argument."));
     }
     call.run.resp.set(match call.to_number(1)?.unwrap_or_default() as i64 {
         2 => Resp::Two,
         3 => Resp::Three,
-        _ => return Err(refusal("RESP version must be 2 or 3.")),
+        _ => return Err(api_error("RESP version must be 2 or 3.")),
     });
     Ok(())
 }
@@ -180,28 +180,28 @@ fn setresp(call: &Call<'_>) -> Result<()> {
 /// would diverge from its primary.
 fn set_repl(call: &Call<'_>) -> Result<()> {
     if call.count() != 1 {
-        return Err(refusal("redis.set_repl() requires one argument."));
+        return Err(api_error("redis.set_repl() requires one argument."));
     }
     match call.to_number(1)?.unwrap_or_default() as i64 {
         0..=3 => Ok(()),
-        _ => Err(refusal("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")),
+        _ => Err(api_error("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")),
     }
 }
 
 fn acl_check_cmd(call: &Call<'_>) -> Result<Value> {
-    gather(call).map_err(refusal)?;
+    collect_arguments(call).map_err(api_error)?;
     call.run.ask(Request::AclCheck)?;
     let allowed = call.run.allowed.take();
-    allowed.map(Value::Boolean).ok_or_else(|| refusal("Invalid command passed to redis.acl_check_cmd()"))
+    allowed.map(Value::Boolean).ok_or_else(|| api_error("Invalid command passed to redis.acl_check_cmd()"))
 }
 
 fn log(call: &Call<'_>) -> Result<()> {
     if call.count() < 2 {
-        return Err(refusal("redis.log() requires two arguments or more."));
+        return Err(api_error("redis.log() requires two arguments or more."));
     }
-    let level = call.to_number(1)?.ok_or_else(|| refusal("First argument must be a number (log level)."))?;
+    let level = call.to_number(1)?.ok_or_else(|| api_error("First argument must be a number (log level)."))?;
     let level = usize::try_from(level as i64).ok().and_then(|level| LOG_LEVELS.get(level));
-    let &(_, level) = level.ok_or_else(|| refusal("Invalid debug level."))?;
+    let &(_, level) = level.ok_or_else(|| api_error("Invalid debug level."))?;
     let mut message = Vec::new();
     for n in 2..=call.count() {
         if let Some(text) = call.to_text(n)? {

@@ -8,7 +8,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 /// Maximum number of entries in a cache.
 pub(crate) const ENTRIES_MAX: usize = 1024;
 /// Maximum total size of the entries' sources, in bytes.
-const SOURCES_MAX: usize = 2 * crate::SOURCE_MAX;
+const TOTAL_SOURCE_BYTES_MAX: usize = 2 * crate::SOURCE_MAX;
 
 struct Entry<T> {
     value: T,
@@ -19,9 +19,9 @@ struct Entry<T> {
 /// A hasher that uses the first bytes of a SHA1 digest as the hash. Crafted collisions cost at most a scan of
 /// [`ENTRIES_MAX`] entries.
 #[derive(Default)]
-struct Prefix(u64);
+struct DigestHasher(u64);
 
-impl Hasher for Prefix {
+impl Hasher for DigestHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0 ^= bytes.first_chunk().map_or(0, |prefix| u64::from_le_bytes(*prefix));
     }
@@ -32,7 +32,7 @@ impl Hasher for Prefix {
 }
 
 pub(crate) struct Cache<T> {
-    entries: HashMap<Sha, Entry<T>, BuildHasherDefault<Prefix>>,
+    entries: HashMap<Sha, Entry<T>, BuildHasherDefault<DigestHasher>>,
     size: usize,
     uses: Cell<u64>,
 }
@@ -51,7 +51,7 @@ impl<T> Cache<T> {
     /// Inserts `value`, compiled from `size` bytes of source. `sha` must not be in the cache yet.
     pub(crate) fn insert(&mut self, sha: Sha, size: usize, value: T) {
         while !self.entries.is_empty()
-            && (self.entries.len() >= ENTRIES_MAX || self.size + size > SOURCES_MAX)
+            && (self.entries.len() >= ENTRIES_MAX || self.size + size > TOTAL_SOURCE_BYTES_MAX)
         {
             self.drop_oldest_quarter();
         }
@@ -78,12 +78,12 @@ mod tests {
     #[test]
     fn the_cache_is_bounded_and_keeps_what_is_in_use() {
         let sha = |n: usize| Sha::of(&n.to_le_bytes());
-        for size in [1, SOURCES_MAX / 10] {
+        for size in [1, TOTAL_SOURCE_BYTES_MAX / 10] {
             let mut cache = Cache::new();
             for n in 0..3 * ENTRIES_MAX {
                 cache.insert(sha(n), size, n);
                 assert_eq!((cache.get(sha(n)), cache.get(sha(0))), (Some(&n), Some(&0)));
-                assert!(cache.entries.len() <= ENTRIES_MAX && cache.size <= SOURCES_MAX);
+                assert!(cache.entries.len() <= ENTRIES_MAX && cache.size <= TOTAL_SOURCE_BYTES_MAX);
             }
         }
     }

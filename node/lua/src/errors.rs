@@ -50,7 +50,7 @@ impl From<Raised> for mlua::Error {
 
 /// Creates the error that a function of the `redis` table raises: a table whose `err` is `ERR` followed by
 /// `text`.
-pub(crate) fn refusal(text: &str) -> mlua::Error {
+pub(crate) fn api_error(text: &str) -> mlua::Error {
     Raised::Reply(format!("ERR {text}").into_bytes()).into()
 }
 

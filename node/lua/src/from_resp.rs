@@ -1,7 +1,7 @@
 //! Converts a command's reply to a Lua value.
 
 use crate::call::create_list;
-use crate::errors::{self, refusal};
+use crate::errors::{self, api_error};
 use crate::run::Fields;
 use capstan_node_resp::Resp;
 use capstan_node_resp::numbers::text::parse_int;
@@ -23,7 +23,7 @@ struct Reader<'a> {
 }
 
 fn malformed() -> mlua::Error {
-    refusal("The command gave no reply that a script can read")
+    api_error("The command gave no reply that a script can read")
 }
 
 impl<'a> Reader<'a> {

@@ -5,7 +5,7 @@ use crate::call::create_list;
 use crate::errors::{self, message};
 use crate::library::Registered;
 use crate::run::{Halt, Run};
-use crate::sandbox::{self, Entries};
+use crate::sandbox::{self, EntryPoints};
 use crate::{Error, Host, Library, Outcome, Script, to_resp};
 use capstan_node_resp::Reply;
 use capstan_node_resp::args::Args;
@@ -17,7 +17,7 @@ use std::rc::Rc;
 /// The index of the first key, after the command's name, the script and the number of keys.
 const FIRST_KEY: usize = 3;
 /// A full collection follows a run if memory use exceeds twice `live_bytes` by more than this many bytes.
-const GARBAGE_MAX: usize = 8 << 20;
+const GARBAGE_BYTES_MAX: usize = 8 << 20;
 
 /// The arguments of an EVAL or FCALL command, and its number of keys.
 pub(crate) type Input<'a> = (Args<'a>, usize);
@@ -25,10 +25,10 @@ pub(crate) type Input<'a> = (Args<'a>, usize);
 pub(crate) struct Interpreter {
     scripts: Cache<RegistryKey>,
     libraries: Cache<Vec<RegistryKey>>,
-    entries: Entries,
+    entries: EntryPoints,
     run: Rc<Run>,
     /// The memory in use after the last full collection.
-    alive: usize,
+    live_bytes: usize,
     /// Whether the sandbox's own code was interrupted, so that its state is unknown.
     broken: Cell<bool>,
     lua: Lua,
@@ -48,7 +48,7 @@ impl Interpreter {
             let run = Rc::new(Run::new(&lua, memory_max)?);
             let entries = sandbox::install(&lua, &run)?;
             let (scripts, libraries) = (Cache::new(), Cache::new());
-            Ok(Self { scripts, libraries, entries, run, alive: 0, broken: Cell::new(false), lua })
+            Ok(Self { scripts, libraries, entries, run, live_bytes: 0, broken: Cell::new(false), lua })
         };
         build().map_err(|error| Error::err(format!("The Lua interpreter cannot start: {}", message(&error))))
     }
@@ -187,19 +187,19 @@ impl Interpreter {
 
     /// Collects garbage if a run left much of it. Returns the bytes in use, or `None` if the interpreter must
     /// be dropped.
-    pub(crate) fn settle(&mut self) -> Option<usize> {
+    pub(crate) fn collect_after_run(&mut self) -> Option<usize> {
         let (used, half) = (self.lua.used_memory(), self.run.memory_max / 2);
         if self.broken.get() {
             return None;
         }
-        if used <= half.min(2 * self.alive + GARBAGE_MAX) {
+        if used <= half.min(2 * self.live_bytes + GARBAGE_BYTES_MAX) {
             return Some(used);
         }
         // The second cycle frees what the first has finalised.
         self.lua.gc_collect().and_then(|()| self.lua.gc_collect()).ok()?;
-        self.alive = self.lua.used_memory();
+        self.live_bytes = self.lua.used_memory();
         // Only the variables of libraries can hold this much, and they must not starve later scripts.
-        (self.alive <= half).then_some(self.alive)
+        (self.live_bytes <= half).then_some(self.live_bytes)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Function libraries: parses a library's header, and collects the functions that its body registers.
 
 use crate::call::Call;
-use crate::errors::refusal;
+use crate::errors::api_error;
 use crate::host::{Command, Host, Tick};
 use crate::interpreter::Interpreter;
 use crate::script::{check_length, words};
@@ -148,25 +148,25 @@ struct Registration {
 /// Implements `redis.register_function(name, callback)`, and its form with a table of named arguments.
 pub(crate) fn register_function(call: &Call<'_>) -> mlua::Result<()> {
     if call.run.registered.borrow().is_none() {
-        return Err(refusal("redis.register_function can only be called on FUNCTION LOAD command"));
+        return Err(api_error("redis.register_function can only be called on FUNCTION LOAD command"));
     }
     let given = match (call.count(), call.get(1)) {
         (1, Some(Value::Table(table))) => named_arguments(call, table)?,
         (1, _) => {
-            return Err(refusal(
+            return Err(api_error(
                 "calling redis.register_function with a single argument is only applicable to Lua table \
                  (representing named arguments).",
             ));
         }
         (2, _) => positional_arguments(call)?,
-        _ => return Err(refusal("wrong number of arguments to redis.register_function")),
+        _ => return Err(api_error("wrong number of arguments to redis.register_function")),
     };
     let name =
-        given.name.ok_or_else(|| refusal("redis.register_function must get a function name argument"))?;
+        given.name.ok_or_else(|| api_error("redis.register_function must get a function name argument"))?;
     let callback =
-        given.callback.ok_or_else(|| refusal("redis.register_function must get a callback argument"))?;
+        given.callback.ok_or_else(|| api_error("redis.register_function must get a callback argument"))?;
     if !is_name(&name) {
-        return Err(refusal(BAD_NAME));
+        return Err(api_error(BAD_NAME));
     }
     let name = String::from_utf8_lossy(&name).into_owned();
     let callback = call.lua.create_registry_value(callback)?;
@@ -174,10 +174,10 @@ pub(crate) fn register_function(call: &Call<'_>) -> mlua::Result<()> {
     let registered = registered.get_or_insert_default();
     registered.size += name.len() + given.description.as_ref().map_or(0, Vec::len);
     if registered.infos.len() == FUNCTIONS_MAX || registered.size > crate::SOURCE_MAX {
-        return Err(refusal("The library has too many functions, or its descriptions are too long. Split it"));
+        return Err(api_error("The library has too many functions, or its descriptions are too long. Split it"));
     }
     if !registered.lower_case_names.insert(name.to_ascii_lowercase()) {
-        return Err(refusal("Function already exists in the library"));
+        return Err(api_error("Function already exists in the library"));
     }
     registered.infos.push(FunctionInfo { name, description: given.description, flags: given.flags });
     registered.callbacks.push(callback);
@@ -187,9 +187,9 @@ pub(crate) fn register_function(call: &Call<'_>) -> mlua::Result<()> {
 fn positional_arguments(call: &Call<'_>) -> mlua::Result<Registration> {
     let name = call
         .to_text(1)?
-        .ok_or_else(|| refusal("first argument to redis.register_function must be a string"))?;
+        .ok_or_else(|| api_error("first argument to redis.register_function must be a string"))?;
     let Some(Value::Function(callback)) = call.get(2) else {
-        return Err(refusal("second argument to redis.register_function must be a function"));
+        return Err(api_error("second argument to redis.register_function must be a function"));
     };
     Ok(Registration {
         name: Some(name.as_bytes().to_vec()),
@@ -201,7 +201,7 @@ fn positional_arguments(call: &Call<'_>) -> mlua::Result<Registration> {
 fn named_arguments(call: &Call<'_>, table: &Table) -> mlua::Result<Registration> {
     let text = |value: Value, what: &str| match call.lua.coerce_string(value)? {
         Some(text) => Ok(text.as_bytes().to_vec()),
-        None => Err(refusal(&format!("{what} given to redis.register_function must be a string"))),
+        None => Err(api_error(&format!("{what} given to redis.register_function must be a string"))),
     };
     let mut given = Registration::default();
     table.for_each(|key: Value, value: Value| {
@@ -210,15 +210,15 @@ fn named_arguments(call: &Call<'_>, table: &Table) -> mlua::Result<Registration>
             (b"description", value) => given.description = Some(text(value, "description argument")?),
             (b"callback", Value::Function(callback)) => given.callback = Some(callback),
             (b"callback", _) => {
-                return Err(refusal("callback argument given to redis.register_function must be a function"));
+                return Err(api_error("callback argument given to redis.register_function must be a function"));
             }
             (b"flags", Value::Table(names)) => given.flags = flags(&names)?,
             (b"flags", _) => {
-                return Err(refusal(
+                return Err(api_error(
                     "flags argument to redis.register_function must be a table representing function flags",
                 ));
             }
-            _ => return Err(refusal("unknown argument given to redis.register_function")),
+            _ => return Err(api_error("unknown argument given to redis.register_function")),
         }
         Ok(())
     })?;
@@ -228,6 +228,6 @@ fn named_arguments(call: &Call<'_>, table: &Table) -> mlua::Result<Registration>
 fn flags(names: &Table) -> mlua::Result<Flags> {
     names.sequence_values::<Value>().try_fold(Flags::empty(), |flags, name| {
         let flag = name?.as_string().and_then(|name| Flags::named(&name.as_bytes().to_ascii_lowercase()));
-        Ok(flags | flag.ok_or_else(|| refusal("unknown flag given"))?)
+        Ok(flags | flag.ok_or_else(|| api_error("unknown flag given"))?)
     })
 }

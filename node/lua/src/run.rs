@@ -14,12 +14,12 @@ use std::cell::{Cell, RefCell};
 /// `Host::tick`.
 pub(crate) const TICK_EVERY: u32 = 1000;
 /// Maximum bytes of the thread's stack that recursive native functions may use.
-const STACK_MAX: usize = 1 << 20;
+const STACK_BYTES_MAX: usize = 1 << 20;
 /// For a larger input, `unmetered` still checks each allocation, because values can take many times the bytes
 /// that they are read from.
-const UNMETERED_MAX: usize = 256 << 10;
+const UNMETERED_BYTES_MAX: usize = 256 << 10;
 /// Buffers larger than this are freed instead of reused.
-const BUFFER_KEPT: usize = 64 << 10;
+const REUSED_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 scoped_tls_hkt::scoped_thread_local! {
     /// The host of the innermost run on this thread.
@@ -89,7 +89,7 @@ pub(crate) struct Run {
     /// The functions that a library has registered so far; `None` unless one is being loaded.
     pub(crate) registered: RefCell<Option<Registered>>,
     /// The total bytes in the buffers of native functions that are waiting for a callback to return.
-    pub(crate) held: Cell<usize>,
+    pub(crate) buffered_bytes: Cell<usize>,
     work: Cell<usize>,
     stack_base: Cell<usize>,
 }
@@ -119,7 +119,7 @@ impl Run {
             thrown: Cell::default(),
             seed: Cell::new(None),
             registered: RefCell::new(None),
-            held: Cell::new(0),
+            buffered_bytes: Cell::new(0),
             work: Cell::new(0),
             stack_base: Cell::new(0),
         })
@@ -136,7 +136,7 @@ impl Run {
         self.stack_base.set(stack_address());
         let result = HOST.set(host, work);
         self.thrown.set(Value::Nil);
-        if self.command.borrow().capacity() > BUFFER_KEPT {
+        if self.command.borrow().capacity() > REUSED_BUFFER_BYTES_MAX {
             self.command.take();
         }
         result
@@ -165,7 +165,7 @@ impl Run {
 
     /// Keeps the buffer of a command's reply for the next command, unless it is large.
     pub(crate) fn recycle(&self, mut reply: Reply) {
-        if reply.len() <= BUFFER_KEPT {
+        if reply.len() <= REUSED_BUFFER_BYTES_MAX {
             reply.truncate(0);
             self.reply.replace(reply);
         }
@@ -195,14 +195,14 @@ impl Run {
     fn check_halt(&self) -> Result<()> {
         match self.halt.get() {
             None => Ok(()),
-            Some(Halt::Killed) => Err(errors::refusal("Script stopped")),
+            Some(Halt::Killed) => Err(errors::api_error("Script stopped")),
         }
     }
 
     /// Returns whether enough stack remains for a native function to recurse once more.
     #[inline]
     pub(crate) fn has_stack(&self) -> bool {
-        self.stack_base.get().abs_diff(stack_address()) < STACK_MAX
+        self.stack_base.get().abs_diff(stack_address()) < STACK_BYTES_MAX
     }
 
     /// Checks the size of a buffer that Lua's allocator does not count.
@@ -224,7 +224,7 @@ impl Run {
         build: impl FnOnce() -> Result<R>,
     ) -> Result<R> {
         self.check_size(lua.used_memory() + size)?;
-        if size > UNMETERED_MAX {
+        if size > UNMETERED_BYTES_MAX {
             return build();
         }
         lua.set_memory_limit(0)?;

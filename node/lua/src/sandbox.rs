@@ -9,7 +9,7 @@ use mlua::{Function, HookTriggers, Lua, Result, Table, Value, VmState};
 use std::rc::Rc;
 
 /// The sandbox's entry points. Each function returns `true` and a result, or `false` and an error.
-pub(crate) struct Entries {
+pub(crate) struct EntryPoints {
     /// The globals of all scripts and libraries, read-only.
     pub(crate) environment: Table,
     /// Takes a script, its keys and its arguments.
@@ -20,7 +20,7 @@ pub(crate) struct Entries {
     pub(crate) library: Function,
 }
 
-pub(crate) fn install(lua: &Lua, run: &Rc<Run>) -> Result<Entries> {
+pub(crate) fn install(lua: &Lua, run: &Rc<Run>) -> Result<EntryPoints> {
     let native = Module::new(lua, run)?;
     native.define("caught", caught)?;
     native.define("locate", locate)?;
@@ -39,7 +39,7 @@ pub(crate) fn install(lua: &Lua, run: &Rc<Run>) -> Result<Entries> {
         hooked.tick().map(|()| VmState::Continue)
     })?;
     lua.set_memory_limit(run.memory_max)?;
-    Ok(Entries { environment, script, function, library })
+    Ok(EntryPoints { environment, script, function, library })
 }
 
 /// Compiles source text. Bytecode is refused, because Lua does not verify it.

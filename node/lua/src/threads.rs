@@ -9,29 +9,29 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// An interpreter updates the shared `MEMORY` counter only when its usage has changed by this many bytes, so
 /// small runs never write it.
-const REPORT_STEP: usize = 32 << 10;
+const REPORT_STEP_BYTES: usize = 32 << 10;
 
 static FLUSHES: AtomicU64 = AtomicU64::new(0);
 static MEMORY: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    static RESIDENT: Cell<Option<Box<Resident>>> = const { Cell::new(None) };
+    static RESIDENT: Cell<Option<Box<LocalInterpreter>>> = const { Cell::new(None) };
 }
 
-struct Resident {
+struct LocalInterpreter {
     interpreter: Interpreter,
     flushes: u64,
     reported: usize,
 }
 
-impl Resident {
+impl LocalInterpreter {
     fn report(&mut self, used: usize) {
         MEMORY.fetch_add(used.wrapping_sub(self.reported), Ordering::Relaxed);
         self.reported = used;
     }
 }
 
-impl Drop for Resident {
+impl Drop for LocalInterpreter {
     fn drop(&mut self) {
         self.report(0);
     }
@@ -43,11 +43,11 @@ fn with_interpreter<R>(work: impl FnOnce(&mut Interpreter) -> R) -> Result<R, Er
     let flushes = FLUSHES.load(Ordering::Relaxed);
     let mut resident = match RESIDENT.take().filter(|resident| resident.flushes == flushes) {
         Some(resident) => resident,
-        None => Box::new(Resident { interpreter: Interpreter::new(MEMORY_MAX)?, flushes, reported: 0 }),
+        None => Box::new(LocalInterpreter { interpreter: Interpreter::new(MEMORY_MAX)?, flushes, reported: 0 }),
     };
     let result = work(&mut resident.interpreter);
-    if let Some(used) = resident.interpreter.settle() {
-        if used.abs_diff(resident.reported) >= REPORT_STEP {
+    if let Some(used) = resident.interpreter.collect_after_run() {
+        if used.abs_diff(resident.reported) >= REPORT_STEP_BYTES {
             resident.report(used);
         }
         RESIDENT.set(Some(resident));
@@ -65,7 +65,7 @@ pub fn compile(script: &Script) -> Result<(), Error> {
 /// `args` is the whole command: its first three arguments are skipped, the next `keys` are `KEYS`, and the rest is `ARGV`.
 pub fn eval(script: &Script, args: Args<'_>, keys: usize, host: &mut dyn Host, reply: &mut Reply) -> Outcome {
     let result = with_interpreter(|interpreter| interpreter.eval(script, (args, keys), host, reply));
-    answered(result.flatten(), reply)
+    reply_on_error(result.flatten(), reply)
 }
 
 /// Runs the function with this index in [`Library::functions`] and writes one reply. The arguments are those of [`eval`].
@@ -79,10 +79,10 @@ pub fn fcall(
 ) -> Outcome {
     let result =
         with_interpreter(|interpreter| interpreter.fcall(library, function, (args, keys), host, reply));
-    answered(result.flatten(), reply)
+    reply_on_error(result.flatten(), reply)
 }
 
-pub(crate) fn answered(result: Result<Outcome, Error>, reply: &mut Reply) -> Outcome {
+pub(crate) fn reply_on_error(result: Result<Outcome, Error>, reply: &mut Reply) -> Outcome {
     result.unwrap_or_else(|error| {
         to_resp::error(reply, error.0.as_bytes());
         Outcome::Failed

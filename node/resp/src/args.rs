@@ -175,7 +175,7 @@ impl OwnedArgs {
 
     /// Returns the key positions that were found when the command was read.
     #[must_use]
-    pub fn key_places(&self) -> &[KeyAt] {
+    pub fn key_positions(&self) -> &[KeyAt] {
         &self.keys
     }
 

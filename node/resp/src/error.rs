@@ -86,7 +86,7 @@ pub enum Error {
     TryAgain,
     /// The slot has been paused for too long. The text is that of [`Self::TryAgain`], but this error implies
     /// nothing about where the keys are.
-    StillHeld,
+    StillPaused,
     /// The cluster is not serving.
     ClusterDown,
     /// The cluster serves reads only.
@@ -173,7 +173,7 @@ impl Error {
             Self::NoReplicas => "NOREPLICAS Not enough good replicas to write.",
             Self::OutOfMemory => "OOM command not allowed when used memory > 'maxmemory'.",
             Self::CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
-            Self::TryAgain | Self::StillHeld => "TRYAGAIN Multiple keys request during rehashing of slot",
+            Self::TryAgain | Self::StillPaused => "TRYAGAIN Multiple keys request during rehashing of slot",
             Self::ClusterDown => "CLUSTERDOWN The cluster is down",
             Self::ClusterDownReadsOnly => "CLUSTERDOWN The cluster is down and only accepts read commands",
             Self::SlotNotServed => "CLUSTERDOWN Hash slot not served",

@@ -25,7 +25,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
             star = Some((p, t));
             continue;
         }
-        match one(&pattern[p..], text[t], case) {
+        match match_token(&pattern[p..], text[t], case) {
             Some(len) => {
                 p += len;
                 t += 1;
@@ -42,12 +42,12 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
 }
 
 /// Returns the length of the first token of `pattern` if it matches `byte`. The token must not be a star.
-fn one(pattern: &[u8], byte: u8, case: Case) -> Option<usize> {
+fn match_token(pattern: &[u8], byte: u8, case: Case) -> Option<usize> {
     let fold = |b: u8| if case == Case::Ignored { b.to_ascii_lowercase() } else { b };
     match pattern {
         [] => None,
         [b'?', ..] => Some(1),
-        [b'[', set @ ..] => class(set, byte, case).map(|len| len + 1),
+        [b'[', set @ ..] => match_class(set, byte, case).map(|len| len + 1),
         [b'\\', literal, ..] => (fold(*literal) == fold(byte)).then_some(2),
         [literal, ..] => (fold(*literal) == fold(byte)).then_some(1),
     }
@@ -56,7 +56,7 @@ fn one(pattern: &[u8], byte: u8, case: Case) -> Option<usize> {
 /// Returns the length of a character class (the bytes after its `[`, including its `]`) if it matches `byte`.
 /// An unterminated class extends to the end of the pattern. Ranges compare signed bytes, as Redis does where
 /// C's `char` is signed.
-fn class(set: &[u8], byte: u8, case: Case) -> Option<usize> {
+fn match_class(set: &[u8], byte: u8, case: Case) -> Option<usize> {
     let fold = |b: u8| if case == Case::Ignored { b.to_ascii_lowercase() } else { b };
     let (negated, mut at) = if set.first() == Some(&b'^') { (true, 1) } else { (false, 0) };
     let mut found = false;
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_full_of_stars_ends_soon() {
+    fn pattern_with_many_stars_is_matched_quickly() {
         let pattern = "a*".repeat(5_000) + "b";
         assert!(!is(&pattern, &"a".repeat(20_000)));
     }
@@ -130,7 +130,7 @@ mod tests {
             ([b'*', rest @ ..], _) => (0..=text.len()).any(|i| model(rest, &text[i..])),
             (_, []) => false,
             (_, [byte, rest @ ..]) => {
-                one(pattern, *byte, Case::Exact).is_some_and(|len| model(&pattern[len..], rest))
+                match_token(pattern, *byte, Case::Exact).is_some_and(|len| model(&pattern[len..], rest))
             }
         }
     }

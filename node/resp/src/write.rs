@@ -109,7 +109,7 @@ impl Reply {
     /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, value: &[u8]) {
-        self.head(b'$', value.len() as u64);
+        self.header(b'$', value.len() as u64);
         self.bytes.extend_from_slice(value);
         self.bytes.extend_from_slice(b"\r\n");
     }
@@ -126,10 +126,10 @@ impl Reply {
     #[inline]
     pub fn int(&mut self, value: i64) {
         match u64::try_from(value) {
-            Ok(number) => self.head(b':', number),
+            Ok(number) => self.header(b':', number),
             Err(_) => {
                 self.bytes.push(b':');
-                self.head(b'-', value.unsigned_abs());
+                self.header(b'-', value.unsigned_abs());
             }
         }
     }
@@ -160,25 +160,25 @@ impl Reply {
     /// Writes the header of an array of `len` values, which the caller writes next.
     #[inline]
     pub fn array(&mut self, len: usize) {
-        self.head(b'*', len as u64);
+        self.header(b'*', len as u64);
     }
 
     /// Writes the header of a map with `pairs` entries; in RESP2, of a flat array.
     pub fn map(&mut self, pairs: usize) {
         match self.resp {
-            Resp::Two => self.head(b'*', 2 * pairs as u64),
-            Resp::Three => self.head(b'%', pairs as u64),
+            Resp::Two => self.header(b'*', 2 * pairs as u64),
+            Resp::Three => self.header(b'%', pairs as u64),
         }
     }
 
     /// Writes the header of a set; in RESP2, of an array.
     pub fn set(&mut self, len: usize) {
-        self.head(if self.resp == Resp::Two { b'*' } else { b'~' }, len as u64);
+        self.header(if self.resp == Resp::Two { b'*' } else { b'~' }, len as u64);
     }
 
     /// Writes the header of a push message; in RESP2, of an array.
     pub fn push(&mut self, len: usize) {
-        self.head(if self.resp == Resp::Two { b'*' } else { b'>' }, len as u64);
+        self.header(if self.resp == Resp::Two { b'*' } else { b'>' }, len as u64);
     }
 
     /// Writes a boolean; in RESP2, `:1` or `:0`.
@@ -197,7 +197,7 @@ impl Reply {
             Resp::Two => self.bulk(text),
             Resp::Three => self.line(b',', text),
         };
-        match double::whole(value) {
+        match double::as_integer(value) {
             Some(number) => write(itoa::Buffer::new().format(number).as_bytes()),
             None => write(&double::text(value)),
         }
@@ -208,7 +208,7 @@ impl Reply {
         match self.resp {
             Resp::Two => self.bulk(text),
             Resp::Three => {
-                self.head(b'=', text.len() as u64 + 4);
+                self.header(b'=', text.len() as u64 + 4);
                 self.bytes.extend_from_slice(&format);
                 self.bytes.push(b':');
                 self.bytes.extend_from_slice(text);
@@ -218,7 +218,7 @@ impl Reply {
     }
 
     #[inline]
-    fn head(&mut self, kind: u8, number: u64) {
+    fn header(&mut self, kind: u8, number: u64) {
         let digit = |number: u64| b'0' + number as u8;
         match number {
             0..10 => self.bytes.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),

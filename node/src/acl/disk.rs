@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The name of the file with the cluster's users.
-const NAME: &str = "users";
+const USERS_FILE: &str = "users";
 
 impl Acl {
     /// Returns the path of the `aclfile`, if one is configured. As in Redis, a relative path starts at the
@@ -60,7 +60,7 @@ impl Acl {
             None => file::read_setting(&lines, &self.reader())?,
         };
         if !configured.is_empty() {
-            self.change(|table| table.with_users(table.completed(configured.clone(), &self.catalog)));
+            self.change(|table| table.with_users(table.add_default_user(configured.clone(), &self.catalog)));
             // This is the only place that sets `configured`.
             let _ = self.configured.set(configured);
         }
@@ -68,20 +68,20 @@ impl Acl {
             let why = "bind: beyond loopback the default user needs a password: set requirepass, or give it one in its rules";
             return Err(why.to_owned());
         }
-        self.read_kept();
+        self.load_saved();
         Ok(())
     }
 
     /// Returns the path of the `users` file. Returns `None` for a standalone node, a node without a data
     /// directory, or a simulated node.
-    fn kept_at(&self) -> Option<PathBuf> {
+    fn saved_path(&self) -> Option<PathBuf> {
         let (engine, dir) = (&self.engine, self.engine.config.text(Key::Dir));
         let has_file = engine.mode == Mode::Cluster && !dir.is_empty() && !engine.env.disk.inline();
-        has_file.then(|| Path::new(&*dir).join(NAME))
+        has_file.then(|| Path::new(&*dir).join(USERS_FILE))
     }
 
-    fn read_kept(&self) {
-        let Some(path) = self.kept_at() else { return };
+    fn load_saved(&self) {
+        let Some(path) = self.saved_path() else { return };
         let read = self.engine.env.disk.read(&path).map_err(|error| error.to_string());
         let decode = |bytes: Vec<u8>| users::decode(&bytes).map_err(|why| why.to_string());
         match read.and_then(|bytes| bytes.map(decode).transpose()) {
@@ -97,7 +97,7 @@ impl Acl {
     /// Checks the saved users against the rest of the data directory, before the data is loaded. `cached`
     /// holds the users of the cached cluster state, and `is_new` means that the node has never belonged to a
     /// cluster.
-    pub(crate) fn check_kept(&self, cached: &Users, is_new: bool) -> io::Result<()> {
+    pub(crate) fn check_saved(&self, cached: &Users, is_new: bool) -> io::Result<()> {
         let table = self.table();
         let has_kept = table.is_unknown || table.cluster.stage() != Stage::Unused;
         if is_new && has_kept {
@@ -106,13 +106,13 @@ impl Acl {
             tracing::warn!(
                 "this is a new node: dropping the ACL users that an earlier one left in its directory"
             );
-            self.keep(&Users::default(), Version::default())?;
+            self.save(&Users::default(), Version::default())?;
             let configured = self.configured.get().cloned().unwrap_or_default();
             self.change(|table| table.without_cluster(configured, &self.catalog));
             self.with_lease(|lease| *lease = Lease::default());
         } else if !has_kept && cached.stage() != Stage::Unused {
             tracing::warn!(
-                file = NAME,
+                file = USERS_FILE,
                 "the ACL users are missing: clients are refused until the meta group sends them"
             );
             self.expect_users(true);
@@ -121,8 +121,8 @@ impl Acl {
     }
 
     /// Writes the cluster's users into the data directory.
-    pub(crate) fn keep(&self, users: &Users, version: Version) -> io::Result<()> {
-        let Some(path) = self.kept_at() else { return Ok(()) };
+    pub(crate) fn save(&self, users: &Users, version: Version) -> io::Result<()> {
+        let Some(path) = self.saved_path() else { return Ok(()) };
         self.engine.env.disk.replace(&path, &users::encode(users, version))
     }
 }

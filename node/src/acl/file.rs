@@ -3,9 +3,9 @@
 //! Errors may end up in the log, so they give the line number, and quote a rule only if it cannot be a
 //! password.
 
-use super::selector::Spelling;
+use super::selector::RuleFormat;
 use super::table::UserMap;
-use super::user::{Reader, RuleError, User, UserError, check_name};
+use super::user::{RuleParser, RuleError, User, UserError, check_name};
 use crate::resp::inline;
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use std::sync::Arc;
 const ERRORS_MAX: usize = 16;
 
 /// Parses the contents of an ACL file. `name` is used in error messages.
-pub fn read(name: &str, text: &[u8], reader: &Reader<'_>) -> Result<UserMap, String> {
+pub fn read(name: &str, text: &[u8], reader: &RuleParser<'_>) -> Result<UserMap, String> {
     let (mut users, mut errors) = (UserMap::new(), Vec::new());
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
         let words = Vec::from_iter(line.trim_ascii().split(|byte| *byte == b' ').filter(|it| !it.is_empty()));
@@ -34,11 +34,11 @@ pub fn read(name: &str, text: &[u8], reader: &Reader<'_>) -> Result<UserMap, Str
 /// Returns the contents of an ACL file for `users`.
 #[must_use]
 pub fn write(users: &UserMap) -> Vec<u8> {
-    users.values().flat_map(|user| user.line(Spelling::Stored).into_iter().chain([b'\n'])).collect()
+    users.values().flat_map(|user| user.line(RuleFormat::Stored).into_iter().chain([b'\n'])).collect()
 }
 
 /// Parses the `user` setting: one line per user, with Redis' quoting.
-pub fn read_setting(text: &str, reader: &Reader<'_>) -> Result<UserMap, String> {
+pub fn read_setting(text: &str, reader: &RuleParser<'_>) -> Result<UserMap, String> {
     let mut users = UserMap::new();
     for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
         let (mut spans, mut bytes) = (Vec::new(), Vec::new());
@@ -62,14 +62,14 @@ pub fn write_setting(users: &UserMap) -> String {
         if !word.is_empty() && word.iter().all(is_plain) { text } else { format!("\"{text}\"") }
     };
     let line = |user: &Arc<User>| {
-        let line = user.line(Spelling::Stored);
+        let line = user.line(RuleFormat::Stored);
         Vec::from_iter(line.split(|byte| *byte == b' ').skip(1).map(word)).join(" ")
     };
     Vec::from_iter(users.values().map(line)).join("\n")
 }
 
 /// Parses a user name followed by its rules, and adds the user to `users`.
-fn add(users: &mut UserMap, words: &[&[u8]], reader: &Reader<'_>) -> Result<(), String> {
+fn add(users: &mut UserMap, words: &[&[u8]], reader: &RuleParser<'_>) -> Result<(), String> {
     let (name, rules) = words.split_first().ok_or("the user name is missing")?;
     let name = check_name(name).map_err(without_passwords)?;
     if users.contains_key(name) {
@@ -78,7 +78,7 @@ fn add(users: &mut UserMap, words: &[&[u8]], reader: &Reader<'_>) -> Result<(), 
     // Valkey 9.1 writes `alldbs` for every user. It can be ignored, because Capstan never limits a user to
     // some databases.
     let rules = rules.iter().copied().filter(|rule| !rule.eq_ignore_ascii_case(b"alldbs"));
-    let user = User::new(name, reader).changed(reader, rules).map_err(without_passwords)?;
+    let user = User::new(name, reader).with_rules(reader, rules).map_err(without_passwords)?;
     users.insert(name.to_owned(), Arc::new(user));
     Ok(())
 }

@@ -4,12 +4,12 @@
 //! on this node, they are trusted until one lease duration after the heartbeat was sent. The meta leader
 //! waits that long for a node that misses a change.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use std::collections::VecDeque;
 
 /// Maximum number of confirmations that wait for their version to come into force.
-const EARLY_MAX: usize = 16;
+const PENDING_MAX: usize = 16;
 
 /// The lease on the users.
 #[derive(Debug, Default)]
@@ -17,27 +17,27 @@ pub(super) struct Lease {
     /// The version of the cluster state whose users are in force.
     pub(super) in_force: Version,
     /// The users are trusted before this instant.
-    pub(super) until: Boot,
-    early: VecDeque<(Version, Boot)>,
+    pub(super) until: BootInstant,
+    pending: VecDeque<(Version, BootInstant)>,
 }
 
 impl Lease {
     /// Records the meta leader's confirmation that the users of `version` may be trusted until `until`.
-    pub(super) fn confirm(&mut self, version: Version, until: Boot) {
-        if self.early.len() == EARLY_MAX {
-            self.early.pop_front();
+    pub(super) fn confirm(&mut self, version: Version, until: BootInstant) {
+        if self.pending.len() == PENDING_MAX {
+            self.pending.pop_front();
         }
-        self.early.push_back((version, until));
-        self.reach(self.in_force);
+        self.pending.push_back((version, until));
+        self.advance_to(self.in_force);
     }
 
     /// Records that the users of `version` are now in force, and applies the confirmations that waited for
     /// it.
-    pub(super) fn reach(&mut self, version: Version) {
+    pub(super) fn advance_to(&mut self, version: Version) {
         self.in_force = self.in_force.max(version);
-        let ripe = self.early.iter().filter(|(needs, _)| *needs <= self.in_force);
+        let ripe = self.pending.iter().filter(|(needs, _)| *needs <= self.in_force);
         self.until = ripe.fold(self.until, |longest, (_, until)| longest.max(*until));
-        self.early.retain(|(needs, _)| *needs > self.in_force);
+        self.pending.retain(|(needs, _)| *needs > self.in_force);
     }
 }
 
@@ -48,13 +48,13 @@ mod tests {
     #[test]
     fn an_answer_counts_only_once_its_version_is_in_force() {
         let (mut lease, version) = (Lease::default(), |index| Version { generation: 0, index });
-        lease.reach(version(3));
-        lease.confirm(version(3), Boot(10));
-        lease.confirm(version(5), Boot(20));
-        lease.reach(version(4));
-        assert_eq!(lease.until, Boot(10));
-        lease.reach(version(5));
-        lease.confirm(version(1), Boot(15));
-        assert_eq!(lease.until, Boot(20));
+        lease.advance_to(version(3));
+        lease.confirm(version(3), BootInstant(10));
+        lease.confirm(version(5), BootInstant(20));
+        lease.advance_to(version(4));
+        assert_eq!(lease.until, BootInstant(10));
+        lease.advance_to(version(5));
+        lease.confirm(version(1), BootInstant(15));
+        assert_eq!(lease.until, BootInstant(20));
     }
 }

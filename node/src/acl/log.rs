@@ -4,7 +4,7 @@ use capstan_proto::env::UnixMs;
 use std::collections::VecDeque;
 
 /// A refusal is merged into an identical entry if that is among this many newest entries.
-const GROUPED_AMONG: usize = 10;
+const GROUPING_ENTRIES_MAX: usize = 10;
 /// A refusal is merged only into an entry that was updated within this time.
 const GROUPED_WITHIN_MS: u64 = 60_000;
 /// Keys, channels and user names in an entry are truncated to this many bytes.
@@ -82,10 +82,10 @@ pub struct Log {
 
 impl Log {
     /// Records a refusal, and trims the log to `max_entries`.
-    pub fn add(&mut self, refusal: Refusal, client: String, now: UnixMs, most: usize) {
+    pub fn add(&mut self, refusal: Refusal, client: String, now: UnixMs, max_entries: usize) {
         let is_same =
             |old: &Entry| old.refusal == refusal && old.updated.0.abs_diff(now.0) <= GROUPED_WITHIN_MS;
-        let at = self.entries.iter().take(GROUPED_AMONG).position(is_same);
+        let at = self.entries.iter().take(GROUPING_ENTRIES_MAX).position(is_same);
         let entry = match at.and_then(|at| self.entries.remove(at)) {
             Some(old) => Entry { count: old.count + 1, client, updated: now, ..old },
             None => {
@@ -94,6 +94,6 @@ impl Log {
             }
         };
         self.entries.push_front(entry);
-        self.entries.truncate(most);
+        self.entries.truncate(max_entries);
     }
 }

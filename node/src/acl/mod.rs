@@ -22,7 +22,7 @@ use crate::config::{Key, Mode};
 use crate::engine::Engine;
 use crate::pubsub::{Kind, PubSub};
 use arc_swap::ArcSwap;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use capstan_proto::users::{Stage, Users};
 use catalog::Catalog;
@@ -34,7 +34,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use table::{Table, UserMap};
-use user::{Reader, User};
+use user::{RuleParser, User};
 
 /// After this many 100 ms ticks without a confirmation, the node counts as cut off from the meta group. Ticks
 /// are counted instead of time, so that a process that resumes after being suspended first gets to ask the
@@ -114,7 +114,7 @@ impl Acl {
     /// because a lease is extended only after the users that it covers are installed.
     #[inline]
     #[must_use]
-    pub fn is_current(&self, generation: u64, now: Boot) -> bool {
+    pub fn is_current(&self, generation: u64, now: BootInstant) -> bool {
         now.0 < self.fence.load(Acquire) && self.generation.load(Acquire) == generation
     }
 
@@ -127,7 +127,7 @@ impl Acl {
 
     /// Returns how far the result of a later call of [`Self::table`] can be relied on.
     #[must_use]
-    pub fn trust(&self, now: Boot) -> Trust {
+    pub fn trust(&self, now: BootInstant) -> Trust {
         let is_confirmed = now.0 < self.confirmed_until.load(Acquire);
         let table = self.table.load();
         match table.cluster.stage() {
@@ -152,9 +152,9 @@ impl Acl {
 
     /// Returns the context for parsing rules from clients and files.
     #[must_use]
-    pub fn reader(&self) -> Reader<'_> {
+    pub fn reader(&self) -> RuleParser<'_> {
         let all_channels = self.engine.config.shown(Key::AclPubsubDefault) == "allchannels";
-        Reader { catalog: &self.catalog, all_channels, is_stored: false }
+        RuleParser { catalog: &self.catalog, all_channels, is_stored: false }
     }
 
     /// Returns whether `client` may log in as `user` with `password`. Regardless of its rules, the default
@@ -233,11 +233,11 @@ impl Acl {
                 self.disconnect_listeners();
             }
         }
-        self.with_lease(|lease| lease.reach(version));
+        self.with_lease(|lease| lease.advance_to(version));
     }
 
     /// Records the meta leader's confirmation that the users of `version` may be trusted until `until`.
-    pub(crate) fn confirm(&self, version: Version, until: Boot) {
+    pub(crate) fn confirm(&self, version: Version, until: BootInstant) {
         self.with_lease(|lease| lease.confirm(version, until));
     }
 
@@ -261,7 +261,7 @@ impl Acl {
 
     /// Counts the time without a confirmation, and disconnects subscribers and monitors once the node is cut
     /// off. Must be called every 100 ms.
-    pub(crate) fn tick(&self, now: Boot) {
+    pub(crate) fn tick(&self, now: BootInstant) {
         if self.unconfirmed_ticks.load(Relaxed) < CUT_OFF_TICKS {
             self.unconfirmed_ticks.fetch_add(1, Relaxed);
         } else if self.trust(now) == Trust::CutOff {
@@ -271,7 +271,7 @@ impl Acl {
 
     /// Disconnects the clients that have not logged in within `auth-timeout`, and logs a summary of failed
     /// logins. Called once a second.
-    pub(crate) fn sweep(&self, now: Boot) {
+    pub(crate) fn sweep(&self, now: BootInstant) {
         let unlogged = {
             let mut throttle = self.throttle.lock();
             throttle.forget(now);

@@ -2,7 +2,7 @@
 
 use super::catalog::Catalog;
 use super::key_pattern::{Head, KeyPattern};
-use super::user::{RuleError, check_room};
+use super::user::{RuleError, check_list_limit};
 use crate::resp::glob::{self, Case};
 
 /// The access that a command needs to a key, or that a pattern grants.
@@ -32,7 +32,7 @@ struct KeyRule {
 
 /// The purpose for which rules are formatted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Spelling {
+pub enum RuleFormat {
     /// ACL LIST and GETUSER: as Redis shows them.
     Shown,
     /// For a file or the cluster state: parsing the rules yields the same user.
@@ -126,7 +126,7 @@ impl Selector {
             known.grants.write |= grants.write;
             return Ok(());
         }
-        check_room(self.keys.len())?;
+        check_list_limit(self.keys.len())?;
         self.keys.push(KeyRule { pattern: KeyPattern::new(pattern), grants });
         Ok(())
     }
@@ -139,7 +139,7 @@ impl Selector {
             return Err(RuleError::Syntax);
         }
         if !self.channels.iter().any(|known| known == pattern) {
-            check_room(self.channels.len())?;
+            check_list_limit(self.channels.len())?;
             self.channels.push(pattern.to_vec());
         }
         Ok(())
@@ -190,7 +190,7 @@ impl Selector {
     pub(super) fn note_rule(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let is_overridden = |old: &[u8]| matches!(old[1..].strip_prefix(&rule[1..]), Some([] | [b'|', ..]));
         self.command_rules.retain(|old| !is_overridden(old));
-        check_room(self.command_rules.len())?;
+        check_list_limit(self.command_rules.len())?;
         self.command_rules.push(rule.to_vec());
         Ok(())
     }
@@ -257,11 +257,11 @@ impl Selector {
 
     /// Returns the rules for keys.
     #[must_use]
-    pub fn key_rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
+    pub fn key_rules(&self, spelling: RuleFormat) -> Vec<Vec<u8>> {
         let rule = |key: &KeyRule| {
             let start: &[u8] = match (key.grants.read, key.grants.write) {
                 // `~*` would forbid the patterns that follow it.
-                (true, true) if spelling == Spelling::Stored && key.pattern.text() == b"*" => b"%RW~",
+                (true, true) if spelling == RuleFormat::Stored && key.pattern.text() == b"*" => b"%RW~",
                 (true, true) => b"~",
                 (true, false) => b"%R~",
                 (false, _) => b"%W~",
@@ -279,7 +279,7 @@ impl Selector {
     }
 
     /// Returns all rules of the selector.
-    pub(super) fn rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
+    pub(super) fn rules(&self, spelling: RuleFormat) -> Vec<Vec<u8>> {
         let reset = Vec::from_iter((!self.all_channels).then(|| b"resetchannels".to_vec()));
         [self.key_rules(spelling), reset, self.channel_rules(), self.command_rules()].concat()
     }

@@ -5,7 +5,7 @@
 //! state.
 
 use super::catalog::Catalog;
-use super::user::{PasswordHash, Reader, User};
+use super::user::{PasswordHash, RuleParser, User};
 use crate::config::Mode;
 use capstan_proto::users::{self, BYTES_MAX, Conflict, DEFAULT_USER, Stage, UserChange, Users};
 use std::collections::BTreeMap;
@@ -36,8 +36,8 @@ impl std::fmt::Debug for Table {
     }
 }
 
-const fn plain(catalog: &Catalog) -> Reader<'_> {
-    Reader { catalog, all_channels: false, is_stored: false }
+const fn plain(catalog: &Catalog) -> RuleParser<'_> {
+    RuleParser { catalog, all_channels: false, is_stored: false }
 }
 
 impl Table {
@@ -52,7 +52,7 @@ impl Table {
             requirepass,
             mode,
         };
-        table.with_users(table.completed(UserMap::new(), catalog))
+        table.with_users(table.add_default_user(UserMap::new(), catalog))
     }
 
     /// Returns the user named `name`. The default user has `requirepass` applied.
@@ -66,7 +66,7 @@ impl Table {
 
     /// Adds the initial default user to `users` if they have no default user.
     #[must_use]
-    pub fn completed(&self, mut users: UserMap, catalog: &Catalog) -> UserMap {
+    pub fn add_default_user(&self, mut users: UserMap, catalog: &Catalog) -> UserMap {
         users.entry(DEFAULT_USER.to_owned()).or_insert_with(|| {
             let mut default = User::initial_default(&plain(catalog));
             if self.mode == Mode::Emulated {
@@ -95,7 +95,7 @@ impl Table {
     /// Returns a table that drops the cluster's users for the `configured` ones. It is marked unknown until
     /// the node learns its own cluster's users.
     pub(super) fn without_cluster(&self, configured: UserMap, catalog: &Catalog) -> Self {
-        let table = self.with_users(self.completed(configured, catalog));
+        let table = self.with_users(self.add_default_user(configured, catalog));
         Self { cluster: Users::default(), is_unknown: true, ..table }
     }
 
@@ -121,7 +121,7 @@ impl Table {
             (name.clone(), user)
         };
         let users = match cluster.stage() {
-            Stage::InUse => self.completed(cluster.iter().map(compile).collect(), catalog),
+            Stage::InUse => self.add_default_user(cluster.iter().map(compile).collect(), catalog),
             Stage::Unused | Stage::Announced => self.users.clone(),
         };
         let is_unknown = self.is_unknown && cluster.stage() == Stage::Unused;

@@ -2,9 +2,9 @@
 
 use super::catalog::Catalog;
 use super::file;
-use super::selector::Spelling;
+use super::selector::RuleFormat;
 use super::table::Table;
-use super::user::{PasswordHash, Reader, User};
+use super::user::{PasswordHash, RuleParser, User};
 use crate::config::Mode;
 use capstan_proto::users::{RuleText, StoredUser, UserChange, Users};
 use std::sync::{Arc, LazyLock};
@@ -12,21 +12,21 @@ use std::sync::{Arc, LazyLock};
 static CATALOG: LazyLock<Catalog> =
     LazyLock::new(|| crate::commands::server::acl::catalog(crate::commands::table()));
 
-fn reader() -> Reader<'static> {
-    Reader { catalog: &CATALOG, all_channels: false, is_stored: false }
+fn reader() -> RuleParser<'static> {
+    RuleParser { catalog: &CATALOG, all_channels: false, is_stored: false }
 }
 
 fn user(rules: &str) -> User {
-    User::new("a", &reader()).changed(&reader(), rules.split(' ').map(str::as_bytes)).expect("valid rules")
+    User::new("a", &reader()).with_rules(&reader(), rules.split(' ').map(str::as_bytes)).expect("valid rules")
 }
 
 fn assert_reads_back(user: &User) {
     let stored = StoredUser { rules: user.stored(), serial: 1 };
     let back = User::from_stored("a", &stored, &CATALOG).expect("what was stored can be read");
-    assert_eq!(back.line(Spelling::Shown), user.line(Spelling::Shown));
+    assert_eq!(back.line(RuleFormat::Shown), user.line(RuleFormat::Shown));
     for (ours, theirs) in user.all_selectors().zip(back.all_selectors()) {
         let is_same = |id| ours.allows_command(id, Some(b"0")) == theirs.allows_command(id, Some(b"0"));
-        assert!((0..CATALOG.size()).all(is_same), "{}", user.line(Spelling::Shown).escape_ascii());
+        assert!((0..CATALOG.size()).all(is_same), "{}", user.line(RuleFormat::Shown).escape_ascii());
     }
 }
 
@@ -44,9 +44,9 @@ fn any_rules_are_refused_or_read_back() {
         let text = Vec::from_iter(bytes.iter().flat_map(piece));
         let words = || text.split(|byte| *byte == b'\n');
         let mut user = User::new("a", &reader());
-        user.clone().changed(&reader(), words()).iter().for_each(assert_reads_back);
+        user.clone().with_rules(&reader(), words()).iter().for_each(assert_reads_back);
         for word in words() {
-            user = user.clone().changed(&reader(), [word].into_iter()).unwrap_or(user);
+            user = user.clone().with_rules(&reader(), [word].into_iter()).unwrap_or(user);
         }
         assert_reads_back(&user);
         let _ = file::read("file", &[b"user ", &text[..]].concat(), &reader());
@@ -79,13 +79,13 @@ fn an_error_in_a_file_names_the_line_and_no_password() {
 fn a_stored_rule_for_a_command_of_a_newer_release_is_kept() {
     let stored = StoredUser { rules: RuleText(b"on\n-@all\n+future\n+get"[..].into()), serial: 1 };
     let user = User::from_stored("a", &stored, &CATALOG).expect("readable");
-    assert!(user.line(Spelling::Shown).ends_with(b"-@all +future +get"));
+    assert!(user.line(RuleFormat::Shown).ends_with(b"-@all +future +get"));
 }
 
 #[test]
 fn requirepass_stays_on_its_node_and_configured_users_yield_to_the_cluster() {
     let table = Table::new(Mode::Cluster, Arc::new("local".to_owned()), &CATALOG);
-    let table = table.with_users(table.completed([("a".to_owned(), Arc::new(user("on")))].into(), &CATALOG));
+    let table = table.with_users(table.add_default_user([("a".to_owned(), Arc::new(user("on")))].into(), &CATALOG));
     let offered = table.change_to(&table.users, &CATALOG).expect("small");
     assert_eq!(
         (offered.is_first, Vec::from_iter(offered.edits.iter().map(|it| &*it.name))),

@@ -1,7 +1,7 @@
 //! An ACL user and the rules that change it, parsed and displayed as in Redis 7.2.
 
 use super::catalog::Catalog;
-use super::selector::{Selector, Spelling, has_space};
+use super::selector::{Selector, RuleFormat, has_space};
 use crate::pubsub::Kind;
 use capstan_proto::users::{BYTES_MAX, DEFAULT_USER, NAME_MAX, RuleText, StoredUser};
 use sha2::{Digest, Sha256};
@@ -75,7 +75,7 @@ pub enum RuleError {
     TooMany,
 }
 
-pub(super) const fn check_room(len: usize) -> Result<(), RuleError> {
+pub(super) const fn check_list_limit(len: usize) -> Result<(), RuleError> {
     if len < LIST_MAX { Ok(()) } else { Err(RuleError::TooMany) }
 }
 
@@ -105,7 +105,7 @@ pub fn check_name(name: &[u8]) -> Result<&str, UserError> {
 
 /// The context for parsing rules.
 #[derive(Debug, Clone, Copy)]
-pub struct Reader<'a> {
+pub struct RuleParser<'a> {
     /// The commands that rules can name.
     pub catalog: &'a Catalog,
     /// Whether `acl-pubsub-default` is `allchannels`.
@@ -115,7 +115,7 @@ pub struct Reader<'a> {
     pub is_stored: bool,
 }
 
-impl Reader<'_> {
+impl RuleParser<'_> {
     fn apply(&self, selector: &mut Selector, rule: &[u8]) -> Result<(), RuleError> {
         match selector.apply(self.catalog, rule) {
             Err(RuleError::UnknownName) if self.is_stored => selector.note_rule(rule),
@@ -143,7 +143,7 @@ pub struct User {
 impl User {
     /// Creates a disabled user that may run no commands.
     #[must_use]
-    pub fn new(name: &str, reader: &Reader<'_>) -> Self {
+    pub fn new(name: &str, reader: &RuleParser<'_>) -> Self {
         Self {
             name: name.to_owned(),
             serial: 0,
@@ -158,7 +158,7 @@ impl User {
 
     /// Returns the default user in its initial state.
     #[must_use]
-    pub fn initial_default(reader: &Reader<'_>) -> Self {
+    pub fn initial_default(reader: &RuleParser<'_>) -> Self {
         let mut user = Self::new(DEFAULT_USER, reader);
         for rule in ["on", "nopass", "~*", "&*", "+@all"] {
             let applied = user.apply(reader, rule.as_bytes());
@@ -169,16 +169,16 @@ impl User {
 
     /// Compiles a user from the cluster state.
     pub fn from_stored(name: &str, stored: &StoredUser, catalog: &Catalog) -> Result<Self, RuleError> {
-        let reader = Reader { catalog, all_channels: false, is_stored: true };
+        let reader = RuleParser { catalog, all_channels: false, is_stored: true };
         let mut user = Self { serial: stored.serial, ..Self::new(name, &reader) };
         stored.rules.0.split(|byte| *byte == b'\n').try_for_each(|rule| user.apply(&reader, rule))?;
         Ok(user)
     }
 
     /// Applies the rules in `words` and returns the result. A selector may span several words.
-    pub fn changed<'w>(
+    pub fn with_rules<'w>(
         mut self,
-        reader: &Reader<'_>,
+        reader: &RuleParser<'_>,
         words: impl Iterator<Item = &'w [u8]>,
     ) -> Result<Self, UserError> {
         for rule in join_selectors(words)? {
@@ -187,7 +187,7 @@ impl User {
         if self.stored().0.len() > BYTES_MAX { Err(UserError::TooLarge) } else { Ok(self) }
     }
 
-    fn apply(&mut self, reader: &Reader<'_>, rule: &[u8]) -> Result<(), RuleError> {
+    fn apply(&mut self, reader: &RuleParser<'_>, rule: &[u8]) -> Result<(), RuleError> {
         match &rule.to_ascii_lowercase()[..] {
             [] => {}
             b"on" => self.is_on = true,
@@ -200,7 +200,7 @@ impl User {
             b"reset" => *self = Self { serial: self.serial, ..Self::new(&self.name, reader) },
             [b'>' | b'#', ..] => {
                 let hash = hash_in(rule)?;
-                check_room(self.passwords.len())?;
+                check_list_limit(self.passwords.len())?;
                 self.add_password(hash);
             }
             [b'<' | b'!', ..] => {
@@ -209,7 +209,7 @@ impl User {
                 self.passwords.remove(at.ok_or(RuleError::NoSuchPassword)?);
             }
             [b'(', .., b')'] => {
-                check_room(self.selectors.len())?;
+                check_list_limit(self.selectors.len())?;
                 let mut selector = Selector::new(reader.catalog, reader.all_channels);
                 let inner = rule[1..rule.len() - 1].split(u8::is_ascii_whitespace);
                 inner.filter(|it| !it.is_empty()).try_for_each(|it| reader.apply(&mut selector, it))?;
@@ -294,7 +294,7 @@ impl User {
 
     /// Returns the rules that turn a new user into this one. Each selector is one rule.
     #[must_use]
-    pub fn rules(&self, spelling: Spelling) -> Vec<Vec<u8>> {
+    pub fn rules(&self, spelling: RuleFormat) -> Vec<Vec<u8>> {
         let flags = self.flags().into_iter().map(|flag| flag.as_bytes().to_vec());
         let passwords = self.passwords.iter().map(|hash| format!("#{}", hash.hex()).into_bytes());
         let selector =
@@ -308,14 +308,14 @@ impl User {
 
     /// Returns the user's line for ACL LIST or an ACL file.
     #[must_use]
-    pub fn line(&self, spelling: Spelling) -> Vec<u8> {
+    pub fn line(&self, spelling: RuleFormat) -> Vec<u8> {
         [format!("user {} ", self.name).into_bytes(), self.rules(spelling).join(&b' ')].concat()
     }
 
     /// Returns the rules in the format of the cluster state.
     #[must_use]
     pub fn stored(&self) -> RuleText {
-        RuleText(self.rules(Spelling::Stored).join(&b'\n').into())
+        RuleText(self.rules(RuleFormat::Stored).join(&b'\n').into())
     }
 }
 

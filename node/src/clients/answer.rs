@@ -35,30 +35,30 @@ impl Answer {
 
 /// What happens to a waiting command when its client disconnects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum IfLeft {
+pub enum OnDisconnect {
     /// The command is cancelled, because it only reads or takes something for that client.
-    GivenUp,
+    Cancel,
     /// The command continues, because it changes what other clients see.
-    GoesOn,
+    Continue,
 }
 
 /// A reply that must be awaited. No lane may be locked meanwhile.
-pub struct Later {
+pub struct DeferredReply {
     /// Resolves to the answer.
     pub answer: BoxFuture<'static, Answer>,
-    pub if_left: IfLeft,
+    pub on_disconnect: OnDisconnect,
 }
 
-impl Later {
+impl DeferredReply {
     /// Creates a deferred reply from the future `answer`.
     #[must_use]
-    pub fn new(if_left: IfLeft, answer: impl Future<Output = Answer> + Send + 'static) -> Self {
-        Self { answer: Box::pin(answer), if_left }
+    pub fn new(on_disconnect: OnDisconnect, answer: impl Future<Output = Answer> + Send + 'static) -> Self {
+        Self { answer: Box::pin(answer), on_disconnect }
     }
 }
 
-impl std::fmt::Debug for Later {
+impl std::fmt::Debug for DeferredReply {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DeferredReply").field("on_disconnect", &self.if_left).finish_non_exhaustive()
+        f.debug_struct("DeferredReply").field("on_disconnect", &self.on_disconnect).finish_non_exhaustive()
     }
 }

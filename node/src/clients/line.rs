@@ -1,14 +1,14 @@
 //! Formats a client's line for CLIENT LIST and CLIENT INFO, with the fields of Redis 7.2 in their order.
 
 use super::Client;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Returns the line for `client`, without a line break. `command` maps a command id to its full name.
 #[must_use]
-pub(crate) fn of(client: &Client, now: Boot, command: impl Fn(usize) -> Option<String>) -> String {
+pub(crate) fn of(client: &Client, now: BootInstant, command: impl Fn(usize) -> Option<String>) -> String {
     let names = client.names();
-    let seconds = |since: Boot| now.since(since).as_secs();
+    let seconds = |since: BootInstant| now.since(since).as_secs();
     let (query, free, waiting) =
         (client.query.load(Relaxed), client.query_free.load(Relaxed), client.waiting());
     let queued = client.queued.load(Relaxed);
@@ -75,10 +75,10 @@ mod tests {
     #[test]
     fn the_line_has_the_fields_of_redis_in_their_order() {
         let clients = Arc::new(Clients::default());
-        let place = enter(&clients, 9, Boot(0)).expect("room");
+        let place = enter(&clients, 9, BootInstant(0)).expect("room");
         let client = place.client();
         client.rename(|names| names.name = "me".into());
-        let at = Boot(7_000_000_000);
+        let at = BootInstant(7_000_000_000);
         client.note(&Activity {
             at,
             command: Some(3),
@@ -88,7 +88,7 @@ mod tests {
             query: (5, 11),
             ..Activity::default()
         });
-        let line = of(client, Boot(9_000_000_000), |id| Some(format!("command{id}")));
+        let line = of(client, BootInstant(9_000_000_000), |id| Some(format!("command{id}")));
         assert!(line.starts_with(
             "id=1 addr=127.0.0.1:5000 laddr=127.0.0.1:6379 fd=8 name=me age=9 idle=2 flags=x db=1 "
         ));

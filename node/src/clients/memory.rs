@@ -38,13 +38,13 @@ mod tests {
     use super::super::Clients;
     use super::super::tests::enter;
     use super::*;
-    use capstan_proto::env::Boot;
+    use capstan_proto::env::BootInstant;
 
     #[test]
     fn the_largest_clients_go_until_the_rest_fits_and_protected_ones_stay() {
         let clients = Arc::new(Clients::default());
         let places = [100, 900, 0, 300, 500].map(|bytes| {
-            let place = enter(&clients, 9, Boot(0)).expect("room");
+            let place = enter(&clients, 9, BootInstant(0)).expect("room");
             place.client().note_waiting(bytes);
             place
         });

@@ -18,7 +18,7 @@ pub(crate) mod sweep;
 pub mod tracking;
 
 use crate::resp::Resp;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -41,18 +41,18 @@ pub struct Names {
     /// The client's ACL user.
     pub user: String,
     /// The time since which the client has needed to log in, or `None` if it does not need to.
-    pub anonymous_since: Option<Boot>,
+    pub anonymous_since: Option<BootInstant>,
 }
 
 /// The state that a connection reports after a batch of commands.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Activity {
     /// When the batch was read.
-    pub at: Boot,
+    pub at: BootInstant,
     /// The id of the last command, or `None` if it is unchanged.
     pub command: Option<usize>,
     /// Whether the client is waiting for the reply to a command in progress.
-    pub owed: bool,
+    pub awaits_reply: bool,
     /// The selected database.
     pub db: u8,
     /// The protocol version, 2 or 3.
@@ -84,9 +84,9 @@ pub struct Client {
     /// The file descriptor number, for CLIENT LIST.
     pub descriptor: i32,
     /// When the client connected.
-    pub since: Boot,
+    pub since: BootInstant,
     /// The client's CLIENT TRACKING options.
-    pub tracking: tracking::Shown,
+    pub tracking: tracking::TrackingInfo,
     names: Mutex<Names>,
     pushes: pushes::Pushes,
     socket: Option<Arc<TcpStream>>,
@@ -95,7 +95,7 @@ pub struct Client {
     no_touch: AtomicBool,
     monitor: AtomicBool,
     blocked: AtomicBool,
-    owed: AtomicBool,
+    awaits_reply: AtomicBool,
     readonly: AtomicBool,
     used: AtomicU64,
     command: AtomicUsize,
@@ -117,7 +117,7 @@ impl Client {
         if let Some(command) = activity.command {
             self.command.store(command, Relaxed);
         }
-        self.owed.store(activity.owed, Relaxed);
+        self.awaits_reply.store(activity.awaits_reply, Relaxed);
         self.db.store(activity.db, Relaxed);
         self.resp.store(activity.resp, Relaxed);
         self.multi.store(activity.multi, Relaxed);
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Records the current session state, for a client that inspects itself in the middle of a batch.
-    pub fn note_session(&self, (db, resp, readonly): (u8, Resp, bool), now: Boot, command: Option<usize>) {
+    pub fn note_session(&self, (db, resp, readonly): (u8, Resp, bool), now: BootInstant, command: Option<usize>) {
         self.used.store(now.0, Relaxed);
         self.db.store(db, Relaxed);
         self.resp.store(if resp == Resp::Three { 3 } else { 2 }, Relaxed);
@@ -161,7 +161,7 @@ impl Client {
     }
 
     /// Records that all pending replies have been sent, which counts as activity of the client.
-    pub fn note_drained(&self, now: Boot) {
+    pub fn note_drained(&self, now: BootInstant) {
         self.waiting.store(0, Relaxed);
         self.used.store(now.0, Relaxed);
     }
@@ -194,8 +194,8 @@ impl Client {
 
     /// Returns when the client last sent a request or received a reply.
     #[must_use]
-    pub fn last_used(&self) -> Boot {
-        Boot(self.used.load(Relaxed))
+    pub fn last_used(&self) -> BootInstant {
+        BootInstant(self.used.load(Relaxed))
     }
 
     /// Returns the bytes of unsent replies and pushes.
@@ -218,7 +218,7 @@ impl Client {
 
     /// Returns the time since which the client has needed to log in, or `None` if it does not need to.
     #[must_use]
-    pub fn anonymous_since(&self) -> Option<Boot> {
+    pub fn anonymous_since(&self) -> Option<BootInstant> {
         self.names.lock().anonymous_since
     }
 
@@ -247,7 +247,7 @@ impl Client {
 /// The error for a connection beyond the node's client limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("ERR max number of clients reached")]
-pub struct Full;
+pub struct TooManyClients;
 
 /// All connected clients of a node.
 #[derive(Debug, Default)]
@@ -260,19 +260,19 @@ pub struct Clients {
 
 /// A connection's entry in `Clients`, which is removed on drop.
 #[derive(Debug)]
-pub struct Place {
+pub struct ClientGuard {
     client: Arc<Client>,
     clients: Arc<Clients>,
 }
 
-impl Place {
+impl ClientGuard {
     #[must_use]
     pub const fn client(&self) -> &Arc<Client> {
         &self.client
     }
 }
 
-impl Drop for Place {
+impl Drop for ClientGuard {
     fn drop(&mut self) {
         self.clients.all.lock().remove(&self.client.id);
         self.clients.count.fetch_sub(1, Relaxed);
@@ -283,28 +283,28 @@ impl Drop for Place {
 impl Clients {
     /// Registers a connection, unless there are already `max_clients`. `descriptor` is only displayed to
     /// operators.
-    pub fn enter(
+    pub fn register(
         self: &Arc<Self>,
         socket: Arc<TcpStream>,
         descriptor: i32,
-        most: u64,
-        now: Boot,
-    ) -> Result<Place, Full> {
-        self.enter_with_tls((socket, None), descriptor, most, now)
+        max_clients: u64,
+        now: BootInstant,
+    ) -> Result<ClientGuard, TooManyClients> {
+        self.register_with_tls((socket, None), descriptor, max_clients, now)
     }
 
     /// Like `register`, for a connection that may have completed a TLS handshake.
-    pub(crate) fn enter_with_tls(
+    pub(crate) fn register_with_tls(
         self: &Arc<Self>,
         (socket, tls): Socket,
         descriptor: i32,
-        most: u64,
-        now: Boot,
-    ) -> Result<Place, Full> {
+        max_clients: u64,
+        now: BootInstant,
+    ) -> Result<ClientGuard, TooManyClients> {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         let from = socket.peer_addr().unwrap_or(nowhere);
         let to = socket.local_addr().unwrap_or(nowhere);
-        self.add(Some((socket, tls)), (from, to), descriptor, most, now)
+        self.add(Some((socket, tls)), (from, to), descriptor, max_clients, now)
     }
 
     fn add(
@@ -312,12 +312,12 @@ impl Clients {
         socket: Option<Socket>,
         (from, to): (SocketAddr, SocketAddr),
         descriptor: i32,
-        most: u64,
-        now: Boot,
-    ) -> Result<Place, Full> {
-        if u64::from(self.count.fetch_add(1, Relaxed)) >= most {
+        max_clients: u64,
+        now: BootInstant,
+    ) -> Result<ClientGuard, TooManyClients> {
+        if u64::from(self.count.fetch_add(1, Relaxed)) >= max_clients {
             self.count.fetch_sub(1, Relaxed);
-            return Err(Full);
+            return Err(TooManyClients);
         }
         let client = Arc::new(Client {
             id: self.last.fetch_add(1, Relaxed) + 1,
@@ -325,7 +325,7 @@ impl Clients {
             to,
             descriptor,
             since: now,
-            tracking: tracking::Shown::default(),
+            tracking: tracking::TrackingInfo::default(),
             names: Mutex::new(Names { user: "default".into(), ..Names::default() }),
             socket: socket.as_ref().map(|(stream, _)| stream.clone()),
             pushes: pushes::Pushes::new(socket),
@@ -334,7 +334,7 @@ impl Clients {
             no_touch: AtomicBool::new(false),
             monitor: AtomicBool::new(false),
             blocked: AtomicBool::new(false),
-            owed: AtomicBool::new(false),
+            awaits_reply: AtomicBool::new(false),
             readonly: AtomicBool::new(false),
             used: AtomicU64::new(now.0),
             command: AtomicUsize::new(usize::MAX),
@@ -348,7 +348,7 @@ impl Clients {
             above_since: AtomicU64::new(u64::MAX),
         });
         self.all.lock().insert(client.id, client.clone());
-        Ok(Place { client, clients: self.clone() })
+        Ok(ClientGuard { client, clients: self.clone() })
     }
 
     /// Returns the number of connected clients.
@@ -387,7 +387,7 @@ impl Clients {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn enter(clients: &Arc<Clients>, most: u64, now: Boot) -> Result<Place, Full> {
+    pub(crate) fn enter(clients: &Arc<Clients>, most: u64, now: BootInstant) -> Result<ClientGuard, TooManyClients> {
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
         clients.add(None, (address(5000), address(6379)), 8, most, now)
     }
@@ -395,12 +395,12 @@ pub(crate) mod tests {
     #[test]
     fn clients_beyond_the_limit_are_refused_until_one_leaves() {
         let clients = Arc::new(Clients::default());
-        let first = enter(&clients, 2, Boot(0)).expect("room");
-        let second = enter(&clients, 2, Boot(0)).expect("room");
-        assert!(enter(&clients, 2, Boot(0)).is_err());
+        let first = enter(&clients, 2, BootInstant(0)).expect("room");
+        let second = enter(&clients, 2, BootInstant(0)).expect("room");
+        assert!(enter(&clients, 2, BootInstant(0)).is_err());
         assert_eq!((first.client().id, second.client().id, clients.count()), (1, 2, 2));
         drop(first);
-        let third = enter(&clients, 2, Boot(0)).expect("room again");
+        let third = enter(&clients, 2, BootInstant(0)).expect("room again");
         assert_eq!(third.client().id, 3, "ids are not given twice");
         assert_eq!(clients.list().iter().map(|c| c.id).collect::<Vec<_>>(), [2, 3]);
         assert!(clients.get(1).is_none());

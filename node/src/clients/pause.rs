@@ -3,7 +3,7 @@
 //! The deadline and the mode share one word, so a command checks for a pause with one relaxed load. Commands check while
 //! they hold their lanes, and CLIENT PAUSE takes every lane once before it replies: no paused command runs after that reply.
 
-use capstan_proto::env::{Boot, Clock};
+use capstan_proto::env::{BootInstant, Clock};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -45,20 +45,20 @@ impl Pause {
     /// evicted.
     #[inline]
     #[must_use]
-    pub fn is_on(&self, now: Boot) -> bool {
+    pub fn is_on(&self, now: BootInstant) -> bool {
         self.word.load(Relaxed) > (now.0 | ALL)
     }
 
     /// Returns the mode and the remaining time of the current pause, if there is one.
     #[must_use]
-    pub fn current(&self, now: Boot) -> Option<(Mode, Duration)> {
+    pub fn current(&self, now: BootInstant) -> Option<(Mode, Duration)> {
         let word = self.word.load(Relaxed);
         let mode = if word & ALL == 0 { Mode::Write } else { Mode::All };
-        (word > (now.0 | ALL)).then(|| (mode, Boot(word & !ALL).since(now)))
+        (word > (now.0 | ALL)).then(|| (mode, BootInstant(word & !ALL).since(now)))
     }
 
     /// Starts a pause. If one is in force, the later deadline and the stricter mode apply.
-    pub fn begin(&self, mode: Mode, milliseconds: u64, now: Boot) {
+    pub fn begin(&self, mode: Mode, milliseconds: u64, now: BootInstant) {
         let until = now.0.saturating_add(milliseconds.saturating_mul(1_000_000)) & !ALL;
         let all = u64::from(mode == Mode::All);
         let merged = |old: u64| match old > (now.0 | ALL) {
@@ -98,8 +98,8 @@ impl Pause {
 mod tests {
     use super::*;
 
-    const fn at(milliseconds: u64) -> Boot {
-        Boot(milliseconds * 1_000_000)
+    const fn at(milliseconds: u64) -> BootInstant {
+        BootInstant(milliseconds * 1_000_000)
     }
 
     #[test]

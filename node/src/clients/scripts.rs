@@ -5,8 +5,8 @@
 //! so only the holder of the [`Gate`] may wait for a lane while it holds another.
 
 use crate::resp::args::OwnedArgs;
-use crate::store::{Busy, Patience};
-use capstan_proto::env::Boot;
+use crate::store::{Busy, WaitPolicy};
+use capstan_proto::env::BootInstant;
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
@@ -33,7 +33,7 @@ pub(crate) struct LongScript {
     pub(crate) kind: Kind,
     /// The script's SHA-1 or the function's name, for messages.
     pub(crate) name: String,
-    pub(crate) began: Boot,
+    pub(crate) began: BootInstant,
     /// The arguments of the FCALL, for FUNCTION STATS.
     pub(crate) call: Option<OwnedArgs>,
     /// The lanes that the script holds, including [`GATE`] if it holds the gate.
@@ -46,7 +46,7 @@ impl LongScript {
     const WROTE: u8 = 1;
     const KILLED: u8 = 2;
 
-    pub(crate) fn new(kind: Kind, name: String, began: Boot, call: Option<OwnedArgs>, wrote: bool) -> Self {
+    pub(crate) fn new(kind: Kind, name: String, began: BootInstant, call: Option<OwnedArgs>, wrote: bool) -> Self {
         let state = AtomicU8::new(if wrote { Self::WROTE } else { Self::CLEAN });
         Self { kind, name, began, call, holds: Mutex::default(), state }
     }
@@ -153,10 +153,10 @@ impl Gate {
     /// Locks the gate, which must be done before locking any lane. A caller that may not block gets `Busy` if
     /// the gate is in a long hold.
     #[inline]
-    pub(crate) fn claim(&self, patience: Patience) -> Result<GateGuard<'_>, Busy> {
-        if patience == Patience::Blocks {
+    pub(crate) fn claim(&self, patience: WaitPolicy) -> Result<GateGuard<'_>, Busy> {
+        if patience == WaitPolicy::Blocks {
             let guard = GateGuard { gate: self, _lock: self.lock.lock() };
-            self.keep();
+            self.mark_long_hold();
             return Ok(guard);
         }
         loop {
@@ -177,12 +177,12 @@ impl Gate {
 
     /// Returns whether the current thread holds the gate.
     #[inline]
-    pub(crate) fn is_mine(&self) -> bool {
+    pub(crate) fn is_held_by_this_thread(&self) -> bool {
         self.lock.is_owned_by_current_thread()
     }
 
     /// Announces that the holder may keep the gate for a long time.
-    pub(crate) fn keep(&self) {
+    pub(crate) fn mark_long_hold(&self) {
         self.long.store(true, Ordering::Release);
     }
 
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_script_either_writes_or_is_killed() {
-        let script = || LongScript::new(Kind::Eval, String::new(), Boot(0), None, false);
+        let script = || LongScript::new(Kind::Eval, String::new(), BootInstant(0), None, false);
         let (writer, victim) = (script(), script());
         assert!(writer.begin_writing() && !writer.kill() && writer.begin_writing() && !writer.is_killed());
         assert!(victim.kill() && !victim.begin_writing() && victim.kill() && victim.is_killed());

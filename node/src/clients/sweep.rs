@@ -6,12 +6,12 @@
 
 use super::Client;
 use crate::config::{OutputLimits, Verdict};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The interval between two sweeps.
-pub(crate) const EVERY: Duration = Duration::from_secs(1);
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a client is disconnected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,20 +25,20 @@ pub(crate) enum Reason {
 /// Returns why `client` must be disconnected now, or `None` if it may stay. An `idle_max` of zero means no
 /// limit.
 #[must_use]
-pub(crate) fn judge(client: &Client, limits: &OutputLimits, idle_max: Duration, now: Boot) -> Option<Reason> {
+pub(crate) fn judge(client: &Client, limits: &OutputLimits, idle_max: Duration, now: BootInstant) -> Option<Reason> {
     let waiting = client.waiting() as u64;
-    let since = Some(Boot(client.above_since.load(Relaxed))).filter(|since| since.0 != u64::MAX);
+    let since = Some(BootInstant(client.above_since.load(Relaxed))).filter(|since| since.0 != u64::MAX);
     // Invalidations and MONITOR output count against the pub/sub limit.
     let is_pushed_to = client.is_subscriber() || 2 * client.unsent_pushes() as u64 > waiting;
     let limit = if is_pushed_to { limits.pubsub } else { limits.normal };
-    match limit.judge(waiting, since, now) {
-        Verdict::Over => return Some(Reason::Output),
-        Verdict::Above(since) => client.above_since.store(since.0, Relaxed),
-        Verdict::Fine => client.above_since.store(u64::MAX, Relaxed),
+    match limit.check(waiting, since, now) {
+        Verdict::Disconnect => return Some(Reason::Output),
+        Verdict::AboveSoftLimit(since) => client.above_since.store(since.0, Relaxed),
+        Verdict::WithinLimits => client.above_since.store(u64::MAX, Relaxed),
     }
     // A client that is waiting for a reply or for messages is not idle.
     let listens = client.is_subscriber() || client.monitor.load(Relaxed);
-    let owed = waiting > 0 || client.owed.load(Relaxed) || listens;
+    let owed = waiting > 0 || client.awaits_reply.load(Relaxed) || listens;
     let idle = !idle_max.is_zero() && !owed && now.since(client.last_used()) > idle_max;
     idle.then_some(Reason::Idle)
 }
@@ -50,8 +50,8 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    fn at(seconds: u64) -> Boot {
-        Boot(seconds * 1_000_000_000)
+    fn at(seconds: u64) -> BootInstant {
+        BootInstant(seconds * 1_000_000_000)
     }
 
     #[test]
@@ -63,7 +63,7 @@ mod tests {
         assert_eq!(ask(0, 1_000_000), None);
         assert_eq!(ask(5, 5), None);
         assert_eq!(ask(5, 6), Some(Reason::Idle));
-        place.client().note(&Activity { owed: true, ..Activity::default() });
+        place.client().note(&Activity { awaits_reply: true, ..Activity::default() });
         assert_eq!(ask(5, 6), None, "it waits for an answer of ours");
     }
 

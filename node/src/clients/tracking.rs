@@ -40,19 +40,19 @@ pub struct Options {
 
 /// A client's tracking state, as CLIENT LIST shows it.
 #[derive(Debug)]
-pub struct Shown {
+pub struct TrackingInfo {
     redirect: AtomicI64,
     broadcast: AtomicBool,
     broken: AtomicBool,
 }
 
-impl Default for Shown {
+impl Default for TrackingInfo {
     fn default() -> Self {
         Self { redirect: AtomicI64::new(-1), broadcast: AtomicBool::default(), broken: AtomicBool::default() }
     }
 }
 
-impl Shown {
+impl TrackingInfo {
     fn set(&self, options: Option<&Options>) {
         let target = |options: &Options| options.redirect.as_ref().map_or(0, |(id, _)| *id as i64);
         self.redirect.store(options.map_or(-1, target), Relaxed);
@@ -130,7 +130,7 @@ impl Tracking {
 
     /// Returns whether the keys that the current command reads should be tracked.
     #[must_use]
-    pub const fn remembers(&self) -> bool {
+    pub const fn tracks_reads(&self) -> bool {
         match self.options.mode {
             Mode::Reads => true,
             Mode::OptIn => self.caching,
@@ -153,7 +153,7 @@ impl Drop for Tracking {
             }
         }
         registry.departures += u64::from(options.mode != Mode::Broadcast);
-        registry.tell_lanes(&self.engine);
+        registry.update_observers(&self.engine);
     }
 }
 
@@ -164,10 +164,10 @@ impl Registry {
             self.by_prefix.entry(prefix.clone()).or_default().insert(id);
         }
         self.all.insert(id, tracker);
-        self.tell_lanes(engine);
+        self.update_observers(engine);
     }
 
-    fn tell_lanes(&self, engine: &Engine) {
+    fn update_observers(&self, engine: &Engine) {
         engine.lanes.observers().set_trackers(self.all.len(), self.by_prefix.len());
     }
 }
@@ -238,10 +238,10 @@ impl Trackers {
     }
 
     /// Sends the clients that `audience` selects an invalidation of all keys.
-    pub fn invalidate_all(&self, engine: &Arc<Engine>, whom: Audience) {
+    pub fn invalidate_all(&self, engine: &Arc<Engine>, audience: Audience) {
         let (registry, message) = (self.registry.read(), Message::new(None));
         for tracker in registry.all.values() {
-            if whom == Audience::Everybody || tracker.options.mode == Mode::Broadcast {
+            if audience == Audience::Everybody || tracker.options.mode == Mode::Broadcast {
                 tracker.send(engine, &message);
             }
         }

@@ -1,14 +1,14 @@
 //! Tests over the whole command table: a write's changes can be rebuilt from its effects alone, and a read
 //! records no effects. A new row fails these tests until it has an example here.
 
-use super::test_harness::Desk;
+use super::test_harness::TestNode;
 use super::{Flags, Group};
 use crate::commands::table;
 use crate::store::NodeWide;
 use capstan_proto::level::Level;
 
 /// The commands that create the data that every example starts with.
-const BEFORE: &[&str] = &[
+const SETUP: &[&str] = &[
     "SET text hello",
     "SET number 41",
     "SET float 1.5",
@@ -276,13 +276,13 @@ const COLLECTIONS: &[(&str, &[&str])] = &[
 ];
 
 /// Commands that change data only after another server has replied. They have their own tests.
-const AFTER_AN_ANSWER: &[&str] = &["migrate"];
+const NEED_ANOTHER_SERVER: &[&str] = &["migrate"];
 
 /// Returns a node with the data of [`SETUP`] and no recorded effects.
-fn prepared() -> Desk {
-    let mut desk = Desk::new();
-    for command in BEFORE {
-        desk.say(command);
+fn prepared() -> TestNode {
+    let mut desk = TestNode::new();
+    for command in SETUP {
+        desk.run_line(command);
     }
     desk.take_effects();
     desk
@@ -304,7 +304,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
     for row in table().all() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);
         // Libraries are not keys and have no effects. Their examples are in `function/tests.rs`.
-        if AFTER_AN_ANSWER.contains(&&*name) || name.starts_with("function|") {
+        if NEED_ANOTHER_SERVER.contains(&&*name) || name.starts_with("function|") {
             continue;
         }
         let examples = EXAMPLES
@@ -327,7 +327,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
             let copy = prepared();
             desk.core.lanes().tagging().raise_level(level);
             assert_eq!(desk.content(), copy.content());
-            let reply = desk.say(example);
+            let reply = desk.run_line(example);
             let recorded = desk.take_effects();
             let applied = copy.replay(&recorded);
             match node_wide(&name) {
@@ -351,7 +351,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
 }
 
 #[test]
-fn every_row_with_keys_says_whether_it_writes() {
+fn every_row_with_keys_is_flagged_write_or_readonly() {
     for row in table().all() {
         let says = row.spec.flags.intersects(Flags::WRITE.union(Flags::READONLY));
         let has_keys = row.spec.keys.any();
@@ -368,7 +368,7 @@ fn an_expired_key_is_deleted_by_an_effect_before_a_write_and_on_a_read() {
         let mut desk = prepared();
         let copy = prepared();
         desk.now.0 += 2_000_000;
-        desk.say(command);
+        desk.run_line(command);
         let recorded = desk.take_effects();
         assert!(copy.replay(&recorded) > 0, "primary-expires-keys: {command} logs the deletion");
         assert_eq!(desk.content(), copy.content(), "{command}");
@@ -399,8 +399,8 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
         let other = if matches!(family, Group::Hash) { "LPUSH" } else { "HSET" };
         for word in example.split_whitespace().skip(1) {
             if desk.content().keys().any(|(_, key)| key == word.as_bytes()) || word.ends_with("nokey") {
-                desk.say(&format!("DEL {word}"));
-                desk.say(&if other == "LPUSH" {
+                desk.run_line(&format!("DEL {word}"));
+                desk.run_line(&if other == "LPUSH" {
                     format!("LPUSH {word} x")
                 } else {
                     format!("HSET {word} f v")
@@ -409,7 +409,7 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
         }
         desk.take_effects();
         let before = desk.content();
-        let reply = desk.say(example);
+        let reply = desk.run_line(example);
         let refused = reply.starts_with("-WRONGTYPE")
             || reply.starts_with("-ERR The specified keys must contain")
             || reply.starts_with("-ERR Key should be of string type");

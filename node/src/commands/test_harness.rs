@@ -13,7 +13,7 @@ use crate::resp::args::Args;
 use crate::resp::{Reply, Resp};
 use crate::store::object::Kind;
 use crate::store::{Data, Effect, Locked, codec, rebuild};
-use capstan_proto::env::{Boot, Env, UnixMs};
+use capstan_proto::env::{BootInstant, Env, UnixMs};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,19 +23,19 @@ use std::sync::Arc;
 pub(crate) type Content = BTreeMap<(u8, Vec<u8>), (Vec<String>, Option<UnixMs>)>;
 
 /// A node with one session.
-pub(crate) struct Desk {
+pub(crate) struct TestNode {
     pub(crate) core: Arc<NodeCore>,
     pub(crate) session: Session,
     pub(crate) now: UnixMs,
     pub(crate) within: Within,
 }
 
-impl Desk {
+impl TestNode {
     /// Creates an empty standalone node whose lanes record effects.
     pub(crate) fn new() -> Self {
         let core = NodeCore::new(Env::real(), Config::default());
         for number in 0..core.lanes().count() {
-            core.lanes().lock(number).gathered().want(true);
+            core.lanes().lock(number).gathered().set_enabled(true);
         }
         Self { core, session: Session::default(), now: UnixMs(1_700_000_000_000), within: Within::Connection }
     }
@@ -48,7 +48,7 @@ impl Desk {
 
     /// Runs a command given as whitespace-separated words, and returns the ASCII-escaped reply. `''` is an
     /// empty argument.
-    pub(crate) fn say(&mut self, text: &str) -> String {
+    pub(crate) fn run_line(&mut self, text: &str) -> String {
         let words: Vec<&[u8]> =
             text.split_whitespace().map(|word| if word == "''" { "" } else { word }.as_bytes()).collect();
         self.run(&words).escape_ascii().to_string()
@@ -57,7 +57,7 @@ impl Desk {
     /// Runs a command and returns the bytes of its reply.
     pub(crate) fn run(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let row = row_of(words);
-        assert!(row.spec.fits(words.len()), "arity of {}", row.spec.full_name());
+        assert!(row.spec.accepts_argc(words.len()), "arity of {}", row.spec.full_name());
         let bytes = words.concat();
         let mut spans = Vec::new();
         for word in words {
@@ -79,7 +79,7 @@ impl Desk {
         let (core, now, within) = (&*self.core, self.now, self.within);
         let mut ctx =
             Ctx { core, table: table(), session: &mut self.session, out: &mut out, data, now, within };
-        let mut account = Account::of_chunk(core, Boot(0));
+        let mut account = Account::of_chunk(core, BootInstant(0));
         call(&mut ctx, &mut account, row, Args::new(&bytes, &spans, &keys)).expect("every lane is held");
         drop(ctx);
         out.into_bytes()

@@ -4,7 +4,7 @@
 //! No accept error stops the listener. An error concerns either one connection that is already gone, or a
 //! system limit, in which case the listener backs off.
 
-use crate::clients::{Full, Place};
+use crate::clients::{TooManyClients, ClientGuard};
 use crate::config::Key;
 use crate::connection;
 use crate::core::NodeCore;
@@ -89,9 +89,9 @@ fn admit(core: &Arc<NodeCore>, stream: TcpStream) {
     let stream = Arc::new(stream);
     let most = core.config().size(Key::Maxclients);
     let now = core.now();
-    match core.clients.enter(stream.clone(), stream.as_raw_fd(), most, now) {
+    match core.clients.register(stream.clone(), stream.as_raw_fd(), most, now) {
         Ok(place) => start(core, stream, place),
-        Err(full @ Full) => {
+        Err(full @ TooManyClients) => {
             core.engine.stats.connections_rejected.fetch_add(1, Relaxed);
             // A new socket can always buffer one line. If the write fails anyway, the client just sees the
             // close.
@@ -105,18 +105,18 @@ fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
     let most = core.config().size(Key::Maxclients);
     if u64::from(core.clients.count()) >= most {
         core.engine.stats.connections_rejected.fetch_add(1, Relaxed);
-        let _ = session.write(&stream, format!("-{Full}\r\n").as_bytes());
+        let _ = session.write(&stream, format!("-{TooManyClients}\r\n").as_bytes());
         return session.close(&stream);
     }
     let socket = (stream.clone(), Some(Box::new(session)));
-    match core.clients.enter_with_tls(socket, stream.as_raw_fd(), most, core.now()) {
+    match core.clients.register_with_tls(socket, stream.as_raw_fd(), most, core.now()) {
         Ok(place) => start(core, stream, place),
         // Another client has just reached `maxclients`. This connection is closed without an error message.
-        Err(Full) => _ = core.engine.stats.connections_rejected.fetch_add(1, Relaxed),
+        Err(TooManyClients) => _ = core.engine.stats.connections_rejected.fetch_add(1, Relaxed),
     }
 }
 
-fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
+fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, place: ClientGuard) {
     tokio::spawn(connection::serve(core.clone(), stream, place));
 }
 
@@ -129,7 +129,7 @@ fn prepare(core: &NodeCore, stream: &TcpStream) -> io::Result<()> {
         let socket = socket2::SockRef::from(stream);
         // As in Redis: send the first probe after `tcp-keepalive` seconds of idleness, and up to three probes
         // in all, a third of that time apart.
-        let idle = Duration::from_secs(seconds.min(MOST_KEEPALIVE_SECONDS));
+        let idle = Duration::from_secs(seconds.min(KEEPALIVE_SECONDS_MAX));
         let every = Duration::from_secs((idle.as_secs() / 3).max(1));
         let probes = socket2::TcpKeepalive::new().with_time(idle).with_interval(every).with_retries(3);
         socket.set_tcp_keepalive(&probes)?;
@@ -138,4 +138,4 @@ fn prepare(core: &NodeCore, stream: &TcpStream) -> io::Result<()> {
 }
 
 /// The longest keepalive idle time that Linux accepts.
-const MOST_KEEPALIVE_SECONDS: u64 = 32_767;
+const KEEPALIVE_SECONDS_MAX: u64 = 32_767;

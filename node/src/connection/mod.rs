@@ -10,19 +10,19 @@
 pub mod accept;
 mod paused;
 
-use crate::clients::answer::{IfLeft, Later};
-use crate::clients::{Activity, Client, Place};
+use crate::clients::answer::{OnDisconnect, DeferredReply};
+use crate::clients::{Activity, Client, ClientGuard};
 use crate::commands::framework::session::Session;
-use crate::commands::framework::session::sync::Pouring;
+use crate::commands::framework::session::sync::RdbTransfer;
 use crate::config::{Key, Verdict};
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
-use crate::dispatch::{self, LongCall, Ran, Scratch, Step, prefetch};
-use crate::engine::outbox::{Outbox, Stamp, Trouble, WAITING_MAX};
+use crate::dispatch::{self, LongCall, RunSummary, Scratch, Step, prefetch};
+use crate::engine::outbox::{Outbox, Stamp, OutboxError, PENDING_BYTES_MAX};
 use crate::engine::{flush, output};
 use crate::resp::{Reply, Resp};
 use capstan_io::tls;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use rustix::net::RecvFlags;
 use std::future::poll_fn;
 use std::io;
@@ -34,12 +34,12 @@ use tokio::net::TcpStream;
 
 /// A connection yields to the worker's other tasks after this many consecutive turns without waiting for the
 /// client.
-const TURNS_IN_A_ROW: u32 = 16;
+const CONSECUTIVE_TURNS_MAX: u32 = 16;
 /// Input of more than this many bytes takes long to execute, so the worker first sends the replies that it
 /// has buffered.
-const LONG_INPUT: usize = 16 * 1024;
+const LONG_INPUT_BYTES: usize = 16 * 1024;
 /// A read of at most this many bytes is treated as a possible single command, whose key is prefetched.
-const SINGLE: usize = 1024;
+const SINGLE_COMMAND_BYTES_MAX: usize = 1024;
 
 /// Why a connection ends.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ enum End {
     /// The client disconnected, or a command closed the connection.
     Closed,
     /// The server disconnected the client, because it exceeded a buffer limit or was killed.
-    Cut,
+    Killed,
     /// The lease ended after commands had executed. Their outcome must stay unknown to the client (rule
     /// `reply-under-lease`).
     LeaseLost,
@@ -71,7 +71,7 @@ struct Read {
 struct Connection {
     core: Arc<NodeCore>,
     stream: Arc<TcpStream>,
-    place: Place,
+    place: ClientGuard,
     session: Session,
     input: Input,
     /// All output to the client goes through this outbox.
@@ -79,17 +79,17 @@ struct Connection {
 }
 
 /// Serves a client until its connection ends.
-pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: Place) {
+pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: ClientGuard) {
     core.engine.stats.connections.fetch_add(1, Ordering::Relaxed);
     let mut session = Session { client: Some(place.client().clone()), ..Session::default() };
-    crate::commands::framework::login::greet(&core, &mut session);
+    crate::commands::framework::login::reset_to_default_user(&core, &mut session);
     let outbox = place.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
     if let Some(tls) = outbox.tls() {
         crate::commands::framework::login::log_in_by_certificate(&core, &mut session, tls);
     }
     let mut connection = Connection { core, stream, place, session, input: Input::default(), outbox };
     match connection.run().await {
-        Ok(()) | Err(End::Closed | End::Cut) => {}
+        Ok(()) | Err(End::Closed | End::Killed) => {}
         Err(End::LeaseLost) => {
             tracing::debug!(client = connection.place.client().id, "closed: the lease ended")
         }
@@ -109,7 +109,7 @@ impl Drop for Connection {
                 from = %client.from,
                 "client-output-buffer-limit of class pubsub reached: the connection is closed"
             );
-            self.core.gauges.cut_for_output.fetch_add(1, Ordering::Relaxed);
+            self.core.gauges.output_limit_disconnects.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -121,7 +121,7 @@ impl Connection {
         if matches!(ended, Ok(()) | Err(End::Closed)) {
             // Send the replies of executed commands once they are released. A client that the server
             // disconnected gets none.
-            self.wait_until_at_most(0).await?;
+            self.drain_output_to(0).await?;
         }
         ended
     }
@@ -135,32 +135,32 @@ impl Connection {
     async fn turns(&mut self) -> Result<(), End> {
         let mut turns = 0;
         loop {
-            self.wait_until_at_most(WAITING_MAX).await?;
+            self.drain_output_to(PENDING_BYTES_MAX).await?;
             let read =
-                if self.session.listens().is_some() { self.read_or_tell().await } else { self.read().await };
+                if self.session.active_notices().is_some() { self.read_or_notify().await } else { self.read().await };
             let Some(read) = read? else { continue };
             if read.len == 0 {
                 return Ok(());
             }
-            if !read.waited || self.input.pending().len() > LONG_INPUT {
+            if !read.waited || self.input.pending().len() > LONG_INPUT_BYTES {
                 // Send the buffered replies of other clients, so that a client that sends continuously does
                 // not delay them.
-                flush::depart();
+                flush::flush_gathered();
             }
             if read.waited
-                && read.len <= SINGLE
+                && read.len <= SINGLE_COMMAND_BYTES_MAX
                 && prefetch::announce(self.core.lanes(), self.input.pending())
             {
-                self.input.set_aside();
+                self.input.release_buffer();
                 let_others_read().await;
                 prefetch::prefetch(self.core.lanes());
             }
             while !self.turn().await? {
                 // There is more input to execute. First wait until the pending output is small enough.
-                self.wait_until_at_most(WAITING_MAX).await?;
+                self.drain_output_to(PENDING_BYTES_MAX).await?;
             }
             turns = if read.waited { 0 } else { turns + 1 };
-            if turns >= TURNS_IN_A_ROW {
+            if turns >= CONSECUTIVE_TURNS_MAX {
                 turns = 0;
                 tokio::task::yield_now().await;
             }
@@ -178,10 +178,10 @@ impl Connection {
                     Poll::Pending => {
                         input.idle();
                         waited = true;
-                        return outbox.poll_trouble(context).map(|_| Ok(None));
+                        return outbox.poll_error(context).map(|_| Ok(None));
                     }
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                    Poll::Ready(Ok(())) => match read_once(stream, outbox.tls(), input.room()) {
+                    Poll::Ready(Ok(())) => match read_once(stream, outbox.tls(), input.free_space()) {
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                         done => return Poll::Ready(done.map(Some)),
                     },
@@ -196,28 +196,28 @@ impl Connection {
     }
 
     /// Like `read`, but sends maintenance notifications while it waits. Returns `None` after sending any.
-    async fn read_or_tell(&mut self) -> Result<Option<Read>, End> {
-        let Some(mut listening) = self.session.listening.take() else { return Ok(None) };
+    async fn read_or_notify(&mut self) -> Result<Option<Read>, End> {
+        let Some(mut listening) = self.session.notices.take() else { return Ok(None) };
         let read = tokio::select! {
             biased;
-            pushes = listening.unasked() => self.send(pushes, Stamp::default()).await.map(|()| None),
+            pushes = listening.idle_pushes() => self.send(pushes, Stamp::default()).await.map(|()| None),
             read = self.read() => read,
         };
-        self.session.listening = Some(listening);
+        self.session.notices = Some(listening);
         read
     }
 
     /// Waits until at most `bytes_max` bytes of replies are pending, and writes them to the socket if the
     /// outbox is blocked.
-    async fn wait_until_at_most(&mut self, most: usize) -> Result<(), End> {
+    async fn drain_output_to(&mut self, bytes_max: usize) -> Result<(), End> {
         let Self { core, stream, place, outbox, .. } = self;
         loop {
-            match poll_fn(|context| outbox.poll_at_most(most, context)).await {
+            match poll_fn(|context| outbox.poll_at_most(bytes_max, context)).await {
                 None => return Ok(()),
-                Some(Trouble::LeaseLost) => return Err(End::LeaseLost),
-                Some(Trouble::Overflow) => return Err(End::Cut),
-                Some(Trouble::Failed(kind)) => return Err(End::Failed(kind.into())),
-                Some(Trouble::Blocked) => {
+                Some(OutboxError::LeaseLost) => return Err(End::LeaseLost),
+                Some(OutboxError::Overflow) => return Err(End::Killed),
+                Some(OutboxError::Failed(kind)) => return Err(End::Failed(kind.into())),
+                Some(OutboxError::Blocked) => {
                     while !outbox.write(&core.engine) {
                         wait_for_socket(core, stream, place.client(), outbox).await?;
                     }
@@ -230,19 +230,19 @@ impl Connection {
     /// Executes the complete commands and sends their replies. Returns whether all input has been processed.
     async fn turn(&mut self) -> Result<bool, End> {
         let mut out = Reply::over(output::borrow(), self.session.resp);
-        let mut ran = Ran::default();
+        let mut ran = RunSummary::default();
         self.outbox.begin_turn();
         let Self { core, session, input, .. } = self;
         let step = flush::gathering_pushes(|| {
             Scratch::with(|scratch| dispatch::run(core, session, input, &mut out, scratch, &mut ran))
         });
-        self.note(&ran, &step);
-        if !ran.pause.is_zero() {
-            tokio::time::sleep(ran.pause).await;
+        self.record_activity(&ran, &step);
+        if !ran.reply_delay.is_zero() {
+            tokio::time::sleep(ran.reply_delay).await;
         }
         let last_command = || crate::commands::table().all().get(ran.last_command?).copied();
-        if let Some(listening) = self.session.listens()
-            && let Some(pushes) = listening.ahead_of(last_command(), matches!(step, Step::Held))
+        if let Some(listening) = self.session.active_notices()
+            && let Some(pushes) = listening.pushes_before_replies(last_command(), matches!(step, Step::Paused))
         {
             self.send(pushes, Stamp::default()).await?;
         }
@@ -251,10 +251,10 @@ impl Connection {
             Step::Drained => Ok(true),
             // Yield, because a client that reads its replies as fast as they are produced would otherwise
             // monopolize the worker.
-            Step::Flush | Step::GiveWay => {
+            Step::Flush | Step::Yield => {
                 tokio::task::yield_now().await;
                 // Send the replies that other clients got meanwhile, so that this client does not delay them.
-                flush::depart();
+                flush::flush_gathered();
                 Ok(false)
             }
             Step::Close => Err(End::Closed),
@@ -262,25 +262,25 @@ impl Connection {
                 dispatch::turn(&self.core, busy).await;
                 Ok(false)
             }
-            Step::Held => self.held().await.map(|()| false),
+            Step::Paused => self.wait_while_paused().await.map(|()| false),
             Step::Moving(way) => {
-                way.passed(&*self.core.engine.env.clock).await;
+                way.wait(&*self.core.engine.env.clock).await;
                 Ok(false)
             }
-            Step::Long(call) => self.long(call).await.map(|()| false),
-            Step::Later => self.later().await.map(|()| false),
+            Step::Long(call) => self.run_long_command(call).await.map(|()| false),
+            Step::Later => self.await_deferred_reply().await.map(|()| false),
         }
     }
 
     /// Updates the client's entry in the client list after a turn.
-    fn note(&self, ran: &Ran, step: &Step) {
+    fn record_activity(&self, ran: &RunSummary, step: &Step) {
         let session = &self.session;
         self.place.client().note(&Activity {
             // `ran.at` is unset if nothing ran in this turn: the request is incomplete, or a long command ran
             // before the turn.
-            at: if ran.at == Boot::default() { self.core.now() } else { ran.at },
+            at: if ran.at == BootInstant::default() { self.core.now() } else { ran.at },
             command: ran.last_command,
-            owed: step.owes_an_answer(),
+            awaits_reply: step.is_reply_pending(),
             db: session.db,
             resp: if session.resp == Resp::Two { 2 } else { 3 },
             multi: session.multi.as_ref().map_or(-1, |multi| multi.queue.len() as i32),
@@ -292,11 +292,11 @@ impl Connection {
     }
 
     /// Runs a potentially long command on a blocking thread.
-    async fn long(&mut self, call: Box<LongCall>) -> Result<(), End> {
+    async fn run_long_command(&mut self, call: Box<LongCall>) -> Result<(), End> {
         let call = Arc::new(call);
         loop {
             // The semaphore is never closed. The permit is held until the thread is done.
-            let room = call.room(&self.core, &self.session).acquire().await;
+            let permit = call.semaphore(&self.core, &self.session).acquire().await;
             self.outbox.begin_turn();
             let (core, call) = (self.core.clone(), call.clone());
             let mut session = std::mem::take(&mut self.session);
@@ -306,16 +306,16 @@ impl Connection {
                 (session, out, ran)
             };
             let done = tokio::task::spawn_blocking(run).await;
-            drop(room);
+            drop(permit);
             let (session, out, ran) = done.map_err(|_| End::Closed)?;
             self.session = session;
             self.end_turn(out, &ran.as_ref().copied().unwrap_or_default()).await?;
             let clock = &*self.core.engine.env.clock;
             match ran {
                 Ok(_) if self.session.closing => return Err(End::Closed),
-                Ok(_) => return self.later().await,
-                Err(Some(way)) => way.passed(clock).await,
-                Err(None) => self.held().await?,
+                Ok(_) => return self.await_deferred_reply().await,
+                Err(Some(way)) => way.wait(clock).await,
+                Err(None) => self.wait_while_paused().await?,
             }
         }
     }
@@ -323,11 +323,11 @@ impl Connection {
     /// Waits for a deferred reply and sends it. If the command is abandoned when its client disconnects, the
     /// socket is read meanwhile to detect that, so that no element is popped for a client that is gone. Input
     /// that arrives meanwhile counts as one request against `client-query-buffer-limit`.
-    async fn later(&mut self) -> Result<(), End> {
-        if let Some(pouring) = self.session.pouring.take() {
-            return self.pour(pouring).await;
+    async fn await_deferred_reply(&mut self) -> Result<(), End> {
+        if let Some(pouring) = self.session.rdb_transfer.take() {
+            return self.send_rdb(pouring).await;
         }
-        let Some(Later { mut answer, if_left }) = self.session.later.take() else { return Ok(()) };
+        let Some(DeferredReply { mut answer, on_disconnect: if_left }) = self.session.later.take() else { return Ok(()) };
         self.place.client().note_blocked(true);
         let was_strict = self.core.engine.log.in_sync().is_strict();
         let most = self.core.config().size(Key::ClientQueryBufferLimit);
@@ -335,16 +335,16 @@ impl Connection {
         let mut answer = poll_fn(|context| outbox.poll_answer(answer.as_mut(), context));
         let answer = loop {
             if self.input.pending().len() as u64 > most {
-                self.core.gauges.cut_for_query.fetch_add(1, Ordering::Relaxed);
-                return Err(End::Cut);
+                self.core.gauges.query_limit_disconnects.fetch_add(1, Ordering::Relaxed);
+                return Err(End::Killed);
             }
             tokio::select! {
                 biased;
                 answer = &mut answer => break answer,
-                read = self.read(), if if_left == IfLeft::GivenUp => match read? {
+                read = self.read(), if if_left == OnDisconnect::Cancel => match read? {
                     Some(Read { len: 0, .. }) => return Err(End::Closed),
                     Some(_) => {}
-                    None => self.wait_until_at_most(WAITING_MAX).await?,
+                    None => self.drain_output_to(PENDING_BYTES_MAX).await?,
                 },
             }
         };
@@ -366,41 +366,41 @@ impl Connection {
         if outbox.answered(&self.core.engine, out.into_bytes(), stamp) {
             return Ok(());
         }
-        self.wait_until_at_most(WAITING_MAX).await
+        self.drain_output_to(PENDING_BYTES_MAX).await
     }
 
     /// Streams an RDB file as fast as the client reads it, and then closes the connection.
-    async fn pour(&mut self, mut pouring: Box<Pouring>) -> Result<(), End> {
+    async fn send_rdb(&mut self, mut transfer: Box<RdbTransfer>) -> Result<(), End> {
         loop {
             // Hold the permit only while producing a piece, because the client may take arbitrarily long to
             // read it.
-            let room = self.core.whole_room.acquire().await;
-            let next = pouring.next(self.core.clone()).await;
-            drop(room);
+            let permit = self.core.multi_lane_permits.acquire().await;
+            let next = transfer.next(self.core.clone()).await;
+            drop(permit);
             let Some((piece, rest)) = next else { return Err(End::Closed) };
-            self.wait_until_at_most(0).await?;
+            self.drain_output_to(0).await?;
             if self.place.client().is_killed() {
                 // Deleting the client's ACL user closes only the read side of the socket, so check for a kill
                 // here.
-                return Err(End::Cut);
+                return Err(End::Killed);
             }
             self.send(piece, Stamp::default()).await?;
-            pouring = rest;
+            transfer = rest;
         }
     }
 
     /// Sends the replies of a turn, followed by the pushes that arrived during it.
-    async fn end_turn(&mut self, out: Reply, ran: &Ran) -> Result<(), End> {
-        if self.session.closing || self.session.pouring.is_some() {
+    async fn end_turn(&mut self, out: Reply, ran: &RunSummary) -> Result<(), End> {
+        if self.session.closing || self.session.rdb_transfer.is_some() {
             self.end_pushes();
         }
         if std::mem::take(&mut self.session.has_subscribed) {
-            Box::pin(self.core.pubsub.announced()).await;
+            Box::pin(self.core.pubsub.wait_until_announced()).await;
         }
         if self.outbox.end_turn(&self.core.engine, out.into_bytes(), ran.stamp()) {
             return Ok(());
         }
-        self.wait_until_at_most(WAITING_MAX).await
+        self.drain_output_to(PENDING_BYTES_MAX).await
     }
 
     /// Sends `bytes` through the outbox, and waits if too much output is pending.
@@ -412,15 +412,15 @@ impl Connection {
         if self.outbox.put(&self.core.engine, bytes, stamp) {
             return Ok(());
         }
-        self.wait_until_at_most(WAITING_MAX).await
+        self.drain_output_to(PENDING_BYTES_MAX).await
     }
 }
 
 /// Lets the worker's other ready connections run once. Unlike tokio's `yield_now`, this does not poll for new
 /// I/O events, which would cost a system call.
 async fn let_others_read() {
-    let mut they_had_their_turn = false;
-    poll_fn(|context| match std::mem::replace(&mut they_had_their_turn, true) {
+    let mut has_yielded = false;
+    poll_fn(|context| match std::mem::replace(&mut has_yielded, true) {
         true => Poll::Ready(()),
         false => {
             context.waker().wake_by_ref();
@@ -440,9 +440,9 @@ async fn wait_for_socket(
     let (limits, waiting) = (core.config().output_limits(), outbox.waiting());
     let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
     let now = core.now();
-    if let Verdict::Over = limit.judge(waiting as u64, None, now) {
-        core.gauges.cut_for_output.fetch_add(1, Ordering::Relaxed);
-        return Err(End::Cut);
+    if let Verdict::Disconnect = limit.check(waiting as u64, None, now) {
+        core.gauges.output_limit_disconnects.fetch_add(1, Ordering::Relaxed);
+        return Err(End::Killed);
     }
     client.note_waiting(waiting);
     tokio::select! {
@@ -454,17 +454,17 @@ async fn wait_for_socket(
 
 /// Reads once with recv(2), which is cheaper than read(2) on a socket. After a short read, it marks the
 /// socket as not ready in tokio, which saves a read that would return `WouldBlock`.
-fn read_once(stream: &TcpStream, tls: Option<&tls::Session>, room: &mut [u8]) -> io::Result<usize> {
+fn read_once(stream: &TcpStream, tls: Option<&tls::Session>, buffer: &mut [u8]) -> io::Result<usize> {
     if let Some(tls) = tls {
-        return tls.read(stream, room);
+        return tls.read(stream, buffer);
     }
-    let whole = room.len();
+    let capacity = buffer.len();
     let mut read = None;
     let outcome = stream.try_io(Interest::READABLE, || {
         let (len, _) =
-            rustix::io::retry_on_intr(|| rustix::net::recv(stream, &mut *room, RecvFlags::empty()))?;
+            rustix::io::retry_on_intr(|| rustix::net::recv(stream, &mut *buffer, RecvFlags::empty()))?;
         read = Some(len);
-        if len > 0 && len < whole { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+        if len > 0 && len < capacity { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
     });
     match read {
         Some(len) => Ok(len),

@@ -3,30 +3,30 @@
 
 use super::{Connection, End, Read};
 use crate::config::Key;
-use crate::engine::outbox::WAITING_MAX;
+use crate::engine::outbox::PENDING_BYTES_MAX;
 use std::sync::atomic::Ordering;
 
 impl Connection {
     /// Waits until the paused command should be retried.
-    pub(super) async fn held(&mut self) -> Result<(), End> {
+    pub(super) async fn wait_while_paused(&mut self) -> Result<(), End> {
         if std::mem::take(&mut self.session.is_paused) {
             // Boxed, so that a connection that is never paused does not carry this state.
-            return Box::pin(self.paused()).await;
+            return Box::pin(self.wait_for_client_unpause()).await;
         }
-        self.core.engine.hold.passed(&*self.core.engine.env.clock).await;
+        self.core.engine.hold.changed(&*self.core.engine.env.clock).await;
         Ok(())
     }
 
     /// Waits for the end of CLIENT PAUSE. Reads the socket meanwhile, because the command of a client that
     /// disconnects or is killed must not run after the pause.
-    async fn paused(&mut self) -> Result<(), End> {
+    async fn wait_for_client_unpause(&mut self) -> Result<(), End> {
         let core = self.core.clone();
         let mut over = std::pin::pin!(core.pause.wait(&*core.engine.env.clock));
         self.place.client().note_blocked(true);
         loop {
             if self.input.pending().len() as u64 > core.config().size(Key::ClientQueryBufferLimit) {
-                core.gauges.cut_for_query.fetch_add(1, Ordering::Relaxed);
-                return Err(End::Cut);
+                core.gauges.query_limit_disconnects.fetch_add(1, Ordering::Relaxed);
+                return Err(End::Killed);
             }
             tokio::select! {
                 biased;
@@ -34,7 +34,7 @@ impl Connection {
                 read = self.read() => match read? {
                     Some(Read { len: 0, .. }) => return Err(End::Closed),
                     Some(_) => {}
-                    None => self.wait_until_at_most(WAITING_MAX).await?,
+                    None => self.drain_output_to(PENDING_BYTES_MAX).await?,
                 },
             }
         }

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 
 /// A change that a client of this node requests from the meta group.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Verb {
+pub enum MetaRequest {
     /// Sets a cluster-wide setting.
     SetSetting {
         /// The setting's name, as in CONFIG.
@@ -96,7 +96,7 @@ pub enum FailoverKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Done {
     /// The request was applied, with no further result.
-    AsAsked,
+    Applied,
     /// A slot migration has started.
     Begun(MigrationId),
     /// The node's config epoch, for CLUSTER BUMPEPOCH.
@@ -113,7 +113,7 @@ impl Done {
     #[must_use]
     pub fn text(self) -> String {
         match self {
-            Self::AsAsked | Self::Begun(_) => "OK".to_owned(),
+            Self::Applied | Self::Begun(_) => "OK".to_owned(),
             Self::Epoch { epoch, raised: true } => format!("BUMPED {epoch}"),
             Self::Epoch { epoch, raised: false } => format!("STILL {epoch}"),
         }

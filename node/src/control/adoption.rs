@@ -7,14 +7,14 @@
 
 use super::client::{BadList, MetaGroup};
 use super::heartbeat;
-use super::life::Life;
-use super::supervised::{Supervised, Word};
+use super::life::IncarnationContext;
+use super::supervised::{Supervised, WorkerMessage};
 use super::watch::run as follow;
 use crate::config::Key;
 use crate::control::Control;
-use crate::engine::allegiance::{Adoption, NotAdopted};
+use crate::engine::group_binding::{Adoption, AdoptionError};
 use crate::engine::offload::Offload;
-use crate::persistence::identity::Folder;
+use crate::persistence::identity::DataDir;
 use capstan_proto::env::Env;
 use capstan_proto::ids::GroupId;
 use capstan_proto::topology::Topology;
@@ -26,25 +26,25 @@ use tokio::sync::{mpsc, watch};
 /// `meta`. Returns `None` if no adoption can be read from `dir`. Blocking.
 #[must_use]
 pub fn servers(env: &Env, dir: &Path, meta: &str) -> Option<String> {
-    Some(Folder::unlocked(env, dir).adoption().ok()??.servers(meta).to_owned())
+    Some(DataDir::unlocked(env, dir).adoption().ok()??.servers(meta).to_owned())
 }
 
 /// The parts of the node that an adoption updates.
-pub(super) struct Ties<'a> {
+pub(super) struct AdoptionHandler<'a> {
     pub(super) core: &'a Control,
-    pub(super) folder: Folder,
+    pub(super) folder: DataDir,
     pub(super) groups: [Arc<MetaGroup>; 3],
     pub(super) supervisor: Option<&'a Supervised>,
 }
 
-impl Ties<'_> {
+impl AdoptionHandler<'_> {
     /// Applies an adoption that is already on disk.
-    pub(super) fn turn(&self, adoption: &Adoption) -> Result<(), BadList> {
+    pub(super) fn apply(&self, adoption: &Adoption) -> Result<(), BadList> {
         let (group, meta) = (adoption.group, self.core.engine.config.text(Key::Meta));
         let servers = adoption.servers(&meta);
-        self.groups.iter().try_for_each(|way| way.turn_to(servers))?;
-        self.core.engine.allegiance.adopter.send_if_modified(|adopter| adopter.replace(group) != Some(group));
-        self.supervisor.iter().for_each(|supervisor| supervisor.say(Word::Adopted));
+        self.groups.iter().try_for_each(|way| way.set_servers(servers))?;
+        self.core.engine.group_binding.adopter.send_if_modified(|adopter| adopter.replace(group) != Some(group));
+        self.supervisor.iter().for_each(|supervisor| supervisor.send(WorkerMessage::Adopted));
         tracing::info!(%group, servers, "a new meta group has adopted this node");
         Ok(())
     }
@@ -53,32 +53,32 @@ impl Ties<'_> {
     pub(super) async fn run(&self) {
         let (sender, mut orders) = mpsc::channel(1);
         // A node has only one control path, so this is not set yet.
-        let _ = self.core.engine.allegiance.orders.set(sender.clone());
+        let _ = self.core.engine.group_binding.requests.set(sender.clone());
         while let Some((adoption, done)) = orders.recv().await {
             // The requester may have disconnected.
             let _ = done.send(self.adopt(adoption).await);
         }
     }
 
-    async fn adopt(&self, adoption: Adoption) -> Result<(), NotAdopted> {
-        self.groups[0].read(&adoption.servers).map_err(Box::from)?;
+    async fn adopt(&self, adoption: Adoption) -> Result<(), AdoptionError> {
+        self.groups[0].parse_list(&adoption.servers).map_err(Box::from)?;
         let (folder, kept) = (self.folder.clone(), adoption.clone());
-        let keeping = Offload::of(&self.core.engine.env).run(move || folder.keep_adoption(&kept));
-        keeping.await.ok_or(NotAdopted::NoControl)?.map_err(Box::from)?;
-        Ok(self.turn(&adoption).map_err(Box::from)?)
+        let keeping = Offload::of(&self.core.engine.env).run(move || folder.save_adoption(&kept));
+        keeping.await.ok_or(AdoptionError::NoControl)?.map_err(Box::from)?;
+        Ok(self.apply(&adoption).map_err(Box::from)?)
     }
 }
 
 /// Runs the watch and the heartbeats: first with the group that registered this incarnation, and then with
 /// each group that adopts the node.
-pub(super) async fn attend(
-    life: Arc<Life>,
+pub(super) async fn run_watch_and_heartbeats(
+    life: Arc<IncarnationContext>,
     registrar: GroupId,
     mut known: Topology,
     states: watch::Sender<Arc<Topology>>,
 ) {
-    let mut adopter = life.core.engine.allegiance.adopter.subscribe();
-    life.core.engine.allegiance.seen.get_or_init(|| states.subscribe());
+    let mut adopter = life.core.engine.group_binding.adopter.subscribe();
+    life.core.engine.group_binding.seen.get_or_init(|| states.subscribe());
     loop {
         let group = adopter.borrow_and_update().unwrap_or(registrar);
         // Use separate tasks, so that a busy watch does not delay heartbeats.

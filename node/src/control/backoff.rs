@@ -9,13 +9,13 @@ use std::time::Duration;
 
 /// Each node in the cluster adds this much to the maximum delay, which limits all nodes together to about
 /// 4,000 attempts per second.
-const PER_NODE: Duration = Duration::from_micros(300);
+const DELAY_PER_NODE: Duration = Duration::from_micros(300);
 /// The maximum delay: one heartbeat interval of the shortest lease, which can tolerate one lost heartbeat.
-const LONGEST: Duration = Duration::from_millis(heartbeat_every_ms(LEASE_TTL_FLOOR_MS));
+const DELAY_MAX: Duration = Duration::from_millis(heartbeat_every_ms(LEASE_TTL_FLOOR_MS));
 
 /// Returns a duration between half of `pause` and `pause`, chosen by `random`.
-pub(crate) fn jittered(pause: Duration, chance: u64) -> Duration {
-    pause - pause / 2048 * (chance % 1024) as u32
+pub(crate) fn jittered(pause: Duration, random: u64) -> Duration {
+    pause - pause / 2048 * (random % 1024) as u32
 }
 
 /// Exponential backoff between failed attempts.
@@ -36,11 +36,11 @@ impl Backoff {
     }
 
     /// Returns the delay after a failed attempt, in a cluster of `nodes` nodes.
-    pub(crate) fn pause(&mut self, nodes: usize, chance: u64) -> Duration {
-        let longest = PER_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX)).min(LONGEST);
+    pub(crate) fn pause(&mut self, nodes: usize, random: u64) -> Duration {
+        let longest = DELAY_PER_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX)).min(DELAY_MAX);
         let pause = self.next;
         self.next = (2 * pause).min(longest).max(self.first);
-        jittered(pause, chance)
+        jittered(pause, random)
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
     const FIRST: Duration = Duration::from_millis(50);
 
     #[test]
-    fn pauses_double_as_far_as_the_size_of_the_cluster_asks_for_and_begin_anew_after_a_success() {
+    fn delays_double_up_to_a_cap_by_cluster_size_and_reset_on_success() {
         let mut backoff = Backoff::starting_at(FIRST);
         assert_eq!([1000; 5].map(|nodes| backoff.pause(nodes, 0).as_millis()), [50, 100, 200, 300, 300]);
         backoff.reset();
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_fail_together_do_not_come_back_together() {
+    fn jitter_spreads_the_retries_of_nodes_that_fail_together() {
         let pause = |chance| Backoff::starting_at(FIRST).pause(1000, chance).as_millis();
         assert_eq!((0..5000).map(pause).collect::<BTreeSet<_>>(), (25..=50).collect());
     }

@@ -21,17 +21,17 @@ const CHANNELS_MAX: usize = 32;
 pub struct MetaGroup {
     env: Env,
     secret: Secret,
-    choice: Mutex<Choice>,
+    choice: Mutex<Selection>,
 }
 
 #[derive(Default)]
-struct Choice {
+struct Selection {
     /// The configured addresses. Never empty.
     known: Vec<String>,
     leader: Option<String>,
     next: usize,
     /// Whether servers are chosen from the list at random instead of in order.
-    scattered: bool,
+    is_random: bool,
     channels: BTreeMap<String, Channel>,
 }
 
@@ -55,19 +55,19 @@ impl MetaGroup {
     /// Creates a client for the servers in `list`, written `HOST:PORT,...`. Does not connect yet.
     pub fn new(env: &Env, secret: &Secret, list: &str) -> Result<Self, BadList> {
         let group = Self { env: env.clone(), secret: secret.clone(), choice: Mutex::default() };
-        group.turn_to(list).map(|()| group)
+        group.set_servers(list).map(|()| group)
     }
 
     /// Replaces the server list, and forgets the known leader.
-    pub(super) fn turn_to(&self, list: &str) -> Result<(), BadList> {
-        let known = self.read(list)?;
+    pub(super) fn set_servers(&self, list: &str) -> Result<(), BadList> {
+        let known = self.parse_list(list)?;
         let mut choice = self.choice.lock();
         (choice.known, choice.leader) = (known, None);
         Ok(())
     }
 
     /// Parses and validates a server list.
-    pub(super) fn read(&self, list: &str) -> Result<Vec<String>, BadList> {
+    pub(super) fn parse_list(&self, list: &str) -> Result<Vec<String>, BadList> {
         let known: Vec<String> =
             list.split(',').map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned).collect();
         if known.is_empty() {
@@ -107,7 +107,7 @@ impl MetaGroup {
     }
 
     /// Records that `address` stopped responding, and moves to the next server.
-    pub fn silent(&self, address: &str) {
+    pub fn mark_unreachable(&self, address: &str) {
         let mut choice = self.choice.lock();
         // Do not reuse the connection, which may be dead.
         choice.channels.remove(address);
@@ -116,20 +116,20 @@ impl MetaGroup {
 
     /// Switches to choosing servers at random, so that many nodes spread over all of them. Returns `false` if
     /// that was already the case.
-    pub fn scatter(&self) -> bool {
+    pub fn randomize(&self) -> bool {
         let mut choice = self.choice.lock();
-        if !choice.scattered {
+        if !choice.is_random {
             choice.next = self.below(choice.known.len());
         }
-        !std::mem::replace(&mut choice.scattered, true)
+        !std::mem::replace(&mut choice.is_random, true)
     }
 
     fn below(&self, bound: usize) -> usize {
         self.env.random.u64() as usize % bound.max(1)
     }
 
-    fn step(&self, choice: &mut Choice, address: &str) {
-        let skipped = if choice.scattered { self.below(choice.known.len() - 1) } else { 0 };
+    fn step(&self, choice: &mut Selection, address: &str) {
+        let skipped = if choice.is_random { self.below(choice.known.len() - 1) } else { 0 };
         match &choice.leader {
             // The known leader failed. Resume the list at the previous position.
             Some(leader) if leader == address => choice.leader = None,
@@ -140,14 +140,14 @@ impl MetaGroup {
     }
 
     /// Records that `address` responded as the leader, and closes the other channels.
-    pub fn leads(&self, address: &str) {
+    pub fn set_leader(&self, address: &str) {
         self.choice.lock().leader = Some(address.to_owned());
-        self.stays_with(address);
+        self.keep_only(address);
     }
 
     /// Closes the channels to all servers except `address`, because each open connection costs its server one
     /// ping per second.
-    pub fn stays_with(&self, address: &str) {
+    pub fn keep_only(&self, address: &str) {
         self.choice.lock().channels.retain(|other, _| other == address);
     }
 
@@ -190,14 +190,14 @@ mod tests {
         assert_eq!(picked(&group), "127.0.0.1:3");
         group.failed("127.0.0.1:3", &Status::unavailable("gone"));
         assert_eq!(picked(&group), "127.0.0.1:1");
-        group.silent("127.0.0.1:1");
+        group.mark_unreachable("127.0.0.1:1");
         assert_eq!(picked(&group), "127.0.0.1:2");
-        group.silent("127.0.0.1:2");
+        group.mark_unreachable("127.0.0.1:2");
         assert_eq!(picked(&group), "127.0.0.1:1");
     }
 
     #[tokio::test]
-    async fn a_redirect_to_nonsense_is_forgotten() {
+    async fn redirect_to_an_invalid_address_is_ignored() {
         let group = group("127.0.0.1:1");
         group.failed("127.0.0.1:1", &redirect::not_leader(Some("nonsense")));
         assert_eq!(picked(&group), "127.0.0.1:1");
@@ -211,12 +211,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn scattered_nodes_spread_over_all_servers_and_over_all_others_when_theirs_fails() {
+    async fn randomized_nodes_spread_over_all_servers_also_after_a_failure() {
         let first_two = |_| {
             let group = group("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
-            assert!(group.scatter() && !group.scatter());
+            assert!(group.randomize() && !group.randomize());
             let first = picked(&group);
-            group.silent(&first);
+            group.mark_unreachable(&first);
             (first, picked(&group))
         };
         let ways: std::collections::BTreeSet<_> = (0..300).map(first_two).collect();

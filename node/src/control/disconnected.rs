@@ -4,7 +4,7 @@
 //! The meta group records them, so that such a replica is not promoted while the primary's disk has the
 //! writes that it missed.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, Position};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use std::time::Duration;
 /// The primary's record of one replica.
 #[derive(Debug, Clone, Copy)]
 struct Replica {
-    heard: Boot,
+    last_ack_at: BootInstant,
     /// The newest batch that the replica has acknowledged.
-    has: u64,
+    acked_batch: u64,
     missed_writes: bool,
 }
 
@@ -30,25 +30,25 @@ impl Disconnected {
     /// Updates the records, and returns the replicas that have missed writes: they lacked batches after more
     /// than `limit` without an acknowledgement, and have not caught up since. For each connected replica,
     /// `replicas` gives the time and the batch of its last acknowledgement.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
-        replicas: impl Iterator<Item = (NodeId, Option<(Boot, u64)>)>,
+        replicas: impl Iterator<Item = (NodeId, Option<(BootInstant, u64)>)>,
         last: Position,
-        (now, limit): (Boot, Duration),
+        (now, limit): (BootInstant, Duration),
     ) -> Vec<NodeId> {
         let mut before = std::mem::take(&mut self.replicas);
         if self.last.epoch != last.epoch {
             before.clear();
         }
-        for (node, word) in replicas {
+        for (node, ack) in replicas {
             let mut replica =
-                before.remove(&node).unwrap_or(Replica { heard: now, has: 0, missed_writes: false });
-            if let Some((heard, has)) = word {
-                (replica.heard, replica.has) = (replica.heard.max(heard), has);
+                before.remove(&node).unwrap_or(Replica { last_ack_at: now, acked_batch: 0, missed_writes: false });
+            if let Some((heard, has)) = ack {
+                (replica.last_ack_at, replica.acked_batch) = (replica.last_ack_at.max(heard), has);
             }
-            replica.missed_writes = match now.since(replica.heard) > limit {
-                true => replica.has < last.batch.0,
-                false => replica.missed_writes && replica.has < self.last.batch.0,
+            replica.missed_writes = match now.since(replica.last_ack_at) > limit {
+                true => replica.acked_batch < last.batch.0,
+                false => replica.missed_writes && replica.acked_batch < self.last.batch.0,
             };
             self.replicas.insert(node, replica);
         }
@@ -63,13 +63,13 @@ mod tests {
     use capstan_proto::ids::{BatchNumber, ShardEpoch};
 
     #[test]
-    fn a_replica_misses_writes_from_a_timeout_after_its_last_word_until_it_has_caught_up() {
-        let at = |second| Boot(0).after(Duration::from_secs(second));
+    fn replica_is_reported_from_the_ack_timeout_until_it_catches_up() {
+        let at = |second| BootInstant(0).after(Duration::from_secs(second));
         let mut seen = Disconnected::default();
         let mut misses = |second, (epoch, batch), has: Option<u64>| {
             let last = Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) };
             let replica = (NodeId([1; 20]), has.map(|has| (at(second), has)));
-            !seen.look([replica].into_iter(), last, (at(second), Duration::from_secs(5))).is_empty()
+            !seen.update([replica].into_iter(), last, (at(second), Duration::from_secs(5))).is_empty()
         };
         assert!(!misses(1, (1, 10), Some(10)));
         assert!(!misses(60, (1, 10), None), "nothing was written");

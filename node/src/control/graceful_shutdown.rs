@@ -10,9 +10,9 @@
 //! hand-over does not finish in time, the node stops as if it had been killed, and loses nothing that was
 //! replicated.
 
-use super::life::Life;
-use crate::replication::status::Serving;
-use capstan_proto::env::Boot;
+use super::life::IncarnationContext;
+use crate::replication::status::SessionPhase;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::timing::{HEARTBEAT_MAX_MS, busy_max};
@@ -26,26 +26,26 @@ use std::time::Duration;
 pub(crate) const MARGIN: Duration = Duration::from_secs(3);
 /// The meta group counts as unreachable, and unable to plan a failover, after this long without a heartbeat
 /// response.
-const SILENT_AFTER: Duration = Duration::from_millis(3 * HEARTBEAT_MAX_MS);
+const META_UNREACHABLE_AFTER: Duration = Duration::from_millis(3 * HEARTBEAT_MAX_MS);
 /// After this long without any command, clients are assumed to have found the new primary.
-const QUIET: Duration = Duration::from_millis(200);
+const QUIET_PERIOD: Duration = Duration::from_millis(200);
 /// Maximum wait for clients that keep sending commands, such as monitoring tools.
 const LINGER_MAX: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum wait for the hand-over, regardless of settings and obstacles.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The server's own timeout for the graceful shutdown, in case this module never returns.
-pub(crate) const LONGEST: Duration = Duration::from_secs(65);
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(65);
 
-const _: () = assert!(LONGEST.as_millis() > WAIT_MAX.as_millis() + LINGER_MAX.as_millis());
+const _: () = assert!(SHUTDOWN_TIMEOUT.as_millis() > WAIT_MAX.as_millis() + LINGER_MAX.as_millis());
 
 /// Waits for a shutdown request, and then until the shard is handed over or further waiting is pointless.
-pub(crate) async fn when_wanted(life: &Life) {
+pub(crate) async fn hand_over_on_shutdown(life: &IncarnationContext) {
     let mut in_force = life.in_force.subscribe();
-    life.core.engine.stopping.wanted().await;
+    life.core.engine.stopping.requested().await;
     let clock = &life.core.engine.env.clock;
     let begun = clock.boot();
-    let (mut asked, mut ready_since, mut said) = (false, begun, None);
+    let (mut asked, mut ready_since, mut logged) = (false, begun, None);
     let why = loop {
         let topology = life.core.engine.topology_snapshot();
         // Act only on a state that is in force in every lane. Paused commands are answered by then.
@@ -54,22 +54,22 @@ pub(crate) async fn when_wanted(life: &Life) {
         if installed && topology.led_by(life.node).is_none() {
             break "this node is not a primary";
         }
-        let heir = heir(&topology, life.node, &served(life));
-        if installed && heir == Heir::Nobody {
+        let successor = find_successor(&topology, life.node, &served(life));
+        if installed && successor == Successor::Missing {
             break "no replica is running";
         }
-        let obstacle = obstacle(life, heir, hold_limit(&topology), now);
+        let obstacle = obstacle(life, successor, hold_limit(&topology), now);
         if obstacle.is_some() {
             ready_since = now;
         }
         if now.since(ready_since) > hold_limit(&topology) + MARGIN || now.since(begun) > WAIT_MAX {
             break "it timed out";
         }
-        if obstacle != said {
-            said = obstacle;
+        if obstacle != logged {
+            logged = obstacle;
             obstacle.into_iter().for_each(|why| tracing::info!(why, "the handover is delayed"));
         }
-        if obstacle.is_none() && now.since(life.heard().max(begun)) > SILENT_AFTER {
+        if obstacle.is_none() && now.since(life.last_leader_reply().max(begun)) > META_UNREACHABLE_AFTER {
             break "the meta group is unreachable";
         }
         if !asked {
@@ -81,7 +81,7 @@ pub(crate) async fn when_wanted(life: &Life) {
             biased;
             // This cannot fail, because the sender lasts as long as the incarnation.
             _ = in_force.changed() => {}
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     };
     let took_ms = clock.boot().since(begun).as_millis();
@@ -96,23 +96,23 @@ pub(crate) async fn when_wanted(life: &Life) {
 
 /// Returns the replication state of each replica. A full sync counts as running until it is on the replica's
 /// disk, because the replica acknowledges nothing before that.
-fn served(life: &Life) -> BTreeMap<NodeId, Serving> {
+fn served(life: &IncarnationContext) -> BTreeMap<NodeId, SessionPhase> {
     let mut served = life.core.services.replication.served();
     let silent = life.core.engine.log.followers().into_iter().filter(|follower| follower.acked == 0);
-    served.extend(silent.map(|follower| (follower.who, Serving::Copying)));
+    served.extend(silent.map(|follower| (follower.node, SessionPhase::Copying)));
     served
 }
 
 /// Keeps redirecting clients until they stop sending commands. If a connection closes with a command in
 /// flight, its client cannot know whether the command ran.
-async fn linger(life: &Life) {
+async fn linger(life: &IncarnationContext) {
     let (clock, processed) = (&life.core.engine.env.clock, &life.core.engine.stats.processed);
     // Paused commands are answered when the pause ends.
-    life.core.engine.hold.passed(&**clock).await;
+    life.core.engine.hold.changed(&**clock).await;
     let begun = clock.boot();
     let (mut count, mut quiet_since) = (processed.load(Ordering::Relaxed), begun);
-    while clock.boot().since(quiet_since) < QUIET && clock.boot().since(begun) < LINGER_MAX {
-        tokio::time::sleep(LOOK_EVERY).await;
+    while clock.boot().since(quiet_since) < QUIET_PERIOD && clock.boot().since(begun) < LINGER_MAX {
+        tokio::time::sleep(POLL_INTERVAL).await;
         let now = processed.load(Ordering::Relaxed);
         if now != count {
             (count, quiet_since) = (now, clock.boot());
@@ -125,36 +125,36 @@ fn hold_limit(topology: &Topology) -> Duration {
 }
 
 /// Returns the reason why the meta group cannot start a failover yet, if there is one.
-fn obstacle(life: &Life, heir: Heir, hold_limit: Duration, now: Boot) -> Option<&'static str> {
+fn obstacle(life: &IncarnationContext, successor: Successor, hold_limit: Duration, now: BootInstant) -> Option<&'static str> {
     let busy = life.core.busy.longest(now).is_some_and(|(_, lasting)| lasting > busy_max(hold_limit));
-    match heir {
-        Heir::Copied => Some("the only replica is in a full sync"),
-        Heir::Nobody | Heir::Able if busy => Some("a long command is running"),
-        Heir::Nobody | Heir::Able => None,
+    match successor {
+        Successor::InFullSync => Some("the only replica is in a full sync"),
+        Successor::Missing | Successor::Available if busy => Some("a long command is running"),
+        Successor::Missing | Successor::Available => None,
     }
 }
 
 /// Whether a replica could replace this node as the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Heir {
+enum Successor {
     /// No replica is running.
-    Nobody,
+    Missing,
     /// No replica is in sync yet, but one is in a full sync.
-    Copied,
+    InFullSync,
     /// A replica is following this node, or may reconnect shortly.
-    Able,
+    Available,
 }
 
-fn heir(topology: &Topology, node: NodeId, served: &BTreeMap<NodeId, Serving>) -> Heir {
-    let Some(shard) = topology.led_by(node) else { return Heir::Nobody };
-    let lives = |id: &&NodeId| topology.nodes.get(*id).is_some_and(|row| !row.dead);
-    let living: Vec<Option<&Serving>> =
-        shard.replicas.iter().filter(lives).map(|replica| served.get(replica)).collect();
+fn find_successor(topology: &Topology, node: NodeId, served: &BTreeMap<NodeId, SessionPhase>) -> Successor {
+    let Some(shard) = topology.led_by(node) else { return Successor::Missing };
+    let is_running = |id: &&NodeId| topology.nodes.get(*id).is_some_and(|row| !row.dead);
+    let living: Vec<Option<&SessionPhase>> =
+        shard.replicas.iter().filter(is_running).map(|replica| served.get(replica)).collect();
     let is = |serving| living.contains(&Some(&serving));
-    match (living.is_empty(), is(Serving::Following), is(Serving::Copying)) {
-        (true, _, _) => Heir::Nobody,
-        (false, false, true) => Heir::Copied,
-        (false, _, _) => Heir::Able,
+    match (living.is_empty(), is(SessionPhase::Following), is(SessionPhase::Copying)) {
+        (true, _, _) => Successor::Missing,
+        (false, false, true) => Successor::InFullSync,
+        (false, _, _) => Successor::Available,
     }
 }
 
@@ -200,20 +200,20 @@ mod tests {
     }
 
     #[test]
-    fn the_only_living_replica_is_waited_for_while_it_is_copied() {
-        let heir = |dead, serving: Option<Serving>| {
+    fn shutdown_waits_for_the_full_sync_of_the_only_running_replica() {
+        let heir = |dead, serving: Option<SessionPhase>| {
             let served = serving.map(|serving| (NodeId([2; 20]), serving)).into_iter().collect();
-            heir(&topology(dead), NodeId([1; 20]), &served)
+            find_successor(&topology(dead), NodeId([1; 20]), &served)
         };
         // The cluster state marks the replica as in sync in each case, because it was in sync earlier.
-        assert_eq!(heir(false, Some(Serving::Copying)), Heir::Copied);
-        assert_eq!(heir(false, Some(Serving::Following)), Heir::Able);
-        assert_eq!(heir(false, None), Heir::Able, "its link may be back in a moment");
-        assert_eq!(heir(true, None), Heir::Nobody);
+        assert_eq!(heir(false, Some(SessionPhase::Copying)), Successor::InFullSync);
+        assert_eq!(heir(false, Some(SessionPhase::Following)), Successor::Available);
+        assert_eq!(heir(false, None), Successor::Available, "its link may be back in a moment");
+        assert_eq!(heir(true, None), Successor::Missing);
     }
 
     #[test]
-    fn a_replica_that_follows_takes_over_whoever_else_is_copied_and_a_replica_hands_nothing_over() {
+    fn following_replica_is_a_successor_and_a_replica_has_none() {
         let mut topology = topology(false);
         let mut third = topology.nodes[&NodeId([2; 20])].clone();
         third.id = NodeId([3; 20]);
@@ -222,13 +222,13 @@ mod tests {
         shard.replicas.push(NodeId([3; 20]));
         topology.set(Row::Shard(shard));
         let served =
-            BTreeMap::from([(NodeId([2; 20]), Serving::Copying), (NodeId([3; 20]), Serving::Following)]);
-        assert_eq!(heir(&topology, NodeId([1; 20]), &served), Heir::Able);
-        assert_eq!(heir(&topology, NodeId([2; 20]), &served), Heir::Nobody);
+            BTreeMap::from([(NodeId([2; 20]), SessionPhase::Copying), (NodeId([3; 20]), SessionPhase::Following)]);
+        assert_eq!(find_successor(&topology, NodeId([1; 20]), &served), Successor::Available);
+        assert_eq!(find_successor(&topology, NodeId([2; 20]), &served), Successor::Missing);
     }
 
     #[test]
-    fn the_hold_limit_that_counts_has_an_end_of_its_own() {
+    fn hold_limit_is_capped() {
         let mut topology = topology(false);
         assert_eq!(hold_limit(&topology), Duration::from_millis(2000));
         topology.set(Row::Setting { name: "hold-limit".into(), value: "86400000".into() });

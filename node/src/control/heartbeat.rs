@@ -7,11 +7,11 @@
 
 use super::backoff::{Backoff, jittered};
 use super::lag::Lag;
-use super::life::Life;
+use super::life::IncarnationContext;
 use super::on_disk;
 use crate::engine::addresses;
-use crate::view::lease::{Grant, Lead, StreamNumber, Worth};
-use crate::view::report::TakenIn;
+use crate::view::lease::{Grant, Lead, StreamNumber, GrantOutcome};
+use crate::view::report::ImportProgress;
 use bytes::Bytes;
 use capstan_proto::ids::{GroupId, NodeId, Position, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
@@ -30,33 +30,33 @@ use tonic::Streaming;
 
 /// Maximum heartbeats queued for the connection. If the queue is full, either the connection is stuck, or a
 /// later heartbeat will carry the update.
-const QUEUE: usize = 16;
+const QUEUE_LEN_MAX: usize = 16;
 /// The timeout for opening a stream, after which another server is tried.
-const OPEN_LIMIT: Duration = Duration::from_secs(1);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The initial delay before a reconnection.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The node switches to another server after this many consecutive unanswered heartbeats.
 const UNANSWERED_MAX: u32 = 3;
 
 /// Sends heartbeats until the incarnation ends. `seen` is the newest cluster state from the watch.
-pub(crate) async fn run(life: Arc<Life>, group: GroupId, seen: watch::Receiver<Arc<Topology>>) {
+pub(crate) async fn run(life: Arc<IncarnationContext>, group: GroupId, seen: watch::Receiver<Arc<Topology>>) {
     let mut number = 0;
-    let mut backoff = Backoff::starting_at(PAUSE);
+    let mut backoff = Backoff::starting_at(RETRY_DELAY);
     loop {
         number += 1;
-        let heard = life.heard();
+        let heard = life.last_leader_reply();
         let why = match open(&life).await {
-            Ok(opened) => Stream::new((&life, &seen), group, StreamNumber(number), opened).beat().await,
+            Ok(opened) => Stream::new((&life, &seen), group, StreamNumber(number), opened).run().await,
             Err(why) => why,
         };
         tracing::debug!(why, "the heartbeat stream has ended: reconnecting");
-        *life.trouble.lock() = format!("no meta leader is reachable ({why})");
-        if life.heard() != heard {
+        *life.heartbeat_error.lock() = format!("no meta leader is reachable ({why})");
+        if life.last_leader_reply() != heard {
             backoff.reset();
         }
         let (nodes, chance) = (seen.borrow().nodes.len(), life.core.engine.env.random.u64());
         let pause = match life.group.knows_leader() {
-            true => jittered(PAUSE, chance),
+            true => jittered(RETRY_DELAY, chance),
             false => backoff.pause(nodes, chance),
         };
         tokio::time::sleep(pause).await;
@@ -69,18 +69,18 @@ struct Opened {
     down: Streaming<v1::HeartbeatReply>,
 }
 
-async fn open(life: &Life) -> Result<Opened, String> {
+async fn open(life: &IncarnationContext) -> Result<Opened, String> {
     let (address, channel) = life.group.pick().map_err(|error| error.to_string())?;
-    let (up, requests) = mpsc::channel(QUEUE);
+    let (up, requests) = mpsc::channel(QUEUE_LEN_MAX);
     let mut client = NodesClient::new(channel);
-    match tokio::time::timeout(OPEN_LIMIT, client.heartbeat(ReceiverStream::new(requests))).await {
+    match tokio::time::timeout(OPEN_TIMEOUT, client.heartbeat(ReceiverStream::new(requests))).await {
         Ok(Ok(down)) => Ok(Opened { address, up, down: down.into_inner() }),
         Ok(Err(status)) => {
             life.group.failed(&address, &status);
             Err(format!("{address}: {}", redirect::reason(&status)))
         }
         Err(_) => {
-            life.group.silent(&address);
+            life.group.mark_unreachable(&address);
             Err(format!("{address} does not answer"))
         }
     }
@@ -88,7 +88,7 @@ async fn open(life: &Life) -> Result<Opened, String> {
 
 /// A heartbeat stream to one meta server.
 struct Stream<'a> {
-    life: &'a Life,
+    life: &'a IncarnationContext,
     seen: &'a watch::Receiver<Arc<Topology>>,
     group: GroupId,
     number: StreamNumber,
@@ -99,13 +99,13 @@ struct Stream<'a> {
     lag: Lag,
     /// The number of completed full syncs, and the sequence number of the first heartbeat after the latest
     /// one.
-    copies: (u64, u64),
-    sent: super::users::Sent,
+    full_syncs: (u64, u64),
+    sent: super::users::SentHeartbeats,
 }
 
 impl<'a> Stream<'a> {
     fn new(
-        (life, seen): (&'a Life, &'a watch::Receiver<Arc<Topology>>),
+        (life, seen): (&'a IncarnationContext, &'a watch::Receiver<Arc<Topology>>),
         group: GroupId,
         number: StreamNumber,
         opened: Opened,
@@ -122,36 +122,36 @@ impl<'a> Stream<'a> {
             down,
             unanswered: 0,
             lag,
-            copies: (0, 0),
+            full_syncs: (0, 0),
             sent: Default::default(),
         }
     }
 
     /// Sends heartbeats and handles responses until the stream fails. Returns the reason.
-    async fn beat(mut self) -> String {
+    async fn run(mut self) -> String {
         let mut next = Box::pin(tokio::time::sleep(Duration::ZERO));
         loop {
             let mut due = false;
             tokio::select! {
                 biased;
                 () = &mut next => due = true,
-                () = self.life.urge.notified() => {}
-                () = self.life.report.urged() => {}
+                () = self.life.heartbeat_now.notified() => {}
+                () = self.life.report.until_urgent() => {}
                 reply = self.down.message() => {
                     match reply {
                         // The leader requests this node's status, so send a heartbeat immediately.
                         Ok(Some(reply)) if reply.ask => {
-                            if reply.renew[..] == self.life.incarnation.token.0 {
+                            if reply.renew[..] == self.life.id.token.0 {
                                 tracing::info!("restarting for a rolling restart");
-                                self.life.core.engine.stopping.renew();
+                                self.life.core.engine.stopping.request_restart();
                             }
                         }
                         Ok(Some(reply)) => {
-                            self.heard(reply);
+                            self.handle_reply(reply);
                             continue;
                         }
                         Ok(None) => {
-                            self.life.group.silent(&self.address);
+                            self.life.group.mark_unreachable(&self.address);
                             return format!("{} ended the stream", self.address);
                         }
                         Err(status) => {
@@ -163,7 +163,7 @@ impl<'a> Stream<'a> {
             }
             let sent = self.send();
             if due && (self.unanswered >= UNANSWERED_MAX || !sent) {
-                self.life.group.silent(&self.address);
+                self.life.group.mark_unreachable(&self.address);
                 return format!("{} does not answer heartbeats", self.address);
             }
             if !due {
@@ -186,17 +186,17 @@ impl<'a> Stream<'a> {
             life.addresses.store(Arc::new(fresh));
         }
         let Ok(place) = self.up.try_reserve() else { return false };
-        life.note_health();
+        life.check_batcher_health();
         // Assign the sequence number and record the send time before the heartbeat is sent (rule
         // `leader-counts-longer`).
         let (sequence, reached, confirmed, claim) = life.with_lease(|lease, now| {
             let sequence = lease.send(self.number, now);
             (sequence, lease.reached(), lease.confirmed(), lease.claim())
         });
-        self.sent.note(sequence, life.core.engine.now());
+        self.sent.record(sequence, life.core.engine.now());
         let copies = life.report.copies();
-        if copies != self.copies.0 {
-            self.copies = (copies, sequence);
+        if copies != self.full_syncs.0 {
+            self.full_syncs = (copies, sequence);
         }
         let core = &life.core;
         let busy = core.busy.longest(core.engine.now());
@@ -209,9 +209,9 @@ impl<'a> Stream<'a> {
             keys: core.engine.lanes.by_database().iter().map(|held| held.keys).sum(),
             clients: core.clients.count().into(),
             admin_port: core.engine.config.admin_port().map_or(0, u32::from),
-            lives_ms: core.engine.now().since(life.program_began).as_millis().max(1) as u64,
+            lives_ms: core.engine.now().since(life.program_started).as_millis().max(1) as u64,
             link_down_ms: link_down(life, claim).as_millis() as u64,
-            disk_ms: life.writing.lasts(&*core.engine.env.clock).as_millis() as u64,
+            disk_ms: life.cache_write.elapsed(&*core.engine.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.engine.config, &self.seen.borrow()),
             wall_ms: core.engine.wall_time().0,
             lag_ms: core.services.replication.log_lag_ms(core.engine.now()),
@@ -228,7 +228,7 @@ impl<'a> Stream<'a> {
         place.send(v1::HeartbeatRequest {
             sequence,
             node: Bytes::copy_from_slice(&life.node.0),
-            incarnation: Some((&life.incarnation).into()),
+            incarnation: Some((&life.id).into()),
             version: Some((&reached).into()),
             confirmed: Some((&confirmed).into()),
             role: role(life, claim),
@@ -237,24 +237,24 @@ impl<'a> Stream<'a> {
             health: Some(health),
             addresses: Some((&**life.addresses.load()).into()),
             level: Level::NEWEST.0,
-            obeys: Some(core.engine.allegiance.obeys(self.group)),
-            ..told(life, claim)
+            obeys: Some(core.engine.group_binding.expected_group(self.group)),
+            ..status_fields(life, claim)
         });
         true
     }
 
-    fn heard(&mut self, reply: v1::HeartbeatReply) {
+    fn handle_reply(&mut self, reply: v1::HeartbeatReply) {
         self.unanswered = 0;
-        self.life.note_heard();
+        self.life.record_leader_reply();
         self.life.core.engine.view().note_offsets(&reply.offsets);
-        self.life.group.leads(&self.address);
+        self.life.group.set_leader(&self.address);
         self.life.set_ttl(reply.ttl_ms.clamp(LEASE_TTL_FLOOR_MS, LEASE_TTL_CEILING_MS));
-        *self.life.trouble.lock() = match reply.refused_why.as_str() {
+        *self.life.heartbeat_error.lock() = match reply.refused_why.as_str() {
             "" => String::new(),
             why => format!("the meta leader refuses a lease: {why}"),
         };
         let newest = reply.version.and_then(|version| Version::try_from(version).ok());
-        self.sent.answered(self.life, reply.sequence, newest);
+        self.sent.on_reply(self.life, reply.sequence, newest);
         let grant = match reply.grant.map(grant).transpose() {
             Ok(grant) => grant,
             Err(error) => {
@@ -264,74 +264,74 @@ impl<'a> Stream<'a> {
         };
         let number = self.number;
         let (worth, heard, now) = self.life.with_lease(|lease, now| {
-            (lease.answered(number, reply.sequence, grant, now), lease.heard(), now)
+            (lease.answered(number, reply.sequence, grant, now), lease.last_contact(), now)
         });
-        heard.into_iter().for_each(|sent| self.life.core.engine.log.is_granted(sent));
-        if matches!(worth, Some(Worth::Unasked | Worth::NotOurs | Worth::Over | Worth::GivenUp)) {
+        heard.into_iter().for_each(|sent| self.life.core.engine.log.record_grant(sent));
+        if matches!(worth, Some(GrantOutcome::Unsolicited | GrantOutcome::NotOurs | GrantOutcome::Expired | GrantOutcome::GivenUp)) {
             tracing::debug!(
                 sequence = reply.sequence,
                 "ignored a lease grant that is stale or not for this role"
             );
         }
         let newest = newest.or(grant.map(|grant| grant.version));
-        if reply.sequence >= self.copies.1
+        if reply.sequence >= self.full_syncs.1
             && newest.is_some_and(|newest| *self.life.in_force.borrow() >= newest)
         {
-            self.life.report.set_current_after(self.copies.0);
+            self.life.report.set_current_after(self.full_syncs.0);
         }
         let seen = self.seen.borrow().version;
-        if self.lag.look(seen, newest.unwrap_or_default(), now) {
-            self.life.rewatch.send_replace(());
+        if self.lag.check(seen, newest.unwrap_or_default(), now) {
+            self.life.watch_lagging.send_replace(());
         }
     }
 }
 
 /// Returns a tag that lets `capstan check` compare `requirepass` between nodes without revealing it.
-fn password_tag(life: &Life) -> u32 {
+fn password_tag(life: &IncarnationContext) -> u32 {
     let password = life.core.engine.config.text(crate::config::Key::Requirepass);
     if password.is_empty() { 0 } else { life.secret.tag_of(password.as_bytes()) }
 }
 
 /// Returns the status fields of a heartbeat. The time of the first served command is included only for the
 /// epoch in `claim`.
-fn told(life: &Life, claim: Option<Lead>) -> v1::HeartbeatRequest {
+fn status_fields(life: &IncarnationContext, claim: Option<Lead>) -> v1::HeartbeatRequest {
     let report = &life.core.engine.report;
-    let (told, disk) = (report.told(), on_disk::told(life));
+    let (told, disk) = (report.snapshot(), on_disk::disk_log_report(life));
     let position = Some(life.core.engine.log.last()).filter(|last| *last != Position::default());
     let now = life.core.engine.now();
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let first = told.first_served.filter(|(epoch, _)| claim.is_some_and(|lead| lead.epoch == *epoch));
     v1::HeartbeatRequest {
         disk,
-        set_aside: crate::persistence::aside::told(&life.core.services.disk),
+        set_aside: crate::persistence::aside::heartbeat_status(&life.core.services.disk),
         position: position.as_ref().map(Into::into),
         handed_over: told
             .handed_over
             .map(|over| v1::HandedOver { attempt: over.attempt.0, position: Some((&over.position).into()) }),
-        whole_of: told.whole_of.map(|whole| Bytes::copy_from_slice(&whole.shard.0)).unwrap_or_default(),
-        whole_epoch: told.whole_of.map(|whole| whole.epoch.0).unwrap_or_default(),
+        whole_of: told.synced_with.map(|whole| Bytes::copy_from_slice(&whole.shard.0)).unwrap_or_default(),
+        whole_epoch: told.synced_with.map(|whole| whole.epoch.0).unwrap_or_default(),
         wants_handover: report.wants_handover(),
         first_served: first
             .map(|(epoch, at)| v1::FirstServed { epoch: epoch.0, ago_us: micros(now.since(at)) }),
-        held: told.held.map(|held| v1::Held {
+        held: told.last_pause.map(|held| v1::Held {
             shard: Bytes::copy_from_slice(&held.shard.0),
             attempt: held.attempt.0,
-            hold_us: micros(held.hold),
+            hold_us: micros(held.duration),
         }),
         let_go: report
-            .let_go(claim)
+            .stopped_serving(claim)
             .into_iter()
             .map(|(id, keys)| v1::LetGo { id: Some((&id).into()), keys, broken: report.is_broken(id, claim) })
             .collect(),
-        taken_in: report.taken_in(claim).into_iter().map(taken_in).collect(),
-        in_sync: super::in_sync::told(life),
+        taken_in: report.imports(claim).into_iter().map(taken_in).collect(),
+        in_sync: super::in_sync::current_proposal(life),
         unexplained: report.unexplained(claim),
-        users: Some((&*life.users_kept.lock()).into()),
+        users: Some((&*life.users_persisted.lock()).into()),
         ..v1::HeartbeatRequest::default()
     }
 }
 
-fn taken_in((id, taken): (MigrationId, TakenIn)) -> v1::TakenIn {
+fn taken_in((id, taken): (MigrationId, ImportProgress)) -> v1::TakenIn {
     v1::TakenIn {
         id: Some((&id).into()),
         source_epoch: taken.source.0,
@@ -341,8 +341,8 @@ fn taken_in((id, taken): (MigrationId, TakenIn)) -> v1::TakenIn {
         bytes_expected: taken.bytes_expected,
         slots: taken.slots,
         took_ms: taken.took.as_micros().div_ceil(1000) as u64,
-        waits: taken.waits,
-        whole_at: taken.whole_at.as_ref().map(Into::into),
+        waits: taken.is_queued,
+        whole_at: taken.complete_at.as_ref().map(Into::into),
         trouble: taken.trouble,
         // Only the source knows the duration of the pause, and reports it when clients resume.
         hold_us: 0,
@@ -351,7 +351,7 @@ fn taken_in((id, taken): (MigrationId, TakenIn)) -> v1::TakenIn {
 
 /// Returns how long a replica's link to its primary has been down. On a primary, this clears the time of the
 /// last disconnection, which would be misleading after a later demotion.
-fn link_down(life: &Life, claim: Option<Lead>) -> Duration {
+fn link_down(life: &IncarnationContext, claim: Option<Lead>) -> Duration {
     let now = life.core.engine.now();
     life.core.services.replication.with_link(|link| {
         link.down_since = link.down_since.filter(|_| claim.is_none());
@@ -359,7 +359,7 @@ fn link_down(life: &Life, claim: Option<Lead>) -> Duration {
     })
 }
 
-fn role(life: &Life, claim: Option<Lead>) -> u32 {
+fn role(life: &IncarnationContext, claim: Option<Lead>) -> u32 {
     let topology = life.core.engine.topology();
     let member = topology.nodes.get(&life.node).is_some_and(|node| node.shard.is_some());
     match claim {

@@ -1,16 +1,16 @@
 //! Periodically reviews the in-sync set of a primary in strict mode, and sends each new proposal in an
 //! immediate heartbeat (rule `wait-before-proposing`).
 
-use super::life::Life;
+use super::life::IncarnationContext;
 use capstan_proto::rpc::v1;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The interval between reviews. A replica that catches up is proposed at the third review.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const REVIEW_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Reviews the in-sync set until the incarnation ends.
-pub(crate) async fn run(life: Arc<Life>) {
+pub(crate) async fn run(life: Arc<IncarnationContext>) {
     let (log, mut in_force, mut proposed) = (&life.core.engine.log, life.in_force.subscribe(), None);
     loop {
         if !log.in_sync().is_strict() {
@@ -22,15 +22,15 @@ pub(crate) async fn run(life: Arc<Life>) {
         log.review_in_sync();
         let proposal = log.in_sync().proposal();
         if proposal.is_some() && proposal != proposed {
-            life.urge.notify_one();
+            life.heartbeat_now.notify_one();
         }
         proposed = proposal;
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(REVIEW_INTERVAL).await;
     }
 }
 
 /// Returns the current proposal for a heartbeat, if there is one.
-pub(super) fn told(life: &Life) -> Option<v1::InSyncProposal> {
+pub(super) fn current_proposal(life: &IncarnationContext) -> Option<v1::InSyncProposal> {
     let (epoch, set) = life.core.engine.log.in_sync().proposal()?;
     Some(v1::InSyncProposal { epoch: epoch.0, set: Some((&set).into()) })
 }

@@ -9,18 +9,18 @@
 //! Blocking work runs off the control path's thread, so that it does not delay heartbeats. A state that does
 //! not change this node's [`LocalView`] is only published to clients.
 
-use super::life::Life;
-use crate::clients::blocking::{self, Why};
+use super::life::IncarnationContext;
+use crate::clients::blocking::{self, ReleaseReason};
 use crate::control::Control;
 use crate::engine::slot_handoff;
-use crate::log::Required;
-use crate::log::in_sync::Orders;
+use crate::log::MinReplicas;
+use crate::log::in_sync::StrictParams;
 use crate::migration::Imports;
 use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
-use crate::view::hold::Until;
+use crate::view::slot_pause::PauseUntil;
 use crate::view::local_view::LocalView;
-use crate::view::role::{self, Data, Duty, Step};
+use crate::view::role::{self, DataOnLeave, ShardRole, Step};
 use crate::view::{View, ViewSource};
 use capstan_proto::ids::{Position, Version};
 use capstan_proto::settings::{HOLD_LIMIT, MIN_REPLICAS_MAX_LAG, MIN_REPLICAS_TO_WRITE};
@@ -34,41 +34,41 @@ use tokio::sync::watch;
 const FIRST_LEASE_LIMIT: Duration = Duration::from_millis(500);
 
 /// Publishes a cluster state to clients and lanes, without waiting for them.
-pub(crate) fn show(core: &Control, view: View) {
+pub(crate) fn publish_view(core: &Control, view: View) {
     follow_settings(core, view.topology());
     core.engine.install(view);
 }
 
 fn follow_settings(core: &Control, topology: &Topology) {
     core.engine.config.follow_cluster(&topology.settings);
-    core.engine.log.set_required(Required {
+    core.engine.log.set_required(MinReplicas {
         replicas: topology.setting_number(MIN_REPLICAS_TO_WRITE),
         lag_max: Duration::from_secs(topology.setting_number(MIN_REPLICAS_MAX_LAG)),
     });
 }
 
 /// Installs the states from the watch one at a time, skipping to the newest. Returns when the watch ends.
-pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
+pub(crate) async fn run(life: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
     let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, local_view: None };
     let mut loaded_of = life.core.services.disk.recovered().and_then(|recovered| recovered.shard);
     while states.changed().await.is_ok() {
         let topology = super::settings::next_state(&life, &mut states).await;
         // The node may have left its shard while it was down. Ignore a state that does not list this
         // incarnation yet, because it may be older than the data on disk.
-        let own = topology.nodes.get(&life.node).filter(|row| row.incarnation == life.incarnation);
+        let own = topology.nodes.get(&life.node).filter(|row| row.incarnation == life.id);
         if own.is_some_and(|row| loaded_of.take().is_some_and(|shard| row.shard != Some(shard))) {
-            installer.take(&topology, Step::Leave(Data::Dropped)).await;
+            installer.run_step(&topology, Step::Leave(DataOnLeave::Dropped)).await;
         }
         let version = topology.version;
         // Update the libraries before a heartbeat reports this version, because FUNCTION LOAD replies on that
         // report.
         life.core.engine.libraries.follow(&topology, life.node);
-        let duty = Duty::of(&topology, life.node, life.incarnation);
+        let duty = ShardRole::of(&topology, life.node, life.id);
         let before = *life.duty.borrow();
         let lead = duty.lead();
         let is_new_lead = life.with_lease(|lease, _| {
             let before = lease.lead();
-            lease.attempt_is(duty.attempt().map(|attempt| attempt.id));
+            lease.set_attempt(duty.attempt().map(|attempt| attempt.id));
             lease.reach(version, lead);
             before != lead
         });
@@ -76,12 +76,12 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         if is_new_lead {
             lead.iter().for_each(|lead| {
                 life.report.epoch_begins(lead.epoch);
-                life.core.engine.log_is_of(lead.shard);
+                life.core.engine.set_log_shard(lead.shard);
             });
         }
         slot_handoff::begin(&life.core.engine, &topology, life.node);
         life.core.promoting.store(is_new_lead && lead.is_some(), SeqCst);
-        let is_installed = installer.take_all(&topology, &role::steps(&before, &duty)).await;
+        let is_installed = installer.run_steps(&topology, &role::steps(&before, &duty)).await;
         life.core.promoting.store(false, SeqCst);
         if !is_installed {
             // A partly installed state does not count as in force, so the lease is left to expire.
@@ -98,72 +98,72 @@ pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topolog
         let unseen = over.filter(|attempt| attempt.id.0 != life.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {
             // The attempt ended before its hand-over started, so nothing else would resume its clients.
-            life.core.engine.hold.end(Until::HandedOver(attempt.id));
+            life.core.engine.hold.end(PauseUntil::HandedOver(attempt.id));
         }
         life.in_force.send_replace(version);
         if is_new_lead {
-            life.urge.notify_one();
+            life.heartbeat_now.notify_one();
         }
     }
 }
 
 /// Logs a change of role, or of the primary that a replica follows.
-fn log_role(topology: &Topology, before: &Duty, duty: &Duty) {
+fn log_role(topology: &Topology, before: &ShardRole, duty: &ShardRole) {
     let is_same = before.lead() == duty.lead() && (duty.lead().is_some() || before == duty);
     match duty {
         _ if is_same => {}
-        Duty::Primary { lead, .. } => {
+        ShardRole::Primary { lead, .. } => {
             tracing::info!(epoch = %lead.epoch, "this node is now the primary of shard {}", topology.shard_name(lead.shard));
         }
-        Duty::Replica(source) => {
+        ShardRole::Replica(source) => {
             let (shard, primary) = (topology.shard_name(source.shard), topology.node_name(source.primary));
             tracing::info!(epoch = %source.epoch, %primary, "this node is now a replica of shard {shard}");
         }
-        Duty::Nothing => tracing::info!("this node is now neither a primary nor a replica"),
+        ShardRole::Nothing => tracing::info!("this node is now neither a primary nor a replica"),
     }
 }
 
 /// Confirms each version to the meta group once all commands admitted before it have finished (rule
 /// `check-under-lane-lock`). Clients blocked on keys in slots that have moved away are released only then,
 /// when no more can block on those slots.
-pub(crate) async fn settle(life: Arc<Life>) {
+pub(crate) async fn settle(life: Arc<IncarnationContext>) {
     let mut in_force = life.in_force.subscribe();
     let mut taken = Version::default();
     while in_force.changed().await.is_ok() {
         let version = *in_force.borrow_and_update();
-        if *life.affected.lock() <= taken {
+        if *life.last_view_change.lock() <= taken {
             life.with_lease(|lease, _| lease.settled(version));
             continue;
         }
         let core = Arc::clone(&life.core);
         let settled = life.offload.run(move || {
             slot_handoff::settle(&core.engine);
-            blocking::release_all(&core.engine, &core.blocking, Why::SlotsLeft);
+            blocking::release_all(&core.engine, &core.blocking, ReleaseReason::SlotsLeft);
         });
         if settled.await.is_some() {
             taken = version;
             life.with_lease(|lease, _| lease.settled(version));
-            life.urge.notify_one();
+            life.heartbeat_now.notify_one();
         }
     }
 }
 
 /// Resets the log and the in-sync status after this node has left its shard, and drops the data if `data` is
 /// `Dropped`. Blocking.
-fn leave(core: &Control, data: Data) {
-    if data == Data::Dropped {
+fn leave(core: &Control, data: DataOnLeave) {
+    if data == DataOnLeave::Dropped {
         tracing::info!("this node has left its shard: dropping its copy of the shard's data");
         // Reset the log first, so that no checkpoint records the remaining keys as the shard's data.
         core.engine.log.start_over(Position::default(), Vec::new());
         core.engine.lanes.apply_node_wide(NodeWide::FlushAll);
     }
     core.engine.log.start_over(Position::default(), Vec::new());
-    core.engine.report.set_whole_of(None);
+    core.engine.report.set_synced_with(None);
 }
 
 /// The state and the tasks that persist between installs.
 struct Installer {
-    life: Arc<Life>,
+    life: Arc<IncarnationContext>,
     receiver: Option<Receiver>,
     /// The task that turns the log on or off while this node keeps serving.
     log: Option<tokio::task::JoinHandle<()>>,
@@ -173,9 +173,9 @@ struct Installer {
 
 impl Installer {
     /// Runs `steps` in order. Stops and returns `false` if one fails.
-    async fn take_all(&mut self, topology: &Arc<Topology>, steps: &[Step]) -> bool {
+    async fn run_steps(&mut self, topology: &Arc<Topology>, steps: &[Step]) -> bool {
         for step in steps {
-            if !self.take(topology, *step).await {
+            if !self.run_step(topology, *step).await {
                 return false;
             }
         }
@@ -183,7 +183,7 @@ impl Installer {
     }
 
     /// Runs one step of a role change. Returns `false` if it fails.
-    async fn take(&mut self, topology: &Arc<Topology>, step: Step) -> bool {
+    async fn run_step(&mut self, topology: &Arc<Topology>, step: Step) -> bool {
         let life = Arc::clone(&self.life);
         let core = Arc::clone(&life.core);
         let done = match step {
@@ -200,34 +200,34 @@ impl Installer {
                 Some(())
             }
             Step::OpenEpoch(epoch) => {
-                self.log_rests().await;
+                self.wait_for_log_change().await;
                 if let Some(shard) = topology.led_by(life.node) {
-                    core.engine.log.journal().belongs_to(shard.id);
-                    core.services.disk.aside.leads(shard.id, epoch);
+                    core.engine.log.wal().set_shard(shard.id);
+                    core.services.disk.aside.record_primary(shard.id, epoch);
                 }
                 life.offload.run(move || core.engine.log.open_epoch(epoch)).await
             }
-            Step::Want(wanted) => {
-                self.log_rests().await;
+            Step::SetRecording(wanted) => {
+                self.wait_for_log_change().await;
                 life.offload.run(move || core.engine.log.begin(wanted)).await
             }
-            Step::WantMeanwhile(wanted) => {
+            Step::SetRecordingInBackground(wanted) => {
                 let before = self.log.take();
                 self.log = life.offload.start(before, move || core.engine.log.set_wanted(wanted));
                 Some(())
             }
-            Step::Hold(attempt) => {
+            Step::Pause(attempt) => {
                 let limit = Duration::from_millis(topology.setting_number(HOLD_LIMIT));
-                core.engine.hold.begin(core.engine.now(), limit, Until::HandedOver(attempt));
+                core.engine.hold.begin(core.engine.now(), limit, PauseUntil::HandedOver(attempt));
                 Some(())
             }
             Step::AwaitLease => {
-                core.engine.hold.begin(core.engine.now(), FIRST_LEASE_LIMIT, Until::FirstLease);
+                core.engine.hold.begin(core.engine.now(), FIRST_LEASE_LIMIT, PauseUntil::FirstLease);
                 Some(())
             }
-            Step::Lanes => self.show(topology).await,
+            Step::UpdateLanes => self.publish(topology).await,
             Step::StepDown => {
-                self.log_rests().await;
+                self.wait_for_log_change().await;
                 let closed = life.offload.run(move || {
                     // Wait for running commands, so that the log contains everything that was executed.
                     core.engine.lanes.settle_access();
@@ -245,26 +245,26 @@ impl Installer {
     }
 
     /// Publishes `topology` to clients and lanes. Returns `None` if the offloaded call fails.
-    async fn show(&mut self, topology: &Arc<Topology>) -> Option<()> {
+    async fn publish(&mut self, topology: &Arc<Topology>) -> Option<()> {
         let (life, core) = (&self.life, Arc::clone(&self.life.core));
-        let (incarnation, now) = (Some(life.incarnation), core.engine.wall_time());
+        let (incarnation, now) = (Some(life.id), core.engine.wall_time());
         let shown = core.engine.view_snapshot();
         let view = shown.next(Arc::clone(topology), life.node, incarnation, ViewSource::Live, now);
-        core.engine.log.set_heirs(role::heirs(topology, life.node));
+        core.engine.log.set_successors(role::successors(topology, life.node));
         core.engine
             .log
             .in_sync()
             .set_of_strict_shard(view.shard().is_some_and(|shard| topology.is_strict(shard)));
-        core.engine.log.follow_in_sync(Orders::of(topology, life.node, life.incarnation));
+        core.engine.log.follow_in_sync(StrictParams::of(topology, life.node, life.id));
         let (before, local_view) = (self.local_view.take(), LocalView::of(&view));
         if local_view.is_some() && local_view == before {
             if shown.topology().settings != topology.settings {
                 follow_settings(&core, topology);
             }
-            core.engine.tell_clients(view);
+            core.engine.publish_view(view);
         } else {
-            *life.affected.lock() = topology.version;
-            life.offload.run(move || show(&core, view)).await?;
+            *life.last_view_change.lock() = topology.version;
+            life.offload.run(move || publish_view(&core, view)).await?;
         }
         life.core.notices.send_if_modified(|board| board.follow(&shown, &life.core.engine.view()));
         self.local_view = local_view;
@@ -272,7 +272,7 @@ impl Installer {
     }
 
     /// Waits for any pending task that turns the log on or off.
-    async fn log_rests(&mut self) {
+    async fn wait_for_log_change(&mut self) {
         if let Some(changing) = self.log.take() {
             // An error means that the runtime, and with it the node, is shutting down.
             let _ = changing.await;
@@ -281,7 +281,7 @@ impl Installer {
 }
 
 /// Starts and stops this node's slot imports to match the cluster state, until the incarnation ends.
-pub(crate) async fn import_slots(life: Arc<Life>) {
+pub(crate) async fn import_slots(life: Arc<IncarnationContext>) {
     let mut in_force = life.in_force.subscribe();
     let mut imports = Imports::default();
     loop {

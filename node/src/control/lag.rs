@@ -5,7 +5,7 @@
 //! that version within milliseconds. If the watch has not delivered it after [`LAG_MAX`], its server is
 //! assumed to be stuck.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ pub(crate) const LAG_MAX: Duration = Duration::from_secs(1);
 /// The oldest version that the leader has reported and the watch has not delivered, and when it was first
 /// reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Lag(Option<(Version, Boot)>);
+pub(crate) struct Lag(Option<(Version, BootInstant)>);
 
 impl Lag {
     /// Compares the watch's version `seen` with the leader's version `newest`. Returns `true` if the watch
     /// must switch servers. The next server then gets a full `LAG_MAX` again.
-    pub(crate) fn look(&mut self, seen: Version, newest: Version, now: Boot) -> bool {
+    pub(crate) fn check(&mut self, seen: Version, newest: Version, now: BootInstant) -> bool {
         self.0 = match self.0 {
             Some((lacks, since)) if seen < lacks => Some((lacks, since)),
             Some(_) | None => (seen < newest).then_some((newest, now)),
@@ -41,26 +41,26 @@ mod tests {
         Version { generation: 0, index }
     }
 
-    const fn ms(ms: u64) -> Boot {
-        Boot(ms * 1_000_000)
+    const fn ms(ms: u64) -> BootInstant {
+        BootInstant(ms * 1_000_000)
     }
 
     #[test]
-    fn a_watch_that_does_not_bring_what_the_leader_has_is_left_for_another_server() {
+    fn lagging_watch_switches_to_another_server() {
         let mut lag = Lag::default();
-        assert!(!lag.look(at(7), at(7), ms(0)));
+        assert!(!lag.check(at(7), at(7), ms(0)));
         // The leader keeps advancing, but the lag is measured from the first missing version.
         for (now, newest) in [(500, 8), (900, 9), (1499, 12)] {
-            assert!(!lag.look(at(7), at(newest), ms(now)), "{now} ms");
+            assert!(!lag.check(at(7), at(newest), ms(now)), "{now} ms");
         }
-        assert!(lag.look(at(7), at(12), ms(1500)));
-        assert!(!lag.look(at(7), at(12), ms(1600)), "the next one has as long");
-        assert!(lag.look(at(7), at(12), ms(2600)));
+        assert!(lag.check(at(7), at(12), ms(1500)));
+        assert!(!lag.check(at(7), at(12), ms(1600)), "the next one has as long");
+        assert!(lag.check(at(7), at(12), ms(2600)));
     }
 
     #[test]
-    fn a_watch_that_follows_is_never_left_however_fast_the_state_changes() {
+    fn watch_that_keeps_up_never_switches_servers() {
         let mut lag = Lag::default();
-        assert!((1..500).all(|index| !lag.look(at(index), at(index + 1), ms(index * 100))));
+        assert!((1..500).all(|index| !lag.check(at(index), at(index + 1), ms(index * 100))));
     }
 }

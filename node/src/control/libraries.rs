@@ -3,8 +3,8 @@
 //! Every node of a Redis cluster brings the same libraries, and an identical one is accepted again. A library that conflicts
 //! with one of the cluster is kept in a file: an import never replaces what the cluster has.
 
-use super::admin::{AdminError, Verb};
-use super::life::Life;
+use super::admin::{AdminError, MetaRequest};
+use super::life::IncarnationContext;
 use crate::persistence::libraries;
 use capstan_proto::level::Level;
 use capstan_proto::library::{Libraries, Library, LibraryChange, Policy, Scope};
@@ -12,18 +12,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The delay before a proposal to the meta group is retried.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Proposes the imported libraries, if there are any. Never returns.
-pub(crate) async fn run(life: Arc<Life>) {
+pub(crate) async fn run(life: Arc<IncarnationContext>) {
     let pending = libraries::pending(&life.core.services.disk);
     if !pending.is_empty() {
-        hand_over(&life, &pending).await;
+        propose_pending(&life, &pending).await;
     }
     std::future::pending().await
 }
 
-async fn hand_over(life: &Life, pending: &Libraries) {
+async fn propose_pending(life: &IncarnationContext, pending: &Libraries) {
     let is_ready = || {
         let topology = life.core.engine.topology();
         topology.level >= Level::SIXTH
@@ -44,7 +44,7 @@ async fn hand_over(life: &Life, pending: &Libraries) {
         }
     }
     let (disk, added) = (Arc::clone(&life.core.services.disk), pending.len() - refused.len());
-    match life.offload.run(move || libraries::handed_over(&disk, &refused)).await {
+    match life.offload.run(move || libraries::clear_pending(&disk, &refused)).await {
         Some(Ok(None)) => {
             tracing::info!(libraries = added, "the cluster has the imported function libraries")
         }
@@ -60,17 +60,17 @@ async fn hand_over(life: &Life, pending: &Libraries) {
 
 /// Proposes `library`, retrying until the meta group accepts or rejects it. The error is the reason for the
 /// rejection.
-async fn propose(life: &Life, library: &Arc<Library>) -> Result<(), String> {
+async fn propose(life: &IncarnationContext, library: &Arc<Library>) -> Result<(), String> {
     let change = LibraryChange::Load { libraries: vec![Arc::clone(library)], policy: Policy::Append };
     Libraries::default().after(&change, Scope::Cluster).map_err(|conflict| conflict.to_string())?;
     loop {
         if let Some(admin) = life.core.admin.get() {
-            match admin.change(Verb::Libraries(change.clone())).await {
+            match admin.change(MetaRequest::Libraries(change.clone())).await {
                 Ok(_) => return Ok(()),
                 Err(AdminError::Rejected { why, redis: Some(_) }) => return Err(why),
                 Err(error) => tracing::debug!(%error, "cannot add an imported function library yet"),
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -7,20 +7,20 @@
 
 use super::client::MetaGroup;
 use super::disconnected::Disconnected;
-use super::on_disk::Marks;
-use super::stall::Stall;
-use super::topology_cache::Writing;
+use super::on_disk::LogGrowth;
+use super::stall::StallDetector;
+use super::topology_cache::WriteTimer;
 use crate::control::Control;
 use crate::engine::addresses;
 use crate::engine::offload::Offload;
 use crate::migration::release::Unrecorded;
-use crate::persistence::identity::Folder;
-use crate::view::hold::Until;
+use crate::persistence::identity::DataDir;
+use crate::view::slot_pause::PauseUntil;
 use crate::view::lease::NodeLease;
 use crate::view::report::Report;
-use crate::view::role::Duty;
+use crate::view::role::ShardRole;
 use arc_swap::ArcSwap;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, Version};
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_proto::topology::Addresses;
@@ -31,119 +31,119 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// The shared state of one registered incarnation of this node.
-pub struct Life {
+pub struct IncarnationContext {
     pub core: Arc<Control>,
     pub node: NodeId,
-    pub incarnation: Incarnation,
+    pub id: Incarnation,
     /// When the node started running this executable. With a supervisor this is the supervisor's start time,
     /// so replacing a crashed worker does not change it.
-    pub program_began: Boot,
+    pub program_started: BootInstant,
     /// The client for calls to the meta leader.
     pub group: Arc<MetaGroup>,
     /// The client for the watch stream, which any meta server can serve.
     pub watch_group: Arc<MetaGroup>,
     /// The data directory.
-    pub folder: Folder,
+    pub folder: DataDir,
     /// Runs blocking calls.
     pub offload: Offload,
     /// Notified to send a heartbeat at once.
-    pub urge: Notify,
+    pub heartbeat_now: Notify,
     /// Signalled when the watch lags behind the meta leader and should switch to another server. Affects only
     /// the stream that is open at the time.
-    pub rewatch: watch::Sender<()>,
+    pub watch_lagging: watch::Sender<()>,
     /// The version of the cluster state that is in force: the next holder of any lane sees it.
     pub in_force: watch::Sender<Version>,
     /// The last version that changed the view used by commands.
-    pub affected: Mutex<Version>,
+    pub last_view_change: Mutex<Version>,
     /// This node's role in its shard, according to the state in force.
-    pub duty: watch::Sender<Duty>,
+    pub duty: watch::Sender<ShardRole>,
     /// The number of the last attempt whose hand-over has begun, or 0 if there was none.
     pub handing_over: AtomicU64,
     /// The data that heartbeats report in addition to the lease. The same object as `core.report`.
     pub report: Arc<Report>,
     /// Times the current write of the cached cluster state, to detect a stalled disk.
-    pub writing: Writing,
+    pub cache_write: WriteTimer,
     /// The addresses that this node announces.
     pub addresses: ArcSwap<Addresses>,
     /// Samples of the log's growth, used to convert `failover-max-loss` to a batch number.
-    pub(super) marks: Mutex<Marks>,
+    pub(super) log_growth: Mutex<LogGrowth>,
     /// On a primary, the replicas that are disconnected and have missed writes.
     pub(super) disconnected: Mutex<Disconnected>,
     /// The slots to free that the cluster state records no release for.
     pub(crate) unrecorded: Mutex<Unrecorded>,
     /// When this incarnation was registered.
-    pub(super) registered: Boot,
+    pub(super) registered: BootInstant,
     /// Why heartbeats fail or get no lease, for the log; empty while they succeed.
-    pub(super) trouble: Mutex<String>,
+    pub(super) heartbeat_error: Mutex<String>,
     /// The version of the cluster state whose ACL users are both in force and on disk.
-    pub(super) users_kept: Mutex<Version>,
+    pub(super) users_persisted: Mutex<Version>,
     /// The cluster secret.
     pub(super) secret: capstan_proto::auth::Secret,
     lease: Mutex<NodeLease>,
-    stall: Mutex<Stall>,
-    heard: AtomicU64,
+    stall: Mutex<StallDetector>,
+    last_reply_at: AtomicU64,
     ttl_ms: AtomicU64,
 }
 
-impl std::fmt::Debug for Life {
+impl std::fmt::Debug for IncarnationContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("IncarnationContext").field("node", &self.node).field("incarnation", &self.incarnation).finish()
+        f.debug_struct("IncarnationContext").field("node", &self.node).field("incarnation", &self.id).finish()
     }
 }
 
-impl Life {
+impl IncarnationContext {
     /// Creates the context of a newly registered incarnation, which has no lease yet.
     #[must_use]
     pub fn new(
         core: Arc<Control>,
         (node, incarnation): (NodeId, Incarnation),
         (group, watch_group): (Arc<MetaGroup>, Arc<MetaGroup>),
-        folder: Folder,
+        folder: DataDir,
     ) -> Self {
         let addresses = ArcSwap::from_pointee(addresses::announced(&core.engine));
-        let life = Self {
+        let context = Self {
             node,
-            incarnation,
-            program_began: core.engine.started(),
+            id: incarnation,
+            program_started: core.engine.started(),
             group,
             watch_group,
             folder,
             offload: Offload::of(&core.engine.env),
-            urge: Notify::new(),
-            rewatch: watch::Sender::new(()),
+            heartbeat_now: Notify::new(),
+            watch_lagging: watch::Sender::new(()),
             in_force: watch::Sender::new(Version::default()),
-            affected: Mutex::default(),
-            duty: watch::Sender::new(Duty::Nothing),
+            last_view_change: Mutex::default(),
+            duty: watch::Sender::new(ShardRole::Nothing),
             handing_over: AtomicU64::new(0),
             report: Arc::clone(&core.engine.report),
             addresses,
-            writing: Writing::default(),
-            marks: Mutex::default(),
+            cache_write: WriteTimer::default(),
+            log_growth: Mutex::default(),
             disconnected: Mutex::default(),
             unrecorded: Mutex::default(),
             registered: core.engine.now(),
-            trouble: Mutex::default(),
-            users_kept: Mutex::default(),
+            heartbeat_error: Mutex::default(),
+            users_persisted: Mutex::default(),
             secret: Default::default(),
             stall: Mutex::default(),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.engine.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),
-            heard: AtomicU64::new(0),
+            last_reply_at: AtomicU64::new(0),
             core,
         };
-        life.with_lease(|_, _| ());
-        life
+        context.with_lease(|_, _| ());
+        context
     }
 
     /// Applies `change` to the lease and publishes the result to commands, under one lock.
-    pub fn with_lease<T>(&self, change: impl FnOnce(&mut NodeLease, Boot) -> T) -> T {
+    pub fn with_lease<T>(&self, change: impl FnOnce(&mut NodeLease, BootInstant) -> T) -> T {
         let mut lease = self.lease.lock();
         let now = self.core.engine.now();
         let done = change(&mut lease, now);
         let epoch = lease.lead().map(|lead| lead.epoch).unwrap_or_default();
-        self.core.engine.serving.hold(epoch, lease.until().unwrap_or_default(), now);
+        self.core.engine.serving.set_lease(epoch, lease.until().unwrap_or_default(), now);
         if lease.until().is_some() {
-            self.core.engine.hold.end(Until::FirstLease);
+            self.core.engine.hold.end(PauseUntil::FirstLease);
         }
         done
     }
@@ -153,21 +153,21 @@ impl Life {
     }
 
     /// Records that the meta leader has just replied.
-    pub fn note_heard(&self) {
-        self.heard.store(self.core.engine.now().0, Ordering::Relaxed);
+    pub fn record_leader_reply(&self) {
+        self.last_reply_at.store(self.core.engine.now().0, Ordering::Relaxed);
     }
 
     /// Returns the time of the meta leader's last reply.
     #[must_use]
-    pub fn heard(&self) -> Boot {
-        Boot(self.heard.load(Ordering::Relaxed))
+    pub fn last_leader_reply(&self) -> BootInstant {
+        BootInstant(self.last_reply_at.load(Ordering::Relaxed))
     }
 
     /// Releases the lease if the batcher has had work but made no progress for half a TTL.
-    pub fn note_health(&self) {
+    pub fn check_batcher_health(&self) {
         let ttl = self.ttl();
         self.with_lease(|lease, now| {
-            let stuck_since = self.stall.lock().look(self.core.engine.log.work(), now);
+            let stuck_since = self.stall.lock().observe(self.core.engine.log.pending_work(), now);
             lease.note_health(stuck_since, ttl, now)
         });
     }
@@ -184,7 +184,7 @@ impl Life {
         let longest = self.ttl_ms.swap(ttl_ms, Ordering::Relaxed).max(ttl_ms);
         self.core
             .engine
-            .allegiance
-            .leases_may_last(self.core.engine.now().after(Duration::from_millis(longest)));
+            .group_binding
+            .extend_leases_end(self.core.engine.now().after(Duration::from_millis(longest)));
     }
 }

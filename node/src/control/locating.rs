@@ -5,7 +5,7 @@
 
 use super::admin::AdminError;
 use super::client::MetaGroup;
-use super::life::Life;
+use super::life::IncarnationContext;
 use super::meeting::{reports, running_at};
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
@@ -13,12 +13,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// How long to wait for the target to register, in case it has just started.
-const LIMIT: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(100);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Finds the running node on `host` that has `port` as its client port or, failing that, as its admin port.
 pub(super) async fn find(
-    life: &Life,
+    life: &IncarnationContext,
     group: &MetaGroup,
     host: &str,
     port: u16,
@@ -49,11 +49,11 @@ pub(super) async fn find(
                     return Some(node);
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         None
     };
-    tokio::time::timeout(LIMIT, looking).await.ok().flatten().ok_or_else(|| AdminError::Rejected {
+    tokio::time::timeout(LOOKUP_TIMEOUT, looking).await.ok().flatten().ok_or_else(|| AdminError::Rejected {
         why: format!(
             "no running node of this meta group is at {host} port {port}: start it with the same --meta, and see `capstan nodes`"
         ),

@@ -6,7 +6,7 @@
 
 use super::admin::AdminError;
 use super::client::MetaGroup;
-use super::life::Life;
+use super::life::IncarnationContext;
 use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient};
 use capstan_proto::slot::Slot;
@@ -15,13 +15,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// How long to wait for a node's registration or heartbeat to become visible. It normally takes far less.
-const LIMIT: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before the meta leader is asked again whether a node has keys.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Finds the node that clients reach at `ip` and `port`.
-pub(super) async fn found(
-    life: &Life,
+pub(super) async fn find_node(
+    life: &IncarnationContext,
     group: &MetaGroup,
     ip: IpAddr,
     port: u16,
@@ -36,7 +36,7 @@ pub(super) async fn found(
             let _ = in_force.changed().await;
         }
     };
-    tokio::time::timeout(LIMIT, looking).await.map_err(|_| AdminError::Rejected {
+    tokio::time::timeout(LOOKUP_TIMEOUT, looking).await.map_err(|_| AdminError::Rejected {
         why: format!(
             "no node of this meta group announces {ip} port {port}: start it with the same --meta, and see `capstan nodes`"
         ),
@@ -47,7 +47,7 @@ pub(super) async fn found(
 /// Rejects CLUSTER MEET if this node or `peer` would join with keys but no slots, because none of those keys
 /// would be served. A node for which the meta leader has no heartbeat is admitted: it becomes a primary,
 /// which erases nothing.
-pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
+pub(super) async fn reject_if_not_empty(life: &IncarnationContext, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
     let topology = life.core.engine.topology_snapshot();
     let joins_without_slots = |row: &&NodeRow| {
         row.shard.is_none() && topology.staged.get(&row.id).is_none_or(|staged| staged.slots.is_empty())
@@ -73,11 +73,11 @@ pub(super) async fn refuse_keys(life: &Life, group: &MetaGroup, peer: NodeId) ->
                     return;
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     };
     // On a timeout, the last heartbeat seen decides.
-    let _ = tokio::time::timeout(LIMIT, asking).await;
+    let _ = tokio::time::timeout(LOOKUP_TIMEOUT, asking).await;
     let Some(objection) = objection else { return Ok(()) };
     let (ip, port) = (&row.addresses.ip, row.addresses.port);
     let why = format!(
@@ -105,7 +105,7 @@ pub(super) async fn reports(group: &MetaGroup) -> Option<Vec<v1::NodeReport>> {
 ///
 /// Several nodes can match: after a power loss the old node is not reported dead, and a new one may announce
 /// the same address. The node with the most recent heartbeat is then chosen.
-pub(super) async fn running_at(life: &Life, group: &MetaGroup, ips: &[IpAddr], port: u16) -> Option<NodeId> {
+pub(super) async fn running_at(life: &IncarnationContext, group: &MetaGroup, ips: &[IpAddr], port: u16) -> Option<NodeId> {
     let topology = life.core.engine.topology_snapshot();
     let mut there: Vec<&NodeRow> =
         ips.iter().flat_map(|ip| announcing(&topology, life.node, *ip, port)).collect();
@@ -120,24 +120,24 @@ pub(super) async fn running_at(life: &Life, group: &MetaGroup, ips: &[IpAddr], p
     }
     let is_one = there.iter().all(|row| row.id == there[0].id);
     let reports = if is_one { Vec::new() } else { reports(group).await.unwrap_or_default() };
-    heard_last(&there, &reports)
+    most_recently_seen(&there, &reports)
 }
 
 /// Returns the node with the most recent heartbeat. Without heartbeats, a node that has not joined a shard
 /// yet is assumed to be the newer one.
-fn heard_last(rows: &[&NodeRow], reports: &[v1::NodeReport]) -> Option<NodeId> {
-    let silence = |row: &NodeRow| {
+fn most_recently_seen(rows: &[&NodeRow], reports: &[v1::NodeReport]) -> Option<NodeId> {
+    let heartbeat_age = |row: &NodeRow| {
         let report =
             reports.iter().find(|report| report.node == row.id.0[..] && report.refused_why.is_empty());
         report.map_or(u64::MAX, |report| report.heartbeat_age_ms)
     };
-    rows.iter().min_by_key(|row| (silence(row), row.shard.is_some())).map(|row| row.id)
+    rows.iter().min_by_key(|row| (heartbeat_age(row), row.shard.is_some())).map(|row| row.id)
 }
 
 /// Returns whether the node in `row`, which announces a different address, is also reachable at `at`. That is
 /// the case if it announces a host name that resolves to `at`, or if one of the two addresses is loopback and
 /// the other belongs to this host.
-async fn is_also_at(life: &Life, row: &NodeRow, at: SocketAddr) -> bool {
+async fn is_also_at(life: &IncarnationContext, row: &NodeRow, at: SocketAddr) -> bool {
     let net = &life.core.engine.env.net;
     let is_here = |ip: IpAddr| ip.is_loopback() || net.source_for(SocketAddr::new(ip, at.port())) == Some(ip);
     let is_same_host =
@@ -171,7 +171,7 @@ mod tests {
     use crate::view::samples::{change, cluster, node};
 
     fn found(topology: &Topology, ip: &str, port: u16) -> Option<NodeId> {
-        heard_last(&announcing(topology, node(1), ip.parse().expect("an address"), port), &[])
+        most_recently_seen(&announcing(topology, node(1), ip.parse().expect("an address"), port), &[])
     }
 
     #[test]
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_that_say_the_same_address_the_one_that_lives_and_is_to_join_is_meant() {
+    fn shared_address_resolves_to_the_live_node_without_a_shard() {
         let mut topology = cluster();
         change(&mut topology, 4, |row| row.addresses.port = 7005);
         assert_eq!(found(&topology, "10.0.0.1", 7005), Some(node(5)));

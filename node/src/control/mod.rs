@@ -48,24 +48,24 @@ use super::view::{View, ViewSource};
 use crate::clients::Clients;
 use crate::clients::blocking::Blocking;
 use crate::config::Key;
-use crate::engine::allegiance::Adoption;
+use crate::engine::group_binding::Adoption;
 use crate::engine::offload::Offload;
 use crate::metrics::busy::Busy;
-use crate::persistence::identity::{Folder, FolderError, Identity};
+use crate::persistence::identity::{DataDir, DataDirError, Identity};
 use crate::services::Services;
 use crate::view::notices::Board;
-use adoption::Ties;
+use adoption::AdoptionHandler;
 use capstan_proto::auth::Secret;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
 use capstan_proto::topology::{NodeRow, ProcessPlace, Row, Topology};
 use client::{BadList, MetaGroup};
-use life::Life;
+use life::IncarnationContext;
 use propose::Proposer;
-use register::{Applicant, RegisterError};
+use register::{Registration, RegisterError};
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use supervised::{Supervised, Word};
+use supervised::{Supervised, WorkerMessage};
 
 /// What the control path needs beside the node's settings.
 #[derive(Debug, Clone, Default)]
@@ -76,7 +76,7 @@ pub struct ControlConfig {
     pub supervisor: Option<Arc<Supervised>>,
     /// Receives the locked data directory. The owner must drop it last, because releasing the lock signals
     /// that nothing runs in the directory any more (rule `death-needs-proof`).
-    pub folder: Arc<OnceLock<Folder>>,
+    pub folder: Arc<OnceLock<DataDir>>,
 }
 
 /// An error that stops the control path, and with it the node.
@@ -84,7 +84,7 @@ pub struct ControlConfig {
 pub enum ControlError {
     /// The data directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Folder(#[from] DataDirError),
     /// The data on disk cannot be loaded.
     #[error(transparent)]
     Disk(#[from] crate::log::wal::error::DiskError),
@@ -120,7 +120,7 @@ pub enum ControlError {
     Unknown(Incarnation),
     /// A task of the control path stopped unexpectedly.
     #[error("an internal task of the control path has stopped: {0}")]
-    Lost(&'static str),
+    TaskStopped(&'static str),
     /// The control thread or its runtime could not be created.
     #[error("the control path cannot start: {0}")]
     Start(#[from] io::Error),
@@ -144,7 +144,7 @@ pub async fn run_on_own_thread(core: Arc<Control>, config: ControlConfig) -> Res
         // The receiver may have been dropped.
         let _ = ended.send(result);
     })?;
-    end.await.unwrap_or(Err(ControlError::Lost("thread")))
+    end.await.unwrap_or(Err(ControlError::TaskStopped("thread")))
 }
 
 /// Runs the control path on the caller's runtime until the node stops.
@@ -159,18 +159,18 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
     // one process.
     let node = core.engine.set_id(identity.node);
     if node != identity.node {
-        return Err(ControlError::Lost("identity"));
+        return Err(ControlError::TaskStopped("identity"));
     }
     let last_incarnation = identity.last.map(|last| last.counter);
     tracing::info!(id = %node, group = identity.group.map(tracing::field::display), last_incarnation, "opened the data directory");
     let supervisor = config.supervisor.as_deref();
-    let ties = Ties { core: &core, folder: folder.clone(), groups: groups.clone(), supervisor };
-    adopted.iter().try_for_each(|adoption| ties.turn(adoption))?;
+    let ties = AdoptionHandler { core: &core, folder: folder.clone(), groups: groups.clone(), supervisor };
+    adopted.iter().try_for_each(|adoption| ties.apply(adoption))?;
     tokio::select! {
         biased;
-        () = ties.run() => Err(ControlError::Lost("adoptions")),
+        () = ties.run() => Err(ControlError::TaskStopped("adoptions")),
         ended = load(&core) => ended,
-        ended = live(Arc::clone(&core), &config, groups, (folder, identity, known, place)) => ended,
+        ended = run_incarnation(Arc::clone(&core), &config, groups, (folder, identity, known, place)) => ended,
     }
 }
 
@@ -178,23 +178,23 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
 async fn load(core: &Arc<Control>) -> Result<(), ControlError> {
     /// How long to keep running after loading fails. This allows for an election, the registration, and a
     /// heartbeat that reports the error for `capstan status`.
-    const LAST_WORDS: std::time::Duration = std::time::Duration::from_secs(2);
+    const ERROR_REPORT_GRACE: std::time::Duration = std::time::Duration::from_secs(2);
     let started = tokio::select! {
         biased;
         started = crate::persistence::start(&core.services.disk) => started,
-        () = core.engine.stopping.wanted() => return Ok(()),
+        () = core.engine.stopping.requested() => return Ok(()),
     };
     let Err(error) = started else { return std::future::pending().await };
     tracing::error!(%error, "this node cannot start");
     core.services.disk.unreadable.get_or_init(|| error.to_string());
-    let _ = tokio::time::timeout(LAST_WORDS, core.engine.stopping.wanted()).await;
+    let _ = tokio::time::timeout(ERROR_REPORT_GRACE, core.engine.stopping.requested()).await;
     Err(error.into())
 }
 
-type Opened = (Folder, Identity, Topology, ProcessPlace);
+type Opened = (DataDir, Identity, Topology, ProcessPlace);
 
 /// Registers this incarnation, and runs its tasks until it ends.
-async fn live(
+async fn run_incarnation(
     core: Arc<Control>,
     config: &ControlConfig,
     [leader, any, admin]: [Arc<MetaGroup>; 3],
@@ -202,22 +202,22 @@ async fn live(
 ) -> Result<(), ControlError> {
     let node = identity.node;
     let supervisor = config.supervisor.as_deref();
-    let token = supervisor.map_or_else(|| draw(&core), Supervised::token);
-    let tell = |word| supervisor.into_iter().for_each(|supervisor| supervisor.say(word));
+    let token = supervisor.map_or_else(|| random_token(&core), Supervised::token);
+    let tell = |word| supervisor.into_iter().for_each(|supervisor| supervisor.send(word));
     // Notify the supervisor before the first request. From here on, a process that exits may be registered,
     // or become registered later.
-    tell(Word::Node(node));
+    tell(WorkerMessage::Node(node));
     let offload = Offload::of(&core.engine.env);
-    let applicant = Applicant { core: &core, group: &leader, folder: &folder, place, token, offload };
+    let applicant = Registration { core: &core, group: &leader, folder: &folder, place, token, offload };
     let incarnation = match applicant.register(&mut identity).await {
         Err(RegisterError::Stopped) => return Ok(()),
         registered => registered?,
     };
-    let Some(obeyed) = identity.group else { return Err(ControlError::Lost("group")) };
+    let Some(obeyed) = identity.group else { return Err(ControlError::TaskStopped("group")) };
     tracing::info!(incarnation = incarnation.counter, group = %obeyed, "registered with the meta group");
 
-    let mut life = Life::new(Arc::clone(&core), (node, incarnation), (leader, any), folder);
-    life.program_began = supervisor.and_then(Supervised::began).unwrap_or(core.engine.started());
+    let mut life = IncarnationContext::new(Arc::clone(&core), (node, incarnation), (leader, any), folder);
+    life.program_started = supervisor.and_then(Supervised::started_at).unwrap_or(core.engine.started());
     life.secret = config.secret.clone();
     let life = Arc::new(life);
     // If the node runs twice in one process, the first proposer is kept. Both connect to the same group.
@@ -226,11 +226,11 @@ async fn live(
     let (seen, kept) = (states.subscribe(), states.subscribe());
     let mut tasks = Tasks::default();
     tasks.start("users", users::run(Arc::clone(&life), states.subscribe()));
-    tasks.start("watch or heartbeats", adoption::attend(Arc::clone(&life), obeyed, known, states));
+    tasks.start("watch or heartbeats", adoption::run_watch_and_heartbeats(Arc::clone(&life), obeyed, known, states));
     core.services.disk.until_open().await;
     // Report this only once the disk is open, because a start that fails on the disk's contents would fail
     // again after a restart.
-    tell(Word::Registered);
+    tell(WorkerMessage::Registered);
     tasks.start("log on disk", on_disk::run(Arc::clone(&life)));
     tasks.start("install", install::run(Arc::clone(&life), installed));
     tasks.start("lanes", install::settle(Arc::clone(&life)));
@@ -249,12 +249,12 @@ async fn live(
     let result = tokio::select! {
         biased;
         () = core.engine.stopping.begun() => Ok(()),
-        () = graceful_shutdown::when_wanted(&life) => {
+        () = graceful_shutdown::hand_over_on_shutdown(&life) => {
             core.engine.stopping.begin();
             Ok(())
         }
-        over = over(&life, obeyed, seen) => Err(over),
-        lost = tasks.first_end() => Err(ControlError::Lost(lost)),
+        over = until_incarnation_ends(&life, obeyed, seen) => Err(over),
+        lost = tasks.first_end() => Err(ControlError::TaskStopped(lost)),
     };
     tasks.stop();
     if result.is_err() || core.engine.stopping.is_orphaned() {
@@ -271,7 +271,7 @@ async fn live(
 async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), ControlError> {
     let (of_disk, dir) = (Arc::clone(core), core.engine.config.text(Key::Dir));
     let opened = Offload::of(&core.engine.env).run(move || {
-        let folder = Folder::open(&of_disk.engine.env, &dir)?;
+        let folder = DataDir::open(&of_disk.engine.env, &dir)?;
         let (identity, adopted) = (folder.identity()?, folder.adoption()?);
         // This is only a cache. If it is unreadable, the state is fetched again.
         let saved = folder.cluster_state().unwrap_or_else(|error| {
@@ -280,18 +280,18 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         });
         let saved = saved.filter(|saved| saved.topology.group == identity.group || adopted.is_some());
         let (known, complete) = saved.map(|saved| (saved.topology, saved.complete)).unwrap_or_default();
-        let checked = of_disk.acl.check_kept(&known.users, identity.group.is_none() && adopted.is_none());
-        checked.map_err(|error| FolderError::Io { path: dir.as_str().into(), error })?;
+        let checked = of_disk.acl.check_saved(&known.users, identity.group.is_none() && adopted.is_none());
+        checked.map_err(|error| DataDirError::Io { path: dir.as_str().into(), error })?;
         let place = folder.place();
         let now = of_disk.engine.wall_time();
         let shown = with_own_row(known.clone(), &of_disk, identity.node);
         of_disk.engine.libraries.follow(&known, identity.node);
-        install::show(&of_disk, View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now));
+        install::publish_view(&of_disk, View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now));
         // A state written by another release is shown to clients, but is fetched again in full.
         let known = if complete { known } else { Topology::default() };
-        Ok::<_, FolderError>(((folder, identity, known, place), adopted))
+        Ok::<_, DataDirError>(((folder, identity, known, place), adopted))
     });
-    Ok(opened.await.ok_or(ControlError::Lost("disk"))??)
+    Ok(opened.await.ok_or(ControlError::TaskStopped("disk"))??)
 }
 
 /// Adds a row for this node if `known` lacks one. Tools expect CLUSTER NODES to list the node itself as soon
@@ -314,7 +314,7 @@ fn with_own_row(mut known: Topology, core: &Control, id: NodeId) -> Topology {
     known
 }
 
-fn draw(core: &Control) -> SpawnToken {
+fn random_token(core: &Control) -> SpawnToken {
     let mut token = [0; 16];
     core.engine.env.random.fill(&mut token);
     SpawnToken(token)
@@ -323,16 +323,16 @@ fn draw(core: &Control) -> SpawnToken {
 /// Waits until the cluster state shows that this incarnation has ended: it lists a later one, marks this one
 /// as dead, or comes from an adopting group that does not know it. This is final, and only a new incarnation
 /// can register.
-async fn over(
-    life: &Life,
+async fn until_incarnation_ends(
+    life: &IncarnationContext,
     registrar: GroupId,
     mut states: tokio::sync::watch::Receiver<Arc<Topology>>,
 ) -> ControlError {
-    let (node, ours) = (life.node, life.incarnation);
+    let (node, ours) = (life.node, life.id);
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let is_adopters = state.group.is_some_and(|group| group != registrar)
-            && state.group == life.core.engine.allegiance.adopter();
+            && state.group == life.core.engine.group_binding.adopter();
         let present = state.nodes.get(&node).map(|row| (row.incarnation, row.dead));
         match present {
             Some((theirs, _)) if theirs.counter > ours.counter => {

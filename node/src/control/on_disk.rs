@@ -1,7 +1,7 @@
 //! Builds the part of a heartbeat that describes this node's WAL: whether it is loaded, which shard it
 //! belongs to, whether it accepts writes, and how far a replica may lag and still be promoted at once.
 
-use super::life::Life;
+use super::life::IncarnationContext;
 use crate::config::Key;
 use bytes::Bytes;
 use capstan_proto::ids::{NodeId, Position};
@@ -12,29 +12,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum length of a reported error text. The meta group accepts no more.
-const TROUBLE_MAX: usize = 512;
+const ERROR_TEXT_BYTES_MAX: usize = 512;
 /// How long a disk is reported as slow after a replica's disk has outrun it. This keeps two nodes that stall
 /// in turn from passing their shard back and forth.
 const SUSPECT_FOR: Duration = Duration::from_secs(60);
 /// A replica is reported as `astray` once its link has been down for this many lease TTLs. A failover takes
 /// less, even with the primary's lease, a meta election and the new leader's grace period.
-const ASTRAY_AFTER: u32 = 3;
+const ASTRAY_AFTER_LEASES: u32 = 3;
 /// The approximate number of samples that cover the last `failover-max-loss` bytes of the log.
-const MARKS: u64 = 64;
+const GROWTH_SAMPLES: u64 = 64;
 
 /// Samples of the log's growth in one epoch: a position, and the total bytes logged up to it. Positions count
 /// batches, whereas `failover-max-loss` counts bytes. Pure.
 #[derive(Debug, Default)]
-pub(super) struct Marks(VecDeque<(Position, u64)>);
+pub(super) struct LogGrowth(VecDeque<(Position, u64)>);
 
-impl Marks {
+impl LogGrowth {
     /// Records the log's current position and size. Returns the number of the oldest batch that is followed
     /// by at most `max_loss` bytes, or 0 if the samples do not reach back that far. Batches between two
     /// samples are assumed to be of equal size.
-    fn near(&mut self, now @ (last, bytes): (Position, u64), most: u64) -> u64 {
-        let (marks, edge) = (&mut self.0, bytes.saturating_sub(most));
+    fn oldest_batch_within(&mut self, now @ (last, bytes): (Position, u64), max_loss: u64) -> u64 {
+        let (marks, edge) = (&mut self.0, bytes.saturating_sub(max_loss));
         marks.retain(|mark| mark.0.epoch == last.epoch && mark.0 <= last && mark.1 <= bytes);
-        if marks.back().is_none_or(|mark| bytes - mark.1 > most / MARKS) {
+        if marks.back().is_none_or(|mark| bytes - mark.1 > max_loss / GROWTH_SAMPLES) {
             marks.push_back(now);
         }
         while marks.get(1).is_some_and(|mark| mark.1 <= edge) {
@@ -47,10 +47,10 @@ impl Marks {
     }
 }
 
-fn short(why: Option<&String>) -> String {
+fn truncate_error(why: Option<&String>) -> String {
     let letters = why.into_iter().flat_map(|why| why.char_indices());
     letters
-        .take_while(|(at, letter)| at + letter.len_utf8() <= TROUBLE_MAX)
+        .take_while(|(at, letter)| at + letter.len_utf8() <= ERROR_TEXT_BYTES_MAX)
         .map(|(_, letter)| letter)
         .collect()
 }
@@ -59,53 +59,53 @@ fn short(why: Option<&String>) -> String {
 ///
 /// Call this before reading the log position, so that a node that reports loading as finished also reports
 /// the position that it loaded.
-pub(super) fn told(life: &Life) -> Option<v1::DiskLog> {
-    let (core, journal) = (&life.core, life.core.engine.log.journal());
+pub(super) fn disk_log_report(life: &IncarnationContext) -> Option<v1::DiskLog> {
+    let (core, journal) = (&life.core, life.core.engine.log.wal());
     if !core.services.disk.is_open() {
         let loading = v1::DiskLog {
             loading: true,
-            trouble: short(core.services.disk.unreadable.get()),
+            trouble: truncate_error(core.services.disk.unreadable.get()),
             ..v1::DiskLog::default()
         };
         return (core.engine.config.number(Key::Appendonly) != 0).then_some(loading);
     }
-    let grown = journal.is_on().then(|| core.engine.log.grown())?;
-    let shard = core.engine.log_of().filter(|_| grown.0 != Position::default());
+    let grown = journal.is_on().then(|| core.engine.log.last_and_total_bytes())?;
+    let shard = core.engine.log_shard().filter(|_| grown.0 != Position::default());
     let link = core.services.replication.link();
     let down = link.down_since.filter(|_| !link.up).map(|since| core.engine.now().since(since));
     let (outrun_by, outrun_at) = journal.outrun();
     Some(v1::DiskLog {
         stale: core.services.disk.recovered().is_some_and(|recovered| recovered.stale),
         basing: journal.gate() == 0,
-        astray: down.is_some_and(|down| down > ASTRAY_AFTER * life.ttl()),
+        astray: down.is_some_and(|down| down > ASTRAY_AFTER_LEASES * life.ttl()),
         loading: false,
         shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
         intact: core.services.disk.recovered().is_some_and(|recovered| recovered.complete),
-        trouble: short(journal.sickness().as_ref()),
-        near: life.marks.lock().near(grown, core.engine.topology().setting_number(FAILOVER_MAX_LOSS)),
+        trouble: truncate_error(journal.disk_failure().as_ref()),
+        near: life.log_growth.lock().oldest_batch_within(grown, core.engine.topology().setting_number(FAILOVER_MAX_LOSS)),
         outrun_by: outrun_by.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect(),
         was_outrun: outrun_at.is_some_and(|at| core.engine.now().since(at) < SUSPECT_FOR),
         disconnected: disconnected(life, grown.0),
     })
 }
 
-fn disconnected(life: &Life, last: Position) -> Vec<Bytes> {
+fn disconnected(life: &IncarnationContext, last: Position) -> Vec<Bytes> {
     let (topology, followers) = (life.core.engine.topology(), life.core.engine.log.followers());
-    let word = |node: &NodeId| {
-        let of_node = followers.iter().filter(|follower| follower.who == *node);
-        (*node, of_node.filter_map(|it| Some((it.heard?, it.acked.max(it.holds)))).max())
+    let last_ack = |node: &NodeId| {
+        let of_node = followers.iter().filter(|follower| follower.node == *node);
+        (*node, of_node.filter_map(|it| Some((it.last_ack?, it.acked.max(it.applied)))).max())
     };
-    let replicas = topology.led_by(life.node).into_iter().flat_map(|shard| &shard.replicas).map(word);
-    let found = life.disconnected.lock().look(replicas, last, (life.core.engine.now(), life.ttl()));
+    let replicas = topology.led_by(life.node).into_iter().flat_map(|shard| &shard.replicas).map(last_ack);
+    let found = life.disconnected.lock().update(replicas, last, (life.core.engine.now(), life.ttl()));
     found.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect()
 }
 
 /// Triggers a heartbeat when loading ends, and whenever the disk's health changes.
-pub(super) async fn run(life: Arc<Life>) {
-    let mut health = life.core.engine.log.journal().health();
+pub(super) async fn run(life: Arc<IncarnationContext>) {
+    let mut health = life.core.engine.log.wal().health();
     health.mark_changed();
     while health.changed().await.is_ok() {
-        life.urge.notify_one();
+        life.heartbeat_now.notify_one();
     }
 }
 
@@ -115,16 +115,16 @@ mod tests {
     use capstan_proto::ids::{BatchNumber, ShardEpoch};
 
     #[test]
-    fn a_replica_is_near_while_no_more_bytes_lie_behind_it_than_may_be_lost() {
+    fn oldest_promotable_batch_lags_by_at_most_the_loss_limit() {
         let at =
             |epoch, batch| (Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) }, 100 * batch);
-        let mut marks = Marks::default();
+        let mut marks = LogGrowth::default();
         for batch in (1..5000).chain([9096, 9096]) {
-            let near = marks.near(at(1, batch), 102_400);
+            let near = marks.oldest_batch_within(at(1, batch), 102_400);
             assert!(near.abs_diff(batch.saturating_sub(1024)) <= 1, "{near} at {batch}");
-            assert!(marks.0.len() as u64 <= MARKS + 2);
+            assert!(marks.0.len() as u64 <= GROWTH_SAMPLES + 2);
         }
-        assert_eq!(marks.near(at(2, 9097), 102_400), 0, "whoever has caught up with a new primary is near");
-        assert_eq!(marks.near(at(2, 9099), 0), 9099);
+        assert_eq!(marks.oldest_batch_within(at(2, 9097), 102_400), 0, "whoever has caught up with a new primary is near");
+        assert_eq!(marks.oldest_batch_within(at(2, 9099), 0), 9099);
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! A node that is not a primary logs the loss of the meta group in the same way. This module only logs.
 
-use super::life::Life;
-use capstan_proto::env::Boot;
+use super::life::IncarnationContext;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::ShardEpoch;
 use std::time::Duration;
 
 /// The time that a node in a new role has to get its first lease and its replicas before their absence is
 /// logged as an outage.
-const SETTLES_WITHIN: Duration = Duration::from_secs(5);
+const NEW_ROLE_GRACE: Duration = Duration::from_secs(5);
 
 /// The cause of an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,12 +34,12 @@ pub(super) struct Outages {
     /// The epoch in which the node is primary. `None` if it is not a primary or has handed over.
     role: Option<ShardEpoch>,
     /// When the node took its role. `None` once it has been healthy in that role.
-    settling: Option<Boot>,
-    open: Option<(Cause, Boot)>,
+    settling: Option<BootInstant>,
+    open: Option<(Cause, BootInstant)>,
 }
 
 impl Outages {
-    fn next(&mut self, role: Option<ShardEpoch>, cause: Option<Cause>, now: Boot) -> Option<Event> {
+    fn next(&mut self, role: Option<ShardEpoch>, cause: Option<Cause>, now: BootInstant) -> Option<Event> {
         if role != self.role {
             // A role change is logged elsewhere, and ends any open outage.
             *self = Self { role, settling: Some(now), open: None };
@@ -48,7 +48,7 @@ impl Outages {
             self.settling = None;
             return self.open.take().map(|(cause, since)| Event::Ended(cause, now.since(since)));
         };
-        let is_settling = self.settling.is_some_and(|since| now.since(since) < SETTLES_WITHIN);
+        let is_settling = self.settling.is_some_and(|since| now.since(since) < NEW_ROLE_GRACE);
         if is_settling || self.open.is_some_and(|(open, _)| open == cause) {
             return None;
         }
@@ -57,7 +57,7 @@ impl Outages {
     }
 
     /// Checks the node's state, and logs the start or end of an outage.
-    pub(super) fn look(&mut self, life: &Life, now: Boot) {
+    pub(super) fn check(&mut self, life: &IncarnationContext, now: BootInstant) {
         let (lead, holds, is_stalled) = life.read_lease(|lease| {
             (
                 lease.lead().filter(|_| lease.handed_over().is_none()),
@@ -67,14 +67,14 @@ impl Outages {
         });
         let (core, view) = (&life.core, life.core.engine.view());
         let cause = match lead {
-            None => (now.since(life.heard().max(life.registered)) > life.ttl()).then_some(Cause::NoMetaGroup),
+            None => (now.since(life.last_leader_reply().max(life.registered)) > life.ttl()).then_some(Cause::NoMetaGroup),
             Some(_) if !holds => Some(Cause::NoLease),
             Some(_) if !view.is_up() && view.coverage().assigned > 0 => Some(Cause::ClusterDown),
             Some(_) => core.engine.log.lacks_replicas().then_some(Cause::TooFewReplicas),
         };
         let Some(event) = self.next(lead.map(|lead| lead.epoch), cause, now) else { return };
         let shard = lead.map(|lead| view.topology().shard_name(lead.shard)).unwrap_or_default();
-        let why = match life.trouble.lock().as_str() {
+        let why = match life.heartbeat_error.lock().as_str() {
             _ if lead.is_some() && is_stalled => "the replication log has stalled".to_owned(),
             "" => "no heartbeat was answered in time".to_owned(),
             why => why.to_owned(),
@@ -122,7 +122,7 @@ mod tests {
     /// check.
     fn events(causes: &[Option<Cause>]) -> Vec<Event> {
         let mut outages = Outages::default();
-        let at = |second| Boot(0).after(Duration::from_secs(second));
+        let at = |second| BootInstant(0).after(Duration::from_secs(second));
         (0..)
             .zip(causes)
             .filter_map(|(second, cause)| outages.next(Some(ShardEpoch(1)), *cause, at(second)))

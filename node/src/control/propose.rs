@@ -5,14 +5,14 @@
 //! lost is retried with the same id, so it is applied only once. If a request may have been sent but times
 //! out, its outcome is reported as unknown.
 
-use super::admin::{AdminError, Done, FailoverKind, Verb};
+use super::admin::{AdminError, Done, FailoverKind, MetaRequest};
 use super::client::MetaGroup;
-use super::life::Life;
+use super::life::IncarnationContext;
 use super::meeting;
 use crate::control::Control;
 use bytes::Bytes;
 use capstan_proto::ids::{AttemptId, ConfigEpoch, NodeId, ShardId, Version};
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::finished_request::Outcome as Reported;
 use capstan_proto::rpc::{redirect, v1};
@@ -22,11 +22,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// How long a client waits for a change to the cluster.
-const LIMIT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(100);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a proposal is retried while the feature level is too low. A newly started cluster reaches its
 /// level within this time.
-const LEVEL_WITHIN: Duration = Duration::from_secs(5);
+const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(5);
 /// The rejection code for a change that needs a higher feature level.
 const LEVEL_TOO_LOW: &str = "LEVELTOOLOW";
 /// The rejection code for a change to a slot that belongs to another shard.
@@ -38,7 +38,7 @@ const NOT_OWNER: &str = "NOTOWNER";
 /// weak. Once the control tasks have ended, changes fail.
 #[derive(Debug)]
 pub struct Proposer {
-    life: Weak<Life>,
+    life: Weak<IncarnationContext>,
     node: NodeId,
     group: Arc<MetaGroup>,
 }
@@ -47,11 +47,11 @@ impl Proposer {
     /// Creates a proposer for a registered incarnation. `group` is a separate client, with its own choice of
     /// meta server.
     #[must_use]
-    pub fn new(life: &Arc<Life>, group: Arc<MetaGroup>) -> Self {
+    pub fn new(life: &Arc<IncarnationContext>, group: Arc<MetaGroup>) -> Self {
         Self { life: Arc::downgrade(life), node: life.node, group }
     }
 
-    fn life(&self) -> Result<Arc<Life>, AdminError> {
+    fn life(&self) -> Result<Arc<IncarnationContext>, AdminError> {
         self.life.upgrade().ok_or_else(|| AdminError::Unreachable("this node is stopping".to_owned()))
     }
 
@@ -61,24 +61,24 @@ impl Proposer {
     }
 
     /// Proposes a change, and returns once it is committed and in force on this node.
-    pub async fn change(&self, verb: Verb) -> Result<Done, AdminError> {
+    pub async fn change(&self, verb: MetaRequest) -> Result<Done, AdminError> {
         let life = self.life()?;
         let mut sent = Sent::Never;
         let asking = async {
-            let wire = self.wire(&life, verb.clone()).await?;
+            let wire = self.encode_verb(&life, verb.clone()).await?;
             let began = life.core.engine.now();
             loop {
                 let reply = self.ask(request(&life, wire.clone()), &mut sent).await?;
-                let is_early = life.core.engine.now().since(began) < LEVEL_WITHIN;
+                let is_early = life.core.engine.now().since(began) < FEATURE_LEVEL_WAIT;
                 if reply.rejected_code == LEVEL_TOO_LOW && is_early {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 } else {
-                    return settled(&life, reply, &verb).await;
+                    return await_in_force(&life, reply, &verb).await;
                 }
             }
         };
         // The meta leader waits one TTL for a node that has not confirmed a change to the ACL users.
-        let limit = if matches!(verb, Verb::Users(_)) { LIMIT + 2 * life.ttl() } else { LIMIT };
+        let limit = if matches!(verb, MetaRequest::Users(_)) { CHANGE_TIMEOUT + 2 * life.ttl() } else { CHANGE_TIMEOUT };
         let asked = tokio::time::timeout(limit, asking).await;
         match asked {
             Ok(done) => done,
@@ -105,7 +105,7 @@ impl Proposer {
                     Err(status) => self.group.failed(&address, &status),
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -131,7 +131,7 @@ impl Proposer {
                     }
                     self.group.failed(&address, &status);
                     if !led {
-                        tokio::time::sleep(PAUSE).await;
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
                 }
             }
@@ -139,7 +139,7 @@ impl Proposer {
     }
 
     /// Converts `verb` to its wire form, with this node as the requester.
-    async fn wire(&self, life: &Life, verb: Verb) -> Result<v1::verb::Verb, AdminError> {
+    async fn encode_verb(&self, life: &IncarnationContext, verb: MetaRequest) -> Result<v1::verb::Verb, AdminError> {
         use v1::verb::Verb as Wire;
         let (me, bytes) = (Bytes::copy_from_slice(&self.node.0), |id: &[u8; 20]| Bytes::copy_from_slice(id));
         let migration = |slots, source, target, way| {
@@ -147,47 +147,47 @@ impl Proposer {
             Wire::BeginMigration((&Migration { id, target, slots, way }).into())
         };
         Ok(match verb {
-            Verb::SetSetting { name, value } => {
+            MetaRequest::SetSetting { name, value } => {
                 Wire::SetSetting(v1::Setting { name: name.to_owned(), value })
             }
-            Verb::Libraries(change) => Wire::Libraries((&change).into()),
-            Verb::Users(change) => Wire::Users((&change).into()),
-            Verb::Replicate { node, shard } => {
+            MetaRequest::Libraries(change) => Wire::Libraries((&change).into()),
+            MetaRequest::Users(change) => Wire::Users((&change).into()),
+            MetaRequest::Replicate { node, shard } => {
                 Wire::Replicate(v1::ReplicateVerb { node: bytes(&node.0), shard: bytes(&shard.0) })
             }
-            Verb::Failover { shard, kind } => {
+            MetaRequest::Failover { shard, kind } => {
                 let kind = match kind {
                     FailoverKind::Planned => 0,
                     FailoverKind::Forced => 1,
                 };
                 Wire::Failover(v1::FailoverVerb { shard: bytes(&shard.0), candidate: Some(me), kind })
             }
-            Verb::Ask { node, ask } => Wire::Asked(v1::Asked { node: bytes(&node.0), ask: Some(ask) }),
-            Verb::Meet { ip, port } => {
-                let peer = meeting::found(life, &self.group, ip, port).await?;
-                meeting::refuse_keys(life, &self.group, peer).await?;
+            MetaRequest::Ask { node, ask } => Wire::Asked(v1::Asked { node: bytes(&node.0), ask: Some(ask) }),
+            MetaRequest::Meet { ip, port } => {
+                let peer = meeting::find_node(life, &self.group, ip, port).await?;
+                meeting::reject_if_not_empty(life, &self.group, peer).await?;
                 let [new_shard, peers_new_shard] = [(); 2].map(|()| bytes(&fresh_shard(&life.core).0));
                 let met = v1::Met { peer: bytes(&peer.0), new_shard, peers_new_shard };
                 Wire::Asked(v1::Asked { node: me, ask: Some(v1::asked::Ask::Meet(met)) })
             }
-            Verb::Take { slots, from, to } => migration(slots, from, Some(to), Way::Left),
-            Verb::Move { slots, from, to } => migration(slots, from, Some(to), Way::Copied),
-            Verb::Vacate { slots, from, refusal: _ } => migration(slots, from, None, Way::Emptied),
-            Verb::Direct(verb) => verb,
-            Verb::Cancel(id) => Wire::CancelMigration((&id).into()),
+            MetaRequest::Take { slots, from, to } => migration(slots, from, Some(to), MigrationKind::Left),
+            MetaRequest::Move { slots, from, to } => migration(slots, from, Some(to), MigrationKind::Copied),
+            MetaRequest::Vacate { slots, from, refusal: _ } => migration(slots, from, None, MigrationKind::Emptied),
+            MetaRequest::Direct(verb) => verb,
+            MetaRequest::Cancel(id) => Wire::CancelMigration((&id).into()),
         })
     }
 }
 
 /// Builds a request with a new random id, by which the meta group recognizes retries.
-fn request(life: &Life, verb: v1::verb::Verb) -> v1::ProposeRequest {
+fn request(life: &IncarnationContext, verb: v1::verb::Verb) -> v1::ProposeRequest {
     let mut id = [0; 16];
     life.core.engine.env.random.fill(&mut id);
-    let group = life.core.engine.allegiance.adopter().or(life.core.engine.topology().group);
+    let group = life.core.engine.group_binding.adopter().or(life.core.engine.topology().group);
     v1::ProposeRequest {
         request_id: Bytes::copy_from_slice(&id),
         author: format!("node {}", life.node),
-        obeys: group.map(|group| life.core.engine.allegiance.obeys(group)),
+        obeys: group.map(|group| life.core.engine.group_binding.expected_group(group)),
         verb: Some(v1::Verb { verb: Some(verb) }),
     }
 }
@@ -202,22 +202,22 @@ pub(crate) fn fresh_shard(core: &Control) -> ShardId {
 
 /// Converts `reply` to a result. For a committed change, first waits until it is in force on this node, so
 /// that the client's next command sees it.
-async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Done, AdminError> {
-    let given_up = given_up(verb).filter(|_| reply.rejected_code == NOT_OWNER);
-    if !reply.done && given_up.is_none() {
+async fn await_in_force(life: &IncarnationContext, reply: v1::ProposeReply, verb: &MetaRequest) -> Result<Done, AdminError> {
+    let deleted = delslots_ranges(verb).filter(|_| reply.rejected_code == NOT_OWNER);
+    if !reply.done && deleted.is_none() {
         return Err(rejected(reply));
     }
     let version = reply.version.and_then(|version| Version::try_from(version).ok()).unwrap_or_default();
     let mut in_force = life.in_force.subscribe();
     // This cannot fail: `incarnation` owns the sender.
     let _ = in_force.wait_for(|reached| *reached >= version).await;
-    if let Some(runs) = given_up {
+    if let Some(runs) = deleted {
         // DELSLOTS succeeds if the slots had already left before this node learned of it: removing another
         // shard's slots changes nothing.
         let topology = life.core.engine.topology();
         let here = topology.led_by(life.node).map(|shard| shard.id);
         let have_left = runs.iter().flat_map(SlotRange::slots).all(|slot| topology.owner(slot) != here);
-        return if have_left { Ok(Done::AsAsked) } else { Err(rejected(reply)) };
+        return if have_left { Ok(Done::Applied) } else { Err(rejected(reply)) };
     }
     match reply.finished.and_then(|finished| finished.outcome) {
         Some(Reported::EpochBumped(v1::BumpedEpoch { epoch, higher })) => {
@@ -225,38 +225,38 @@ async fn settled(life: &Life, reply: v1::ProposeReply, verb: &Verb) -> Result<Do
         }
         Some(Reported::MigrationBegun(id)) => {
             let unreadable = |error| AdminError::Unknown(format!("the answer cannot be read: {error}"));
-            begun(life, id.try_into().map_err(unreadable)?, verb).await
+            migration_result(life, id.try_into().map_err(unreadable)?, verb).await
         }
-        Some(_) | None => Ok(Done::AsAsked),
+        Some(_) | None => Ok(Done::Applied),
     }
 }
 
 /// Returns the slots to remove if `verb` is a DELSLOTS.
-fn given_up(verb: &Verb) -> Option<Vec<SlotRange>> {
-    let Verb::Ask { ask: v1::asked::Ask::DelSlots(slots), .. } = verb else { return None };
+fn delslots_ranges(verb: &MetaRequest) -> Option<Vec<SlotRange>> {
+    let MetaRequest::Ask { ask: v1::asked::Ask::DelSlots(slots), .. } = verb else { return None };
     slots.runs.clone().into_iter().map(|run| run.try_into().ok()).collect()
 }
 
 /// Returns the result of `verb`, which has started migration `id`. Except for `Verb::Move`, waits until the
 /// migration has ended.
-async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminError> {
+async fn migration_result(life: &IncarnationContext, id: MigrationId, verb: &MetaRequest) -> Result<Done, AdminError> {
     let (slots, owner, refusal) = match verb {
-        Verb::Move { .. } => return Ok(Done::Begun(id)),
-        Verb::Take { slots, to, from: _ } => (&slots[..], Some(*to), None),
-        Verb::Vacate { slots, refusal, from: _ } => (&slots[..], None, Some(*refusal)),
-        Verb::SetSetting { .. }
-        | Verb::Libraries(_)
-        | Verb::Users(_)
-        | Verb::Replicate { .. }
-        | Verb::Ask { .. }
-        | Verb::Meet { .. }
-        | Verb::Direct(_)
-        | Verb::Cancel(_)
-        | Verb::Failover { .. } => (&[][..], None, None),
+        MetaRequest::Move { .. } => return Ok(Done::Begun(id)),
+        MetaRequest::Take { slots, to, from: _ } => (&slots[..], Some(*to), None),
+        MetaRequest::Vacate { slots, refusal, from: _ } => (&slots[..], None, Some(*refusal)),
+        MetaRequest::SetSetting { .. }
+        | MetaRequest::Libraries(_)
+        | MetaRequest::Users(_)
+        | MetaRequest::Replicate { .. }
+        | MetaRequest::Ask { .. }
+        | MetaRequest::Meet { .. }
+        | MetaRequest::Direct(_)
+        | MetaRequest::Cancel(_)
+        | MetaRequest::Failover { .. } => (&[][..], None, None),
     };
-    let state = ended(life, id).await;
+    let state = await_migration_end(life, id).await;
     if slots.first().is_none_or(|run| state.owner(run.first) == owner) {
-        return Ok(Done::AsAsked);
+        return Ok(Done::Applied);
     }
     let why = format!("migration {id} was undone: see `capstan history`");
     Err(AdminError::Rejected {
@@ -266,7 +266,7 @@ async fn begun(life: &Life, id: MigrationId, verb: &Verb) -> Result<Done, AdminE
 }
 
 /// Waits until a cluster state without migration `id` is in force on this node, and returns that state.
-async fn ended(life: &Life, id: MigrationId) -> Arc<Topology> {
+async fn await_migration_end(life: &IncarnationContext, id: MigrationId) -> Arc<Topology> {
     let mut in_force = life.in_force.subscribe();
     loop {
         let state = life.core.engine.topology_snapshot();

@@ -11,9 +11,9 @@ use crate::CAPSTAN_VERSION;
 use crate::control::Control;
 use crate::engine::addresses;
 use crate::engine::offload::Offload;
-use crate::persistence::identity::{Folder, FolderError, Identity};
+use crate::persistence::identity::{DataDir, DataDirError, Identity};
 use bytes::Bytes;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
@@ -25,18 +25,18 @@ use tonic::Code;
 
 /// How long to wait for one reply of a meta server. Longer than the leader's own timeout for a proposal, so
 /// that a slow commit gets a reply instead of a retry.
-const ANSWER_LIMIT: Duration = Duration::from_secs(6);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 /// The longest delay before a retry after a failed call.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The longest delay that a meta server can request.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const REQUESTED_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// A permanent failure to register this incarnation.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
     /// The identity could not be written to the data directory.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Folder(#[from] DataDirError),
     /// Another meta group answers at these addresses (rule `one-meta-group`).
     #[error(
         "the meta servers belong to group {theirs}, but this node belongs to group {ours}: give it its own group's --meta, or an empty --dir"
@@ -51,7 +51,7 @@ pub enum RegisterError {
     #[error(
         "this directory is a copy of node {node}, which may still run elsewhere (incarnation {current}). To put the copy back, stop that node with SIGTERM; if it has stopped in another way or its host is gone, run `capstan lost {node}`. Then start again. To add a node, use an empty --dir"
     )]
-    LivesElsewhere {
+    RunsElsewhere {
         /// The node that this directory is a copy of.
         node: NodeId,
         /// The incarnation that is registered now.
@@ -72,12 +72,12 @@ pub enum RegisterError {
 
 /// The inputs for registering one incarnation.
 #[allow(missing_debug_implementations)]
-pub(crate) struct Applicant<'a> {
+pub(crate) struct Registration<'a> {
     pub core: &'a Control,
     /// The client of the meta group.
     pub group: &'a MetaGroup,
     /// The data directory.
-    pub folder: &'a Folder,
+    pub folder: &'a DataDir,
     /// Where this process runs.
     pub place: ProcessPlace,
     /// The random token of this incarnation, chosen by the supervisor if there is one.
@@ -92,8 +92,8 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// When the node started waiting, and when it last logged that it waits.
 struct Waiting {
-    since: Boot,
-    logged: Option<Boot>,
+    since: BootInstant,
+    logged: Option<BootInstant>,
 }
 
 enum Next {
@@ -101,44 +101,44 @@ enum Next {
     Again(Duration),
 }
 
-impl Applicant<'_> {
+impl Registration<'_> {
     /// Retries until the incarnation is registered, without a time limit. Keeps `identity` up to date on
     /// disk.
     pub(crate) async fn register(&self, identity: &mut Identity) -> Result<Incarnation, RegisterError> {
         identity.attempt(self.token);
-        self.keep(identity).await?;
+        self.save_identity(identity).await?;
         let mut said = Waiting { since: self.core.engine.now(), logged: None };
         loop {
             let next = tokio::select! {
                 biased;
                 next = self.ask(identity, &mut said) => next?,
-                () = self.core.engine.stopping.wanted() => return Err(RegisterError::Stopped),
+                () = self.core.engine.stopping.requested() => return Err(RegisterError::Stopped),
             };
             match next {
                 Next::Registered(group, incarnation) => {
                     identity.registered(group, incarnation);
-                    self.keep(identity).await?;
+                    self.save_identity(identity).await?;
                     return Ok(incarnation);
                 }
                 Next::Again(pause) => tokio::select! {
                     biased;
                     () = tokio::time::sleep(pause) => {}
-                    () = self.core.engine.stopping.wanted() => return Err(RegisterError::Stopped),
+                    () = self.core.engine.stopping.requested() => return Err(RegisterError::Stopped),
                 },
             }
         }
     }
 
-    async fn ask(&self, identity: &mut Identity, said: &mut Waiting) -> Result<Next, RegisterError> {
+    async fn ask(&self, identity: &mut Identity, waiting: &mut Waiting) -> Result<Next, RegisterError> {
         let (address, channel) = match self.group.pick() {
             Ok(picked) => picked,
-            Err(error) => return Ok(self.later(said, &error.to_string())),
+            Err(error) => return Ok(self.retry_later(waiting, &error.to_string())),
         };
-        addresses::learn(&self.core.engine, &address).await;
-        identity.group = self.core.engine.allegiance.adopter().or(identity.group);
+        addresses::discover_route(&self.core.engine, &address).await;
+        identity.group = self.core.engine.group_binding.adopter().or(identity.group);
         let request = self.request(identity);
         let mut client = NodesClient::new(channel);
-        let answer = tokio::time::timeout(ANSWER_LIMIT, client.register(request)).await;
+        let answer = tokio::time::timeout(REPLY_TIMEOUT, client.register(request)).await;
         let reply = match answer {
             Ok(Ok(reply)) => reply.into_inner(),
             Ok(Err(status)) => {
@@ -152,18 +152,18 @@ impl Applicant<'_> {
                     let why = status.message().to_owned();
                     return Err(RegisterError::Refused { code: status.code().to_string(), why });
                 }
-                let pause = self.later(said, &format!("{address}: {}", redirect::reason(&status)));
+                let pause = self.retry_later(waiting, &format!("{address}: {}", redirect::reason(&status)));
                 return Ok(if led { Next::Again(Duration::ZERO) } else { pause });
             }
             Err(_) => {
-                self.group.silent(&address);
-                return Ok(self.later(said, &format!("{address} does not answer")));
+                self.group.mark_unreachable(&address);
+                return Ok(self.retry_later(waiting, &format!("{address} does not answer")));
             }
         };
-        self.group.leads(&address);
-        match self.judge(identity, reply, said) {
+        self.group.set_leader(&address);
+        match self.handle_reply(identity, reply, waiting) {
             Ok(next) => next,
-            Err(bad) => Ok(self.later(said, &format!("{address}: {bad}"))),
+            Err(bad) => Ok(self.retry_later(waiting, &format!("{address}: {bad}"))),
         }
     }
 
@@ -177,15 +177,15 @@ impl Applicant<'_> {
             group: identity.group.map(|group| Bytes::copy_from_slice(&group.0)).unwrap_or_default(),
             last: identity.last.as_ref().map(Into::into),
             level: Level::NEWEST.0,
-            adopted: self.core.engine.allegiance.adopter().is_some(),
+            adopted: self.core.engine.group_binding.adopter().is_some(),
         }
     }
 
-    fn judge(
+    fn handle_reply(
         &self,
         identity: &mut Identity,
         reply: v1::RegisterReply,
-        said: &mut Waiting,
+        waiting: &mut Waiting,
     ) -> Result<Result<Next, RegisterError>, BadMessage> {
         if !reply.group.is_empty() {
             let theirs = GroupId::from_slice(&reply.group)?;
@@ -194,8 +194,8 @@ impl Applicant<'_> {
             }
         }
         if reply.wait_ms > 0 {
-            self.later(said, &reply.wait_why);
-            return Ok(Ok(Next::Again(Duration::from_millis(reply.wait_ms).min(PAUSE_MAX))));
+            self.retry_later(waiting, &reply.wait_why);
+            return Ok(Ok(Next::Again(Duration::from_millis(reply.wait_ms).min(REQUESTED_DELAY_MAX))));
         }
         if let Some(current) = reply.current.clone() {
             let current = Incarnation::try_from(current)?;
@@ -216,7 +216,7 @@ impl Applicant<'_> {
                     identity.last = Some(current);
                     Ok(Next::Again(Duration::ZERO))
                 }
-                _ => Err(RegisterError::LivesElsewhere { node: identity.node, current }),
+                _ => Err(RegisterError::RunsElsewhere { node: identity.node, current }),
             });
         }
         if !reply.rejected_code.is_empty() {
@@ -228,20 +228,20 @@ impl Applicant<'_> {
     }
 
     /// Returns a retry after a jittered delay. Logs `why` if the registration is taking long.
-    fn later(&self, said: &mut Waiting, why: &str) -> Next {
+    fn retry_later(&self, waiting: &mut Waiting, why: &str) -> Next {
         let now = self.core.engine.now();
-        if now.since(said.since) >= LOG_AFTER && said.logged.is_none_or(|at| now.since(at) >= LOG_EVERY) {
+        if now.since(waiting.since) >= LOG_AFTER && waiting.logged.is_none_or(|at| now.since(at) >= LOG_EVERY) {
             tracing::info!(why, "cannot register with the meta group yet: retrying");
-            said.logged = Some(now);
+            waiting.logged = Some(now);
         } else {
             tracing::debug!(why, "not registered yet");
         }
-        Next::Again(jittered(PAUSE, self.core.engine.env.random.u64()))
+        Next::Again(jittered(RETRY_DELAY, self.core.engine.env.random.u64()))
     }
 
-    async fn keep(&self, identity: &Identity) -> Result<(), RegisterError> {
+    async fn save_identity(&self, identity: &Identity) -> Result<(), RegisterError> {
         let (folder, identity) = (self.folder.clone(), identity.clone());
-        let kept = self.offload.run(move || folder.keep_identity(&identity)).await;
+        let kept = self.offload.run(move || folder.save_identity(&identity)).await;
         kept.ok_or(RegisterError::Stopped)?.map_err(RegisterError::from)
     }
 }

@@ -4,10 +4,10 @@
 //! been set. The
 //! node warns about the others.
 
-use super::life::Life;
+use super::life::IncarnationContext;
 use crate::config::Config;
 use crate::view::lease::Lead;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
@@ -17,10 +17,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long the first primary of a shard waits for its settings to be adopted.
-const ADOPTED_WITHIN: Duration = Duration::from_secs(3);
+const SETTINGS_ADOPTION_WAIT: Duration = Duration::from_secs(3);
 /// A new cluster reaches its feature level within this time. A level that is still too low afterwards
 /// indicates an unfinished upgrade.
-const LEVEL_WITHIN: Duration = Duration::from_secs(10);
+const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(10);
 
 /// Returns the configured cluster-wide settings whose values differ from the cluster's.
 pub(super) fn differing(config: &Config, topology: &Topology) -> Vec<v1::Setting> {
@@ -33,18 +33,18 @@ pub(super) fn differing(config: &Config, topology: &Topology) -> Vec<v1::Setting
 ///
 /// The first primary of a new shard waits for its settings to be adopted, so that it does not acknowledge its
 /// first writes under weaker rules than it was configured with, such as `min-replicas-to-write`.
-pub(super) async fn next_state(life: &Life, states: &mut watch::Receiver<Arc<Topology>>) -> Arc<Topology> {
+pub(super) async fn next_state(life: &IncarnationContext, states: &mut watch::Receiver<Arc<Topology>>) -> Arc<Topology> {
     let is_decided = |state: &Arc<Topology>| {
         differing(&life.core.engine.config, state).iter().all(|own| state.settings.contains_key(&own.name))
     };
     let state = Arc::clone(&states.borrow_and_update());
     let founds =
-        Lead::of(&state, life.node, life.incarnation).is_some_and(|lead| lead.epoch == ShardEpoch(1));
+        Lead::of(&state, life.node, life.id).is_some_and(|lead| lead.epoch == ShardEpoch(1));
     if !founds || life.duty.borrow().lead().is_some() || is_decided(&state) {
         return state;
     }
     // During an upgrade no setting is adopted yet. The node then serves without them after the timeout.
-    let _ = tokio::time::timeout(ADOPTED_WITHIN, async { states.wait_for(is_decided).await.is_ok() }).await;
+    let _ = tokio::time::timeout(SETTINGS_ADOPTION_WAIT, async { states.wait_for(is_decided).await.is_ok() }).await;
     Arc::clone(&states.borrow_and_update())
 }
 
@@ -56,10 +56,10 @@ pub(super) struct Conflicts {
 
 impl Conflicts {
     /// Compares the configuration with the current cluster state, and logs new conflicts.
-    pub(super) fn look(&mut self, life: &Life, now: Boot) {
+    pub(super) fn check(&mut self, life: &IncarnationContext, now: BootInstant) {
         let topology = life.core.engine.topology();
         let is_upgrading =
-            topology.level < Level::SIXTH && now.since(life.core.engine.started()) >= LEVEL_WITHIN;
+            topology.level < Level::SIXTH && now.since(life.core.engine.started()) >= FEATURE_LEVEL_WAIT;
         let warning = |v1::Setting { name, value }| match topology.settings.get(&name) {
             Some(set) => Some(format!(
                 "{name} is {value} in this node's configuration, but the cluster's value {set} applies: \

@@ -5,43 +5,43 @@
 //! `log/contact.rs` defines isolation and decides which replies wait. The same timer also logs outages and
 //! unused settings.
 
-use super::life::Life;
+use super::life::IncarnationContext;
 use super::outage::Outages;
 use super::settings::Conflicts;
-use crate::log::contact::SILENCE;
-use capstan_proto::env::Boot;
+use crate::log::contact::ISOLATION_TIMEOUT;
+use capstan_proto::env::BootInstant;
 use std::sync::Arc;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Replicas count as unresponsive when an acknowledgement is outstanding for this long. Healthy replicas
 /// respond within milliseconds.
-const FALLEN_SILENT: Duration = Duration::from_millis(50);
+const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(50);
 /// The heartbeat interval while the replicas are unresponsive.
-const BEAT_EVERY: Duration = Duration::from_millis(100);
+const FAST_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 // The first fast heartbeat must have one full interval for its round trip before replies are withheld.
 const _: () = assert!(
-    SILENCE.as_millis() >= FALLEN_SILENT.as_millis() + LOOK_EVERY.as_millis() + BEAT_EVERY.as_millis()
+    ISOLATION_TIMEOUT.as_millis() >= UNRESPONSIVE_AFTER.as_millis() + POLL_INTERVAL.as_millis() + FAST_HEARTBEAT_INTERVAL.as_millis()
 );
 
 /// Runs the periodic checks. Never returns.
-pub(crate) async fn run(life: Arc<Life>) {
-    let (core, mut beaten) = (&life.core, Boot::default());
+pub(crate) async fn run(life: Arc<IncarnationContext>) {
+    let (core, mut last_heartbeat) = (&life.core, BootInstant::default());
     let (mut outages, mut conflicts) = (Outages::default(), Conflicts::default());
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let (now, contact) = (core.engine.now(), core.engine.log.contact());
-        if contact.replicas_silent_for(now) >= FALLEN_SILENT && now.since(beaten) >= BEAT_EVERY {
-            beaten = now;
-            life.urge.notify_one();
+        if contact.replicas_silent_for(now) >= UNRESPONSIVE_AFTER && now.since(last_heartbeat) >= FAST_HEARTBEAT_INTERVAL {
+            last_heartbeat = now;
+            life.heartbeat_now.notify_one();
         }
         if (contact.is_lost() || core.engine.log.in_sync().is_strict()) && !core.engine.serving.covers(now) {
             core.engine.releases.sweep(&core.engine);
         }
-        outages.look(&life, now);
+        outages.check(&life, now);
         if life.in_force.borrow().index > 0 {
-            conflicts.look(&life, now);
+            conflicts.check(&life, now);
         }
     }
 }

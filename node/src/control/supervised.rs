@@ -7,7 +7,7 @@
 //! exits, whereas a parent-death signal is tied to one thread of the parent. `server/mod.rs` and
 //! `control/mod.rs` decide how the node reacts.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, SpawnToken};
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -20,19 +20,19 @@ use tokio::io::AsyncReadExt;
 pub const LINE_MAX: usize = 128;
 /// How long to wait for the token. The supervisor writes it before the worker starts, so a timeout means that
 /// there is no supervisor.
-const TOKEN_WITHIN: Duration = Duration::from_secs(5);
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A message from a worker to its supervisor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Word {
+pub enum WorkerMessage {
     /// The worker has opened its data directory, and is about to register an incarnation of this node.
     Node(NodeId),
     /// The meta group has registered this incarnation.
     Registered,
     /// A client has sent SHUTDOWN: the supervisor must not start another worker.
-    Ending,
+    ShuttingDown,
     /// The worker is exiting for a restart: the supervisor must execute the binary that is now at its path.
-    Anew,
+    Reexec,
     /// The node has been adopted: its data directory names meta servers that may differ from `--meta` (rule
     /// `one-meta-group`).
     Adopted,
@@ -46,13 +46,13 @@ pub enum Word {
     NotPrimary,
 }
 
-impl fmt::Display for Word {
+impl fmt::Display for WorkerMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(node) => write!(f, "node {node}"),
             Self::Registered => f.write_str("registered"),
-            Self::Ending => f.write_str("ending"),
-            Self::Anew => f.write_str("anew"),
+            Self::ShuttingDown => f.write_str("ending"),
+            Self::Reexec => f.write_str("anew"),
             Self::Adopted => f.write_str("adopted"),
             Self::Loading => f.write_str("loading"),
             Self::Registering => f.write_str("registering"),
@@ -62,12 +62,12 @@ impl fmt::Display for Word {
     }
 }
 
-impl Word {
+impl WorkerMessage {
     /// The messages that have no argument.
     const PLAIN: [Self; 8] = [
         Self::Registered,
-        Self::Ending,
-        Self::Anew,
+        Self::ShuttingDown,
+        Self::Reexec,
         Self::Adopted,
         Self::Loading,
         Self::Registering,
@@ -90,7 +90,7 @@ impl Word {
 #[derive(Debug)]
 pub struct Supervised {
     token: SpawnToken,
-    began: Option<Boot>,
+    began: Option<BootInstant>,
     pipe: UnixStream,
 }
 
@@ -99,7 +99,7 @@ impl Supervised {
     /// Blocking.
     pub fn take(pipe: impl AsFd) -> io::Result<Self> {
         let mut pipe = UnixStream::from(pipe.as_fd().try_clone_to_owned()?);
-        pipe.set_read_timeout(Some(TOKEN_WITHIN))?;
+        pipe.set_read_timeout(Some(TOKEN_TIMEOUT))?;
         let mut line = Vec::new();
         let mut byte = [0];
         while line.len() < LINE_MAX {
@@ -115,7 +115,7 @@ impl Supervised {
         // Non-blocking mode applies to both directions. Lines are short and the supervisor keeps reading, so
         // a write that would block means that something is broken.
         pipe.set_nonblocking(true)?;
-        Ok(Self { token, began: began.parse().ok().map(Boot), pipe })
+        Ok(Self { token, began: began.parse().ok().map(BootInstant), pipe })
     }
 
     /// Returns the spawn token of this incarnation.
@@ -127,20 +127,20 @@ impl Supervised {
     /// Returns when the supervisor started running its current executable, which its workers run too. `None`
     /// if it sent no time.
     #[must_use]
-    pub const fn began(&self) -> Option<Boot> {
+    pub const fn started_at(&self) -> Option<BootInstant> {
         self.began
     }
 
     /// Sends a message to the supervisor. A failed write is only logged: [`Supervised::exited`] detects that
     /// the supervisor is gone.
-    pub fn say(&self, word: Word) {
+    pub fn send(&self, word: WorkerMessage) {
         if let Err(error) = (&self.pipe).write_all(format!("{word}\n").as_bytes()) {
             tracing::debug!(%error, %word, "cannot write to the supervisor");
         }
     }
 
     /// Waits until the supervisor has exited.
-    pub async fn gone(&self) -> io::Result<()> {
+    pub async fn exited(&self) -> io::Result<()> {
         let mut pipe = tokio::net::UnixStream::from_std(self.pipe.try_clone()?)?;
         let mut part = [0; LINE_MAX];
         loop {
@@ -170,29 +170,29 @@ mod tests {
     }
 
     #[test]
-    fn every_word_reads_back_and_what_is_not_known_is_skipped() {
-        for word in Word::PLAIN.into_iter().chain([Word::Node(NodeId([7; 20]))]) {
+    fn messages_round_trip_and_unknown_ones_are_skipped() {
+        for word in WorkerMessage::PLAIN.into_iter().chain([WorkerMessage::Node(NodeId([7; 20]))]) {
             let line = word.to_string();
             assert!(line.len() < LINE_MAX);
-            assert_eq!(Word::parse(&line), Some(word));
+            assert_eq!(WorkerMessage::parse(&line), Some(word));
         }
         for line in ["", "node", "node 12", "registered twice", "hello world"] {
-            assert_eq!(Word::parse(line), None, "{line}");
+            assert_eq!(WorkerMessage::parse(line), None, "{line}");
         }
     }
 
     #[test]
-    fn a_token_is_read_and_words_arrive() {
+    fn worker_reads_the_token_and_sends_messages() {
         let (worker, mut supervisor) = pair();
         assert_eq!(worker.token(), TOKEN);
-        worker.say(Word::Registered);
+        worker.send(WorkerMessage::Registered);
         let mut line = [0; 11];
         supervisor.read_exact(&mut line).expect("a line");
         assert_eq!(&line, b"registered\n");
     }
 
     #[test]
-    fn standard_input_that_is_no_control_pipe_is_an_error() {
+    fn stdin_that_is_not_a_control_pipe_is_an_error() {
         let (mut ours, theirs) = UnixStream::pair().expect("a pair");
         writeln!(ours, "no token").expect("room");
         assert!(Supervised::take(theirs).is_err());
@@ -202,10 +202,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_end_of_a_supervisor_is_noticed_and_what_it_says_is_not_taken_for_it() {
+    async fn supervisor_exit_is_detected_and_its_messages_are_ignored() {
         let (worker, mut supervisor) = pair();
         writeln!(supervisor, "something new").expect("room");
-        let gone = worker.gone();
+        let gone = worker.exited();
         tokio::pin!(gone);
         tokio::select! {
             biased;

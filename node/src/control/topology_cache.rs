@@ -5,8 +5,8 @@
 //! state is written, and less often the larger it is. Heartbeats report a stalled write.
 
 use super::backoff::jittered;
-use super::life::Life;
-use capstan_proto::env::{Boot, Clock};
+use super::life::IncarnationContext;
+use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::topology::Topology;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -14,42 +14,42 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// In a cluster of up to this many nodes, each state is written without delay.
-const FEW: usize = 32;
+const SMALL_CLUSTER_NODES: usize = 32;
 /// The delay that each node beyond `SMALL_CLUSTER_NODES` adds before a write. A node also adds about 250
 /// bytes, so the disk receives a few KB per second however large the cluster is and however often it changes.
 const WAIT_PER_NODE: Duration = Duration::from_millis(100);
 /// This many open slots count as one node. Importing Redis files can open thousands of slots, and closing
 /// each one creates new versions.
-const OPEN_PER_NODE: usize = 20;
+const OPEN_SLOTS_PER_NODE: usize = 20;
 
 /// The start time of the current write to the cache, or 0 if there is none.
 #[derive(Debug, Default)]
-pub struct Writing(AtomicU64);
+pub struct WriteTimer(AtomicU64);
 
-impl Writing {
+impl WriteTimer {
     /// Returns how long the current write has taken so far, or zero if there is none.
     #[must_use]
-    pub fn lasts(&self, clock: &dyn Clock) -> Duration {
+    pub fn elapsed(&self, clock: &dyn Clock) -> Duration {
         match self.0.load(Relaxed) {
             0 => Duration::ZERO,
-            since => clock.boot().since(Boot(since)),
+            since => clock.boot().since(BootInstant(since)),
         }
     }
 }
 
 /// Writes the newest state in `states` to disk after each change, until the channel closes.
-pub(crate) async fn run(life: Arc<Life>, mut states: watch::Receiver<Arc<Topology>>) {
+pub(crate) async fn run(life: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
     while states.changed().await.is_ok() {
-        let size = |state: &Topology| state.nodes.len() + state.open.len() / OPEN_PER_NODE;
-        let further = size(&states.borrow()).saturating_sub(FEW) as u32;
+        let size = |state: &Topology| state.nodes.len() + state.open.len() / OPEN_SLOTS_PER_NODE;
+        let further = size(&states.borrow()).saturating_sub(SMALL_CLUSTER_NODES) as u32;
         if further > 0 {
             tokio::time::sleep(jittered(WAIT_PER_NODE * further, life.core.engine.env.random.u64())).await;
         }
         let topology = Arc::clone(&states.borrow_and_update());
         let folder = life.folder.clone();
-        life.writing.0.store(life.core.engine.now().0.max(1), Relaxed);
-        let kept = life.offload.run(move || folder.keep_cluster_state(&topology)).await;
-        life.writing.0.store(0, Relaxed);
+        life.cache_write.0.store(life.core.engine.now().0.max(1), Relaxed);
+        let kept = life.offload.run(move || folder.save_cluster_state(&topology)).await;
+        life.cache_write.0.store(0, Relaxed);
         if let Some(Err(error)) = kept {
             // The cache is only for the next start, so the node continues and tries again with the next
             // state.

@@ -5,11 +5,11 @@
 //! primary, the slots that hold such keys are opened as importing, because `redis-cli --cluster fix` checks
 //! only open slots. Nothing else depends on that mark.
 
-use super::admin::Verb;
-use super::life::Life;
+use super::admin::MetaRequest;
+use super::life::IncarnationContext;
 use crate::control::Control;
 use crate::migration::release::{self, is_explained};
-use crate::replication::snapshot::hold;
+use crate::replication::snapshot::with_lane;
 use crate::store::Lane;
 use crate::view::lease::Lead;
 use capstan_proto::ids::{ShardId, Version};
@@ -21,26 +21,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The minimum interval between two counts, however fast the cluster state changes.
-const PAUSE: Duration = Duration::from_millis(50);
+const COUNT_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// The interval between counts without a state change while there are unexplained keys, which may expire or
 /// be flushed.
-const AGAIN_WITH_KEYS: Duration = Duration::from_secs(1);
+const RECOUNT_WITH_KEYS: Duration = Duration::from_secs(1);
 /// The interval between counts without a state change while there are no unexplained keys.
-const AGAIN_WITHOUT: Duration = Duration::from_secs(10);
+const RECOUNT_WITHOUT_KEYS: Duration = Duration::from_secs(10);
 /// Maximum number of slot ranges in a heartbeat.
-const RUNS_MAX: usize = 64;
+const SLOT_RANGES_MAX: usize = 64;
 
 /// How many keys each slot holds.
 type Counts = BTreeMap<Slot, u64>;
 
 /// Updates the count after every change of the cluster state while this node is a primary. Never returns.
-pub(crate) async fn run(life: Arc<Life>) {
+pub(crate) async fn run(life: Arc<IncarnationContext>) {
     let mut in_force = life.in_force.subscribe();
     let mut counter = Counter { life: &life, last: None, found: Counts::new(), to_open: BTreeSet::new() };
     loop {
         let version = *in_force.borrow_and_update();
-        let again = counter.look(version).await;
-        tokio::time::sleep(PAUSE).await;
+        let again = counter.check(version).await;
+        tokio::time::sleep(COUNT_INTERVAL_MIN).await;
         // `changed` cannot fail, because `incarnation` owns the sender. An error is the timeout.
         if tokio::time::timeout(again, in_force.changed()).await.is_err() {
             counter.last = counter.last.map(|(lead, _)| (lead, None));
@@ -49,7 +49,7 @@ pub(crate) async fn run(life: Arc<Life>) {
 }
 
 struct Counter<'a> {
-    life: &'a Life,
+    life: &'a IncarnationContext,
     /// The lead under which the keys were last counted, and the last version that had changed the view by
     /// then. The version is `None` when a recount is due.
     last: Option<(Lead, Option<Version>)>,
@@ -62,11 +62,11 @@ struct Counter<'a> {
 impl Counter<'_> {
     /// Updates the report of unexplained keys for `version`. Returns the longest time to wait before the next
     /// check.
-    async fn look(&mut self, version: Version) -> Duration {
+    async fn check(&mut self, version: Version) -> Duration {
         let (life, core) = (self.life, &self.life.core);
         let Some(lead) = life.duty.borrow().lead() else {
             self.last = None;
-            return AGAIN_WITHOUT;
+            return RECOUNT_WITHOUT_KEYS;
         };
         let ended = life.unrecorded.lock().ended(&core.engine.topology(), lead.shard);
         // This is spawned because the control thread must never lock a lane.
@@ -77,10 +77,10 @@ impl Counter<'_> {
         }
         // A later version is recorded in `last_view_change` before it is in force, and this count may not
         // reflect it yet.
-        let affected = Some(version.min(*life.affected.lock()));
+        let affected = Some(version.min(*life.last_view_change.lock()));
         if self.last != Some((lead, affected)) {
             let Ok(found) = core.engine.spawn(count(Arc::clone(core), lead.shard)).await else {
-                return AGAIN_WITH_KEYS;
+                return RECOUNT_WITH_KEYS;
             };
             if self.last.is_none_or(|(before, _)| before != lead) {
                 self.to_open = found.keys().copied().collect();
@@ -97,7 +97,7 @@ impl Counter<'_> {
         if !slots.is_empty() && topology.level >= Level::FIFTH && open(life, &slots).await {
             self.to_open = &self.to_open - &slots;
         }
-        if self.found.is_empty() { AGAIN_WITHOUT } else { AGAIN_WITH_KEYS }
+        if self.found.is_empty() { RECOUNT_WITHOUT_KEYS } else { RECOUNT_WITH_KEYS }
     }
 }
 
@@ -112,7 +112,7 @@ async fn count(core: Arc<Control>, shard: ShardId) -> Counts {
             });
             found.extend(unexplained.map(|(slot, table)| (slot, table.len() as u64)));
         };
-        hold(&core.engine.lanes, lane, look).await;
+        with_lane(&core.engine.lanes, lane, look).await;
     }
     found
 }
@@ -121,7 +121,7 @@ async fn count(core: Arc<Control>, shard: ShardId) -> Counts {
 /// Pure.
 fn report(version: Version, found: &Counts) -> v1::Unexplained {
     let mut runs = SlotRange::of(&found.keys().copied().collect());
-    let rest = runs.split_off(runs.len().min(RUNS_MAX - 1));
+    let rest = runs.split_off(runs.len().min(SLOT_RANGES_MAX - 1));
     runs.extend(
         rest.first().zip(rest.last()).map(|(from, to)| SlotRange { first: from.first, last: to.last }),
     );
@@ -134,10 +134,10 @@ fn report(version: Version, found: &Counts) -> v1::Unexplained {
 }
 
 /// Asks the meta group to open `slots` as importing on this node. Returns whether that succeeded.
-async fn open(life: &Life, slots: &BTreeSet<Slot>) -> bool {
+async fn open(life: &IncarnationContext, slots: &BTreeSet<Slot>) -> bool {
     let Some(admin) = life.core.admin.get() else { return false };
     let ask = Ask::Keep(v1::SlotRuns { runs: SlotRange::of(slots).iter().map(Into::into).collect() });
-    let opened = admin.change(Verb::Ask { node: life.node, ask }).await;
+    let opened = admin.change(MetaRequest::Ask { node: life.node, ask }).await;
     match &opened {
         Ok(_) => tracing::warn!(
             slots = slots.len(),
@@ -158,7 +158,7 @@ mod tests {
     fn a_report_of_many_slots_is_bounded_and_covers_them_all() {
         let found: Counts = Slot::all().step_by(2).map(|slot| (slot, 3)).collect();
         let told = report(Version::default(), &found);
-        assert_eq!((told.keys, told.slots, told.within.len()), (3 * 8192, 8192, RUNS_MAX));
+        assert_eq!((told.keys, told.slots, told.within.len()), (3 * 8192, 8192, SLOT_RANGES_MAX));
         let is_covered = |slot: u32| told.within.iter().any(|run| (run.first..=run.last).contains(&slot));
         assert!(found.keys().all(|slot| is_covered(slot.number().into())) && !is_covered(1));
     }

@@ -4,10 +4,10 @@
 //! This does not wait for `install.rs`, so users take effect even while data is loading or a role change is
 //! waiting for a lane.
 
-use super::admin::{AdminError, Verb};
-use super::life::Life;
+use super::admin::{AdminError, MetaRequest};
+use super::life::IncarnationContext;
 use crate::acl::user::User;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use capstan_proto::level::Level;
 use capstan_proto::topology::Topology;
@@ -18,17 +18,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The delay before a failed disk write or proposal is retried.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many unanswered heartbeats are remembered.
 const SENT_MAX: usize = 32;
 
 /// The sequence numbers and send times of the most recent heartbeats on one stream.
 #[derive(Debug, Default)]
-pub(super) struct Sent(VecDeque<(u64, Boot)>);
+pub(super) struct SentHeartbeats(VecDeque<(u64, BootInstant)>);
 
-impl Sent {
+impl SentHeartbeats {
     /// Records a heartbeat. Must be called before the heartbeat is sent (rule `leader-counts-longer`).
-    pub(super) fn note(&mut self, sequence: u64, now: Boot) {
+    pub(super) fn record(&mut self, sequence: u64, now: BootInstant) {
         if self.0.len() == SENT_MAX {
             self.0.pop_front();
         }
@@ -37,7 +37,7 @@ impl Sent {
 
     /// Handles the reply to heartbeat `sequence`. It confirms the users of `version` for one TTL from the
     /// time that the heartbeat was sent.
-    pub(super) fn answered(&self, life: &Life, sequence: u64, version: Option<Version>) {
+    pub(super) fn on_reply(&self, life: &IncarnationContext, sequence: u64, version: Option<Version>) {
         if let Some(((_, sent), version)) = self.0.iter().find(|(number, _)| *number == sequence).zip(version)
         {
             life.core.acl.confirm(version, sent.after(life.ttl()));
@@ -46,18 +46,18 @@ impl Sent {
 }
 
 /// Runs until the watch ends.
-pub(super) async fn run(life: Arc<Life>, states: watch::Receiver<Arc<Topology>>) {
+pub(super) async fn run(life: Arc<IncarnationContext>, states: watch::Receiver<Arc<Topology>>) {
     let (in_force, followed) = watch::channel(Arc::default());
     tokio::select! {
         biased;
         () = follow(&life, states, in_force) => {}
-        () = keep(&life, followed.clone()) => {}
+        () = persist(&life, followed.clone()) => {}
         () = offer(&life, followed) => {}
     }
 }
 
 async fn follow(
-    life: &Life,
+    life: &IncarnationContext,
     mut states: watch::Receiver<Arc<Topology>>,
     in_force: watch::Sender<Arc<Topology>>,
 ) {
@@ -78,33 +78,33 @@ async fn follow(
 
 /// Writes the users in force to disk, and only then lets heartbeats report them. A stalled disk does not
 /// delay their taking effect on this node.
-async fn keep(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
+async fn persist(life: &IncarnationContext, mut followed: watch::Receiver<Arc<Topology>>) {
     let (mut kept, mut has_failed) = (Users::default(), false);
     while followed.changed().await.is_ok() {
         let state = Arc::clone(&followed.borrow_and_update());
         if state.users != kept {
             let (acl, next) = (Arc::clone(&life.core.acl), Arc::clone(&state));
-            let Some(written) = life.offload.run(move || acl.keep(&next.users, next.version)).await else {
+            let Some(written) = life.offload.run(move || acl.save(&next.users, next.version)).await else {
                 continue;
             };
             if let Err(error) = written {
                 if !std::mem::replace(&mut has_failed, true) {
                     tracing::error!(%error, "cannot write the ACL users to disk: retrying. Changes of users are slow meanwhile");
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 followed.mark_changed();
                 continue;
             }
             (kept, has_failed) = (state.users.clone(), false);
-            life.urge.notify_one();
+            life.heartbeat_now.notify_one();
         }
-        *life.users_kept.lock() = state.version;
+        *life.users_persisted.lock() = state.version;
     }
 }
 
 /// Proposes the configured users to the cluster once this node is a member of a shard, so that a spare node
 /// cannot alter a live cluster. Never returns.
-async fn offer(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
+async fn offer(life: &IncarnationContext, mut followed: watch::Receiver<Arc<Topology>>) {
     let acl = &life.core.acl;
     let Some(configured) = acl.configured.get() else { return std::future::pending().await };
     let is_due = |state: &Arc<Topology>| {
@@ -127,7 +127,7 @@ async fn offer(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
         }
         let offered = match (table.change_to(&table.users, &acl.catalog), life.core.admin.get()) {
             (Ok(change), Some(admin)) if !change.edits.is_empty() => {
-                admin.change(Verb::Users(change)).await.map(drop)
+                admin.change(MetaRequest::Users(change)).await.map(drop)
             }
             (Ok(_), _) => break,
             (Err(why), _) => Err(AdminError::Rejected { why: why.to_string(), redis: None }),
@@ -138,7 +138,7 @@ async fn offer(life: &Life, mut followed: watch::Receiver<Arc<Topology>>) {
         {
             tracing::warn!(%error, "cannot give the cluster the configured ACL users yet: they apply on this node only");
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     std::future::pending().await
 }

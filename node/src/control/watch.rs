@@ -7,7 +7,7 @@
 //! state of another meta group is rejected (rule `one-meta-group`). `install.rs` puts each state into effect.
 
 use super::backoff::Backoff;
-use super::life::Life;
+use super::life::IncarnationContext;
 use bytes::Bytes;
 use capstan_proto::ids::{GroupId, Version};
 use capstan_proto::level::Level;
@@ -21,12 +21,12 @@ use tokio::sync::watch;
 use tonic::Streaming;
 
 /// How long to wait for a meta server to open the stream before trying another.
-const OPEN_LIMIT: Duration = Duration::from_secs(2);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial delay of the retry backoff.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// In a cluster of up to this many nodes, watches use the meta servers in the order of `--meta`. In a larger
 /// one, they are spread over all meta servers.
-const FEW: usize = 32;
+const SMALL_CLUSTER_NODES: usize = 32;
 
 /// The reason that a watch event could not be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum WatchError {
 
 /// Returns `copy` with `event` applied, or `None` if the event is not newer. `group` is the meta group that
 /// this node belongs to.
-pub fn follow(
+pub fn apply_event(
     copy: &Topology,
     event: v1::WatchEvent,
     group: GroupId,
@@ -79,26 +79,26 @@ pub fn follow(
 
 /// Publishes each new cluster state to `states`, resuming from `known`. Returns only if this binary can no
 /// longer read the state.
-pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch::Sender<Arc<Topology>>) {
+pub async fn run(life: Arc<IncarnationContext>, group: GroupId, known: Topology, states: watch::Sender<Arc<Topology>>) {
     let mut copy = known;
     let mut resume = copy.version > Version::default();
     if resume {
         states.send_replace(Arc::new(copy.clone()));
     }
-    let mut backoff = Backoff::starting_at(PAUSE);
+    let mut backoff = Backoff::starting_at(RETRY_DELAY);
     loop {
-        scatters(&life, &copy);
+        scatter_if_large(&life, &copy);
         let before = copy.version;
         // One group's changes cannot be applied to another group's state.
         let from = (resume && copy.group == Some(group)).then_some(copy.version);
         match open(&life, group, from).await {
             Ok((address, events)) => {
-                life.watch_group.stays_with(&address);
+                life.watch_group.keep_only(&address);
                 match follow_stream(&life, &address, events, group, &mut copy, &states).await {
                     Next::Resume => resume = true,
-                    Next::Anew => resume = false,
+                    Next::Reload => resume = false,
                     // Returning stops the node, which also ends its lease.
-                    Next::Never => return,
+                    Next::Stop => return,
                 }
             }
             Err(why) => tracing::debug!(why, "cannot watch the cluster state yet"),
@@ -111,12 +111,12 @@ pub async fn run(life: Arc<Life>, group: GroupId, known: Topology, states: watch
 }
 
 /// Picks a random meta server the first time that the cluster is seen to be large. Returns `true` if it did.
-fn scatters(life: &Life, copy: &Topology) -> bool {
-    copy.nodes.len() > FEW && life.watch_group.scatter()
+fn scatter_if_large(life: &IncarnationContext, copy: &Topology) -> bool {
+    copy.nodes.len() > SMALL_CLUSTER_NODES && life.watch_group.randomize()
 }
 
 async fn open(
-    life: &Life,
+    life: &IncarnationContext,
     group: GroupId,
     from: Option<Version>,
 ) -> Result<(String, Streaming<v1::WatchEvent>), String> {
@@ -124,17 +124,17 @@ async fn open(
     let mut client =
         WatchClient::new(channel).max_decoding_message_size(capstan_proto::rpc::transport::MESSAGE_MAX);
     let node = Bytes::copy_from_slice(&life.node.0);
-    let obeys = Some(life.core.engine.allegiance.obeys(group));
+    let obeys = Some(life.core.engine.group_binding.expected_group(group));
     let request =
         v1::WatchRequest { from: from.as_ref().map(Into::into), node, level: Level::NEWEST.0, obeys };
-    match tokio::time::timeout(OPEN_LIMIT, client.watch(request)).await {
+    match tokio::time::timeout(OPEN_TIMEOUT, client.watch(request)).await {
         Ok(Ok(events)) => Ok((address, events.into_inner())),
         Ok(Err(status)) => {
             life.watch_group.failed(&address, &status);
             Err(format!("{address}: {}", redirect::reason(&status)))
         }
         Err(_) => {
-            life.watch_group.silent(&address);
+            life.watch_group.mark_unreachable(&address);
             Err(format!("{address} does not answer"))
         }
     }
@@ -145,27 +145,27 @@ enum Next {
     /// Resume from the version of the local copy.
     Resume,
     /// Fetch the whole state again.
-    Anew,
+    Reload,
     /// Stop: this binary cannot read the state.
-    Never,
+    Stop,
 }
 
 async fn follow_stream(
-    life: &Life,
+    life: &IncarnationContext,
     address: &str,
     mut events: Streaming<v1::WatchEvent>,
     group: GroupId,
     copy: &mut Topology,
     states: &watch::Sender<Arc<Topology>>,
 ) -> Next {
-    let mut rewatch = life.rewatch.subscribe();
+    let mut rewatch = life.watch_lagging.subscribe();
     loop {
         let event = tokio::select! {
             biased;
             // This cannot fail: `incarnation` owns the sender.
             _ = rewatch.changed() => {
                 tracing::warn!(address, version = %copy.version, "this meta server's cluster state lags behind: switching to another");
-                life.watch_group.silent(address);
+                life.watch_group.mark_unreachable(address);
                 return Next::Resume;
             }
             event = events.message() => event,
@@ -183,23 +183,23 @@ async fn follow_stream(
                 return Next::Resume;
             }
         };
-        match follow(copy, event, group) {
+        match apply_event(copy, event, group) {
             Ok(Some(next)) => {
                 *copy = next;
                 states.send_replace(Arc::new(copy.clone()));
-                if scatters(life, copy) {
+                if scatter_if_large(life, copy) {
                     return Next::Resume;
                 }
             }
             Ok(None) => {}
             Err(error @ WatchError::TooOld(_)) => {
                 tracing::error!(%error, "this node can no longer follow the cluster state");
-                return Next::Never;
+                return Next::Stop;
             }
             Err(error @ (WatchError::Bad(_) | WatchError::OtherGroup { .. })) => {
                 tracing::error!(address, %error, "cannot apply the received cluster state");
-                life.watch_group.silent(address);
-                return Next::Anew;
+                life.watch_group.mark_unreachable(address);
+                return Next::Reload;
             }
         }
     }
@@ -233,21 +233,21 @@ mod tests {
 
     #[test]
     fn changes_add_up_and_a_whole_state_replaces_everything() {
-        let first = follow(&Topology::default(), event(1, true, &[setting("a")]), OURS).expect("good");
+        let first = apply_event(&Topology::default(), event(1, true, &[setting("a")]), OURS).expect("good");
         let first = first.expect("newer");
-        let second = follow(&first, event(2, false, &[setting("b")]), OURS).expect("good").expect("newer");
+        let second = apply_event(&first, event(2, false, &[setting("b")]), OURS).expect("good").expect("newer");
         assert_eq!(names(&second), ["a", "b"]);
-        let third = follow(&second, event(5, true, &[setting("c")]), OURS).expect("good").expect("newer");
+        let third = apply_event(&second, event(5, true, &[setting("c")]), OURS).expect("good").expect("newer");
         assert_eq!(names(&third), ["c"]);
         assert_eq!(third.version.index, 5);
     }
 
     #[test]
-    fn an_old_or_repeated_event_changes_nothing_not_even_a_whole_state_of_a_server_that_lags() {
-        let copy = follow(&Topology::default(), event(7, true, &[setting("a")]), OURS).expect("good");
+    fn old_or_repeated_event_is_ignored_even_if_it_is_a_full_state() {
+        let copy = apply_event(&Topology::default(), event(7, true, &[setting("a")]), OURS).expect("good");
         let copy = copy.expect("newer");
         for old in [event(7, false, &[setting("b")]), event(3, true, &[])] {
-            assert_eq!(follow(&copy, old, OURS), Ok(None));
+            assert_eq!(apply_event(&copy, old, OURS), Ok(None));
         }
     }
 
@@ -255,13 +255,13 @@ mod tests {
     fn rows_of_unknown_kinds_are_skipped_and_damaged_ones_refuse_the_event() {
         let mut strange = event(1, false, &[setting("a")]);
         strange.rows.push(v1::Row { row: None }.encode_to_vec().into());
-        let copy = follow(&Topology::default(), strange, OURS).expect("good").expect("newer");
+        let copy = apply_event(&Topology::default(), strange, OURS).expect("good").expect("newer");
         assert_eq!(names(&copy), ["a"]);
         let mut damaged = event(2, false, &[]);
         let short = v1::Row { row: Some(v1::row::Row::NodeGone(Bytes::from_static(b"short"))) };
         damaged.rows.push(short.encode_to_vec().into());
-        assert!(matches!(follow(&copy, damaged, OURS), Err(WatchError::Bad(_))));
-        assert!(follow(&copy, v1::WatchEvent::default(), OURS).is_err());
+        assert!(matches!(apply_event(&copy, damaged, OURS), Err(WatchError::Bad(_))));
+        assert!(apply_event(&copy, v1::WatchEvent::default(), OURS).is_err());
     }
 
     #[test]
@@ -269,12 +269,12 @@ mod tests {
         let theirs = GroupId([2; 16]);
         let row = Row::Cluster { group: theirs, config_epoch: ConfigEpoch(1) };
         let error = WatchError::OtherGroup { ours: OURS, theirs };
-        assert_eq!(follow(&Topology::default(), event(1, true, &[row]), OURS), Err(error));
+        assert_eq!(apply_event(&Topology::default(), event(1, true, &[row]), OURS), Err(error));
     }
 
     #[test]
-    fn an_event_of_a_higher_level_is_never_taken_over_in_part() {
+    fn event_of_a_higher_feature_level_is_rejected() {
         let newer = v1::WatchEvent { needs: Level::NEWEST.0 + 1, ..event(1, false, &[setting("a")]) };
-        assert!(matches!(follow(&Topology::default(), newer, OURS), Err(WatchError::TooOld(_))));
+        assert!(matches!(apply_event(&Topology::default(), newer, OURS), Err(WatchError::TooOld(_))));
     }
 }

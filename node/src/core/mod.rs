@@ -22,7 +22,7 @@ use crate::persistence::Persistence;
 use crate::replication::Replication;
 use crate::resp::Error;
 use crate::store::Lanes;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Semaphore;
@@ -65,10 +65,10 @@ pub struct NodeCore {
     /// The long-running scripts.
     pub(crate) running_scripts: RunningScripts,
     /// Permits for commands that run off the I/O workers. Commands wait for a permit in arrival order.
-    pub long_room: Semaphore,
+    pub long_permits: Semaphore,
     /// Separate permits for long commands that need several lanes, in turn or all at once, so that commands
     /// waiting for a held lane do not use up `long_permits`.
-    pub whole_room: Semaphore,
+    pub multi_lane_permits: Semaphore,
     pub(crate) eviction: eviction::Eviction,
     /// Rates, peaks, errors.
     pub gauges: Gauges,
@@ -102,7 +102,7 @@ impl NodeCore {
     /// Reads the monotonic clock.
     #[inline]
     #[must_use]
-    pub fn now(&self) -> Boot {
+    pub fn now(&self) -> BootInstant {
         self.engine.now()
     }
 

@@ -14,12 +14,12 @@ use crate::key::{KeyAt, Span};
 use crate::resp::args::Args;
 use crate::resp::parse::{Limits, Parsed, ProtocolError};
 use crate::store::Lanes;
-use crate::store::entries::Reach;
+use crate::store::entries::PrefetchDepth;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
 /// Maximum number of commands prepared before they are executed. More would evict the prefetched cache lines.
-const CHUNK: usize = 64;
+const CHUNK_COMMANDS_MAX: usize = 64;
 
 /// The location of one command of the chunk.
 #[derive(Debug, Clone, Copy)]
@@ -57,7 +57,7 @@ pub enum End {
 
 /// The capacity, in elements, that each buffer keeps between chunks. One command with a million arguments
 /// should not occupy memory forever.
-const ROOM_KEPT: usize = 16 * 1024;
+const RETAINED_CAPACITY: usize = 16 * 1024;
 
 thread_local! {
     static SCRATCH: RefCell<Scratch> = RefCell::default();
@@ -75,7 +75,7 @@ impl Scratch {
         self.clear();
         // AUTH changes the limits for the next command, so commands are parsed one at a time before
         // authentication.
-        let most = if limits.authenticated { CHUNK } else { 1 };
+        let most = if limits.authenticated { CHUNK_COMMANDS_MAX } else { 1 };
         let (parser, bytes) = input.parts();
         let (mut at, mut end, mut needs) = (0, End::Full, 0);
         while self.requests.len() < most {
@@ -110,10 +110,10 @@ impl Scratch {
         self.spans.clear();
         self.keys.clear();
         self.inline.clear();
-        self.spans.shrink_to(ROOM_KEPT);
-        self.keys.shrink_to(ROOM_KEPT);
-        self.found.shrink_to(ROOM_KEPT);
-        self.inline.shrink_to(ROOM_KEPT);
+        self.spans.shrink_to(RETAINED_CAPACITY);
+        self.keys.shrink_to(RETAINED_CAPACITY);
+        self.found.shrink_to(RETAINED_CAPACITY);
+        self.inline.shrink_to(RETAINED_CAPACITY);
     }
 
     #[inline]
@@ -123,7 +123,7 @@ impl Scratch {
         let command = resolve(args);
         let keys = self.keys.len();
         if let Some(command) = command
-            && command.spec.fits(args.len())
+            && command.spec.accepts_argc(args.len())
         {
             match command.spec.keys.shape() {
                 Shape::None => {}
@@ -219,7 +219,7 @@ impl<'a> Batch<'a> {
         if keys.len() > 1 {
             let mut commands = self.scratch.requests.iter().filter_map(|request| request.command);
             let strings = commands.all(|command| matches!(command.spec.group, Group::String));
-            let reach = if strings { Reach::Entry } else { Reach::Value };
+            let reach = if strings { PrefetchDepth::Entry } else { PrefetchDepth::Value };
             lanes.prefetch(None, reach, keys, |key| (key.slot, key.hash));
         }
     }

@@ -5,11 +5,11 @@
 //! owner, role and lease under the lane lock (rule `check-under-lane-lock`); check that it is short enough
 //! for an I/O worker; run it (`call::call`).
 
-use super::{Ran, script};
+use super::{RunSummary, script};
 use crate::clients::blocking;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Call, Within};
-use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, Stop};
+use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
 use crate::commands::framework::invoke::open;
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::{ReplyMode, Session};
@@ -18,12 +18,12 @@ use crate::commands::keys::sort_needs_all_lanes;
 use crate::commands::server::client::pause;
 use crate::commands::{Ctx, Flags, Spec, table};
 use crate::core::NodeCore;
-use crate::metrics::trace::Touched;
+use crate::metrics::trace::TracedChunk;
 use crate::resp::args::OwnedArgs;
 use crate::resp::{Error, Reply};
 use crate::store::log::take_logged;
-use crate::store::moving::Way;
-use crate::store::{Access, Data, Locked, Patience};
+use crate::store::moving::KeyTransfer;
+use crate::store::{Access, Data, Locked, WaitPolicy};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -45,15 +45,15 @@ impl Call<'_> {
 impl LongCall {
     /// Returns the semaphore from which the command needs a permit to run.
     #[must_use]
-    pub fn room<'c>(&self, core: &'c NodeCore, session: &Session) -> &'c Semaphore {
+    pub fn semaphore<'c>(&self, core: &'c NodeCore, session: &Session) -> &'c Semaphore {
         let flags = self.command.map_or(Flags::empty(), |command| command.spec.flags);
         let lanes = match flags.contains(Flags::EXEC) {
             true => super::queue::lanes(core, session),
-            false => LaneSet::of(core, self.args.key_places()),
+            false => LaneSet::of(core, self.args.key_positions()),
         };
         let needs_all = flags.contains(Flags::WHOLE_NODE)
             || self.command.is_some_and(|command| sort_needs_all_lanes(core, command.spec, self.args.args()));
-        if needs_all || lanes.are_several() { &core.whole_room } else { &core.long_room }
+        if needs_all || lanes.are_several() { &core.multi_lane_permits } else { &core.long_permits }
     }
 
     /// Runs the command on a thread that may block.
@@ -65,30 +65,30 @@ impl LongCall {
         core: &NodeCore,
         session: &mut Session,
         out: &mut Reply,
-    ) -> Result<Ran, Option<Arc<Way>>> {
+    ) -> Result<RunSummary, Option<Arc<KeyTransfer>>> {
         take_logged();
-        let call = Call { command: self.command, args: self.args.args(), keys: self.args.key_places() };
+        let call = Call { command: self.command, args: self.args.args(), keys: self.args.key_positions() };
         let now = Now::read(core);
         crate::commands::framework::login::refresh(core, session, now.boot);
-        let mut ran = Ran { tenure: core.engine.serving.tenure(now.boot), ..Ran::default() };
+        let mut ran = RunSummary { tenure: core.engine.serving.tenure(now.boot), ..RunSummary::default() };
         let _running = self.command.map(|command| core.control.busy.begin(command.spec.name, now.boot));
-        let touched = Touched::begin(&core.engine, core.trace.get(), now.boot);
+        let touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
         let account = Account::of_each(core, now.boot);
-        let mut runner = Runner { patience: Patience::Blocks, now, account };
+        let mut runner = Runner { patience: WaitPolicy::Blocks, now, account };
         ran.under_lease = match one(core, session, out, &call, &mut runner) {
             Ok(under_lease) => under_lease,
-            Err(Stop::Moving(way)) => return Err(Some(way)),
+            Err(WaitReason::Moving(way)) => return Err(Some(way)),
             // `Busy` and `Long` do not occur on a thread that may block.
-            Err(Stop::Held | Stop::Busy(_) | Stop::Long) => return Err(None),
+            Err(WaitReason::Paused | WaitReason::Busy(_) | WaitReason::Long) => return Err(None),
         };
         runner.account.close();
         if let Some(mut touched) = touched.filter(|_| ran.under_lease) {
-            touched.began(runner.now.boot);
+            touched.set_start(runner.now.boot);
             touched.add(core.lanes(), call.keys);
             touched.end();
         }
-        if core.engine.log.journal().is_on() || core.engine.log.in_sync().is_strict() {
-            super::mind_disk(core, session, [call].into_iter(), &mut ran);
+        if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
+            super::set_log_wait(core, session, [call].into_iter(), &mut ran);
         }
         ran.note_logged(session);
         Ok(ran)
@@ -99,7 +99,7 @@ impl LongCall {
 /// block.
 pub(super) struct Runner<'c> {
     /// Whether the thread may wait for a lane.
-    pub(super) patience: Patience,
+    pub(super) patience: WaitPolicy,
     /// The time used for lease checks and key expiry.
     pub(super) now: Now,
     /// Records the commands' statistics.
@@ -115,19 +115,19 @@ pub(super) fn one(
     out: &mut Reply,
     call: &Call<'_>,
     runner: &mut Runner<'_>,
-) -> Result<bool, Stop> {
+) -> Result<bool, WaitReason> {
     let before = out.len();
     let (asked, reply) = (session.asking, session.reply);
     if reply == ReplyMode::SkipNext {
         session.reply = ReplyMode::On;
     }
     let attempted = attempt(core, session, out, call, runner).map_err(|refused| match refused {
-        Refused::Stop(stop) => script::unless_overdue(core, call, stop),
+        Refused::Wait(stop) => script::unless_overdue(core, call, stop),
         refused @ Refused::Error(_) => refused,
     });
     let under_lease = match attempted {
         Ok(under_lease) => under_lease,
-        Err(Refused::Stop(stop)) => {
+        Err(Refused::Wait(stop)) => {
             out.truncate(before);
             session.reply = reply;
             return Err(stop);
@@ -158,7 +158,7 @@ pub(super) fn one(
 /// A strict primary reveals data only under its lease, even for a command without keys (I8). Keyless commands
 /// that may run during loading reveal no data, so INFO replies even while the node waits for the in-sync set.
 #[inline]
-fn rests_on_lease(
+fn depends_on_lease(
     core: &NodeCore,
     (spec, call): (&Spec, &Call<'_>),
     locked: &Locked<'_>,
@@ -173,7 +173,7 @@ fn rests_on_lease(
     let tells = holds_lanes
         || flags.intersects(Flags::WHOLE_NODE.union(Flags::READONLY)) && !flags.contains(Flags::LOADING);
     match tells && is_covered() {
-        false if tells && call.keys.is_empty() => Err(locks::not_now(core, now, None)),
+        false if tells && call.keys.is_empty() => Err(locks::unavailable(core, now, None)),
         under_lease => Ok(under_lease),
     }
 }
@@ -195,18 +195,18 @@ fn attempt(
     }
     let leased = core.engine.serving.covers(now.boot);
     let runs_scripts =
-        spec.flags.intersects(Flags::SCRIPT.union(Flags::EXEC)) && script::is_run_by(session, spec);
+        spec.flags.intersects(Flags::SCRIPT.union(Flags::EXEC)) && script::runs_script(session, spec);
     let (_gate, routed) =
         if runs_scripts { script::before(core, session, spec, call, patience)? } else { (None, spec) };
     let (locked, access) = match call.keys {
-        [] => (keyless(core, session, spec, now, patience)?, Access::Mine),
+        [] => (lock_keyless(core, session, spec, now, patience)?, Access::Mine),
         [key] if !takes_all_lanes(core, spec, call, patience) => {
             let held = core.lanes().claim(core.lanes().of(key.slot), patience)?;
             now.renew(core, patience);
             let access = locks::may_touch(core, session, routed, &held, key, *now)?;
             (Locked::One(held), access)
         }
-        _ => several(core, session, routed, call, now, patience)?,
+        _ => lock_multi_key(core, session, routed, call, now, patience)?,
     };
     let _keep_expired = pause::check(core, session, (spec, call.args), now.boot)?;
     if runs_scripts {
@@ -215,16 +215,16 @@ fn attempt(
     if access.is_open() {
         open::may_run(core, session, Some(spec), &locked, call.args.keys(), *now)?;
     }
-    let mut under_lease = rests_on_lease(core, (spec, call), &locked, (*now, leased))?;
+    let mut under_lease = depends_on_lease(core, (spec, call), &locked, (*now, leased))?;
     match patience {
-        Patience::Worker => {
+        WaitPolicy::Worker => {
             let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
             if work::may_be_long(spec, call.args) && work::of(spec, call.args, session.db, lane) > work::LARGE
             {
-                return Err(Stop::Long.into());
+                return Err(WaitReason::Long.into());
             }
         }
-        Patience::Blocks => account.begins(now.boot),
+        WaitPolicy::Blocks => account.restart_timer(now.boot),
     }
     let data = Data::new(core.lanes(), locked, session.db, now.wall);
     let mut ctx = Ctx { core, table: table(), session, out, data, now: now.wall, within: Within::Connection };
@@ -241,53 +241,53 @@ fn attempt(
 /// Returns whether a command with keys locks every lane. An I/O worker never does: it hands SORT to a thread
 /// that may block.
 #[inline]
-fn takes_all_lanes(core: &NodeCore, spec: &Spec, call: &Call<'_>, patience: Patience) -> bool {
-    patience == Patience::Blocks && sort_needs_all_lanes(core, spec, call.args)
+fn takes_all_lanes(core: &NodeCore, spec: &Spec, call: &Call<'_>, patience: WaitPolicy) -> bool {
+    patience == WaitPolicy::Blocks && sort_needs_all_lanes(core, spec, call.args)
 }
 
 /// Locks the lanes of a command with several keys, and returns them with this node's access to the keys'
 /// slots.
 #[inline]
-fn several<'c>(
+fn lock_multi_key<'c>(
     core: &'c NodeCore,
     session: &Session,
     spec: &'static Spec,
     call: &Call<'_>,
     now: &mut Now,
-    patience: Patience,
+    patience: WaitPolicy,
 ) -> Result<(Locked<'c>, Access), Refused> {
     let locked = match takes_all_lanes(core, spec, call, patience) {
-        true => locks::claim_whole(core, patience)?,
+        true => locks::claim_all(core, patience)?,
         false => locks::claim_keys(core, call.keys, patience)?,
     };
     now.renew(core, patience);
     let access = locks::may_touch_all(core, session, spec, &locked, call.keys, *now)?;
     if spec.flags.contains(Flags::WRITE) {
-        core.disk.saves.frozen.keep(core.lanes(), &locked, call.args.keys(), patience).ok_or(Stop::Long)?;
+        core.disk.saves.frozen.keep(core.lanes(), &locked, call.args.keys(), patience).ok_or(WaitReason::Long)?;
     }
     Ok((locked, access))
 }
 
 /// Locks the lanes of a command without keys: those of the transaction for EXEC, all lanes for a write to the
 /// whole node, and otherwise none.
-fn keyless<'c>(
+fn lock_keyless<'c>(
     core: &'c NodeCore,
     session: &Session,
     spec: &'static Spec,
     now: &mut Now,
-    patience: Patience,
+    patience: WaitPolicy,
 ) -> Result<Locked<'c>, Refused> {
     if spec.flags.contains(Flags::EXEC) {
         return super::queue::lock(core, session, now, patience);
     }
-    if patience == Patience::Worker && spec.flags.contains(Flags::LONG) {
-        return Err(Stop::Long.into());
+    if patience == WaitPolicy::Worker && spec.flags.contains(Flags::LONG) {
+        return Err(WaitReason::Long.into());
     }
     if !(spec.flags.contains(Flags::WHOLE_NODE) && spec.flags.contains(Flags::WRITE)) {
         return Ok(Locked::nothing(patience));
     }
-    let locked = locks::claim_whole(core, patience)?;
+    let locked = locks::claim_all(core, patience)?;
     now.renew(core, patience);
-    locks::may_write_whole(core, &locked, *now)?;
+    locks::may_write_node_wide(core, &locked, *now)?;
     Ok(locked)
 }

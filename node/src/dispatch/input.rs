@@ -12,17 +12,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// The size of a pooled buffer in bytes: one read can take a pipeline of 16 values of 16 KB.
 pub const BUFFER: usize = 256 * 1024;
 /// Maximum number of idle buffers per worker.
-const KEPT: usize = 4;
+const IDLE_BUFFERS_MAX: usize = 4;
 /// A full buffer may grow to twice its size or to this size, whichever is larger, but not far beyond what the
 /// command needs.
-const STEP: usize = 1024 * 1024;
+const GROWTH_STEP_BYTES: usize = 1024 * 1024;
 
 /// Maximum number of connections in the process that may keep a mostly empty pooled buffer while a command is
 /// still arriving. Copying 16 KB out and back costs more than executing the command. All other connections
 /// move their remainder out (I12).
-const UNDERWAY_MAX: usize = 64;
+const BUFFER_HOLDERS_MAX: usize = 64;
 
-static UNDERWAY: AtomicUsize = AtomicUsize::new(0);
+static BUFFER_HOLDERS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static IDLE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
@@ -40,7 +40,7 @@ pub struct Input {
     /// The minimum length of the incomplete command, counted from `start`.
     needs: usize,
     /// Whether this connection is counted in [`BUFFER_HOLDERS`].
-    underway: bool,
+    is_holder: bool,
     /// The state of the unfinished command.
     pub parser: Parser,
 }
@@ -75,7 +75,7 @@ impl Input {
     }
 
     /// Returns the free space to read into, which is never empty.
-    pub fn room(&mut self) -> &mut [u8] {
+    pub fn free_space(&mut self) -> &mut [u8] {
         self.make_room();
         &mut self.buffer[self.end..]
     }
@@ -105,7 +105,7 @@ impl Input {
             (self.start, self.end) = (0, len);
         }
         if self.end == self.buffer.len() {
-            let wanted = self.needs.max(len + 1).min((2 * len).max(STEP));
+            let wanted = self.needs.max(len + 1).min((2 * len).max(GROWTH_STEP_BYTES));
             self.buffer.resize(wanted.max(len + 4096), 0);
         }
     }
@@ -115,17 +115,17 @@ impl Input {
     pub fn idle(&mut self) {
         let len = self.end - self.start;
         if len == 0 {
-            self.arrived();
+            self.stop_holding();
         }
-        if self.buffer.is_empty() || (len > 0 && (2 * len >= self.buffer.len() || self.stays_underway())) {
+        if self.buffer.is_empty() || (len > 0 && (2 * len >= self.buffer.len() || self.try_keep_buffer())) {
             return;
         }
-        self.set_aside();
+        self.release_buffer();
     }
 
     /// Moves the pending bytes to an allocation of their own and returns the buffer to the pool, so that the
     /// worker's other connections can use it first.
-    pub fn set_aside(&mut self) {
+    pub fn release_buffer(&mut self) {
         let rest = self.pending().to_vec();
         (self.start, self.end) = (0, rest.len());
         give_back(std::mem::replace(&mut self.buffer, rest));
@@ -133,25 +133,25 @@ impl Input {
 
     /// Returns whether this connection may keep its buffer while the rest of a command arrives, and counts it
     /// as a holder if so.
-    fn stays_underway(&mut self) -> bool {
-        if !self.underway && UNDERWAY.fetch_add(1, Ordering::Relaxed) < UNDERWAY_MAX {
-            self.underway = true;
-        } else if !self.underway {
-            UNDERWAY.fetch_sub(1, Ordering::Relaxed);
+    fn try_keep_buffer(&mut self) -> bool {
+        if !self.is_holder && BUFFER_HOLDERS.fetch_add(1, Ordering::Relaxed) < BUFFER_HOLDERS_MAX {
+            self.is_holder = true;
+        } else if !self.is_holder {
+            BUFFER_HOLDERS.fetch_sub(1, Ordering::Relaxed);
         }
-        self.underway
+        self.is_holder
     }
 
-    fn arrived(&mut self) {
-        if std::mem::take(&mut self.underway) {
-            UNDERWAY.fetch_sub(1, Ordering::Relaxed);
+    fn stop_holding(&mut self) {
+        if std::mem::take(&mut self.is_holder) {
+            BUFFER_HOLDERS.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
 impl Drop for Input {
     fn drop(&mut self) {
-        self.arrived();
+        self.stop_holding();
         give_back(std::mem::take(&mut self.buffer));
     }
 }
@@ -166,7 +166,7 @@ fn give_back(buffer: Vec<u8>) {
         // The pool may already be destroyed if the thread is exiting.
         let _ = IDLE.try_with(|idle| {
             if let Ok(mut idle) = idle.try_borrow_mut()
-                && idle.len() < KEPT
+                && idle.len() < IDLE_BUFFERS_MAX
             {
                 idle.push(buffer);
             }
@@ -180,8 +180,8 @@ mod tests {
 
     fn arrive(input: &mut Input, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let len = input.room().len().min(bytes.len());
-            input.room()[..len].copy_from_slice(&bytes[..len]);
+            let len = input.free_space().len().min(bytes.len());
+            input.free_space()[..len].copy_from_slice(&bytes[..len]);
             input.filled(len);
             bytes = &bytes[len..];
         }
@@ -212,21 +212,21 @@ mod tests {
         let mut input = Input::default();
         arrive(&mut input, b"*2\r\n$3\r\nGET\r\n$536870912\r\n");
         input.expect(536_870_912 + 100);
-        assert!(input.room().len() <= BUFFER);
+        assert!(input.free_space().len() <= BUFFER);
         arrive(&mut input, &vec![b'x'; BUFFER]);
         input.expect(536_870_912 + 100);
-        let (used, free) = (input.room().len(), input.size());
-        assert!(used <= STEP && free.0 + free.1 <= 2 * STEP, "{used} {free:?}");
+        let (used, free) = (input.free_space().len(), input.size());
+        assert!(used <= GROWTH_STEP_BYTES && free.0 + free.1 <= 2 * GROWTH_STEP_BYTES, "{used} {free:?}");
     }
 
     #[test]
-    fn many_connections_with_a_little_of_a_command_occupy_little() {
+    fn many_connections_with_partial_commands_use_little_memory() {
         let mut all: Vec<Input> = (0..200).map(|_| Input::default()).collect();
         for input in &mut all {
             arrive(input, b"*2\r\n$3\r\nGET\r\n$100\r\nabc");
             input.idle();
         }
         let large = all.iter().filter(|input| input.size().1 > 1000).count();
-        assert!(large <= UNDERWAY_MAX, "{large} keep a whole buffer");
+        assert!(large <= BUFFER_HOLDERS_MAX, "{large} keep a whole buffer");
     }
 }

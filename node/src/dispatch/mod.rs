@@ -15,24 +15,24 @@ mod script;
 use crate::commands::Flags;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::Call;
-use crate::commands::framework::invoke::locks::{Now, Stop};
+use crate::commands::framework::invoke::locks::{Now, WaitReason};
 use crate::commands::framework::session::Session;
 use crate::core::NodeCore;
 use crate::engine::outbox::Stamp;
 use crate::engine::output::FLUSH_BYTES;
-use crate::metrics::trace::Touched;
+use crate::metrics::trace::TracedChunk;
 use crate::resp::parse::{Limits, ProtocolError};
 use crate::resp::{Error, Reply};
 use crate::store::log::take_logged;
-use crate::store::moving::Way;
-use crate::store::{Busy, Patience};
+use crate::store::moving::KeyTransfer;
+use crate::store::{Busy, WaitPolicy};
 use crate::view::serving::Tenure;
 pub use batch::Scratch;
 pub use execute::LongCall;
 pub use script::turn;
 
 use batch::{Batch, End};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use execute::Runner;
 use input::Input;
 use std::sync::Arc;
@@ -40,12 +40,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a pipeline runs before it yields to the worker's other connections and to the log.
-const STRETCH: Duration = Duration::from_millis(1);
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 /// After finding a lane busy this many times in a row, a command moves to a thread that queues for the lane.
 /// If long commands alternate between several lanes, a command that only retries might never find all of them
 /// free.
-const TRIES_MAX: u32 = 8;
+const LANE_TRIES_MAX: u32 = 8;
 
 /// The reason that [`run`] returned, which determines what the connection does next.
 #[derive(Debug)]
@@ -55,15 +55,15 @@ pub enum Step {
     /// The reply buffer is full enough: send it, then run again.
     Flush,
     /// The time slice is used up: yield to the worker's other tasks, then run again.
-    GiveWay,
+    Yield,
     /// A long command holds the lane of the next command: wait for the lane, then run again.
     Busy(Busy),
     /// A failover, a migration or CLIENT PAUSE has paused the next command: wait until the pause ends, then
     /// run again.
-    Held,
+    Paused,
     /// The next command would change a key that MIGRATE is transferring: wait until the transfer ends, then
     /// run again.
-    Moving(Arc<Way>),
+    Moving(Arc<KeyTransfer>),
     /// The next command must run off the I/O workers. It has been removed from the input.
     Long(Box<LongCall>),
     /// The last command replies asynchronously: its future is in `session.later`.
@@ -75,19 +75,19 @@ pub enum Step {
 impl Step {
     /// Returns whether a command is in progress whose client is waiting for the reply.
     #[must_use]
-    pub const fn owes_an_answer(&self) -> bool {
+    pub const fn is_reply_pending(&self) -> bool {
         match self {
-            Self::Busy(_) | Self::Held | Self::Moving(_) | Self::Long(_) | Self::Later => true,
-            Self::Drained | Self::Flush | Self::GiveWay | Self::Close => false,
+            Self::Busy(_) | Self::Paused | Self::Moving(_) | Self::Long(_) | Self::Later => true,
+            Self::Drained | Self::Flush | Self::Yield | Self::Close => false,
         }
     }
 }
 
 /// A summary of the commands executed by one call of [`run`].
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Ran {
+pub struct RunSummary {
     /// When the last chunk began.
-    pub at: Boot,
+    pub at: BootInstant,
     /// Whether any command accessed data under the lease. If so, the replies may be sent only while the lease
     /// holds (rule `reply-under-lease`).
     pub under_lease: bool,
@@ -98,10 +98,10 @@ pub struct Ran {
     /// The lease under which the first chunk was executed.
     pub tenure: Tenure,
     /// How long to delay the replies, to slow a writer that outruns a slot migration or the disk.
-    pub pause: Duration,
+    pub reply_delay: Duration,
 }
 
-impl Ran {
+impl RunSummary {
     /// Returns the conditions that must be checked before the replies are sent.
     #[must_use]
     pub const fn stamp(&self) -> Stamp {
@@ -123,7 +123,7 @@ pub fn run(
     input: &mut Input,
     out: &mut Reply,
     scratch: &mut Scratch,
-    ran: &mut Ran,
+    ran: &mut RunSummary,
 ) -> Step {
     // Discard the record of earlier writes on this thread: they belong to other connections.
     take_logged();
@@ -136,7 +136,7 @@ pub fn run(
         let limits = limits(core, session);
         let (read, end) = scratch.read(core, input, &limits);
         let batch = scratch.batch(input.pending());
-        let (all, (done, step)) = (batch.len(), chunk(core, session, out, batch, ran));
+        let (all, (done, step)) = (batch.len(), run_chunk(core, session, out, batch, ran));
         ran.note_logged(session);
         if done == all {
             input.consume(read);
@@ -149,11 +149,11 @@ pub fn run(
             return step;
         }
         match end {
-            End::Full if ran.at.since(*began.get_or_insert(ran.at)) >= STRETCH => return Step::GiveWay,
+            End::Full if ran.at.since(*began.get_or_insert(ran.at)) >= TIME_SLICE => return Step::Yield,
             End::Full => {}
             _ if done < all => {}
             End::Unfinished => return Step::Drained,
-            End::Failed(error) => return refuse(core, session, input, out, error),
+            End::Failed(error) => return protocol_error(core, session, input, out, error),
         }
     }
 }
@@ -172,17 +172,17 @@ pub(crate) fn count_late_error(core: &NodeCore, command: Option<usize>, error: &
 fn limits(core: &NodeCore, session: &Session) -> Limits {
     use crate::config::Key;
     // Offsets within a command are 32 bits wide, and so are the lengths in entries and effects.
-    const MOST: u64 = crate::store::raw::LENGTH_MAX as u64;
+    const LENGTH_MAX: u64 = crate::store::raw::LENGTH_MAX as u64;
     Limits {
-        bulk_max: core.config().size(Key::ProtoMaxBulkLen).min(MOST) as i64,
-        request_max: core.config().size(Key::ClientQueryBufferLimit).min(MOST) as usize,
+        bulk_max: core.config().size(Key::ProtoMaxBulkLen).min(LENGTH_MAX) as i64,
+        request_max: core.config().size(Key::ClientQueryBufferLimit).min(LENGTH_MAX) as usize,
         authenticated: session.authenticated,
     }
 }
 
 /// Handles input that is not a valid request: reports the error and closes the connection.
 #[cold]
-fn refuse(
+fn protocol_error(
     core: &NodeCore,
     session: &Session,
     input: &mut Input,
@@ -191,7 +191,7 @@ fn refuse(
 ) -> Step {
     input.consume(input.pending().len());
     if error == ProtocolError::RequestTooLong {
-        core.gauges.cut_for_query.fetch_add(1, Ordering::Relaxed);
+        core.gauges.query_limit_disconnects.fetch_add(1, Ordering::Relaxed);
     } else if error == ProtocolError::Http {
         if core.gauges.may_warn_of_http(core.now()) {
             let from = session.client.as_ref().map(|client| client.from);
@@ -210,25 +210,25 @@ fn refuse(
 
 /// Executes the commands of one chunk. Returns how many were consumed, and the step for the connection to
 /// take, if any.
-fn chunk(
+fn run_chunk(
     core: &NodeCore,
     session: &mut Session,
     out: &mut Reply,
     batch: Batch<'_>,
-    ran: &mut Ran,
+    ran: &mut RunSummary,
 ) -> (usize, Option<Step>) {
     if batch.len() == 0 {
         return (0, None);
     }
     let now = Now::read(core);
     crate::commands::framework::login::refresh(core, session, now.boot);
-    if ran.at == Boot::default() {
+    if ran.at == BootInstant::default() {
         ran.tenure = core.engine.serving.tenure(now.boot);
     }
     ran.at = now.boot;
-    let mut touched = Touched::begin(&core.engine, core.trace.get(), now.boot);
+    let mut touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
     let account = Account::of_chunk(core, now.boot);
-    let mut runner = Runner { patience: Patience::Worker, now, account };
+    let mut runner = Runner { patience: WaitPolicy::Worker, now, account };
     batch.prefetch(core.lanes());
     let mut done = 0;
     let mut step = None;
@@ -243,37 +243,37 @@ fn chunk(
             }
             Err(stop) => {
                 step = match stop {
-                    Stop::Busy(_) if done == 0 && session.tries >= TRIES_MAX => Some(long(&call)),
-                    Stop::Busy(busy) => Some(Step::Busy(busy)),
-                    Stop::Held => Some(Step::Held),
-                    Stop::Moving(way) => Some(Step::Moving(way)),
+                    WaitReason::Busy(_) if done == 0 && session.lock_attempts >= LANE_TRIES_MAX => Some(long(&call)),
+                    WaitReason::Busy(busy) => Some(Step::Busy(busy)),
+                    WaitReason::Paused => Some(Step::Paused),
+                    WaitReason::Moving(way) => Some(Step::Moving(way)),
                     // Reply to the commands executed before it first.
-                    Stop::Long if done > 0 => None,
-                    Stop::Long => Some(long(&call)),
+                    WaitReason::Long if done > 0 => None,
+                    WaitReason::Long => Some(long(&call)),
                 };
                 break;
             }
         }
         done += 1;
         session.take_pushes(out);
-        step = pause(session, out);
+        step = pending_step(session, out);
         if step.is_some() {
             break;
         }
     }
-    let tries_before = if done == 0 { session.tries } else { 0 };
-    session.tries = if matches!(step, Some(Step::Busy(_))) { tries_before + 1 } else { 0 };
+    let tries_before = if done == 0 { session.lock_attempts } else { 0 };
+    session.lock_attempts = if matches!(step, Some(Step::Busy(_))) { tries_before + 1 } else { 0 };
     let commands = batch.calls().take(done).filter_map(|call| Some((call.command?.spec, call.args)));
     runner.account.close_chunk(session, now.wall, commands);
-    touched.into_iter().for_each(Touched::end);
+    touched.into_iter().for_each(TracedChunk::end);
     // A long command is removed from the input too.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     let writes =
         batch.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
-    ran.pause =
-        ran.pause.max(core.migrations.pressure.on(writes.map(|call| (call.keys, call.args)), now.boot));
-    if core.engine.log.journal().is_on() || core.engine.log.in_sync().is_strict() {
-        mind_disk(core, session, batch.calls().take(taken), ran);
+    ran.reply_delay =
+        ran.reply_delay.max(core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot));
+    if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
+        set_log_wait(core, session, batch.calls().take(taken), ran);
     }
     core.engine.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
     (taken, step)
@@ -285,11 +285,11 @@ fn chunk(
 /// expired a key. Writers are also delayed while the disk is far behind. They do not wait while the disk has
 /// failed, because their writes were refused. In strict mode this also separates writers, to which
 /// `min-in-sync` applies, from readers.
-fn mind_disk<'a>(
+fn set_log_wait<'a>(
     core: &NodeCore,
     session: &mut Session,
     calls: impl Iterator<Item = Call<'a>>,
-    ran: &mut Ran,
+    ran: &mut RunSummary,
 ) {
     let mut admin = false;
     let mut flags = calls
@@ -297,8 +297,8 @@ fn mind_disk<'a>(
         .chain([std::mem::take(&mut session.executed)])
         .inspect(|flags| admin |= flags.contains(Flags::ADMIN));
     if flags.any(|flags| flags.contains(Flags::WRITE)) {
-        ran.pause = ran.pause.max(core.disk.pause());
-        if ran.under_lease && !core.disk.is_sick() && !core.engine.log.in_sync().refuses_writes() {
+        ran.reply_delay = ran.reply_delay.max(core.disk.throttle_delay());
+        if ran.under_lease && !core.disk.has_disk_failed() && !core.engine.log.in_sync().refuses_writes() {
             ran.batch = ran.batch.max(core.lanes().tagging().newest());
         }
     } else if !admin {
@@ -317,16 +317,16 @@ fn long(call: &Call<'_>) -> Step {
 
 /// Returns the step that the connection must take before the next command, if any.
 #[inline]
-fn pause(session: &mut Session, out: &Reply) -> Option<Step> {
+fn pending_step(session: &mut Session, out: &Reply) -> Option<Step> {
     if session.closing {
         Some(Step::Close)
     } else if session.answers_later() {
         Some(Step::Later)
     } else if out.len() >= FLUSH_BYTES {
         Some(Step::Flush)
-    } else if session.scripts.gives_way {
-        session.scripts.gives_way = false;
-        Some(Step::GiveWay)
+    } else if session.scripts.must_yield {
+        session.scripts.must_yield = false;
+        Some(Step::Yield)
     } else {
         None
     }

@@ -9,12 +9,12 @@
 //! losing one costs time, not correctness.
 
 use crate::store::Lanes;
-use crate::store::entries::Reach;
+use crate::store::entries::PrefetchDepth;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
 /// Maximum number of announced keys. More would evict each other from the cache.
-const MOST: usize = 64;
+const ANNOUNCED_KEYS_MAX: usize = 64;
 
 thread_local! {
     static SOON: RefCell<Vec<(Slot, u64)>> = const { RefCell::new(Vec::new()) };
@@ -26,7 +26,7 @@ thread_local! {
 pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
     let Some(key) = key_of_single(bytes) else { return false };
     SOON.with_borrow_mut(|soon| {
-        let room = soon.len() < MOST;
+        let room = soon.len() < ANNOUNCED_KEYS_MAX;
         if room {
             let slot = Slot::of_key(key);
             lanes.prefetch_slot(slot);
@@ -39,7 +39,7 @@ pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
 /// Prefetches the keys announced on this thread since the last call, and returns their number.
 pub(crate) fn prefetch(lanes: &Lanes) -> usize {
     SOON.with_borrow_mut(|soon| {
-        lanes.prefetch(None, Reach::Entry, soon, |place| *place);
+        lanes.prefetch(None, PrefetchDepth::Entry, soon, |place| *place);
         soon.drain(..).count()
     })
 }
@@ -97,17 +97,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_announced_is_prefetched_once_and_its_number_is_bounded() {
+    fn announced_keys_are_bounded_and_prefetched_once() {
         let core = NodeCore::new(Env::real(), Config::default());
         let get = |key: usize| encoded(&[b"GET".to_vec(), key.to_string().into_bytes()]);
-        assert_eq!((0..100).filter(|key| announce(core.lanes(), &get(*key))).count(), MOST);
-        assert_eq!((prefetch(core.lanes()), prefetch(core.lanes())), (MOST, 0));
+        assert_eq!((0..100).filter(|key| announce(core.lanes(), &get(*key))).count(), ANNOUNCED_KEYS_MAX);
+        assert_eq!((prefetch(core.lanes()), prefetch(core.lanes())), (ANNOUNCED_KEYS_MAX, 0));
         assert!(announce(core.lanes(), &get(7)), "there is room again");
         assert_eq!(prefetch(core.lanes()), 1);
     }
 
     #[test]
-    fn what_is_no_single_command_with_a_key_announces_nothing() {
+    fn only_a_single_command_with_a_key_is_announced() {
         let core = NodeCore::new(Env::real(), Config::default());
         for bytes in [
             &b"*1\r\n$4\r\nPING\r\n"[..],

@@ -5,7 +5,7 @@
 
 use crate::commands::Flags;
 use crate::commands::framework::invoke::call::Call;
-use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, Stop};
+use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
 use crate::commands::framework::invoke::open;
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
@@ -14,7 +14,7 @@ use crate::commands::keys::sort_needs_all_lanes;
 use crate::config::{Key, Mode};
 use crate::core::NodeCore;
 use crate::resp::{Error, Reply};
-use crate::store::{Locked, Patience};
+use crate::store::{Locked, WaitPolicy};
 
 /// Queues a command that has been admitted. Its keys are checked now, and again by EXEC.
 pub(super) fn push(
@@ -23,7 +23,7 @@ pub(super) fn push(
     out: &mut Reply,
     call: &Call<'_>,
     command: Command,
-    (mut now, patience): (Now, Patience),
+    (mut now, patience): (Now, WaitPolicy),
 ) -> Result<(), Refused> {
     for key in call.keys {
         let held = core.lanes().claim(core.lanes().of(key.slot), patience)?;
@@ -52,7 +52,7 @@ pub(super) fn push(
 /// Returns the lanes that EXEC needs.
 pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
     let mut queue = session.multi.iter().flat_map(|multi| &multi.queue);
-    let mut set = LaneSet::of(core, queue.clone().flat_map(|(_, args)| args.key_places()));
+    let mut set = LaneSet::of(core, queue.clone().flat_map(|(_, args)| args.key_positions()));
     if session.multi.as_ref().is_some_and(|multi| multi.flags.contains(Flags::WHOLE_NODE))
         || queue.any(|(command, args)| sort_needs_all_lanes(core, command.spec, args.args()))
     {
@@ -70,7 +70,7 @@ pub(super) fn lock<'c>(
     core: &'c NodeCore,
     session: &Session,
     now: &mut Now,
-    patience: Patience,
+    patience: WaitPolicy,
 ) -> Result<Locked<'c>, Refused> {
     if session.multi.as_ref().is_none_or(|multi| multi.aborted) {
         return Ok(Locked::nothing(patience));
@@ -79,13 +79,13 @@ pub(super) fn lock<'c>(
     now.renew(core, patience);
     // The transaction is run, paused or refused as a whole.
     check(core, session, &locked, *now)?;
-    if patience == Patience::Worker && is_long(core, session, &locked) {
-        return Err(Stop::Long.into());
+    if patience == WaitPolicy::Worker && is_long(core, session, &locked) {
+        return Err(WaitReason::Long.into());
     }
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let writes = queue.filter(|(command, _)| command.spec.flags.contains(Flags::WRITE));
     let keys = writes.flat_map(|(_, args)| args.args().keys());
-    core.disk.saves.frozen.keep(core.lanes(), &locked, keys, patience).ok_or(Stop::Long)?;
+    core.disk.saves.frozen.keep(core.lanes(), &locked, keys, patience).ok_or(WaitReason::Long)?;
     Ok(locked)
 }
 
@@ -100,7 +100,7 @@ fn is_long(core: &NodeCore, session: &Session, locked: &Locked<'_>) -> bool {
 
 fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> Result<(), Refused> {
     let Some(multi) = &session.multi else { return Ok(()) };
-    let mut keys = multi.queue.iter().flat_map(|(_, args)| args.key_places());
+    let mut keys = multi.queue.iter().flat_map(|(_, args)| args.key_positions());
     if core.engine.mode == Mode::Cluster
         && let Some(first) = keys.next()
         && keys.any(|key| key.slot != first.slot)
@@ -110,10 +110,10 @@ fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> R
     let mut is_open = false;
     for (command, args) in &multi.queue {
         is_open |=
-            locks::may_touch_all(core, session, command.spec, locked, args.key_places(), now)?.is_open();
+            locks::may_touch_all(core, session, command.spec, locked, args.key_positions(), now)?.is_open();
         let flags = command.spec.flags;
         if flags.contains(Flags::WHOLE_NODE) && flags.contains(Flags::WRITE) {
-            locks::may_write_whole(core, locked, now)?;
+            locks::may_write_node_wide(core, locked, now)?;
         }
     }
     if is_open {

@@ -3,22 +3,22 @@
 
 use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::framework::invoke::call::Call;
-use crate::commands::framework::invoke::locks::{LaneSet, Now, Refused, Stop};
+use crate::commands::framework::invoke::locks::{LaneSet, Now, Refused, WaitReason};
 use crate::commands::framework::session::Session;
 use crate::commands::server::script::{self, long, reach};
 use crate::commands::{Ctx, Flags, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::store::{Busy, Patience};
+use crate::store::{Busy, WaitPolicy};
 use capstan_node_engine::scripting::Reach;
 use capstan_node_lua as lua;
 use std::time::Duration;
 
 /// While this many long scripts are running, each on its own thread, further scripts wait for a permit like
 /// long commands.
-const LONG_AT_ONCE: usize = 64;
+const LONG_SCRIPTS_MAX: usize = 64;
 /// A waiting command notices a change of `busy-reply-threshold` within this time.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const THRESHOLD_POLL: Duration = Duration::from_secs(1);
 /// How often a first run that waits for the gate off the I/O workers checks whether it may skip the gate.
 const FIRST_RUN_POLL: Duration = Duration::from_millis(10);
 
@@ -27,7 +27,7 @@ static ON_REPLICA: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
 
 /// Returns whether a command is a script, or the EXEC of a transaction that contains one.
 #[inline]
-pub(super) fn is_run_by(session: &Session, spec: &Spec) -> bool {
+pub(super) fn runs_script(session: &Session, spec: &Spec) -> bool {
     spec.flags.contains(Flags::SCRIPT)
         || session.multi.as_ref().is_some_and(|multi| multi.flags.contains(Flags::SCRIPT))
 }
@@ -38,14 +38,14 @@ pub(super) fn before<'c>(
     session: &mut Session,
     spec: &'static Spec,
     call: &Call<'_>,
-    patience: Patience,
+    patience: WaitPolicy,
 ) -> Result<(Option<GateGuard<'c>>, &'static Spec), Refused> {
     // This comes before routing: a client would follow MOVED on a new connection, which runs the script.
     if spec.name.starts_with("eval") {
         script::check_debugger(&session.scripts)?;
     }
-    if patience == Patience::Worker && core.running_scripts.count() >= LONG_AT_ONCE {
-        return Err(Stop::Long.into());
+    if patience == WaitPolicy::Worker && core.running_scripts.count() >= LONG_SCRIPTS_MAX {
+        return Err(WaitReason::Long.into());
     }
     session.scripts.is_out_of_memory =
         !spec.flags.contains(Flags::READONLY) && !crate::expiry::make_room(core);
@@ -69,14 +69,14 @@ fn gate_in_cluster(
     core: &NodeCore,
     reach: Reach,
     next_lanes: impl FnOnce() -> LaneSet,
-    patience: Patience,
+    patience: WaitPolicy,
 ) -> Result<Option<GateGuard<'_>>, Busy> {
     let gate = &core.running_scripts.gate;
     let guard = loop {
         match (reach, patience) {
             (Reach::OneSlot, _) => return Ok(None),
             (Reach::Unknown, _) if reach::first_run_skips_gate(core) => return Ok(None),
-            (Reach::Unknown, Patience::Blocks) => {
+            (Reach::Unknown, WaitPolicy::Blocks) => {
                 if let Some(guard) = gate.lock_within(FIRST_RUN_POLL) {
                     break guard;
                 }
@@ -84,11 +84,11 @@ fn gate_in_cluster(
             (Reach::Unknown | Reach::SeveralSlots, _) => break gate.claim(patience)?,
         }
     };
-    if patience == Patience::Blocks {
+    if patience == WaitPolicy::Blocks {
         // This thread will wait for its lanes while it holds the gate. A script that holds one of the lanes and wants the
         // gate must be able to see that.
         let lanes = next_lanes();
-        gate.keep();
+        gate.mark_long_hold();
         gate.set_awaited((0..core.lanes().count()).filter(|lane| lanes.has(*lane)));
     }
     Ok(Some(guard))
@@ -100,20 +100,20 @@ pub(super) fn after(ctx: &mut Ctx<'_>, now: Now) -> bool {
     ctx.data.log_together();
     let after = &mut ctx.session.scripts;
     // After a slow script, yield: the rest of the chunk would otherwise run with a stale time.
-    after.gives_way |= after.until.since(now.boot) >= long::INLINE_MAX;
+    after.must_yield |= after.last_clock_read.since(now.boot) >= long::INLINE_MAX;
     std::mem::take(&mut after.under_lease)
 }
 
 /// Turns a wait into the error BUSY if it would be for a script that is past `busy-reply-threshold`.
 #[cold]
-pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: Stop) -> Refused {
+pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: WaitReason) -> Refused {
     let needs_all = || call.command.is_some_and(|command| command.spec.flags.contains(Flags::WHOLE_NODE));
     let error = match &stop {
-        Stop::Busy(busy) => long::overdue_holder(core, |lane| lane == busy.lane),
-        Stop::Long if needs_all() => long::overdue_holder(core, |lane| lane != GATE),
-        Stop::Long | Stop::Held | Stop::Moving(_) => None,
+        WaitReason::Busy(busy) => long::overdue_holder(core, |lane| lane == busy.lane),
+        WaitReason::Long if needs_all() => long::overdue_holder(core, |lane| lane != GATE),
+        WaitReason::Long | WaitReason::Paused | WaitReason::Moving(_) => None,
     };
-    error.map_or(Refused::Stop(stop), Refused::Error)
+    error.map_or(Refused::Wait(stop), Refused::Error)
 }
 
 /// Waits until the lane or gate in `busy` can be tried again, or until the script that holds it is past
@@ -123,9 +123,9 @@ pub async fn turn(core: &NodeCore, busy: Busy) {
         loop {
             let holder = core.running_scripts.holder(|lane| lane == busy.lane);
             let run_for = holder.map_or(Duration::ZERO, |script| core.now().since(script.began));
-            match long::threshold(core).map_or(LOOK_EVERY, |limit| limit.saturating_sub(run_for)) {
+            match long::threshold(core).map_or(THRESHOLD_POLL, |limit| limit.saturating_sub(run_for)) {
                 Duration::ZERO => return,
-                left => tokio::time::sleep(left.min(LOOK_EVERY)).await,
+                left => tokio::time::sleep(left.min(THRESHOLD_POLL)).await,
             }
         }
     };

@@ -3,7 +3,7 @@
 //! A timer in the server calls [`Gauges::tick`]. Successful commands never use this module. Each error reply
 //! takes one short lock.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -14,9 +14,9 @@ pub(crate) const TICK: Duration = Duration::from_millis(100);
 /// The number of samples over which rates are computed, as in Redis: 1.6 s.
 const SAMPLES: usize = 16;
 /// The minimum interval between two warnings about HTTP requests.
-const HTTP_SILENCE: Duration = Duration::from_secs(60);
+const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of distinct error codes that are counted (I12). Further codes are ignored.
-const CODES_MAX: usize = 128;
+const ERROR_CODES_MAX: usize = 128;
 
 /// Totals at one instant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,28 +43,28 @@ pub struct Rates {
 /// A node's rates, peaks, error counts and disconnection counts.
 #[derive(Debug, Default)]
 pub struct Gauges {
-    samples: Mutex<VecDeque<(Boot, Totals)>>,
+    samples: Mutex<VecDeque<(BootInstant, Totals)>>,
     memory_peak: AtomicU64,
     clients_input_max: AtomicU64,
     clients_output_max: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
     /// The earliest time for the next warning about an HTTP request.
-    http_silent_until: AtomicU64,
+    next_http_warning: AtomicU64,
     /// The number of failed authentications.
     pub logins_refused: AtomicU64,
     /// The number of commands denied by ACL rules: for the command itself, for a key, and for a channel.
     pub denied: [AtomicU64; 3],
     /// Clients disconnected because a request exceeded `client-query-buffer-limit`.
-    pub cut_for_query: AtomicU64,
+    pub query_limit_disconnects: AtomicU64,
     /// Clients disconnected because their replies exceeded `client-output-buffer-limit`.
-    pub cut_for_output: AtomicU64,
+    pub output_limit_disconnects: AtomicU64,
     /// Clients disconnected because they were idle for `timeout`.
-    pub cut_for_silence: AtomicU64,
+    pub idle_disconnects: AtomicU64,
 }
 
 impl Gauges {
     /// Samples the totals.
-    pub fn tick(&self, now: Boot, totals: Totals) {
+    pub fn tick(&self, now: BootInstant, totals: Totals) {
         let mut samples = self.samples.lock();
         // After CONFIG RESETSTAT the totals begin again.
         if samples.back().is_some_and(|(_, last)| last.commands > totals.commands) {
@@ -113,7 +113,7 @@ impl Gauges {
         let text = error.to_string();
         let code = text.split(' ').next().unwrap_or("ERR");
         let mut errors = self.errors.lock();
-        let has_room = errors.len() < CODES_MAX;
+        let has_room = errors.len() < ERROR_CODES_MAX;
         match errors.get_mut(code) {
             Some(count) => *count += 1,
             None if has_room => drop(errors.insert(code.to_owned(), 1)),
@@ -123,10 +123,10 @@ impl Gauges {
 
     /// Returns whether a warning about an HTTP request may be logged now. The rate limit keeps repeated
     /// requests from filling the disk.
-    pub fn may_warn_of_http(&self, now: Boot) -> bool {
-        let may = now.0 >= self.http_silent_until.load(Relaxed);
+    pub fn may_warn_of_http(&self, now: BootInstant) -> bool {
+        let may = now.0 >= self.next_http_warning.load(Relaxed);
         if may {
-            self.http_silent_until.store(now.after(HTTP_SILENCE).0, Relaxed);
+            self.next_http_warning.store(now.after(HTTP_WARNING_INTERVAL).0, Relaxed);
         }
         may
     }
@@ -144,7 +144,7 @@ impl Gauges {
         self.memory_peak.store(memory, Relaxed);
         self.denied.iter().for_each(|counter| counter.store(0, Relaxed));
         for counter in
-            [&self.logins_refused, &self.cut_for_query, &self.cut_for_output, &self.cut_for_silence]
+            [&self.logins_refused, &self.query_limit_disconnects, &self.output_limit_disconnects, &self.idle_disconnects]
         {
             counter.store(0, Relaxed);
         }
@@ -162,11 +162,11 @@ mod tests {
         for tenth in 0..100u64 {
             let commands = if tenth < 50 { 0 } else { (tenth - 50) * 100 };
             let totals = Totals { commands, bytes_in: tenth * 1024, bytes_out: 0 };
-            gauges.tick(Boot(tenth * 100_000_000), totals);
+            gauges.tick(BootInstant(tenth * 100_000_000), totals);
         }
         assert_eq!(gauges.rates().commands, 1000);
         assert!((gauges.rates().kib_in - 10.0).abs() < 1e-9);
-        gauges.tick(Boot(10_000_000_000), Totals::default());
+        gauges.tick(BootInstant(10_000_000_000), Totals::default());
         assert_eq!(gauges.rates().commands, 0, "the totals began again");
     }
 
@@ -177,7 +177,7 @@ mod tests {
         gauges.note_error(&"WRONGTYPE again");
         (0..1000).for_each(|i| gauges.note_error(&format!("CODE{i} x")));
         let errors = gauges.errors();
-        assert_eq!(errors.len(), CODES_MAX);
+        assert_eq!(errors.len(), ERROR_CODES_MAX);
         assert!(errors.contains(&("WRONGTYPE".into(), 2)));
         gauges.reset(7);
         assert!(gauges.errors().is_empty());

@@ -7,7 +7,7 @@
 use crate::key::Key;
 use crate::store::slot_set::SlotSet;
 use arc_swap::ArcSwapOption;
-use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::env::{BootInstant, UnixMs};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(crate) const COUNT_MAX: usize = 64;
 const SHARDS: usize = 16;
 /// Key names are truncated to this length.
-const NAME_MAX: usize = 1024;
+const NAME_BYTES_MAX: usize = 1024;
 
 /// A node's current or last HOTKEYS session.
 #[derive(Default)]
@@ -45,7 +45,7 @@ pub(crate) struct Options {
 /// The clock, and the CPU time that the process has used so far.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reading {
-    pub(crate) at: Boot,
+    pub(crate) at: BootInstant,
     pub(crate) user: Duration,
     pub(crate) system: Duration,
 }
@@ -108,7 +108,7 @@ impl Ranking {
         if let Some(lowest) = self.0.iter_mut().rev().min_by_key(|counter| counter.own + counter.inherited) {
             (lowest.hash, lowest.inherited, lowest.own) = (key.hash, lowest.inherited + lowest.own, amount);
             lowest.name.clear();
-            lowest.name.extend_from_slice(&key.bytes[..key.bytes.len().min(NAME_MAX)]);
+            lowest.name.extend_from_slice(&key.bytes[..key.bytes.len().min(NAME_BYTES_MAX)]);
         }
     }
 }

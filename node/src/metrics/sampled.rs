@@ -6,7 +6,7 @@
 //! and those inside EXEC or a script) count once.
 
 use capstan_io::metrics::Buckets;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The approximate number of commands per second that are timed only for these histograms.
 const TIMED_PER_SECOND: u64 = 4000;
 /// The upper limit on the sampling period N.
-const EVERY_MAX: u64 = 1024;
+const SAMPLE_PERIOD_MAX: u64 = 1024;
 /// Upper bounds of the buckets.
 const BOUNDS_MICROS: [u64; 16] =
     [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10_000, 25_000, 100_000, 1_000_000, 10_000_000];
@@ -30,29 +30,29 @@ struct Counts {
 #[derive(Debug)]
 pub struct SampledTimes {
     /// The sampling period N, a power of two. 0 if there is no metrics port.
-    every: AtomicU64,
+    sample_period: AtomicU64,
     commands: Box<[OnceLock<Box<Counts>>]>,
 }
 
 impl SampledTimes {
     /// Creates histograms for `commands` commands. Nothing is recorded until [`Self::adapt`] is called.
     pub(crate) fn new(commands: usize) -> Self {
-        Self { every: AtomicU64::new(0), commands: (0..commands).map(|_| OnceLock::new()).collect() }
+        Self { sample_period: AtomicU64::new(0), commands: (0..commands).map(|_| OnceLock::new()).collect() }
     }
 
     /// Chooses the sampling period for the given load.
     pub(crate) fn adapt(&self, commands_per_second: u64) {
-        let every = commands_per_second.div_ceil(TIMED_PER_SECOND).min(EVERY_MAX).next_power_of_two();
-        if self.every.load(Relaxed) != every {
-            self.every.store(every, Relaxed);
+        let every = commands_per_second.div_ceil(TIMED_PER_SECOND).min(SAMPLE_PERIOD_MAX).next_power_of_two();
+        if self.sample_period.load(Relaxed) != every {
+            self.sample_period.store(every, Relaxed);
         }
     }
 
     /// Returns how many times each command counts in the chunk that starts at `now`, or 0 if the chunk is not
     /// sampled. `is_timed` means that its commands are timed anyway.
     #[inline]
-    pub(crate) fn weight(&self, now: Boot, is_timed: bool) -> u64 {
-        match self.every.load(Relaxed) {
+    pub(crate) fn weight(&self, now: BootInstant, is_timed: bool) -> u64 {
+        match self.sample_period.load(Relaxed) {
             0 => 0,
             _ if is_timed => 1,
             // A hash of the time, not a counter: a client that alternates two commands would have only one sampled.
@@ -88,10 +88,10 @@ mod tests {
     #[test]
     fn nothing_is_timed_without_a_port_and_everything_under_a_light_load() {
         let times = SampledTimes::new(1);
-        assert_eq!((times.weight(Boot(7), false), times.weight(Boot(7), true)), (0, 0));
+        assert_eq!((times.weight(BootInstant(7), false), times.weight(BootInstant(7), true)), (0, 0));
         for load in [0, TIMED_PER_SECOND] {
             times.adapt(load);
-            assert!((0..1000).all(|now| times.weight(Boot(now), false) == 1));
+            assert!((0..1000).all(|now| times.weight(BootInstant(now), false) == 1));
         }
     }
 
@@ -100,12 +100,12 @@ mod tests {
         let times = SampledTimes::new(1);
         times.adapt(1_000_000);
         for step in [1, 1000, 4096, 15_999] {
-            let weights = (0..1_000_000).map(|chunk| times.weight(Boot(chunk * step), false));
+            let weights = (0..1_000_000).map(|chunk| times.weight(BootInstant(chunk * step), false));
             let (timed, sum) =
                 weights.filter(|weight| *weight > 0).fold((0, 0), |(n, sum), w| (n + 1, sum + w));
             assert!(timed < 5000 && (900_000..1_100_000).contains(&sum), "step {step}: {timed}, {sum}");
         }
-        assert_eq!(times.weight(Boot(1), true), 1);
+        assert_eq!(times.weight(BootInstant(1), true), 1);
     }
 
     #[test]

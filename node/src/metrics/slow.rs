@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The coarse clock advances at least this often on every kernel.
-const COARSE: Duration = Duration::from_millis(10);
+const COARSE_TICK_MAX: Duration = Duration::from_millis(10);
 /// Maximum number of arguments in a log entry. If a command has more, the last one gives the number omitted.
 const ARGS_MAX: usize = 32;
 /// Arguments in a log entry are truncated to this length.
-const ARG_MAX: usize = 128;
+const ARG_BYTES_MAX: usize = 128;
 /// Replaces an argument that may be a password.
 const REDACTED: &[u8] = b"(redacted)";
 /// Maximum number of samples kept for each latency event.
@@ -106,8 +106,8 @@ impl Thresholds {
     /// settings.
     #[inline]
     #[must_use]
-    pub(crate) fn want_each(self) -> bool {
-        let is_short = |threshold: Option<Duration>| threshold.is_some_and(|threshold| threshold < COARSE);
+    pub(crate) fn must_time_each(self) -> bool {
+        let is_short = |threshold: Option<Duration>| threshold.is_some_and(|threshold| threshold < COARSE_TICK_MAX);
         self.histograms || is_short(self.log) || is_short(self.latency)
     }
 
@@ -121,7 +121,7 @@ impl Thresholds {
 
 /// An executed command, as it is passed to the logs.
 #[derive(Debug, Clone)]
-pub struct Slow<'a> {
+pub struct LoggedCommand<'a> {
     /// The command's name, followed by `|` and the subcommand if there is one.
     pub name: String,
     /// Whether the command is flagged as fast.
@@ -158,7 +158,7 @@ impl SlowCommands {
     /// Records a slow command in the latency events and in the slow log, in each only if it reaches that
     /// threshold.
     #[cold]
-    pub fn note(&self, config: &Config, slow: &Slow<'_>, client: impl FnOnce() -> (String, String)) {
+    pub fn note(&self, config: &Config, slow: &LoggedCommand<'_>, client: impl FnOnce() -> (String, String)) {
         let thresholds = Thresholds::of(config);
         if thresholds.latency.is_some_and(|least| slow.spent >= least) {
             let event = if slow.is_fast { "fast-command" } else { "command" };
@@ -174,7 +174,7 @@ impl SlowCommands {
         &self,
         config: &Config,
         (kind, amount): (LogKind, u64),
-        command: &Slow<'_>,
+        command: &LoggedCommand<'_>,
         client: impl FnOnce() -> (String, String),
     ) {
         let (threshold, length) = match kind {
@@ -184,7 +184,7 @@ impl SlowCommands {
         };
         if !command.is_skipped && u64::try_from(config.number(threshold)).is_ok_and(|least| amount >= least) {
             let most = usize::try_from(config.size(length)).unwrap_or(usize::MAX);
-            let (args, client) = (shown(command), client());
+            let (args, client) = (entry_args(command), client());
             let mut log = self.logs[kind as usize].lock();
             let id = log.next;
             log.next += 1;
@@ -241,8 +241,8 @@ impl Event {
 }
 
 /// Returns the arguments for a log entry: truncated, and with possible passwords redacted.
-fn shown(slow: &Slow<'_>) -> Vec<Vec<u8>> {
-    let Slow { secrets, args, others, .. } = slow;
+fn entry_args(slow: &LoggedCommand<'_>) -> Vec<Vec<u8>> {
+    let LoggedCommand { secrets, args, others, .. } = slow;
     let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
     let arg = |(at, arg)| if secrets.contains(&at) { REDACTED.to_vec() } else { shortened(arg) };
     let mut shown: Vec<Vec<u8>> = args.from(0).take(kept).enumerate().map(arg).collect();
@@ -256,9 +256,9 @@ fn shown(slow: &Slow<'_>) -> Vec<Vec<u8>> {
 }
 
 fn shortened(arg: &[u8]) -> Vec<u8> {
-    let mut kept = arg[..arg.len().min(ARG_MAX)].to_vec();
-    if arg.len() > ARG_MAX {
-        kept.extend_from_slice(format!("... ({} more bytes)", arg.len() - ARG_MAX).as_bytes());
+    let mut kept = arg[..arg.len().min(ARG_BYTES_MAX)].to_vec();
+    if arg.len() > ARG_BYTES_MAX {
+        kept.extend_from_slice(format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX).as_bytes());
     }
     kept
 }
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_slow_commands_are_kept_without_what_may_be_a_password() {
+    fn newest_slow_commands_are_kept_with_passwords_redacted() {
         let (slow, config) = (SlowCommands::default(), Config::default());
         set(&config, "slowlog-max-len", "3");
         note(&slow, &config, &["get", "quick"], (1, 9));
@@ -334,15 +334,15 @@ mod tests {
     }
 
     #[test]
-    fn only_who_asks_for_less_than_the_coarse_clock_tells_has_every_command_timed() {
+    fn low_slowlog_threshold_times_every_command() {
         let config = Config::default();
-        assert!(!Thresholds::of(&config).want_each());
+        assert!(!Thresholds::of(&config).must_time_each());
         set(&config, "slowlog-log-slower-than", "-1");
         assert!(!Thresholds::of(&config).are_met(Duration::MAX));
         set(&config, "slowlog-log-slower-than", "0");
-        assert!(Thresholds::of(&config).want_each() && Thresholds::of(&config).are_met(Duration::ZERO));
+        assert!(Thresholds::of(&config).must_time_each() && Thresholds::of(&config).are_met(Duration::ZERO));
         set(&config, "slowlog-log-slower-than", "-1");
         set(&config, "latency-monitor-threshold", "1");
-        assert!(Thresholds::of(&config).want_each());
+        assert!(Thresholds::of(&config).must_time_each());
     }
 }

@@ -15,7 +15,7 @@ use crate::engine::Engine;
 use crate::key::KeyAt;
 use crate::store::Lanes;
 use crate::store::lanes::LANES_MAX;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{ShardEpoch, ShardId};
 use parking_lot::Mutex;
 use std::fmt::Write as _;
@@ -52,40 +52,40 @@ impl ServingTrace {
 }
 
 /// The lanes that a chunk of commands has accessed so far.
-pub(crate) struct Touched<'c> {
+pub(crate) struct TracedChunk<'c> {
     core: &'c Engine,
     trace: &'c ServingTrace,
     lead: (ShardId, ShardEpoch),
-    from: Boot,
+    from: BootInstant,
     lanes: [bool; LANES_MAX],
-    every: bool,
+    all_lanes: bool,
 }
 
-impl<'c> Touched<'c> {
+impl<'c> TracedChunk<'c> {
     /// Starts tracing a chunk. Returns `None` if there is no trace or this node is not a primary.
     #[inline]
-    pub(crate) fn begin(core: &'c Engine, trace: Option<&'c ServingTrace>, from: Boot) -> Option<Self> {
+    pub(crate) fn begin(core: &'c Engine, trace: Option<&'c ServingTrace>, from: BootInstant) -> Option<Self> {
         trace.and_then(|trace| Self::on(core, trace, from))
     }
 
     #[cold]
-    fn on(core: &'c Engine, trace: &'c ServingTrace, from: Boot) -> Option<Self> {
+    fn on(core: &'c Engine, trace: &'c ServingTrace, from: BootInstant) -> Option<Self> {
         let topology = core.topology();
         let shard = topology.led_by(*core.id()?)?;
         let lead = (shard.id, shard.epoch);
-        Some(Self { core, trace, lead, from, lanes: [false; LANES_MAX], every: false })
+        Some(Self { core, trace, lead, from, lanes: [false; LANES_MAX], all_lanes: false })
     }
 
     /// Moves the start time to `from`, for a command whose lease check came later because it waited for its
     /// lanes.
-    pub(crate) const fn began(&mut self, from: Boot) {
+    pub(crate) const fn set_start(&mut self, from: BootInstant) {
         self.from = from;
     }
 
     /// Records that a command on `keys` was executed under the lease. A command without keys may have
     /// accessed any lane.
     pub(crate) fn add(&mut self, lanes: &Lanes, keys: &[KeyAt]) {
-        self.every |= keys.is_empty();
+        self.all_lanes |= keys.is_empty();
         keys.iter().for_each(|key| self.lanes[lanes.of(key.slot)] = true);
     }
 
@@ -99,7 +99,7 @@ impl<'c> Touched<'c> {
             // Writing to a `String` cannot fail.
             let _ = writeln!(lines, "{shard} {epoch} {lane} {from} {} {kind}", to.0);
         };
-        if self.every {
+        if self.all_lanes {
             line(&'*');
         } else {
             let touched = self.lanes.iter().enumerate().filter(|(_, touched)| **touched);

@@ -6,7 +6,7 @@
 //! that has since ended are dropped.
 
 use crate::engine::{Engine, flush};
-use crate::replication::snapshot::hold;
+use crate::replication::snapshot::with_lane;
 use crate::store::events::Class;
 use crate::view::serving::Tenure;
 use capstan_proto::slot::Slot;
@@ -19,9 +19,9 @@ use tokio::sync::Notify;
 /// Maximum memory for waiting events. Further events are dropped.
 const BYTES_MAX: usize = 64 << 20;
 /// How often the waiting task checks the disk and the lease, because only acknowledgements wake it.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The number of events published before the task yields.
-const IN_A_ROW: usize = 256;
+const EVENTS_PER_YIELD: usize = 256;
 
 /// A keyspace event.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub(crate) struct HeldEvents {
 impl HeldEvents {
     /// Queues an event in strict mode, or if earlier events are still waiting; drops it if the queue is full.
     /// Returns `false` if the caller should publish the event itself.
-    pub(crate) fn take(
+    pub(crate) fn try_defer(
         &self,
         core: &Engine,
         channels: Class,
@@ -85,18 +85,18 @@ pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(&Even
         let lanes: BTreeSet<usize> =
             events.iter().map(|event| core.lanes.of(Slot::of_key(&event.key))).collect();
         for lane in lanes {
-            hold(&core.lanes, lane, |_| ()).await;
+            with_lane(&core.lanes, lane, |_| ()).await;
         }
         let batch = core.lanes.tagging().newest();
-        for events in events.chunks(IN_A_ROW) {
+        for events in events.chunks(EVENTS_PER_YIELD) {
             for event in events {
-                if may_leave(core, batch, event.tenure).await {
+                if wait_for_ack(core, batch, event.tenure).await {
                     publish(event);
                 }
                 held.bytes.fetch_sub(event.bytes(), SeqCst);
             }
             tokio::task::yield_now().await;
-            flush::depart();
+            flush::flush_gathered();
         }
         let dropped = held.dropped.swap(0, SeqCst);
         if dropped > 0 {
@@ -109,16 +109,16 @@ pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(&Even
 }
 
 /// Waits until the in-sync set has acknowledged `batch`. Returns `false` if the lease ends first.
-async fn may_leave(core: &Engine, batch: u64, tenure: Tenure) -> bool {
+async fn wait_for_ack(core: &Engine, batch: u64, tenure: Tenure) -> bool {
     loop {
-        let has_passed = core.log.leaves_up_to() >= batch;
+        let has_passed = core.log.reply_gate() >= batch;
         if !core.serving.still_covers(tenure, core.env.clock.boot()) {
             return false;
         }
         if has_passed {
             return true;
         }
-        let passing = core.log.until(|log| (log.leaves_up_to() >= batch).then_some(()));
-        let _ = tokio::time::timeout(LOOK_EVERY, passing).await;
+        let passing = core.log.until(|log| (log.reply_gate() >= batch).then_some(()));
+        let _ = tokio::time::timeout(POLL_INTERVAL, passing).await;
     }
 }

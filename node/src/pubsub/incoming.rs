@@ -10,7 +10,7 @@ use super::{Kind, PubSub};
 use crate::engine::flush;
 use crate::services::pubsub_link::Subscribers;
 use bytes::BytesMut;
-use capstan_proto::env::{Boot, BoxFuture, Clock, Stream};
+use capstan_proto::env::{BootInstant, BoxFuture, Clock, Stream};
 use capstan_proto::ids::NodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -26,9 +26,9 @@ use tokio::sync::Notify;
 const LEASE_MARGIN: Duration = Duration::from_millis(50);
 /// A node is disconnected when this many bytes of interest changes are waiting for it. It gets the whole list
 /// when it reconnects.
-const CHANGES_MAX: usize = 16 << 20;
+const UNWRITTEN_BYTES_MAX: usize = 16 << 20;
 /// The number of deliveries after which a link yields to the other tasks of its worker.
-const DELIVERIES_IN_A_ROW: usize = 10_000;
+const DELIVERIES_PER_YIELD: usize = 10_000;
 
 /// The links of one scope.
 #[derive(Default)]
@@ -49,7 +49,7 @@ struct Peer {
     link: Arc<Link>,
     unwritten: Vec<u8>,
     acknowledged: u64,
-    lease_end: Boot,
+    lease_end: BootInstant,
 }
 
 /// One connection.
@@ -67,22 +67,22 @@ impl Incoming {
         let mut state = self.state.lock();
         state.announced += 1;
         let record = Record::Add(state.announced, interest);
-        state.tell_all(record);
+        state.broadcast(record);
     }
 
     /// Sends the removal of an interest to all nodes. The caller holds the registry's write lock.
     pub(super) fn remove(&self, interest: wire::Interest<'_>) {
-        self.state.lock().tell_all(Record::Remove(interest));
+        self.state.lock().broadcast(Record::Remove(interest));
     }
 
     /// Waits until no node can publish without knowing the current interests. This takes at most one lease.
-    pub(super) async fn announced(&self, clock: &dyn Clock) {
+    pub(super) async fn wait_until_announced(&self, clock: &dyn Clock) {
         let number = self.state.lock().announced;
         // Later leases need not be waited for: they are sent after these interests on the same link.
-        let Some(deadline) = self.state.lock().ignorant_until(number) else { return };
+        let Some(deadline) = self.state.lock().unacked_lease_end(number) else { return };
         loop {
             let progress = self.progress.notified();
-            let Some(until) = self.state.lock().ignorant_until(number) else { return };
+            let Some(until) = self.state.lock().unacked_lease_end(number) else { return };
             let left = until.min(deadline).since(clock.boot());
             if left.is_zero() {
                 return;
@@ -94,9 +94,9 @@ impl Incoming {
 }
 
 impl State {
-    fn tell_all(&mut self, record: Record<'_>) {
+    fn broadcast(&mut self, record: Record<'_>) {
         for peer in self.peers.values_mut() {
-            if peer.unwritten.len() < CHANGES_MAX {
+            if peer.unwritten.len() < UNWRITTEN_BYTES_MAX {
                 record.put(&mut peer.unwritten);
             }
             peer.link.has_output.notify_one();
@@ -105,13 +105,13 @@ impl State {
 
     /// Returns when the last lease expires among the nodes that have not acknowledged interest `number`, or
     /// `None` if all have.
-    fn ignorant_until(&self, number: u64) -> Option<Boot> {
+    fn unacked_lease_end(&self, number: u64) -> Option<BootInstant> {
         self.peers.values().filter(|peer| peer.acknowledged < number).map(|peer| peer.lease_end).max()
     }
 }
 
 /// A connection that is registered in `Incoming`. Dropping it unregisters it.
-struct Admitted<'p> {
+struct RegisteredLink<'p> {
     pubsub: &'p PubSub,
     incoming: &'p Incoming,
     scope: Scope,
@@ -119,7 +119,7 @@ struct Admitted<'p> {
     link: Arc<Link>,
 }
 
-impl Drop for Admitted<'_> {
+impl Drop for RegisteredLink<'_> {
     fn drop(&mut self) {
         self.incoming.state.lock().peers.retain(|_, peer| !Arc::ptr_eq(&peer.link, &self.link));
         self.incoming.progress.notify_waiters();
@@ -144,10 +144,10 @@ async fn serve(pubsub: &PubSub, stream: Stream, mut records: Records) -> io::Res
             }
             Some(Record::Hello { .. }) => return Err(io::Error::other("the peer meant another node")),
             Some(_) => return Err(wire::malformed()),
-            None => tokio::time::timeout(super::outgoing::PATIENCE, fill(&mut read, &mut records)).await??,
+            None => tokio::time::timeout(super::outgoing::PEER_TIMEOUT, fill(&mut read, &mut records)).await??,
         }
     };
-    let (admitted, interests) = Admitted::new(pubsub, from, scope);
+    let (admitted, interests) = RegisteredLink::new(pubsub, from, scope);
     tokio::select! {
         biased;
         ended = admitted.write(write, interests) => ended,
@@ -156,7 +156,7 @@ async fn serve(pubsub: &PubSub, stream: Stream, mut records: Records) -> io::Res
 }
 
 async fn fill(read: &mut ReadHalf<Stream>, records: &mut Records) -> io::Result<()> {
-    match read.read_buf(records.room()).await? {
+    match read.read_buf(records.read_buffer()).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
         _ => Ok(()),
     }
@@ -166,7 +166,7 @@ fn replaced() -> io::Error {
     io::Error::other("the peer has opened another connection")
 }
 
-impl<'p> Admitted<'p> {
+impl<'p> RegisteredLink<'p> {
     /// Registers a connection from node `from`, replacing any earlier one. Also returns the encoded records
     /// of all current interests.
     fn new(pubsub: &'p PubSub, from: NodeId, scope: Scope) -> (Self, Vec<u8>) {
@@ -179,7 +179,7 @@ impl<'p> Admitted<'p> {
             }
         }
         let peer =
-            Peer { link: Arc::clone(&link), unwritten: Vec::new(), acknowledged, lease_end: Boot::default() };
+            Peer { link: Arc::clone(&link), unwritten: Vec::new(), acknowledged, lease_end: BootInstant::default() };
         let earlier = incoming.state.lock().peers.insert(from, peer);
         drop(registry);
         if let Some(earlier) = earlier {
@@ -197,10 +197,10 @@ impl<'p> Admitted<'p> {
 
     async fn write(&self, mut write: WriteHalf<Stream>, mut bytes: Vec<u8>) -> io::Result<Infallible> {
         loop {
-            super::write_patiently(&mut write, &std::mem::take(&mut bytes)).await?;
+            super::write_with_timeout(&mut write, &std::mem::take(&mut bytes)).await?;
             self.link.has_output.notified().await;
             bytes = self.with_peer(|peer| std::mem::take(&mut peer.unwritten))?;
-            if bytes.len() >= CHANGES_MAX {
+            if bytes.len() >= UNWRITTEN_BYTES_MAX {
                 return Err(io::Error::other("the peer does not read the changes of subscriptions"));
             }
         }
@@ -210,21 +210,21 @@ impl<'p> Admitted<'p> {
         loop {
             let mut deliveries = 0;
             while let Some(record) = records.pop()? {
-                deliveries += flush::gathering_pushes(|| self.hear(record))?;
-                if deliveries >= DELIVERIES_IN_A_ROW {
+                deliveries += flush::gathering_pushes(|| self.handle_record(record))?;
+                if deliveries >= DELIVERIES_PER_YIELD {
                     deliveries = 0;
-                    flush::depart();
+                    flush::flush_gathered();
                     tokio::task::yield_now().await;
                 }
             }
             // This worker does not park while the link is busy.
-            flush::depart();
+            flush::flush_gathered();
             fill(&mut read, &mut records).await?;
         }
     }
 
     /// Handles a record. Returns the number of clients that received a message.
-    fn hear(&self, record: Record<'_>) -> io::Result<usize> {
+    fn handle_record(&self, record: Record<'_>) -> io::Result<usize> {
         match record {
             Record::Message { channel, message } => {
                 let is_closed = self.link.is_closed.lock();
@@ -240,7 +240,7 @@ impl<'p> Admitted<'p> {
             Record::Ping => {
                 self.with_peer(|peer| {
                     peer.lease_end = self.pubsub.core.engine.now().after(LEASE + LEASE_MARGIN);
-                    if peer.unwritten.len() < CHANGES_MAX {
+                    if peer.unwritten.len() < UNWRITTEN_BYTES_MAX {
                         Record::Pong.put(&mut peer.unwritten);
                     }
                 })?;

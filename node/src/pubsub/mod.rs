@@ -124,13 +124,13 @@ struct Traffic {
 }
 
 /// Writes `bytes` to another node. Fails if the write makes no progress for `PEER_TIMEOUT`.
-async fn write_patiently(write: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
+async fn write_with_timeout(write: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
-        if tokio::time::timeout(outgoing::PATIENCE, write.write_buf(&mut bytes)).await?? == 0 {
+        if tokio::time::timeout(outgoing::PEER_TIMEOUT, write.write_buf(&mut bytes)).await?? == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
     }
-    tokio::time::timeout(outgoing::PATIENCE, write.flush()).await?
+    tokio::time::timeout(outgoing::PEER_TIMEOUT, write.flush()).await?
 }
 
 /// The subscriptions of a node.
@@ -191,9 +191,9 @@ impl PubSub {
 
     /// Waits until the current subscriptions are known to all publishing nodes, so that every later message
     /// reaches these subscribers.
-    pub async fn announced(&self) {
+    pub async fn wait_until_announced(&self) {
         let [cluster, shard] =
-            self.incoming.each_ref().map(|links| links.announced(&*self.core.engine.env.clock));
+            self.incoming.each_ref().map(|links| links.wait_until_announced(&*self.core.engine.env.clock));
         tokio::join!(cluster, shard);
     }
 
@@ -241,7 +241,7 @@ impl PubSub {
         let counts = registry.counts_of(client.id);
         confirm(kind.count(counts));
         client.note_subscriptions(counts, registry.size_of(client.id));
-        self.note(&registry);
+        self.update_has_subscribers(&registry);
     }
 
     /// Removes a subscription, if the client has it. `confirm` receives the subscription count, and runs
@@ -258,7 +258,7 @@ impl PubSub {
         }
         let counts = registry.counts_of(client.id);
         client.note_subscriptions(counts, registry.size_of(client.id));
-        self.note(registry);
+        self.update_has_subscribers(registry);
         kind.count(counts)
     }
 
@@ -272,7 +272,7 @@ impl PubSub {
         }
     }
 
-    fn note(&self, registry: &Registry) {
+    fn update_has_subscribers(&self, registry: &Registry) {
         self.has_subscribers.store(registry.len(Kind::Channel) + registry.len(Kind::Pattern) > 0, Relaxed);
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The approximate memory that one subscription occupies in addition to its name, in bytes.
 const OVERHEAD: usize = 256;
 /// A table of names is not shrunk while its capacity is at most this.
-const ROOM_KEPT: usize = 64;
+const RETAINED_CAPACITY: usize = 64;
 
 /// The subscribers of one name, by client id.
 pub(super) type Audience = Mutex<BTreeMap<u64, Arc<Outbox>>>;
@@ -64,7 +64,7 @@ impl Registry {
         }
         audiences.remove(name);
         // Every message iterates over the table of patterns, including its empty buckets.
-        if audiences.capacity() > ROOM_KEPT.max(8 * audiences.len()) {
+        if audiences.capacity() > RETAINED_CAPACITY.max(8 * audiences.len()) {
             audiences.shrink_to(2 * audiences.len());
         }
         true

@@ -13,7 +13,7 @@ const PATTERN_MAX: usize = 1024;
 /// The maximum body length of every record except a message, in bytes.
 const SHORT_MAX: usize = PATTERN_MAX + 8;
 /// The minimum and maximum buffer space reserved for one read, in bytes.
-const READ: (usize, usize) = (512, 64 * 1024);
+const READ_BYTES_RANGE: (usize, usize) = (512, 64 * 1024);
 
 const HELLO: u8 = 1;
 const MESSAGE: u8 = 2;
@@ -157,10 +157,10 @@ impl Records {
 
     /// Returns the buffer to read into. The reserved space follows the traffic, so that a thousand quiet
     /// links use little memory.
-    pub(super) fn room(&mut self) -> &mut BytesMut {
-        let (wanted, taken) = ((2 * self.bytes.len()).clamp(READ.0, READ.1), std::mem::take(&mut self.taken));
+    pub(super) fn read_buffer(&mut self) -> &mut BytesMut {
+        let (wanted, taken) = ((2 * self.bytes.len()).clamp(READ_BYTES_RANGE.0, READ_BYTES_RANGE.1), std::mem::take(&mut self.taken));
         self.bytes.advance(taken);
-        if taken > 2 * READ.1 {
+        if taken > 2 * READ_BYTES_RANGE.1 {
             // The buffer has grown for a long message.
             self.bytes = BytesMut::from(&self.bytes[..]);
         }
@@ -207,7 +207,7 @@ mod tests {
         for step in [1, 7, bytes.len()] {
             let (mut records, mut wanted) = (Records::default(), all.iter());
             for piece in bytes.chunks(step) {
-                records.room().extend_from_slice(piece);
+                records.read_buffer().extend_from_slice(piece);
                 while let Some(record) = records.pop().expect("a record") {
                     assert_eq!(Some(&record), wanted.next());
                 }

@@ -9,7 +9,7 @@ use crate::engine::stats::Stats;
 use crate::metrics::histogram::Histograms;
 use crate::metrics::sampled::SampledTimes;
 use crate::persistence::Frontend;
-use crate::persistence::import::Refusal;
+use crate::persistence::import::ImportError;
 use crate::persistence::import::sources::Source;
 use crate::services::Services;
 use capstan_proto::env::Env;
@@ -18,9 +18,9 @@ use tokio::sync::Semaphore;
 
 /// Maximum number of long commands that run, or wait for their lane, at once. Each takes one of the 512
 /// blocking threads, which the node's own work also needs.
-const LONG_AT_ONCE: usize = 64;
+const LONG_COMMANDS_MAX: usize = 64;
 /// The separate limit for long commands that need several lanes.
-const WHOLE_AT_ONCE: usize = 8;
+const MULTI_LANE_COMMANDS_MAX: usize = 8;
 
 impl NodeCore {
     /// Creates a node without data. Starts no task and opens no file.
@@ -69,8 +69,8 @@ impl NodeCore {
                 hotkeys: Default::default(),
                 targets: Default::default(),
                 running_scripts: Default::default(),
-                long_room: Semaphore::new(LONG_AT_ONCE),
-                whole_room: Semaphore::new(WHOLE_AT_ONCE),
+                long_permits: Semaphore::new(LONG_COMMANDS_MAX),
+                multi_lane_permits: Semaphore::new(MULTI_LANE_COMMANDS_MAX),
                 eviction: Default::default(),
                 gauges: Default::default(),
                 slow: Default::default(),
@@ -83,7 +83,7 @@ impl NodeCore {
 }
 
 impl Frontend for NodeCore {
-    fn import(&self, source: &Source) -> Result<(), Refusal> {
+    fn import(&self, source: &Source) -> Result<(), ImportError> {
         crate::commands::import::load(self, source)
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The number of ticks between two sweeps over the clients.
-const SWEEP_TICKS: u32 = (sweep::EVERY.as_millis() / TICK.as_millis()) as u32;
+const SWEEP_TICKS: u32 = (sweep::SWEEP_INTERVAL.as_millis() / TICK.as_millis()) as u32;
 
 /// The number of ticks between two ticks of the reclaimer.
 const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u32;
@@ -44,7 +44,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
             sweep_clients(&core);
             super::resident::trim(&core);
             core.acl.sweep(core.now());
-            crate::persistence::saving::when_due(&core.disk);
+            crate::persistence::saving::save_if_due(&core.disk);
             core.targets.sweep(core.now());
         }
         if count.is_multiple_of(RECLAIM_TICKS) {
@@ -72,7 +72,7 @@ fn sweep_clients(core: &NodeCore) {
     for client in core.clients.list() {
         let counter = match sweep::judge(&client, &limits, idle_max, now) {
             None => continue,
-            Some(Reason::Idle) => &core.gauges.cut_for_silence,
+            Some(Reason::Idle) => &core.gauges.idle_disconnects,
             Some(Reason::Output) => {
                 tracing::warn!(
                     client = client.id,
@@ -80,7 +80,7 @@ fn sweep_clients(core: &NodeCore) {
                     waiting = client.waiting(),
                     "client-output-buffer-limit reached: the connection is closed"
                 );
-                &core.gauges.cut_for_output
+                &core.gauges.output_limit_disconnects
             }
         };
         counter.fetch_add(1, Relaxed);

@@ -1,7 +1,7 @@
 //! Opens the listening sockets for clients: every address in `bind`, all on the same port. Errors tell the
 //! operator what to do.
 
-use crate::config::{Config, Key, Needed};
+use crate::config::{Config, Key, BindPolicy};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -28,7 +28,7 @@ pub enum ListenError {
     },
     /// None of the optional addresses is available.
     #[error("bind: this host has none of the addresses '{0}'")]
-    Nothing(String),
+    NoAddress(String),
     /// An error on the admin port.
     #[error(
         "the admin port cannot be opened (read --admin-port for --port, and --admin-bind for --bind): {0}"
@@ -66,7 +66,7 @@ pub(super) async fn all(config: &Config) -> Result<Vec<TcpListener>, ListenError
 async fn on(
     config: &Config,
     wanted_port: u16,
-    addresses: Vec<(String, Needed)>,
+    addresses: Vec<(String, BindPolicy)>,
 ) -> Result<Vec<TcpListener>, ListenError> {
     let backlog = i32::try_from(config.number(Key::TcpBacklog)).unwrap_or(i32::MAX);
     let mut listeners: Vec<TcpListener> = Vec::new();
@@ -77,10 +77,10 @@ async fn on(
                 .and_then(|first| first.local_addr().ok())
                 .map_or(wanted_port, |at| at.port());
             let address = SocketAddr::new(ip, port);
-            match one(address, backlog) {
+            match bind_listener(address, backlog) {
                 Ok(listener) => listeners.push(listener),
                 // A port that the system picked for the first address may be taken on the next.
-                Err(error) if needed == Needed::IfThere && (wanted_port == 0 || !is_in_use(&error)) => {
+                Err(error) if needed == BindPolicy::Optional && (wanted_port == 0 || !is_in_use(&error)) => {
                     tracing::debug!(%address, %error, "not listened on");
                 }
                 Err(error) => return Err(explain(address, error)),
@@ -88,7 +88,7 @@ async fn on(
         }
     }
     if listeners.is_empty() {
-        return Err(ListenError::Nothing(config.text(Key::Bind).as_ref().clone()));
+        return Err(ListenError::NoAddress(config.text(Key::Bind).as_ref().clone()));
     }
     Ok(listeners)
 }
@@ -129,7 +129,7 @@ async fn resolve(name: &str) -> Result<Vec<IpAddr>, ListenError> {
     Ok(found)
 }
 
-fn one(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
+fn bind_listener(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // A restart must not wait for old connections in TIME_WAIT. Two servers still cannot share a port.
     socket.set_reuse_address(true)?;

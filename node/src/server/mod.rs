@@ -18,13 +18,13 @@ pub use readiness::ServiceState;
 use crate::commands::server::script::long;
 use crate::config::{Config, Key, Mode};
 use crate::connection::accept;
-use crate::control::supervised::{Supervised, Word};
+use crate::control::supervised::{Supervised, WorkerMessage};
 use crate::control::{self, ControlConfig, ControlError, graceful_shutdown};
 use crate::core::NodeCore;
 use crate::engine::run_batcher;
-use crate::engine::stopping::GRACE;
+use crate::engine::stopping::SHUTDOWN_GRACE;
 use crate::metrics::trace::ServingTrace;
-use crate::persistence::identity::{Folder, FolderError};
+use crate::persistence::identity::{DataDir, DataDirError};
 use crate::services::peer_port;
 use capstan_io::metrics::{Endpoint, EndpointError};
 use capstan_io::tls::{Tls, TlsError, TlsNet};
@@ -40,12 +40,12 @@ use tokio::net::TcpListener;
 pub enum NodeError {
     /// The data directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Folder(#[from] DataDirError),
     /// The data directory belongs to a cluster node, but the node was started without `--meta`.
     #[error(
         "the data directory {0} belongs to a node of a cluster: start it with --meta, or choose another --dir for a standalone node"
     )]
-    OfACluster(String),
+    DirBelongsToCluster(String),
     /// The control path failed.
     #[error(transparent)]
     Control(#[from] ControlError),
@@ -92,7 +92,7 @@ pub struct Server {
     control: ControlConfig,
     /// The data directory of a standalone node, locked until the node has stopped. In a cluster the control
     /// path opens the directory.
-    folder: Option<Folder>,
+    folder: Option<DataDir>,
     observer: fn(ServiceState),
     /// Open until the node has stopped.
     _metrics: Option<Endpoint>,
@@ -114,7 +114,7 @@ impl Server {
     pub async fn bind(env: Env, config: NodeConfig) -> Result<Self, NodeError> {
         let settings = config.settings;
         let env = with_tls(env, &settings)?;
-        let alone = if settings.in_cluster() { None } else { Some(open_alone(&env, &settings).await?) };
+        let standalone = if settings.in_cluster() { None } else { Some(open_standalone(&env, &settings).await?) };
         settings.fit_maxclients(RealNet::descriptors());
         let core = NodeCore::new(env, settings);
         let acl = core.acl.clone();
@@ -126,7 +126,7 @@ impl Server {
         if let Some(trace) = config.trace {
             let _ = core.trace.set(trace);
         }
-        let folder = alone.map(|(folder, id)| {
+        let folder = standalone.map(|(folder, id)| {
             // This cannot fail: no other code can have set the id yet.
             core.engine.set_id(id);
             folder
@@ -194,7 +194,7 @@ impl Server {
         for listener in self.listeners.into_iter().chain(self.admin) {
             let core = core.clone();
             tasks.spawn(async move {
-                core.disk.until_presentable(core.engine.mode).await;
+                core.disk.until_accepting_clients(core.engine.mode).await;
                 accept_clients(core, listener).await;
             });
         }
@@ -213,7 +213,7 @@ impl Server {
         // replica.
         let batcher = tokio::spawn(tokio::task::unconstrained(run_batcher(core.engine.clone())));
         let supervisor = self.control.supervisor.clone();
-        let of_cluster = self.control.folder.clone();
+        let cluster_dir = self.control.folder.clone();
         let control = control(core.clone(), self.control);
         tokio::pin!(control);
         let report = |state| report(self.observer, supervisor.as_deref(), state);
@@ -223,8 +223,8 @@ impl Server {
         };
         let ended = tokio::select! {
             () = stop => Ok(()),
-            () = to_end(&core) => Ok(()),
-            () = orphaned(&core, supervisor.as_deref()) => Ok(()),
+            () = wait_for_stop(&core) => Ok(()),
+            () = stop_when_orphaned(&core, supervisor.as_deref()) => Ok(()),
             () = starting => Ok(()),
             ended = &mut control => ended.map_err(NodeError::from),
             // These tasks never return, so one that ends has failed.
@@ -242,16 +242,16 @@ impl Server {
         let closed = crate::persistence::close(&core.disk).await;
         if closed.is_busy {
             // A disk operation may still change the directory, so it stays locked until the process exits.
-            std::mem::forget((self.folder.clone(), of_cluster.clone()));
+            std::mem::forget((self.folder.clone(), cluster_dir.clone()));
         }
-        let saved = save_at_the_end(&core).await;
+        let saved = save_on_shutdown(&core).await;
         if let Some(script) = long::kill_all(&core) {
             tracing::warn!(script, "a script is still running: none of its writes are kept");
-            std::mem::forget((self.folder.clone(), of_cluster.clone()));
+            std::mem::forget((self.folder.clone(), cluster_dir.clone()));
         }
         // Unlock the directory last: a free lock proves that this node executes nothing any more (rule
         // `death-needs-proof`).
-        drop((self.folder, of_cluster));
+        drop((self.folder, cluster_dir));
         tracing::info!("stopped");
         ended.and(saved.and(closed.result()).map_err(NodeError::Ended))
     }
@@ -264,7 +264,7 @@ pub fn with_tls(env: Env, settings: &Config) -> Result<Env, TlsError> {
 }
 
 async fn accept_clients(core: Arc<NodeCore>, listener: TcpListener) {
-    let is_tls = listener.local_addr().is_ok_and(|at| core.config().speaks_tls_on(at.port()));
+    let is_tls = listener.local_addr().is_ok_and(|at| core.config().uses_tls_on(at.port()));
     match core.engine.env.net.tls().filter(|_| is_tls).cloned() {
         Some(tls) => accept::tls_clients(core, listener, tls).await,
         None => accept::clients(core, listener).await,
@@ -273,10 +273,10 @@ async fn accept_clients(core: Arc<NodeCore>, listener: TcpListener) {
 
 /// Writes the final dump, if one is wanted. Fails if a script that has written does not finish: it cannot be
 /// killed, and the dump needs its lanes.
-async fn save_at_the_end(core: &NodeCore) -> Result<(), String> {
+async fn save_on_shutdown(core: &NodeCore) -> Result<(), String> {
     let stuck = async {
         loop {
-            tokio::time::sleep(GRACE).await;
+            tokio::time::sleep(SHUTDOWN_GRACE).await;
             if let Some(script) = long::kill_all(core) {
                 return script;
             }
@@ -284,7 +284,7 @@ async fn save_at_the_end(core: &NodeCore) -> Result<(), String> {
     };
     tokio::select! {
         biased;
-        saved = crate::persistence::saving::at_the_end(&core.disk) => saved.map_err(|why| why.to_string()),
+        saved = crate::persistence::saving::save_on_shutdown(&core.disk) => saved.map_err(|why| why.to_string()),
         script = stuck => Err(format!(
             "the dump was not saved, because script {script} has written and does not end. The previous dump is unchanged"
         )),
@@ -295,9 +295,9 @@ fn report(observer: fn(ServiceState), supervisor: Option<&Supervised>, state: Se
     observer(state);
     let Some(supervisor) = supervisor else { return };
     match state {
-        ServiceState::Loading => supervisor.say(Word::Loading),
-        ServiceState::Registering => supervisor.say(Word::Registering),
-        ServiceState::Ready => supervisor.say(Word::Ready),
+        ServiceState::Loading => supervisor.send(WorkerMessage::Loading),
+        ServiceState::Registering => supervisor.send(WorkerMessage::Registering),
+        ServiceState::Ready => supervisor.send(WorkerMessage::Ready),
         // `explain_stop` tells the supervisor whether the service stops with this process.
         ServiceState::Stopping => {}
     }
@@ -306,12 +306,12 @@ fn report(observer: fn(ServiceState), supervisor: Option<&Supervised>, state: Se
 /// Reports the details that the supervisor needs to decide what to do after this process exits.
 fn explain_stop(core: &NodeCore, supervisor: &Supervised) {
     if core.engine.stopping.is_shut_down() {
-        supervisor.say(Word::Ending);
-    } else if core.engine.stopping.is_renewed() {
-        supervisor.say(Word::Anew);
+        supervisor.send(WorkerMessage::ShuttingDown);
+    } else if core.engine.stopping.is_restart_requested() {
+        supervisor.send(WorkerMessage::Reexec);
     }
     if core.engine.id().is_some_and(|id| core.engine.topology().led_by(*id).is_none()) {
-        supervisor.say(Word::NotPrimary);
+        supervisor.send(WorkerMessage::NotPrimary);
     }
 }
 
@@ -326,7 +326,7 @@ async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
         Mode::Cluster => {
             tokio::select! {
                 biased;
-                () = core.engine.stopping.wanted() => return Ok(()),
+                () = core.engine.stopping.requested() => return Ok(()),
                 () = crate::persistence::until_owned(&core.disk) => {}
             }
             control::run_on_own_thread(core.control.clone(), config).await
@@ -340,8 +340,8 @@ async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
 
 /// Waits until a stop is requested. In a cluster, also waits for the hand-over of the node's shard, up to a
 /// time limit.
-async fn to_end(core: &NodeCore) {
-    core.engine.stopping.wanted().await;
+async fn wait_for_stop(core: &NodeCore) {
+    core.engine.stopping.requested().await;
     let handed_over = async {
         tokio::select! {
             () = core.engine.stopping.begun() => {}
@@ -349,7 +349,7 @@ async fn to_end(core: &NodeCore) {
         }
     };
     if core.engine.mode == Mode::Cluster
-        && tokio::time::timeout(graceful_shutdown::LONGEST, handed_over).await.is_err()
+        && tokio::time::timeout(graceful_shutdown::SHUTDOWN_TIMEOUT, handed_over).await.is_err()
     {
         tracing::error!("the handover did not finish in time: the node stops without it");
     }
@@ -357,9 +357,9 @@ async fn to_end(core: &NodeCore) {
 
 /// Starts a graceful shutdown when the supervisor exits, because the worker's own exit could no longer be
 /// reported. Returns only if the control pipe cannot be monitored.
-async fn orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
+async fn stop_when_orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
     let Some(supervisor) = supervisor else { return std::future::pending().await };
-    if let Err(error) = supervisor.gone().await {
+    if let Err(error) = supervisor.exited().await {
         tracing::error!(%error, "the control pipe cannot be watched");
         return;
     }
@@ -370,20 +370,20 @@ async fn orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
 
 /// Opens the data directory of a standalone node, and returns it with the node's id. Without a directory, the
 /// id is new at each start.
-async fn open_alone(env: &Env, settings: &Config) -> Result<(Folder, NodeId), NodeError> {
+async fn open_standalone(env: &Env, settings: &Config) -> Result<(DataDir, NodeId), NodeError> {
     let (env, dir) = (env.clone(), settings.text(Key::Dir));
     let opened = tokio::task::spawn_blocking(move || {
-        let folder = Folder::open(&env, &dir)?;
+        let folder = DataDir::open(&env, &dir)?;
         let identity = folder.identity()?;
         // A cluster node must not start standalone: it would serve all slots without their data, and give its
         // clients wrong replies. A node that has registered but never seen a shard may become standalone
         // again, because it may hold databases that a cluster cannot load.
         let is_standalone = identity.group.is_none()
             || folder.cluster_state()?.is_none_or(|saved| saved.topology.shards.is_empty())
-                && crate::persistence::standalone::is_of_no_shard(&env, std::path::Path::new(&*dir));
+                && crate::persistence::standalone::has_no_shard_wal(&env, std::path::Path::new(&*dir));
         match is_standalone {
             true => Ok((folder, identity.node)),
-            false => Err(NodeError::OfACluster(dir.as_ref().clone())),
+            false => Err(NodeError::DirBelongsToCluster(dir.as_ref().clone())),
         }
     });
     opened.await.unwrap_or_else(|error| Err(NodeError::Ended(error.to_string())))
@@ -398,14 +398,14 @@ async fn finish_clients(core: &NodeCore) {
             () = long::until_only_stuck_clients(core) => {}
         }
     };
-    if tokio::time::timeout(GRACE, gone).await.is_ok() {
+    if tokio::time::timeout(SHUTDOWN_GRACE, gone).await.is_ok() {
         return;
     }
     let late = core.clients.list();
     tracing::warn!(clients = late.len(), "clients did not finish in time: their connections are closed");
     late.iter().for_each(|client| client.kill());
     long::kill_all(core);
-    if tokio::time::timeout(GRACE, core.clients.all_gone()).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_GRACE, core.clients.all_gone()).await.is_err() {
         tracing::warn!(clients = core.clients.count(), "connections are still busy");
     }
 }

@@ -8,7 +8,7 @@ use crate::core::NodeCore;
 use std::time::Duration;
 
 /// How often the state is checked during startup.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Loading is reported again after this long, so that a service manager extends its timeout.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 /// A node that has not registered by then logs a warning. An election takes less.
@@ -51,7 +51,7 @@ pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
         tokio::select! {
             biased;
             () = core.disk.until_open(), if state == ServiceState::Loading => {}
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn trim(core: &NodeCore) {
         return;
     }
     let process = Process::now();
-    let heap = process.resident.saturating_sub(process.code + core.engine.log.held().1 as u64);
+    let heap = process.resident.saturating_sub(process.code + core.engine.log.backlog().1 as u64);
     if is_excessive(heap, maxmemory.max(core.lanes().memory() as u64)) {
         core.lanes().give_memory_back();
     }

@@ -50,10 +50,10 @@ impl AccessTable {
 
     /// Brings a stale lane up to date.
     #[cold]
-    pub(super) fn freshen(&self, stale: &AtomicBool, lane: &mut Lane) {
+    pub(super) fn refresh(&self, stale: &AtomicBool, lane: &mut Lane) {
         // Clear the flag before reading the table, so that a change in between sets it again.
         stale.swap(false, SeqCst);
-        lane.gathered().want(self.wanted.load(SeqCst));
+        lane.gathered().set_enabled(self.wanted.load(SeqCst));
         if self.behind[lane.number()].swap(false, SeqCst) {
             self.set_access(lane);
         }
@@ -101,18 +101,18 @@ mod tests {
     use capstan_base::slot::SlotRange;
 
     #[test]
-    fn a_released_slot_of_a_held_lane_is_emptied_once_by_its_next_holder_and_nobody_waits() {
+    fn released_slot_in_a_held_lane_is_emptied_once_by_the_next_holder() {
         let (lanes, slot) = (Lanes::new(4, 1, 0), Slot::of_key(b"k"));
         let (lane, set) =
             (lanes.of(slot), Effect { slot, db: 0, key: b"k", change: Change::set(b"v", None) });
         let mut held = lanes.lock_long(lane);
         held.apply(&set);
         let released = (SlotRange { first: slot, last: slot }, SlotVersion { released: 1, acquired: 0 });
-        lanes.put_standing_in_force(|_| Access::Elsewhere, Some([released].into_iter().collect()));
+        lanes.put_access_and_versions_in_force(|_| Access::Elsewhere, Some([released].into_iter().collect()));
         drop(held);
         assert!(lanes.lock(lane).slot(slot).is_empty());
         lanes.lock(lane).apply(&set);
-        lanes.put_standing_in_force(|_| Access::Mine, Some([released].into_iter().collect()));
+        lanes.put_access_and_versions_in_force(|_| Access::Mine, Some([released].into_iter().collect()));
         assert_eq!(lanes.lock(lane).slot(slot).len(), 1);
     }
 }

@@ -29,7 +29,7 @@ impl Account {
             Access::Mine
             | Access::Migrating
             | Access::Importing
-            | Access::Held
+            | Access::Paused
             | Access::Replica
             | Access::Staged => Self::Counted,
             Access::Unassigned | Access::Elsewhere => Self::Transient,
@@ -119,7 +119,7 @@ mod tests {
             Access::Mine,
             Access::Migrating,
             Access::Importing,
-            Access::Held,
+            Access::Paused,
             Access::Replica,
             Access::Staged,
         ] {

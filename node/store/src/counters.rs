@@ -131,7 +131,7 @@ struct Count(AtomicU64);
 
 impl Count {
     #[inline]
-    fn raise(&self) {
+    fn increment(&self) {
         self.set(self.get() + 1);
     }
 
@@ -157,33 +157,33 @@ impl Counters {
     /// Counts a read that found its key.
     #[inline]
     pub(super) fn hit(&self) {
-        self.hits.raise();
+        self.hits.increment();
     }
 
     /// Counts a read that did not find its key.
     #[inline]
     pub(super) fn miss(&self) {
-        self.misses.raise();
+        self.misses.increment();
     }
 
     /// Counts a key that was removed because it had expired.
     pub(super) fn expire(&self) {
-        self.expired.raise();
+        self.expired.increment();
     }
 
     /// Counts a hash field that was removed because it had expired.
     pub(super) fn expire_field(&self) {
-        self.expired_fields.raise();
+        self.expired_fields.increment();
     }
 
     /// Counts an evicted key.
     pub(super) fn evict(&self) {
-        self.evicted.raise();
+        self.evicted.increment();
     }
 
     /// Publishes the key counts of database `db` in this lane.
     #[inline]
-    pub(super) fn tell(&self, db: usize, count: DatabaseCount) {
+    pub(super) fn set_count(&self, db: usize, count: DatabaseCount) {
         if let Some(database) = self.databases.get(db) {
             database.keys.set(count.keys);
             database.expiring.set(count.expiring);

@@ -6,7 +6,7 @@
 //! removes a fraction of them, so that no holder does much work and the queue stays short.
 
 use super::lane::Lane;
-use super::moving::Way;
+use super::moving::KeyTransfer;
 use super::waiting::Waiter;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -14,16 +14,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// Each holder removes this many registrations, or a quarter of the queue if that is more.
-const AT_ONCE: usize = 256;
+const CLEANUP_BATCH_MIN: usize = 256;
 
 /// A client's registration that must be removed from a lane.
 #[derive(Debug)]
-pub struct Left {
+pub struct StaleInterest {
     /// The key's database.
     pub db: u8,
     pub key: Box<[u8]>,
     /// The kind of registration.
-    pub what: Interest,
+    pub interest: Interest,
 }
 
 /// Why a client was registered for a key.
@@ -34,12 +34,12 @@ pub enum Interest {
     /// The client watched the key, with this dirty flag.
     Watched(Arc<AtomicBool>),
     /// The client was moving the key with MIGRATE.
-    Moved(Arc<Way>),
+    Moved(Arc<KeyTransfer>),
 }
 
-impl Left {
+impl StaleInterest {
     pub(super) fn clear_from(self, lane: &mut Lane) {
-        match self.what {
+        match self.interest {
             Interest::Waited(waiter) => lane.waiting.remove(self.db, &self.key, &*waiter),
             Interest::Watched(flag) => lane.watchers.remove(self.db, &self.key, &flag),
             Interest::Moved(way) => {
@@ -54,7 +54,7 @@ impl Left {
 #[derive(Debug, Default)]
 pub(super) struct DeferredCleanup {
     some: AtomicBool,
-    all: Mutex<VecDeque<Left>>,
+    all: Mutex<VecDeque<StaleInterest>>,
 }
 
 impl DeferredCleanup {
@@ -64,7 +64,7 @@ impl DeferredCleanup {
         self.some.load(Relaxed)
     }
 
-    pub(super) fn add(&self, left: Left) {
+    pub(super) fn add(&self, left: StaleInterest) {
         let mut all = self.all.lock();
         all.push_back(left);
         self.some.store(true, Relaxed);
@@ -73,9 +73,9 @@ impl DeferredCleanup {
     /// Removes a batch of registrations. The caller has just locked the lane.
     #[cold]
     pub(super) fn clear_from(&self, lane: &mut Lane) {
-        let part: Vec<Left> = {
+        let part: Vec<StaleInterest> = {
             let mut all = self.all.lock();
-            let part = AT_ONCE.max(all.len() / 4).min(all.len());
+            let part = CLEANUP_BATCH_MIN.max(all.len() / 4).min(all.len());
             let part = all.drain(..part).collect();
             self.some.store(!all.is_empty(), Relaxed);
             part

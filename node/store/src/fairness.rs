@@ -8,38 +8,38 @@ use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
 
 /// The longest that the next long command waits for earlier waiters to take their turn.
-const PASSING_MAX: Duration = Duration::from_millis(2);
+const YIELD_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// Counts the waiters for the end of a long command.
 #[derive(Default)]
-pub(super) struct Passing {
+pub(super) struct WaiterCount {
     waiting: Mutex<usize>,
-    nobody: Condvar,
+    drained: Condvar,
 }
 
-impl Passing {
+impl WaiterCount {
     /// Registers a waiter until the returned guard is dropped.
-    pub(super) fn enlist(&self) -> Passer<'_> {
+    pub(super) fn register(&self) -> WaiterGuard<'_> {
         *self.waiting.lock() += 1;
-        Passer(self)
+        WaiterGuard(self)
     }
 
     /// Blocks until all registered waiters have had their turn, or `YIELD_TIMEOUT` has passed.
-    pub(super) fn let_pass(&self) {
+    pub(super) fn yield_to_waiters(&self) {
         let mut waiting = self.waiting.lock();
-        self.nobody.wait_while_for(&mut waiting, |waiting| *waiting > 0, PASSING_MAX);
+        self.drained.wait_while_for(&mut waiting, |waiting| *waiting > 0, YIELD_TIMEOUT);
     }
 }
 
 /// The registration of one waiter.
-pub(super) struct Passer<'a>(&'a Passing);
+pub(super) struct WaiterGuard<'a>(&'a WaiterCount);
 
-impl Drop for Passer<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         let mut waiting = self.0.waiting.lock();
         *waiting -= 1;
         if *waiting == 0 {
-            self.0.nobody.notify_one();
+            self.0.drained.notify_one();
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Removes hash fields whose deadlines have passed. Removals are logged as ordinary deletions (rule `primary-expires-keys`).
 
-use crate::effect::places::{self, Share, Spot};
+use crate::effect::places::{self, Footprint, KeyLocation};
 use crate::events::Class;
 use crate::key::Key;
 use crate::object::{Collection, Done, Hash, Kind, Object, Value, hash};
@@ -17,7 +17,7 @@ pub fn earliest(entry: &Entry) -> Option<UnixMs> {
     if let Some(Object::Hash(large)) = entry.object() {
         return large.earliest();
     }
-    hash::Timed::new(entry.inside()?)?.earliest()
+    hash::Timed::new(entry.inline_value()?)?.earliest()
 }
 
 impl Lane {
@@ -58,12 +58,12 @@ impl Lane {
     /// Returns whether the key still exists.
     fn remove_fields(&mut self, db: u8, key: Key<'_>, bucket: usize, fields: &[impl AsRef<[u8]>]) -> bool {
         let (slot, hasher) = (key.slot, self.hasher.clone());
-        let (spot, mut is_empty) = (Spot { slot, hash: key.hash, db, key: key.bytes }, false);
+        let (spot, mut is_empty) = (KeyLocation { slot, hash: key.hash, db, key: key.bytes }, false);
         for field in fields {
             let Some(entry) = places::entry_mut(self, slot, bucket) else { return false };
-            let (before, change) = (Share::of(entry), hash::Change::Delete { field: field.as_ref() });
+            let (before, change) = (Footprint::of(entry), hash::Change::Delete { field: field.as_ref() });
             if Hash::change(entry, &hasher, change) == Done::Removed {
-                let after = Share::of(entry);
+                let after = Footprint::of(entry);
                 is_empty = Value::of(entry).is_empty();
                 places::recount(self, spot, before, after);
                 self.log.record(&Effect { slot, db, key: key.bytes, change: Change::Hash(change) });

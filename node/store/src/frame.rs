@@ -21,14 +21,14 @@ use bytes::{Bytes, BytesMut};
 use capstan_base::ids::{BatchNumber, Position, ShardEpoch};
 
 /// The size of the header in bytes.
-pub const HEAD: usize = 40;
+pub const FRAME_HEADER_BYTES: usize = 40;
 /// The maximum size of a body in bytes, limited by the 32-bit length field.
 pub const BODY_MAX: usize = u32::MAX as usize;
 
 const MAGIC: u8 = 0xCA;
 const VERSION: u8 = 1;
 /// The number of header bytes that the header checksum covers.
-const SUMMED: usize = 32;
+const CHECKSUMMED_BYTES: usize = 32;
 
 /// The kind of a batch's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,16 +74,16 @@ pub enum FrameError {
     Magic,
     /// The header is corrupt.
     #[error("checksum mismatch in the frame header")]
-    HeadSum,
+    HeaderChecksum,
     /// The body is corrupt.
     #[error("checksum mismatch in the frame body")]
-    BodySum,
+    BodyChecksum,
     /// The kind is unknown to this version.
     #[error("frames of kind {0} are unknown")]
     Kind(u16),
     /// The checksums match, but the kind, entry count and body length are inconsistent.
     #[error("inconsistent frame header")]
-    Contradiction,
+    Inconsistent,
     /// An entry of the body cannot be decoded.
     #[error("in the body: {0}")]
     Entry(#[from] DecodeError),
@@ -107,12 +107,12 @@ pub struct Head {
 
 impl Head {
     /// Parses and validates a header. The body is not checked.
-    pub fn parse(bytes: &[u8; HEAD]) -> Result<Self, FrameError> {
+    pub fn parse(bytes: &[u8; FRAME_HEADER_BYTES]) -> Result<Self, FrameError> {
         if bytes[..2] != [VERSION, MAGIC] {
             return Err(FrameError::Magic);
         }
-        if crc32c::crc32c(&bytes[..SUMMED]) != u32_at(bytes, SUMMED) {
-            return Err(FrameError::HeadSum);
+        if crc32c::crc32c(&bytes[..CHECKSUMMED_BYTES]) != u32_at(bytes, CHECKSUMMED_BYTES) {
+            return Err(FrameError::HeaderChecksum);
         }
         let number = u16::from_le_bytes([bytes[2], bytes[3]]);
         let kind = Kind::of(number).ok_or(FrameError::Kind(number))?;
@@ -128,21 +128,21 @@ impl Head {
             Kind::NodeWide => head.entries == 1 && head.body_len == NODE_WIDE_LEN,
             Kind::EpochOpened => head.entries == 0 && head.body_len == 0,
         };
-        if fits { Ok(head) } else { Err(FrameError::Contradiction) }
+        if fits { Ok(head) } else { Err(FrameError::Inconsistent) }
     }
 
     /// Returns the length of header and body in bytes.
     #[must_use]
     pub const fn frame_len(&self) -> usize {
-        HEAD + self.body_len
+        FRAME_HEADER_BYTES + self.body_len
     }
 }
 
-fn u32_at(bytes: &[u8; HEAD], at: usize) -> u32 {
+fn u32_at(bytes: &[u8; FRAME_HEADER_BYTES], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-fn u64_at(bytes: &[u8; HEAD], at: usize) -> u64 {
+fn u64_at(bytes: &[u8; FRAME_HEADER_BYTES], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }
 
@@ -156,15 +156,15 @@ pub struct Frame {
 impl Frame {
     /// Parses and validates `bytes`, which must be exactly one frame.
     pub fn parse(bytes: Bytes) -> Result<Self, FrameError> {
-        let Some(head) = bytes.first_chunk::<HEAD>() else {
-            return Err(FrameError::Length { want: HEAD, got: bytes.len() });
+        let Some(head) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
+            return Err(FrameError::Length { want: FRAME_HEADER_BYTES, got: bytes.len() });
         };
         let head = Head::parse(head)?;
         if bytes.len() != head.frame_len() {
             return Err(FrameError::Length { want: head.frame_len(), got: bytes.len() });
         }
-        if crc32c::crc32c(&bytes[HEAD..]) != head.body_sum {
-            return Err(FrameError::BodySum);
+        if crc32c::crc32c(&bytes[FRAME_HEADER_BYTES..]) != head.body_sum {
+            return Err(FrameError::BodyChecksum);
         }
         Ok(Self { head, bytes })
     }
@@ -172,24 +172,24 @@ impl Frame {
     /// Builds a frame by filling in the header. `buffer` has [`FRAME_HEADER_BYTES`] reserved bytes followed
     /// by the body, which must not exceed [`BODY_MAX`].
     #[must_use]
-    pub fn seal(mut room: BytesMut, position: Position, kind: Kind, entries: u32) -> Self {
+    pub fn seal(mut buffer: BytesMut, position: Position, kind: Kind, entries: u32) -> Self {
         debug_assert!(
-            room.len() >= HEAD && room.len() - HEAD <= BODY_MAX,
+            buffer.len() >= FRAME_HEADER_BYTES && buffer.len() - FRAME_HEADER_BYTES <= BODY_MAX,
             "room for the header, and no more than fits"
         );
-        let body_len = room.len().saturating_sub(HEAD);
-        let body_sum = crc32c::crc32c(room.get(HEAD..).unwrap_or_default());
+        let body_len = buffer.len().saturating_sub(FRAME_HEADER_BYTES);
+        let body_sum = crc32c::crc32c(buffer.get(FRAME_HEADER_BYTES..).unwrap_or_default());
         let head = Head { position, kind, body_len, entries, body_sum };
-        if let Some(place) = room.get_mut(..HEAD) {
+        if let Some(place) = buffer.get_mut(..FRAME_HEADER_BYTES) {
             place.copy_from_slice(&head.to_bytes());
         }
-        Self { head, bytes: room.freeze() }
+        Self { head, bytes: buffer.freeze() }
     }
 
     /// Builds the frame for a node-wide change.
     #[must_use]
     pub fn node_wide(position: Position, record: NodeWide) -> Self {
-        let mut room = BytesMut::zeroed(HEAD);
+        let mut room = BytesMut::zeroed(FRAME_HEADER_BYTES);
         room.extend_from_slice(&node_wide_to_bytes(record));
         Self::seal(room, position, Kind::NodeWide, 1)
     }
@@ -197,7 +197,7 @@ impl Frame {
     /// Builds the first batch of an epoch (rule `batch-opens-epoch`).
     #[must_use]
     pub fn epoch_opened(position: Position) -> Self {
-        Self::seal(BytesMut::zeroed(HEAD), position, Kind::EpochOpened, 0)
+        Self::seal(BytesMut::zeroed(FRAME_HEADER_BYTES), position, Kind::EpochOpened, 0)
     }
 
     /// Returns the batch's epoch and number.
@@ -219,7 +219,7 @@ impl Frame {
 
     #[must_use]
     pub fn body(&self) -> &[u8] {
-        self.bytes.get(HEAD..).unwrap_or_default()
+        self.bytes.get(FRAME_HEADER_BYTES..).unwrap_or_default()
     }
 
     /// Returns the whole frame, as it is sent and stored.
@@ -238,10 +238,10 @@ impl Frame {
         let (mut rest, mut left) = effects;
         std::iter::from_fn(move || {
             if rest.is_empty() {
-                return (std::mem::take(&mut left) > 0).then_some(Err(FrameError::Contradiction));
+                return (std::mem::take(&mut left) > 0).then_some(Err(FrameError::Inconsistent));
             }
             let read = match (codec::decode(rest), left) {
-                (Ok(_), 0) => Err(FrameError::Contradiction),
+                (Ok(_), 0) => Err(FrameError::Inconsistent),
                 (Ok((effect, after)), _) => {
                     (rest, left) = (after, left - 1);
                     return Some(Ok(effect));
@@ -254,7 +254,7 @@ impl Frame {
     }
 
     /// Returns the change in a [`Kind::NodeWide`] frame.
-    pub fn whole_node_change(&self) -> Result<NodeWide, FrameError> {
+    pub fn node_wide_change(&self) -> Result<NodeWide, FrameError> {
         match (self.head.kind, self.body()) {
             (Kind::NodeWide, &[op, a, b]) => node_wide_of_bytes([op, a, b]).ok_or(FrameError::NodeWide),
             _ => Err(FrameError::NodeWide),
@@ -282,15 +282,15 @@ const fn node_wide_of_bytes(bytes: [u8; NODE_WIDE_LEN]) -> Option<NodeWide> {
 }
 
 impl Head {
-    fn to_bytes(self) -> [u8; HEAD] {
-        let mut bytes = [0; HEAD];
+    fn to_bytes(self) -> [u8; FRAME_HEADER_BYTES] {
+        let mut bytes = [0; FRAME_HEADER_BYTES];
         bytes[..2].copy_from_slice(&[VERSION, MAGIC]);
         bytes[2..4].copy_from_slice(&self.kind.number().to_le_bytes());
         bytes[4..8].copy_from_slice(&(self.body_len as u32).to_le_bytes());
         bytes[8..16].copy_from_slice(&self.position.epoch.0.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.position.batch.0.to_le_bytes());
         bytes[24..28].copy_from_slice(&self.entries.to_le_bytes());
-        let sum = crc32c::crc32c(&bytes[..SUMMED]);
+        let sum = crc32c::crc32c(&bytes[..CHECKSUMMED_BYTES]);
         bytes[32..36].copy_from_slice(&sum.to_le_bytes());
         bytes[36..40].copy_from_slice(&self.body_sum.to_le_bytes());
         bytes
@@ -309,7 +309,7 @@ mod tests {
     }
 
     fn sealed(keys: &[Vec<u8>], position: Position) -> Frame {
-        let mut room = vec![0; HEAD];
+        let mut room = vec![0; FRAME_HEADER_BYTES];
         for key in keys {
             let change = Change::set(key, None);
             codec::encode(&Effect { slot: Slot::of_key(key), db: 0, key, change }, &mut room);
@@ -354,14 +354,14 @@ mod tests {
     }
 
     #[test]
-    fn a_body_with_another_number_of_entries_than_the_header_says_is_an_error_at_its_place() {
+    fn a_wrong_entry_count_is_an_error_after_the_valid_entries() {
         for (said, good) in [(1, 1), (3, 2)] {
             let keys = [b"a".to_vec(), b"b".to_vec()];
             let whole = sealed(&keys, at(1, 1));
             let frame = Frame::seal(BytesMut::from(&whole.bytes()[..]), at(1, 1), Kind::Effects, said);
             let read: Vec<_> = frame.entries().collect();
             assert_eq!(read.iter().filter(|entry| entry.is_ok()).count(), good, "{said}");
-            assert_eq!(read.last(), Some(&Err(FrameError::Contradiction)), "{said}");
+            assert_eq!(read.last(), Some(&Err(FrameError::Inconsistent)), "{said}");
         }
     }
 
@@ -370,13 +370,13 @@ mod tests {
         for record in [NodeWide::FlushAll, NodeWide::FlushDb(7), NodeWide::SwapDb(1, 2)] {
             let frame = Frame::node_wide(at(2, 9), record);
             let read = Frame::parse(frame.bytes().clone()).expect("was sealed here");
-            assert_eq!((read.kind(), read.whole_node_change()), (Kind::NodeWide, Ok(record)));
+            assert_eq!((read.kind(), read.node_wide_change()), (Kind::NodeWide, Ok(record)));
             assert_eq!(read.entries().count(), 0);
         }
         let opened = Frame::epoch_opened(at(3, 10));
         let read = Frame::parse(opened.bytes().clone()).expect("was sealed here");
         assert_eq!((read.kind(), read.body()), (Kind::EpochOpened, &[][..]));
-        assert_eq!(read.whole_node_change(), Err(FrameError::NodeWide));
+        assert_eq!(read.node_wide_change(), Err(FrameError::NodeWide));
     }
 
     #[test]
@@ -394,10 +394,10 @@ mod tests {
     fn a_whole_header_that_contradicts_itself_or_names_an_unknown_kind_is_refused() {
         let mut head = Frame::epoch_opened(at(1, 1)).head;
         head.body_len = 5;
-        assert_eq!(Head::parse(&head.to_bytes()), Err(FrameError::Contradiction));
+        assert_eq!(Head::parse(&head.to_bytes()), Err(FrameError::Inconsistent));
         let mut bytes = Frame::epoch_opened(at(1, 1)).head.to_bytes();
         bytes[2] = 9;
-        let sum = crc32c::crc32c(&bytes[..SUMMED]);
+        let sum = crc32c::crc32c(&bytes[..CHECKSUMMED_BYTES]);
         bytes[32..36].copy_from_slice(&sum.to_le_bytes());
         assert_eq!(Head::parse(&bytes), Err(FrameError::Kind(9)));
     }

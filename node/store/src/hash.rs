@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_that_was_laid_out_anew_is_taken_for_an_older_one_after_65536_times_only() {
+    fn layout_tags_repeat_only_after_65536_rebuilds() {
         let hasher = Hasher::seeded(7);
         let tags: std::collections::HashSet<u16> = (5..5 + 65_536).map(|moves| hasher.tag(moves)).collect();
         assert_eq!(tags.len(), 65_536);

@@ -6,9 +6,9 @@
 
 /// One bit for each of 64 hash classes of keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Marks(u64);
+pub(super) struct KeyFilter(u64);
 
-impl Marks {
+impl KeyFilter {
     pub(super) fn add(&mut self, key: &[u8]) {
         self.0 |= class(key);
     }
@@ -38,12 +38,12 @@ mod tests {
     #[test]
     fn a_marked_key_may_be_there_and_nearly_no_other_may() {
         for letters in ["", "key:", "{user1000}.following:"] {
-            let mut marks = Marks::default();
+            let mut marks = KeyFilter::default();
             marks.add(format!("{letters}77").as_bytes());
             assert!(marks.may_hold(format!("{letters}77").as_bytes()));
             let others = (0..10_000).filter(|i| marks.may_hold(format!("{letters}{i}").as_bytes())).count();
             assert!(others < 500, "{others} of 10000 keys like '{letters}0' need a search");
         }
-        assert!(!Marks::default().may_hold(b""));
+        assert!(!KeyFilter::default().may_hold(b""));
     }
 }

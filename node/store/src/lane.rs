@@ -53,7 +53,7 @@ pub enum Access {
     Importing,
     /// This node is the primary, but a planned failover or migration has paused the slot: no command executes
     /// (rule `commit-ends-attempt`).
-    Held,
+    Paused,
     /// This node is a replica of the slot's shard.
     Replica,
     /// Another shard owns the slot.
@@ -67,7 +67,7 @@ impl Access {
     #[must_use]
     pub(super) const fn is_own(self) -> bool {
         match self {
-            Self::Mine | Self::Migrating | Self::Held => true,
+            Self::Mine | Self::Migrating | Self::Paused => true,
             Self::Unassigned | Self::Importing | Self::Replica | Self::Elsewhere | Self::Staged => false,
         }
     }
@@ -163,7 +163,7 @@ pub struct Lane {
     pub(super) databases: Vec<DatabaseCount>,
     pub(super) staged: DatabaseCount,
     /// The number of node-wide changes so far.
-    swept: u32,
+    node_wide_changes: u32,
     pub(super) hasher: Hasher,
     counters: Arc<Counters>,
     /// The clients that are blocked on keys of this lane.
@@ -201,7 +201,7 @@ impl Lane {
             shift: lanes.trailing_zeros(),
             databases: vec![DatabaseCount::default(); databases],
             staged: DatabaseCount::default(),
-            swept: 0,
+            node_wide_changes: 0,
             deadlines: DeadlineIndex::default(),
             expiry_debt: 0,
             allocated_bytes: 0,
@@ -289,8 +289,8 @@ impl Lane {
 
     /// Returns the number of node-wide changes, such as FLUSHALL, since the node started.
     #[must_use]
-    pub const fn swept(&self) -> u32 {
-        self.swept
+    pub const fn node_wide_changes(&self) -> u32 {
+        self.node_wide_changes
     }
 
     /// Changes what this node may do with `slot`. This happens under the lane lock (rule
@@ -314,12 +314,12 @@ impl Lane {
             | Access::Mine
             | Access::Migrating
             | Access::Importing
-            | Access::Held
+            | Access::Paused
             | Access::Replica
             | Access::Elsewhere => (&mut self.staged, shown),
         };
         (*from, *to) = (*from - count, *to + count);
-        self.tell_counts();
+        self.publish_counts();
     }
 
     /// Returns what a slot holds in all databases together.
@@ -379,7 +379,7 @@ impl Lane {
     #[inline]
     pub fn apply_hashed(&mut self, hash: u64, effect: &Effect<'_>) {
         super::effect::apply(self, hash, effect);
-        self.tell_count(effect.db.into());
+        self.publish_count(effect.db.into());
         self.log.record(effect);
         self.announce(effect);
     }
@@ -423,30 +423,30 @@ impl Lane {
         std::mem::swap(&mut self.deadlines, &mut other.deadlines);
         let slots: Vec<Slot> = self.slots().map(|(slot, _)| slot).collect();
         slots.into_iter().for_each(|slot| self.schedule_slot(slot));
-        self.swept = self.swept.wrapping_add(1);
+        self.node_wide_changes = self.node_wide_changes.wrapping_add(1);
         staged.iter().for_each(|slot| self.set_access(*slot, Access::Staged));
-        self.tell_counts();
+        self.publish_counts();
     }
 
     /// Publishes the key counts of `db` to threads that do not hold the lane.
     #[inline]
-    pub(super) fn tell_count(&self, db: usize) {
+    pub(super) fn publish_count(&self, db: usize) {
         if let Some(count) = self.databases.get(db) {
-            self.counters.tell(db, *count);
+            self.counters.set_count(db, *count);
         }
     }
 
     /// Publishes the mean expiry time of a database.
-    pub(super) fn tell_mean_expiry(&self, db: usize) {
+    pub(super) fn publish_mean_expiry(&self, db: usize) {
         if let Some(count) = self.databases.get(db) {
             self.counters.set_mean_expiry(db, *count);
         }
     }
 
-    pub(super) fn tell_counts(&self) {
+    pub(super) fn publish_counts(&self) {
         for db in 0..self.databases.len() {
-            self.tell_mean_expiry(db);
-            self.tell_count(db);
+            self.publish_mean_expiry(db);
+            self.publish_count(db);
         }
     }
 
@@ -458,8 +458,8 @@ impl Lane {
     /// Applies this lane's part of a node-wide change. The caller holds every lane.
     pub(super) fn apply_node_wide(&mut self, record: NodeWide) {
         super::effect::apply_node_wide(self, record);
-        self.swept = self.swept.wrapping_add(1);
-        self.tell_counts();
+        self.node_wide_changes = self.node_wide_changes.wrapping_add(1);
+        self.publish_counts();
     }
 
     /// Records that the lane's holder has allocated `bytes`, for which it may have to free garbage.

@@ -42,7 +42,7 @@ pub mod watch;
 
 pub use effect::{Change, Effect, NodeWide};
 pub use lane::{Access, Lane, SlotTable};
-pub use lanes::{Busy, Held, Lanes, Patience};
+pub use lanes::{Busy, LaneGuard, Lanes, WaitPolicy};
 pub use raw::{Entry, SHORT_MAX};
 
 use capstan_base::slot::Slot;
@@ -64,13 +64,13 @@ pub struct Data<'a> {
     /// Keys that received an element and that blocked clients are waiting for.
     ready: Vec<Ready>,
     /// An empty lane outside the keyspace: see [`scratch_lane`].
-    astray: Option<Box<Lane>>,
+    scratch: Option<Box<Lane>>,
 }
 
 /// Returns an empty lane for a command that touches a key which its table row does not declare. That is
 /// always a bug. The command continues without taking an unexpected lock, and the client gets an error.
 #[cold]
-fn astray<'l>(lanes: &Lanes, lane: &'l mut Option<Box<Lane>>) -> &'l mut Lane {
+fn scratch_lane<'l>(lanes: &Lanes, lane: &'l mut Option<Box<Lane>>) -> &'l mut Lane {
     debug_assert!(false, "a command touched a key that its row does not declare");
     lane.get_or_insert_with(|| Box::new(lanes.stand_in()))
 }
@@ -79,10 +79,10 @@ fn astray<'l>(lanes: &Lanes, lane: &'l mut Option<Box<Lane>>) -> &'l mut Lane {
 #[allow(missing_debug_implementations)]
 pub enum Locked<'a> {
     /// The one lane of the command's keys.
-    One(Held<'a>),
+    One(LaneGuard<'a>),
     /// Several lanes, indexed by number: for a command over several slots on a standalone node, or a
     /// transaction.
-    Many(Vec<Option<Held<'a>>>),
+    Many(Vec<Option<LaneGuard<'a>>>),
     /// The command has no keys, and may lock one lane after another.
     Visiting(Visit<'a>),
 }
@@ -90,8 +90,8 @@ pub enum Locked<'a> {
 /// The state of a command that locks one lane after another.
 #[allow(missing_debug_implementations)]
 pub struct Visit<'a> {
-    patience: Patience,
-    held: Option<Held<'a>>,
+    patience: WaitPolicy,
+    held: Option<LaneGuard<'a>>,
     /// The lane that the command could not lock, if any.
     busy: Option<Busy>,
 }
@@ -100,14 +100,14 @@ impl<'a> Locked<'a> {
     /// Creates the state of a command that holds no lane yet.
     #[inline]
     #[must_use]
-    pub const fn nothing(patience: Patience) -> Self {
+    pub const fn nothing(patience: WaitPolicy) -> Self {
         Self::Visiting(Visit { patience, held: None, busy: None })
     }
 
     /// Returns lane `number` if it is held.
     #[inline]
     #[must_use]
-    pub fn lane(&self, number: usize) -> Option<&Held<'a>> {
+    pub fn lane(&self, number: usize) -> Option<&LaneGuard<'a>> {
         let held = match self {
             Self::One(held) => Some(held),
             Self::Many(held) => held[number].as_ref(),
@@ -133,7 +133,7 @@ pub enum Unanswered {
     /// The command must wait for a lane and run again.
     Busy(Busy),
     /// The command touched a key that its table row does not declare.
-    Astray,
+    UndeclaredKey,
 }
 
 impl<'a> Data<'a> {
@@ -141,7 +141,7 @@ impl<'a> Data<'a> {
     #[inline]
     #[must_use]
     pub const fn new(lanes: &'a Lanes, locked: Locked<'a>, db: u8, now: UnixMs) -> Self {
-        Self { lanes, locked, db, now, touches: true, ready: Vec::new(), astray: None }
+        Self { lanes, locked, db, now, touches: true, ready: Vec::new(), scratch: None }
     }
 
     #[inline]
@@ -181,7 +181,7 @@ impl<'a> Data<'a> {
     fn held(&mut self, number: usize) -> &mut Lane {
         match self.locked.lane_mut(number) {
             Some(lane) => lane,
-            None => astray(self.lanes, &mut self.astray),
+            None => scratch_lane(self.lanes, &mut self.scratch),
         }
     }
 
@@ -209,7 +209,7 @@ impl<'a> Data<'a> {
 
     /// Declares that the command's reply is valid without the lane that it could not lock.
     #[inline]
-    pub const fn has_answer(&mut self) {
+    pub const fn ignore_busy_lane(&mut self) {
         if let Locked::Visiting(visit) = &mut self.locked {
             visit.busy = None;
         }
@@ -219,9 +219,9 @@ impl<'a> Data<'a> {
     #[inline]
     #[must_use]
     pub fn unanswered(&mut self) -> Option<Unanswered> {
-        if self.astray.is_some() {
-            self.astray = None;
-            return Some(Unanswered::Astray);
+        if self.scratch.is_some() {
+            self.scratch = None;
+            return Some(Unanswered::UndeclaredKey);
         }
         match &self.locked {
             Locked::Visiting(Visit { busy: Some(busy), .. }) => Some(Unanswered::Busy(*busy)),
@@ -249,7 +249,7 @@ impl<'a> Data<'a> {
 
     /// Removes all of a connection's watched keys.
     pub fn unwatch(&mut self, watched: &mut Watched) {
-        for (slot, left) in watched.leave() {
+        for (slot, left) in watched.unwatch_all() {
             let number = self.lanes.of(slot);
             match self.locked.lane_mut(number) {
                 Some(lane) => left.clear_from(lane),
@@ -288,7 +288,7 @@ impl<'a> Data<'a> {
     /// Applies a node-wide change. Every lane must be held.
     pub fn apply_node_wide(&mut self, record: NodeWide) {
         let Locked::Many(held) = &mut self.locked else {
-            astray(self.lanes, &mut self.astray);
+            scratch_lane(self.lanes, &mut self.scratch);
             return;
         };
         self.lanes.apply_node_wide_held(held.iter_mut().flatten().map(|held| &mut **held), record);
@@ -341,7 +341,7 @@ impl<'a> Data<'a> {
         let effect = Effect { slot: key.slot, db, key: key.bytes, change };
         let lane = self.lane(key.slot);
         lane.apply_hashed(key.hash, &effect);
-        if change.brings_an_element() && lane.waiting.is_wanted(db, key.bytes) {
+        if change.may_unblock() && lane.waiting.has_waiters(db, key.bytes) {
             self.note_ready(key);
         }
     }

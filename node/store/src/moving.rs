@@ -4,22 +4,22 @@
 //! The wait only avoids wasting the transfer. Safety does not depend on it: at the end of the transfer, a key
 //! is removed only if it has not changed since it was sent ([`super::watch`]).
 
-use capstan_base::time::{Boot, Clock};
+use capstan_base::time::{BootInstant, Clock};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// One MIGRATE in progress, from before its first key is sent until the keys are removed here or kept.
 #[derive(Debug)]
-pub struct Way {
+pub struct KeyTransfer {
     /// The time after which writers stop waiting.
-    until: Boot,
+    until: BootInstant,
     over: watch::Sender<bool>,
 }
 
-impl Way {
+impl KeyTransfer {
     #[must_use]
-    pub fn new(until: Boot) -> Arc<Self> {
+    pub fn new(until: BootInstant) -> Arc<Self> {
         Arc::new(Self { until, over: watch::Sender::new(false) })
     }
 
@@ -28,12 +28,12 @@ impl Way {
         self.over.send_replace(true);
     }
 
-    fn is_waited_for(&self, now: Boot) -> bool {
+    fn is_waited_for(&self, now: BootInstant) -> bool {
         now < self.until && !*self.over.borrow()
     }
 
     /// Waits until the transfer ends or its time limit passes.
-    pub async fn passed(&self, clock: &dyn Clock) {
+    pub async fn wait(&self, clock: &dyn Clock) {
         let mut over = self.over.subscribe();
         let left = self.until.since(clock.boot());
         // The result does not matter, because the command checks again.
@@ -46,14 +46,14 @@ impl Way {
 #[derive(Debug, Default)]
 pub struct Moving {
     /// While this is empty, a write costs one comparison.
-    by_hash: HashMap<u64, Arc<Way>>,
+    by_hash: HashMap<u64, Arc<KeyTransfer>>,
 }
 
 impl Moving {
     /// Returns the transfer that a write to the key with this `hash` must wait for, if any.
     #[inline]
     #[must_use]
-    pub fn way_of(&self, hash: u64, now: Boot) -> Option<&Arc<Way>> {
+    pub fn transfer_of(&self, hash: u64, now: BootInstant) -> Option<&Arc<KeyTransfer>> {
         self.by_hash.get(&hash).filter(|way| way.is_waited_for(now))
     }
 
@@ -65,19 +65,19 @@ impl Moving {
 
     /// Returns any transfer in progress, for a script, which may write to any key.
     #[must_use]
-    pub fn any_way(&self, now: Boot) -> Option<&Arc<Way>> {
+    pub fn any_transfer(&self, now: BootInstant) -> Option<&Arc<KeyTransfer>> {
         self.by_hash.values().find(|way| way.is_waited_for(now))
     }
 
     /// Registers a key as part of `transfer`.
-    pub fn add(&mut self, hash: u64, way: &Arc<Way>) {
-        self.by_hash.insert(hash, way.clone());
+    pub fn add(&mut self, hash: u64, transfer: &Arc<KeyTransfer>) {
+        self.by_hash.insert(hash, transfer.clone());
     }
 
     /// Unregisters a key if it is still part of `transfer`.
-    pub fn remove(&mut self, hash: u64, way: &Arc<Way>) {
+    pub fn remove(&mut self, hash: u64, transfer: &Arc<KeyTransfer>) {
         // Another transfer may have replaced this one after its time limit passed.
-        if self.by_hash.get(&hash).is_some_and(|there| Arc::ptr_eq(there, way)) {
+        if self.by_hash.get(&hash).is_some_and(|there| Arc::ptr_eq(there, transfer)) {
             self.by_hash.remove(&hash);
         }
     }
@@ -88,17 +88,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_waited_for_until_its_way_ends_or_has_lasted_for_too_long() {
-        let (way, other) = (Way::new(Boot(10)), Way::new(Boot(10)));
+    fn writes_wait_until_the_transfer_ends_or_times_out() {
+        let (way, other) = (KeyTransfer::new(BootInstant(10)), KeyTransfer::new(BootInstant(10)));
         let mut moving = Moving::default();
         moving.add(1, &way);
-        assert!(moving.way_of(1, Boot(9)).is_some() && moving.way_of(2, Boot(9)).is_none());
-        assert!(moving.way_of(1, Boot(10)).is_none(), "it has lasted for too long");
+        assert!(moving.transfer_of(1, BootInstant(9)).is_some() && moving.transfer_of(2, BootInstant(9)).is_none());
+        assert!(moving.transfer_of(1, BootInstant(10)).is_none(), "it has lasted for too long");
         moving.add(1, &other);
         moving.remove(1, &way);
-        assert!(moving.way_of(1, Boot(9)).is_some(), "the next one goes on");
+        assert!(moving.transfer_of(1, BootInstant(9)).is_some(), "the next one goes on");
         other.end();
-        assert!(moving.way_of(1, Boot(9)).is_none());
+        assert!(moving.transfer_of(1, BootInstant(9)).is_none());
         moving.remove(1, &other);
         assert!(moving.by_hash.is_empty());
     }

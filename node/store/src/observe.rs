@@ -134,10 +134,10 @@ impl Observers {
 
     #[cold]
     pub(crate) fn raise(&self, db: u8, name: &'static str, key: &[u8]) {
-        self.tell(|listener| listener.event(self.classes(), db, name, key));
+        self.with_listener(|listener| listener.event(self.classes(), db, name, key));
     }
 
-    pub(crate) fn tell(&self, tell: impl FnOnce(&dyn Listener)) {
+    pub(crate) fn with_listener(&self, tell: impl FnOnce(&dyn Listener)) {
         if let Some(listener) = self.listener.get().and_then(Weak::upgrade) {
             tell(&*listener);
         }
@@ -187,7 +187,7 @@ impl Lane {
         if self.watchers.is_idle() {
             return;
         }
-        let leaves = |slot: Slot, now| next.get(slot.index()).is_some_and(|next| loses_sight(now, *next));
+        let leaves = |slot: Slot, now| next.get(slot.index()).is_some_and(|next| may_miss_changes(now, *next));
         let leaving = self.slots().filter(|(slot, table)| leaves(*slot, table.access()));
         let leaving: Vec<usize> = leaving.map(|(slot, _)| slot.index()).collect();
         if !leaving.is_empty() {
@@ -200,27 +200,27 @@ impl Lane {
     pub(crate) fn invalidate_all(&mut self) {
         self.watchers.tracked.clear();
         if self.number() == 0 {
-            self.watchers.observers().tell(|listener| listener.invalidate_all(Audience::Everybody));
+            self.watchers.observers().with_listener(|listener| listener.invalidate_all(Audience::Everybody));
         }
     }
 }
 
 const fn is_readable(access: Access) -> bool {
     match access {
-        Access::Mine | Access::Migrating | Access::Importing | Access::Held | Access::Replica => true,
+        Access::Mine | Access::Migrating | Access::Importing | Access::Paused | Access::Replica => true,
         Access::Unassigned | Access::Elsewhere | Access::Staged => false,
     }
 }
 
 /// Returns whether, after a slot's access changes from `now` to `next`, its keys can change without this node
 /// noticing.
-fn loses_sight(now: Access, next: Access) -> bool {
+fn may_miss_changes(now: Access, next: Access) -> bool {
     match next {
         Access::Unassigned | Access::Elsewhere | Access::Staged => is_readable(now),
         // A demoted primary may lose its last writes, and may lag from now on.
         Access::Replica | Access::Importing => now.is_own(),
         // A key that a client cached as missing may be created on the target.
         Access::Migrating => now == Access::Mine,
-        Access::Mine | Access::Held => false,
+        Access::Mine | Access::Paused => false,
     }
 }

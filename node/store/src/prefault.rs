@@ -17,17 +17,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 /// The base-2 logarithm of the region size, which is that of a huge page.
-const PART_BITS: u32 = 21;
-const PART_BYTES: usize = 1 << PART_BITS;
+const REGION_BITS: u32 = 21;
+const REGION_BYTES: usize = 1 << REGION_BITS;
 /// The address bit that is set in the second half of a region.
-const HALF: usize = PART_BYTES / 2;
+const HALF: usize = REGION_BYTES / 2;
 /// The number of regions that are tracked, covering 128 GiB. Regions that are further apart may share a bit,
 /// and are then not populated.
-const PARTS: usize = 1 << 16;
+const TRACKED_REGIONS: usize = 1 << 16;
 /// The maximum number of queued regions. Beyond it, the worker takes the fault itself.
 const WAITING_MAX: usize = 64;
 
-static SEEN: [AtomicU64; PARTS / 64] = [const { AtomicU64::new(0) }; PARTS / 64];
+static SEEN: [AtomicU64; TRACKED_REGIONS / 64] = [const { AtomicU64::new(0) }; TRACKED_REGIONS / 64];
 static THREAD: OnceLock<Option<SyncSender<usize>>> = OnceLock::new();
 
 /// Starts the background thread, once per process. Without it (never started, or refused by the system),
@@ -46,7 +46,7 @@ pub fn start() {
 /// Records that an entry was allocated at `address`.
 #[inline]
 pub(super) fn note(address: usize) {
-    let part = address >> PART_BITS;
+    let part = address >> REGION_BITS;
     if address & HALF != 0 && !is_seen(part) {
         first_seen(part);
     }
@@ -59,7 +59,7 @@ pub(super) fn forget() {
 }
 
 const fn bit(part: usize) -> (usize, u64) {
-    (part % PARTS / 64, 1 << (part % 64))
+    (part % TRACKED_REGIONS / 64, 1 << (part % 64))
 }
 
 #[inline]
@@ -83,7 +83,7 @@ fn run(parts: &Receiver<usize>) {
     let _ = rustix::process::setpriority_process(None, 19);
     while let Ok(part) = parts.recv() {
         if !is_seen(part) {
-            raw::populate(part << PART_BITS, PART_BYTES);
+            raw::populate(part << REGION_BITS, REGION_BYTES);
         }
     }
 }
@@ -93,16 +93,16 @@ mod tests {
     use super::*;
 
     /// A region outside any process's address space.
-    const NOWHERE: usize = 0x7fff_0000_0000_0000 >> PART_BITS;
+    const NOWHERE: usize = 0x7fff_0000_0000_0000 >> REGION_BITS;
 
     #[test]
-    fn a_part_is_new_until_its_second_half_was_seen_and_again_when_memory_was_given_back() {
-        note(NOWHERE << PART_BITS);
-        note((NOWHERE << PART_BITS) + HALF - 1);
+    fn a_region_is_seen_from_its_second_half_until_memory_is_released() {
+        note(NOWHERE << REGION_BITS);
+        note((NOWHERE << REGION_BITS) + HALF - 1);
         assert!(!is_seen(NOWHERE), "the next part is far");
-        note((NOWHERE << PART_BITS) + HALF);
+        note((NOWHERE << REGION_BITS) + HALF);
         assert!(is_seen(NOWHERE) && !is_seen(NOWHERE + 1));
-        note((NOWHERE << PART_BITS) + PART_BYTES - 1);
+        note((NOWHERE << REGION_BITS) + REGION_BYTES - 1);
         assert!(!is_seen(NOWHERE + 1), "the last byte belongs to the same part");
         // Other tests allocate entries concurrently, but only this one calls `forget` or uses these regions.
         forget();
@@ -122,19 +122,19 @@ mod tests {
                 .expect("an entry for each page");
             entries.chunks_exact(8).filter(|entry| entry[7] & 0x80 != 0).count() * page / 1024
         };
-        let mut memory: Vec<u8> = Vec::with_capacity(64 * PART_BYTES);
-        let first = (memory.as_ptr() as usize).next_multiple_of(PART_BYTES);
+        let mut memory: Vec<u8> = Vec::with_capacity(64 * REGION_BYTES);
+        let first = (memory.as_ptr() as usize).next_multiple_of(REGION_BYTES);
         memory.push(7);
         for part in 0..32 {
-            raw::populate(first + part * PART_BYTES, PART_BYTES);
+            raw::populate(first + part * REGION_BYTES, REGION_BYTES);
         }
-        let there = present_kib(first, 32 * PART_BYTES);
+        let there = present_kib(first, 32 * REGION_BYTES);
         assert!(
-            there >= 24 * PART_BYTES / 1024,
+            there >= 24 * REGION_BYTES / 1024,
             "32 parts of 2048 KiB were populated: {there} KiB are there"
         );
         assert_eq!(memory, [7]);
         // Populating an unmapped range does nothing.
-        raw::populate(NOWHERE << PART_BITS, PART_BYTES);
+        raw::populate(NOWHERE << REGION_BITS, REGION_BYTES);
     }
 }

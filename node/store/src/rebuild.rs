@@ -8,7 +8,7 @@
 
 use super::effect::{Change, KeyChange};
 use super::field_expiry;
-use super::object::{End, Kind, Places, Room, Value, Whole, array, hash, list, set, whole, zset};
+use super::object::{End, Kind, Places, Room, Value, EncodedCollection, array, hash, list, set, whole, zset};
 use super::raw::Entry;
 use capstan_base::level::Level;
 
@@ -17,13 +17,13 @@ pub const PIECE_BYTES: usize = 256 * 1024;
 
 /// A position within an entry. The default, 0, is the beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Place(pub(super) usize);
+pub struct EntryCursor(pub(super) usize);
 
 const _: () = assert!(usize::BITS >= u64::BITS, "a cursor must hold an array index");
 
 /// Calls `each` with the changes of the piece that starts at `from`, for a receiver that does not have the
 /// key. Returns the start of the next piece, or `None` after the last.
-pub fn piece(entry: &Entry, from: Place, mut each: impl FnMut(Change<'_>)) -> Option<Place> {
+pub fn piece(entry: &Entry, from: EntryCursor, mut each: impl FnMut(Change<'_>)) -> Option<EntryCursor> {
     part(entry, from, PIECE_BYTES, &mut each)
 }
 
@@ -31,41 +31,41 @@ pub fn piece(entry: &Entry, from: Place, mut each: impl FnMut(Change<'_>)) -> Op
 /// every type for each caller would generate much code.
 pub(super) fn part(
     entry: &Entry,
-    from: Place,
-    most: usize,
+    from: EntryCursor,
+    max_bytes: usize,
     each: &mut dyn FnMut(Change<'_>),
-) -> Option<Place> {
+) -> Option<EntryCursor> {
     let next = match Value::of(entry) {
         Value::Text(value) => {
             text(entry, value, each);
             return None;
         }
-        Value::Hash(hash) => by_place(hash::WithDeadlines(hash), from, most, |field| {
+        Value::Hash(hash) => by_place(hash::WithDeadlines(hash), from, max_bytes, |field| {
             each(Change::Hash(hash::Change::set(field.name, field.value, field.deadline)));
             field.name.len() + field.value.len()
         }),
         Value::List(list) => {
             let (mut index, mut bytes) = (from.0, 0);
             let mut rest = list.iter_from(from.0).peekable();
-            while bytes < most
+            while bytes < max_bytes
                 && let Some(value) = rest.next()
             {
                 each(Change::List(list::Change::Push { end: End::Right, value }));
                 (index, bytes) = (index + 1, bytes + value.len() + OVERHEAD);
             }
-            rest.peek().map(|_| Place(index))
+            rest.peek().map(|_| EntryCursor(index))
         }
-        Value::Set(set) => by_place(set, from, most, |member| {
+        Value::Set(set) => by_place(set, from, max_bytes, |member| {
             each(Change::Set(set::Change::Add { member: &member }));
             member.len()
         }),
-        Value::Zset(zset) => by_place(zset, from, most, |(member, score)| {
+        Value::Zset(zset) => by_place(zset, from, max_bytes, |(member, score)| {
             each(Change::Zset(zset::Change::Set { member, score }));
             member.len()
         }),
         Value::Array(it) => it
-            .describe((from.0 as u64, array::INDEX_MAX), most, |change| each(Change::Array(change)))
-            .map(|index| Place(index as usize)),
+            .describe((from.0 as u64, array::INDEX_MAX), max_bytes, |change| each(Change::Array(change)))
+            .map(|index| EntryCursor(index as usize)),
         // A stream is one piece of small effects. A caller that needs to release the lane in between uses the
         // stream's own `Walk`.
         Value::Stream(stream) => {
@@ -93,7 +93,7 @@ pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
     if let Value::Text(value) = Value::of(entry) {
         return text(entry, value, each);
     }
-    let mut from = Some(Place::default());
+    let mut from = Some(EntryCursor::default());
     while let Some(place) = from {
         from = piece(entry, place, &mut each);
     }
@@ -102,7 +102,7 @@ pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
 /// Calls `each` with changes that replace any previous value of the key with `entry`, in a format that
 /// feature level `level` allows. From level 2 on, the key never disappears in between: the first piece
 /// replaces the old value, and the other pieces add to it.
-pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
+pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     match entry.kind() {
         Kind::Text => return all(entry, each),
         // `Put` cannot carry these types, so an empty value replaces the old one.
@@ -117,14 +117,14 @@ pub fn instead(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
         return all(entry, each);
     }
     let mut bytes = Vec::with_capacity(entry.allocated().min(PIECE_BYTES));
-    let mut next = piece(entry, Place::default(), |change| {
+    let mut next = piece(entry, EntryCursor::default(), |change| {
         whole::add(&mut bytes, change);
     });
-    if let Some(value) = Whole::new(entry.kind(), &bytes) {
+    if let Some(value) = EncodedCollection::new(entry.kind(), &bytes) {
         each(Change::Key(KeyChange::Put { value, expires: entry.expires() }));
     }
     if field_expiry::earliest(entry).is_some() {
-        piece(entry, Place::default(), |change| {
+        piece(entry, EntryCursor::default(), |change| {
             if let Change::Hash(hash::Change::SetExpiring { field, at, .. }) = change {
                 each(Change::Hash(hash::Change::Expire { field, at: Some(at) }));
             }
@@ -146,10 +146,10 @@ const OVERHEAD: usize = 32;
 
 fn by_place<P: Places>(
     places: P,
-    from: Place,
+    from: EntryCursor,
     most: usize,
     mut each: impl FnMut(P::Item) -> usize,
-) -> Option<Place> {
+) -> Option<EntryCursor> {
     if places.layout_tag().is_none() {
         places.each(|item| {
             each(item);
@@ -159,7 +159,7 @@ fn by_place<P: Places>(
     let mut bytes = 0;
     for place in from.0..places.places() {
         if bytes >= most {
-            return Some(Place(place));
+            return Some(EntryCursor(place));
         }
         bytes += 1;
         if let Some(item) = places.at_place(place) {
@@ -188,7 +188,7 @@ mod tests {
     fn rebuilt(lanes: &Lanes, copy: &Lanes) -> usize {
         let held = lanes.lock(lanes.of(Slot::of_key(KEY)));
         let entry = held.slot(Slot::of_key(KEY)).entries().next().expect("one key");
-        let (mut from, mut pieces) = (Some(Place::default()), 0);
+        let (mut from, mut pieces) = (Some(EntryCursor::default()), 0);
         while let Some(place) = from {
             from = piece(entry, place, |change| apply(copy, change));
             pieces += 1;
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_was_put_somewhere_replaces_what_another_copy_had_at_every_level() {
+    fn replace_overwrites_the_old_value_at_every_feature_level() {
         let source = Lanes::new(1, 1, 1);
         for (count, expires) in [(3, None), (20_000, Some(UnixMs(9)))] {
             apply(&source, Change::DELETE);
@@ -250,7 +250,7 @@ mod tests {
                 }
                 apply(&copy, Change::expire(Some(UnixMs(3))));
                 let (mut deletes, mut longest) = (0, 0);
-                instead(entry, level, |change| {
+                replace(entry, level, |change| {
                     deletes += usize::from(change == Change::DELETE);
                     if let Change::Key(KeyChange::Put { value, .. }) = change {
                         longest = value.bytes().len();
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_a_short_string_remembers_that_it_was_written_into() {
+    fn copy_of_a_short_string_keeps_its_modified_flag() {
         for (len, changes) in [(SHORT_MAX, 2), (SHORT_MAX + 1, 1)] {
             let (lanes, copy) = (Lanes::new(1, 1, 1), Lanes::new(2, 1, 2));
             apply(&lanes, Change::write(0, &vec![b'x'; len]));

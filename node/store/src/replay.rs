@@ -4,16 +4,16 @@
 //! The threads never wait for each other, even at a node-wide record, because no effect involves two lanes.
 //! Replay reads no clock, so no key expires during it (rule `primary-expires-keys`).
 
-use super::entries::{Reach, Step};
+use super::entries::{PrefetchDepth, Step};
 use super::frame::{Frame, FrameError, Kind};
 use super::{Effect, Lane, NodeWide, codec};
 
 /// The number of effects whose keys are prefetched before the first of them is applied.
-const GROUP: usize = 32;
+const PREFETCH_EFFECTS: usize = 32;
 
 /// Why an intact frame cannot be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum ReplayError {
     /// The frame contains a record that this version does not know.
     #[error("{0}: start the version of capstan that wrote it, or a newer one")]
     Unknown(#[from] FrameError),
@@ -35,15 +35,15 @@ fn effects(frame: &Frame) -> impl Iterator<Item = Result<Effect<'_>, FrameError>
 }
 
 /// Checks that this version can decode every record in `frame`.
-pub fn check(frame: &Frame) -> Result<(), Unfit> {
+pub fn check(frame: &Frame) -> Result<(), ReplayError> {
     match frame.kind() {
-        Kind::NodeWide => Ok(frame.whole_node_change().map(drop)?),
+        Kind::NodeWide => Ok(frame.node_wide_change().map(drop)?),
         Kind::Effects | Kind::EpochOpened => Ok(effects(frame).try_for_each(|effect| effect.map(drop))?),
     }
 }
 
 /// The lanes that one replay thread fills, indexed by lane number. Other threads' lanes are `None`.
-pub struct Share<'a> {
+pub struct LaneShare<'a> {
     lanes: Vec<Option<&'a mut Lane>>,
     databases: usize,
 }
@@ -51,9 +51,9 @@ pub struct Share<'a> {
 /// An effect, its lane number, its key's hash, and the next prefetch step.
 type Item<'f> = (Effect<'f>, usize, u64, Option<Step>);
 
-impl<'a> Share<'a> {
+impl<'a> LaneShare<'a> {
     /// Distributes `lanes` round-robin into `count` shares: at least one, and at most one per lane.
-    pub(super) fn deal(lanes: &'a mut [Lane], count: usize) -> Vec<Self> {
+    pub(super) fn split(lanes: &'a mut [Lane], count: usize) -> Vec<Self> {
         let (count, databases) = (count.clamp(1, lanes.len()), lanes[0].databases().len());
         let none = |_| Self { lanes: lanes.iter().map(|_| None).collect(), databases };
         let mut shares: Vec<Self> = (0..count).map(none).collect();
@@ -64,26 +64,26 @@ impl<'a> Share<'a> {
     }
 
     /// Applies the effects in the consecutive `frames` that belong to this share's lanes.
-    pub fn apply(&mut self, frames: &[Frame]) -> Result<(), Unfit> {
-        let mut group = Vec::with_capacity(GROUP);
+    pub fn apply(&mut self, frames: &[Frame]) -> Result<(), ReplayError> {
+        let mut group = Vec::with_capacity(PREFETCH_EFFECTS);
         for frame in frames {
             if frame.kind() == Kind::NodeWide {
                 self.apply_group(&mut group);
-                self.apply_node_wide(frame.whole_node_change()?)?;
+                self.apply_node_wide(frame.node_wide_change()?)?;
                 continue;
             }
             for effect in effects(frame) {
                 let effect = effect?;
                 let number = effect.slot.index() & (self.lanes.len() - 1);
                 let Some(lane) = &self.lanes[number] else { continue };
-                self.has(effect.db)?;
+                self.check_database(effect.db)?;
                 let hash = lane.hasher().hash(effect.key);
                 lane.slot(effect.slot).table().first_line(hash).fetch();
                 // Consecutive effects for one slot, as in a checkpoint, find the table in the CPU cache and
                 // need no more prefetching.
                 let is_far = group.last().is_none_or(|last: &Item<'_>| last.0.slot != effect.slot);
                 group.push((effect, number, hash, is_far.then_some(Step::Group)));
-                if group.len() == GROUP {
+                if group.len() == PREFETCH_EFFECTS {
                     self.apply_group(&mut group);
                 }
             }
@@ -92,13 +92,13 @@ impl<'a> Share<'a> {
         Ok(())
     }
 
-    fn has(&self, db: u8) -> Result<(), Unfit> {
-        if usize::from(db) < self.databases { Ok(()) } else { Err(Unfit::Database(db)) }
+    fn check_database(&self, db: u8) -> Result<(), ReplayError> {
+        if usize::from(db) < self.databases { Ok(()) } else { Err(ReplayError::Database(db)) }
     }
 
-    fn apply_node_wide(&mut self, record: NodeWide) -> Result<(), Unfit> {
+    fn apply_node_wide(&mut self, record: NodeWide) -> Result<(), ReplayError> {
         if let NodeWide::SwapDb(a, b) = record {
-            self.has(a.max(b))?;
+            self.check_database(a.max(b))?;
         }
         self.lanes.iter_mut().flatten().for_each(|lane| lane.apply_node_wide(record));
         Ok(())
@@ -110,7 +110,7 @@ impl<'a> Share<'a> {
         for _ in 0..2 {
             for (effect, number, hash, step) in group.iter_mut() {
                 if let (Some(now), Some(lane)) = (step.take(), &self.lanes[*number])
-                    && let Some((lines, next)) = lane.slot(effect.slot).table().step(now, Reach::Entry, *hash)
+                    && let Some((lines, next)) = lane.slot(effect.slot).table().step(now, PrefetchDepth::Entry, *hash)
                 {
                     lines.fetch();
                     *step = next;

@@ -16,7 +16,7 @@ use super::effect::{self, Change, Effect, KeyChange, NodeWide, TextChange};
 use super::lane::Lane;
 use super::lanes::Lanes;
 use super::raw::Entry;
-use super::replay::Share;
+use super::replay::LaneShare;
 use capstan_base::slot::{SLOTS, Slot};
 
 /// A copy of all slots that is still being built.
@@ -33,7 +33,7 @@ impl Shadow {
     #[must_use]
     pub fn of(lanes: &Lanes) -> Self {
         let begun = vec![false; usize::from(SLOTS)].into();
-        Self { lanes: lanes.alike(), begun, slots_begun: 0, keys: 0 }
+        Self { lanes: lanes.empty_copies(), begun, slots_begun: 0, keys: 0 }
     }
 
     /// Returns whether every slot has begun.
@@ -63,7 +63,7 @@ impl Shadow {
 
     /// Applies a piece: begins or restarts the slots in `begins`, then applies the encoded `effects` that
     /// build its keys.
-    pub fn take_in(&mut self, begins: &[Slot], mut effects: &[u8]) -> Result<(), DecodeError> {
+    pub fn apply_piece(&mut self, begins: &[Slot], mut effects: &[u8]) -> Result<(), DecodeError> {
         for slot in begins {
             if std::mem::replace(&mut self.begun[slot.index()], true) {
                 effect::clear_slot(self.lane(*slot), *slot);
@@ -88,8 +88,8 @@ impl Shadow {
     }
 
     /// Splits the lanes among `count` threads, which fill them from disk.
-    pub fn shares(&mut self, count: usize) -> Vec<Share<'_>> {
-        Share::deal(&mut self.lanes, count)
+    pub fn shares(&mut self, count: usize) -> Vec<LaneShare<'_>> {
+        LaneShare::split(&mut self.lanes, count)
     }
 
     /// Returns the lane of `slot`, whether or not the slot has begun.
@@ -117,12 +117,12 @@ impl Shadow {
 
     /// Replaces the data in `lanes` with this copy while holding all lane locks, and runs `after_swap` before
     /// releasing them. The old data is freed in the background. Blocking: do not call this on an I/O worker.
-    pub fn swap_into<T>(mut self, lanes: &Lanes, behind: impl FnOnce() -> T) -> T {
+    pub fn swap_into<T>(mut self, lanes: &Lanes, after_swap: impl FnOnce() -> T) -> T {
         let mut all = lanes.lock_all();
         for (held, fresh) in all.iter_mut().zip(&mut self.lanes) {
             held.exchange(fresh);
         }
-        behind()
+        after_swap()
     }
 }
 
@@ -163,11 +163,11 @@ mod tests {
     }
 
     #[test]
-    fn what_the_log_says_before_a_slot_begins_is_ignored_and_what_it_says_afterwards_is_not() {
+    fn effects_apply_only_after_their_slot_begins() {
         let lanes = Lanes::new(4, 1, 1);
         let mut shadow = Shadow::of(&lanes);
         shadow.apply(&set(b"a", b"too early"));
-        shadow.take_in(&[Slot::of_key(b"a")], &encoded(&[set(b"a", b"copied")])).expect("effects");
+        shadow.apply_piece(&[Slot::of_key(b"a")], &encoded(&[set(b"a", b"copied")])).expect("effects");
         shadow.apply(&set(b"{a}2", b"after"));
         shadow.apply(&set(b"b", b"never begun"));
         shadow.swap_into(&lanes, || ());
@@ -177,12 +177,12 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_that_begins_again_forgets_what_it_held() {
+    fn restarted_slot_drops_its_earlier_keys() {
         let lanes = Lanes::new(4, 1, 1);
         let mut shadow = Shadow::of(&lanes);
         let slot = Slot::of_key(b"a");
-        shadow.take_in(&[slot], &encoded(&[set(b"a", b"1"), set(b"{a}2", b"2")])).expect("effects");
-        shadow.take_in(&[slot], &encoded(&[set(b"{a}3", b"3")])).expect("effects");
+        shadow.apply_piece(&[slot], &encoded(&[set(b"a", b"1"), set(b"{a}2", b"2")])).expect("effects");
+        shadow.apply_piece(&[slot], &encoded(&[set(b"{a}3", b"3")])).expect("effects");
         assert_eq!(shadow.slots_begun, 1);
         shadow.swap_into(&lanes, || ());
         assert_eq!((value(&lanes, b"a"), value(&lanes, b"{a}3")), (None, Some(b"3".to_vec())));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_keeps_access_tells_watchers_and_counts_memory_once() {
+    fn swap_keeps_access_notifies_watchers_and_counts_memory_once() {
         let lanes = Lanes::new(4, 1, 1);
         lanes.set_access(|_| Access::Replica);
         let old = vec![1; 100_000];
@@ -200,7 +200,7 @@ mod tests {
         seen(&lanes, key.slot).watch(key, &mut watched);
         let mut shadow = Shadow::of(&lanes);
         let fresh = vec![2; 50_000];
-        shadow.take_in(&[Slot::of_key(b"new")], &encoded(&[set(b"new", &fresh)])).expect("effects");
+        shadow.apply_piece(&[Slot::of_key(b"new")], &encoded(&[set(b"new", &fresh)])).expect("effects");
         assert!(lanes.memory() > 140_000, "{}", lanes.memory());
         let tag = || lanes.lock(lanes.of(key.slot)).layout_tag(key.slot);
         let before = tag();
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn each_entry_that_is_removed_leaves_the_account_at_once_and_moves_no_other() {
+    fn remove_updates_the_memory_account_and_moves_no_other_entry() {
         let (lanes, slot, value) = (Lanes::new(4, 1, 1), Slot::of_key(b"a"), vec![2; 20_000]);
         let mut shadow = Shadow::of(&lanes);
         (0..200).for_each(|n| shadow.lane(slot).apply(&set(format!("{{a}}{n}").as_bytes(), &value)));
@@ -233,11 +233,11 @@ mod tests {
     }
 
     #[test]
-    fn a_shadow_that_is_given_up_leaves_nothing_behind() {
+    fn dropped_shadow_frees_its_memory() {
         let lanes = Lanes::new(4, 1, 1);
         let mut shadow = Shadow::of(&lanes);
         let large = vec![2; 500_000];
-        shadow.take_in(&[Slot::of_key(b"new")], &encoded(&[set(b"new", &large)])).expect("effects");
+        shadow.apply_piece(&[Slot::of_key(b"new")], &encoded(&[set(b"new", &large)])).expect("effects");
         assert!(lanes.memory() >= 500_000);
         drop(shadow);
         assert!(lanes.memory() < 100, "{}", lanes.memory());

@@ -16,7 +16,7 @@ const BROADCAST_KEYS_MAX: usize = 1024;
 /// Changed keys are also broadcast as soon as they total this many bytes.
 const BROADCAST_BYTES_MAX: usize = 64 * 1024;
 /// The number of buckets that one step of a sweep visits.
-const BUCKETS_A_STEP: usize = 1024;
+const BUCKETS_PER_STEP: usize = 1024;
 
 #[derive(Debug)]
 struct Item {
@@ -106,14 +106,14 @@ impl Tracked {
 
     /// Records that `reader` has read `key`. If that takes the node above `max_keys` tracked keys (0 for no
     /// limit), invalidates another key of this lane.
-    pub fn remember(&mut self, key: Key<'_>, reader: TrackerId, most: u64) {
+    pub fn remember(&mut self, key: Key<'_>, reader: TrackerId, max_keys: u64) {
         if let Some(item) = self.table.find_mut(key.hash, |item| *item.key == *key.bytes) {
             if item.readers.add(reader) {
                 self.count_in(0);
             }
             return;
         }
-        if most > 0 && self.observers.tracked_keys() >= most {
+        if max_keys > 0 && self.observers.tracked_keys() >= max_keys {
             self.evict();
         }
         if self.table.len() == self.table.capacity() {
@@ -145,7 +145,7 @@ impl Tracked {
             *sweep = Sweep { bucket: 0, layout: self.layout };
         }
         let buckets = self.table.num_buckets();
-        let end = buckets.min(sweep.bucket + BUCKETS_A_STEP);
+        let end = buckets.min(sweep.bucket + BUCKETS_PER_STEP);
         let (mut keys, mut items) = (0, 0);
         for at in sweep.bucket..end {
             let Ok(mut entry) = self.table.get_bucket_entry(at) else { continue };
@@ -202,7 +202,7 @@ impl Tracked {
             }
             next.0 == kept.0
         });
-        self.observers.tell(|listener| listener.broadcast(&keys));
+        self.observers.with_listener(|listener| listener.broadcast(&keys));
         self.changed.clear();
         self.changed.shrink_to(BROADCAST_BYTES_MAX);
     }
@@ -213,7 +213,7 @@ impl Tracked {
         gone.iter().for_each(|item| self.invalidate(item, None));
         self.shrink();
         if self.observers.broadcasts() {
-            self.observers.tell(|listener| listener.invalidate_all(Audience::Broadcast));
+            self.observers.with_listener(|listener| listener.invalidate_all(Audience::Broadcast));
         }
     }
 
@@ -228,7 +228,7 @@ impl Tracked {
     fn invalidate(&mut self, item: &Item, writer: Option<TrackerId>) {
         let readers = item.readers.as_slice();
         self.count_out(1, readers.len());
-        self.observers.tell(|listener| listener.invalidate(&item.key, readers, writer));
+        self.observers.with_listener(|listener| listener.invalidate(&item.key, readers, writer));
     }
 
     /// Shrinks the table if it is mostly empty.

@@ -11,7 +11,7 @@
 
 use super::Data;
 use super::effect::Change;
-use super::effect::places::Spot;
+use super::effect::places::KeyLocation;
 use super::lane::Lane;
 use super::raw::{ACCESS_BITS, Entry};
 use crate::key::Key;
@@ -25,9 +25,9 @@ const FREQUENCY: u32 = 1 << (ACCESS_BITS - 1);
 /// The mask of the clock bits.
 const CLOCK: u32 = FREQUENCY - 1;
 const MINUTE_SHIFT: u32 = 9;
-const TICKS_A_MINUTE: u32 = 1 << MINUTE_SHIFT;
+const TICKS_PER_MINUTE: u32 = 1 << MINUTE_SHIFT;
 /// The mask of the clock bits that count minutes.
-const MINUTES: u32 = CLOCK & !(TICKS_A_MINUTE - 1);
+const MINUTES: u32 = CLOCK & !(TICKS_PER_MINUTE - 1);
 /// The counter of a new key: above 0, so that it is not evicted before it has had a chance to be read.
 const COUNTER_NEW: u8 = 5;
 
@@ -66,13 +66,13 @@ impl Usage {
     /// Sets the clock, and the measure that stamps record from now on.
     pub fn set(&self, uptime: Duration, measure: Measure) {
         // The clock runs one minute ahead, so that no stamp is 0 at startup.
-        let clock = (ticks(uptime) as u32).wrapping_add(TICKS_A_MINUTE) & CLOCK;
+        let clock = (ticks(uptime) as u32).wrapping_add(TICKS_PER_MINUTE) & CLOCK;
         let fresh = match measure {
             Measure::Recency | Measure::Modification => clock,
             Measure::Frequency { log_factor, decay_minutes } => {
                 self.log_factor.store(log_factor, Relaxed);
                 self.decay_minutes.store(decay_minutes, Relaxed);
-                counting(clock, COUNTER_NEW)
+                frequency_stamp(clock, COUNTER_NEW)
             }
         };
         self.fresh.store(fresh, Relaxed);
@@ -82,17 +82,17 @@ impl Usage {
     /// Returns a snapshot of the clock and the settings.
     #[inline]
     #[must_use]
-    pub fn now(&self) -> Reading {
-        Reading { fresh: self.fresh.load(Relaxed), decay_minutes: self.decay_minutes.load(Relaxed) }
+    pub fn now(&self) -> UsageSnapshot {
+        UsageSnapshot { fresh: self.fresh.load(Relaxed), decay_minutes: self.decay_minutes.load(Relaxed) }
     }
 }
 
 const fn ticks(time: Duration) -> u128 {
-    time.as_millis() * TICKS_A_MINUTE as u128 / 60_000
+    time.as_millis() * TICKS_PER_MINUTE as u128 / 60_000
 }
 
 /// Returns a frequency stamp with `counter` and the minute of `clock`.
-const fn counting(clock: u32, counter: u8) -> u32 {
+const fn frequency_stamp(clock: u32, counter: u8) -> u32 {
     FREQUENCY | clock & MINUTES | counter as u32
 }
 
@@ -105,17 +105,17 @@ const fn time_of(stamp: u32) -> u32 {
 /// a newer snapshot wrote the stamp.
 const fn ticks_between(then: u32, now: u32) -> u32 {
     let ticks = now.wrapping_sub(then) & CLOCK;
-    if ticks > CLOCK - 2 * TICKS_A_MINUTE { 0 } else { ticks }
+    if ticks > CLOCK - 2 * TICKS_PER_MINUTE { 0 } else { ticks }
 }
 
 /// A snapshot of [`Usage`], used to interpret stamps.
 #[derive(Debug, Clone, Copy)]
-pub struct Reading {
+pub struct UsageSnapshot {
     fresh: u32,
     decay_minutes: u32,
 }
 
-impl Reading {
+impl UsageSnapshot {
     /// Returns the ticks since `entry` was last used, which are below 2^27.
     #[inline]
     pub(crate) fn idle_ticks(self, entry: &Entry) -> u32 {
@@ -125,7 +125,7 @@ impl Reading {
     /// Returns the idle time for OBJECT IDLETIME, rounded to the nearest second.
     #[must_use]
     pub fn idle_seconds(self, entry: &Entry) -> u32 {
-        ((u64::from(self.idle_ticks(entry)) * 60 + u64::from(TICKS_A_MINUTE / 2)) >> MINUTE_SHIFT) as u32
+        ((u64::from(self.idle_ticks(entry)) * 60 + u64::from(TICKS_PER_MINUTE / 2)) >> MINUTE_SHIFT) as u32
     }
 
     /// Returns the decayed counter, for OBJECT FREQ. A key that was last used under another policy counts as
@@ -155,18 +155,18 @@ impl Reading {
     /// Sets the counter, for RESTORE FREQ. Does nothing unless frequency is recorded.
     pub fn set_frequency(self, entry: &mut Entry, counter: u8) {
         if self.fresh & FREQUENCY != 0 {
-            entry.set_access(counting(self.fresh, counter));
+            entry.set_access(frequency_stamp(self.fresh, counter));
         }
     }
 }
 
 /// A small pseudo-random generator. Its seed must come from `Env`.
 #[derive(Debug)]
-pub(crate) struct Dice(pub(crate) u64);
+pub(crate) struct SplitMix64(pub(crate) u64);
 
-impl Dice {
+impl SplitMix64 {
     #[inline]
-    pub(crate) const fn roll(&mut self) -> u64 {
+    pub(crate) const fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -176,7 +176,7 @@ impl Dice {
     /// Returns a random number below `end`, or 0 if `end` is 0.
     #[inline]
     pub(crate) const fn below(&mut self, end: u64) -> u64 {
-        ((self.roll() as u128 * end as u128) >> 64) as u64
+        ((self.next_u64() as u128 * end as u128) >> 64) as u64
     }
 }
 
@@ -184,12 +184,12 @@ impl Dice {
 #[derive(Debug)]
 pub(crate) struct Stamper {
     usage: Arc<Usage>,
-    dice: Dice,
+    rng: SplitMix64,
 }
 
 impl Stamper {
     pub(crate) const fn new(usage: Arc<Usage>, seed: u64) -> Self {
-        Self { usage, dice: Dice(seed) }
+        Self { usage, rng: SplitMix64(seed) }
     }
 
     /// Stamps an entry that is being inserted, unless it already has a stamp, as a renamed or restored entry
@@ -217,11 +217,11 @@ impl Stamper {
     /// Updates Redis' logarithmic counter, which rises with probability 1 / ((counter - 5) * factor + 1).
     #[inline(never)]
     fn count(&mut self, entry: &mut Entry, fresh: u32) {
-        let counter = Reading { fresh, ..self.usage.now() }.frequency(entry);
+        let counter = UsageSnapshot { fresh, ..self.usage.now() }.frequency(entry);
         let odds =
             u64::from(counter.saturating_sub(COUNTER_NEW)) * u64::from(self.usage.log_factor.load(Relaxed));
-        let rises = self.dice.below(odds + 1) == 0;
-        entry.set_access(counting(fresh, counter.saturating_add(rises.into())));
+        let rises = self.rng.below(odds + 1) == 0;
+        entry.set_access(frequency_stamp(fresh, counter.saturating_add(rises.into())));
     }
 }
 
@@ -238,7 +238,7 @@ impl Lane {
 
     /// Records the change of a key under [`Measure::Modification`]. Under other measures its lookup has recorded an access.
     #[inline(always)]
-    pub(crate) fn stamp_change(&mut self, spot: Spot<'_>) {
+    pub(crate) fn stamp_change(&mut self, spot: KeyLocation<'_>) {
         if self.stamper.only_changes() {
             self.use_key(spot);
         }
@@ -246,7 +246,7 @@ impl Lane {
 
     /// Returns the entry that an effect changes, and records an access.
     #[inline]
-    pub(crate) fn use_key(&mut self, spot: Spot<'_>) -> Option<&mut Entry> {
+    pub(crate) fn use_key(&mut self, spot: KeyLocation<'_>) -> Option<&mut Entry> {
         let entries = &mut self.slots[spot.slot.index() >> self.shift].entries;
         let entry = entries.find_mut(spot.hash, |entry| entry.is(spot.db, spot.key))?;
         self.stamper.touch(entry);
@@ -255,12 +255,12 @@ impl Lane {
 
     /// Gives `replacement` the stamp of the entry in bucket `at`, plus one access. Does nothing if
     /// `replacement` already has a stamp.
-    pub(crate) fn inherit_stamp(&mut self, slot: Slot, at: usize, heir: &mut Entry) {
-        if heir.access() == 0
+    pub(crate) fn inherit_stamp(&mut self, slot: Slot, at: usize, replacement: &mut Entry) {
+        if replacement.access() == 0
             && let Some(old) = self.slot(slot).entries.get_bucket(at)
         {
-            heir.set_access(old.access());
-            self.stamper.touch(heir);
+            replacement.set_access(old.access());
+            self.stamper.touch(replacement);
         }
     }
 }

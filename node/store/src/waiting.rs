@@ -1,7 +1,7 @@
 //! The clients that are blocked on the keys of a lane, in arrival order, and the keys that have become ready
 //! for them.
 
-use super::key_filter::Marks;
+use super::key_filter::KeyFilter;
 use crate::key::Key;
 use crate::object::Kind;
 use capstan_base::slot::Slot;
@@ -26,7 +26,7 @@ type Queues = HashMap<(u8, Box<[u8]>), VecDeque<Arc<dyn Waiter>>>;
 pub struct Waiting {
     /// `None` while no client is blocked, so that a push then costs only one comparison.
     by_key: Option<Box<Queues>>,
-    marks: Marks,
+    marks: KeyFilter,
 }
 
 /// A key that has been pushed to while a client is blocked on it.
@@ -51,7 +51,7 @@ impl Waiting {
     /// Returns whether any client is blocked on `key`.
     #[inline]
     #[must_use]
-    pub fn is_wanted(&self, db: u8, key: &[u8]) -> bool {
+    pub fn has_waiters(&self, db: u8, key: &[u8]) -> bool {
         let by_key = self.by_key.as_ref().filter(|_| self.marks.may_hold(key));
         by_key.is_some_and(|by_key| by_key.contains_key(&(db, key.into())))
     }

@@ -4,9 +4,9 @@
 //! its watchers. An effect that changes the key sets the flags under the lane lock, so EXEC, which holds the
 //! same lock, cannot miss the change.
 
-use super::deferred_cleanup::{Interest, Left};
+use super::deferred_cleanup::{Interest, StaleInterest};
 use super::hash::Hasher;
-use super::key_filter::Marks;
+use super::key_filter::KeyFilter;
 use super::observe::Observers;
 use super::tracked::Tracked;
 use capstan_base::slot::Slot;
@@ -25,7 +25,7 @@ pub struct Watched {
 }
 
 /// Up to this many watched keys are searched without an index.
-const FEW: usize = 16;
+const LINEAR_SEARCH_KEYS_MAX: usize = 16;
 
 /// One key that a connection watches.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,15 +67,15 @@ impl Watched {
     /// Adds a key, and returns the flag to register in its lane. Returns `None` if the key is already
     /// watched.
     pub fn add(&mut self, key: WatchedKey) -> Option<Arc<AtomicBool>> {
-        if self.keys.len() <= FEW {
+        if self.keys.len() <= LINEAR_SEARCH_KEYS_MAX {
             if self.keys.iter().any(|there| there.db == key.db && there.key == key.key) {
                 return None;
             }
-            if self.keys.len() == FEW {
+            if self.keys.len() == LINEAR_SEARCH_KEYS_MAX {
                 self.index = self.keys.iter().map(|there| (there.db, there.key.clone())).collect();
             }
         }
-        if self.keys.len() >= FEW && !self.index.insert((key.db, key.key.clone())) {
+        if self.keys.len() >= LINEAR_SEARCH_KEYS_MAX && !self.index.insert((key.db, key.key.clone())) {
             return None;
         }
         self.bytes += 2 * (size_of::<WatchedKey>() + key.key.len());
@@ -85,10 +85,10 @@ impl Watched {
 
     /// Unwatches all keys. Returns each key's slot and the registration that must still be removed from its
     /// lane.
-    pub fn leave(&mut self) -> impl Iterator<Item = (Slot, Left)> + use<> {
+    pub fn unwatch_all(&mut self) -> impl Iterator<Item = (Slot, StaleInterest)> + use<> {
         let Self { dirty, keys, .. } = std::mem::take(self);
         keys.into_iter().filter_map(move |WatchedKey { db, slot, key, .. }| {
-            Some((slot, Left { db, key, what: Interest::Watched(dirty.clone()?) }))
+            Some((slot, StaleInterest { db, key, interest: Interest::Watched(dirty.clone()?) }))
         })
     }
 }
@@ -100,14 +100,14 @@ type Flags = HashMap<(u8, Box<[u8]>), Vec<Arc<AtomicBool>>>;
 #[derive(Debug)]
 pub struct Watchers {
     by_key: Option<Box<Flags>>,
-    marks: Marks,
+    marks: KeyFilter,
     /// The keys that clients may have cached.
     pub tracked: Tracked,
 }
 
 impl Watchers {
     pub(crate) fn new(observers: Arc<Observers>, hasher: Hasher) -> Self {
-        Self { by_key: None, marks: Marks::default(), tracked: Tracked::new(observers, hasher) }
+        Self { by_key: None, marks: KeyFilter::default(), tracked: Tracked::new(observers, hasher) }
     }
 
     #[inline]
@@ -167,7 +167,7 @@ impl Watchers {
             }
         }
         if by_key.is_empty() {
-            (self.by_key, self.marks) = (None, Marks::default());
+            (self.by_key, self.marks) = (None, KeyFilter::default());
         }
     }
 }
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_a_watched_key_is_seen_and_one_of_another_key_or_database_is_not() {
+    fn only_a_change_of_the_watched_key_and_database_is_seen() {
         let (mut watched, mut watchers) =
             (Watched::default(), Watchers::new(Arc::default(), Hasher::seeded(1)));
         let flag = watched.add(key(0, b"a")).expect("new");
@@ -205,12 +205,12 @@ mod tests {
     fn many_keys_are_each_watched_once() {
         let mut watched = Watched::default();
         for round in 0..2 {
-            for i in 0..3 * FEW {
+            for i in 0..3 * LINEAR_SEARCH_KEYS_MAX {
                 assert_eq!(watched.add(key(0, format!("k{i}").as_bytes())).is_some(), round == 0, "k{i}");
             }
         }
-        assert!(watched.keys().len() == 3 * FEW && watched.bytes() > 0);
-        assert_eq!(watched.leave().count(), 3 * FEW);
+        assert!(watched.keys().len() == 3 * LINEAR_SEARCH_KEYS_MAX && watched.bytes() > 0);
+        assert_eq!(watched.unwatch_all().count(), 3 * LINEAR_SEARCH_KEYS_MAX);
         assert_eq!(watched.bytes(), 0);
     }
 }

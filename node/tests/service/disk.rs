@@ -1,7 +1,7 @@
 //! Tests of what clients see when a node stores its data on a real disk, healthy or failed.
 
 use super::wire::{Client, Node, Parts, Value, settings, wait_until};
-use capstan_proto::env::{AilingDisk, Env};
+use capstan_proto::env::{FaultInjectingDisk, Env};
 use capstan_testkit::process::utility;
 use std::io::Read;
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use tempfile::TempDir;
 
 const ON: (&str, &str) = ("appendonly", "yes");
 
-struct Home(TempDir);
+struct TestDir(TempDir);
 
-impl Home {
+impl TestDir {
     fn new() -> Self {
         Self(tempfile::tempdir().expect("a folder"))
     }
 
     /// Starts a node, waits until it has loaded its data, and returns it with a client.
     fn start(&self, workers: usize, flags: &[(&str, &str)]) -> (Node, Client) {
-        let env = Env { disk: Arc::new(AilingDisk::told_by("ails".into())), ..Env::real() };
+        let env = Env { disk: Arc::new(FaultInjectingDisk::controlled_by("ails".into())), ..Env::real() };
         let own = [("dir", self.0.path().to_str().expect("text")), ("disk-timeout", "60000"), ("save", "")];
         let node = Node::within(env, workers, settings(&[&own, flags].concat()));
         let mut client = node.client();
@@ -27,7 +27,7 @@ impl Home {
         (node, client)
     }
 
-    fn ail(&self, how: &str) {
+    fn inject_fault(&self, how: &str) {
         std::fs::write(self.0.path().join("ails"), how).expect("written");
     }
 }
@@ -37,12 +37,12 @@ fn until_rewritten(client: &mut Client) {
 }
 
 #[test]
-fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
-    let home = Home::new();
+fn wal_enabled_at_runtime_includes_existing_data() {
+    let home = TestDir::new();
     let (node, mut client) = home.start(1, &[]);
     for key in ["a", "b"] {
         client.ok("CONFIG SET appendonly no");
-        wait_until("it is off", || !node.core.engine.log.journal().is_on());
+        wait_until("it is off", || !node.core.engine.log.wal().is_on());
         client.ok(&format!("SET {key} 1"));
         client.ok("CONFIG SET appendonly yes appendfsync no");
         client.ask(&format!("INCR {key}"));
@@ -56,12 +56,12 @@ fn the_log_is_switched_on_and_off_under_way_and_holds_what_was_there_before() {
 
 #[test]
 fn files_that_were_left_behind_do_not_claim_to_hold_everything() {
-    let home = Home::new();
+    let home = TestDir::new();
     let (node, mut client) = home.start(1, &[ON]);
     let is_complete =
         || capstan_node::persistence::verify(home.0.path()).expect("sound").expect("data").complete;
     client.ok("CONFIG SET appendonly no");
-    wait_until("it is off", || !node.core.engine.log.journal().is_on());
+    wait_until("it is off", || !node.core.engine.log.wal().is_on());
     client.ok("SET a 1");
     wait_until("they say so", || !is_complete());
     client.ok("CONFIG SET appendonly yes");
@@ -72,7 +72,7 @@ fn files_that_were_left_behind_do_not_claim_to_hold_everything() {
 
 #[test]
 fn checkpoints_among_writers_on_several_workers_hold_each_write_once() {
-    let (home, flags) = (Home::new(), [ON, ("enable-debug-command", "yes"), ("lanes", "4")]);
+    let (home, flags) = (TestDir::new(), [ON, ("enable-debug-command", "yes"), ("lanes", "4")]);
     let (node, mut client) = home.start(3, &flags);
     client.ask(&format!("RPUSH list0{}", " large-enough-for-parts".repeat(20_000)));
     client.ask("SETRANGE text 600000 end");
@@ -92,7 +92,7 @@ fn checkpoints_among_writers_on_several_workers_hold_each_write_once() {
 }
 
 #[test]
-fn on_a_sick_disk_reads_go_on_and_writers_are_told_why_until_it_is_well_again() {
+fn failed_disk_refuses_writes_and_serves_reads_until_it_recovers() {
     for (how, why, setting) in [
         ("full", "No space left", "appendfsync everysec"),
         ("read-only", "Read-only", "appendfsync no"),
@@ -100,11 +100,11 @@ fn on_a_sick_disk_reads_go_on_and_writers_are_told_why_until_it_is_well_again() 
         ("hung", "has not answered", "disk-timeout 300"),
         ("frozen", "has not answered", "disk-timeout 300 appendwrite thread"),
     ] {
-        let home = Home::new();
+        let home = TestDir::new();
         let (node, mut client) = home.start(1, &[ON]);
         client.ok("SET kept 1");
         client.ok(&format!("CONFIG SET {setting}"));
-        home.ail(how);
+        home.inject_fault(how);
         let mut writer = node.client();
         wait_until(how, || {
             writer.send("INCR count");
@@ -116,7 +116,7 @@ fn on_a_sick_disk_reads_go_on_and_writers_are_told_why_until_it_is_well_again() 
         });
         assert_eq!(client.ask("GET kept").string(), "1");
         client.ok("CONFIG SET disk-timeout 60000");
-        home.ail("");
+        home.inject_fault("");
         wait_until("writes go on", || {
             let mut writer = node.client();
             writer.send("INCR count");
@@ -129,28 +129,28 @@ fn on_a_sick_disk_reads_go_on_and_writers_are_told_why_until_it_is_well_again() 
 }
 
 #[test]
-fn under_always_no_reply_leaves_before_its_sync() {
-    let home = Home::new();
+fn appendfsync_always_replies_only_after_the_fsync() {
+    let home = TestDir::new();
     let (node, mut client) = home.start(1, &[ON, ("appendfsync", "always")]);
-    home.ail("slow");
+    home.inject_fault("slow");
     for _ in 0..3 {
         client.ok("SET a 1");
-        assert_eq!(node.core.engine.log.journal().durable(), Some(node.core.engine.log.last().batch.0));
+        assert_eq!(node.core.engine.log.wal().durable(), Some(node.core.engine.log.last().batch.0));
     }
     let mut first = node.client();
     first.send("DEL a");
     wait_until("it has run", || client.ask("GET a") == Value::Null);
     assert_eq!(client.ask("DEL a"), Value::Integer(0));
     assert_eq!(
-        node.core.engine.log.journal().durable(),
+        node.core.engine.log.wal().durable(),
         Some(4),
         "nor that of a write which found its work done"
     );
 }
 
 #[test]
-fn a_node_that_loads_says_so_and_how_far_it_is() {
-    let home = Home::new();
+fn loading_node_reports_its_progress() {
+    let home = TestDir::new();
     let (node, mut client) = home.start(1, &[]);
     node.core.disk.begin_loading(200);
     node.core.disk.loaded(50);
@@ -166,23 +166,23 @@ fn migrate(client: &mut Client, to: &Node, rest: &str) -> Value {
 
 #[test]
 fn migrate_removes_a_key_only_when_the_target_has_synced_it_or_has_no_log() {
-    let (here, there) = (Home::new(), Home::new());
+    let (here, there) = (TestDir::new(), TestDir::new());
     let (_source, mut client) = here.start(1, &[ON]);
     let (target, mut theirs) = there.start(1, &[ON, ("appendfsync", "no")]);
     client.ok("MSET a 1 b 2 c 3");
     assert_eq!(migrate(&mut client, &target, "a 0 60000").string(), "OK");
-    assert_eq!(target.core.engine.log.journal().durable(), Some(1));
-    there.ail("hung");
+    assert_eq!(target.core.engine.log.wal().durable(), Some(1));
+    there.inject_fault("hung");
     assert!(migrate(&mut client, &target, "b 0 300").string().starts_with("IOERR"));
-    there.ail("");
+    there.inject_fault("");
     theirs.ok("CONFIG SET appendonly no");
     assert_eq!(migrate(&mut client, &target, "c 0 60000").string(), "OK");
     assert_eq!(client.ask("KEYS *").texts(), ["b"]);
 }
 
 #[test]
-fn a_log_that_is_moved_away_is_written_anew_and_is_known_to_be_old_when_it_is_put_back() {
-    let home = Home::new();
+fn moved_wal_is_rewritten_and_detected_as_stale_when_put_back() {
+    let home = TestDir::new();
     let rename = |from, to| std::fs::rename(home.0.path().join(from), home.0.path().join(to)).expect(from);
     let (node, mut client) = home.start(1, &[ON, ("appendfsync", "always")]);
     client.ok("SET a 1");
@@ -206,8 +206,8 @@ fn a_log_that_is_moved_away_is_written_anew_and_is_known_to_be_old_when_it_is_pu
 }
 
 #[test]
-fn bgrewriteaof_without_a_log_leaves_what_a_start_with_one_reads() {
-    let home = Home::new();
+fn bgrewriteaof_without_a_wal_writes_a_loadable_checkpoint() {
+    let home = TestDir::new();
     let (node, mut client) = home.start(1, &[]);
     for _ in 0..2 {
         assert_eq!(client.ask("BGREWRITEAOF").string(), "Background append only file rewriting started");
@@ -221,8 +221,8 @@ fn bgrewriteaof_without_a_log_leaves_what_a_start_with_one_reads() {
 }
 
 #[test]
-fn bgsave_has_each_key_once_that_is_renamed_or_moved_by_a_transaction_meanwhile() {
-    let home = Home::new();
+fn bgsave_contains_concurrently_renamed_or_moved_keys_once() {
+    let home = TestDir::new();
     let (node, mut client) = home.start(1, &[]);
     client.ok(&format!("MSET{}", (0..50).map(|n| format!(" r{n}:0 {n} t{n}:0 {n}")).collect::<String>()));
     // The dump is written to a FIFO, so it stalls when the FIFO is full. The test reads the dump from there.

@@ -73,7 +73,7 @@ fn every_policy_keeps_the_limit_and_evicts_only_its_keys() {
 }
 
 #[test]
-fn a_lower_limit_evicts_without_a_write_but_not_during_a_pause_and_aborts_watchers() {
+fn lowering_maxmemory_evicts_except_in_a_pause_and_aborts_watchers() {
     let node = Node::start(&[("maxmemory-policy", "allkeys-random")]);
     let (mut client, mut watcher) = (node.client(), node.client());
     client.ok("SELECT 3");
@@ -150,7 +150,7 @@ fn evictions_are_in_the_wal_and_the_unread_log_stays_small() {
     let (node, mut client) = start(&[("maxmemory", "512kb"), ("maxmemory-policy", "allkeys-lru")]);
     assert_eq!(fill(&mut client, "key", 1000, ""), 0);
     within_limit(&mut client);
-    wait_until("the log is trimmed", || node.core.engine.log.held().1 < 3 << 20);
+    wait_until("the log is trimmed", || node.core.engine.log.backlog().1 < 3 << 20);
     let before = keys(&mut client);
     assert!((50..=128).contains(&before.len()), "{} keys", before.len());
     drop((client, node));
@@ -159,7 +159,7 @@ fn evictions_are_in_the_wal_and_the_unread_log_stays_small() {
 }
 
 #[test]
-fn each_use_of_a_key_counts_once_and_questions_about_it_do_not() {
+fn each_key_access_counts_once_and_introspection_does_not() {
     let node =
         Node::start(&[("maxmemory-policy", "allkeys-lfu"), ("lfu-log-factor", "0"), ("lfu-decay-time", "0")]);
     let mut client = node.client();

@@ -247,7 +247,7 @@ fn a_request_beyond_its_limit_is_cut_off() {
 }
 
 #[test]
-fn with_a_password_nothing_is_done_before_it_was_given() {
+fn requirepass_refuses_commands_before_auth() {
     let node = Node::start(&[("requirepass", "secret")]);
     let mut client = node.client();
     assert_eq!(client.error("GET a"), "NOAUTH Authentication required.");
@@ -382,7 +382,7 @@ fn a_node_that_cannot_start_says_why() {
 
 /// A web page can make a browser send these bytes, followed by commands, to a server on the same machine.
 #[test]
-fn what_begins_like_http_ends_the_connection_and_nothing_behind_it_is_executed() {
+fn http_request_closes_the_connection_and_executes_nothing() {
     let node = Node::start(&[]);
     for head in ["POST / HTTP/1.1\r\n", "post /x HTTP/1.1\r\n", "GET / HTTP/1.1\r\nHost: localhost\r\n"] {
         let mut page = node.client();
@@ -422,7 +422,7 @@ fn each_command_is_counted_once_and_errors_in_a_transaction_by_their_code() {
 }
 
 #[test]
-fn writes_of_a_node_alone_are_refused_when_it_is_to_have_replicas() {
+fn standalone_node_enforces_min_replicas_to_write() {
     let node = Node::start(&[]);
     let mut client = node.client();
     let get = client.ask("CONFIG GET min-replicas-*");

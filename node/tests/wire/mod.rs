@@ -37,11 +37,11 @@ impl Node {
     }
 
     pub fn with(settings: Config) -> Self {
-        Self::on(2, settings)
+        Self::with_workers(2, settings)
     }
 
     /// Starts a node with `workers` worker threads.
-    pub fn on(workers: usize, settings: Config) -> Self {
+    pub fn with_workers(workers: usize, settings: Config) -> Self {
         Self::within(Env::real(), workers, settings)
     }
 

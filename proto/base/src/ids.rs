@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_length_or_a_digit_that_is_none_is_refused_with_the_form_that_is_wanted() {
+    fn invalid_id_error_names_the_expected_format() {
         for text in ["", "ab", &"g".repeat(40), &"é".repeat(20)] {
             let error = text.parse::<NodeId>().expect_err("must be refused");
             assert!(error.to_string().contains("40 hex digits"), "{error}");

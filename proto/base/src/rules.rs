@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     #[cfg(debug_assertions)]
-    fn each_break_is_found_by_its_name_and_brings_no_other() {
+    fn each_break_name_enables_only_that_break() {
         for (name, defect, off) in BREAKS {
             let rules = Rules::with_break(name).unwrap();
             assert!(BREAKS.iter().all(|row| rules.is_broken(row.1) == (row.1 == defect)), "{name}");

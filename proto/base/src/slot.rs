@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_tag_that_is_empty_or_open_does_not_count() {
+    fn empty_or_unclosed_hash_tag_is_ignored() {
         let of = |k: &str| Slot::of_key(k.as_bytes());
         assert_eq!(of("{user1000}.following"), of("user1000"));
         assert_eq!(of("foo{{bar}}zap"), of("{bar"));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_told_as_the_fewest_runs() {
+    fn slots_are_merged_into_minimal_ranges() {
         let slots = [5, 3, 4, 9, 16383].into_iter().filter_map(Slot::new).collect();
         let runs = SlotRange::of(&slots);
         assert_eq!(runs.iter().map(ToString::to_string).collect::<Vec<_>>(), ["3-5", "9", "16383"]);

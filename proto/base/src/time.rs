@@ -6,9 +6,9 @@ use std::time::Duration;
 /// An instant on `CLOCK_BOOTTIME`, in nanoseconds since this machine booted. It is meaningless on another
 /// machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-pub struct Boot(pub u64);
+pub struct BootInstant(pub u64);
 
-impl Boot {
+impl BootInstant {
     /// Returns the instant `wait` after this one, saturating on overflow.
     #[must_use]
     pub const fn after(self, wait: Duration) -> Self {
@@ -29,7 +29,7 @@ pub struct UnixMs(pub u64);
 /// The source of the current time. Only I/O code reads it; pure code takes the time as an argument.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the current time on `CLOCK_BOOTTIME`.
-    fn boot(&self) -> Boot;
+    fn boot(&self) -> BootInstant;
     /// Returns the current wall-clock time.
     fn wall(&self) -> UnixMs;
     /// Returns the coarse wall-clock time, which lags by at most a few milliseconds and costs a tenth of

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_beats_ten_times_a_lease_but_never_slower_than_twice_a_second() {
+    fn heartbeat_interval_is_a_tenth_of_the_ttl_up_to_500_ms() {
         assert_eq!(heartbeat_every_ms(3000), 300);
         assert_eq!(heartbeat_every_ms(60_000), 500);
     }

@@ -22,16 +22,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 pub const MAGIC: [u8; 8] = *b"capstan\x01";
 /// What a server that requires TLS sends in place of [`MAGIC`] to a peer that speaks plain text.
 pub const NEEDS_TLS: [u8; 8] = *b"use tls\x01";
-const NONCE: usize = 32;
-const PROOF: usize = 32;
+const NONCE_BYTES: usize = 32;
+const PROOF_BYTES: usize = 32;
 /// The nonce prefix by which a server announces that it can include the service in its proof. The first
 /// release cannot, so the service is included only if both nonces have the prefix. An attacker cannot strip
 /// the prefix, because the proofs cover the nonces.
-const NAMES_SERVICE: [u8; 8] = *b"service\x01";
+const SERVICE_MARKER: [u8; 8] = *b"service\x01";
 /// Sent by the listener instead of a proof if the dialer's proof was invalid.
-const NO_PROOF: [u8; PROOF] = [0; PROOF];
+const NO_PROOF: [u8; PROOF_BYTES] = [0; PROOF_BYTES];
 /// A shorter secret can be brute-forced by an attacker who has seen a single proof.
-const SHORT: usize = 16;
+const SAFE_SECRET_BYTES_MIN: usize = 16;
 /// The timeout of a handshake.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 
@@ -59,18 +59,18 @@ impl Secret {
     /// Returns whether a secret is set and is short enough to be guessed.
     #[must_use]
     pub fn is_short(&self) -> bool {
-        self.0.as_ref().is_some_and(|secret| secret.len() < SHORT)
+        self.0.as_ref().is_some_and(|secret| secret.len() < SAFE_SECRET_BYTES_MIN)
     }
 
     /// Returns a non-zero tag with which servers that share the secret can compare passwords. Without the
     /// secret, the tag reveals nothing about the password.
     #[must_use]
     pub fn tag_of(&self, password: &[u8]) -> u32 {
-        let mac = self.prove([b"password tag ", password], [&[0; NONCE]; 2]).finalize().into_bytes();
+        let mac = self.prove([b"password tag ", password], [&[0; NONCE_BYTES]; 2]).finalize().into_bytes();
         u32::from_le_bytes([mac[0], mac[1], mac[2], mac[3]]).max(1)
     }
 
-    fn prove(&self, label: [&[u8]; 2], nonces: [&[u8; NONCE]; 2]) -> Hmac<Sha256> {
+    fn prove(&self, label: [&[u8]; 2], nonces: [&[u8; NONCE_BYTES]; 2]) -> Hmac<Sha256> {
         let key: &[u8] = self.0.as_deref().unwrap_or_default();
         // HMAC takes keys of any length; the error type exists for other MACs.
         let mut mac = <Hmac<Sha256> as Mac>::new_from_slice(key)
@@ -131,7 +131,7 @@ impl AuthError {
 
 /// Returns the greeting that makes the other side's handshake fail with [`AuthError::NeedsTls`].
 pub(crate) fn tls_required() -> Vec<u8> {
-    [&NEEDS_TLS[..], &[0; 1 + NONCE]].concat()
+    [&NEEDS_TLS[..], &[0; 1 + NONCE_BYTES]].concat()
 }
 
 impl From<AuthError> for io::Error {
@@ -195,9 +195,9 @@ pub async fn handshake(
     secret: &Secret,
     random: &dyn Random,
 ) -> Result<(), AuthError> {
-    let mut mine = [0; NONCE];
+    let mut mine = [0; NONCE_BYTES];
     random.fill(&mut mine);
-    mine[..NAMES_SERVICE.len()].copy_from_slice(&NAMES_SERVICE);
+    mine[..SERVICE_MARKER.len()].copy_from_slice(&SERVICE_MARKER);
     match tokio::time::timeout(HANDSHAKE_LIMIT, exchange(stream, (side, service), secret, &mine)).await {
         Ok(result) => result,
         Err(_) => Err(AuthError::Slow),
@@ -208,14 +208,14 @@ async fn exchange(
     stream: &mut Stream,
     (side, service): (Side, Service),
     secret: &Secret,
-    mine: &[u8; NONCE],
+    mine: &[u8; NONCE_BYTES],
 ) -> Result<(), AuthError> {
-    let mut hello = [0; MAGIC.len() + 1 + NONCE];
+    let mut hello = [0; MAGIC.len() + 1 + NONCE_BYTES];
     hello[..8].copy_from_slice(&MAGIC);
     hello[8] = u8::from(secret.is_set());
     hello[9..].copy_from_slice(mine);
     send(stream, &hello).await?;
-    let mut theirs = [0; MAGIC.len() + 1 + NONCE];
+    let mut theirs = [0; MAGIC.len() + 1 + NONCE_BYTES];
     stream.read_exact(&mut theirs).await?;
     if theirs[..8] != MAGIC {
         return Err(match theirs {
@@ -230,7 +230,7 @@ async fn exchange(
     if !secret.is_set() {
         return Ok(());
     }
-    let mut nonce = [0; NONCE];
+    let mut nonce = [0; NONCE_BYTES];
     nonce.copy_from_slice(&theirs[9..]);
     if nonce == *mine {
         return Err(AuthError::Mismatch);
@@ -239,7 +239,7 @@ async fn exchange(
         Side::Dialer => [mine, &nonce],
         Side::Listener => [&nonce, mine],
     };
-    let named = nonces.iter().all(|nonce| nonce.starts_with(&NAMES_SERVICE));
+    let named = nonces.iter().all(|nonce| nonce.starts_with(&SERVICE_MARKER));
     let service = if named { service.label() } else { b"" };
     let proof = secret.prove([side.label(), service], nonces).finalize().into_bytes();
     let expected = secret.prove([side.other().label(), service], nonces);
@@ -263,7 +263,7 @@ async fn send(stream: &mut Stream, bytes: &[u8]) -> Result<(), AuthError> {
 }
 
 async fn check(stream: &mut Stream, expected: Hmac<Sha256>) -> Result<(), AuthError> {
-    let mut proof = [0; PROOF];
+    let mut proof = [0; PROOF_BYTES];
     stream.read_exact(&mut proof).await?;
     expected.verify_slice(&proof).map_err(|_| AuthError::Mismatch)
 }
@@ -274,17 +274,17 @@ mod tests {
     use crate::env::RealRandom;
 
     /// One end of a connection: the service that it expects, its secret and its nonce.
-    type End = (Service, Secret, [u8; NONCE]);
+    type End = (Service, Secret, [u8; NONCE_BYTES]);
 
     fn end(service: Service, secret: Secret) -> End {
         let mut nonce = first_release(secret.clone()).2;
-        nonce[..NAMES_SERVICE.len()].copy_from_slice(&NAMES_SERVICE);
+        nonce[..SERVICE_MARKER.len()].copy_from_slice(&SERVICE_MARKER);
         (service, secret, nonce)
     }
 
     /// Returns an end that behaves like the first release, whose proof does not include the service.
     fn first_release(secret: Secret) -> End {
-        let mut nonce = [0; NONCE];
+        let mut nonce = [0; NONCE_BYTES];
         RealRandom.fill(&mut nonce);
         (Service::Peer, secret, nonce)
     }
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_echoing_stranger_proves_nothing() {
+    async fn echoing_the_handshake_does_not_authenticate() {
         let (a, mut b) = tokio::io::duplex(256);
         let echo = tokio::spawn(async move {
             let (mut from, mut to) = tokio::io::split(&mut b);
@@ -337,24 +337,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stranger_who_knocks_is_shown_nothing_that_depends_on_the_secret() {
+    async fn unauthenticated_dialer_receives_no_proof() {
         let (mut stranger, b) = tokio::io::duplex(256);
         let listening = tokio::spawn(async move {
             let mut b: Stream = Box::new(b);
             handshake(&mut b, Side::Listener, Service::Meta, &secret("s"), &RealRandom).await
         });
-        let hello = [&MAGIC[..], &[1], &[7; NONCE], &[9; PROOF]].concat();
+        let hello = [&MAGIC[..], &[1], &[7; NONCE_BYTES], &[9; PROOF_BYTES]].concat();
         stranger.write_all(&hello).await.expect("sent");
         let mut answer = Vec::new();
         stranger.read_to_end(&mut answer).await.expect("an answer");
-        assert_eq!(answer[hello.len() - PROOF..], NO_PROOF, "a proof could be compared with guesses");
+        assert_eq!(answer[hello.len() - PROOF_BYTES..], NO_PROOF, "a proof could be compared with guesses");
         assert!(matches!(listening.await.expect("no panic"), Err(AuthError::Mismatch)));
     }
 
     /// A server dials an address that an attacker has taken over, and the attacker relays all bytes to
     /// another port.
     #[tokio::test]
-    async fn a_proof_for_one_service_opens_no_other() {
+    async fn proof_for_one_service_is_rejected_by_another() {
         let ends = [Service::Meta, Service::Peer].map(|service| end(service, secret("s")));
         let [meta, peer] = ends;
         let (a, b) = join(peer, meta).await;
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn servers_of_the_first_release_are_understood_and_understand() {
+    async fn handshake_is_compatible_with_the_first_release() {
         for service in [Service::Meta, Service::Peer] {
             let (new, old) = (|| end(service, secret("s")), || first_release(secret("s")));
             for (dialer, listener) in [(new(), old()), (old(), new())] {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// third of it.
 pub const TEXT_MAX: usize = 4 << 20;
 /// The maximum number of input characters quoted in an error.
-const QUOTED_MAX: usize = 200;
+const QUOTED_CHARS_MAX: usize = 200;
 const HEALTHS: [&str; 4] = ["online", "loading", "fail", "hidden"];
 
 #[derive(Deserialize, Serialize)]
@@ -63,7 +63,7 @@ pub fn read(text: &[u8]) -> Result<Layout, BadLayout> {
 }
 
 fn quoted(text: &str) -> String {
-    text.chars().take(QUOTED_MAX).map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
+    text.chars().take(QUOTED_CHARS_MAX).map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
 }
 
 fn shard(shard: &Shard) -> Result<LayoutShard, BadLayout> {

@@ -8,7 +8,7 @@ use crate::slot::SlotRange;
 use bytes::Bytes;
 use std::sync::Arc;
 
-fn out(id: [u8; 20]) -> Bytes {
+fn id_bytes(id: [u8; 20]) -> Bytes {
     Bytes::copy_from_slice(&id)
 }
 
@@ -27,12 +27,12 @@ fn nodes(ids: &[Bytes]) -> Result<Vec<NodeId>, BadMessage> {
 impl From<&Layout> for v1::Layout {
     fn from(layout: &Layout) -> Self {
         let migration = |(target, slots): &(NodeId, Vec<SlotRange>)| v1::LayoutMigration {
-            target: out(target.0),
+            target: id_bytes(target.0),
             slots: runs(slots),
         };
         let shard = |shard: &LayoutShard| v1::LayoutShard {
-            primary: out(shard.primary.0),
-            replicas: shard.replicas.iter().map(|node| out(node.0)).collect(),
+            primary: id_bytes(shard.primary.0),
+            replicas: shard.replicas.iter().map(|node| id_bytes(node.0)).collect(),
             slots: runs(&shard.slots),
             migrations: shard.migrations.iter().map(migration).collect(),
         };
@@ -92,18 +92,18 @@ impl LayoutPlan {
     /// Converts a plan to its row. `None` becomes the empty row.
     pub(crate) fn to_row(plan: Option<&Self>) -> v1::LayoutPlan {
         let Some(plan) = plan else { return v1::LayoutPlan::default() };
-        let shard = |it: &PlannedShard| v1::PlannedShard { id: out(it.id.0), epoch: it.epoch.0 };
+        let shard = |it: &PlannedShard| v1::PlannedShard { id: id_bytes(it.id.0), epoch: it.epoch.0 };
         let moved = |it: &PlannedMove| v1::PlannedMove {
-            source: out(it.shards[0].0),
-            target: out(it.shards[1].0),
-            source_primary: out(it.primaries[0].0),
-            target_primary: out(it.primaries[1].0),
+            source: id_bytes(it.shards[0].0),
+            target: id_bytes(it.shards[1].0),
+            source_primary: id_bytes(it.primaries[0].0),
+            target_primary: id_bytes(it.primaries[1].0),
             slots: runs(&it.slots),
         };
         v1::LayoutPlan {
             layout: Some((&plan.layout).into()),
             shards: plan.shards.iter().map(shard).collect(),
-            leaving: plan.leaving.iter().map(|node| out(node.0)).collect(),
+            leaving: plan.leaving.iter().map(|node| id_bytes(node.0)).collect(),
             moves: plan.moves.iter().map(moved).collect(),
             progress: Some(plan.progress.to_message(plan.number)),
         }

@@ -80,14 +80,14 @@ impl Layout {
             self.shards.iter().map(|shard| shard.primary).zip(0..).collect();
         let mut owners = self.declared_owners();
         for (target, runs) in self.shards.iter().flat_map(|shard| &shard.migrations) {
-            give(&mut owners, runs, positions.get(target).copied().unwrap_or_default());
+            assign(&mut owners, runs, positions.get(target).copied().unwrap_or_default());
         }
         owners
     }
 
     fn declared_owners(&self) -> Vec<usize> {
         let mut owners: Vec<usize> = [0].repeat(SLOTS.into());
-        self.shards.iter().enumerate().for_each(|(at, shard)| give(&mut owners, &shard.slots, at));
+        self.shards.iter().enumerate().for_each(|(at, shard)| assign(&mut owners, &shard.slots, at));
         owners
     }
 
@@ -122,7 +122,7 @@ pub struct Piece {
     pub wanted: usize,
 }
 
-fn give(owners: &mut [usize], runs: &[SlotRange], to: usize) {
+fn assign(owners: &mut [usize], runs: &[SlotRange], to: usize) {
     runs.iter().for_each(|run| owners[run.first.index()..=run.last.index()].fill(to));
 }
 

@@ -72,7 +72,7 @@ fn a_faulty_layout_is_refused_with_its_reason() {
 }
 
 #[test]
-fn slots_of_a_migration_end_at_its_target_and_a_plan_survives_the_wire() {
+fn migrated_slots_belong_to_the_target_and_a_plan_round_trips() {
     let mut config = two_shards();
     config[0]["migrations"] = json!([migration(4, &[(10, 19)])]);
     let layout = read(&config).expect("valid");

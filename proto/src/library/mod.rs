@@ -17,9 +17,9 @@ pub const CLUSTER_BYTES_MAX: usize = 1 << 20;
 /// The maximum total size of a standalone node's libraries.
 pub const STANDALONE_BYTES_MAX: usize = 64 << 20;
 /// Bytes charged for each library, function and flag. This is at least its framing overhead in a message.
-const OVERHEAD: usize = 16;
+const OVERHEAD_BYTES: usize = 16;
 /// A function name up to this length is looked up without an allocation.
-const SHORT_NAME: usize = 64;
+const SHORT_NAME_BYTES_MAX: usize = 64;
 
 /// A function that a library registers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,10 +48,10 @@ impl Library {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let function = |function: &Function| {
-            let flags: usize = function.flags.iter().map(|flag| OVERHEAD + flag.len()).sum();
-            OVERHEAD + function.name.len() + function.description.as_ref().map_or(0, Vec::len) + flags
+            let flags: usize = function.flags.iter().map(|flag| OVERHEAD_BYTES + flag.len()).sum();
+            OVERHEAD_BYTES + function.name.len() + function.description.as_ref().map_or(0, Vec::len) + flags
         };
-        OVERHEAD + self.name.len() + self.code.len() + self.functions.iter().map(function).sum::<usize>()
+        OVERHEAD_BYTES + self.name.len() + self.code.len() + self.functions.iter().map(function).sum::<usize>()
     }
 }
 
@@ -162,7 +162,7 @@ impl Libraries {
     /// Looks up a function by case-insensitive name, and returns its library and its index in that library.
     #[must_use]
     pub fn position(&self, name: &[u8]) -> Option<(&Arc<Library>, usize)> {
-        let found = match [0; SHORT_NAME].get_mut(..name.len()) {
+        let found = match [0; SHORT_NAME_BYTES_MAX].get_mut(..name.len()) {
             Some(lower) => {
                 lower.copy_from_slice(name);
                 lower.make_ascii_lowercase();

@@ -8,7 +8,7 @@ use crate::ids::{
 };
 use crate::layout::LayoutPlan;
 use crate::level::Level;
-use crate::migration::{Mark, Migration, MigrationId, Staged, Way};
+use crate::migration::{Mark, Migration, MigrationId, Staged, MigrationKind};
 use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
 use crate::topology::{
@@ -40,7 +40,7 @@ impl From<BadId> for BadMessage {
     }
 }
 
-fn out(bytes: &[u8]) -> Bytes {
+fn to_bytes(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
@@ -72,7 +72,7 @@ both_ways!(Position, v1::Position, |d| Self { epoch: d.epoch.0, batch: d.batch.0
     epoch: ShardEpoch(w.epoch),
     batch: BatchNumber(w.batch)
 }));
-both_ways!(Incarnation, v1::Incarnation, |d| Self { counter: d.counter, token: out(&d.token.0) }, |w| Ok(
+both_ways!(Incarnation, v1::Incarnation, |d| Self { counter: d.counter, token: to_bytes(&d.token.0) }, |w| Ok(
     Self { counter: w.counter, token: SpawnToken::from_slice(&w.token)? }
 ));
 both_ways!(
@@ -125,11 +125,11 @@ both_ways!(
     NodeRow,
     v1::NodeRow,
     |d| Self {
-        id: out(&d.id.0),
+        id: to_bytes(&d.id.0),
         incarnation: Some((&d.incarnation).into()),
         place: Some((&d.place).into()),
         addresses: Some((&d.addresses).into()),
-        shard: d.shard.map(|s| out(&s.0)),
+        shard: d.shard.map(|s| to_bytes(&s.0)),
         dead: d.dead,
         whole: d.whole,
         software: d.software.clone(),
@@ -159,15 +159,15 @@ both_ways!(
             ShardPhase::Forced { who, .. } => who.clone(),
         };
         Self {
-            id: out(&d.id.0),
+            id: to_bytes(&d.id.0),
             number: d.number,
-            primary: out(&d.primary.0),
+            primary: to_bytes(&d.primary.0),
             incarnation: Some((&d.incarnation).into()),
             epoch: d.epoch.0,
             config_epoch: d.config_epoch.0,
-            replicas: d.replicas.iter().map(|r| out(&r.0)).collect(),
+            replicas: d.replicas.iter().map(|r| to_bytes(&r.0)).collect(),
             planned_attempt: planned.map_or(0, |(attempt, _)| attempt.0),
-            planned_candidate: planned.map(|(_, candidate)| out(&candidate.0)),
+            planned_candidate: planned.map(|(_, candidate)| to_bytes(&candidate.0)),
             last_attempt: d.last_attempt.0,
             floor: d.floor.as_ref().map(Into::into),
             forced_by,
@@ -203,7 +203,7 @@ both_ways!(
     |d| Self {
         first: d.first.number().into(),
         last: d.last.number().into(),
-        owner: d.owner.map(|s| out(&s.0)),
+        owner: d.owner.map(|s| to_bytes(&s.0)),
     },
     |w| {
         let slot = |field, number| {
@@ -233,7 +233,7 @@ both_ways!(
 both_ways!(
     MigrationId,
     v1::MigrationId,
-    |d| Self { source: out(&d.source.0), attempt: d.attempt.0 },
+    |d| Self { source: to_bytes(&d.source.0), attempt: d.attempt.0 },
     |w| Ok(Self { source: ShardId::from_slice(&w.source)?, attempt: AttemptId(w.attempt) })
 );
 both_ways!(
@@ -241,12 +241,12 @@ both_ways!(
     v1::Migration,
     |d| Self {
         id: Some((&d.id).into()),
-        target: d.target.map(|target| out(&target.0)),
+        target: d.target.map(|target| to_bytes(&target.0)),
         slots: d.slots.iter().map(Into::into).collect(),
         way: match d.way {
-            Way::Copied => 0,
-            Way::Emptied => 1,
-            Way::Left => 2,
+            MigrationKind::Copied => 0,
+            MigrationKind::Emptied => 1,
+            MigrationKind::Left => 2,
         },
     },
     |w| Ok(Self {
@@ -254,9 +254,9 @@ both_ways!(
         target: w.target.as_deref().map(ShardId::from_slice).transpose()?,
         slots: w.slots.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         way: match w.way {
-            0 => Way::Copied,
-            1 => Way::Emptied,
-            2 => Way::Left,
+            0 => MigrationKind::Copied,
+            1 => MigrationKind::Emptied,
+            2 => MigrationKind::Left,
             other => {
                 return Err(BadMessage::Field {
                     field: "way of a migration",
@@ -283,10 +283,10 @@ fn open_row(open: v1::OpenSlot) -> Result<Row, BadMessage> {
 fn open_out(slot: Slot, shard: ShardId, mark: Option<Mark>) -> v1::OpenSlot {
     let (migrating_to, importing_from) = match mark {
         None => (None, None),
-        Some(Mark::Migrating { to }) => (Some(out(&to.0)), None),
-        Some(Mark::Importing { from }) => (None, Some(out(&from.0))),
+        Some(Mark::Migrating { to }) => (Some(to_bytes(&to.0)), None),
+        Some(Mark::Importing { from }) => (None, Some(to_bytes(&from.0))),
     };
-    v1::OpenSlot { slot: slot.number().into(), shard: out(&shard.0), migrating_to, importing_from }
+    v1::OpenSlot { slot: slot.number().into(), shard: to_bytes(&shard.0), migrating_to, importing_from }
 }
 
 both_ways!(
@@ -297,17 +297,17 @@ both_ways!(
         Self {
             row: Some(match d {
                 Row::Node(node) => W::Node(node.into()),
-                Row::NodeGone(id) => W::NodeGone(out(&id.0)),
+                Row::NodeGone(id) => W::NodeGone(to_bytes(&id.0)),
                 Row::Shard(shard) => W::Shard(shard.into()),
-                Row::ShardGone(id) => W::ShardGone(out(&id.0)),
+                Row::ShardGone(id) => W::ShardGone(to_bytes(&id.0)),
                 Row::Slots(run) => W::Slots(run.into()),
                 Row::Setting { name, value } => {
                     W::Setting(v1::Setting { name: name.clone(), value: value.clone() })
                 }
                 Row::Cluster { group, config_epoch } => {
-                    W::Cluster(v1::Cluster { group: out(&group.0), config_epoch: config_epoch.0 })
+                    W::Cluster(v1::Cluster { group: to_bytes(&group.0), config_epoch: config_epoch.0 })
                 }
-                Row::Drain { node, on } => W::Drain(v1::Drain { node: out(&node.0), on: *on }),
+                Row::Drain { node, on } => W::Drain(v1::Drain { node: to_bytes(&node.0), on: *on }),
                 Row::Level(level) => W::Level(level.0),
                 Row::Library(library) => W::Library(library.into()),
                 Row::LibraryGone(name) => W::LibraryGone(name.clone()),
@@ -317,12 +317,12 @@ both_ways!(
                 Row::Layout(plan) => W::Layout(LayoutPlan::to_row(plan.as_deref())),
                 Row::Open { slot, shard, mark } => W::Open(open_out(*slot, *shard, *mark)),
                 Row::Staged { node, staged } => W::Staged(v1::StagedNode {
-                    node: out(&node.0),
+                    node: to_bytes(&node.0),
                     slots: staged.slots.iter().map(Into::into).collect(),
                     config_epoch: staged.config_epoch.0,
                 }),
                 Row::SlotVersion { shard, slots, version } => W::SlotVersion(v1::SlotVersionRow {
-                    shard: out(&shard.0),
+                    shard: to_bytes(&shard.0),
                     slots: Some(slots.into()),
                     released: version.released,
                     acquired: version.acquired,
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_row_survives_the_way_over_the_wire() {
+    fn every_kind_of_row_round_trips() {
         let incarnation = Incarnation { counter: 3, token: SpawnToken([5; 16]) };
         let shard = ShardRow {
             id: ShardId([1; 20]),
@@ -437,8 +437,8 @@ mod tests {
         let open = |mark| Row::Open { slot, shard: ShardId([1; 20]), mark };
         let staged = Staged { slots: slots.clone(), config_epoch: ConfigEpoch(2) };
         let rows = [
-            moved(Some(ShardId([2; 20])), Way::Copied),
-            moved(None, Way::Left),
+            moved(Some(ShardId([2; 20])), MigrationKind::Copied),
+            moved(None, MigrationKind::Left),
             Row::MigrationGone(id),
             open(Some(Mark::Migrating { to: ShardId([2; 20]) })),
             open(Some(Mark::Importing { from: ShardId([2; 20]) })),

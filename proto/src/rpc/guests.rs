@@ -5,7 +5,7 @@
 //! need. Guests that have logged in and guests that have not are kept in separate queues, each of which
 //! evicts its oldest connection when full. Unauthenticated clients therefore cannot evict an administrator.
 
-use super::door::Line;
+use super::door::EvictionQueue;
 use crate::env::{BoxFuture, RealNet};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// A connection is closed if none of its calls has logged in within this time.
-const LOGIN_LIMIT: Duration = Duration::from_secs(30);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of connections in each of the two queues.
-const PLACES_MAX: usize = 256;
+const QUEUE_CONNECTIONS_MAX: usize = 256;
 /// Each queue may use at most 1/N of the process's file descriptors.
-const DESCRIPTORS_SHARE: usize = 8;
+const FD_SHARE_DIVISOR: usize = 8;
 /// The maximum number of concurrent calls on one connection.
 pub const CALLS_MAX: usize = 32;
 
@@ -46,38 +46,38 @@ impl Guest {
 
 /// The guests of one port.
 pub(super) struct Guests {
-    strangers: Arc<Mutex<Line>>,
-    known: Arc<Mutex<Line>>,
+    anonymous: Arc<Mutex<EvictionQueue>>,
+    authenticated: Arc<Mutex<EvictionQueue>>,
 }
 
 /// An entry in a queue of connections. It is removed on drop.
-struct Place {
-    line: Arc<Mutex<Line>>,
+struct QueueEntry {
+    queue: Arc<Mutex<EvictionQueue>>,
     number: u64,
-    pushed_out: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 }
 
-impl Place {
-    fn take(line: &Arc<Mutex<Line>>) -> Self {
+impl QueueEntry {
+    fn take(line: &Arc<Mutex<EvictionQueue>>) -> Self {
         let (number, pushed_out) = line.lock().join();
-        Self { line: Arc::clone(line), number, pushed_out }
+        Self { queue: Arc::clone(line), number, evicted: pushed_out }
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
-        self.line.lock().leave(self.number);
+        self.queue.lock().leave(self.number);
     }
 }
 
 impl Guests {
     pub(super) fn new() -> Self {
-        Self::with_places(PLACES_MAX.min(RealNet::descriptors() / DESCRIPTORS_SHARE))
+        Self::with_capacity(QUEUE_CONNECTIONS_MAX.min(RealNet::descriptors() / FD_SHARE_DIVISOR))
     }
 
-    fn with_places(places: usize) -> Self {
-        let line = || Arc::new(Mutex::new(Line::new(places)));
-        Self { strangers: line(), known: line() }
+    fn with_capacity(places: usize) -> Self {
+        let line = || Arc::new(Mutex::new(EvictionQueue::new(places)));
+        Self { anonymous: line(), authenticated: line() }
     }
 
     /// Registers a guest. Returns it with a future that completes when its connection must be closed.
@@ -85,17 +85,17 @@ impl Guests {
         let calls = Arc::new(Semaphore::new(CALLS_MAX));
         let guest = Arc::new(Guest { certificate, calls, logged_in: Notify::new() });
         let (first, known, watched) =
-            (Place::take(&self.strangers), Arc::clone(&self.known), Arc::clone(&guest));
+            (QueueEntry::take(&self.anonymous), Arc::clone(&self.authenticated), Arc::clone(&guest));
         let stay = async move {
             let mut place = first;
             tokio::select! {
                 biased;
                 () = watched.logged_in.notified() => {}
-                _ = &mut place.pushed_out => return,
-                () = tokio::time::sleep(LOGIN_LIMIT) => return,
+                _ = &mut place.evicted => return,
+                () = tokio::time::sleep(LOGIN_TIMEOUT) => return,
             }
-            place = Place::take(&known);
-            let _ = (&mut place.pushed_out).await;
+            place = QueueEntry::take(&known);
+            let _ = (&mut place.evicted).await;
         };
         (guest, Box::pin(stay))
     }
@@ -111,8 +111,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strangers_push_out_the_oldest_stranger_and_nobody_who_has_logged_in() {
-        let guests = Guests::with_places(2);
+    async fn anonymous_guests_evict_only_the_oldest_anonymous_guest() {
+        let guests = Guests::with_capacity(2);
         let (admin, mut admin_stays) = guests.add(None);
         admin.has_logged_in();
         assert!(!is_closed(&mut admin_stays));

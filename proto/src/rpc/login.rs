@@ -7,7 +7,7 @@
 use super::transport::{self, BadAddress};
 use crate::auth::{self, Secret, Service, Side};
 use crate::env::{Env, Stream};
-use capstan_io::tls::Spoken;
+use capstan_io::tls::MetaProtocol;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Channel;
@@ -19,7 +19,7 @@ pub(super) const HTTP2_FIRST_BYTE: u8 = b'P';
 
 /// The transports over which a token may be sent.
 #[derive(Debug, Clone)]
-pub enum TokenWay {
+pub enum TokenTransport {
     /// Inside TLS.
     Tls(Connector),
     /// TLS if the server supports it, and otherwise like [`TokenTransport::Loopback`].
@@ -29,18 +29,18 @@ pub enum TokenWay {
 }
 
 /// Creates a channel over which a token can be sent safely.
-pub fn for_token(env: &Env, way: &TokenWay, address: &str) -> Result<Channel, BadAddress> {
+pub fn for_token(env: &Env, way: &TokenTransport, address: &str) -> Result<Channel, BadAddress> {
     let (env, way) = (env.clone(), way.clone());
     transport::channel_over(address, move |address| {
         let (env, way) = (env.clone(), way.clone());
         Box::pin(async move {
             match &way {
-                TokenWay::Tls(tls) => encrypted(&env, tls, &address).await,
-                TokenWay::TlsOrLoopback(tls) => match encrypted(&env, tls, &address).await {
+                TokenTransport::Tls(tls) => encrypted(&env, tls, &address).await,
+                TokenTransport::TlsOrLoopback(tls) => match encrypted(&env, tls, &address).await {
                     Err(_) if transport::is_loopback(&address) => plain(&env, &address).await,
                     opened => opened,
                 },
-                TokenWay::Loopback => plain(&env, &address).await,
+                TokenTransport::Loopback => plain(&env, &address).await,
             }
         })
     })
@@ -53,10 +53,10 @@ pub fn for_certificate(env: &Env, tls: &Connector, address: &str) -> Result<Chan
     transport::channel_over(address, move |address| {
         let (env, tls) = (env.clone(), tls.clone());
         Box::pin(async move {
-            let offered = [Spoken::Handshake, Spoken::Grpc];
+            let offered = [MetaProtocol::Handshake, MetaProtocol::Grpc];
             match tls.negotiate(&address, env.net.connect_plain(&address).await?, &offered).await {
-                Ok((stream, Spoken::Grpc)) => Ok(stream),
-                Ok((mut stream, Spoken::Handshake)) => {
+                Ok((stream, MetaProtocol::Grpc)) => Ok(stream),
+                Ok((mut stream, MetaProtocol::Handshake)) => {
                     auth::handshake(&mut stream, Side::Dialer, Service::Meta, &Secret::NONE, &*env.random)
                         .await?;
                     Ok(stream)
@@ -75,9 +75,9 @@ fn refused(why: &str) -> io::Error {
 }
 
 async fn encrypted(env: &Env, tls: &Connector, address: &str) -> io::Result<Stream> {
-    match tls.negotiate(address, env.net.connect_plain(address).await?, &[Spoken::Grpc]).await? {
-        (stream, Spoken::Grpc) => Ok(stream),
-        (_, Spoken::Handshake) => Err(refused("this port takes no tokens")),
+    match tls.negotiate(address, env.net.connect_plain(address).await?, &[MetaProtocol::Grpc]).await? {
+        (stream, MetaProtocol::Grpc) => Ok(stream),
+        (_, MetaProtocol::Handshake) => Err(refused("this port takes no tokens")),
     }
 }
 

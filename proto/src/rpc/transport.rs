@@ -4,7 +4,7 @@
 //! [`super::guests`]. Every wait is bounded: dialling, the handshake and a peer's first byte have timeouts,
 //! and HTTP/2 pings detect dead peers.
 
-use super::door::{Door, Entered};
+use super::door::{Authenticator, AdmittedStream};
 use super::guests::{Guest, Guests};
 use crate::auth::{Secret, Service, Side, handshake};
 use crate::env::{BoxFuture, Env, Listener, Stream};
@@ -29,7 +29,7 @@ pub const PING_EVERY: Duration = Duration::from_millis(1000);
 /// The timeout for opening a connection, including its handshakes.
 pub const DIAL_LIMIT: Duration = Duration::from_secs(2);
 /// An authenticated peer is disconnected if it sends no first byte within this time.
-const FIRST_BYTE_LIMIT: Duration = Duration::from_secs(10);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of connections, including those in their handshake. Further connections are closed
 /// immediately.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -99,7 +99,7 @@ fn connect_lazily(
     let open: Box<dyn Fn(Arc<str>) -> BoxFuture<'static, io::Result<Stream>> + Send> = Box::new(open);
     let connector = tower::service_fn(move |_: tonic::transport::Uri| {
         let opening = open(Arc::clone(&address));
-        async move { in_time(opening).await.map(TokioIo::new) }
+        async move { with_dial_timeout(opening).await.map(TokioIo::new) }
     });
     endpoint.connect_with_connector_lazy(connector)
 }
@@ -119,10 +119,10 @@ pub async fn dial(env: &Env, service: Service, secret: &Secret, address: &str) -
         handshake(&mut stream, Side::Dialer, service, secret, &*env.random).await?;
         Ok(stream)
     };
-    in_time(opening).await
+    with_dial_timeout(opening).await
 }
 
-async fn in_time(opening: impl Future<Output = io::Result<Stream>>) -> io::Result<Stream> {
+async fn with_dial_timeout(opening: impl Future<Output = io::Result<Stream>>) -> io::Result<Stream> {
     match tokio::time::timeout(DIAL_LIMIT, opening).await {
         Ok(result) => result,
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out")),
@@ -143,20 +143,20 @@ pub struct Accepted {
     stream: Stream,
     origin: Origin,
     /// Completes when a guest's connection must be closed.
-    stay: Option<BoxFuture<'static, ()>>,
+    eviction: Option<BoxFuture<'static, ()>>,
     /// The deadline for the peer's first byte; `None` once that has arrived.
-    silent_until: Option<Pin<Box<tokio::time::Sleep>>>,
-    _place: OwnedSemaphorePermit,
+    first_byte_deadline: Option<Pin<Box<tokio::time::Sleep>>>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Accepted {
     /// Fails if the connection belongs to a guest that has timed out or been evicted. Writes check this too,
     /// because a guest may stop reading its responses.
-    fn may_stay(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if self.stay.as_mut().is_some_and(|stay| stay.as_mut().poll(cx).is_ready()) {
-            self.stay = None;
+    fn check_not_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.eviction.as_mut().is_some_and(|stay| stay.as_mut().poll(cx).is_ready()) {
+            self.eviction = None;
         }
-        match self.origin.guest.is_some() && self.stay.is_none() {
+        match self.origin.guest.is_some() && self.eviction.is_none() {
             true => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "the client has not logged in, or its place is needed",
@@ -180,12 +180,12 @@ impl AsyncRead for Accepted {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.may_stay(cx)?;
+        self.check_not_evicted(cx)?;
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if let Some(limit) = &mut self.silent_until {
+        if let Some(limit) = &mut self.first_byte_deadline {
             if buf.filled().len() > before {
-                self.silent_until = None;
+                self.first_byte_deadline = None;
             } else if polled.is_pending() && limit.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer sent nothing")));
             }
@@ -196,17 +196,17 @@ impl AsyncRead for Accepted {
 
 impl AsyncWrite for Accepted {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.may_stay(cx)?;
+        self.check_not_evicted(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.may_stay(cx)?;
+        self.check_not_evicted(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.may_stay(cx)?;
+        self.check_not_evicted(cx)?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
@@ -214,7 +214,7 @@ impl AsyncWrite for Accepted {
 /// Accepts connections, each with its [`Origin`], until the returned stream is dropped. Pass the stream to
 /// `tonic::transport::Server::serve_with_incoming`.
 pub fn incoming(
-    door: Door,
+    door: Authenticator,
     mut listener: Box<dyn Listener>,
 ) -> tokio_stream::wrappers::ReceiverStream<io::Result<Accepted>> {
     let (taken, ready) = mpsc::channel(ACCEPT_QUEUE);
@@ -239,14 +239,14 @@ pub fn incoming(
                 tracing::debug!(%from, "connection closed: {CONNECTIONS_MAX} are open");
                 continue;
             };
-            tokio::spawn(welcome(Arc::clone(&door), stream, from, place, taken.clone()));
+            tokio::spawn(admit_connection(Arc::clone(&door), stream, from, place, taken.clone()));
         }
     });
     tokio_stream::wrappers::ReceiverStream::new(ready)
 }
 
-async fn welcome(
-    door: Arc<(Door, Guests)>,
+async fn admit_connection(
+    door: Arc<(Authenticator, Guests)>,
     stream: Stream,
     from: SocketAddr,
     place: OwnedSemaphorePermit,
@@ -254,12 +254,12 @@ async fn welcome(
 ) {
     let (door, guests) = &*door;
     let (stream, (guest, stay)) = match door.admit_to_meta(stream, from).await {
-        Some(Entered::Trusted(stream)) => (stream, (None, None)),
-        Some(Entered::Guest(stream, certificate)) => (stream, Some(guests.add(certificate)).unzip()),
+        Some(AdmittedStream::Trusted(stream)) => (stream, (None, None)),
+        Some(AdmittedStream::Guest(stream, certificate)) => (stream, Some(guests.add(certificate)).unzip()),
         None => return,
     };
     let origin = Origin { from, guest };
-    let silent_until = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_LIMIT)));
+    let silent_until = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_TIMEOUT)));
     // Sending fails only if the server has stopped, in which case the connection is not needed.
-    let _ = taken.send(Ok(Accepted { stream, origin, stay, silent_until, _place: place })).await;
+    let _ = taken.send(Ok(Accepted { stream, origin, eviction: stay, first_byte_deadline: silent_until, _permit: place })).await;
 }

@@ -84,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_fewest_runs_say_what_a_cell_for_each_slot_would(
+        fn merged_runs_match_a_per_slot_array(
             base in prop::sample::select(vec![0, SLOTS - 16]),
             steps in prop::collection::vec((0..16u16, 0..=16u16, prop::option::of(0..3u8)), 0..40),
         ) {

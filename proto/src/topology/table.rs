@@ -81,12 +81,12 @@ impl<K: Key, V> Table<K, V> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        let (page, row) = self.place(key)?;
+        let (page, row) = self.locate(key)?;
         Some(&self.pages[page].1[row].1)
     }
 
     pub fn contains_key(&self, key: &K) -> bool {
-        self.place(key).is_some()
+        self.locate(key).is_some()
     }
 
     /// Iterates over the keys and rows in key order.
@@ -113,7 +113,7 @@ impl<K: Key, V> Table<K, V> {
 
     /// Removes a row. Returns whether it existed.
     pub fn remove(&mut self, key: &K) -> bool {
-        let Some((page, row)) = self.place(key) else { return false };
+        let Some((page, row)) = self.locate(key) else { return false };
         self.page_mut(page).remove(row);
         if self.pages[page].1.is_empty() {
             Arc::make_mut(&mut self.pages).remove(page);
@@ -122,7 +122,7 @@ impl<K: Key, V> Table<K, V> {
         true
     }
 
-    fn place(&self, key: &K) -> Option<(usize, usize)> {
+    fn locate(&self, key: &K) -> Option<(usize, usize)> {
         // A large table has every page, so the page number is its index. Within a page, a linear scan beats a
         // binary search because its memory reads are independent.
         let number = key.page();
@@ -142,13 +142,13 @@ impl<K: Key, V> Table<K, V> {
 impl<K: Key, V: Clone + PartialEq> Table<K, V> {
     /// Returns a row for modification, first copying it if it is shared.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        let (page, row) = self.place(key)?;
+        let (page, row) = self.locate(key)?;
         Some(Arc::make_mut(&mut self.page_mut(page)[row].1))
     }
 
     /// Inserts or replaces a row. Returns whether the table changed.
     pub fn put(&mut self, key: K, row: V) -> bool {
-        if let Some((page, at)) = self.place(&key) {
+        if let Some((page, at)) = self.locate(&key) {
             let differs = *self.pages[page].1[at].1 != row;
             if differs {
                 self.page_mut(page)[at].1 = Arc::new(row);
@@ -189,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_an_ordered_map_whose_copies_share_all_that_was_not_written(
+        fn behaves_like_an_ordered_map_and_clones_share_unchanged_rows(
             steps in prop::collection::vec((0..24u8, prop::option::of(0..3u8)), 0..80),
         ) {
             let (mut table, mut map) = (Table::default(), BTreeMap::new());

@@ -20,7 +20,7 @@ pub const NAME_MAX: usize = 256;
 /// The rejection code for a change based on an outdated user. The sender must compute the change again.
 pub const OUTDATED: &str = "USERCHANGED";
 /// Bytes charged for each user. This is at least its framing overhead in a change.
-const OVERHEAD: usize = 64;
+const OVERHEAD_BYTES: usize = 64;
 
 /// The rules of one user, separated by line feeds.
 #[derive(Clone, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl UserRow {
 /// Returns the size in bytes that a user counts towards [`BYTES_MAX`].
 #[must_use]
 pub fn size(name: &str, rules: Option<&RuleText>) -> usize {
-    OVERHEAD + name.len() + rules.map_or(0, |rules| rules.0.len())
+    OVERHEAD_BYTES + name.len() + rules.map_or(0, |rules| rules.0.len())
 }
 
 /// A compare-and-set that changes or deletes one user.

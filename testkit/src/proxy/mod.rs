@@ -113,7 +113,7 @@ impl Cuts {
     /// Sends on what has come, as the rules allow.
     fn send(
         &self,
-        carried: &Carried,
+        carried: &RelayedConnection,
         direction: Direction,
         mut bytes: &[u8],
         mut to: &TcpStream,
@@ -138,7 +138,7 @@ impl Cuts {
     }
 
     /// Waits out the sender's delay, and then until no cut applies to this direction of a connection.
-    fn pass(&self, carried: &Carried, direction: Direction) {
+    fn pass(&self, carried: &RelayedConnection, direction: Direction) {
         let delay = self.rules.lock().delay;
         if let Some((server, delay)) = delay
             && direction.ends(carried.front, carried.dialler(self)).0 == Some(server)
@@ -158,7 +158,7 @@ impl Cuts {
 
 /// A connection through a relay.
 #[derive(Debug)]
-struct Carried {
+struct RelayedConnection {
     front: Front,
     dialler: Mutex<Dialler>,
 }
@@ -175,7 +175,7 @@ enum Dialler {
     },
 }
 
-impl Carried {
+impl RelayedConnection {
     /// Returns the server that dialled, or `None` for a client. The lookup reads `/proc`, so it does not hold the rules' lock.
     fn dialler(&self, cuts: &Cuts) -> Option<u16> {
         let mut dialler = self.dialler.lock();
@@ -284,13 +284,13 @@ fn serve(
             };
             let cuts = Arc::clone(&cuts);
             std::thread::spawn(move || {
-                carry(&cuts, &Carried { front, dialler: Mutex::new(identify(from)) }, &near, target);
+                carry(&cuts, &RelayedConnection { front, dialler: Mutex::new(identify(from)) }, &near, target);
             });
         }
     });
 }
 
-fn carry(cuts: &Cuts, carried: &Carried, near: &TcpStream, target: SocketAddr) {
+fn carry(cuts: &Cuts, carried: &RelayedConnection, near: &TcpStream, target: SocketAddr) {
     cuts.pass(carried, Direction::ToTarget);
     let Ok(far) = TcpStream::connect(target) else { return };
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
@@ -301,7 +301,7 @@ fn carry(cuts: &Cuts, carried: &Carried, near: &TcpStream, target: SocketAddr) {
 }
 
 /// Carries one direction until its end, which passes the cut as bytes do.
-fn pump(cuts: &Cuts, carried: &Carried, direction: Direction, mut from: &TcpStream, to: &TcpStream) {
+fn pump(cuts: &Cuts, carried: &RelayedConnection, direction: Direction, mut from: &TcpStream, to: &TcpStream) {
     let mut bytes = [0; 64 << 10];
     loop {
         let count = from.read(&mut bytes).unwrap_or_default();

@@ -22,7 +22,7 @@ fn refuses(reply: &str, why: &str) {
 }
 
 #[test]
-fn two_primaries_with_a_replica_each_are_set_up_and_a_second_config_moves_a_range_with_its_keys() {
+fn config_forms_two_shards_and_a_second_one_moves_a_range() {
     let cluster = Cluster::start(4);
     let nodes = &cluster.nodes;
     cluster.does(1, &format!("REPLICAOF localhost {}", nodes[0].port));
@@ -72,7 +72,7 @@ fn two_primaries_with_a_replica_each_are_set_up_and_a_second_config_moves_a_rang
 }
 
 #[test]
-fn an_old_config_after_a_failover_and_a_restart_changes_nothing_and_roles_change_only_without_loss() {
+fn stale_config_changes_nothing_and_role_changes_lose_nothing() {
     let mut cluster = Cluster::start(2);
     let [first, swapped] = [[0, 1], [1, 0]].map(|nodes| cluster.config(&[(&nodes, ALL)]));
     cluster.push(&first);
@@ -157,7 +157,7 @@ fn a_declared_migration_outlives_the_meta_leader_and_apply_reads_the_same_json()
 }
 
 #[test]
-fn a_move_to_a_full_target_shows_its_error_and_a_cluster_that_was_reset_is_formed_again() {
+fn move_to_a_full_target_reports_an_error_and_reset_cluster_reforms() {
     let cluster = Cluster::start(2);
     cluster.push(&cluster.config(&[(&[0], ALL), (&[1], &[])]));
     cluster.fill(0, "v");
@@ -180,7 +180,7 @@ fn a_move_to_a_full_target_shows_its_error_and_a_cluster_that_was_reset_is_forme
 }
 
 #[test]
-fn a_node_that_brings_keys_becomes_no_replica_and_keeps_them_as_a_master_of_a_new_cluster() {
+fn node_with_keys_cannot_be_a_replica_but_can_start_a_cluster() {
     let mut cluster = Cluster::start(2);
     cluster.stop(1);
     let (port, key) = (cluster.nodes[1].port, key_in(9000));

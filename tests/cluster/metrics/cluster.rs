@@ -14,13 +14,13 @@ const SHAPE: Shape = Shape { shards: 2, replicas: 1, meta: 3 };
 const NODES: [u16; 4] = [0, 1, 2, 3];
 const METAS: [u16; 3] = [50, 51, 52];
 
-struct Watched {
+struct MonitoredCluster {
     dev: DevCluster,
     /// The first metrics port.
     first: u16,
 }
 
-impl Watched {
+impl MonitoredCluster {
     fn start() -> Self {
         let first = SHAPE.free_base().expect("free ports");
         let dev =
@@ -58,8 +58,8 @@ impl Watched {
 }
 
 #[test]
-fn a_cluster_exports_what_the_reference_and_the_rules_name_and_says_why_it_is_not_ready() {
-    let cluster = Watched::start();
+fn cluster_exports_the_documented_metrics_and_explains_unreadiness() {
+    let cluster = MonitoredCluster::start();
     cluster.set(0);
     assert!(NODES.iter().all(|node| ask(cluster.port(*node), "GET").starts_with("-ERR")));
     let (_, primary) =
@@ -105,7 +105,7 @@ fn a_cluster_exports_what_the_reference_and_the_rules_name_and_says_why_it_is_no
 
 #[test]
 fn lag_migrations_and_failovers_show_in_the_metrics() {
-    let cluster = Watched::start();
+    let cluster = MonitoredCluster::start();
     let (primary, replica) = cluster.pair();
     let lag = format!("capstan_replication_lag_seconds{{replica=\"127.0.0.1:{}\"}}", cluster.port(replica));
     pause(cluster.pid(replica));

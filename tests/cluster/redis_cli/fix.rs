@@ -1,7 +1,7 @@
 //! Tests each case of `redis-cli --cluster fix`, except for a slot with two owners, which cannot occur (I2).
 
 use super::{Cluster, SLOTS_COUNTED, id, on, slots, tell, value, well};
-use crate::counting::{KEYS_A_SLOT, key};
+use crate::counting::{KEYS_PER_SLOT, key};
 use crate::nodes::ask;
 use crate::operator::LIMIT;
 use capstan_tests::process::wait_until;
@@ -125,7 +125,7 @@ fn fix_gives_a_slot_without_an_owner_to_whoever_has_most_of_its_keys() {
         cluster.fixes(UNCOVERED, "have keys in just one node");
         owns(owner, 0, &[]);
 
-        for (slot, count, ends_at) in [(1, KEYS_A_SLOT - 1, owner), (3, KEYS_A_SLOT + 1, other)] {
+        for (slot, count, ends_at) in [(1, KEYS_PER_SLOT - 1, owner), (3, KEYS_PER_SLOT + 1, other)] {
             let keys = hidden_strays(other, slot, owner, count);
             give_up(slot);
             cluster.fixes(UNCOVERED, "have keys in multiple nodes");
@@ -133,7 +133,7 @@ fn fix_gives_a_slot_without_an_owner_to_whoever_has_most_of_its_keys() {
         }
 
         // It is open besides.
-        let keys = strays(other, 2, owner, KEYS_A_SLOT - 1);
+        let keys = strays(other, 2, owner, KEYS_PER_SLOT - 1);
         give_up(2);
         importing(other, 2, owner);
         cluster.fixes(OPEN, NO_OWNER);
@@ -147,8 +147,8 @@ fn fix_finds_keys_in_the_slot_of_another_and_brings_them_together() {
     on(6, |cluster| {
         let [owner, other, _] = cluster.three();
         assert_eq!(ask(other, "CLUSTER ADDSLOTS 0"), "-ERR Slot 0 is already busy");
-        let keys = hidden_strays(other, 0, owner, KEYS_A_SLOT - 1);
-        let more = hidden_strays(other, 1, owner, KEYS_A_SLOT + 1);
+        let keys = hidden_strays(other, 0, owner, KEYS_PER_SLOT - 1);
+        let more = hidden_strays(other, 1, owner, KEYS_PER_SLOT + 1);
         // It ends with 1 for what it has found, mended or not.
         let (_, said) = cluster.tries("fix", "--cluster-search-multiple-owners");
         assert!(said.contains("Slot 0 has 2 owners") && !said.contains("Failed"), "{said}");
@@ -184,7 +184,7 @@ fn a_key_that_may_be_fetched_is_waited_for_but_not_for_ever() {
 fn fix_ends_a_move_whose_source_has_crashed() {
     on(8, |cluster| {
         let [owner, other, _] = cluster.three();
-        half_moved(0, owner, other, KEYS_A_SLOT - 1);
+        half_moved(0, owner, other, KEYS_PER_SLOT - 1);
         (0..4).for_each(|_| cluster.counting.noticed_nothing());
         last_words(owner, &["DEBUG", "SEGFAULT"]);
         cluster.counting.survived_a_crash();

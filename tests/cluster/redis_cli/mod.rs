@@ -5,7 +5,7 @@
 
 mod fix;
 mod newer;
-mod verbs;
+mod subcommands;
 
 use crate::counting::Counting;
 use crate::nodes::{RedisCli, add_nodes, ask};

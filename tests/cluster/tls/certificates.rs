@@ -52,7 +52,7 @@ fn a_node_with_unusable_files_does_not_start_and_says_why() {
 }
 
 #[test]
-fn certificates_are_replaced_by_config_set_and_on_disk_but_never_by_invalid_ones() {
+fn only_valid_certificates_are_reloaded_by_config_set_or_from_disk() {
     if !require_redis_cli() {
         return;
     }
@@ -146,7 +146,7 @@ fn openssl(dir: &Path, line: &str) {
 }
 
 #[test]
-fn certificates_without_extensions_and_self_signed_ones_work_if_they_are_trusted() {
+fn trusted_self_signed_and_extensionless_certificates_work() {
     if !require_redis_cli() || !capstan_testkit::skip::require(&["openssl"]) {
         return;
     }

@@ -72,7 +72,7 @@ impl Servers {
 }
 
 #[test]
-fn redis_cli_creates_and_reshards_over_tls_and_each_client_is_told_its_kind_of_port() {
+fn redis_cli_reshards_over_tls_and_clients_get_matching_ports() {
     if !require_redis_cli() {
         return;
     }

@@ -4,7 +4,7 @@ use super::{Certs, assert_says};
 use capstan_io::tls::{ClientOptions, Connector};
 use capstan_proto::access::Token;
 use capstan_proto::env::{Env, RealRandom};
-use capstan_proto::rpc::login::{self, TokenWay};
+use capstan_proto::rpc::login::{self, TokenTransport};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient, watch_client::WatchClient};
 use capstan_tests::admin::{Admin, run};
 use capstan_tests::dev::{DevCluster, Shape};
@@ -101,7 +101,7 @@ impl Site {
     /// A standard gRPC connection to one meta server, without a client certificate.
     fn channel(&self, server: usize) -> Channel {
         let options = ClientOptions { ca: Some(self.certs.0.join("ca.crt")), ..ClientOptions::default() };
-        let way = TokenWay::Tls(Connector::new(&options).expect("a CA"));
+        let way = TokenTransport::Tls(Connector::new(&options).expect("a CA"));
         login::for_token(&Env::real(), &way, &self.cluster.meta()[server].to_string()).expect("an address")
     }
 }

@@ -136,7 +136,7 @@ fn a_source_that_has_restarted_empty_is_refused_before_the_conversion() {
 }
 
 #[test]
-fn a_foreign_key_is_not_overwritten_after_the_imported_key_with_its_hash_has_expired() {
+fn foreign_key_with_the_hash_of_an_expired_import_is_not_overwritten() {
     let Some(source) = redis(&[]) else { return };
     let target = capstan_node(&[]).expect("a node");
     let job = interrupted_import(&source, &target);

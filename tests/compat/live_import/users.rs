@@ -19,7 +19,7 @@ fn has_hash(output: &str) -> bool {
 }
 
 #[test]
-fn users_of_each_kind_of_source_log_in_with_their_passwords_and_keep_their_limits() {
+fn imported_users_keep_their_passwords_and_permissions() {
     let servers =
         [skip::program("redis-server"), Newer::Redis.program("server"), Newer::Valkey.program("server")];
     for program in servers.into_iter().flatten() {

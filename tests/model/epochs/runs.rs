@@ -20,16 +20,16 @@ fn breaks(rule: Rule, property: &'static str) {
 }
 
 #[test]
-fn without_batch_opens_epoch_the_tail_of_an_earlier_primary_stands_above_the_one_that_serves() {
+fn without_batch_opens_epoch_an_old_tail_outranks_the_serving_primary() {
     breaks(Rule::EpochOpensWithBatch, "the primary is highest");
 }
 
 #[test]
-fn without_batch_opens_epoch_a_tail_that_was_left_behind_comes_back_in_place_of_a_complete_copy() {
+fn without_batch_opens_epoch_an_old_tail_replaces_a_complete_copy() {
     breaks(Rule::EpochOpensWithBatch, "nothing served is undone");
 }
 
 #[test]
-fn without_rewind_diverged_log_a_replica_goes_on_behind_a_tail_that_its_primary_never_had() {
+fn without_rewind_diverged_log_a_replica_continues_a_diverged_tail() {
     breaks(Rule::TailIsNotContinued, "I6");
 }

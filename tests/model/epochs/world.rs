@@ -4,7 +4,7 @@
 use bytes::BytesMut;
 use capstan_node::log::ring::{EpochStart, Ring};
 use capstan_node::log::{Frame, Kind};
-use capstan_node::store::frame::HEAD;
+use capstan_node::store::frame::FRAME_HEADER_BYTES;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use capstan_proto::rules::Rules;
 
@@ -77,7 +77,7 @@ pub(super) fn id(number: usize) -> NodeId {
 }
 
 pub(super) fn frame(position: Position) -> Frame {
-    Frame::seal(BytesMut::zeroed(HEAD), position, Kind::Effects, 0)
+    Frame::seal(BytesMut::zeroed(FRAME_HEADER_BYTES), position, Kind::Effects, 0)
 }
 
 impl Node {

@@ -5,13 +5,13 @@
 //! holder dies.
 
 use super::committed::{Committed, Id, life, registration};
-use super::deeds::nothing_new;
+use super::transitions::nothing_new;
 use super::world::{A, B, LEADER, SHARD};
 use crate::explore;
 use capstan_meta::planner::disks::Disk;
-use capstan_meta::planner::{self, Asked, Decision, Promotion, Said, View};
+use capstan_meta::planner::{self, PositionQuery, Decision, Promotion, LastHeartbeat, View};
 use capstan_meta::state::{Body, Promote, Switches};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
 use capstan_proto::rules::Rules;
@@ -52,9 +52,9 @@ struct Member {
 struct World {
     state: Id,
     members: [Member; 2],
-    said: BTreeMap<NodeId, Said>,
-    asked: Option<Asked>,
-    now: Boot,
+    said: BTreeMap<NodeId, LastHeartbeat>,
+    asked: Option<PositionQuery>,
+    now: BootInstant,
     kills: u8,
     acknowledged: u8,
     wiped: bool,
@@ -64,14 +64,14 @@ struct World {
 enum Step {
     KillAll,
     Time,
-    Look,
+    RunPlanner,
     /// The supervisor's report of the member's exit is committed.
     Dead(usize),
     /// The member's disk loses its data.
     Wipe(usize),
     /// The member takes its next step: it registers, finishes loading, opens its epoch, writes, or catches
     /// up.
-    GoOn(usize),
+    Advance(usize),
     Beat(usize),
 }
 
@@ -119,11 +119,11 @@ impl Restarts {
     fn beat(&self, world: &mut World, at: usize) {
         let Member { life: counter, phase, log: (position, _) } = world.members[at];
         let loading = phase == Phase::Loading && !self.bounds.hides_loading;
-        let said = Said {
+        let said = LastHeartbeat {
             // All that counts is whether it came after the question.
             number: u64::from(world.asked.is_some()),
             position: Some(position).filter(|it| phase != Phase::Loading && *it != Position::default()),
-            whole_of: if let Phase::Follows(epoch) = phase { Some((SHARD, epoch)) } else { None },
+            synced_with: if let Phase::Follows(epoch) = phase { Some((SHARD, epoch)) } else { None },
             disk: Some(Disk { loading, of: Some(SHARD), intact: true, ..Disk::default() }),
             ..nothing_new(life(NODES[at], counter), world.now)
         };
@@ -135,10 +135,10 @@ impl Restarts {
         let primary = usize::from(state.topology().shards[&SHARD].primary == B);
         let view = View {
             topology: state.topology(),
-            said: &world.said,
+            heartbeats: &world.said,
             busy: &BTreeSet::new(),
-            over: &(world.members[primary].phase == Phase::Down).then_some(SHARD).into_iter().collect(),
-            young: &BTreeSet::new(),
+            lease_expired: &(world.members[primary].phase == Phase::Down).then_some(SHARD).into_iter().collect(),
+            newly_promoted: &BTreeSet::new(),
             asked: &world.asked.map(|asked| (SHARD, asked)).into_iter().collect(),
             attempts: &BTreeMap::new(),
             migrations: &BTreeMap::new(),
@@ -149,11 +149,11 @@ impl Restarts {
         world.said.values_mut().for_each(|said| said.number = 0);
         world.asked = None;
         match decision {
-            Decision::Ask { old, .. } => world.asked = Some(Asked { old, at: world.now, after: 0 }),
+            Decision::Ask { old, .. } => world.asked = Some(PositionQuery { old, at: world.now, after: 0 }),
             Decision::Promote(promotion) => self.tell(world, &promote(*promotion)).expect("`apply` agrees"),
-            Decision::News { body, .. } => self.tell(world, &body)?,
-            Decision::GiveUp(_)
-            | Decision::Stop(_)
+            Decision::Record { body, .. } => self.tell(world, &body)?,
+            Decision::ResumeGranting(_)
+            | Decision::StopGranting(_)
             | Decision::Attempt { .. }
             | Decision::Migration { .. } => {}
         }
@@ -204,7 +204,7 @@ impl Model for Restarts {
             members,
             said,
             asked: None,
-            now: Boot(0),
+            now: BootInstant(0),
             kills: 0,
             acknowledged: 0,
             wiped: false,
@@ -212,7 +212,7 @@ impl Model for Restarts {
     }
 
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
-        steps.extend([Step::Look, Step::GoOn(0), Step::GoOn(1)]);
+        steps.extend([Step::RunPlanner, Step::Advance(0), Step::Advance(1)]);
         steps.extend((world.kills < self.bounds.kills).then_some(Step::KillAll));
         let waits = world.asked.is_some() && world.now.0 < self.bounds.minutes * MINUTE_NS;
         steps.extend(waits.then_some(Step::Time));
@@ -231,19 +231,19 @@ impl Model for Restarts {
                 world = World {
                     said: BTreeMap::new(),
                     asked: None,
-                    now: Boot(0),
+                    now: BootInstant(0),
                     kills: world.kills + 1,
                     ..world
                 };
             }
             Step::Time => world.now.0 += MINUTE_NS,
-            Step::Look => self.look(&mut world)?,
+            Step::RunPlanner => self.look(&mut world)?,
             Step::Dead(at) => {
                 let token = life(NODES[at], world.members[at].life).token;
                 self.tell(&mut world, &Body::Dead { node: NODES[at], token })?;
             }
             Step::Wipe(at) => (world.members[at].log, world.wiped) = (Default::default(), true),
-            Step::GoOn(at) => self.go_on(&mut world, at)?,
+            Step::Advance(at) => self.go_on(&mut world, at)?,
             Step::Beat(at) => self.beat(&mut world, at),
         }
         (world != *last).then_some(world)

@@ -3,13 +3,13 @@
 //! Bounds are chosen so that all models together need less than a minute in a debug build.
 
 use super::step::Failover;
-use super::world::{Bounds, Story};
+use super::world::{Bounds, Scenario};
 use crate::explore;
 use capstan_proto::rules::{Rule, Rules};
 
 fn deaths() -> Bounds {
     Bounds {
-        story: Story::Deaths,
+        scenario: Scenario::Deaths,
         time: 2,
         beats: 2,
         leaders: 1,
@@ -27,7 +27,7 @@ fn elections() -> Bounds {
 }
 
 fn attempts() -> Bounds {
-    Bounds { story: Story::Attempts, time: 2, lives: 0, writes: 1, attempts: 1, ..deaths() }
+    Bounds { scenario: Scenario::Attempts, time: 2, lives: 0, writes: 1, attempts: 1, ..deaths() }
 }
 
 fn holds(name: &str, bounds: Bounds) {
@@ -59,7 +59,7 @@ fn a_planned_failover_loses_nothing_whenever_it_is_ended() {
 }
 
 #[test]
-fn without_validate_promotion_a_life_that_came_back_empty_is_promoted_on_its_predecessors_word() {
+fn without_validate_promotion_an_empty_restart_is_promoted_on_an_old_report() {
     breaks(
         "validate-promotion off",
         "whole",
@@ -68,7 +68,7 @@ fn without_validate_promotion_a_life_that_came_back_empty_is_promoted_on_its_pre
 }
 
 #[test]
-fn without_new_leader_waits_a_new_leader_fails_over_while_a_lease_of_the_old_one_lasts() {
+fn without_new_leader_waits_a_failover_overlaps_an_old_lease() {
     breaks(
         "new-leader-waits off",
         "I4",
@@ -77,7 +77,7 @@ fn without_new_leader_waits_a_new_leader_fails_over_while_a_lease_of_the_old_one
 }
 
 #[test]
-fn without_stop_granting_first_a_grant_slips_in_between_the_decision_and_the_commit() {
+fn without_stop_granting_first_a_grant_follows_the_failover_decision() {
     breaks(
         "stop-granting-first off",
         "I4",
@@ -86,7 +86,7 @@ fn without_stop_granting_first_a_grant_slips_in_between_the_decision_and_the_com
 }
 
 #[test]
-fn without_death_needs_proof_a_copied_folder_proves_a_primary_dead_that_goes_on_serving() {
+fn without_death_needs_proof_a_copied_directory_deposes_a_serving_primary() {
     breaks(
         "death-needs-proof off",
         "I4",
@@ -95,7 +95,7 @@ fn without_death_needs_proof_a_copied_folder_proves_a_primary_dead_that_goes_on_
 }
 
 #[test]
-fn without_commit_ends_attempt_a_primary_that_lets_its_clients_go_by_time_serves_beside_its_successor() {
+fn without_commit_ends_attempt_a_timed_out_pause_gives_two_primaries() {
     let node = Rules::ALL.without(Rule::AttemptEndsByCommit);
     breaks("commit-ends-attempt off at the node", "I4", Bounds { node, time: 1, writes: 0, ..attempts() });
 }

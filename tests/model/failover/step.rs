@@ -1,7 +1,7 @@
 //! The steps that are possible in each state of the model.
 
 use super::committed::Committed;
-use super::world::{A, Bounds, Process, Story, World};
+use super::world::{A, Bounds, Process, Scenario, World};
 use capstan_meta::state::Switches;
 use stateright::{Model, Property};
 
@@ -24,7 +24,7 @@ pub(super) enum Step {
         process: usize,
     },
     /// The newest leader runs the planner and acts on the result, up to making a proposal.
-    Look,
+    RunPlanner,
     /// The newest leader's proposal is committed.
     Commit,
     /// A former leader's proposal is committed late, if Raft still allows that.
@@ -67,7 +67,7 @@ pub(super) enum Step {
     },
     /// The node resumes its clients after a timeout. Possible only with rule `commit-ends-attempt` off on the
     /// node.
-    LetGo {
+    ResumeClients {
         process: usize,
     },
 }
@@ -121,7 +121,7 @@ impl Failover {
             steps.push(Step::HandOver { process: number });
         }
         if process.hold.is_some() {
-            steps.push(Step::LetGo { process: number });
+            steps.push(Step::ResumeClients { process: number });
         }
     }
 }
@@ -150,13 +150,13 @@ impl Model for Failover {
             } else if process.runs && process.knows != world.state {
                 steps.push(Step::Learn { process: number });
             }
-            match self.bounds.story {
-                Story::Deaths => self.deaths(world, number, steps),
-                Story::Attempts => self.attempts(world, number, steps),
+            match self.bounds.scenario {
+                Scenario::Deaths => self.deaths(world, number, steps),
+                Scenario::Attempts => self.attempts(world, number, steps),
             }
         }
         let present = &world.leaders[world.leaders.len() - 1];
-        steps.push(Step::Look);
+        steps.push(Step::RunPlanner);
         if present.pending.is_some() {
             steps.push(Step::Commit);
         }
@@ -164,7 +164,7 @@ impl Model for Failover {
             steps.push(Step::Elect);
         }
         steps.extend((0..world.late.len()).map(|which| Step::CommitLate { which }));
-        if self.bounds.story == Story::Attempts {
+        if self.bounds.scenario == Scenario::Attempts {
             steps.push(Step::Replicate);
             if world.begun < self.bounds.attempts {
                 steps.push(Step::Begin);
@@ -195,14 +195,14 @@ impl Model for Failover {
                 served_by(world, 1)
             }));
         }
-        if self.bounds.story == Story::Deaths && self.bounds.lives > 0 {
+        if self.bounds.scenario == Scenario::Deaths && self.bounds.lives > 0 {
             properties.push(Property::sometimes("a next life serves", |_: &Self, world: &World| {
                 served_by(world, 2)
             }));
             properties
-                .push(Property::sometimes("the loss is said", |_: &Self, world: &World| world.loss_said));
+                .push(Property::sometimes("the loss is said", |_: &Self, world: &World| world.loss_reported));
         }
-        if self.bounds.story == Story::Attempts {
+        if self.bounds.scenario == Scenario::Attempts {
             properties.push(Property::sometimes("it is handed over", |_: &Self, world: &World| {
                 world.planned && world.acknowledged > 0 && served_by(world, 1)
             }));

@@ -5,11 +5,11 @@
 
 use super::committed::{Committed, Id, life};
 use capstan_meta::lease::{Holder, LeaseTable};
-use capstan_meta::planner::{Asked, Said};
+use capstan_meta::planner::{PositionQuery, LastHeartbeat};
 use capstan_meta::state::Fence;
 use capstan_node::view::lease::{Lead, NodeLease};
-use capstan_node::view::role::{Attempt, Duty};
-use capstan_proto::env::Boot;
+use capstan_node::view::role::{Attempt, ShardRole};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Incarnation, LeaderId, MetaId, NodeId, ShardEpoch, ShardId};
 use capstan_proto::rules::Rules;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub(super) const TTL: Duration = Duration::from_millis(3000);
 
 /// The events of an exploration, besides heartbeats, rounds and elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Story {
+pub(super) enum Scenario {
     /// Processes exit and restart, and directories are copied.
     Deaths,
     /// A planned failover under writes.
@@ -36,7 +36,7 @@ pub(super) enum Story {
 /// The bounds of one exploration, and the rules in force on each side.
 #[derive(Debug, Clone)]
 pub(super) struct Bounds {
-    pub(super) story: Story,
+    pub(super) scenario: Scenario,
     pub(super) time: u64,
     /// Maximum number of heartbeats per process.
     pub(super) beats: u8,
@@ -97,10 +97,10 @@ impl From<Proof> for Fence {
 pub(super) struct Leader {
     pub(super) id: LeaderId,
     pub(super) table: LeaseTable,
-    pub(super) said: BTreeMap<NodeId, Said>,
+    pub(super) reports: BTreeMap<NodeId, LastHeartbeat>,
     pub(super) heard: u64,
-    pub(super) asked: BTreeMap<ShardId, Asked>,
-    pub(super) attempts: BTreeMap<ShardId, (AttemptId, Boot)>,
+    pub(super) asked: BTreeMap<ShardId, PositionQuery>,
+    pub(super) attempts: BTreeMap<ShardId, (AttemptId, BootInstant)>,
     /// A proposal whose outcome is not known yet.
     pub(super) pending: Option<Proposed>,
 }
@@ -148,7 +148,7 @@ pub(super) struct World {
     pub(super) begun: u8,
     pub(super) deaths: u8,
     /// Whether a promotion has reported data loss.
-    pub(super) loss_said: bool,
+    pub(super) loss_reported: bool,
     /// Whether the most recent promotion was a planned one.
     pub(super) planned: bool,
 }
@@ -172,7 +172,7 @@ impl Process {
     }
 
     /// Whether it may execute a command now: it leads by its own copy of the state, holds a lease, holds no clients.
-    pub(super) fn serves(&self, now: Boot) -> bool {
+    pub(super) fn serves(&self, now: BootInstant) -> bool {
         self.runs && self.lease.holds(now) && self.lease.lead().is_some() && self.hold.is_none()
     }
 }
@@ -190,7 +190,7 @@ impl World {
             acknowledged: 0,
             begun: 0,
             deaths: 0,
-            loss_said: false,
+            loss_reported: false,
             planned: false,
         };
         for number in 0..world.processes.len() {
@@ -208,7 +208,7 @@ impl World {
         self.leaders.push(Leader {
             id,
             table,
-            said: BTreeMap::new(),
+            reports: BTreeMap::new(),
             heard: 0,
             asked: BTreeMap::new(),
             attempts: BTreeMap::new(),
@@ -216,8 +216,8 @@ impl World {
         });
     }
 
-    pub(super) fn now(&self) -> Boot {
-        Boot(self.time * STEP.as_nanos() as u64 + 1)
+    pub(super) fn now(&self) -> BootInstant {
+        BootInstant(self.time * STEP.as_nanos() as u64 + 1)
     }
 
     pub(super) fn serving(&self) -> impl Iterator<Item = &Process> {
@@ -232,7 +232,7 @@ impl World {
 
     /// rule `validate-promotion`: who serves has a complete copy, unless the loss was said.
     pub(super) fn copies_are_whole(&self) -> bool {
-        self.loss_said || self.serving().all(|process| process.has_copy)
+        self.loss_reported || self.serving().all(|process| process.has_copy)
     }
 
     /// rule `commit-ends-attempt`: a lease is given up for an attempt that stands, by what the process knows, and for no other.
@@ -241,7 +241,7 @@ impl World {
             None => true,
             given_up => {
                 let state = committed.state(process.knows);
-                let duty = Duty::of(state.topology(), process.node, process.incarnation);
+                let duty = ShardRole::of(state.topology(), process.node, process.incarnation);
                 duty.attempt().map(|attempt| attempt.id) == given_up
             }
         })

@@ -2,7 +2,7 @@
 //! version count as equal.
 
 use capstan_meta::state::{
-    Ask, Body, Command, Consent, Fence, JoinRole, NodeUpdate, Outcome, Promote, Register, State, Switches,
+    ClusterRequest, Body, Command, Consent, Fence, JoinRole, NodeUpdate, Outcome, Promote, Register, State, Switches,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -43,7 +43,7 @@ pub(super) const fn member(at: usize, counter: u64) -> Member {
 
 /// The basis of a promotion: the kind of copy that the new primary has, or a hand-over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Ground {
+pub(super) enum PromotionBasis {
     Whole,
     Recovered,
     NoCopyLeft,
@@ -52,19 +52,19 @@ pub(super) enum Ground {
 
 /// A cluster state command, in a form that can be stored in a world.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) enum Wish {
+pub(super) enum Proposal {
     Register(Member),
     Dead(Member),
     Whole(Member, ShardEpoch),
     InSync(Member, ShardEpoch, InSyncSet),
-    Promote(Member, ShardEpoch, Position, Ground),
+    Promote(Member, ShardEpoch, Position, PromotionBasis),
     Begin(NodeId, ShardEpoch, AttemptId),
     Switch(WriteSafety),
     Leave(NodeId),
     Join(NodeId),
 }
 
-impl Wish {
+impl Proposal {
     fn body(&self) -> Body {
         let update = |by: Member, what| Body::Update { node: by.node, incarnation: by.incarnation, what };
         match self.clone() {
@@ -83,18 +83,18 @@ impl Wish {
             Self::Switch(to) => {
                 Body::SetSetting { name: WriteSafety::setting_of(SHARD), value: to.name().into() }
             }
-            Self::Leave(node) => Body::Asked { node, ask: Ask::Reset },
+            Self::Leave(node) => Body::Asked { node, ask: ClusterRequest::Reset },
             Self::Join(node) => Body::Join { node, role: JoinRole::Replica { shard: SHARD } },
         }
     }
 }
 
-fn promote(candidate: Member, expected_epoch: ShardEpoch, position: Position, ground: Ground) -> Body {
+fn promote(candidate: Member, expected_epoch: ShardEpoch, position: Position, ground: PromotionBasis) -> Body {
     let (fence, attempt, consent) = match ground {
-        Ground::Whole => (Fence::LeaseOver, None, Consent::None),
-        Ground::Recovered => (Fence::LeaseOver, None, Consent::Recovered),
-        Ground::NoCopyLeft => (Fence::ProvenDead, None, Consent::NoCopyLeft),
-        Ground::HandedOver(attempt) => (Fence::HandedOver, Some(attempt), Consent::None),
+        PromotionBasis::Whole => (Fence::LeaseOver, None, Consent::None),
+        PromotionBasis::Recovered => (Fence::LeaseOver, None, Consent::Recovered),
+        PromotionBasis::NoCopyLeft => (Fence::ProvenDead, None, Consent::NoCopyLeft),
+        PromotionBasis::HandedOver(attempt) => (Fence::HandedOver, Some(attempt), Consent::None),
     };
     Body::Promote(Promote {
         shard: SHARD,
@@ -136,7 +136,7 @@ fn command(index: u64, body: Body) -> Command {
 struct Table {
     states: Vec<Arc<State>>,
     by_rows: HashMap<String, Id>,
-    applied: HashMap<(Id, Wish), Option<Id>>,
+    applied: HashMap<(Id, Proposal), Option<Id>>,
 }
 
 impl Table {
@@ -169,10 +169,10 @@ impl Committed {
             set(MIN_IN_SYNC, min_in_sync.into()),
             set(STALLED_MEMBER_TIMEOUT, STALL_MS),
         ];
-        bodies.extend((0..nodes).map(|at| Wish::Register(member(at, 1)).body()));
+        bodies.extend((0..nodes).map(|at| Proposal::Register(member(at, 1)).body()));
         bodies.push(Body::Join { node: node(0), role: JoinRole::Primary { new_shard: SHARD } });
         bodies.push(Body::AddSlots { shard: SHARD, ranges: vec![SlotRange { first: slot, last: slot }] });
-        bodies.extend((1..nodes).map(|at| Wish::Join(node(at)).body()));
+        bodies.extend((1..nodes).map(|at| Proposal::Join(node(at)).body()));
         let mut state = State::remembering(1);
         for (index, body) in (1..).zip(bodies) {
             let applied = state.apply(index, LEADER, &command(index, body));
@@ -186,7 +186,7 @@ impl Committed {
     }
 
     /// The state after a command; nothing if it is rejected, or changes no row.
-    pub(super) fn apply(&self, id: Id, wish: Wish) -> Option<Id> {
+    pub(super) fn apply(&self, id: Id, wish: Proposal) -> Option<Id> {
         let key = (id, wish);
         if let Some(known) = self.table.read().applied.get(&key) {
             return *known;

@@ -1,6 +1,6 @@
 //! The properties and the explorations: with all rules on, and with each rule of strict mode off.
 
-use super::committed::{SHARD, Wish};
+use super::committed::{SHARD, Proposal};
 use super::step::InSync;
 use super::world::{Bounds, Fault, Role, World};
 use crate::explore;
@@ -47,7 +47,7 @@ fn consequence(fault: Fault) -> Property<InSync> {
         Fault::Death => Property::sometimes("a restarted node leads", |_, world| has_survived(world, 2)),
         Fault::Delay => Property::sometimes("a late proposal is void", |model, world: &World| {
             let revision = shard(model, world).safety.in_sync.revision;
-            matches!(&world.late, Some(Wish::InSync(_, _, set)) if set.revision < revision)
+            matches!(&world.late, Some(Proposal::InSync(_, _, set)) if set.revision < revision)
         }),
         Fault::HandOver => Property::sometimes("the old primary stays in the set", |model, world: &World| {
             let shard = shard(model, world);
@@ -109,12 +109,12 @@ fn breaks(rule: Rule, property: &'static str, faults: (u8, &'static [Fault])) {
 }
 
 #[test]
-fn without_wait_before_proposing_a_replica_joins_the_set_and_lacks_an_acknowledged_write() {
+fn without_wait_before_proposing_a_new_member_lacks_an_acknowledged_write() {
     breaks(Rule::JoinerIsAwaited, "I7", (0, &[]));
 }
 
 #[test]
-fn without_acks_per_epoch_a_failed_primary_stays_in_the_set_and_lacks_what_its_successor_acknowledges() {
+fn without_acks_per_epoch_a_failed_primary_stays_in_the_set_and_lacks_writes() {
     breaks(Rule::AcknowledgementsNameTheirEpoch, "I7", (0, &[]));
 }
 
@@ -124,7 +124,7 @@ fn without_primary_expires_keys_a_read_shows_a_write_that_a_member_lacks() {
 }
 
 #[test]
-fn without_mode_change_empties_set_a_member_from_an_earlier_strict_time_lacks_an_acknowledged_write() {
+fn without_mode_change_empties_set_an_old_member_lacks_an_acknowledged_write() {
     breaks(Rule::SwitchEmptiesTheSet, "I7", (2, &[Fault::Switch]));
 }
 
@@ -134,6 +134,6 @@ fn without_reply_waits_for_in_sync_a_write_is_acknowledged_that_a_member_lacks()
 }
 
 #[test]
-fn without_promote_in_sync_only_a_replica_outside_the_set_takes_over_and_a_write_is_lost() {
+fn without_promote_in_sync_only_promoting_a_non_member_loses_a_write() {
     breaks(Rule::OnlyMembersArePromoted, "I7", (0, &[]));
 }

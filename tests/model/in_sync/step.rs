@@ -1,14 +1,14 @@
 //! The model's steps and their effects.
 
-use super::committed::{Committed, Ground, SHARD, STALL_MS, Wish, index, member, node};
+use super::committed::{Committed, PromotionBasis, SHARD, STALL_MS, Proposal, index, member, node};
 use super::world::{Ack, Batch, Bounds, Fault, Node, Role, World, written};
 use crate::failover::nothing_new;
 use capstan_meta::planner::disks::Disk;
-use capstan_meta::planner::{self, Asked, Decision, Said, View};
+use capstan_meta::planner::{self, PositionQuery, Decision, LastHeartbeat, View};
 use capstan_meta::state::Consent;
 use capstan_node::log::FollowerStatus;
-use capstan_node::log::in_sync::Orders;
-use capstan_proto::env::Boot;
+use capstan_node::log::in_sync::StrictParams;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, ShardEpoch};
 use capstan_proto::in_sync::{Member, WriteSafety};
 use capstan_proto::rules::Rule;
@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A time later than every bounded wait of the planner.
-const LONG_AFTER: Boot = Boot(86_400_000_000_000);
+const LONG_AFTER: BootInstant = BootInstant(86_400_000_000_000);
 
 /// The data that remains on the disk after a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Left {
+pub(super) enum SurvivingData {
     /// Everything: only the process crashed, and its supervisor reports the exit.
     All,
     /// A power loss discards everything after the batch that opened the newest epoch.
@@ -45,7 +45,7 @@ pub(super) enum Step {
     /// A replica's acknowledgement arrives.
     Acknowledge(usize),
     /// A primary reviews its in-sync set.
-    Look(usize),
+    ReviewSet(usize),
     /// A node installs the newest cluster state.
     See(usize),
     Propose(usize, When),
@@ -56,7 +56,7 @@ pub(super) enum Step {
     BeginHandOver(usize),
     HandOver(usize, When),
     Stall,
-    Die(usize, Left),
+    Die(usize, SurvivingData),
     Restart(usize),
     Leave(usize),
     Return(usize),
@@ -77,7 +77,7 @@ impl Step {
             Self::Write(_)
             | Self::Replicate(_)
             | Self::Acknowledge(_)
-            | Self::Look(_)
+            | Self::ReviewSet(_)
             | Self::See(_)
             | Self::Propose(_, When::Now)
             | Self::CommitLate
@@ -99,12 +99,12 @@ impl InSync {
         Self { bounds, committed: Committed::new(bounds.rules) }
     }
 
-    fn commit(&self, world: &mut World, wish: Wish) -> Option<()> {
+    fn commit(&self, world: &mut World, wish: Proposal) -> Option<()> {
         world.state = self.committed.apply(world.state, wish)?;
         Some(())
     }
 
-    fn send(&self, world: &mut World, wish: Wish, when: When) -> Option<()> {
+    fn send(&self, world: &mut World, wish: Proposal, when: When) -> Option<()> {
         match when {
             When::Now => self.commit(world, wish),
             When::Late => world.late.replace(wish).is_none().then_some(()),
@@ -129,8 +129,8 @@ impl InSync {
         replica.log = taken.to_vec();
         replica.ack = Some(Ack { to, epoch, life: replica.life, batch: taken.len() as u64 });
         if taken.len() == source.len() {
-            replica.whole_of = Some(epoch);
-            self.commit(world, Wish::Whole(life, epoch));
+            replica.synced_epoch = Some(epoch);
+            self.commit(world, Proposal::Whole(life, epoch));
         }
         if self.bounds.late_acks { Some(()) } else { Self::acknowledge(world, at) }
     }
@@ -151,18 +151,18 @@ impl InSync {
             let (life, acked) = (*heard)?;
             let Member { node: who, incarnation } = member(at, life);
             Some(FollowerStatus {
-                who,
+                node: who,
                 incarnation,
                 sent: acked,
                 acked,
-                holds: 0,
-                heard: None,
-                is_level: true,
+                applied: 0,
+                last_ack: None,
+                is_streaming: true,
             })
         };
         let followers: Vec<FollowerStatus> =
             primary.followers.iter().enumerate().filter_map(status).collect();
-        primary.tracker.look(&followers, primary.log.len() as u64, world.now);
+        primary.tracker.review(&followers, primary.log.len() as u64, world.now);
     }
 
     fn see(world: &mut World, topology: &Topology, at: usize) {
@@ -179,14 +179,14 @@ impl InSync {
             seer.is_in_doubt &= !leads;
         }
         if topology.nodes[&life.node].shard.is_none() {
-            (seer.log, seer.whole_of) = (Vec::new(), None);
+            (seer.log, seer.synced_epoch) = (Vec::new(), None);
         }
         seer.attempt = shard.phase.planned().filter(|_| leads).map(|(attempt, to)| (attempt, index(to)));
-        seer.tracker.follow(Orders::of(topology, life.node, life.incarnation));
+        seer.tracker.follow(StrictParams::of(topology, life.node, life.incarnation));
         Self::look(world, at);
     }
 
-    fn fail_over(&self, world: &World, topology: &Topology, silent: Option<usize>) -> Option<Wish> {
+    fn fail_over(&self, world: &World, topology: &Topology, silent: Option<usize>) -> Option<Proposal> {
         let shard = &topology.shards[&SHARD];
         let old = planner::holder(shard);
         let is_heard = |at: &usize| {
@@ -194,12 +194,12 @@ impl InSync {
         };
         silent.is_none_or(|at| is_heard(&at)).then_some(())?;
         let says = |at: usize| {
-            let Node { whole_of, was_intact: intact, .. } = world.nodes[at];
+            let Node { synced_epoch: whole_of, was_intact: intact, .. } = world.nodes[at];
             let position = world.nodes[at].position();
-            let said = Said {
+            let said = LastHeartbeat {
                 number: 1,
                 position,
-                whole_of: whole_of.map(|epoch| (SHARD, epoch)),
+                synced_with: whole_of.map(|epoch| (SHARD, epoch)),
                 disk: Some(Disk { of: position.map(|_| SHARD), intact, ..Disk::default() }),
                 ..nothing_new(world.life(at).incarnation, LONG_AFTER)
             };
@@ -208,11 +208,11 @@ impl InSync {
         let heard = (0..world.nodes.len()).filter(is_heard).filter(|at| Some(*at) != silent);
         let view = View {
             topology,
-            said: &heard.map(says).collect::<BTreeMap<NodeId, Said>>(),
+            heartbeats: &heard.map(says).collect::<BTreeMap<NodeId, LastHeartbeat>>(),
             busy: &BTreeSet::new(),
-            over: &BTreeSet::from([SHARD]),
-            young: &BTreeSet::new(),
-            asked: &BTreeMap::from([(SHARD, Asked { old, at: Boot(0), after: 0 })]),
+            lease_expired: &BTreeSet::from([SHARD]),
+            newly_promoted: &BTreeSet::new(),
+            asked: &BTreeMap::from([(SHARD, PositionQuery { old, at: BootInstant(0), after: 0 })]),
             attempts: &BTreeMap::new(),
             migrations: &BTreeMap::new(),
             now: LONG_AFTER,
@@ -224,42 +224,42 @@ impl InSync {
             Some(promotion)
         })?;
         let ground = match promotion.consent {
-            Consent::None => Ground::Whole,
-            Consent::Recovered => Ground::Recovered,
-            Consent::NoCopyLeft => Ground::NoCopyLeft,
+            Consent::None => PromotionBasis::Whole,
+            Consent::Recovered => PromotionBasis::Recovered,
+            Consent::NoCopyLeft => PromotionBasis::NoCopyLeft,
             Consent::Operator { .. } => panic!("no operator has consented"),
         };
         let candidate = Member { node: promotion.candidate, incarnation: promotion.incarnation };
-        Some(Wish::Promote(candidate, old.epoch, promotion.position, ground))
+        Some(Proposal::Promote(candidate, old.epoch, promotion.position, ground))
     }
 
     /// The primary's word, once the candidate and the in-sync set have acknowledged its whole log.
-    fn hand_over(world: &World, topology: &Topology, at: usize) -> Option<Wish> {
+    fn hand_over(world: &World, topology: &Topology, at: usize) -> Option<Proposal> {
         let primary = &world.nodes[at];
         let (Role::Leads(epoch), Some((attempt, to))) = (primary.role, primary.attempt) else { return None };
         let (position, (_, acked)) = (primary.position()?, primary.followers[to]?);
         let candidate = Member { node: node(to), incarnation: topology.nodes[&node(to)].incarnation };
-        (acked.min(primary.tracker.gate()) >= position.batch.0).then_some(Wish::Promote(
+        (acked.min(primary.tracker.gate()) >= position.batch.0).then_some(Proposal::Promote(
             candidate,
             epoch,
             position,
-            Ground::HandedOver(attempt),
+            PromotionBasis::HandedOver(attempt),
         ))
     }
 
-    fn die(&self, world: &mut World, topology: &Topology, at: usize, left: Left) {
+    fn die(&self, world: &mut World, topology: &Topology, at: usize, left: SurvivingData) {
         let dying = &mut world.nodes[at];
         let mut log = std::mem::take(&mut dying.log);
         match left {
-            Left::All => {}
-            Left::Synced => log.truncate(log.iter().rposition(|it| !it.is_write).map_or(0, |at| at + 1)),
-            Left::Nothing => log.clear(),
+            SurvivingData::All => {}
+            SurvivingData::Synced => log.truncate(log.iter().rposition(|it| !it.is_write).map_or(0, |at| at + 1)),
+            SurvivingData::Nothing => log.clear(),
         }
-        let (life, ack, is_in_doubt) = (dying.life, dying.ack, dying.is_in_doubt || left != Left::All);
+        let (life, ack, is_in_doubt) = (dying.life, dying.ack, dying.is_in_doubt || left != SurvivingData::All);
         *dying = Node { life, role: Role::Down, log, is_in_doubt, ack, ..Node::new(self.bounds.rules) };
         world.write_off(topology);
-        if left == Left::All {
-            self.commit(world, Wish::Dead(member(at, life)));
+        if left == SurvivingData::All {
+            self.commit(world, Proposal::Dead(member(at, life)));
         }
     }
 
@@ -270,11 +270,11 @@ impl InSync {
             Step::Write(at) => Self::write(world, at)?,
             Step::Replicate(at) => self.replicate(world, at)?,
             Step::Acknowledge(at) => Self::acknowledge(world, at)?,
-            Step::Look(at) => Self::look(world, at),
+            Step::ReviewSet(at) => Self::look(world, at),
             Step::See(at) => Self::see(world, topology, at),
             Step::Propose(at, when) => {
                 let (epoch, set) = world.nodes[at].tracker.proposal()?;
-                self.send(world, Wish::InSync(world.life(at), epoch, set), when)?;
+                self.send(world, Proposal::InSync(world.life(at), epoch, set), when)?;
             }
             Step::CommitLate => {
                 let wish = world.late.take()?;
@@ -284,7 +284,7 @@ impl InSync {
                 self.send(world, self.fail_over(world, topology, silent)?, when)?
             }
             Step::BeginHandOver(to) => {
-                self.commit(world, Wish::Begin(node(to), shard.epoch, shard.last_attempt))?;
+                self.commit(world, Proposal::Begin(node(to), shard.epoch, shard.last_attempt))?;
             }
             Step::HandOver(at, when) => self.send(world, Self::hand_over(world, topology, at)?, when)?,
             Step::Stall => world.now = world.now.after(Duration::from_millis(STALL_MS)),
@@ -292,20 +292,20 @@ impl InSync {
             Step::Restart(at) => {
                 let back = &mut world.nodes[at];
                 (back.life, back.role, back.was_intact) = (back.life + 1, Role::Idle, !back.is_in_doubt);
-                self.commit(world, Wish::Register(world.life(at))).expect("it holds the directory's lock");
+                self.commit(world, Proposal::Register(world.life(at))).expect("it holds the directory's lock");
             }
             Step::Leave(at) => {
-                self.commit(world, Wish::Leave(node(at)))?;
+                self.commit(world, Proposal::Leave(node(at)))?;
                 if matches!(world.nodes[at].role, Role::Leads(_)) {
                     // It would acknowledge once more what is written off here.
                     world.nodes[at].role = Role::Idle;
                 }
                 world.write_off(self.committed.state(world.state).topology());
             }
-            Step::Return(at) => self.commit(world, Wish::Join(node(at)))?,
+            Step::Return(at) => self.commit(world, Proposal::Join(node(at)))?,
             Step::Switch => {
                 let to = if topology.is_strict(shard) { WriteSafety::Async } else { WriteSafety::Strict };
-                self.commit(world, Wish::Switch(to))?;
+                self.commit(world, Proposal::Switch(to))?;
                 (world.was_async, world.acknowledged, world.shown) = (true, Vec::new(), Vec::new());
             }
         }
@@ -356,7 +356,7 @@ impl Model for InSync {
             state: self.committed.first(nodes, min_in_sync),
             nodes: vec![Node::new(rules); nodes],
             late: None,
-            now: Boot(0),
+            now: BootInstant(0),
             writes: 0,
             faults: 0,
             was_async: false,
@@ -386,7 +386,7 @@ impl Model for InSync {
                 Role::Idle => {}
                 Role::Follows(..) => steps.push(Step::Replicate(at)),
                 Role::Leads(_) => {
-                    steps.push(Step::Look(at));
+                    steps.push(Step::ReviewSet(at));
                     steps.extend((world.writes < self.bounds.writes).then_some(Step::Write(at)));
                     steps.extend(
                         both.iter().flat_map(|when| [Step::Propose(at, *when), Step::HandOver(at, *when)]),
@@ -395,7 +395,7 @@ impl Model for InSync {
             }
             if it.role != Role::Down {
                 steps.push(Step::See(at));
-                steps.extend([Left::All, Left::Synced, Left::Nothing].map(|left| Step::Die(at, left)));
+                steps.extend([SurvivingData::All, SurvivingData::Synced, SurvivingData::Nothing].map(|left| Step::Die(at, left)));
                 steps.extend(may_promote.then_some(Step::FailOver(Some(at), When::Now)));
             }
             steps.extend(is_replica.then_some(Step::Leave(at)));

@@ -1,8 +1,8 @@
 //! The model's state, and the properties that must hold in every state.
 
-use super::committed::{Id, SHARD, Wish, index, member, node};
+use super::committed::{Id, SHARD, Proposal, index, member, node};
 use capstan_node::log::in_sync::Tracker;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, BatchNumber, Position, ShardEpoch};
 use capstan_proto::in_sync::Member;
 use capstan_proto::rules::Rules;
@@ -72,7 +72,7 @@ pub(super) struct Node {
     /// Whether `is_in_doubt` was false when this incarnation started.
     pub(super) was_intact: bool,
     /// The epoch in which the node has caught up, if any.
-    pub(super) whole_of: Option<ShardEpoch>,
+    pub(super) synced_epoch: Option<ShardEpoch>,
     pub(super) tracker: Tracker,
     /// On a primary, for each replica that has been in contact: its incarnation, and the newest batch that it
     /// has acknowledged.
@@ -99,7 +99,7 @@ impl Node {
             log: Vec::new(),
             is_in_doubt: false,
             was_intact: false,
-            whole_of: None,
+            synced_epoch: None,
             tracker: Tracker::new(rules),
             followers: [None; 3],
             attempt: None,
@@ -117,8 +117,8 @@ impl Node {
 pub(super) struct World {
     pub(super) state: Id,
     pub(super) nodes: Vec<Node>,
-    pub(super) late: Option<Wish>,
-    pub(super) now: Boot,
+    pub(super) late: Option<Proposal>,
+    pub(super) now: BootInstant,
     pub(super) writes: u8,
     pub(super) faults: u8,
     pub(super) was_async: bool,

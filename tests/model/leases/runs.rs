@@ -3,13 +3,13 @@
 //! Bounds are chosen so that all of them together need less than a minute in a debug build.
 
 use super::step::Leases;
-use super::world::{Bounds, Story};
+use super::world::{Bounds, Scenario};
 use crate::explore;
 use capstan_proto::rules::{Rule, Rules};
 
 fn promote() -> Bounds {
     Bounds {
-        story: Story::Promote,
+        scenario: Scenario::Promote,
         big: 3,
         tiny: 1,
         heartbeats: 1,
@@ -20,7 +20,7 @@ fn promote() -> Bounds {
         second_life: false,
         slow_lanes: false,
         flag_honoured: true,
-        looks_again: true,
+        rechecks_flag: true,
         meta: Rules::ALL,
         node: Rules::ALL,
         checked_in_lane: true,
@@ -42,7 +42,7 @@ fn at_once(bounds: Bounds) -> Bounds {
 
 fn take() -> Bounds {
     Bounds {
-        story: Story::Take,
+        scenario: Scenario::Take,
         heartbeats: 2,
         arrivals: 1,
         big: 2,
@@ -76,7 +76,7 @@ fn one_server_at_a_time_while_a_slot_is_taken_from_a_living_primary() {
 }
 
 #[test]
-fn without_leader_counts_longer_on_the_node_a_lease_counted_from_its_answer_outlives_the_leaders_count() {
+fn without_leader_counts_longer_on_the_node_its_lease_outlasts_the_leaders() {
     breaks(
         "leader-counts-longer off at the node",
         Bounds { node: Rules::ALL.without(Rule::LeaderCountsLonger), ..one_leader() },
@@ -92,7 +92,7 @@ fn without_leader_counts_longer_at_the_leader_a_slower_clock_makes_two_primaries
 }
 
 #[test]
-fn without_new_leader_waits_a_new_leader_promotes_while_a_lease_of_the_old_one_lasts() {
+fn without_new_leader_waits_a_promotion_overlaps_an_old_lease() {
     breaks(
         "new-leader-waits off",
         Bounds { meta: Rules::ALL.without(Rule::NewLeaderWaits), ..at_once(promote()) },
@@ -100,7 +100,7 @@ fn without_new_leader_waits_a_new_leader_promotes_while_a_lease_of_the_old_one_l
 }
 
 #[test]
-fn without_stop_granting_first_a_grant_slips_in_between_the_check_and_the_commit() {
+fn without_stop_granting_first_a_grant_follows_the_expiry_check() {
     breaks(
         "stop-granting-first off",
         Bounds { meta: Rules::ALL.without(Rule::StopGrantingFirst), ..one_leader() },
@@ -108,7 +108,7 @@ fn without_stop_granting_first_a_grant_slips_in_between_the_check_and_the_commit
 }
 
 #[test]
-fn without_grant_waits_for_version_a_primary_with_an_old_copy_serves_a_slot_that_was_taken_from_it() {
+fn without_grant_waits_for_version_a_stale_primary_serves_a_lost_slot() {
     breaks(
         "grant-waits-for-version off",
         Bounds { node: Rules::ALL.without(Rule::GrantWaitsForVersion), ..take() },
@@ -121,12 +121,12 @@ fn a_stale_lane_that_is_not_noticed_serves_a_slot_that_was_taken_from_its_node()
 }
 
 #[test]
-fn a_lane_that_is_not_looked_at_again_behind_the_lease_serves_a_slot_that_was_taken_meanwhile() {
-    breaks("the flag of a lane is looked at once", Bounds { looks_again: false, ..take() });
+fn lane_not_rechecked_after_the_lease_serves_a_lost_slot() {
+    breaks("the flag of a lane is looked at once", Bounds { rechecks_flag: false, ..take() });
 }
 
 #[test]
-fn without_check_under_lane_lock_at_confirming_a_lane_still_serves_what_the_node_has_confirmed_to_have_lost()
+fn without_check_under_lane_lock_at_confirming_a_lane_serves_a_lost_slot()
 {
     breaks(
         "check-under-lane-lock off at confirming",
@@ -135,6 +135,6 @@ fn without_check_under_lane_lock_at_confirming_a_lane_still_serves_what_the_node
 }
 
 #[test]
-fn without_check_under_lane_lock_in_the_lane_a_command_that_was_let_in_before_executes_after() {
+fn without_check_under_lane_lock_in_the_lane_a_command_executes_too_late() {
     breaks("check-under-lane-lock off in the lane", Bounds { checked_in_lane: false, ..at_once(take()) });
 }

@@ -5,7 +5,7 @@
 //! loses it with the leader.
 
 use super::world::{
-    A, B, Beat, Bounds, Command, Owner, Reply, Rows, SHARD, Story, TTL, World, life, stream, version,
+    A, B, Beat, Bounds, Command, Owner, Reply, Rows, SHARD, Scenario, TTL, World, life, stream, version,
 };
 use capstan_meta::lease::{Heartbeat, Read, Verdict};
 use capstan_node::view::lease::{Grant, Lead};
@@ -52,7 +52,7 @@ pub(super) enum Step {
     },
     /// A command is admitted without executing yet. Possible only if the check is not made under the lane
     /// lock.
-    LetIn {
+    Admit {
         process: usize,
     },
     /// With `proof`, A's process exits and its next incarnation starts in the same directory. Otherwise a
@@ -82,13 +82,13 @@ impl Leases {
         if world.history.len() > self.bounds.commits {
             return Vec::new();
         }
-        match self.bounds.story {
-            Story::Take => match rows.owner {
+        match self.bounds.scenario {
+            Scenario::Take => match rows.owner {
                 Owner::Shard => vec![Command::Revoke],
                 Owner::Revoked => vec![Command::Take],
                 Owner::Other => vec![],
             },
-            Story::Promote => {
+            Scenario::Promote => {
                 let mut next = Vec::new();
                 if world.processes.len() > 2 && rows.life_of_a == 1 {
                     next.push(Command::Register(2));
@@ -163,7 +163,7 @@ impl Leases {
 
     fn answer(&self, world: &mut World, leader: usize) -> Option<()> {
         let now = world.now_of_leaders();
-        let story = self.bounds.story;
+        let story = self.bounds.scenario;
         let (round, index) = world.leaders[leader].read.take()?;
         let rows = world.history[index].clone();
         let read = Read { version: version(index), ttl: TTL };
@@ -224,11 +224,11 @@ impl Leases {
             if self.bounds.slow_lanes && !process.running && world.lets_in(&self.bounds, process) {
                 steps.push(Step::Run { process: number });
             }
-            if !self.bounds.looks_again && !process.taken && world.owned(&self.bounds, process).is_some() {
+            if !self.bounds.rechecks_flag && !process.taken && world.owned(&self.bounds, process).is_some() {
                 steps.push(Step::TakeLane { process: number });
             }
-            if !self.bounds.checked_in_lane && !process.let_in && world.lets_in(&self.bounds, process) {
-                steps.push(Step::LetIn { process: number });
+            if !self.bounds.checked_in_lane && !process.admitted && world.lets_in(&self.bounds, process) {
+                steps.push(Step::Admit { process: number });
             }
         }
     }
@@ -307,7 +307,7 @@ impl Model for Leases {
                 let index = world.processes[process].lease.reached().index as usize;
                 let rows = world.history.get(index)?.clone();
                 let process = &mut world.processes[process];
-                let lead = rows.lead(self.bounds.story, process.node, process.incarnation);
+                let lead = rows.lead(self.bounds.scenario, process.node, process.incarnation);
                 process.lease.reach(version(index), lead);
                 process.lease.in_force(version(index));
                 if !self.bounds.slow_lanes {
@@ -324,7 +324,7 @@ impl Model for Leases {
             }
             Step::Run { process } => world.processes[process].running = true,
             Step::TakeLane { process } => world.processes[process].taken = true,
-            Step::LetIn { process } => world.processes[process].let_in = true,
+            Step::Admit { process } => world.processes[process].admitted = true,
             Step::SecondLife { proof } => {
                 world.processes[0].runs = !proof;
                 world.spawn(&self.bounds);

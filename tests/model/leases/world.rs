@@ -4,7 +4,7 @@
 
 use capstan_meta::lease::{Holder, LeaseTable, NodeStatus, RoundId, StreamId};
 use capstan_node::view::lease::{Grant, Lead, NodeLease, StreamNumber};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, MetaId, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
 use capstan_proto::rules::Rules;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub(super) fn life(counter: u64) -> Incarnation {
 
 /// Which commands the meta leaders want to commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Story {
+pub(super) enum Scenario {
     /// The shard moves to another node or another incarnation.
     Promote,
     /// The slot goes to another shard.
@@ -40,7 +40,7 @@ pub(super) enum Story {
 /// The bounds of one exploration, and the rules in force on each side.
 #[derive(Debug, Clone)]
 pub(super) struct Bounds {
-    pub(super) story: Story,
+    pub(super) scenario: Scenario,
     pub(super) big: u64,
     pub(super) tiny: u64,
     /// Maximum number of heartbeats per process.
@@ -59,7 +59,7 @@ pub(super) struct Bounds {
     /// effect.
     pub(super) flag_honoured: bool,
     /// Whether the command checks that flag again after checking the lease.
-    pub(super) looks_again: bool,
+    pub(super) rechecks_flag: bool,
     pub(super) meta: Rules,
     pub(super) node: Rules,
     /// Whether owner and lease are checked at the instant of execution (rule `check-under-lane-lock`).
@@ -94,13 +94,13 @@ impl Rows {
         Holder { node: self.primary, incarnation: self.promoted, shard: SHARD, epoch: self.epoch }
     }
 
-    pub(super) fn standing(&self, story: Story, node: NodeId) -> NodeStatus {
-        let other = (story == Story::Take && node == B).then_some((OTHER, life(1), ShardEpoch(1)));
+    pub(super) fn standing(&self, story: Scenario, node: NodeId) -> NodeStatus {
+        let other = (story == Scenario::Take && node == B).then_some((OTHER, life(1), ShardEpoch(1)));
         let leads = (self.primary == node).then_some((SHARD, self.promoted, self.epoch)).or(other);
         NodeStatus { incarnation: self.registered(node), dead: false, leads }
     }
 
-    pub(super) fn lead(&self, story: Story, node: NodeId, incarnation: Incarnation) -> Option<Lead> {
+    pub(super) fn lead(&self, story: Scenario, node: NodeId, incarnation: Incarnation) -> Option<Lead> {
         let standing = self.standing(story, node);
         let (shard, promoted, epoch) = standing.leads?;
         (standing.incarnation == incarnation && promoted == incarnation).then_some(Lead { shard, epoch })
@@ -149,7 +149,7 @@ pub(super) struct Process {
     pub(super) taken: bool,
     /// Whether a command was admitted and has not executed yet. Used only if the check is not made under the
     /// lane lock.
-    pub(super) let_in: bool,
+    pub(super) admitted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -203,7 +203,7 @@ impl Process {
             lanes: None,
             running: false,
             taken: false,
-            let_in: false,
+            admitted: false,
         }
     }
 }
@@ -214,7 +214,7 @@ impl World {
             Rows { life_of_a: 1, primary: A, promoted: life(1), epoch: ShardEpoch(1), owner: Owner::Shard };
         let mut processes = vec![Process::new(A, 1, bounds.node), Process::new(B, 1, bounds.node)];
         for process in &mut processes {
-            let lead = rows.lead(bounds.story, process.node, process.incarnation);
+            let lead = rows.lead(bounds.scenario, process.node, process.incarnation);
             process.lease.reach(version(0), lead);
             process.lease.in_force(version(0));
             process.lease.settled(version(0));
@@ -245,13 +245,13 @@ impl World {
         self.processes.push(Process::new(A, 2, bounds.node));
     }
 
-    pub(super) fn now(&self) -> Boot {
-        Boot(self.big * BIG + self.tiny * TINY)
+    pub(super) fn now(&self) -> BootInstant {
+        BootInstant(self.big * BIG + self.tiny * TINY)
     }
 
     /// The leaders' clocks run 1 % faster than the nodes' and count from another instant.
-    pub(super) fn now_of_leaders(&self) -> Boot {
-        Boot(7 * BIG + self.now().0 / 100 * 101)
+    pub(super) fn now_of_leaders(&self) -> BootInstant {
+        BootInstant(7 * BIG + self.now().0 / 100 * 101)
     }
 
     pub(super) fn rows(&self) -> &Rows {
@@ -260,7 +260,7 @@ impl World {
 
     /// Whether a process may execute a command for the slot at this instant.
     pub(super) fn may_execute(&self, bounds: &Bounds, process: &Process) -> bool {
-        if process.let_in && !bounds.checked_in_lane {
+        if process.admitted && !bounds.checked_in_lane {
             return process.runs;
         }
         let goes_on = process.running || (process.taken && process.lease.holds(self.now()));
@@ -284,7 +284,7 @@ impl World {
             Owner::Revoked => return None,
             Owner::Other => OTHER,
         };
-        let lead = rows.lead(bounds.story, process.node, process.incarnation)?;
+        let lead = rows.lead(bounds.scenario, process.node, process.incarnation)?;
         (lead.shard == shard).then_some(shard)
     }
 

@@ -4,10 +4,10 @@ use super::committed::{Committed, Id, SHARDS, life, slot};
 use super::world::{Bounds, Import, World, led, under_way};
 use capstan_meta::planner::migrations::MigrationTimes;
 use capstan_meta::planner::{self, Decision, View};
-use capstan_meta::state::{Body, Consent, End, Fence, Promote, Request, Switches};
-use capstan_proto::env::Boot;
+use capstan_meta::state::{Body, Consent, MigrationOutcome, Fence, Promote, MigrationRequest, Switches};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
-use capstan_proto::migration::Way;
+use capstan_proto::migration::MigrationKind;
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::SlotRange;
 use stateright::{Model, Property};
@@ -31,16 +31,16 @@ pub(super) enum Step {
         process: usize,
     },
     /// The source stops serving the slot.
-    LetGo {
+    StopServing {
         process: usize,
     },
     /// The target has caught up with the source, and so has the target's replica.
-    Level {
+    CatchUp {
         process: usize,
     },
     /// The leader runs the planner on the current reports, and proposes the result. Stale reports need no
     /// separate step, because a late commit has the same effect.
-    Look,
+    RunPlanner,
     /// The proposal is committed, however late.
     Commit,
     /// A primary dies, and its replica is promoted.
@@ -49,7 +49,7 @@ pub(super) enum Step {
     },
     /// The source resumes serving after a timeout. Possible only with rule `commit-ends-attempt` off on the
     /// node.
-    GoOn {
+    Resume {
         process: usize,
     },
 }
@@ -84,30 +84,30 @@ impl Migrations {
             Step::Begin => {
                 world.migrations += 1;
                 let slots = vec![SlotRange { first: slot(), last: slot() }];
-                let request = Request { source: SHARDS[0], target: Some(SHARDS[1]), slots, way: Way::Copied };
+                let request = MigrationRequest { source: SHARDS[0], target: Some(SHARDS[1]), slots, way: MigrationKind::Copied };
                 self.commit(world, Body::BeginMigration { request, why: String::new() })?;
             }
             Step::Cancel => {
                 let migration = under_way(state.topology())?.id;
-                let end = End::Undone { why: String::new() };
+                let end = MigrationOutcome::Aborted { why: String::new() };
                 self.commit(world, Body::EndMigration { migration, end })?;
             }
             Step::Learn { process } => world.processes[process].learn(&self.committed, world.state),
             Step::Copy { process } => self.copy(world, process)?,
-            Step::LetGo { process } => {
+            Step::StopServing { process } => {
                 let known = self.committed.state(world.processes[process].knows);
-                world.processes[process].let_go = Some(under_way(known.topology())?.id);
+                world.processes[process].stopped_for = Some(under_way(known.topology())?.id);
             }
-            Step::Level { process } => self.level(world, process)?,
-            Step::Look => self.look(world)?,
+            Step::CatchUp { process } => self.level(world, process)?,
+            Step::RunPlanner => self.look(world)?,
             Step::Commit => {
                 let (migration, source, target) = world.proposed.take()?;
-                let end = End::Arrived { source, target, floor: None, evidence: String::new() };
+                let end = MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
                 // Refused or not, it is settled.
                 let _ = self.commit(world, Body::EndMigration { migration, end });
             }
             Step::Replace { shard } => self.replace(world, shard)?,
-            Step::GoOn { process } => world.processes[process].let_go = None,
+            Step::Resume { process } => world.processes[process].stopped_for = None,
         }
         Some(())
     }
@@ -125,7 +125,7 @@ impl Migrations {
             return None;
         }
         let writes = from.writes;
-        let import = Import { id: migration.id, source: source.epoch, whole: false };
+        let import = Import { id: migration.id, source: source.epoch, complete: false };
         let target = &mut world.processes[process];
         (target.writes, target.import) = (writes, Some(import));
         Some(())
@@ -137,10 +137,10 @@ impl Migrations {
         let known = self.committed.state(world.processes[process].knows);
         let source = known.topology().shards.get(&SHARDS[0])?;
         let from = &world.processes[world.index(source.primary)?];
-        if !from.runs || from.let_go != Some(import.id) || from.writes != writes {
+        if !from.runs || from.stopped_for != Some(import.id) || from.writes != writes {
             return None;
         }
-        import.whole = true;
+        import.complete = true;
         let replicas = led(known.topology(), world.processes[process].node)?.replicas.clone();
         world.processes.iter_mut().filter(|it| replicas.contains(&it.node)).for_each(|it| it.writes = writes);
         world.processes[process].import = Some(import);
@@ -151,24 +151,24 @@ impl Migrations {
     fn look(&self, world: &mut World) -> Option<()> {
         let state = self.committed.state(world.state);
         let none = BTreeSet::new();
-        let course = MigrationTimes { begun: Boot(0), let_go: None, not_before: Boot(0) };
+        let course = MigrationTimes { begun: BootInstant(0), source_stopped: None, not_before: BootInstant(0) };
         let migrations = state.topology().migrations.keys().map(|id| (*id, course)).collect();
         let said = world.processes.iter().filter(|process| process.runs);
         let said = said.map(|process| (process.node, process.says(&self.committed))).collect();
         let decisions = planner::plan(&View {
             topology: state.topology(),
-            said: &said,
+            heartbeats: &said,
             busy: &SHARDS.into_iter().collect(),
-            over: &none,
-            young: &none,
+            lease_expired: &none,
+            newly_promoted: &none,
             asked: &BTreeMap::new(),
             attempts: &BTreeMap::new(),
             migrations: &migrations,
-            now: Boot(0),
+            now: BootInstant(0),
             rules: capstan_proto::rules::Rules::ALL,
         });
         let mut ends = decisions.into_iter().filter_map(|decision| match decision {
-            Decision::Migration { id, end: End::Arrived { source, target, .. }, .. } => {
+            Decision::Migration { id, end: MigrationOutcome::Completed { source, target, .. }, .. } => {
                 Some((id, source, target))
             }
             _ => None,
@@ -216,14 +216,14 @@ impl Migrations {
         }
         let known = self.committed.state(process.knows);
         let leads = led(known.topology(), process.node).map(|shard| shard.id);
-        if under_way(known.topology()).is_some() && leads == Some(SHARDS[0]) && process.let_go.is_none() {
-            steps.push(Step::LetGo { process: number });
+        if under_way(known.topology()).is_some() && leads == Some(SHARDS[0]) && process.stopped_for.is_none() {
+            steps.push(Step::StopServing { process: number });
         }
         if leads == Some(SHARDS[1]) {
-            steps.extend([Step::Copy { process: number }, Step::Level { process: number }]);
+            steps.extend([Step::Copy { process: number }, Step::CatchUp { process: number }]);
         }
-        if process.let_go.is_some() && !self.bounds.nodes.on(Rule::AttemptEndsByCommit) {
-            steps.push(Step::GoOn { process: number });
+        if process.stopped_for.is_some() && !self.bounds.nodes.on(Rule::AttemptEndsByCommit) {
+            steps.push(Step::Resume { process: number });
         }
     }
 }
@@ -245,7 +245,7 @@ impl Model for Migrations {
         if world.migrations < self.bounds.migrations {
             steps.push(Step::Begin);
         }
-        steps.extend([Step::Cancel, Step::Look]);
+        steps.extend([Step::Cancel, Step::RunPlanner]);
         if world.proposed.is_some() {
             steps.push(Step::Commit);
         }

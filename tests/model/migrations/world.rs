@@ -1,9 +1,9 @@
 //! The model's state.
 
 use super::committed::{Committed, Id, SHARDS, life, node, slot};
-use capstan_meta::planner::Said;
-use capstan_meta::planner::migrations::TakenIn;
-use capstan_proto::env::Boot;
+use capstan_meta::planner::LastHeartbeat;
+use capstan_meta::planner::migrations::ImportReport;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use capstan_proto::migration::{Migration, MigrationId};
 use capstan_proto::rules::Rules;
@@ -25,7 +25,7 @@ pub(super) struct Import {
     pub(super) id: MigrationId,
     pub(super) source: ShardEpoch,
     /// Whether the copy is complete, on both the target and its replica.
-    pub(super) whole: bool,
+    pub(super) complete: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -37,7 +37,7 @@ pub(super) struct Process {
     /// Number of writes in the process's copy of the slot.
     pub(super) writes: u8,
     /// The migration for which the process has stopped serving the slot.
-    pub(super) let_go: Option<MigrationId>,
+    pub(super) stopped_for: Option<MigrationId>,
     pub(super) import: Option<Import>,
 }
 
@@ -58,7 +58,7 @@ impl World {
     pub(super) fn start(committed: &Committed) -> Self {
         let state = committed.first();
         let process =
-            |node| Process { node, runs: true, knows: state, writes: 0, let_go: None, import: None };
+            |node| Process { node, runs: true, knows: state, writes: 0, stopped_for: None, import: None };
         let processes = [node(0, 0), node(0, 1), node(1, 0), node(1, 1)].map(process).to_vec();
         Self { state, processes, proposed: None, acknowledged: 0, migrations: 0, deaths: 0 }
     }
@@ -87,41 +87,41 @@ impl Process {
     pub(super) fn serves(&self, committed: &Committed) -> bool {
         let state = committed.state(self.knows);
         let leads = led(state.topology(), self.node).map(|shard| shard.id);
-        self.runs && self.let_go.is_none() && leads.is_some() && state.topology().owner(slot()) == leads
+        self.runs && self.stopped_for.is_none() && leads.is_some() && state.topology().owner(slot()) == leads
     }
 
     /// Its next heartbeat.
-    pub(super) fn says(&self, committed: &Committed) -> Said {
+    pub(super) fn says(&self, committed: &Committed) -> LastHeartbeat {
         let state = committed.state(self.knows);
         let claim = led(state.topology(), self.node).map(|shard| (shard.id, shard.epoch));
         let at = Position { epoch: ShardEpoch(1), batch: BatchNumber(1) };
-        let taken = |import: Import| TakenIn {
+        let taken = |import: Import| ImportReport {
             id: import.id,
             source: import.source,
-            whole_at: import.whole.then_some(at),
+            complete_at: import.complete.then_some(at),
         };
-        Said {
+        LastHeartbeat {
             disk: None,
             outrun_by: Vec::new(),
             disconnected: Vec::new(),
             in_sync: None,
             reached: None,
             incarnation: life(self.node),
-            received: Boot(0),
+            received: BootInstant(0),
             number: 0,
             addresses: Addresses { port: 7000, ..Addresses::default() },
             claim,
             position: Some(at),
             handed_over: None,
-            whole_of: None,
+            synced_with: None,
             wants_handover: false,
             busy: Duration::ZERO,
             link_down: Duration::ZERO,
             first_served: None,
-            held: None,
-            let_go: self.let_go.map(|id| (id, 0)).into_iter().collect(),
-            broken: Vec::new(),
-            taken_in: self.import.map(taken).into_iter().collect(),
+            client_pause: None,
+            stopped_serving: self.stopped_for.map(|id| (id, 0)).into_iter().collect(),
+            broken_links: Vec::new(),
+            imports: self.import.map(taken).into_iter().collect(),
         }
     }
 
@@ -131,7 +131,7 @@ impl Process {
         let (before, now) = (committed.state(self.knows), committed.state(state));
         let (before, topology) = (before.topology(), now.topology());
         let gone = |id: MigrationId| !topology.migrations.contains_key(&id);
-        self.let_go = self.let_go.filter(|id| !gone(*id));
+        self.stopped_for = self.stopped_for.filter(|id| !gone(*id));
         let epoch = |topology: &Topology| led(topology, self.node).map(|shard| shard.epoch);
         let ours = topology.owner(slot()) == Some(SHARDS[1]);
         if !ours && (epoch(before) != epoch(topology) || self.import.is_some_and(|import| gone(import.id))) {

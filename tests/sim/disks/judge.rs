@@ -67,7 +67,7 @@ pub(super) struct Judge {
     pub(super) epoch: ShardEpoch,
     pub(super) primary: Option<NodeId>,
     /// The node that `repair` is promoting.
-    pub(super) heir: Option<NodeId>,
+    pub(super) repair_candidate: Option<NodeId>,
 }
 
 impl Judge {
@@ -150,7 +150,7 @@ impl Judge {
                 }
                 Some((id, holder)) => {
                     let kind = match holder.running {
-                        _ if self.heir == Some(node) => GIVEN_UP_BY_REPAIR,
+                        _ if self.repair_candidate == Some(node) => GIVEN_UP_BY_REPAIR,
                         true if self.primary == Some(*id) => WIPED_ON_RETURN,
                         true => "lost, though a running member has it",
                         false => "lost without waiting for a member",
@@ -159,7 +159,7 @@ impl Judge {
                 }
             }
         }
-        (self.history.head, self.epoch, self.primary, self.heir) = (state, epoch, Some(node), None);
+        (self.history.head, self.epoch, self.primary, self.repair_candidate) = (state, epoch, Some(node), None);
         Ok(excuse)
     }
 
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_replica_may_lack_only_what_the_primarys_policy_lets_a_crash_take() {
+    fn restarted_replica_may_lack_only_what_the_fsync_policy_allows() {
         for (log, how, stop_ms, may) in [
             (Log::Always, Stop::PowerCut, 1_000, false),
             (Log::EverySecond, Stop::Process, 1_000, false),

@@ -59,12 +59,12 @@ fn every_seed_keeps_acknowledged_writes_through_restarts_in_any_order() {
 
 /// In these seeds a replica is forgotten and added again between two of its heartbeats.
 #[test]
-fn a_replica_that_is_forgotten_and_added_again_is_not_whole_by_its_old_word() {
+fn re_added_replica_is_not_in_sync_by_its_old_report() {
     DISKS.assert_sound(&DISKS.many([473, 1025].into_iter(), None, |_| false));
 }
 
 #[test]
-fn without_wait_for_holders_a_primary_that_returns_late_is_wiped_by_its_own_return() {
+fn without_wait_for_holders_a_late_primary_is_wiped_on_return() {
     DISKS.finds(Rule::HoldersAreAwaited, once(10).chain(1..=BUDGET), &[judge::WIPED_ON_RETURN]);
 }
 

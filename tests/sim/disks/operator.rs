@@ -29,9 +29,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 const LOST_PAUSE: Duration = Duration::from_millis(500);
 const LOST_TRIES: usize = 20;
 /// Maximum number of times that `repair` polls the cluster.
-const REPAIR_LOOKS: usize = 8;
+const REPAIR_POLLS_MAX: usize = 8;
 /// The commands treat a node as unreachable if its last heartbeat is this old.
-const SILENT_MS: u64 = 3_000;
+const UNREACHABLE_AFTER_MS: u64 = 3_000;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Command {
@@ -65,7 +65,7 @@ fn wire(id: [u8; 20]) -> Bytes {
 
 /// What the present incarnation of a node has said, unless it is silent.
 fn last_heartbeat<'a>(reports: &'a [v1::NodeReport], row: &NodeRow) -> Option<&'a v1::HeartbeatRequest> {
-    let report = reports.iter().find(|it| it.node == row.id.0[..] && it.heartbeat_age_ms < SILENT_MS)?;
+    let report = reports.iter().find(|it| it.node == row.id.0[..] && it.heartbeat_age_ms < UNREACHABLE_AFTER_MS)?;
     report.last.as_ref().filter(|said| said.incarnation == Some((&row.incarnation).into()))
 }
 
@@ -170,12 +170,12 @@ impl Operator {
 
     /// Gives a shard without any copy to an empty node; gives a served shard a replica, and removes its lost members.
     async fn repair(&self) {
-        for _ in 0..REPAIR_LOOKS {
+        for _ in 0..REPAIR_POLLS_MAX {
             let (state, reports) = self.state().await;
             let Some(shard) = state.shards.get(&SHARD) else { return };
             let lives = |row: &&NodeRow| !row.dead && last_heartbeat(&reports, row).is_some();
             let replicas = || shard.replicas.iter().filter_map(|id| state.nodes.get(id));
-            let is_lost = |row: &&NodeRow| disks::is_given_up(&state, row);
+            let is_lost = |row: &&NodeRow| disks::is_declared_lost(&state, row);
             let primary = state.nodes.get(&shard.primary).filter(lives);
             let is_led = primary.is_some_and(|row| row.incarnation == shard.incarnation);
             let no_copy = disks::has_no_copy(&state, shard, self.env.rules, |row| {
@@ -183,7 +183,7 @@ impl Operator {
                 last_heartbeat(&reports, row).is_some_and(|said| said.disk.as_ref().is_none_or(has_nothing))
             });
             if no_copy && let Some(heir) = replicas().find(lives) {
-                self.shared.lock().judge.heir = Some(heir.id);
+                self.shared.lock().judge.repair_candidate = Some(heir.id);
                 let forced =
                     v1::FailoverVerb { shard: wire(SHARD.0), candidate: Some(wire(heir.id.0)), kind: 1 };
                 if self.request("promote an empty node", Verb::Failover(forced)).await.done {

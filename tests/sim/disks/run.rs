@@ -10,7 +10,7 @@ use super::plan::{Event, Plan, Step, Stop};
 use super::world::World;
 use crate::clients::{bytes, execute, is_able};
 use crate::deaths::Death;
-use crate::ledger::Life;
+use crate::ledger::ProcessId;
 use crate::stage::Outcome;
 use capstan_node::commands::session::Session;
 use capstan_node::core::NodeCore;
@@ -44,7 +44,7 @@ struct Node {
     core: Option<Arc<NodeCore>>,
     /// The node id stored on its disk.
     id: Option<NodeId>,
-    life: Option<Life>,
+    life: Option<ProcessId>,
     /// The log position and cluster state version at which the node's keys were last read.
     seen: Option<(Position, Version)>,
     /// Writes whose replies have not been released yet.
@@ -358,9 +358,9 @@ impl Run {
         }
         let (Some(core), Some(id)) = (&node.core, node.id) else { return Ok(()) };
         for (write, stamp) in
-            node.waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.engine.log.leaves_up_to())
+            node.waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.engine.log.reply_gate())
         {
-            if stamp.may_leave(&core.engine) {
+            if stamp.may_send(&core.engine) {
                 stage.count("writes acknowledged");
                 stage.event(&format!("{name} acknowledges write {write}"));
                 judge.acknowledged(id, write)?;
@@ -372,7 +372,7 @@ impl Run {
     fn look_at_epoch(&mut self, at: usize) -> Result<(), String> {
         let (Some(core), Some(id)) = (&self.nodes[at].core, self.nodes[at].id) else { return Ok(()) };
         let (epoch, stage, judge) =
-            (core.engine.log.leads(), &self.world.stage, &mut self.world.shared.lock().judge);
+            (core.engine.log.primary_epoch(), &self.world.stage, &mut self.world.shared.lock().judge);
         if epoch <= judge.epoch {
             return Ok(());
         }
@@ -392,7 +392,7 @@ impl Run {
         let (Some(core), Some(id)) = (&node.core, node.id) else { return Ok(()) };
         let (state, last) = (core.engine.topology(), core.engine.log.last());
         let (epoch, member) = (judge.epoch, judge.member(id));
-        if member.followed < epoch && last.epoch == epoch && core.engine.report.told().whole_of.is_some() {
+        if member.followed < epoch && last.epoch == epoch && core.engine.report.snapshot().synced_with.is_some() {
             member.believed = true;
             if core.replication.link().up {
                 member.followed = epoch;

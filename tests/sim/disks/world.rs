@@ -8,7 +8,7 @@ use super::operator::{Command, Operator, Shared};
 use super::plan::{Log, Setup};
 use crate::node::{live, secret};
 use crate::operator::supervise;
-use crate::seams::Machine;
+use crate::sim_env::Machine;
 use crate::stage::Stage;
 use crate::world::{add_meta, meta_address, meta_name, simulation};
 use capstan_node::control::client::MetaGroup;

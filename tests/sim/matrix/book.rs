@@ -12,7 +12,7 @@ pub(super) type Lists = BTreeMap<String, Vec<u64>>;
 
 /// A write to a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum ListOp {
     /// Appends the write's number.
     Push,
     Delete,
@@ -55,14 +55,14 @@ impl Book {
     }
 
     /// The server has executed a write; says what it must have answered.
-    pub(super) fn wrote(&mut self, number: u64, key: &str, deed: Deed, at_ms: u64) -> usize {
+    pub(super) fn wrote(&mut self, number: u64, key: &str, deed: ListOp, at_ms: u64) -> usize {
         let before = self.lists.get(key).cloned();
         let write =
             Write { key: key.to_owned(), before, by: self.server.clone(), at_ms, acknowledged: false };
         self.writes.insert(number, write);
         match deed {
-            Deed::Delete => self.lists.remove(key).iter().count(),
-            Deed::Push => {
+            ListOp::Delete => self.lists.remove(key).iter().count(),
+            ListOp::Push => {
                 let list = self.lists.entry(key.to_owned()).or_default();
                 list.push(number);
                 list.len()
@@ -103,12 +103,12 @@ impl Book {
 }
 
 #[test]
-fn only_the_last_writes_of_a_primary_that_was_struck_may_be_gone_and_they_are_counted() {
+fn only_a_failed_primarys_last_writes_may_be_lost_and_are_counted() {
     let lost = |struck: &str, found: &[u64]| {
         let at_risk = Some(AtRisk { by: struck.to_owned(), within_ms: 20..=30 });
         let mut book = Book { server: "old".to_owned(), at_risk, ..Book::default() };
         for number in 0..4 {
-            book.wrote(number, "list", Deed::Push, 10 * number);
+            book.wrote(number, "list", ListOp::Push, 10 * number);
             book.acknowledge(number).expect("it is there");
         }
         book.serves("new", &Lists::from([("list".to_owned(), found.to_vec())])).ok().map(|()| book.lost)

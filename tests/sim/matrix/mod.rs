@@ -10,7 +10,7 @@ mod users;
 
 use crate::seeds::{self, Scenario};
 use capstan_proto::rules::Rule;
-use capstan_tests::matrix::{Blow, CELLS, Cell, Hit, Phase, Side, table};
+use capstan_tests::matrix::{MigrationFault, CELLS, Cell, Hit, Phase, Side, table};
 
 /// Default number of seeds. They cover every fault, every phase, and a source that dies before it has freed
 /// any keys. `CAPSTAN_SIM_MOVES` overrides it.
@@ -24,7 +24,7 @@ fn one_seed() {
 }
 
 #[test]
-fn every_seed_leaves_slots_wholly_moved_or_wholly_back_whoever_dies_in_whichever_phase() {
+fn every_seed_completes_or_undoes_the_migration_for_any_fault_and_phase() {
     let count = seeds::number("CAPSTAN_SIM_MOVES").unwrap_or(SEEDS);
     let outcomes = MOVES.many(0..count, None, |_| false);
     let hits: Vec<Hit> = outcomes.iter().filter_map(|outcome| outcome.hit).collect();
@@ -34,10 +34,10 @@ fn every_seed_leaves_slots_wholly_moved_or_wholly_back_whoever_dies_in_whichever
 }
 
 #[test]
-fn a_target_that_does_not_wait_for_its_replica_is_found_and_replays_from_its_seed() {
+fn target_not_waiting_for_its_replica_is_found_and_replays() {
     let tells = |seed: &u64| {
         let Cell { blow, phase } = Cell::of(*seed);
-        blow == Blow::Kill(Side::Target) && phase >= Phase::Committed && run::may_outrun_an_heir(*seed)
+        blow == MigrationFault::Kill(Side::Target) && phase >= Phase::Committed && run::may_outrun_an_heir(*seed)
     };
     // The floor keeps that replica from leading, so nobody does; or it is read from before it has the keys.
     MOVES.finds(Rule::TargetIsWhole, (0..400 * CELLS).filter(tells), &["stuck", "missing"]);

@@ -8,7 +8,7 @@
 use super::book::AtRisk;
 use super::users::Users;
 use crate::clients::is_able;
-use crate::plan::{Cut, Fault, Kill, NODES, Plan, RUN_MS, SHARDS, Who, plan};
+use crate::plan::{Cut, Fault, Kill, NODES, Plan, RUN_MS, SHARDS, NodeSelector, plan};
 use crate::stage::Outcome;
 use crate::world::World;
 use crate::{contents, healed};
@@ -17,11 +17,11 @@ use capstan_node::store::Access;
 use capstan_node::view::lease::Lead;
 use capstan_proto::ids::{AttemptId, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rules::Rules;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::Topology;
-use capstan_tests::matrix::{Blow, CELLS, Cell, Hit, Phase, Side};
+use capstan_tests::matrix::{MigrationFault, CELLS, Cell, Hit, Phase, Side};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ const UNNOTICED_MS: u64 = 500;
 /// 5 s each.
 const STUCK_MS: u64 = 20_000;
 /// Interval between expensive checks.
-const LOOK_EVERY_MS: u64 = 10;
+const CHECK_INTERVAL_MS: u64 = 10;
 /// Maximum number of migrations that may pass through the wanted phase between two steps, unobserved.
 const MISSES_MAX: u32 = 40;
 
@@ -67,7 +67,7 @@ impl Slow {
 
 /// The severity of a fault. The seeds of one cell use the severities in rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Force {
+enum Severity {
     /// Kills the worker, or cuts the link to the other side.
     Light,
     /// Kills the supervisor too, or cuts the links to the meta group.
@@ -76,7 +76,7 @@ enum Force {
     Heavy,
 }
 
-impl Force {
+impl Severity {
     const fn of(seed: u64) -> Self {
         [Self::Light, Self::Middle, Self::Heavy][(seed / CELLS % 3) as usize]
     }
@@ -84,7 +84,7 @@ impl Force {
 
 /// Whether the target's replica is behind in this run, and what is on its way there is lost by a blow.
 pub(super) fn may_outrun_an_heir(seed: u64) -> bool {
-    Slow::of(seed) == Slow::ToReplica(Side::Target) && Force::of(seed) == Force::Heavy
+    Slow::of(seed) == Slow::ToReplica(Side::Target) && Severity::of(seed) == Severity::Heavy
 }
 
 /// Runs a seed to its end, or to the first thing that does not hold.
@@ -123,7 +123,7 @@ impl Run {
         let cell = Cell::of(self.seed);
         self.world.stage.event(&format!(
             "{cell:?}, {:?}, slow: {:?}",
-            Force::of(self.seed),
+            Severity::of(self.seed),
             Slow::of(self.seed)
         ));
         self.form()?;
@@ -159,8 +159,8 @@ impl Run {
         let cut = match Slow::of(self.seed) {
             Slow::Nothing => return Ok(()),
             Slow::ToReplica(side) => Cut::SlowPeers { shard: self.place(side), latency_ms, for_ms },
-            Slow::PrimaryToMeta(side) => Cut::Slow { who: Who::Node(self.primary(side)), latency_ms, for_ms },
-            Slow::ReplicaToMeta(side) => Cut::Slow { who: Who::Node(self.replica(side)), latency_ms, for_ms },
+            Slow::PrimaryToMeta(side) => Cut::Slow { who: NodeSelector::Node(self.primary(side)), latency_ms, for_ms },
+            Slow::ReplicaToMeta(side) => Cut::Slow { who: NodeSelector::Node(self.replica(side)), latency_ms, for_ms },
         };
         self.world.fault(self.world.ms, Fault::Cut(cut));
         Ok(())
@@ -170,7 +170,7 @@ impl Run {
     fn begin(&mut self) -> Result<(), String> {
         let id = MigrationId { source: self.shard(Side::Source), attempt: AttemptId(0) };
         let target = Some(self.shard(Side::Target));
-        let wanted = Migration { id, target, slots: vec![self.slots], way: Way::Copied };
+        let wanted = Migration { id, target, slots: vec![self.slots], way: MigrationKind::Copied };
         self.world.stage.wishes(|wishes| wishes.migration = Some(wanted));
         self.world.stage.count("moves");
         self.users.at_work.store(true, Relaxed);
@@ -207,15 +207,15 @@ impl Run {
         let target = self.core(self.primary(Side::Target)).ok()?;
         let slot = self.slots.first;
         let is_held =
-            source.engine.lanes.lock(source.engine.lanes.of(slot)).slot(slot).access() == Access::Held;
+            source.engine.lanes.lock(source.engine.lanes.of(slot)).slot(slot).access() == Access::Paused;
         if self.is_over() {
             let replica = self.core(self.replica(Side::Source)).ok()?;
             let is_left = self.has_moved() && self.users.held_by(&replica).contains(&true);
             return is_left.then_some(if is_held { Phase::Committed } else { Phase::Freeing });
         }
-        let lead = Lead { shard: self.shard(Side::Target), epoch: target.engine.log.leads() };
+        let lead = Lead { shard: self.shard(Side::Target), epoch: target.engine.log.primary_epoch() };
         let is_whole =
-            target.engine.report.taken_in(Some(lead)).iter().any(|(_, taken)| taken.whole_at.is_some());
+            target.engine.report.imports(Some(lead)).iter().any(|(_, taken)| taken.complete_at.is_some());
         let copied = self.users.held_by(&target);
         Some(match (is_whole, is_held, copied.contains(&true), copied.contains(&false)) {
             (true, ..) => Phase::Whole,
@@ -228,28 +228,28 @@ impl Run {
 
     /// Says when whoever is struck is back.
     fn strike(&mut self, Cell { blow, phase }: Cell) -> u64 {
-        let (now, force) = (self.world.ms, Force::of(self.seed));
+        let (now, force) = (self.world.ms, Severity::of(self.seed));
         // Every other cut of each kind outlasts a lease.
-        let is_long = matches!(blow, Blow::Cut(_)) && (self.seed / CELLS) % 2 == 1;
+        let is_long = matches!(blow, MigrationFault::Cut(_)) && (self.seed / CELLS) % 2 == 1;
         let for_ms = if is_long { self.rng.gen_range(5_200..6_000) } else { self.rng.gen_range(10..800) };
-        let kill = |node| match (force, Who::Node(node)) {
-            (Force::Light, who) => Kill::Worker { who, respawn_ms: for_ms, leader: false },
-            (Force::Middle, who) => Kill::WithSupervisor { who, down_ms: for_ms },
-            (Force::Heavy, who) => Kill::Machine { who, down_ms: for_ms },
+        let kill = |node| match (force, NodeSelector::Node(node)) {
+            (Severity::Light, who) => Kill::Worker { who, respawn_ms: for_ms, leader: false },
+            (Severity::Middle, who) => Kill::WithSupervisor { who, down_ms: for_ms },
+            (Severity::Heavy, who) => Kill::Machine { who, down_ms: for_ms },
         };
         let fault = match blow {
-            Blow::Kill(side) => Fault::Kill(kill(self.primary(side))),
-            Blow::KillReplica(side) => Fault::Kill(kill(self.replica(side))),
-            Blow::KillMetaLeader => Fault::Kill(Kill::Leader { down_ms: for_ms }),
-            Blow::Cut(side) => Fault::Cut(match (force, Who::Node(self.primary(side))) {
-                (Force::Light, _) => Cut::Primaries { shards: [0, 1], for_ms },
-                (Force::Middle, who) => Cut::FromMeta { who, but: None, for_ms },
-                (Force::Heavy, who) => Cut::Off { who, for_ms },
+            MigrationFault::Kill(side) => Fault::Kill(kill(self.primary(side))),
+            MigrationFault::KillReplica(side) => Fault::Kill(kill(self.replica(side))),
+            MigrationFault::KillMetaLeader => Fault::Kill(Kill::Leader { down_ms: for_ms }),
+            MigrationFault::Cut(side) => Fault::Cut(match (force, NodeSelector::Node(self.primary(side))) {
+                (Severity::Light, _) => Cut::Primaries { shards: [0, 1], for_ms },
+                (Severity::Middle, who) => Cut::FromMeta { who, but: None, for_ms },
+                (Severity::Heavy, who) => Cut::Off { who, for_ms },
             }),
         };
         // What the source wrote is safe from the commit on, and the target writes nothing before.
         let owner = if phase >= Phase::Committed { Side::Target } else { Side::Source };
-        if blow == Blow::Kill(owner) || blow == Blow::Cut(owner) {
+        if blow == MigrationFault::Kill(owner) || blow == MigrationFault::Cut(owner) {
             let by = self.world.stage.name(&self.world.home(self.primary(owner)));
             self.users.book.lock().at_risk =
                 Some(AtRisk { by, within_ms: now - SLOW_MS - 1..=now + UNNOTICED_MS });
@@ -306,7 +306,7 @@ impl Run {
     }
 
     fn until(&mut self, what: &str, done: impl Fn(&Self) -> bool) -> Result<(), String> {
-        self.step_until(what, |run| run.world.ms.is_multiple_of(LOOK_EVERY_MS) && done(run))
+        self.step_until(what, |run| run.world.ms.is_multiple_of(CHECK_INTERVAL_MS) && done(run))
     }
 
     fn step_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) -> Result<(), String> {

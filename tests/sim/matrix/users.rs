@@ -4,7 +4,7 @@
 //! They run fast while the cluster is changing, so that writes land between the pieces of a copy and just
 //! before a fault. They run slowly while the cluster waits for a lease to expire.
 
-use super::book::{Book, Deed, Lists};
+use super::book::{Book, ListOp, Lists};
 use crate::clients::{bytes, execute, is_able};
 use crate::stage::Stage;
 use capstan_node::commands::session::Session;
@@ -100,7 +100,7 @@ impl Users {
         let chance = core.engine.env.random.u64();
         let tag = &self.tags[chance as usize % self.tags.len()];
         if is_able(core, Slot::of_key(tag.as_bytes())) {
-            let deed = if (chance >> 32).is_multiple_of(DELETES_ONE_IN) { Deed::Delete } else { Deed::Push };
+            let deed = if (chance >> 32).is_multiple_of(DELETES_ONE_IN) { ListOp::Delete } else { ListOp::Push };
             waiting.push(self.write(stage, name, core, tag, deed)?);
             // The batcher has its turn.
             tokio::task::yield_now().await;
@@ -112,8 +112,8 @@ impl Users {
             }
         }
         // As a connection's outbox lets them go (rules `reply-under-lease`, `isolation-withholds-replies`).
-        let sent = waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.engine.log.leaves_up_to());
-        let mut leaving = sent.filter(|(_, stamp)| stamp.may_leave(&core.engine));
+        let sent = waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.engine.log.reply_gate());
+        let mut leaving = sent.filter(|(_, stamp)| stamp.may_send(&core.engine));
         leaving.try_for_each(|(number, _)| self.book.lock().acknowledge(number))
     }
 
@@ -123,7 +123,7 @@ impl Users {
         name: &str,
         core: &NodeCore,
         key: &str,
-        deed: Deed,
+        deed: ListOp,
     ) -> Result<(u64, Stamp), String> {
         let mut book = self.book.lock();
         if book.server != name {
@@ -131,10 +131,10 @@ impl Users {
             book.serves(name, &self.lists(core))?;
         }
         // What changes nothing is no write: its reply waits for no batch.
-        let (number, deed) = (stage.next_serial(), if book.has(key) { deed } else { Deed::Push });
+        let (number, deed) = (stage.next_serial(), if book.has(key) { deed } else { ListOp::Push });
         let command = match deed {
-            Deed::Push => format!("RPUSH {key} {number}"),
-            Deed::Delete => format!("DEL {key}"),
+            ListOp::Push => format!("RPUSH {key} {number}"),
+            ListOp::Delete => format!("DEL {key}"),
         };
         let (stamp, reply) = say(core, &command);
         let wanted = book.wrote(number, key, deed, stage.now.millis());

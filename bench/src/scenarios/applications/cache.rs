@@ -1,7 +1,7 @@
 //! A cache at its memory limit: CPU per SET while it evicts, resident memory, and hit rates on a Zipf load.
 
 use super::Plan;
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::Engine;
 use crate::proc::resident_bytes;
 use crate::report::{Row, short};
@@ -17,7 +17,7 @@ const MIB: u64 = 1 << 20;
 /// `maxmemory` while CPU and resident memory are measured.
 const LIMIT: u64 = 128 * MIB;
 /// A key range so large that nearly every SET creates a new key.
-const ENDLESS: u64 = 1 << 32;
+const KEY_RANGE: u64 = 1 << 32;
 /// `maxmemory` while hit rates are measured. With values of `ZIPF_VALUE_BYTES`, each server holds about a
 /// tenth of the keys.
 const ZIPF_LIMIT: u64 = 64 * MIB;
@@ -36,17 +36,17 @@ fn configure(server: &Server, policy: &str, limit: u64) -> io::Result<()> {
 pub(super) fn evicting(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
     for server in servers {
         configure(server, "allkeys-lru", LIMIT)?;
-        let mut commands = Commands::new(&[Verb::Set], "key:", Keys::Sequence(0), VALUE_BYTES);
+        let mut commands = Commands::new(&[CommandKind::Set], "key:", Keys::Sequence(0), VALUE_BYTES);
         let closed = Engine::connect(server.address, CONNECTIONS)?.closed(&mut commands, 16, LIMIT / 48)?;
-        check(server, Verb::Set, &closed, VALUE_BYTES)?;
+        check(server, CommandKind::Set, &closed, VALUE_BYTES)?;
         if info_field(&server.admin()?.text(&["INFO", "stats"])?, "evicted_keys")
             .is_none_or(|keys| keys == "0")
         {
             return Err(io::Error::other(format!("{} has evicted nothing", server.name)));
         }
     }
-    let cell = Cell { verb: Verb::Set, pipeline: 16, ops: plan.scaled(1_000_000), bound: Some(0.6) };
-    let cpu = plan.cpu(servers, "SET evicting", cell, ENDLESS)?;
+    let cell = Cell { command: CommandKind::Set, pipeline: 16, ops: plan.scaled(1_000_000), bound: Some(0.6) };
+    let cpu = plan.cpu(servers, "SET evicting", cell, KEY_RANGE)?;
     let resident = servers.iter().map(|server| Ok(resident_bytes(server.pid)? as f64 / MIB as f64));
     let resident = resident.collect::<io::Result<Vec<f64>>>()?;
     let memory = Row {
@@ -70,7 +70,7 @@ pub(super) fn hits(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>>
             let (reads, mut rng) = (plan.scaled(1_000_000), SmallRng::seed_from_u64(1));
             hit_rate(server, reads, &mut rng)?;
             let rate = hit_rate(server, reads, &mut rng)?;
-            (plan.say)(format!("{:<8} {policy}: {} % hits", server.name, short(rate)));
+            (plan.print)(format!("{:<8} {policy}: {} % hits", server.name, short(rate)));
             rates.push(rate);
         }
         let best = rates[1..].iter().copied().fold(0.0, f64::max);

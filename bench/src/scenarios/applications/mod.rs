@@ -5,7 +5,7 @@ mod publish;
 
 use super::VALUE_BYTES;
 use super::ratios::{self, Cell, Runs};
-use crate::commands::{LIMITER, Verb};
+use crate::commands::{LIMITER, CommandKind};
 use crate::report::{Row, short};
 use crate::servers::{Configuration, Kind, Running, Server};
 use crate::stats::{median, paired_ratio};
@@ -20,7 +20,7 @@ pub(crate) struct Plan<'a> {
     /// Scale factor for the number of operations in each run.
     pub(crate) scale: f64,
     /// Called with a progress line for each run.
-    pub(crate) say: fn(String),
+    pub(crate) print: fn(String),
 }
 
 /// A part of the scenario, on fresh servers.
@@ -57,7 +57,7 @@ impl Plan<'_> {
         let plan = ratios::Plan { cells: Vec::new(), keys, value_bytes: VALUE_BYTES, rounds: self.rounds };
         let mut runs: Vec<Runs> = servers.iter().map(|_| Runs::default()).collect();
         for round in 0..self.rounds {
-            ratios::measure(servers, &plan, cell, round as u64, &mut runs)?.into_iter().for_each(self.say);
+            ratios::measure(servers, &plan, cell, round as u64, &mut runs)?.into_iter().for_each(self.print);
         }
         let figures: Vec<Vec<f64>> = runs.into_iter().map(|runs| runs.cpu_us).collect();
         Ok(cpu_row(format!("{name} pipeline {}", cell.pipeline), servers, &figures, cell.bound))
@@ -69,7 +69,7 @@ fn scripts(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
         server.admin()?.text(&["SCRIPT", "LOAD", LIMITER])?;
     }
     let cell =
-        |pipeline, ops| Cell { verb: Verb::Evalsha, pipeline, ops: plan.scaled(ops), bound: Some(0.8) };
+        |pipeline, ops| Cell { command: CommandKind::Evalsha, pipeline, ops: plan.scaled(ops), bound: Some(0.8) };
     [cell(1, 200_000), cell(16, 600_000)]
         .map(|cell| plan.cpu(servers, "EVALSHA", cell, 10_000))
         .into_iter()

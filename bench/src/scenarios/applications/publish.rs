@@ -1,12 +1,12 @@
 //! Server CPU per PUBLISH to one channel. Every subscriber must get every message.
 
 use super::{Plan, cpu_row};
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::Engine;
 use crate::proc::Cpu;
 use crate::report::{Row, short};
 use crate::scenarios::{CONNECTIONS, VALUE_BYTES, check};
-use crate::servers::{READY_MAX, Server};
+use crate::servers::{READY_TIMEOUT, Server};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -30,7 +30,7 @@ pub(super) fn run(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> 
         for _ in 0..plan.rounds {
             for (server, figures) in servers.iter().zip(&mut figures) {
                 let cpu_us = measure(server, subscribers, plan.scaled(bursts))?;
-                (plan.say)(format!(
+                (plan.print)(format!(
                     "{:<8} PUBLISH to {subscribers}: {} us CPU/op",
                     server.name,
                     short(cpu_us)
@@ -47,12 +47,12 @@ fn measure(server: &Server, subscribers: usize, bursts: u64) -> io::Result<f64> 
     let mut subscribers = (0..subscribers).map(|_| subscribe(server)).collect::<io::Result<Vec<_>>>()?;
     let mut engine = Engine::connect(server.address, CONNECTIONS)?;
     let mut commands =
-        Commands::new(&[Verb::Publish], Verb::Publish.letters(), Keys::random(1, 0), VALUE_BYTES);
+        Commands::new(&[CommandKind::Publish], CommandKind::Publish.letters(), Keys::random(1, 0), VALUE_BYTES);
     let head = format!("*3\r\n$7\r\nmessage\r\n${}\r\n{CHANNEL}\r\n${VALUE_BYTES}\r\n", CHANNEL.len());
     let length = head.len() + VALUE_BYTES + 2;
     let mut burst = || -> io::Result<u64> {
         let closed = engine.closed(&mut commands, 1, BURST)?;
-        check(server, Verb::Publish, &closed, VALUE_BYTES)?;
+        check(server, CommandKind::Publish, &closed, VALUE_BYTES)?;
         let mut got = vec![0; length * closed.ops as usize];
         for subscriber in &mut subscribers {
             subscriber.read_exact(&mut got)?;
@@ -73,7 +73,7 @@ fn measure(server: &Server, subscribers: usize, bursts: u64) -> io::Result<f64> 
 
 fn subscribe(server: &Server) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect(server.address)?;
-    stream.set_read_timeout(Some(READY_MAX))?;
+    stream.set_read_timeout(Some(READY_TIMEOUT))?;
     stream.write_all(format!("SUBSCRIBE {CHANNEL}\r\n").as_bytes())?;
     let expected = format!("*3\r\n$9\r\nsubscribe\r\n${}\r\n{CHANNEL}\r\n:1\r\n", CHANNEL.len());
     let mut got = vec![0; expected.len()];

@@ -2,9 +2,9 @@
 //! much CPU as the checkpoint did.
 
 use super::{Run, rewrite, row};
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::{Engine, now};
-use crate::paced::{self, Lasting, Source, Stream};
+use crate::paced::{self, StopCondition, Source, Stream};
 use crate::proc::{Cpu, family_bytes};
 use crate::report::Row;
 use crate::scenarios::held::burn_elsewhere;
@@ -22,7 +22,7 @@ const RATE: f64 = 20_000.0;
 const QUIET: Duration = Duration::from_secs(1);
 
 /// The measurements of one phase.
-struct Seen {
+struct Measurement {
     latency: Latency,
     seconds: f64,
     cpu_seconds: f64,
@@ -50,14 +50,14 @@ pub(super) fn run(run: &mut Run<'_>) -> io::Result<Vec<Row>> {
         })?;
         let forked = during(run, theirs, || rewrite(theirs))?;
         for (what, it) in [("quiet", &quiet), ("checkpoint", &own), ("burner", &burnt), ("redis", &forked)] {
-            (run.say)(format!(
+            (run.print)(format!(
                 "round {round}: {what:<10} {:.2} s, {:.2} s of CPU, memory {:.3}x, {}",
                 it.seconds, it.cpu_seconds, it.memory, it.latency
             ));
         }
         rounds.push([own, burnt, forked]);
     }
-    let figures = |pick: fn(&Seen) -> f64| {
+    let figures = |pick: fn(&Measurement) -> f64| {
         [0, 1, 2].map(|at| rounds.iter().map(|all| pick(&all[at])).collect::<Vec<_>>())
     };
     let ([own, _, forked], [felt, burnt, redis]) =
@@ -76,10 +76,10 @@ pub(super) fn run(run: &mut Run<'_>) -> io::Result<Vec<Row>> {
 }
 
 /// Clients write for as long as something lasts.
-fn during(run: &Run<'_>, server: &Server, work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<Seen> {
+fn during(run: &Run<'_>, server: &Server, work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<Measurement> {
     let mut engine = Engine::connect(server.address, CONNECTIONS)?;
     let source = Source::Commands(Commands::new(
-        &[Verb::Set],
+        &[CommandKind::Set],
         "key:",
         Keys::random(run.scaled(KEYS), now()),
         VALUE_BYTES,
@@ -101,12 +101,12 @@ fn during(run: &Run<'_>, server: &Server, work: impl FnOnce() -> io::Result<()> 
                 done.store(true, Ordering::Release);
                 worked
             });
-            let samples = paced::run(&mut engine, vec![clients], Lasting::Until(&done));
+            let samples = paced::run(&mut engine, vec![clients], StopCondition::Until(&done));
             joined(working).and(samples)
         })
     })?;
     no_errors(server, &mut engine)?;
-    Ok(Seen {
+    Ok(Measurement {
         seconds: (now() - began) as f64 / 1e9,
         cpu_seconds: Cpu::of(server.pid)?.since(&cpu) as f64 / 1e9,
         latency: Latency::within(&samples[0], 0..u64::MAX),

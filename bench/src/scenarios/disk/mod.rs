@@ -13,9 +13,9 @@ use std::io;
 use std::time::Duration;
 
 /// Timeout for a checkpoint or a startup.
-const LONGEST: Duration = Duration::from_secs(180);
+const DISK_TIMEOUT: Duration = Duration::from_secs(180);
 /// Interval for polling the progress of a checkpoint.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The options of the `disk` scenario.
 #[derive(Debug, Clone, Copy, clap::Args)]
@@ -49,7 +49,7 @@ pub(crate) struct Run<'a> {
     pub(crate) rounds: usize,
     /// Scale factor for the numbers of keys and operations.
     pub(crate) scale: f64,
-    pub(crate) say: fn(String),
+    pub(crate) print: fn(String),
     /// The configurations of all servers that were started.
     pub(crate) servers: Vec<Configuration>,
 }
@@ -92,8 +92,8 @@ fn rewrite(server: &Server) -> io::Result<()> {
         ("aof_rewrite_scheduled", "0"),
         ("aof_last_bgrewrite_status", "ok"),
     ];
-    try_until(LONGEST, "no checkpoint", || {
-        std::thread::park_timeout(LOOK_EVERY);
+    try_until(DISK_TIMEOUT, "no checkpoint", || {
+        std::thread::park_timeout(POLL_INTERVAL);
         let info = admin.text(&["INFO", "persistence"])?;
         let is_done = done.iter().all(|(name, value)| info_field(&info, name) == Some(*value));
         if is_done { Ok(()) } else { Err(io::Error::other(info)) }

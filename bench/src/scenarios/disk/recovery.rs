@@ -4,7 +4,7 @@
 //! The servers run one at a time to save memory. Redis' compression is off, because the test's values are
 //! repetitive and its file would be unrealistically small.
 
-use super::{LONGEST, Run, rewrite, row};
+use super::{DISK_TIMEOUT, Run, rewrite, row};
 use crate::commands::{Keys, Shape};
 use crate::engine::Engine;
 use crate::report::Row;
@@ -52,8 +52,8 @@ pub(super) fn run(
                 rewrite(&running.server)?;
             }
             for round in 1..=run.rounds {
-                let seconds = running.kill_and_start(LONGEST)?.as_secs_f64();
-                (run.say)(format!("round {round}: {:<8} from its {from} in {seconds:.2} s", kind.name()));
+                let seconds = running.kill_and_start(DISK_TIMEOUT)?.as_secs_f64();
+                (run.print)(format!("round {round}: {:<8} from its {from} in {seconds:.2} s", kind.name()));
                 times[side].push(seconds);
             }
         }

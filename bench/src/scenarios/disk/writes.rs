@@ -2,7 +2,7 @@
 //! time.
 
 use super::{Run, row};
-use crate::commands::Verb;
+use crate::commands::CommandKind;
 use crate::report::Row;
 use crate::scenarios::ratios::{self, Cell, Runs, note};
 use crate::scenarios::{VALUE_BYTES, load};
@@ -72,12 +72,12 @@ fn turns<const N: usize>(
     plan: &ratios::Plan,
     (pipeline, ops): (usize, u64),
 ) -> io::Result<[Runs; N]> {
-    let cell = Cell { verb: Verb::Set, pipeline, ops: run.scaled(ops), bound: None };
+    let cell = Cell { command: CommandKind::Set, pipeline, ops: run.scaled(ops), bound: None };
     let mut all = servers.each_ref().map(|_| Runs::default());
     for round in 1..=plan.rounds {
         let servers = servers.each_ref().map(|running| &running.server);
         for line in ratios::measure(&servers, plan, cell, round as u64, &mut all)? {
-            (run.say)(format!("round {round}: {line}"));
+            (run.print)(format!("round {round}: {line}"));
         }
     }
     Ok(all)

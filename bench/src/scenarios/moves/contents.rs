@@ -4,20 +4,20 @@
 //! Writes to keys and fields return the previous value, so a later write cannot hide a lost, duplicated or
 //! resurrected one.
 
-use super::MOVING;
+use super::MOVING_SLOTS;
 use crate::admin::Admin;
-use crate::servers::{READY_MAX, Server};
+use crate::servers::{READY_TIMEOUT, Server};
 use capstan_jepsen::resp::{Value, encode_command};
 use capstan_proto::slot::Slot;
 use capstan_tests::wait::try_until;
 use std::io;
 
-const SLOTS: usize = MOVING as usize;
+const SLOTS: usize = MOVING_SLOTS as usize;
 /// The slots of the two large values.
 const HASH_SLOT: usize = 300;
 const STRING_SLOT: usize = 700;
 /// The long string is read in parts of this many bytes, and the hash in parts of `FIELDS` fields.
-const PART: usize = 1 << 20;
+const PART_BYTES: usize = 1 << 20;
 const FIELDS: usize = 1000;
 
 /// One write: the index of its target and, for `Set` and `Bytes`, a unique value.
@@ -106,8 +106,8 @@ impl Contents {
             ask(admin, ["HSET".to_owned(), contents.tags[HASH_SLOT].clone()].into_iter().chain(pairs))?;
         }
         // From its end: so it grows once.
-        for (at, part) in contents.string.chunks(PART).enumerate().rev() {
-            let offset = (at * PART).to_string();
+        for (at, part) in contents.string.chunks(PART_BYTES).enumerate().rev() {
+            let offset = (at * PART_BYTES).to_string();
             ask(admin, [b"SETRANGE", contents.tags[STRING_SLOT].as_bytes(), offset.as_bytes(), part])?;
         }
         Ok(contents)
@@ -199,8 +199,8 @@ impl Contents {
                 expect(("field", at), &item(&reply, at - first)?, Some(self.fields[at]))
             })?;
         }
-        for (at, part) in self.string.chunks(PART).enumerate() {
-            let [first, last] = [at * PART, (at + 1) * PART - 1].map(|offset| offset.to_string());
+        for (at, part) in self.string.chunks(PART_BYTES).enumerate() {
+            let [first, last] = [at * PART_BYTES, (at + 1) * PART_BYTES - 1].map(|offset| offset.to_string());
             if admin.call(&["GETRANGE", string, &first, &last])?.bytes().is_none_or(|found| found != part) {
                 return Err(io::Error::other(format!("WRONG: bytes {first} to {last} of the long string")));
             }
@@ -208,7 +208,7 @@ impl Contents {
         expect("HLEN", &admin.call(&["HLEN", hash])?, Some(self.fields.len() as u64))?;
         expect("STRLEN", &admin.call(&["STRLEN", string])?, Some(self.string.len() as u64))?;
         expect("the owner's keys", &count(owner)?, Some(self.keys() as u64))?;
-        try_until(READY_MAX, "not freed", || expect("the other's keys", &count(other)?, Some(0)))
+        try_until(READY_TIMEOUT, "not freed", || expect("the other's keys", &count(other)?, Some(0)))
     }
 }
 

@@ -10,9 +10,9 @@ mod writers;
 
 use super::held::joined;
 use super::{VALUE_BYTES, no_errors};
-use crate::commands::{Commands, Keys, Verb};
+use crate::commands::{Commands, Keys, CommandKind};
 use crate::engine::{Engine, now};
-use crate::paced::{self, Lasting, Sample, Source, Stream};
+use crate::paced::{self, StopCondition, Sample, Source, Stream};
 use crate::report::Row;
 use crate::servers::{Configuration, Kind, Server};
 use crate::stats::{Latency, median};
@@ -27,7 +27,7 @@ use std::time::Duration;
 use writers::Written;
 
 /// Number of slots that move, starting at slot 0.
-const MOVING: u16 = 1000;
+const MOVING_SLOTS: u16 = 1000;
 /// Write rates for the moving slots, per second.
 const RATES: [u64; 4] = [5_000, 30_000, 50_000, 100_000];
 /// Commands per second on other slots, at each of the two primaries.
@@ -36,7 +36,7 @@ const OTHERS_RATE: f64 = 1000.0;
 const QUIET: Duration = Duration::from_millis(1500);
 /// The time after a move in which the old owner frees the slots. Other clients' latency then counts as part
 /// of the move.
-const AFTERMATH: Duration = Duration::from_millis(150);
+const CLEANUP_TIME: Duration = Duration::from_millis(150);
 
 /// The options of the `moves` scenario.
 #[derive(Debug, Clone, Copy, clap::Args)]
@@ -155,7 +155,7 @@ fn series(shards: &mut Shards, contents: &mut Contents, rate: u64, moves: u64) -
             let began = now();
             holds_ms.extend(shards.move_slots()?.map(|hold| hold.as_secs_f64() * 1e3));
             keys_per_second.push(keys as f64 * 1e9 / (now() - began) as f64);
-            pass(AFTERMATH, done);
+            pass(CLEANUP_TIME, done);
             Ok::<_, io::Error>(())
         });
         let during = before.end..pass(QUIET, done).start;
@@ -172,13 +172,13 @@ fn series(shards: &mut Shards, contents: &mut Contents, rate: u64, moves: u64) -
 /// Clients of slots that stay with the first or the second shard. Their samples are due by [`now`].
 fn others(server: &Server, side: usize, done: &AtomicBool) -> io::Result<Vec<Sample>> {
     const TAGS: usize = 16;
-    let slots = if side == 0 { MOVING..SLOTS / 2 } else { SLOTS / 2..SLOTS };
+    let slots = if side == 0 { MOVING_SLOTS..SLOTS / 2 } else { SLOTS / 2..SLOTS };
     let tags = (10..100)
         .map(|n| format!("{{{n}}}"))
         .filter(|tag| slots.contains(&Slot::of_key(tag.as_bytes()).number()));
     let stream = |(at, tag): (usize, String)| Stream {
         source: Source::Commands(Commands::new(
-            &[Verb::Set, Verb::Get],
+            &[CommandKind::Set, CommandKind::Get],
             &tag,
             Keys::random(100, at as u64),
             VALUE_BYTES,
@@ -191,7 +191,7 @@ fn others(server: &Server, side: usize, done: &AtomicBool) -> io::Result<Vec<Sam
     };
     let (mut engine, began) = (Engine::connect(server.address, TAGS)?, now());
     let samples =
-        paced::run(&mut engine, tags.take(TAGS).enumerate().map(stream).collect(), Lasting::Until(done))?;
+        paced::run(&mut engine, tags.take(TAGS).enumerate().map(stream).collect(), StopCondition::Until(done))?;
     no_errors(server, &mut engine)?;
     Ok(samples.into_iter().flatten().map(|sample| Sample { due: began + sample.due, ..sample }).collect())
 }

@@ -1,9 +1,9 @@
 //! Two shards of Capstan or Redis with half of the slots each, and slot moves between them.
 
-use super::{MOVING, Plan};
+use super::{MOVING_SLOTS, Plan};
 use crate::admin::Admin;
 use crate::process::Process;
-use crate::servers::{Kind, READY_MAX, SHORT, Server};
+use crate::servers::{Kind, READY_TIMEOUT, POLL_TIMEOUT, Server};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::wait::try_until;
 use std::io;
@@ -18,16 +18,16 @@ pub(super) struct Shards {
     pub(super) servers: [Server; 2],
     /// The index of the shard that currently owns the moving slots.
     pub(super) owner: usize,
-    of: Of,
+    backend: Backend,
 }
 
-enum Of {
+enum Backend {
     Capstan(DevCluster),
     Redis { cli: PathBuf, _servers: Vec<(Process, tempfile::TempDir)> },
 }
 
 fn server(kind: &Kind, address: SocketAddr, command: String) -> io::Result<Server> {
-    Ok(Server { name: kind.name(), address, pid: Admin::patient(address, SHORT)?.pid()?, command })
+    Ok(Server { name: kind.name(), address, pid: Admin::patient(address, POLL_TIMEOUT)?.pid()?, command })
 }
 
 /// What a program has printed, if it has ended well.
@@ -54,12 +54,12 @@ impl Shards {
                     ])?;
                 }
                 // Known from the feature level on that is to be measured.
-                try_until(READY_MAX, "the feature level", || {
+                try_until(READY_TIMEOUT, "the feature level", || {
                     printed(cluster.verb(&["settings", "set", "migration-rate", "0"])?)
                 })?;
                 let line = format!("{} dev --shards 2 --replicas {replicas} --meta {meta}", binary.display());
                 let [first, second] = [0, 1].map(|at| server(kind, cluster.nodes()[at], line.clone()));
-                Ok(Self { servers: [first?, second?], owner: 0, of: Of::Capstan(cluster) })
+                Ok(Self { servers: [first?, second?], owner: 0, backend: Backend::Capstan(cluster) })
             }
             Kind::Redis { binary } => Self::redis(kind, binary.with_file_name("redis-cli")),
             Kind::CapstanEmulated { .. } => Err(io::Error::other("a node alone moves no slots")),
@@ -73,29 +73,29 @@ impl Shards {
             let mut process = Process::start(kind.command(port, folder.path(), 0), folder.path())?;
             let line = process.line();
             let server = process
-                .await_ready(READY_MAX, || server(kind, ([127, 0, 0, 1], port).into(), line.clone()))?;
+                .await_ready(READY_TIMEOUT, || server(kind, ([127, 0, 0, 1], port).into(), line.clone()))?;
             running.push((process, folder));
             server.admin()?.ok(&["CLUSTER", "ADDSLOTSRANGE", first, last]).map(|()| server)
         });
         let servers = [first?, second?];
         servers[0].admin()?.ok(&["CLUSTER", "MEET", "127.0.0.1", &servers[1].address.port().to_string()])?;
         for server in &servers {
-            try_until(READY_MAX, "a cluster of two", || {
+            try_until(READY_TIMEOUT, "a cluster of two", || {
                 let state = server.admin()?.text(&["CLUSTER", "INFO"])?;
                 if state.contains("cluster_state:ok") { Ok(()) } else { Err(io::Error::other(state)) }
             })?;
         }
-        Ok(Self { servers, owner: 0, of: Of::Redis { cli, _servers: running } })
+        Ok(Self { servers, owner: 0, backend: Backend::Redis { cli, _servers: running } })
     }
 
     /// Moves them to the other shard. Says how long their clients were held, where there is such a thing.
     pub(super) fn move_slots(&mut self) -> io::Result<Option<Duration>> {
         let sides = [self.owner, 1 - self.owner];
         self.owner = sides[1];
-        match &self.of {
-            Of::Capstan(cluster) => {
+        match &self.backend {
+            Backend::Capstan(cluster) => {
                 let ([from, to], slots) =
-                    (sides.map(|side| (side + 1).to_string()), format!("0-{}", MOVING - 1));
+                    (sides.map(|side| (side + 1).to_string()), format!("0-{}", MOVING_SLOTS - 1));
                 let moved = printed(cluster.verb(&["move-slots", &from, &to, &slots, "--json"])?)?;
                 let moved: serde_json::Value = serde_json::from_slice(&moved)?;
                 // One that was undone has held clients, too.
@@ -104,7 +104,7 @@ impl Shards {
                     None => Err(io::Error::other(format!("not moved with one hold: {moved}"))),
                 }
             }
-            Of::Redis { cli, .. } => {
+            Backend::Redis { cli, .. } => {
                 let [from, to] = sides.map(|side| self.servers[side].admin()?.text(&["CLUSTER", "MYID"]));
                 let mut reshard = Command::new(cli);
                 reshard.args(["--cluster", "reshard", &self.servers[0].address.to_string(), "--cluster-yes"]);
@@ -114,7 +114,7 @@ impl Shards {
                     "--cluster-to",
                     &to?,
                     "--cluster-slots",
-                    &MOVING.to_string(),
+                    &MOVING_SLOTS.to_string(),
                 ]);
                 printed(reshard.stdout(Stdio::null()).output()?).map(|_| None)
             }

@@ -3,7 +3,7 @@
 //! Writes are due by the clock, so clients catch up after a wait. Each slot has only one client, so the
 //! replies give the order of its writes.
 
-use super::MOVING;
+use super::MOVING_SLOTS;
 use super::contents::{Contents, Write};
 use crate::admin::Admin;
 use crate::engine::now;
@@ -15,11 +15,11 @@ use std::time::Duration;
 
 const CLIENTS: usize = 4;
 /// Maximum number of writes in flight, across all clients.
-const AT_ONCE_MAX: u64 = 512;
+const IN_FLIGHT_MAX: u64 = 512;
 /// Writes that become due within this time are sent together.
 const TICK: Duration = Duration::from_millis(1);
 /// A write that is still being redirected after this long has failed.
-const SENT_ON_MAX: Duration = Duration::from_secs(60);
+const REDIRECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The writers' statistics.
 #[derive(Debug, Default)]
@@ -57,16 +57,16 @@ pub(super) fn run(
     done: &AtomicBool,
 ) -> io::Result<Written> {
     let links = (0..2 * CLIENTS).map(|at| servers[at / CLIENTS].admin()).collect::<io::Result<_>>()?;
-    let mut clients = Clients { links, owners: vec![owner; MOVING.into()], contents };
+    let mut clients = Clients { links, owners: vec![owner; MOVING_SLOTS.into()], contents };
     let (began, mut written) = (now(), Written::default());
     let passed = || Duration::from_nanos(now() - began);
     while !done.load(Ordering::Acquire) {
         written.took = passed();
-        let due = ((written.took.as_secs_f64() * rate as f64) as u64 - written.writes).min(AT_ONCE_MAX);
+        let due = ((written.took.as_secs_f64() * rate as f64) as u64 - written.writes).min(IN_FLIGHT_MAX);
         let writes = (0..due).map(|_| clients.contents.draw());
         let mut open: Vec<Sent> = writes.map(|write| (write, clients.owners[write.slot()], false)).collect();
         while !open.is_empty() {
-            if passed() - written.took > SENT_ON_MAX {
+            if passed() - written.took > REDIRECT_TIMEOUT {
                 return Err(io::Error::other(format!("nobody takes {:?}", open.first())));
             }
             open = clients.exchange(&open)?;

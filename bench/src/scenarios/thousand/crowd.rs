@@ -55,7 +55,7 @@ impl Wanted {
             Self::Registered => {
                 view.node(view.me()).is_some_and(|row| Some(row.incarnation) == view.incarnation())
             }
-            Self::Whole => view.is_whole_replica(),
+            Self::Whole => view.is_synced_replica(),
             Self::Serving => {
                 core.engine.serving.covers(core.engine.env.clock.boot())
                     && view.shard().is_some_and(|own| view.leads(own))
@@ -150,7 +150,7 @@ pub(crate) fn live(members: Members) -> io::Result<()> {
 
 fn until(cores: &[Arc<NodeCore>], wanted: Wanted) -> io::Result<()> {
     let mut left = cores.iter().peekable();
-    let all_are = wait_until(crate::servers::READY_MAX, || {
+    let all_are = wait_until(crate::servers::READY_TIMEOUT, || {
         while left.next_if(|core| wanted.is_so(core)).is_some() {}
         left.peek().is_none()
     });

@@ -1,7 +1,7 @@
 //! Three real meta servers, and the requests that an operator and the nodes' supervisors send to them.
 
 use crate::process::Process;
-use crate::servers::READY_MAX;
+use crate::servers::READY_TIMEOUT;
 use capstan_node::control::client::MetaGroup;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, Random, RealRandom};
@@ -32,7 +32,7 @@ pub(super) struct Metas {
 }
 
 /// The meta leader's PID, term and topology.
-pub(super) struct Led {
+pub(super) struct LeaderInfo {
     pub(super) pid: u32,
     pub(super) term: u64,
     pub(super) topology: Topology,
@@ -59,7 +59,7 @@ impl Metas {
 
     /// Asks until a leader answers.
     fn ask<T>(&self, call: impl AsyncFn(AdminClient<Channel>) -> Result<T, Status>) -> io::Result<T> {
-        try_until(READY_MAX, "no meta leader has answered", || {
+        try_until(READY_TIMEOUT, "no meta leader has answered", || {
             self.runtime.block_on(async {
                 let (address, channel) = self.group.pick().map_err(io::Error::other)?;
                 let answer = call(AdminClient::new(channel)).await;
@@ -68,14 +68,14 @@ impl Metas {
         })
     }
 
-    pub(super) fn led(&self) -> io::Result<Led> {
+    pub(super) fn led(&self) -> io::Result<LeaderInfo> {
         let state = self.ask(async |mut admin| admin.state(v1::StateRequest { linearizable: true }).await)?;
         let (state, mut topology) = (state.into_inner(), Topology::default());
         state.rows.into_iter().flat_map(Row::try_from).for_each(|row| topology.set(row));
         topology.version.index = state.version.unwrap_or_default().index;
         let leader = (1..).zip(&self.processes).find(|(id, _)| *id == state.leader);
         let (_, leader) = leader.ok_or_else(|| io::Error::other("nobody leads"))?;
-        Ok(Led { pid: leader.pid(), term: state.term, topology })
+        Ok(LeaderInfo { pid: leader.pid(), term: state.term, topology })
     }
 
     /// Has all of them committed, in any order. Says the index of the version that shows them.

@@ -9,10 +9,10 @@ mod metas;
 
 use crate::proc::Cpu;
 use crate::report::{Row, short};
-use crate::servers::READY_MAX;
+use crate::servers::READY_TIMEOUT;
 use crate::stats::median;
 use bytes::Bytes;
-use capstan_proto::env::{Boot, Clock, Random, RealClock, RealNet, RealRandom};
+use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealNet, RealRandom};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{self, verb::Verb};
@@ -32,7 +32,7 @@ const LEADER_CORES_MAX: f64 = 0.5;
 const CHANGE_MS_MAX: f64 = 250.0;
 const REPLACED_S_MAX: f64 = 2.0;
 /// Interval between the starts of consecutive changes.
-const CHANGE_EVERY: Duration = Duration::from_millis(250);
+const CHANGE_INTERVAL: Duration = Duration::from_millis(250);
 /// The kinds of change, used in rotation.
 const KINDS: [&str; 4] = ["a node is drained", "a setting", "a drain ends", "a slot begins to move"];
 
@@ -72,7 +72,7 @@ pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io:
     RealNet::raise_descriptors()?;
     let (folder, began) = (tempfile::tempdir()?, RealClock.boot());
     let metas = Metas::start(binary, folder.path())?;
-    try_until(READY_MAX, "the meta group was not ready", || {
+    try_until(READY_TIMEOUT, "the meta group was not ready", || {
         let is_raised = metas.led()?.topology.level == Level::NEWEST;
         is_raised.then_some(()).ok_or_else(|| io::Error::other("its feature level is not this program's"))
     })?;
@@ -164,7 +164,7 @@ impl Cluster {
             let asked = RealClock.boot();
             self.until_known(self.metas.commit([change(&pairs, number)])?)?;
             took.push(1e3 * seconds(asked));
-            wait_until(asked.after(CHANGE_EVERY).since(RealClock.boot()), || false);
+            wait_until(asked.after(CHANGE_INTERVAL).since(RealClock.boot()), || false);
         }
         let note = |(at, kind)| {
             let own: Vec<f64> = took.iter().copied().skip(at).step_by(KINDS.len()).collect();
@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Until the last replica of a half is a primary under a lease.
-    fn replaced(&mut self, half: usize, since: Boot, how: &str, bound: f64) -> io::Result<Row> {
+    fn replaced(&mut self, half: usize, since: BootInstant, how: &str, bound: f64) -> io::Result<Row> {
         let heirs = &mut self.halves[half].replicas;
         heirs.until(Wanted::Serving)?;
         Ok(row(&format!("{} replaced {how}", heirs.lives.len()), "s", seconds(since), bound))
@@ -208,7 +208,7 @@ fn change(pairs: &[(Bytes, Bytes)], number: usize) -> Verb {
     }
 }
 
-fn seconds(since: Boot) -> f64 {
+fn seconds(since: BootInstant) -> f64 {
     RealClock.boot().since(since).as_secs_f64()
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Plan<'a> {
     /// Only rows whose name contains this text are measured.
     pub(crate) only: &'a str,
     /// Called with a progress line for each row.
-    pub(crate) say: fn(String),
+    pub(crate) print: fn(String),
 }
 
 impl Plan<'_> {
@@ -57,7 +57,7 @@ impl Plan<'_> {
     }
 
     fn tell(&self, row: &Row) {
-        (self.say)(format!("{}: {:.2} ({})", row.name, row.result, row.notes.join(", ")));
+        (self.print)(format!("{}: {:.2} ({})", row.name, row.result, row.notes.join(", ")));
     }
 }
 

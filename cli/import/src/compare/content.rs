@@ -5,7 +5,7 @@ use crate::values::Dump;
 use capstan_node_store::hash::Hasher;
 use capstan_node_store::object::stream::{Id, Stream};
 use capstan_node_store::object::{Value, hash};
-use capstan_node_store::rdb::decode::Place;
+use capstan_node_store::rdb::decode::TargetKey;
 use capstan_node_store::rdb::payload;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
@@ -94,7 +94,7 @@ pub(super) fn difference(
         return of_ttl;
     }
     let hasher = Hasher::seeded(now);
-    let decode = |dump: &Dump| payload::read(&dump.payload, Place { db: 0, key: b"", hasher: &hasher });
+    let decode = |dump: &Dump| payload::read(&dump.payload, TargetKey { db: 0, key: b"", hasher: &hasher });
     let (Ok(a), Ok(b)) = (decode(source), decode(target)) else { return Some(Kind::Opaque) };
     if a.kind() != b.kind() {
         return Some(Kind::Type);
@@ -105,9 +105,9 @@ pub(super) fn difference(
         (Value::Set(a), Value::Set(b)) => a.len() == b.len() && a.iter().all(|member| b.contains(&member)),
         (Value::Zset(a), Value::Zset(b)) => a.iter().eq(b.iter()),
         (Value::Hash(a), Value::Hash(b)) => {
-            return of_fields(a, b, now, tolerance).or_else(|| of_fields(b, a, now, tolerance)).or(of_ttl);
+            return field_difference(a, b, now, tolerance).or_else(|| field_difference(b, a, now, tolerance)).or(of_ttl);
         }
-        (Value::Stream(a), Value::Stream(b)) => return of_streams(a, b).or(of_ttl),
+        (Value::Stream(a), Value::Stream(b)) => return stream_difference(a, b).or(of_ttl),
         // The encoder's output depends only on the content of the remaining types.
         _ => payload::write(&a) == payload::write(&b),
     };
@@ -116,7 +116,7 @@ pub(super) fn difference(
 
 /// Returns how the first mismatching field of `a` differs in `b`. A payload may still contain fields that
 /// have expired.
-fn of_fields<'a>(a: hash::View<'a>, b: hash::View<'a>, now: u64, tolerance: u64) -> Option<Kind> {
+fn field_difference<'a>(a: hash::View<'a>, b: hash::View<'a>, now: u64, tolerance: u64) -> Option<Kind> {
     a.fields().find_map(|field| {
         let deadline = field.deadline.map(|at| at.0);
         match b.field(field.name) {
@@ -131,7 +131,7 @@ fn of_fields<'a>(a: hash::View<'a>, b: hash::View<'a>, now: u64, tolerance: u64)
 
 /// Returns how two streams differ. Idle times, read counters and consumers without pending entries are
 /// ignored, because Redis does not replicate them reliably.
-fn of_streams(a: &Stream, b: &Stream) -> Option<Kind> {
+fn stream_difference(a: &Stream, b: &Stream) -> Option<Kind> {
     let mut entries = a.entries.from(Id::MIN).zip(b.entries.from(Id::MIN));
     if (a.counters.last, a.entries.len()) != (b.counters.last, b.entries.len())
         || !entries.all(|(a, b)| a.id == b.id && a.texts().eq(b.texts()))

@@ -99,8 +99,8 @@ async fn compare(options: &Options, progress: &mut dyn FnMut(u64, u64)) -> Resul
         (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
     let (forward, backward) = (options.selection.clone(), options.selection.reversed());
     let counts = [
-        source.retry(async |source| walk::census(source, &forward).await).await?,
-        target.retry(async |target| walk::census(target, &backward).await).await?,
+        source.retry(async |source| walk::key_counts(source, &forward).await).await?,
+        target.retry(async |target| walk::key_counts(target, &backward).await).await?,
     ];
     let total = counts.iter().flatten().map(|(_, _, keys)| keys).sum();
     let fetchers = [Fetcher::new(&mut source).await?, Fetcher::new(&mut target).await?];

@@ -56,7 +56,7 @@ pub(super) struct Work {
 
 impl Work {
     /// Returns the work that copies all keys and libraries with SCAN.
-    pub(super) fn whole_copy() -> Self {
+    pub(super) fn full_copy() -> Self {
         Self { rescan: Slot::all().collect(), functions: true, ..Self::default() }
     }
 

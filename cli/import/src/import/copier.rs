@@ -14,7 +14,7 @@ use crate::selection::Key;
 use crate::values::{Dump, Fetcher};
 use crate::walk::{Page, Walk};
 use crate::{Error, Result, now};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::slot::Slot;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
@@ -33,7 +33,7 @@ pub(super) struct Copier {
     pub(super) source_ids: BTreeSet<String>,
     pub(super) usage: Usage,
     /// When `usage` was last checked, and the target's runs at that time.
-    pub(super) checked: (Boot, Runs),
+    pub(super) checked: (BootInstant, Runs),
     pub(super) fetcher: Fetcher,
     pub(super) target: Target,
     pub(super) anchors: HashMap<Key, Anchor>,
@@ -98,7 +98,7 @@ impl Copier {
     /// may have lost writes.
     pub(super) async fn check_usage(&mut self, known: &Runs) -> Result<bool> {
         let began = now();
-        let (runs, has_lost) = self.target.runs_patiently(known).await?;
+        let (runs, has_lost) = self.target.runs_with_retry(known).await?;
         self.usage.observe(&self.checked.1, &runs);
         self.checked = (began, runs);
         self.usage.check(&self.shared.options).map(|()| has_lost)

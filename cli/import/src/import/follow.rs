@@ -10,7 +10,7 @@ use super::{Cutover, Event, Phase, Until, head, unconfirmed};
 use crate::client::Retries;
 use crate::selection::Key;
 use crate::{Error, Result, now, resp};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::collections::HashSet;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(super) struct Follower {
     pub(super) copier: Copier,
     /// The progress applied so far. It is written to disk with some delay.
     checkpoint: Checkpoint,
-    saved: (Boot, Checkpoint),
+    saved: (BootInstant, Checkpoint),
     /// Keys whose copies may be newer than the streams received so far. If a failover loses those writes, no
     /// stream reports it.
     unconfirmed: HashSet<Key>,
@@ -181,7 +181,7 @@ impl Follower {
             self.is_all_unconfirmed = true;
             // The commands that the lost primary executed will never be counted.
             self.copier.usage.replays = 0;
-            let copied = self.copier.apply(Work::whole_copy()).await;
+            let copied = self.copier.apply(Work::full_copy()).await;
             self.end_if_in_use(copied).await?;
         }
         self.checkpoint.target_runs = runs;
@@ -191,7 +191,7 @@ impl Follower {
     /// Copies everything with SCAN, and repeats that as long as the target may have lost writes.
     pub(super) async fn scan(&mut self) -> Result<()> {
         if self.check_target().await? {
-            self.apply(Work::whole_copy()).await?;
+            self.apply(Work::full_copy()).await?;
         }
         while !self.check_target().await? {}
         self.copier.usage.was_complete = true;
@@ -334,7 +334,7 @@ impl Follower {
             self.copy_pending_streams(self.pending_streams.clone().unwrap_or_default()).await?;
         }
         let is_drained =
-            is_complete && !self.copier.target.runs_patiently(&self.checkpoint.target_runs).await?.1;
+            is_complete && !self.copier.target.runs_with_retry(&self.checkpoint.target_runs).await?.1;
         let same_primaries = self.copier.source.layout.primaries == layout.primaries;
         if !(is_drained && same_primaries && is_in_time()) {
             return Ok(None);

@@ -2,7 +2,7 @@
 
 use super::target::Target;
 use super::{Conflict, Shared};
-use crate::client::{Client, accepted};
+use crate::client::{Client, check_reply};
 use crate::id::Id;
 use crate::resp::{self, Reply};
 use crate::{Error, Result};
@@ -15,7 +15,7 @@ pub(super) async fn libraries(client: &mut Client, node: &str) -> Result<BTreeMa
     if matches!(&reply, Reply::Error(why) if why.starts_with("ERR unknown command")) {
         return Ok(BTreeMap::new());
     }
-    let reply = accepted(reply, "FUNCTION LIST", &client.label(node)).map_err(|error| match error {
+    let reply = check_reply(reply, "FUNCTION LIST", &client.label(node)).map_err(|error| match error {
         Error::Refused(why) => Error::Refused(format!("{why}; --no-functions imports only the keys")),
         Error::Unavailable(_) => error,
     })?;
@@ -52,12 +52,12 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
             }
             target.state.claim(&[id]).await?;
             let command = resp::encode::<&[u8]>(&[b"FUNCTION", b"LOAD", b"REPLACE", code]);
-            accepted(target.client.call(&node, 0, &command).await?, &what, &label)?;
+            check_reply(target.client.call(&node, 0, &command).await?, &what, &label)?;
         }
         for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
             if target.state.owns(Id::of_library(name)) {
                 let command = resp::encode::<&[u8]>(&[b"FUNCTION", b"DELETE", name]);
-                accepted(target.client.call(&node, 0, &command).await?, "FUNCTION DELETE", &label)?;
+                check_reply(target.client.call(&node, 0, &command).await?, "FUNCTION DELETE", &label)?;
                 deleted.insert(name.clone());
             }
         }

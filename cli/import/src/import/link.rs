@@ -3,12 +3,12 @@
 
 use super::backlog::Position;
 use super::{Shared, state};
-use crate::client::{accepted, optional};
+use crate::client::{check_reply, optional};
 use crate::connection::{Connection, Reader, Writer};
 use crate::layout::Route;
 use crate::resp::{self, Reply};
 use crate::{Error, Result, now};
-use capstan_node_store::rdb::file::stated;
+use capstan_node_store::rdb::file::aux_field;
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
@@ -24,23 +24,23 @@ const FILE_BUFFER: usize = 1 << 20;
 /// first acknowledgement that arrives once it is ready.
 const ACK_EVERY: Duration = Duration::from_millis(100);
 /// The minimum read timeout. An idle primary pings every 10 s by default.
-const SILENCE_MIN: Duration = Duration::from_secs(60);
+const READ_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 /// Valkey sends a snapshot in its newer format only to a replica that states a new enough version. Redis does not know this option.
-const STATE_VERSION: [&str; 3] = ["REPLCONF", "version", "9.1.0"];
+const ANNOUNCE_VERSION: [&str; 3] = ["REPLCONF", "version", "9.1.0"];
 /// Valkey's CLUSTER SETSLOT waits for every replica above version 7.2 to acknowledge it, which this link never does. So the link
 /// lowers its version once PSYNC is answered. A primary drops a replica whose command has a reply, and GETACK suppresses the reply.
 const LOWER_VERSION: [&str; 5] = ["REPLCONF", "version", "7.2.0", "GETACK", "*"];
 
 /// Why a link ended.
-pub(super) enum Ended {
+pub(super) enum LinkError {
     /// The primary does not allow PSYNC. The text includes its error reply.
     Forbidden(String),
     Failed(Error),
 }
 
-impl From<Error> for Ended {
+impl From<Error> for LinkError {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
@@ -51,9 +51,9 @@ pub(super) async fn run(
     shared: &Shared,
     address: &str,
     route: &Route,
-) -> std::result::Result<Infallible, Ended> {
+) -> std::result::Result<Infallible, LinkError> {
     let mut connection = shared.options.source.connect(route).await?;
-    connection.reader.timeout = connection.reader.timeout.max(SILENCE_MIN);
+    connection.reader.timeout = connection.reader.timeout.max(READ_TIMEOUT_MIN);
     let (stream, offset) = synchronize(shared, address, &mut connection).await?;
     shared.backlog.lock().linked.insert(address.to_owned(), stream.clone());
     shared.received.notify_one();
@@ -82,20 +82,20 @@ async fn synchronize(
     shared: &Shared,
     address: &str,
     connection: &mut Connection,
-) -> std::result::Result<(Arc<str>, u64), Ended> {
+) -> std::result::Result<(Arc<str>, u64), LinkError> {
     let label = connection.reader.label.clone();
-    let info = accepted(connection.call(&["INFO", "replication"]).await?, "INFO", &label)?.text();
+    let info = check_reply(connection.call(&["INFO", "replication"]).await?, "INFO", &label)?.text();
     let known = position_for(shared, &info).await;
     // No listening port is announced, so Sentinel cannot promote this replica.
     let mut reply = connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
     let mut has_stated_version = false;
     if !matches!(reply, Reply::Error(_)) {
-        has_stated_version = !matches!(optional(connection, &STATE_VERSION).await?, Reply::Error(_));
+        has_stated_version = !matches!(optional(connection, &ANNOUNCE_VERSION).await?, Reply::Error(_));
         let (id, next) = known.as_ref().map_or(("?", "-1".into()), |(id, at)| (&**id, (at + 1).to_string()));
         reply = connection.call(&["PSYNC", id, &next]).await?;
     }
-    let answer = match accepted(reply, "replication", &label) {
-        Err(Error::Refused(why)) => return Err(Ended::Forbidden(why)),
+    let answer = match check_reply(reply, "replication", &label) {
+        Err(Error::Refused(why)) => return Err(LinkError::Forbidden(why)),
         other => other?.text(),
     };
     if has_stated_version {
@@ -156,7 +156,7 @@ async fn download(shared: &Shared, reader: &mut Reader, path: &Path) -> Result<O
     let (mut head, mut tail) = (Vec::new(), Vec::new());
     // Nothing follows the mark until the first acknowledgement, so it is the last thing that arrives.
     while left > 0 && mark != Some(&tail[..]) {
-        let bytes = reader.some(left).await?;
+        let bytes = reader.read_up_to(left).await?;
         file.write_all(&bytes).await.map_err(failed)?;
         left -= bytes.len();
         head.extend(bytes.iter().take(HEAD_BYTES - head.len()));
@@ -165,7 +165,7 @@ async fn download(shared: &Shared, reader: &mut Reader, path: &Path) -> Result<O
         shared.progress.lock().snapshot_bytes += bytes.len() as u64;
     }
     file.flush().await.map_err(failed)?;
-    Ok(stated(&head, "repl-stream-db").map_or(Some(0), |db| resp::number(&db)))
+    Ok(aux_field(&head, "repl-stream-db").map_or(Some(0), |db| resp::number(&db)))
 }
 
 async fn receive(

@@ -27,10 +27,10 @@ use crate::client::Client;
 use crate::values::Fetcher;
 use crate::{Endpoint, Error, Result, Selection, Work, resp, walk};
 use backlog::Backlog;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use copier::Copier;
 use follow::Follower;
-use link::Ended;
+use link::LinkError;
 use parking_lot::Mutex;
 use serde::Serialize;
 use state::{Checkpoint, State};
@@ -167,7 +167,7 @@ pub struct Progress {
     pub partial_syncs: u64,
     /// The target has every write that the source had at this time.
     #[serde(skip)]
-    pub synced_at: Option<Boot>,
+    pub synced_at: Option<BootInstant>,
 }
 
 /// An event to show to the user at once.
@@ -251,9 +251,9 @@ impl Import {
     pub async fn prepare(options: Options) -> Result<Self> {
         let (mut source, mut target) =
             (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
-        let databases = source.retry(async |source| walk::census(source, &options.selection).await).await?;
+        let databases = source.retry(async |source| walk::key_counts(source, &options.selection).await).await?;
         let backward = options.selection.reversed();
-        let present = target.retry(async |target| walk::census(target, &backward).await).await?;
+        let present = target.retry(async |target| walk::key_counts(target, &backward).await).await?;
         let survey = Survey {
             source_primaries: source.layout.serving(),
             source_keys: databases.iter().map(|(_, _, keys)| keys).sum(),
@@ -336,7 +336,7 @@ impl Import {
         let (has_resumed, received) = (!state.owns_nothing(), Notify::new());
         let shared = Arc::new(Shared { options, has_resumed, backlog, received, progress, on_event });
         let mut target = Target::new(target, state, shared.clone()).await?;
-        let (runs, has_lost) = target.runs_patiently(&checkpoint.target_runs).await?;
+        let (runs, has_lost) = target.runs_with_retry(&checkpoint.target_runs).await?;
         checkpoint.usage.resume([&checkpoint.target_runs, &runs], survey.target_keys, has_lost);
         if !has_lost {
             checkpoint.target_runs.clone_from(&runs);
@@ -382,8 +382,8 @@ async fn transfer(
         match replicate(shared, follower, stop).await {
             Ok(Outcome::Interrupted) => return follower.end().await.map(|()| Outcome::Interrupted),
             Ok(outcome) => return Ok(outcome),
-            Err(Ended::Failed(error)) => return Err(error),
-            Err(Ended::Forbidden(why)) => match (shared.options.method, shared.options.until) {
+            Err(LinkError::Failed(error)) => return Err(error),
+            Err(LinkError::Forbidden(why)) => match (shared.options.method, shared.options.until) {
                 (_, Until::Cutover(_)) => {
                     return Err(Error::Refused(format!("{why}; a cutover needs PSYNC and REPLCONF")));
                 }
@@ -406,7 +406,7 @@ async fn replicate(
     shared: &Arc<Shared>,
     follower: &mut Follower,
     stop: &mut (impl Future<Output = ()> + Unpin),
-) -> std::result::Result<Outcome, Ended> {
+) -> std::result::Result<Outcome, LinkError> {
     let mut source = Client::connect(&shared.options.source).await?;
     let numsub =
         source.ask(&shared.options.source.address, 0, &["PUBSUB", "NUMSUB", "__sentinel__:hello"]).await;

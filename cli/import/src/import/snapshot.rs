@@ -7,7 +7,7 @@ use crate::values::Dump;
 use crate::{Error, Result, unix_ms};
 use capstan_node_store::hash::Hasher;
 use capstan_node_store::rdb::crc64;
-use capstan_node_store::rdb::file::{Found, Reading, Trouble};
+use capstan_node_store::rdb::file::{RdbItem, RdbReader, RdbFileError};
 use std::io::Read;
 use std::path::Path;
 
@@ -34,7 +34,7 @@ pub(super) fn split(
     mut deliver: impl FnMut(Batch) -> bool,
 ) -> Result<()> {
     let unreadable = |why| state::failed("read", path, &why);
-    let damaged = |why: Trouble| {
+    let damaged = |why: RdbFileError| {
         Error::Refused(format!("cannot read the source's snapshot: {why}; --method scan does not need it"))
     };
     let mut file = std::fs::File::open(path).map_err(unreadable)?;
@@ -43,21 +43,21 @@ pub(super) fn split(
     };
     let (hasher, mut window, mut batch) = (Hasher::seeded(unix_ms()), Vec::new(), Batch::default());
     extend(&mut window)?;
-    let (mut reading, mut at) = Reading::begin(&window, &hasher).map_err(damaged)?;
+    let (mut reading, mut at) = RdbReader::begin(&window, &hasher).map_err(damaged)?;
     let digits = window[..HEAD].iter().filter(|byte| byte.is_ascii_digit());
     let version = digits.fold(0, |version, digit| version * 10 + u16::from(digit - b'0'));
     while !reading.has_ended() {
         let mut found = None;
         let step = reading.step(&window[at..], |it| match it {
-            Found::Key(entry) => found = Some((Key::new(entry.db(), entry.key()), entry.expires())),
-            Found::Foreign { db, key, expires, .. } => found = Some((Key::new(db, key), expires)),
-            Found::Import { .. } | Found::Functions(_) => {}
+            RdbItem::Key(entry) => found = Some((Key::new(entry.db(), entry.key()), entry.expires())),
+            RdbItem::Foreign { db, key, expires, .. } => found = Some((Key::new(db, key), expires)),
+            RdbItem::Import { .. } | RdbItem::Functions(_) => {}
         });
         let record = match step {
             Ok(len) => &window[at..at + len],
             Err(trouble) => {
                 window.drain(..std::mem::take(&mut at));
-                if !trouble.wants_more() || extend(&mut window)? == 0 {
+                if !trouble.is_truncated() || extend(&mut window)? == 0 {
                     return Err(damaged(trouble));
                 }
                 continue;
@@ -66,7 +66,7 @@ pub(super) fn split(
         at += record.len();
         batch.read += u64::from(found.is_some());
         if let Some((key, expires)) = found.filter(|(key, _)| selection.has(key.db, &key.name)) {
-            let payload = payload(record, version).ok_or_else(|| damaged(Trouble::NoFile))?.into();
+            let payload = payload(record, version).ok_or_else(|| damaged(RdbFileError::NotRdb))?.into();
             batch.bytes += record.len();
             batch.items.push((key, Some(Dump { payload, expires: expires.map(|at| at.0) })));
         }

@@ -83,8 +83,8 @@ pub(super) struct State {
     _lock: std::fs::File,
 }
 
-pub(super) fn failed(verb: &str, path: &Path, why: &dyn std::fmt::Display) -> Error {
-    Error::Refused(format!("cannot {verb} {}: {why}", path.display()))
+pub(super) fn failed(action: &str, path: &Path, why: &dyn std::fmt::Display) -> Error {
+    Error::Refused(format!("cannot {action} {}: {why}", path.display()))
 }
 
 pub(super) fn snapshot_path(dir: &Path, address: &str) -> PathBuf {

@@ -60,7 +60,7 @@ impl Copier {
     /// Fails if a source primary is new to the import and lacks most of its imported keys, because the target
     /// may have their last copy.
     pub(super) async fn check_source(&mut self) -> Result<()> {
-        let lineages = self.lineages_patiently().await?;
+        let lineages = self.lineages_with_retry().await?;
         let mut counts = self.new_primaries(&lineages);
         if !counts.is_empty() && !self.target.state.owns_nothing() {
             let mut walk = Walk::new(self.shared.options.selection.reversed());
@@ -78,7 +78,7 @@ impl Copier {
     ///
     /// The source may have restarted since that lookup, so a new primary stays new for the next check.
     pub(super) async fn check_source_with(&mut self, keys: impl Iterator<Item = (Slot, bool)>) -> Result<()> {
-        let lineages = self.lineages_patiently().await?;
+        let lineages = self.lineages_with_retry().await?;
         let mut counts = self.new_primaries(&lineages);
         self.count(&mut counts, keys);
         refuse_loss(&counts)
@@ -98,7 +98,7 @@ impl Copier {
         }
     }
 
-    async fn lineages_patiently(&mut self) -> Result<Vec<(String, Vec<String>)>> {
+    async fn lineages_with_retry(&mut self) -> Result<Vec<(String, Vec<String>)>> {
         let mut retries = Retries::default();
         loop {
             match self.lineages().await {

@@ -4,7 +4,7 @@ use super::state::{Run, Runs, State};
 use super::unconfirmed::{Doubt, Unconfirmed};
 use super::usage::WriteCommands;
 use super::{Conflict, Shared};
-use crate::client::{Client, Pipeline, Request, Retries, accepted};
+use crate::client::{Client, Pipeline, Request, Retries, check_reply};
 use crate::id::Id;
 use crate::resp::{self, Reply};
 use crate::selection::Key;
@@ -87,7 +87,7 @@ impl Target {
             }
         }
         for reply in self.client.run(stale).await? {
-            accepted(reply, "UNLINK", "the target")?;
+            check_reply(reply, "UNLINK", "the target")?;
         }
         self.state.release(&released).await?;
         if !self.unconfirmed.is_empty() {
@@ -190,7 +190,7 @@ impl Target {
     }
 
     /// Like [`Self::runs`], but retries while the target is unavailable.
-    pub(super) async fn runs_patiently(&mut self, known: &Runs) -> Result<(Runs, bool)> {
+    pub(super) async fn runs_with_retry(&mut self, known: &Runs) -> Result<(Runs, bool)> {
         let mut retries = Retries::default();
         loop {
             match self.runs(known).await {
@@ -213,11 +213,11 @@ impl Target {
         for (node, replies) in nodes.into_iter().zip(results) {
             let mut info = String::new();
             for reply in replies? {
-                info += &accepted(reply, "INFO", &self.client.label(&node))?.text();
+                info += &check_reply(reply, "INFO", &self.client.label(&node))?.text();
             }
             let id = resp::field(&info, "run_id").unwrap_or_default().to_owned();
             let flushes = FLUSHES.iter().map(|command| calls(&info, command)).collect();
-            let (epoch, slots) = self.client.layout.share(&node);
+            let (epoch, slots) = self.client.layout.epoch_and_slot_count(&node);
             runs.insert(node, Run { id, flushes, epoch, slots, writes: self.write_commands.calls(&info) });
         }
         let has_lost = known.iter().any(|(node, old)| !runs.get(node).is_some_and(|run| run.continues(old)));

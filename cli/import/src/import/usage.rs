@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 /// The write commands that an import or a slot migration at the target uses, which do not count as client
 /// writes.
-const NOT_OF_CLIENTS: [&str; 4] = ["restore", "unlink", "migrate", "restore-asking"];
+const NON_CLIENT_WRITES: [&str; 4] = ["restore", "unlink", "migrate", "restore-asking"];
 
 /// The commands by which clients change keys at a server.
 pub(super) struct WriteCommands(BTreeSet<String>);
@@ -27,7 +27,7 @@ impl WriteCommands {
         let reply =
             unless_transient(client.call(&node, 0, &command).await?, "ACL CAT", &client.label(&node))?;
         let is_of_clients =
-            |name: &String| !NOT_OF_CLIENTS.contains(&&**name) && !name.starts_with("function");
+            |name: &String| !NON_CLIENT_WRITES.contains(&&**name) && !name.starts_with("function");
         Ok(Self(reply.items().iter().map(resp::Reply::text).filter(is_of_clients).collect()))
     }
 
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_begins_with_what_has_happened_since_the_last_one() {
+    fn resume_detects_client_writes_since_the_last_run() {
         let finds = |mut usage: Usage, writes, keys, has_lost| {
             usage.resume([&runs("a", 5), &runs("a", writes)], keys, has_lost);
             usage.is_in_use

@@ -7,7 +7,7 @@
 
 use super::Shared;
 use super::target::Target;
-use crate::client::{Client, Retries, accepted, unless_transient};
+use crate::client::{Client, Retries, check_reply, unless_transient};
 use crate::id::Id;
 use crate::resp::{self, Reply};
 use crate::{Error, Result};
@@ -96,7 +96,7 @@ fn without_hashes(text: &str) -> String {
 /// Returns the users of one node.
 pub(super) async fn list(client: &mut Client, node: &str) -> Result<Users> {
     let label = client.label(node);
-    let reply = accepted(client.call(node, 0, &resp::encode(&["ACL", "LIST"])).await?, "ACL LIST", &label)?;
+    let reply = check_reply(client.call(node, 0, &resp::encode(&["ACL", "LIST"])).await?, "ACL LIST", &label)?;
     let users: Option<Users> = reply.items().iter().map(|line| parse(line.bytes())).collect();
     users.ok_or_else(|| Error::Refused(format!("{label} lists its users in an unknown form")))
 }
@@ -216,7 +216,7 @@ impl Writer<'_> {
                 self.target.state.release(&[id]).await?;
             }
             if !why.contains("ACL SETUSER modifier") && !why.to_ascii_lowercase().contains("user name") {
-                return accepted(reply, "ACL SETUSER", "the target").map(|_| false);
+                return check_reply(reply, "ACL SETUSER", "the target").map(|_| false);
             }
             self.warn(name, &format!("is not copied: the target refuses it: {}", without_hashes(why)));
             return Ok(false);

@@ -1,17 +1,17 @@
 //! Keeps one link to every primary of the source, through failovers and resharding.
 
 use super::Shared;
-use super::link::{self, Ended};
+use super::link::{self, LinkError};
 use crate::client::Client;
 use crate::{Error, now};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A task that ends when this is dropped.
 pub(super) struct Task<T>(pub(super) JoinHandle<T>);
@@ -23,9 +23,9 @@ impl<T> Drop for Task<T> {
 }
 
 /// Runs until a primary refuses replication, or has been unavailable for the timeout.
-pub(super) async fn run(shared: Arc<Shared>, mut source: Client) -> Ended {
-    let mut links: BTreeMap<String, Task<Result<Infallible, Ended>>> = BTreeMap::new();
-    let mut failing: BTreeMap<String, Boot> = BTreeMap::new();
+pub(super) async fn run(shared: Arc<Shared>, mut source: Client) -> LinkError {
+    let mut links: BTreeMap<String, Task<Result<Infallible, LinkError>>> = BTreeMap::new();
+    let mut failing: BTreeMap<String, BootInstant> = BTreeMap::new();
     loop {
         let primaries = source.layout.primaries.clone();
         let is_over = |address: &String, task: &Task<_>| task.0.is_finished() || !primaries.contains(address);
@@ -38,7 +38,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut source: Client) -> Ended {
                 failing.remove(&address);
             }
             match outcome {
-                Ok(Err(Ended::Failed(Error::Unavailable(why)))) => {
+                Ok(Err(LinkError::Failed(Error::Unavailable(why)))) => {
                     let since = *failing.entry(address).or_insert_with(|| {
                         shared.notice(format!("{why}; trying again"));
                         now()
@@ -63,7 +63,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut source: Client) -> Ended {
                 Task(tokio::spawn(async move { link::run(&shared, &address, &route).await }))
             });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if let Err(error @ Error::Refused(_)) = source.refresh().await {
             return error.into();
         }

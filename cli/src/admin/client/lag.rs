@@ -5,7 +5,7 @@
 //! the leader had applied at the start.
 
 use super::Client;
-use crate::admin::view::DISK_HANGS_MS;
+use crate::admin::view::DISK_STALL_MS;
 use capstan_proto::rpc::v1;
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ fn update_lag(group: &mut v1::MembersReply, latest: &v1::MembersReply, target: u
         member.applied = now.applied;
         member.lag = if last_index.saturating_sub(now.lag) >= target { 0 } else { now.lag };
         // A stalled disk is reported as such, and is not worth the wait.
-        if member.lag > 0 && now.disk_hangs_ms < DISK_HANGS_MS {
+        if member.lag > 0 && now.disk_hangs_ms < DISK_STALL_MS {
             followers = Followers::Lagging;
         }
     }
@@ -97,7 +97,7 @@ mod tests {
         let mut first = group([(50, 2), (48, 4), (49, 3)]);
         assert_eq!(update_lag(&mut first, &group([(400, 4), (250, 154), (399, 5)]), 50), Followers::CaughtUp);
         assert_eq!(lags(&first), [0, 0, 0]);
-        assert!(health::wrong(&fixtures::well(), &first).1.iter().all(|found| found.kind != "meta-behind"));
+        assert!(health::assess(&fixtures::well(), &first).1.iter().all(|found| found.kind != "meta-behind"));
     }
 
     #[test]
@@ -107,7 +107,7 @@ mod tests {
             let mut first = group([(50, 0); 3]);
             assert_eq!(update_lag(&mut first, &stuck, 50), Followers::Lagging);
             assert_eq!(lags(&first), [0, 0, 1]);
-            let findings = health::wrong(&fixtures::well(), &first).1;
+            let findings = health::assess(&fixtures::well(), &first).1;
             let behind: Vec<_> = findings.iter().filter(|found| found.kind == "meta-behind").collect();
             assert!(
                 matches!(behind[..], [found] if found.what.starts_with("meta server 3 ")),

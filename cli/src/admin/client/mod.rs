@@ -7,7 +7,7 @@
 mod lag;
 
 use super::login::{self, Bearer, Login};
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::keeper::META_OFFSET;
 use crate::logging;
 use crate::output::{Code, Ended};
@@ -27,7 +27,7 @@ use tonic::{Response, Status};
 /// Maximum number of calls in one chain of redirects, before the next listed server is tried.
 const REDIRECTS_MAX: usize = 4;
 /// The minimum time allowed for one call, even if the timeout has passed.
-const TRY_MIN: Duration = Duration::from_millis(2500);
+const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(2500);
 /// The delay before the whole list of servers is tried again.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The time without a connection after which the user is warned.
@@ -40,7 +40,7 @@ const NEEDS_LOGIN: &str =
 pub(crate) enum AskError {
     /// No server was reached, or none replied in time. The request was read-only, or was never sent.
     #[error("no meta server answered: {}", by_reason(tried))]
-    Silent {
+    Unreachable {
         /// The last error from each server, by address.
         tried: BTreeMap<String, String>,
     },
@@ -58,26 +58,26 @@ pub(crate) enum AskError {
     Refused(String),
     /// The reply cannot be decoded, probably because it is from another release.
     #[error("the meta server's reply cannot be decoded: {0}")]
-    Foreign(#[from] BadMessage),
+    Undecodable(#[from] BadMessage),
 }
 
 impl From<AskError> for Ended {
     fn from(error: AskError) -> Self {
         let code = match &error {
-            AskError::Silent { .. } | AskError::Refused(_) | AskError::Foreign(_) => Code::Refused,
+            AskError::Unreachable { .. } | AskError::Refused(_) | AskError::Undecodable(_) => Code::Refused,
             AskError::Unknown { .. } => Code::Unknown,
         };
-        Self::Badly { code, message: error.to_string() }
+        Self::Failure { code, message: error.to_string() }
     }
 }
 
 /// The result of one call to one server.
-enum Answer<T> {
-    Here(T),
+enum CallResult<T> {
+    Reply(T),
     /// The server is not the leader, and redirects to this address.
-    There(String),
+    Redirect(String),
     /// The server gave no usable reply. `sent` is `true` if the request may have arrived.
-    Nothing {
+    NoReply {
         why: String,
         sent: bool,
     },
@@ -96,7 +96,7 @@ pub(crate) struct Client {
     warns: bool,
 }
 
-const _: () = assert!(TRY_MIN.as_millis() > DIAL_LIMIT.as_millis());
+const _: () = assert!(CALL_TIMEOUT_MIN.as_millis() > DIAL_LIMIT.as_millis());
 
 type Admin = AdminClient<InterceptedService<Channel, Bearer>>;
 /// A function that makes one call. It is invoked again for every attempt.
@@ -240,7 +240,7 @@ impl Client {
         match self.until_answered(call).await {
             Ok(answer) => Ok(answer),
             Err(Exhausted::Refused(why)) => Err(AskError::Refused(why)),
-            Err(Exhausted::Silent { tried, .. }) => Err(AskError::Silent { tried }),
+            Err(Exhausted::Unreachable { tried, .. }) => Err(AskError::Unreachable { tried }),
         }
     }
 
@@ -248,8 +248,8 @@ impl Client {
         match self.until_answered(call).await {
             Ok(answer) => Ok(answer),
             Err(Exhausted::Refused(why)) => Err(AskError::Refused(why)),
-            Err(Exhausted::Silent { tried, sent: false }) => Err(AskError::Silent { tried }),
-            Err(Exhausted::Silent { tried, sent: true }) => {
+            Err(Exhausted::Unreachable { tried, sent: false }) => Err(AskError::Unreachable { tried }),
+            Err(Exhausted::Unreachable { tried, sent: true }) => {
                 let why = tried.into_values().next_back().unwrap_or_default();
                 Err(AskError::Unknown { request, why })
             }
@@ -266,23 +266,23 @@ impl Client {
                 for _ in 0..REDIRECTS_MAX {
                     let left = deadline.since(self.env.clock.boot());
                     match self.try_one(&address, call, left).await {
-                        Answer::Here(answer) => {
+                        CallResult::Reply(answer) => {
                             self.leader = Some(address);
                             return Ok(answer);
                         }
-                        Answer::There(leader) => address = leader,
-                        Answer::Nothing { why, sent } => {
+                        CallResult::Redirect(leader) => address = leader,
+                        CallResult::NoReply { why, sent } => {
                             any_sent |= sent;
                             tried.insert(address, why);
                             self.leader = None;
                             break;
                         }
-                        Answer::Refused(why) => return Err(Exhausted::Refused(why)),
+                        CallResult::Refused(why) => return Err(Exhausted::Refused(why)),
                     }
                 }
             }
             if self.env.clock.boot() >= deadline {
-                return Err(Exhausted::Silent { tried, sent: any_sent });
+                return Err(Exhausted::Unreachable { tried, sent: any_sent });
             }
             let left = deadline.since(self.env.clock.boot());
             if !any_sent && left + WARN_AFTER <= self.timeout && std::mem::take(&mut self.warns) {
@@ -301,25 +301,25 @@ impl Client {
         self.leader.iter().chain(others).cloned().collect()
     }
 
-    async fn try_one<T>(&mut self, address: &str, call: &Call<T>, left: Duration) -> Answer<T> {
+    async fn try_one<T>(&mut self, address: &str, call: &Call<T>, left: Duration) -> CallResult<T> {
         let channel = match self.channel(address) {
             Ok(channel) => channel,
-            Err(bad) => return Answer::Refused(bad.to_string()),
+            Err(bad) => return CallResult::Refused(bad.to_string()),
         };
         let admin = AdminClient::with_interceptor(channel, self.login.bearer())
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
         // Wait long enough for the connection attempt to fail by itself: only then is it certain that nothing
         // was sent.
-        match tokio::time::timeout(left.max(TRY_MIN), call(admin)).await {
-            Ok(Ok(response)) => Answer::Here(response.into_inner()),
-            Ok(Err(status)) => match judge(&status) {
-                Answer::Nothing { why, sent: false } => {
-                    Answer::Nothing { why: self.with_advice(why), sent: false }
+        match tokio::time::timeout(left.max(CALL_TIMEOUT_MIN), call(admin)).await {
+            Ok(Ok(response)) => CallResult::Reply(response.into_inner()),
+            Ok(Err(status)) => match classify_status(&status) {
+                CallResult::NoReply { why, sent: false } => {
+                    CallResult::NoReply { why: self.with_advice(why), sent: false }
                 }
                 answer => answer,
             },
-            Err(_) => Answer::Nothing { why: "no answer in time".into(), sent: true },
+            Err(_) => CallResult::NoReply { why: "no answer in time".into(), sent: true },
         }
     }
 
@@ -350,34 +350,34 @@ impl Client {
 
 enum Exhausted {
     Refused(String),
-    Silent { tried: BTreeMap<String, String>, sent: bool },
+    Unreachable { tried: BTreeMap<String, String>, sent: bool },
 }
 
 /// Classifies an error status as a redirect, a retryable failure or a refusal.
-fn judge<T>(status: &Status) -> Answer<T> {
+fn classify_status<T>(status: &Status) -> CallResult<T> {
     if let Some(leader) = redirect::leader(status) {
-        return Answer::There(leader.to_owned());
+        return CallResult::Redirect(leader.to_owned());
     }
     if redirect::try_the_next(status) {
-        return Answer::Nothing { why: redirect::reason(status), sent: !redirect::never_sent(status) };
+        return CallResult::NoReply { why: redirect::reason(status), sent: !redirect::never_sent(status) };
     }
     if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
-        return Answer::Refused(
+        return CallResult::Refused(
             "the meta server runs an earlier release that does not support this request: upgrade it".into(),
         );
     }
-    Answer::Refused(status.message().to_owned())
+    CallResult::Refused(status.message().to_owned())
 }
 
 /// Creates a client for the meta servers given by the flags or the environment, or else for those of the dev
 /// cluster.
-pub(super) fn connect(ask: &Ask) -> Result<Client, Ended> {
+pub(super) fn connect(ask: &AdminOptions) -> Result<Client, Ended> {
     connect_as(ask, Login::of(ask)?)
 }
 
 /// Like [`connect`], for a subcommand that also calls the peer ports of data nodes and therefore needs the
 /// cluster secret.
-pub(super) async fn connect_with_secret(ask: &Ask) -> Result<Client, Ended> {
+pub(super) async fn connect_with_secret(ask: &AdminOptions) -> Result<Client, Ended> {
     let mut client = connect_as(ask, Login::for_peer_ports(ask)?)?;
     // Only the servers know whether they have a secret. Any other error is left to the subcommand's own first request.
     if !client.login.has_secret() {
@@ -385,7 +385,7 @@ pub(super) async fn connect_with_secret(ask: &Ask) -> Result<Client, Ended> {
             Box::pin(async move { admin.members(v1::MembersRequest {}).await })
         };
         let first = client.addresses.first().cloned().unwrap_or_default();
-        if matches!(client.try_one(&first, &call, Duration::ZERO).await, Answer::Nothing { why, .. } if why == NEEDS_LOGIN)
+        if matches!(client.try_one(&first, &call, Duration::ZERO).await, CallResult::NoReply { why, .. } if why == NEEDS_LOGIN)
         {
             return Err(login::needs_secret());
         }
@@ -393,7 +393,7 @@ pub(super) async fn connect_with_secret(ask: &Ask) -> Result<Client, Ended> {
     Ok(client)
 }
 
-fn connect_as(ask: &Ask, login: (Env, Login)) -> Result<Client, Ended> {
+fn connect_as(ask: &AdminOptions, login: (Env, Login)) -> Result<Client, Ended> {
     let given = Vec::from_iter(ask.meta.iter().filter(|address| !address.is_empty()).cloned());
     let addresses = if given.is_empty() { dev_addresses() } else { given };
     addresses.iter().try_for_each(|address| host_and_port(address)).map_err(Ended::usage)?;
@@ -446,23 +446,23 @@ mod tests {
         drop(nobody);
         let verb = v1::verb::Verb::SetSetting(v1::Setting::default());
         let error = client(&[&address]).propose(RequestId([1; 16]), "me", verb).await.expect_err("nobody");
-        assert!(matches!(error, AskError::Silent { .. }), "{error}");
+        assert!(matches!(error, AskError::Unreachable { .. }), "{error}");
         assert!(error.to_string().contains(&address), "{error}");
     }
 
     #[tokio::test]
-    async fn a_server_that_takes_the_connection_and_says_nothing_is_given_up() {
+    async fn server_that_accepts_but_never_replies_times_out() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback");
         let address = silent.local_addr().expect("bound").to_string();
         let error = client(&[&address]).members().await.expect_err("silent");
-        assert!(matches!(error, AskError::Silent { .. }), "{error}");
+        assert!(matches!(error, AskError::Unreachable { .. }), "{error}");
     }
 
     #[test]
-    fn the_way_to_the_leader_is_followed_and_a_refusal_is_final() {
+    fn redirect_is_followed_and_a_refusal_is_final() {
         let status = redirect::not_leader(Some("127.0.0.1:7051"));
-        assert!(matches!(judge::<()>(&status), Answer::There(to) if to == "127.0.0.1:7051"));
-        assert!(matches!(judge::<()>(&Status::invalid_argument("no")), Answer::Refused(why) if why == "no"));
-        assert!(matches!(judge::<()>(&Status::unavailable("x")), Answer::Nothing { sent: true, .. }));
+        assert!(matches!(classify_status::<()>(&status), CallResult::Redirect(to) if to == "127.0.0.1:7051"));
+        assert!(matches!(classify_status::<()>(&Status::invalid_argument("no")), CallResult::Refused(why) if why == "no"));
+        assert!(matches!(classify_status::<()>(&Status::unavailable("x")), CallResult::NoReply { sent: true, .. }));
     }
 }

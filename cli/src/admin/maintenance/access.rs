@@ -19,12 +19,12 @@ use std::path::Path;
 
 pub(super) async fn run(AccessArgs { command, step, ask }: AccessArgs) -> Result<Ended, Ended> {
     let mut client = connect(&ask)?;
-    let (change, said) = match command {
+    let (change, summary) = match command {
         AccessCommand::List => return list(&mut client, ask.json).await,
         AccessCommand::Whoami => return whoami(&mut client, ask.json).await,
         AccessCommand::CreateToken { name, role, .. } if step.dry_run => {
             client.credentials().await?;
-            return Ok(change::would(&format!("{name} has the role {role}"), ask.json));
+            return Ok(change::print_dry_run(&format!("{name} has the role {role}"), ask.json));
         }
         AccessCommand::CreateToken { name, role, output } => {
             return create(&mut client, (name, role), output.as_deref(), ask.json).await;
@@ -40,10 +40,10 @@ pub(super) async fn run(AccessArgs { command, step, ask }: AccessArgs) -> Result
     };
     if step.dry_run {
         client.credentials().await?;
-        return Ok(change::would(&said, ask.json));
+        return Ok(change::print_dry_run(&summary, ask.json));
     }
     let verb = Verb::Access((&change).into());
-    change::propose(&mut client, change::Change { verb, request_id: None, said, json: ask.json }).await
+    change::propose(&mut client, change::Change { verb, request_id: None, description: summary, json: ask.json }).await
 }
 
 async fn create(
@@ -61,10 +61,10 @@ async fn create(
     let grant = AccessChange::Grant(Credential::asked(identity, role, Some(token.hash())));
     match (change::ask(client, None, Verb::Access((&grant).into())).await, file) {
         (Ok(_), _) => {}
-        (Err(Ended::Badly { code: Code::Unknown, message }), _) => {
+        (Err(Ended::Failure { code: Code::Unknown, message }), _) => {
             let then =
                 if file.is_some() { "the file holds the token" } else { "revoke it and create another" };
-            return Err(Ended::Badly {
+            return Err(Ended::Failure {
                 code: Code::Unknown,
                 message: format!("{message}. If it was created, {then}"),
             });
@@ -88,7 +88,7 @@ async fn create(
             output::verbatim(token.reveal());
         }
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 fn write_new(path: &Path, token: &Token) -> io::Result<()> {
@@ -112,7 +112,7 @@ async fn list(client: &mut Client, json: bool) -> Result<Ended, Ended> {
         let rows = all.map(|it| Vec::from_iter(cells(it).iter().map(|cell| output::printable(cell))));
         output::table(&["KIND", "NAME", "ROLE", "GRANTED", "BY"], rows);
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 async fn whoami(client: &mut Client, json: bool) -> Result<Ended, Ended> {
@@ -125,5 +125,5 @@ async fn whoami(client: &mut Client, json: bool) -> Result<Ended, Ended> {
         false if name.is_empty() => output::line(format!("{role}, by the cluster secret")),
         false => output::line(format!("{role}, by the {kind} {name}")),
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }

@@ -17,7 +17,7 @@ use capstan_proto::topology::ShardRow;
 use serde::Serialize;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Serialize)]
 struct DrainReport {
@@ -33,10 +33,10 @@ struct DrainReport {
 pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
     let json = args.request.ask.json;
     let mut client = connect(&args.request.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let nodes = names::nodes(&view, &args.node).map_err(Ended::refused)?;
     if args.step.dry_run {
-        return Ok(answer(&view, &nodes, (false, !args.end), json));
+        return Ok(print_result(&view, &nodes, (false, !args.end), json));
     }
     let given = args.request.request_id;
     if given.is_some() && nodes.len() > 1 {
@@ -48,45 +48,45 @@ pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
         change::ask(&mut client, given, Verb::Drain(drain)).await?;
     }
     if !args.end {
-        until_idle(&mut client, &nodes, &args).await?;
+        wait_until_drained(&mut client, &nodes, &args).await?;
     }
-    let view = View::now(&mut client).await?;
-    Ok(answer(&view, &nodes, (true, !args.end), json))
+    let view = View::fetch(&mut client).await?;
+    Ok(print_result(&view, &nodes, (true, !args.end), json))
 }
 
 /// Waits until none of `nodes` is a primary.
-async fn until_idle(client: &mut Client, nodes: &[NodeId], args: &DrainArgs) -> Result<(), Ended> {
+async fn wait_until_drained(client: &mut Client, nodes: &[NodeId], args: &DrainArgs) -> Result<(), Ended> {
     let clock = Env::real().clock;
     let until = clock.boot().after(Duration::from_secs(args.wait));
     let mut progress = StatusLines::new(args.request.ask.json);
     loop {
-        let view = View::now(client).await?;
-        let Some((node, left)) = led(&view, nodes).next() else { return Ok(()) };
-        let told = waits_for(&view, left);
+        let view = View::fetch(client).await?;
+        let Some((node, left)) = primaries(&view, nodes).next() else { return Ok(()) };
+        let reason = waits_for(&view, left);
         if clock.boot() >= until {
             let (address, name) = (view.address(node), &args.node);
             let message = format!(
-                "{address} is still a primary: {told}. It stays drained, and the meta group keeps trying; `capstan drain \
+                "{address} is still a primary: {reason}. It stays drained, and the meta group keeps trying; `capstan drain \
                  {name} --end` ends the drain"
             );
-            return Err(Ended::Badly { code: Code::Unknown, message });
+            return Err(Ended::Failure { code: Code::Unknown, message });
         }
-        progress.say(&told);
-        tokio::time::sleep(view.pause(LOOK_EVERY)).await;
+        progress.print(&reason);
+        tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await;
     }
 }
 
 /// Returns each of `nodes` that is a primary, with its shard.
-fn led<'v>(view: &'v View, nodes: &'v [NodeId]) -> impl Iterator<Item = (NodeId, &'v ShardRow)> {
+fn primaries<'v>(view: &'v View, nodes: &'v [NodeId]) -> impl Iterator<Item = (NodeId, &'v ShardRow)> {
     nodes.iter().filter_map(|node| view.topology.led_by(*node).map(|shard| (*node, shard)))
 }
 
-fn answer(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), json: bool) -> Ended {
+fn print_result(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), json: bool) -> Ended {
     let addresses: Vec<String> = nodes.iter().map(|node| view.address(*node)).collect();
-    let leads: Vec<u32> = led(view, nodes).map(|(_, shard)| shard.number).collect();
+    let leads: Vec<u32> = primaries(view, nodes).map(|(_, shard)| shard.number).collect();
     if json {
         output::json(&DrainReport { done, nodes: addresses, drained, leads });
-        return Ended::Well;
+        return Ended::Success;
     }
     let shards = match leads.is_empty() {
         true => "primary of no shard".to_owned(),
@@ -101,7 +101,7 @@ fn answer(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), json: bo
         (false, true) => format!("would be drained: {list}; now {shards}"),
         (false, false) => format!("would no longer be drained: {list}"),
     });
-    Ended::Well
+    Ended::Success
 }
 
 /// Describes what the failover of a drained node's shard is waiting for.
@@ -115,7 +115,7 @@ fn waits_for(view: &View, shard: &ShardRow) -> String {
     }
     let able = |node: &&NodeId| {
         let row = view.topology.nodes.get(node);
-        row.is_some_and(|row| view.is_whole(row) && !row.dead) && !view.topology.drained.contains(node)
+        row.is_some_and(|row| view.is_synced(row) && !row.dead) && !view.topology.drained.contains(node)
     };
     match shard.replicas.iter().find(able) {
         Some(node) => {

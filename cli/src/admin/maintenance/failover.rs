@@ -4,13 +4,13 @@
 //! The meta group carries out the failover whether or not this subcommand keeps waiting. The output only
 //! reflects the cluster state.
 
-use crate::admin::change::{Change, answer, author, in_words, propose, request_id, would};
+use crate::admin::change::{Change, print_reply, author, with_readable_names, propose, request_id, print_dry_run};
 use crate::admin::client::{Client, connect};
 use crate::admin::names;
 use crate::admin::view::View;
 use crate::args::maintenance::FailoverArgs;
 use crate::output::{self, Code, Ended};
-use capstan_proto::env::{Boot, Env};
+use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
@@ -18,13 +18,13 @@ use capstan_proto::topology::ShardRow;
 use serde::Serialize;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for the old primary to report the length of its client pause, which it does as soon as
 /// the pause ends.
-const HOLD_TOLD_WITHIN: Duration = Duration::from_millis(1500);
+const PAUSE_REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long to wait for the attempt to end. It normally ends much sooner: within `hold-limit`, or within a
 /// lease and a grace period if forced.
-const END_WITHIN: Duration = Duration::from_secs(60);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Serialize)]
 struct FailoverReport {
@@ -42,7 +42,7 @@ struct FailoverReport {
 
 /// The failover attempt being waited for. `epoch` and `old` are the shard's epoch and primary when it began.
 #[derive(Debug, Clone, Copy)]
-struct Wanted {
+struct AwaitedAttempt {
     shard: ShardId,
     epoch: ShardEpoch,
     attempt: AttemptId,
@@ -52,24 +52,24 @@ struct Wanted {
 #[derive(Debug, PartialEq, Eq)]
 enum AttemptState {
     Promoted(NodeId, ShardEpoch),
-    UnderWay,
+    InProgress,
     Ended,
 }
 
 pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.request.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let id = names::shard(&view, &args.shard).map_err(Ended::refused)?;
     let to = args.to.as_ref().map(|text| names::node(&view, text)).transpose().map_err(Ended::refused)?;
     let Some(before) = view.topology.shards.get(&id).cloned() else {
         return Err(Ended::refused(format!("shard {} is gone", args.shard)));
     };
     if args.end {
-        return end(&mut client, &before, args).await;
+        return cancel(&mut client, &before, args).await;
     }
     if args.step.dry_run {
-        let said = foreseen(&view, &before, to, &args).map_err(Ended::refused)?;
-        return Ok(would(&said, args.request.ask.json));
+        let said = preview(&view, &before, to, &args).map_err(Ended::refused)?;
+        return Ok(print_dry_run(&said, args.request.ask.json));
     }
     let verb = Verb::Failover(v1::FailoverVerb {
         shard: id.0.to_vec().into(),
@@ -85,17 +85,17 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
             before.number
         )));
     }
-    let reply = in_words(&mut client, reply).await;
+    let reply = with_readable_names(&mut client, reply).await;
     if !reply.done || reply.repeated {
         let said = format!("shard {} fails over", args.shard);
-        return answer(request, &reply, &said, args.request.ask.json);
+        return print_reply(request, &reply, &said, args.request.ask.json);
     }
     let attempt = AttemptId(reply.attempt);
-    let wanted = Wanted { shard: id, epoch: before.epoch, attempt, old: before.primary };
+    let wanted = AwaitedAttempt { shard: id, epoch: before.epoch, attempt, old: before.primary };
     let began = now();
     let (view, primary, epoch) = wait(&mut client, wanted, before.number).await?;
     let took = now().since(began);
-    let hold_us = hold(&mut client, wanted).await;
+    let hold_us = pause_duration_us(&mut client, wanted).await;
     let done = FailoverReport {
         shard: before.number,
         attempt: attempt.0,
@@ -118,12 +118,12 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
             output::duration(done.took_ms)
         ));
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 /// Describes, for a dry run, which nodes could be promoted now. Which of them has the most data is known only
 /// during the failover.
-fn foreseen(
+fn preview(
     view: &View,
     shard: &ShardRow,
     to: Option<NodeId>,
@@ -132,21 +132,21 @@ fn foreseen(
     let members = shard.replicas.iter().chain([&shard.primary]).filter_map(|id| view.topology.nodes.get(id));
     let meant = members.filter(|row| match row.id == shard.primary {
         true => args.force && to == Some(row.id) && row.incarnation != shard.incarnation,
-        false => to.is_none_or(|to| to == row.id) && (args.force || view.is_whole(row)),
+        false => to.is_none_or(|to| to == row.id) && (args.force || view.is_synced(row)),
     });
-    let heard = meant.filter(|row| !row.dead && view.silent_for(row.id).is_none());
-    let heirs = heard.map(|row| view.address(row.id)).collect::<Vec<_>>().join(" or ");
+    let reachable = meant.filter(|row| !row.dead && view.unreachable_for(row.id).is_none());
+    let candidates = reachable.map(|row| view.address(row.id)).collect::<Vec<_>>().join(" or ");
     let (number, cost) = (shard.number, if args.force { ", and the writes it lacks are lost" } else { "" });
-    match heirs.is_empty() {
+    match candidates.is_empty() {
         true => {
             Err(format!("shard {number} has no matching replica that can be promoted: see `capstan nodes`"))
         }
-        false => Ok(format!("{heirs} becomes the primary of shard {number}{cost}")),
+        false => Ok(format!("{candidates} becomes the primary of shard {number}{cost}")),
     }
 }
 
 /// Cancels the attempt in progress.
-async fn end(
+async fn cancel(
     client: &mut Client,
     shard: &ShardRow,
     FailoverArgs { request, step, .. }: FailoverArgs,
@@ -157,46 +157,46 @@ async fn end(
     let verb = Verb::EndAttempt(v1::EndAttemptVerb { shard: shard.id.0.to_vec().into(), attempt: attempt.0 });
     let said = format!("failover {attempt} of shard {} is cancelled", shard.number);
     if step.dry_run {
-        return Ok(would(&said, request.ask.json));
+        return Ok(print_dry_run(&said, request.ask.json));
     }
-    propose(client, Change { verb, request_id: request.request_id, said, json: request.ask.json }).await
+    propose(client, Change { verb, request_id: request.request_id, description: said, json: request.ask.json }).await
 }
 
-fn now() -> Boot {
+fn now() -> BootInstant {
     Env::real().clock.boot()
 }
 
-async fn wait(client: &mut Client, wanted: Wanted, number: u32) -> Result<(View, NodeId, ShardEpoch), Ended> {
-    let until = now().after(END_WITHIN);
+async fn wait(client: &mut Client, wanted: AwaitedAttempt, number: u32) -> Result<(View, NodeId, ShardEpoch), Ended> {
+    let until = now().after(ATTEMPT_TIMEOUT);
     loop {
-        let view = View::now(client).await?;
-        match look(&view, wanted) {
+        let view = View::fetch(client).await?;
+        match attempt_state(&view, wanted) {
             AttemptState::Promoted(primary, epoch) => return Ok((view, primary, epoch)),
             AttemptState::Ended => {
-                let why = last_words(client, &view, wanted.shard).await;
+                let why = last_event(client, &view, wanted.shard).await;
                 return Err(Ended::refused(format!("shard {number} was not failed over: {why}")));
             }
-            AttemptState::UnderWay if now() >= until => {
+            AttemptState::InProgress if now() >= until => {
                 let message = format!("failover {} of shard {number} is still in progress", wanted.attempt);
-                return Err(Ended::Badly { code: Code::Unknown, message });
+                return Err(Ended::Failure { code: Code::Unknown, message });
             }
-            AttemptState::UnderWay => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
+            AttemptState::InProgress => tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await,
         }
     }
 }
 
-fn look(view: &View, wanted: Wanted) -> AttemptState {
+fn attempt_state(view: &View, wanted: AwaitedAttempt) -> AttemptState {
     match view.topology.shards.get(&wanted.shard) {
         Some(row) if row.epoch > wanted.epoch => AttemptState::Promoted(row.primary, row.epoch),
         Some(row) if row.phase.planned().is_some_and(|(attempt, _)| attempt == wanted.attempt) => {
-            AttemptState::UnderWay
+            AttemptState::InProgress
         }
         Some(_) | None => AttemptState::Ended,
     }
 }
 
 /// Describes the shard's newest history event, which records how the attempt ended.
-async fn last_words(client: &mut Client, view: &View, shard: ShardId) -> String {
+async fn last_event(client: &mut Client, view: &View, shard: ShardId) -> String {
     let request = v1::HistoryRequest {
         limit: 1,
         shard: shard.to_string(),
@@ -205,19 +205,19 @@ async fn last_words(client: &mut Client, view: &View, shard: ShardId) -> String 
     };
     let events = client.history(request).await.map(|reply| reply.events).unwrap_or_default();
     let Some(event) = events.last() else { return "its attempt has ended".to_owned() };
-    names::in_words(view, &format!("{} ({})", event.what, event.why))
+    names::replace_ids(view, &format!("{} ({})", event.what, event.why))
 }
 
-async fn hold(client: &mut Client, wanted: Wanted) -> Option<u64> {
-    let until = now().after(HOLD_TOLD_WITHIN);
+async fn pause_duration_us(client: &mut Client, wanted: AwaitedAttempt) -> Option<u64> {
+    let until = now().after(PAUSE_REPORT_TIMEOUT);
     loop {
-        let view = View::now(client).await.ok()?;
-        let held = view.reports.get(&wanted.old).and_then(|report| report.held.clone());
+        let view = View::fetch(client).await.ok()?;
+        let held = view.reports.get(&wanted.old).and_then(|report| report.last_pause.clone());
         let ours = held.filter(|held| held.attempt == wanted.attempt.0 && held.shard[..] == wanted.shard.0);
         match ours {
             Some(held) => return Some(held.hold_us),
             None if now() >= until => return None,
-            None => tokio::time::sleep(view.pause(LOOK_EVERY)).await,
+            None => tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await,
         }
     }
 }
@@ -229,9 +229,9 @@ mod tests {
     use capstan_proto::topology::{Row, ShardPhase};
 
     #[test]
-    fn an_attempt_is_under_way_until_its_shard_has_another_epoch_or_phase() {
+    fn attempt_is_in_progress_until_the_epoch_or_phase_changes() {
         let (shard, old, new) = (ShardId([9; 20]), NodeId([1; 20]), NodeId([2; 20]));
-        let wanted = Wanted { shard, epoch: ShardEpoch(4), attempt: AttemptId(2), old };
+        let wanted = AwaitedAttempt { shard, epoch: ShardEpoch(4), attempt: AttemptId(2), old };
         let row = |phase, epoch, primary| ShardRow {
             id: shard,
             number: 1,
@@ -246,13 +246,13 @@ mod tests {
             safety: Default::default(),
         };
         let mut view = View::default();
-        assert_eq!(look(&view, wanted), AttemptState::Ended);
+        assert_eq!(attempt_state(&view, wanted), AttemptState::Ended);
         let under_way = |attempt| ShardPhase::Planned { attempt: AttemptId(attempt), candidate: new };
         view.topology.set(Row::Shard(row(under_way(2), 4, old)));
-        assert_eq!(look(&view, wanted), AttemptState::UnderWay);
+        assert_eq!(attempt_state(&view, wanted), AttemptState::InProgress);
         view.topology.set(Row::Shard(row(under_way(3), 4, old)));
-        assert_eq!(look(&view, wanted), AttemptState::Ended);
+        assert_eq!(attempt_state(&view, wanted), AttemptState::Ended);
         view.topology.set(Row::Shard(row(ShardPhase::Steady, 5, new)));
-        assert_eq!(look(&view, wanted), AttemptState::Promoted(new, ShardEpoch(5)));
+        assert_eq!(attempt_state(&view, wanted), AttemptState::Promoted(new, ShardEpoch(5)));
     }
 }

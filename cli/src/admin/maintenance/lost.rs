@@ -3,7 +3,7 @@
 //! The operator thereby discards any data that only this node had. The meta group refuses the request while
 //! the node still sends heartbeats.
 
-use crate::admin::change::{answer, author, in_words, request_id, would};
+use crate::admin::change::{print_reply, author, with_readable_names, request_id, print_dry_run};
 use crate::admin::client::connect;
 use crate::admin::names;
 use crate::admin::view::View;
@@ -14,7 +14,7 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use std::time::Duration;
 
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The meta group's rejection code while the node may still hold a lease.
 const MUST_WAIT: &str = "MUSTWAIT";
 /// Returns the longest wait: one lease, the grace period of a meta leader elected meanwhile, and time for an
@@ -26,13 +26,13 @@ const fn wait_at_most(ttl_ms: u64) -> Duration {
 pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     let json = args.request.ask.json;
     let mut client = connect(&args.request.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let node = names::unreachable_node(&view, &args.node).map_err(Ended::refused)?;
     let said = format!("{} is declared lost", view.address(node));
     if args.step.dry_run {
         let is_dead = view.topology.nodes.get(&node).is_some_and(|row| row.dead);
-        return match is_dead || view.silent_for(node).is_some() {
-            true => Ok(would(&format!("{said}, and the data that only it had is given up"), json)),
+        return match is_dead || view.unreachable_for(node).is_some() {
+            true => Ok(print_dry_run(&format!("{said}, and the data that only it had is given up"), json)),
             false => Err(Ended::refused(format!(
                 "refused: {} still sends heartbeats. Stop it first, or use `capstan remove-node`",
                 view.address(node)
@@ -42,22 +42,22 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     let request = request_id(args.request.request_id);
     let clock = Env::real().clock;
     let until = clock.boot().after(wait_at_most(view.topology.lease_ttl_ms()));
-    let mut told = false;
+    let mut is_wait_reported = false;
     loop {
         let verb = Verb::Lost(v1::LostVerb { node: node.0.to_vec().into() });
         let reply = client.propose(request, &author(), verb).await?;
-        let reply = in_words(&mut client, reply).await;
+        let reply = with_readable_names(&mut client, reply).await;
         if reply.done || reply.rejected_code != MUST_WAIT {
-            return answer(request, &reply, &said, json);
+            return print_reply(request, &reply, &said, json);
         }
         if clock.boot() >= until {
             let message = format!("not done yet: {}; try again", reply.rejected_why);
-            return Err(Ended::Badly { code: Code::Refused, message });
+            return Err(Ended::Failure { code: Code::Refused, message });
         }
-        if !told && !json {
+        if !is_wait_reported && !json {
             output::line(format!("waiting for its lease to expire: {}", reply.rejected_why));
-            told = true;
+            is_wait_reported = true;
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -1,8 +1,8 @@
 //! `capstan meta ...`: lists, adds, removes, replaces and moves meta servers, and transfers leadership.
 
-use crate::admin::change::{author, request_id, would};
+use crate::admin::change::{author, request_id, print_dry_run};
 use crate::admin::client::{connect, host_and_port};
-use crate::admin::view::DISK_HANGS_MS;
+use crate::admin::view::DISK_STALL_MS;
 use crate::args::maintenance::{MembersArgs, MembersChange, MoveArgs, TransferArgs};
 use crate::output::{self, Ended};
 use capstan_proto::rpc::v1;
@@ -11,9 +11,9 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// How often to check for the new leader after a leadership transfer.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Enough polls for a newly elected leader to reach its quorum.
-const LOOKS_MAX: u32 = 40;
+const POLLS_MAX: u32 = 40;
 
 #[derive(Serialize)]
 struct MemberEntry {
@@ -47,17 +47,17 @@ pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
     let mut reply = match args.change {
         None => client.members().await?,
         Some(change) if args.step.dry_run => {
-            let said = foreseen(&change, &client.members().await?.members).map_err(Ended::refused)?;
-            return wire(change).map(|_| would(&said, args.ask.json));
+            let said = preview(&change, &client.members().await?.members).map_err(Ended::refused)?;
+            return to_wire(change).map(|_| print_dry_run(&said, args.ask.json));
         }
         Some(change) => {
-            let (change, given) = wire(change)?;
+            let (change, given) = to_wire(change)?;
             client.change_members(request_id(given), &author(), change).await?
         }
     };
     client.confirm_lag(&mut reply).await;
     print(reply, args.ask.json);
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 /// Transfers leadership to another meta server, then prints the members.
@@ -67,28 +67,28 @@ pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
     if args.step.dry_run {
         let able =
             |it: &&v1::Member| it.voter && it.reachable && args.to.map_or(it.id != before, |to| it.id == to);
-        let heirs: Vec<String> = members.iter().filter(able).map(|member| member.id.to_string()).collect();
-        return match heirs.is_empty() {
+        let candidates: Vec<String> = members.iter().filter(able).map(|member| member.id.to_string()).collect();
+        return match candidates.is_empty() {
             true => Err(Ended::refused(
                 "no matching meta server is a reachable voter: see `capstan meta members`",
             )),
             false => {
-                Ok(would(&format!("meta server {} becomes the leader", heirs.join(" or ")), args.ask.json))
+                Ok(print_dry_run(&format!("meta server {} becomes the leader", candidates.join(" or ")), args.ask.json))
             }
         };
     }
     let change = Change::Lead(args.to.unwrap_or_default());
     let mut reply = client.change_members(request_id(None), &author(), change).await?;
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         if reply.quorum && (reply.leader != before || args.to == Some(before)) {
             break;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         reply = client.members().await?;
     }
     client.confirm_lag(&mut reply).await;
     print(reply, args.ask.json);
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 /// Records a meta server's new address in the group.
@@ -104,17 +104,17 @@ pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
     if args.step.dry_run {
         let said =
             format!("meta server {} is reached at {} instead of {}", member.id, args.address, member.address);
-        return Ok(would(&said, args.ask.json));
+        return Ok(print_dry_run(&said, args.ask.json));
     }
     let change = Change::Moved(v1::MovedMember { id: member.id, address: args.address });
     let mut reply = client.change_members(request_id(None), &author(), change).await?;
     client.confirm_lag(&mut reply).await;
     print(reply, args.ask.json);
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 /// Describes, for a dry run, what `change` would do to `members`.
-fn foreseen(change: &MembersChange, members: &[v1::Member]) -> Result<String, String> {
+fn preview(change: &MembersChange, members: &[v1::Member]) -> Result<String, String> {
     let leaves = |id: &u64| match members.iter().find(|member| member.id == *id) {
         Some(member) => Ok(format!("meta server {id} at {} leaves the group", member.address)),
         None => Err(format!("there is no meta server {id}: see `capstan meta members`")),
@@ -129,7 +129,7 @@ fn foreseen(change: &MembersChange, members: &[v1::Member]) -> Result<String, St
     })
 }
 
-fn wire(change: MembersChange) -> Result<(Change, Option<capstan_proto::ids::RequestId>), Ended> {
+fn to_wire(change: MembersChange) -> Result<(Change, Option<capstan_proto::ids::RequestId>), Ended> {
     let fresh = |id, address: String| -> Result<v1::Member, Ended> {
         host_and_port(&address).map_err(Ended::usage)?;
         if id == 0 {
@@ -174,7 +174,7 @@ fn print(reply: v1::MembersReply, json: bool) {
     }
     let cells = |row: MemberEntry| {
         let part = if row.leader { "leader" } else { row.part };
-        let answers = match (row.reachable, row.disk_hangs_ms >= DISK_HANGS_MS) {
+        let answers = match (row.reachable, row.disk_hangs_ms >= DISK_STALL_MS) {
             (true, false) if members.quorum && row.lag > 0 => "yes, but it is behind",
             (true, false) => "yes",
             (true, true) => "yes, but its disk is stalled",

@@ -1,6 +1,6 @@
 //! `capstan outcome`: the result of a request whose reply was lost.
 
-use crate::admin::change::{answer, in_words};
+use crate::admin::change::{print_reply, with_readable_names};
 use crate::admin::client::{AskError, connect};
 use crate::admin::names;
 use crate::admin::view::View;
@@ -13,21 +13,21 @@ use capstan_proto::rpc::v1::finished_request::Outcome;
 pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
     // A failed lookup is not a refusal, so it must not exit with code 1.
-    let unasked = |error: AskError| Ended::Badly {
+    let lookup_failed = |error: AskError| Ended::Failure {
         code: Code::Unknown,
         message: format!("the outcome of request {} cannot be looked up now: {error}", args.request_id),
     };
-    let reply = client.outcome(args.request_id).await.map_err(unasked)?;
+    let reply = client.outcome(args.request_id).await.map_err(lookup_failed)?;
     match reply.outcome.filter(|_| reply.found) {
         Some(outcome) => {
-            let outcome = in_words(&mut client, outcome).await;
-            let mut said = in_short(&outcome).unwrap_or_else(|| "that request".to_owned());
-            if let Ok(view) = View::now(&mut client).await {
-                said = names::in_words(&view, &said);
+            let outcome = with_readable_names(&mut client, outcome).await;
+            let mut said = summarize(&outcome).unwrap_or_else(|| "that request".to_owned());
+            if let Ok(view) = View::fetch(&mut client).await {
+                said = names::replace_ids(&view, &said);
             }
-            answer(args.request_id, &outcome, &said, args.ask.json)
+            print_reply(args.request_id, &outcome, &said, args.ask.json)
         }
-        None => Err(Ended::Badly {
+        None => Err(Ended::Failure {
             code: Code::Unknown,
             message: format!(
                 "request {} is not committed yet, but still may be; run the same command with --request-id {} to settle it",
@@ -39,9 +39,9 @@ pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
 
 /// Summarizes what the request did, for an operator who knows only its id. Returns `None` if the reply has no
 /// outcome, as with meta servers of the first release.
-fn in_short(reply: &v1::ProposeReply) -> Option<String> {
-    let told = reply.finished.as_ref()?.outcome.as_ref()?;
-    Some(match told {
+fn summarize(reply: &v1::ProposeReply) -> Option<String> {
+    let outcome = reply.finished.as_ref()?.outcome.as_ref()?;
+    Some(match outcome {
         Outcome::Refused(refusal) => refusal.text.clone(),
         Outcome::Founded(_) => "the meta group was founded".to_owned(),
         Outcome::Registered(_) => "a node was registered".to_owned(),

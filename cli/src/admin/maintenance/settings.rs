@@ -29,16 +29,16 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
     match args.command {
         None => {
-            let rows = rows(&View::now(&mut client).await?);
+            let rows = rows(&View::fetch(&mut client).await?);
             if args.ask.json {
                 output::json(&rows);
             } else {
                 output::table(&["SETTING", "VALUE", "DEFAULT", "DESCRIPTION"], rows.into_iter().map(cells));
             }
-            Ok(Ended::Well)
+            Ok(Ended::Success)
         }
         Some(SettingsCommand::Get { name, shard }) => {
-            let row = row(&View::now(&mut client).await?, &name, shard.as_deref()).map_err(Ended::refused)?;
+            let row = row(&View::fetch(&mut client).await?, &name, shard.as_deref()).map_err(Ended::refused)?;
             if args.ask.json {
                 output::json(&row);
             } else if output::on_a_terminal() {
@@ -47,21 +47,21 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
                 // No unit, so that scripts can compute with the value.
                 output::line(&row.value);
             }
-            Ok(Ended::Well)
+            Ok(Ended::Success)
         }
         Some(SettingsCommand::Set { name, value, shard: Some(shard), request_id }) => {
             let (setting, said) =
-                of_shard(&View::now(&mut client).await?, &shard, (&name, value)).map_err(Ended::refused)?;
+                shard_setting(&View::fetch(&mut client).await?, &shard, (&name, value)).map_err(Ended::refused)?;
             if args.step.dry_run {
-                return Ok(change::would(&said, args.ask.json));
+                return Ok(change::print_dry_run(&said, args.ask.json));
             }
             let verb = v1::verb::Verb::SetSetting(setting);
-            change::propose(&mut client, Change { verb, request_id, said, json: args.ask.json }).await
+            change::propose(&mut client, Change { verb, request_id, description: said, json: args.ask.json }).await
         }
         Some(SettingsCommand::Set { name, value, .. }) if args.step.dry_run || is_mark(&name) => {
-            let (name, value, note) = checked(&name, &value).map_err(Ended::refused)?;
+            let (name, value, note) = validate(&name, &value).map_err(Ended::refused)?;
             let note = note.map(|note| format!("; {note}")).unwrap_or_default();
-            Ok(change::would(
+            Ok(change::print_dry_run(
                 &format!("{name} = {}{note}", if args.ask.json { value } else { with_unit(name, &value) }),
                 args.ask.json,
             ))
@@ -69,12 +69,12 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
         Some(SettingsCommand::Set { name, value, request_id, shard: None }) => {
             let plain = without_unit(&name, &value).map_err(Ended::refused)?;
             // The meta group raises a value that is below the minimum, and refuses an invalid one.
-            let stored = checked(&name, &value).map_or_else(|_| plain.clone(), |(_, stored, _)| stored);
+            let stored = validate(&name, &value).map_or_else(|_| plain.clone(), |(_, stored, _)| stored);
             let value = if args.ask.json { plain.clone() } else { with_unit(&name, &stored) };
             let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: plain });
             let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
             let said = format!("{name} = {value}{note}");
-            change::propose(&mut client, Change { verb, request_id, said, json: args.ask.json }).await
+            change::propose(&mut client, Change { verb, request_id, description: said, json: args.ask.json }).await
         }
     }
 }
@@ -92,12 +92,12 @@ fn row(view: &View, name: &str, shard: Option<&str>) -> Result<SettingEntry, Str
 }
 
 /// Returns the request that sets `write-safety` for one shard, and a description of it.
-fn of_shard(
+fn shard_setting(
     view: &View,
     shard: &str,
     (name, value): (&str, String),
 ) -> Result<(v1::Setting, String), String> {
-    let (name, kept, _) = checked(name, &value)?;
+    let (name, kept, _) = validate(name, &value)?;
     if name != WRITE_SAFETY {
         return Err(format!("{name} cannot be set for one shard: only {WRITE_SAFETY} can"));
     }
@@ -108,7 +108,7 @@ fn of_shard(
 
 /// Validates a setting. Returns its name and value as the meta group would store them, and a note if the
 /// value is clamped or has no effect.
-pub(crate) fn checked(name: &str, value: &str) -> Result<(&'static str, String, Option<String>), String> {
+pub(crate) fn validate(name: &str, value: &str) -> Result<(&'static str, String, Option<String>), String> {
     let unknown =
         || format!("the cluster has no setting '{name}'{}: `capstan settings` shows them", suggestion(name));
     let row = ClusterSetting::find(name).filter(|_| !is_mark(name)).ok_or_else(unknown)?;
@@ -174,7 +174,7 @@ mod tests {
     use crate::admin::fixtures::{SHARD, well};
 
     #[test]
-    fn a_shard_shows_its_own_write_safety_and_else_the_values_of_the_cluster() {
+    fn shard_shows_its_write_safety_override_or_the_cluster_value() {
         let mut view = well();
         let value = |view: &View, name, shard| row(view, name, shard).map(|row| row.value);
         assert_eq!(value(&view, WRITE_SAFETY, Some("1")).as_deref(), Ok("async"));

@@ -15,7 +15,7 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// How often `--follow` polls for new events.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The table header. `WHO` is padded to fit most authors, so that rows printed later by `--follow` stay
 /// aligned.
 const HEADER: [&str; 4] = ["INDEX", "TIME", "WHO           ", "WHAT"];
@@ -50,7 +50,7 @@ pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
             "the meta group has no quorum: showing the state of one server, which may be stale",
         );
     }
-    let view = View::newest(&mut client, linearizable).await?;
+    let view = View::fetch_or_stale(&mut client, linearizable).await?;
     let shard =
         args.shard.as_ref().map(|text| names::shard(&view, text)).transpose().map_err(Ended::usage)?;
     let node = args.node.as_ref().map(|text| names::node(&view, text)).transpose().map_err(Ended::usage)?;
@@ -67,11 +67,11 @@ pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
     }
     if args.ask.json {
         output::json(&events.into_iter().map(row).collect::<Vec<_>>());
-        return Ok(Ended::Well);
+        return Ok(Ended::Success);
     }
     output::table(&HEADER, events.iter().map(|event| cells(&view, event, args.evidence)));
     output::legend("INDEX is the position in the meta group's log. Not every entry there is an event.");
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 /// Prints new events until interrupted. While no meta server is reachable, it reports that once and keeps
@@ -82,31 +82,31 @@ async fn follow(
     mut request: v1::HistoryRequest,
     mut events: Vec<v1::HistoryEvent>,
 ) -> Result<Ended, Ended> {
-    let (mut view, mut first, mut silent) = (View::default(), true, false);
+    let (mut view, mut first, mut is_unreachable) = (View::default(), true, false);
     // A stale read is fine here: the next poll picks up anything missed.
     (request.linearizable, request.limit) = (false, 0);
     loop {
         if let Some(last) = events.iter().filter_map(|event| event.version).map(|at| at.index).max() {
             request.after_index = last;
-            view = View::newest(client, false).await.unwrap_or(view);
+            view = View::fetch_or_stale(client, false).await.unwrap_or(view);
         }
         if args.ask.json {
             events.drain(..).map(row).try_for_each(|row| output::json_line(&row))?;
         } else if first || !events.is_empty() {
             let rows = events.drain(..).map(|event| cells(&view, &event, args.evidence));
-            output::more_of_a_table(&HEADER, rows, if first { 0 } else { 1 })?;
+            output::continue_table(&HEADER, rows, if first { 0 } else { 1 })?;
         }
         first = false;
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         events = match client.history(request.clone()).await {
             Ok(reply) => {
-                silent = false;
+                is_unreachable = false;
                 reply.events
             }
             // A refusal, such as after a revoked token, is permanent, so retrying would not help.
             Err(why @ AskError::Refused(_)) => return Err(why.into()),
             Err(why) => {
-                if !std::mem::replace(&mut silent, true) {
+                if !std::mem::replace(&mut is_unreachable, true) {
                     crate::logging::error(&format!("{why}; waiting"));
                 }
                 Vec::new()
@@ -161,20 +161,20 @@ fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
 /// kind of author.
 pub(super) fn who_in_text(view: &View, event: &v1::HistoryEvent) -> String {
     match event.who.strip_prefix("secret:") {
-        Some(name) => format!("\"{}\" (self-declared)", names::in_words(view, name)),
-        None => who(view, event),
+        Some(name) => format!("\"{}\" (self-declared)", names::replace_ids(view, name)),
+        None => short_author(view, event),
     }
 }
 
 /// Formats an event's author. If that is the node that the event is about, or its supervisor, the node's name
 /// is not repeated.
-pub(super) fn who(view: &View, event: &v1::HistoryEvent) -> String {
+pub(super) fn short_author(view: &View, event: &v1::HistoryEvent) -> String {
     match event.who.strip_prefix("supervisor of ").unwrap_or(&event.who) {
         node if node.starts_with("node ") && event.subject.contains(node) => match node == event.who {
             true => "the node".to_owned(),
             false => "its supervisor".to_owned(),
         },
-        _ => names::in_words(view, &event.who),
+        _ => names::replace_ids(view, &event.who),
     }
 }
 
@@ -184,7 +184,7 @@ mod tests {
     use crate::admin::fixtures::{PRIMARY, SHARD, well};
 
     #[test]
-    fn an_event_is_told_in_names_and_its_evidence_only_if_that_is_asked_for() {
+    fn event_is_shown_with_names_and_evidence_only_on_request() {
         let event = v1::HistoryEvent {
             who: format!("supervisor of node {PRIMARY}"),
             what: format!("node {PRIMARY} died in life 3/{}", "12".repeat(16)),

@@ -2,8 +2,8 @@
 
 use crate::admin::client::connect;
 use crate::admin::names;
-use crate::admin::view::{self, DISK_HANGS_MS, SILENT_MS, View};
-use crate::args::options::Ask;
+use crate::admin::view::{self, DISK_STALL_MS, UNREACHABLE_AFTER_MS, View};
+use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use serde::Serialize;
 
@@ -39,24 +39,24 @@ struct NodeEntry {
     software: String,
 }
 
-pub(super) async fn run(ask: Ask) -> Result<Ended, Ended> {
+pub(super) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
     let mut client = connect(&ask)?;
-    let rows = rows(&View::now(&mut client).await?);
+    let rows = rows(&View::fetch(&mut client).await?);
     if ask.json {
         output::json(&rows);
-        return Ok(Ended::Well);
+        return Ok(Ended::Success);
     }
     let header = ["ADDRESS", "ID", "ROLE", "SHARD", "HEARTBEAT", "KEYS", "MEMORY", "CLIENTS", "STATE"];
     output::table(&header, rows.into_iter().map(cells));
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 fn rows(view: &View) -> Vec<NodeEntry> {
     let mut nodes: Vec<_> = view.topology.nodes.values().collect();
     nodes.sort_by_key(|node| (view.shard_number(node).unwrap_or(u32::MAX), view.role(node).name(), node.id));
     let row = |node: &capstan_proto::topology::NodeRow| {
-        let heard = view.reports.get(&node.id);
-        let report = heard.cloned().unwrap_or_default();
+        let last_report = view.reports.get(&node.id);
+        let report = last_report.cloned().unwrap_or_default();
         NodeEntry {
             id: node.id.to_string(),
             address: view::address(&node.addresses),
@@ -65,9 +65,9 @@ fn rows(view: &View) -> Vec<NodeEntry> {
             shard: view.shard_number(node),
             incarnation: node.incarnation.counter,
             dead: node.dead,
-            whole: view.is_whole(node),
+            whole: view.is_synced(node),
             drained: view.topology.drained.contains(&node.id),
-            heartbeat_age_ms: heard.map(|report| report.heartbeat_age_ms),
+            heartbeat_age_ms: last_report.map(|report| report.heartbeat_age_ms),
             lease_left_ms: report.lease_left_ms,
             refused_why: report.refused_why,
             version: report.version.to_string(),
@@ -88,8 +88,8 @@ fn state(row: &NodeEntry) -> String {
     match row {
         NodeEntry { dead: true, drained: true, .. } => "lost".to_owned(),
         NodeEntry { dead: true, .. } => "dead".to_owned(),
-        NodeEntry { heartbeat_age_ms: Some(SILENT_MS..), .. } => "unreachable".to_owned(),
-        NodeEntry { disk_hangs_ms: DISK_HANGS_MS.., .. } => {
+        NodeEntry { heartbeat_age_ms: Some(UNREACHABLE_AFTER_MS..), .. } => "unreachable".to_owned(),
+        NodeEntry { disk_hangs_ms: DISK_STALL_MS.., .. } => {
             format!("disk stalled for {}", output::duration(row.disk_hangs_ms))
         }
         NodeEntry { busy_ms: 1.., .. } => {

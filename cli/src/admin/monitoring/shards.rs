@@ -2,7 +2,7 @@
 
 use crate::admin::client::connect;
 use crate::admin::view::{self, View};
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::topology::{ShardPhase, ShardRow};
@@ -29,13 +29,13 @@ struct ShardEntry {
     shown_slots: String,
 }
 
-pub(super) async fn run(ask: Ask) -> Result<Ended, Ended> {
+pub(super) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
     let mut client = connect(&ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let rows: Vec<ShardEntry> = view.shards().into_iter().map(|shard| row(&view, shard)).collect();
     if ask.json {
         output::json(&rows);
-        return Ok(Ended::Well);
+        return Ok(Ended::Success);
     }
     let header = ["SHARD", "PRIMARY", "SERVING", "REPLICAS", "EPOCH", "CONFIG-EPOCH", "SLOT-COUNT", "SLOTS"];
     output::table(&header, rows.into_iter().map(cells));
@@ -43,7 +43,7 @@ pub(super) async fn run(ask: Ask) -> Result<Ended, Ended> {
         "EPOCH rises with each failover of the shard.\n\
          CONFIG-EPOCH is the number that Redis' tools show; it also rises when the shard gains slots.",
     );
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 fn row(view: &View, shard: &ShardRow) -> ShardEntry {

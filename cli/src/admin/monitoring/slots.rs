@@ -20,7 +20,7 @@ struct SlotsEntry {
 
 pub(super) async fn run(args: SlotsArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let one = args.key.as_deref().map(|key| Slot::of_key(key.as_bytes())).or(args.slot.and_then(Slot::new));
     let runs = match one {
         Some(slot) => vec![SlotRun { first: slot, last: slot, owner: view.topology.owner(slot) }],
@@ -29,10 +29,10 @@ pub(super) async fn run(args: SlotsArgs) -> Result<Ended, Ended> {
     let rows: Vec<SlotsEntry> = runs.iter().map(|run| row(&view, run)).collect();
     if args.ask.json {
         output::json(&rows);
-        return Ok(Ended::Well);
+        return Ok(Ended::Success);
     }
     output::table(&["SLOTS", "COUNT", "SHARD", "PRIMARY"], rows.into_iter().map(cells));
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 fn row(view: &View, run: &SlotRun) -> SlotsEntry {

@@ -17,7 +17,7 @@ use serde::{Serialize, Serializer};
 use std::time::Duration;
 
 /// The delay before `--check` polls again while the meta leader is new.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
 pub(super) struct Meta {
@@ -100,12 +100,12 @@ pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
 
     let report = loop {
-        let report = look(&mut client).await?;
+        let report = fetch(&mut client).await?;
         // `--check` needs a definite answer, so poll until there is one.
         if report.state != ASKING || !args.check {
             break report;
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     };
     if args.ask.json {
         output::json(&report);
@@ -115,25 +115,25 @@ pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
     if args.check && report.state != "ok" {
         return Err(Ended::refused(format!("the cluster is {}", report.state)));
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 /// Fetches the cluster's current status.
-pub(super) async fn look(client: &mut Client) -> Result<StatusReport, Ended> {
+pub(super) async fn fetch(client: &mut Client) -> Result<StatusReport, Ended> {
     let mut members = client.members().await?;
     client.confirm_lag(&mut members).await;
-    let view = View::newest(client, members.quorum).await?;
-    Ok(judge(&view, &members))
+    let view = View::fetch_or_stale(client, members.quorum).await?;
+    Ok(build_report(&view, &members))
 }
 
 const ASKING: &str = "asking";
 
-fn judge(view: &View, members: &v1::MembersReply) -> StatusReport {
-    let (served, problems) = health::wrong(view, members);
+fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
+    let (served, problems) = health::assess(view, members);
     let unassigned_slots = view.unassigned_slots();
     let all = usize::from(SLOTS);
     StatusReport {
-        state: match (served.now == all, served.now + served.perhaps == all, problems.is_empty()) {
+        state: match (served.confirmed == all, served.confirmed + served.unconfirmed == all, problems.is_empty()) {
             _ if !members.quorum => "down",
             (true, _, true) => "ok",
             (true, _, false) => "degraded",
@@ -152,7 +152,7 @@ fn judge(view: &View, members: &v1::MembersReply) -> StatusReport {
         },
         nodes: Nodes::of(view),
         shards: view.topology.shards.len(),
-        slots: Slots { owned: all - unassigned_slots, served: served.now, unassigned: unassigned_slots },
+        slots: Slots { owned: all - unassigned_slots, served: served.confirmed, unassigned: unassigned_slots },
         migrations: view.topology.migrations.values().map(|it| MigrationProgress::of(view, it)).collect(),
         feature_level: levels::FeatureLevel::of(view, members),
         safety: in_sync::summary(view),
@@ -187,7 +187,7 @@ impl StatusReport {
         rows.extend(self.safety.clone().map(|line| ("writes", line)));
         rows.extend(self.migrations.iter().map(|migration| ("moving", migration.sentence())));
         rows.extend(self.problems.iter().map(|problem| ("problem", problem.line())));
-        output::lay_out_here(rows)
+        output::lay_out_pairs(rows)
     }
 }
 
@@ -199,77 +199,77 @@ mod tests {
     use capstan_proto::ids::{NodeId, ShardEpoch};
     use capstan_proto::topology::{NodeRow, Row};
 
-    fn said(view: &View) -> (&'static str, String) {
+    fn state_and_problems(view: &View) -> (&'static str, String) {
         let members = v1::MembersReply { quorum: true, ..v1::MembersReply::default() };
-        let report = judge(view, &members);
+        let report = build_report(view, &members);
         let problems: Vec<String> = report.problems.iter().map(Finding::line).collect();
         (report.state, problems.join("; "))
     }
 
     #[test]
-    fn a_replica_is_not_counted_among_those_that_should_serve() {
+    fn replicas_are_not_expected_to_serve() {
         assert_eq!(Nodes::of(&well()).line(), "2: 1 of 1 primaries serving, 1 replicas, 0 unassigned");
     }
 
     #[test]
-    fn a_replica_that_no_failover_can_use_is_a_problem_until_its_copy_is_complete() {
+    fn replica_is_a_problem_until_its_full_sync_completes() {
         let mut view = well();
-        assert_eq!(said(&view), ("ok", String::new()));
+        assert_eq!(state_and_problems(&view), ("ok", String::new()));
         node(&mut view, REPLICA).whole = false;
-        let (state, problems) = said(&view);
+        let (state, problems) = state_and_problems(&view);
         assert!(
             state == "degraded" && problems.contains("127.0.0.1:7002 has not finished its full sync"),
             "{problems}"
         );
         let mut view = well();
-        view.reports.entry(REPLICA).or_default().whole_of = None;
-        let (state, problems) = said(&view);
+        view.reports.entry(REPLICA).or_default().synced_with = None;
+        let (state, problems) = state_and_problems(&view);
         assert!(state == "degraded" && problems.contains("127.0.0.1:7002 has not caught up"), "{problems}");
     }
 
     #[test]
-    fn a_replica_whose_machine_is_lost_is_a_problem_until_another_one_has_taken_its_place() {
+    fn lost_replica_is_a_problem_until_it_is_replaced() {
         let mut view = well();
         view.reports.entry(REPLICA).or_default().heartbeat_age_ms = 60_000;
-        let (state, problems) = said(&view);
+        let (state, problems) = state_and_problems(&view);
         assert!(state == "degraded" && problems.contains("capstan lost 127.0.0.1:7002"), "{problems}");
         view.reports.remove(&REPLICA);
-        assert_eq!(said(&view).0, "degraded", "it was never heard of");
+        assert_eq!(state_and_problems(&view).0, "degraded", "it was never heard of");
         node(&mut view, REPLICA).dead = true;
         view.topology.set(Row::Drain { node: REPLICA, on: true });
-        let (state, problems) = said(&view);
+        let (state, problems) = state_and_problems(&view);
         assert!(state == "degraded" && problems.contains("every replica is lost"), "{problems}");
         let fresh = NodeId([3; 20]);
         let row = NodeRow { id: fresh, dead: false, ..node(&mut view, REPLICA).clone() };
         view.topology.set(Row::Node(row));
-        view.reports.insert(fresh, Heard { whole_of: Some((SHARD, ShardEpoch(1))), ..Heard::default() });
+        view.reports.insert(fresh, Heard { synced_with: Some((SHARD, ShardEpoch(1))), ..Heard::default() });
         view.topology.shards.get_mut(&SHARD).expect("there").replicas.push(fresh);
-        assert_eq!(said(&view), ("ok", String::new()));
+        assert_eq!(state_and_problems(&view), ("ok", String::new()));
     }
 
     #[test]
-    fn a_primary_without_a_lease_is_said_to_be_what_it_is() {
+    fn primary_without_a_lease_is_reported_with_the_reason() {
         let mut view = well();
         view.reports.entry(PRIMARY).or_default().lease_left_ms = 0;
         node(&mut view, PRIMARY).incarnation = life(2);
-        let (state, problems) = said(&view);
+        let (state, problems) = state_and_problems(&view);
         assert!(state == "down" && problems.contains("came back empty"), "{problems}");
         view.reports.entry(PRIMARY).or_default().heartbeat_age_ms = 7000;
-        assert!(said(&view).1.contains("unreachable for 7.0 s"), "{}", said(&view).1);
+        assert!(state_and_problems(&view).1.contains("unreachable for 7.0 s"), "{}", state_and_problems(&view).1);
     }
 
     #[test]
-    fn a_new_meta_leader_asks_before_it_says_that_anything_is_down() {
+    fn state_is_asking_instead_of_down_under_a_new_meta_leader() {
         let mut view = well();
         view.reports.clear();
         view.leader_is_new = true;
-        assert_eq!(said(&view), (ASKING, String::new()));
+        assert_eq!(state_and_problems(&view), (ASKING, String::new()));
         view.leader_is_new = false;
-        assert_eq!(said(&view).0, "down");
+        assert_eq!(state_and_problems(&view).0, "down");
     }
 
     #[test]
-    fn whose_disk_hangs_is_named() {
+    fn server_with_a_stalled_disk_is_named() {
         let mut view = well();
         view.reports.entry(REPLICA).or_default().health.disk_ms = 4000;
         let sick = v1::Member {
@@ -280,17 +280,17 @@ mod tests {
             ..v1::Member::default()
         };
         let members = v1::MembersReply { quorum: true, members: vec![sick], ..v1::MembersReply::default() };
-        let problems = judge(&view, &members).problems;
+        let problems = build_report(&view, &members).problems;
         assert!(problems[0].what.contains("127.0.0.1:7051: its disk"), "{problems:?}");
         assert!(problems[1].what.contains("127.0.0.1:7002: its disk"), "{problems:?}");
     }
 
     #[test]
     fn an_empty_cluster_is_down_and_a_lost_quorum_is_named_first() {
-        let report = judge(&View::default(), &v1::MembersReply::default());
+        let report = build_report(&View::default(), &v1::MembersReply::default());
         assert_eq!(report.state, "down");
         assert!(report.problems[0].what.contains("quorum"), "{:?}", report.problems);
-        let (state, problems) = said(&View::default());
+        let (state, problems) = state_and_problems(&View::default());
         assert_eq!((state, problems), ("down", String::new()));
     }
 }

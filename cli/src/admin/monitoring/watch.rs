@@ -7,82 +7,82 @@
 use super::status::{self, StatusReport};
 use crate::admin::client::connect;
 use crate::admin::finding::Finding;
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use capstan_proto::env::Env;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const HOME: &str = "\x1b[H";
-const END_OF_LINE: &str = "\x1b[K";
-const BELOW: &str = "\x1b[J";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const CURSOR_HOME: &str = "\x1b[H";
+const ERASE_TO_END_OF_LINE: &str = "\x1b[K";
+const ERASE_BELOW: &str = "\x1b[J";
 
-pub(super) async fn run(ask: Ask) -> Result<Ended, Ended> {
+pub(super) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
     let (client, json) = (&mut connect(&ask)?, ask.json);
-    let mut before = Seen::default();
+    let mut before = Observation::default();
     loop {
-        let looked = status::look(client).await;
+        let fetched = status::fetch(client).await;
         let time = output::time(Env::real().clock.wall().0);
         if output::on_a_terminal() && !json {
-            let shown = looked.map_or_else(|ended| vec![ended.why().to_owned()], |report| report.lines());
+            let shown = fetched.map_or_else(|ended| vec![ended.why().to_owned()], |report| report.lines());
             output::text(&in_place(&time, &shown))?;
         } else {
-            let now = looked.as_ref().map_or_else(Seen::nothing, Seen::of);
+            let now = fetched.as_ref().map_or_else(Observation::unknown, Observation::of);
             let changes = now.since(&before);
-            match looked {
+            match fetched {
                 Ok(report) if json && !changes.is_empty() => output::json_line(&report)?,
                 Ok(_) | Err(_) if json => {}
                 Ok(_) | Err(_) => changes
                     .iter()
-                    .try_for_each(|change| output::line_for_a_reader(format!("{time}  {change}")))?,
+                    .try_for_each(|change| output::try_line(format!("{time}  {change}")))?,
             }
             before = now;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Renders a screen that overwrites the previous one.
 fn in_place(time: &str, lines: &[String]) -> String {
     let lines = std::iter::once(time).chain(lines.iter().map(String::as_str));
-    let drawn: String = lines.map(|line| format!("{line}{END_OF_LINE}\n")).collect();
-    format!("{HOME}{drawn}{BELOW}")
+    let drawn: String = lines.map(|line| format!("{line}{ERASE_TO_END_OF_LINE}\n")).collect();
+    format!("{CURSOR_HOME}{drawn}{ERASE_BELOW}")
 }
 
 /// The parts of a status report that are compared between polls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Seen {
+struct Observation {
     state: String,
     leader: u64,
     problems: Vec<Finding>,
 }
 
-impl Seen {
+impl Observation {
     fn of(report: &StatusReport) -> Self {
         let StatusReport { state, problems, meta, .. } = report;
         Self { state: (*state).to_owned(), leader: meta.leader, problems: problems.clone() }
     }
 
-    fn nothing(ended: &Ended) -> Self {
+    fn unknown(ended: &Ended) -> Self {
         Self { state: format!("unknown: {}", ended.why()), ..Self::default() }
     }
 
     /// Returns one line for each change since `before`.
     fn since(&self, before: &Self) -> Vec<String> {
-        let mut said = Vec::new();
+        let mut changes = Vec::new();
         if self.state != before.state {
-            said.push(format!("state    {}", self.state));
+            changes.push(format!("state    {}", self.state));
         }
         if self.leader != before.leader && self.leader != 0 {
-            said.push(format!("leader   meta server {}", self.leader));
+            changes.push(format!("leader   meta server {}", self.leader));
         }
         let only_in = |one: &'_ [Finding], other: &[Finding]| -> Vec<String> {
             let fresh = one.iter().filter(|found| other.iter().all(|known| known.key() != found.key()));
             fresh.map(Finding::line).collect()
         };
-        said.extend(only_in(&self.problems, &before.problems).iter().map(|line| format!("problem  {line}")));
-        said.extend(only_in(&before.problems, &self.problems).iter().map(|line| format!("solved   {line}")));
-        said
+        changes.extend(only_in(&self.problems, &before.problems).iter().map(|line| format!("problem  {line}")));
+        changes.extend(only_in(&before.problems, &self.problems).iter().map(|line| format!("solved   {line}")));
+        changes
     }
 }
 
@@ -91,11 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_told_once_whatever_its_words_say_of_time() {
+    fn problem_is_reported_once_even_if_its_text_changes() {
         let silent = |ms: u64| Finding::new("silent", "a:1", format!("a:1 is silent for {ms} ms"));
-        let seen = |state: &str, problems| Seen { state: state.to_owned(), leader: 2, problems };
+        let seen = |state: &str, problems| Observation { state: state.to_owned(), leader: 2, problems };
         let (well, first) = (seen("ok", Vec::new()), seen("degraded", vec![silent(1)]));
-        assert_eq!(well.since(&Seen::default()), ["state    ok", "leader   meta server 2"]);
+        assert_eq!(well.since(&Observation::default()), ["state    ok", "leader   meta server 2"]);
         assert_eq!(first.since(&well), ["state    degraded", "problem  a:1 is silent for 1 ms"]);
         let later = seen("degraded", vec![silent(900)]);
         assert!(later.since(&first).is_empty());

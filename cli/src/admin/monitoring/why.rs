@@ -4,7 +4,7 @@
 //!
 //! History events are plain sentences, which [`Decision`] recognizes by their wording.
 
-use super::history::{who, who_in_text};
+use super::history::{short_author, who_in_text};
 use super::loss::LossEntry;
 use crate::admin::client::connect;
 use crate::admin::view::{self, Role, View};
@@ -31,26 +31,26 @@ enum Subject {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Decision {
     /// The shard got its primary for this epoch.
-    Leads {
+    Primary {
         shard: u32,
         epoch: u64,
     },
     /// The slot was assigned to the shard.
-    Owns {
+    SlotOwner {
         shard: u32,
         slot: Slot,
     },
     /// The node became a replica of the shard: it joined as one, was moved, or another node was promoted.
-    Copies {
+    Replica {
         node: NodeId,
         shard: u32,
     },
     /// The node registered this incarnation.
-    Lives {
+    Registered {
         node: NodeId,
         life: u64,
     },
-    Ended {
+    Exited {
         node: NodeId,
     },
     Drained {
@@ -60,16 +60,16 @@ enum Decision {
 
 impl Decision {
     /// Returns whether `what`, the text of a history event, records this decision.
-    fn is_told_by(&self, what: &str) -> bool {
+    fn is_recorded_by(&self, what: &str) -> bool {
         let after = |text: &str| what.strip_prefix(text).map(str::to_owned);
         match self {
-            Self::Leads { shard, epoch: 1 } => what.contains(&format!("founded shard {shard} ")),
-            Self::Leads { shard, epoch } => {
+            Self::Primary { shard, epoch: 1 } => what.contains(&format!("founded shard {shard} ")),
+            Self::Primary { shard, epoch } => {
                 let promoted = format!(" to primary of shard {shard} in epoch {epoch}");
                 what.split_once(&promoted)
                     .is_some_and(|(_, rest)| !rest.starts_with(|c: char| c.is_ascii_digit()))
             }
-            Self::Owns { shard, slot } => {
+            Self::SlotOwner { shard, slot } => {
                 let given = what.split_once(&format!(" to shard {shard}: ")).map(|(_, runs)| runs);
                 let ended = what.strip_prefix("ended migration ").and_then(|it| it.split_once(": slots "));
                 let moved = ended.and_then(|(_, rest)| rest.strip_suffix(&format!(" to shard {shard}")));
@@ -78,7 +78,7 @@ impl Decision {
                         .any(|run| names::slots(run).is_ok_and(|run| run.first <= *slot && *slot <= run.last))
                 })
             }
-            Self::Copies { node, shard } => {
+            Self::Replica { node, shard } => {
                 let own = after(&format!("node {node} "));
                 let joined = own.as_ref().is_some_and(|rest| {
                     rest.starts_with(&format!("joined shard {shard} "))
@@ -90,10 +90,10 @@ impl Decision {
                     && !what.starts_with(&format!("promoted node {node} "));
                 joined || succeeded
             }
-            Self::Lives { node, life } => {
+            Self::Registered { node, life } => {
                 what.starts_with(&format!("registered node {node} in life {life}/"))
             }
-            Self::Ended { node } => after(&format!("node {node} ")).is_some_and(|rest| {
+            Self::Exited { node } => after(&format!("node {node} ")).is_some_and(|rest| {
                 ["died", "stopped", "was declared lost"].iter().any(|it| rest.starts_with(it))
             }),
             Self::Drained { node } => what == format!("node {node} is drained"),
@@ -102,7 +102,7 @@ impl Decision {
 }
 
 #[derive(Serialize)]
-struct Because {
+struct Cause {
     version: String,
     time: String,
     who: String,
@@ -125,7 +125,7 @@ struct Explanation {
     /// A description of the subject's current state.
     now: String,
     /// The newest decision first.
-    because: Vec<Because>,
+    because: Vec<Cause>,
     /// The number of decisions that are no longer in the history.
     forgotten: usize,
 }
@@ -133,11 +133,11 @@ struct Explanation {
 pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
     let quorum = client.members().await?.quorum;
-    let view = View::newest(&mut client, quorum).await?;
+    let view = View::fetch_or_stale(&mut client, quorum).await?;
     let slot = args.key.as_ref().map(|key| Slot::of_key(key.as_bytes())).or(args.slot.and_then(Slot::new));
     let subject = match (slot, &args.name) {
         (Some(slot), _) => Subject::Slot(slot),
-        (None, Some(name)) => meant(&view, name).map_err(Ended::refused)?,
+        (None, Some(name)) => resolve_subject(&view, name).map_err(Ended::refused)?,
         (None, None) => return Err(Ended::usage("name a shard, a node or a slot")),
     };
     let (now, decisions, of) = state(&view, subject);
@@ -152,7 +152,7 @@ pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
             v1::HistoryRequest { shard, node, linearizable: quorum, ..v1::HistoryRequest::default() };
         events = client.history(request).await?.events;
     }
-    let answer = answer(&view, now, &decisions, &events);
+    let answer = explain(&view, now, &decisions, &events);
     if args.ask.json {
         output::json(&answer);
     } else {
@@ -163,7 +163,7 @@ pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
             ));
         }
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 fn slot_number(name: &str) -> Option<Slot> {
@@ -171,7 +171,7 @@ fn slot_number(name: &str) -> Option<Slot> {
 }
 
 /// Resolves `name`. A number is tried as a shard, then as a node's port, then as a slot.
-fn meant(view: &View, name: &str) -> Result<Subject, String> {
+fn resolve_subject(view: &View, name: &str) -> Result<Subject, String> {
     let slot = slot_number(name);
     let is_port = |port| view.topology.nodes.values().any(|node| node.addresses.has_port(port));
     if name.parse().is_ok_and(|port| port != 0 && is_port(port)) && names::shard(view, name).is_err() {
@@ -204,8 +204,8 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
             let Some(shard) = owner else {
                 return (format!("slot {slot} belongs to no shard"), Vec::new(), None);
             };
-            let (of, leads) = of_shard(view, shard);
-            let owns = Decision::Owns { shard: shard.number, slot };
+            let (of, leads) = describe_shard(view, shard);
+            let owns = Decision::SlotOwner { shard: shard.number, slot };
             let is_open = view.topology.open.keys().any(|(open, _)| *open == slot);
             let meanwhile = match view.topology.migration_of(slot) {
                 Some(_) => "; it is being migrated (`capstan migrations`)",
@@ -218,14 +218,14 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
         }
         Subject::Shard(id) => match view.topology.shards.get(&id) {
             Some(shard) => {
-                let (now, leads) = of_shard(view, shard);
+                let (now, leads) = describe_shard(view, shard);
                 (now, vec![leads], Some(subject))
             }
             None => ("the shard is gone".to_owned(), Vec::new(), None),
         },
         Subject::Node(id) => match view.topology.nodes.get(&id) {
             Some(node) => {
-                let (now, decisions) = of_node(view, node);
+                let (now, decisions) = describe_node(view, node);
                 (now, decisions, Some(subject))
             }
             None => ("the node is gone".to_owned(), Vec::new(), None),
@@ -234,12 +234,12 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
 }
 
 /// Formats the disk problems of `nodes`, each preceded by a semicolon.
-fn disks<'a>(view: &View, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
-    let findings = nodes.into_iter().filter_map(|id| health::of_disk(view, view.topology.nodes.get(id)?));
+fn disk_problems<'a>(view: &View, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    let findings = nodes.into_iter().filter_map(|id| health::disk_finding(view, view.topology.nodes.get(id)?));
     findings.map(|finding| format!("; {}", finding.what)).collect()
 }
 
-fn of_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
+fn describe_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
     let (number, epoch, primary) = (shard.number, shard.epoch.0, view.address(shard.primary));
     let slots = view::runs(&view.topology.runs_of(shard.id));
     let slots = if slots.is_empty() { "no slots".to_owned() } else { format!("slots {slots}") };
@@ -248,16 +248,16 @@ fn of_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
         in_sync::refusal_now(view, shard).map(|why| format!("; the shard {why}")).unwrap_or_default();
     let now = format!("shard {number} with {slots}: {primary} is primary in epoch {epoch}{serves}{refuses}");
     (
-        now + &disks(view, [&shard.primary].into_iter().chain(&shard.replicas)),
-        Decision::Leads { shard: number, epoch },
+        now + &disk_problems(view, [&shard.primary].into_iter().chain(&shard.replicas)),
+        Decision::Primary { shard: number, epoch },
     )
 }
 
-fn of_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
+fn describe_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
     let (id, life, at) = (node.id, node.incarnation.counter, view.address(node.id));
     let mut decisions = Vec::new();
     if node.dead {
-        decisions.push(Decision::Ended { node: id });
+        decisions.push(Decision::Exited { node: id });
     }
     let drained = view.topology.drained.contains(&id);
     if drained {
@@ -266,16 +266,16 @@ fn of_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
     let shard = node.shard.and_then(|id| view.topology.shards.get(&id));
     let part = match (view.role(node), shard) {
         (Role::Primary, Some(shard)) => {
-            decisions.push(Decision::Leads { shard: shard.number, epoch: shard.epoch.0 });
+            decisions.push(Decision::Primary { shard: shard.number, epoch: shard.epoch.0 });
             format!("primary of shard {}", shard.number)
         }
         (Role::Replica, Some(shard)) => {
-            decisions.push(Decision::Copies { node: id, shard: shard.number });
+            decisions.push(Decision::Replica { node: id, shard: shard.number });
             format!("replica of shard {}", shard.number)
         }
         (Role::Primary | Role::Replica | Role::Unassigned, _) => "member of no shard".to_owned(),
     };
-    decisions.push(Decision::Lives { node: id, life });
+    decisions.push(Decision::Registered { node: id, life });
     let marks = match (node.dead, drained) {
         (true, true) => ", declared lost",
         (true, false) => ", dead",
@@ -284,27 +284,27 @@ fn of_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
     };
     (
         format!("node {at} ({}): {part}, in incarnation {life}{marks}", names::short(id))
-            + &disks(view, [&id]),
+            + &disk_problems(view, [&id]),
         decisions,
     )
 }
 
-fn answer(view: &View, now: String, decisions: &[Decision], events: &[v1::HistoryEvent]) -> Explanation {
-    let told = |decision: &Decision| events.iter().rev().find(|event| decision.is_told_by(&event.what));
-    let mut found: Vec<&v1::HistoryEvent> = decisions.iter().filter_map(told).collect();
+fn explain(view: &View, now: String, decisions: &[Decision], events: &[v1::HistoryEvent]) -> Explanation {
+    let newest_event = |decision: &Decision| events.iter().rev().find(|event| decision.is_recorded_by(&event.what));
+    let mut found: Vec<&v1::HistoryEvent> = decisions.iter().filter_map(newest_event).collect();
     let forgotten = decisions.len() - found.len();
     found.sort_by_key(|event| std::cmp::Reverse(event.time_ms));
     found.dedup();
     let because = found.into_iter().map(|event| {
         let version = event.version.unwrap_or_default();
         let loss = LossEntry::of(event);
-        Because {
+        Cause {
             version: format!("{}.{}", version.generation, version.index),
             time: output::time(event.time_ms),
-            who: who(view, event),
-            what: names::in_words(view, &event.what),
-            why: names::in_words(view, &event.why),
-            evidence: names::in_words(view, &event.evidence),
+            who: short_author(view, event),
+            what: names::replace_ids(view, &event.what),
+            why: names::replace_ids(view, &event.why),
+            evidence: names::replace_ids(view, &event.evidence),
             writes: loss.as_ref().map(|loss| loss.summary.clone()),
             loss,
             event: event.clone(),
@@ -315,7 +315,7 @@ fn answer(view: &View, now: String, decisions: &[Decision], events: &[v1::Histor
 
 fn print(view: &View, answer: &Explanation, args: &WhyArgs) {
     output::line(&answer.now);
-    for Because { event, .. } in &answer.because {
+    for Cause { event, .. } in &answer.because {
         let age = output::duration(RealClock.wall().0.saturating_sub(event.time_ms));
         let evidence = if args.evidence { sentences::evidence(view, event) } else { Vec::new() };
         let rows = [
@@ -327,7 +327,7 @@ fn print(view: &View, answer: &Explanation, args: &WhyArgs) {
             ("evidence", evidence.join("\n")),
         ];
         output::line("");
-        output::lay_out_here(rows.into_iter().filter(|(_, text)| !text.is_empty()))
+        output::lay_out_pairs(rows.into_iter().filter(|(_, text)| !text.is_empty()))
             .iter()
             .for_each(output::line);
     }
@@ -348,14 +348,14 @@ mod tests {
         v1::HistoryEvent { time_ms, what, who: "planner".into(), ..v1::HistoryEvent::default() }
     }
 
-    fn told(view: &View, name: &str, events: &[v1::HistoryEvent]) -> (String, Vec<String>, usize) {
-        let (now, decisions, _) = state(view, meant(view, name).expect("it fits"));
-        let answer = answer(view, now, &decisions, events);
+    fn explanation(view: &View, name: &str, events: &[v1::HistoryEvent]) -> (String, Vec<String>, usize) {
+        let (now, decisions, _) = state(view, resolve_subject(view, name).expect("it fits"));
+        let answer = explain(view, now, &decisions, events);
         (answer.now, answer.because.into_iter().map(|because| because.what).collect(), answer.forgotten)
     }
 
     #[test]
-    fn the_decision_that_holds_is_told_and_no_earlier_one() {
+    fn only_the_decision_in_force_is_shown() {
         let mut view = well();
         view.topology.shards.get_mut(&SHARD).expect("there").epoch = ShardEpoch(2);
         let events = [
@@ -366,15 +366,15 @@ mod tests {
         ];
         let promoted = "promoted node 127.0.0.1:7001 to primary of shard 1 in epoch 2".to_owned();
         let given = "gave 16384 slots to shard 1: 0-16383".to_owned();
-        assert_eq!(told(&view, "1", &events).1.concat(), promoted);
-        assert_eq!(told(&view, "866", &events).1, [promoted.clone(), given]);
-        let (now, because, forgotten) = told(&view, ":7002", &events[..3]);
+        assert_eq!(explanation(&view, "1", &events).1.concat(), promoted);
+        assert_eq!(explanation(&view, "866", &events).1, [promoted.clone(), given]);
+        let (now, because, forgotten) = explanation(&view, ":7002", &events[..3]);
         assert!(now.contains("replica of shard 1"), "{now}");
         assert_eq!((because, forgotten), (vec![promoted], 1), "another one took over from it");
     }
 
     #[test]
-    fn what_ended_or_drained_a_node_is_told_too() {
+    fn exit_and_drain_of_a_node_are_explained() {
         let mut view = well();
         node(&mut view, REPLICA).dead = true;
         let events = [
@@ -382,7 +382,7 @@ mod tests {
             event(2, format!("node {REPLICA} replicates shard 1 instead of shard 2")),
             event(3, format!("node {REPLICA} died in life 1/{}", "01".repeat(16))),
         ];
-        let (now, because, forgotten) = told(&view, ":7002", &events);
+        let (now, because, forgotten) = explanation(&view, ":7002", &events);
         assert!(now.ends_with("dead") && because.len() == 3 && forgotten == 0, "{now}: {because:?}");
         assert!(because[0].contains("died in incarnation 1"), "{because:?}");
     }
@@ -390,10 +390,10 @@ mod tests {
     #[test]
     fn a_strict_shard_and_its_slots_say_that_writes_are_refused() {
         let mut view = well();
-        assert!(!told(&view, "1", &[]).0.contains("refuses"));
+        assert!(!explanation(&view, "1", &[]).0.contains("refuses"));
         view.topology.shards.get_mut(&SHARD).expect("there").safety.own = Some(WriteSafety::Strict);
         for name in ["1", "866"] {
-            let now = told(&view, name, &[]).0;
+            let now = explanation(&view, name, &[]).0;
             assert!(
                 now.ends_with("refuses writes: it has 0 replicas in sync, and min-in-sync is 1"),
                 "{now}"
@@ -404,12 +404,12 @@ mod tests {
     #[test]
     fn a_number_is_a_shard_then_a_port_then_a_slot() {
         let slot = Subject::Slot(Slot::new(7003).expect("a slot"));
-        let subjects = ["1", "7001", "7003"].map(|name| meant(&well(), name));
+        let subjects = ["1", "7001", "7003"].map(|name| resolve_subject(&well(), name));
         assert_eq!(subjects, [Subject::Shard(SHARD), Subject::Node(PRIMARY), slot].map(Ok));
     }
 
     #[test]
     fn a_number_beyond_the_slots_is_not_called_a_node() {
-        assert!(meant(&well(), "16384").is_err_and(|why| why.contains("0 to 16383")));
+        assert!(resolve_subject(&well(), "16384").is_err_and(|why| why.contains("0 to 16383")));
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn run(AsideArgs { command, json }: AsideArgs) -> Ended {
                 delete(&directory, &entries, json)
             }),
     };
-    done.err().unwrap_or(Ended::Well)
+    done.err().unwrap_or(Ended::Success)
 }
 
 fn open(dir: &Path) -> Result<(Directory, Vec<Entry>), Ended> {

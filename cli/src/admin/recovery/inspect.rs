@@ -38,8 +38,8 @@ pub(crate) fn run(InspectArgs { dir, json }: InspectArgs) -> Ended {
         }
     }
     match findings.iter().any(|it| it.verdict == Verdict::Damaged) {
-        true => Ended::Said { code: Code::Refused as u8 },
-        false => Ended::Well,
+        true => Ended::Reported { code: Code::Refused as u8 },
+        false => Ended::Success,
     }
 }
 

@@ -2,9 +2,9 @@
 //! position (`node/engine/src/backup/sums.rs`). A slot that could not be compared never counts as identical.
 
 use crate::admin::client::connect_with_secret;
-use crate::admin::peer::{self, Peer, Request, Sum, owners, slots_of};
+use crate::admin::peer::{self, Peer, Request, SlotChecksum, owners, slots_of};
 use crate::admin::view::View;
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::output::{self, Code, Ended};
 use crate::progress::Meter;
 use capstan_proto::ids::NodeId;
@@ -17,10 +17,10 @@ use std::collections::BTreeSet;
 /// primary's position.
 const PASSES_MAX: usize = 3;
 /// Maximum number of differing slots listed in text output.
-const NAMED_MAX: usize = 8;
+const LISTED_SLOTS_MAX: usize = 8;
 
 #[derive(Default, Serialize)]
-struct Compared {
+struct Comparison {
     shard: u32,
     replica: String,
     /// The number of keys that the primary has in the compared slots.
@@ -30,8 +30,8 @@ struct Compared {
     error: Option<String>,
 }
 
-impl Compared {
-    fn note(&mut self, primary: &[Sum], replica: &[Sum]) {
+impl Comparison {
+    fn note(&mut self, primary: &[SlotChecksum], replica: &[SlotChecksum]) {
         for (ours, theirs) in primary.iter().zip(replica) {
             self.keys += if self.not_compared.remove(&ours.slot) { ours.keys } else { 0 };
             self.different.extend((ours != theirs).then_some(ours.slot));
@@ -42,7 +42,7 @@ impl Compared {
     fn finding(&self) -> Option<String> {
         let count = |slots: &BTreeSet<Slot>| output::counted(slots.len() as u64, "slot");
         if !self.different.is_empty() {
-            let named = Vec::from_iter(self.different.iter().take(NAMED_MAX).map(Slot::to_string));
+            let named = Vec::from_iter(self.different.iter().take(LISTED_SLOTS_MAX).map(Slot::to_string));
             return Some(format!("DIFFERS in {}: {}", count(&self.different), named.join(" ")));
         }
         let why = self.error.as_deref().unwrap_or("they have moved, or take too long under writes");
@@ -50,24 +50,24 @@ impl Compared {
     }
 }
 
-pub(crate) async fn run(ask: Ask) -> Result<Ended, Ended> {
-    let view = peer::at_rest(&mut connect_with_secret(&ask).await?, &ask).await?;
+pub(crate) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
+    let view = peer::wait_until_stable(&mut connect_with_secret(&ask).await?, &ask).await?;
     let mut all = Vec::new();
     for shard in owners(&view) {
         for &node in &shard.replicas {
             let not_compared = slots_of(&view, shard.id).iter().flat_map(SlotRange::slots).collect();
-            let mut one = Compared {
+            let mut one = Comparison {
                 shard: shard.number,
                 replica: view.address(node),
                 not_compared,
-                ..Compared::default()
+                ..Comparison::default()
             };
             one.error =
                 compare(&ask, &view, shard, node, &mut one).await.err().map(|ended| ended.why().to_owned());
             all.push(one);
         }
     }
-    let cells = |one: &Compared| {
+    let cells = |one: &Comparison| {
         let finding = one.finding().unwrap_or_else(|| "identical".to_owned());
         vec![one.shard.to_string(), one.replica.clone(), one.keys.to_string(), finding]
     };
@@ -79,15 +79,15 @@ pub(crate) async fn run(ask: Ask) -> Result<Ended, Ended> {
         output::line(format!("shard {} has no replica: there is nothing to compare", shard.number));
     }
     let is_well = all.iter().all(|one| one.finding().is_none());
-    Ok(if is_well { Ended::Well } else { Ended::Said { code: Code::Refused as u8 } })
+    Ok(if is_well { Ended::Success } else { Ended::Reported { code: Code::Refused as u8 } })
 }
 
 async fn compare(
-    ask: &Ask,
+    ask: &AdminOptions,
     view: &View,
     shard: &ShardRow,
     node: NodeId,
-    found: &mut Compared,
+    found: &mut Comparison,
 ) -> Result<(), Ended> {
     let mut replica = Peer::of(ask, view, node).await?;
     let mut meter = Meter::new("of a replica compared", replica.greeting.keys, ask.json);
@@ -117,15 +117,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_the_same_only_if_both_have_summed_it_up_alike() {
-        let sum = Sum { slot: Slot::of_key(b"foo"), keys: 1, checksum: 7 };
-        let finding = |theirs: &[Sum]| {
-            let mut one = Compared { not_compared: [sum.slot].into(), ..Compared::default() };
+    fn slot_is_identical_only_if_both_sides_report_the_same_checksum() {
+        let sum = SlotChecksum { slot: Slot::of_key(b"foo"), keys: 1, checksum: 7 };
+        let finding = |theirs: &[SlotChecksum]| {
+            let mut one = Comparison { not_compared: [sum.slot].into(), ..Comparison::default() };
             one.note(&[sum], theirs);
             one.finding().unwrap_or_default()
         };
         assert_eq!(finding(&[sum]), "");
         assert!(finding(&[]).starts_with("1 slot not compared"));
-        assert_eq!(finding(&[Sum { checksum: 8, ..sum }]), "DIFFERS in 1 slot: 12182");
+        assert_eq!(finding(&[SlotChecksum { checksum: 8, ..sum }]), "DIFFERS in 1 slot: 12182");
     }
 }

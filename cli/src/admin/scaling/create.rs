@@ -3,7 +3,7 @@
 
 use crate::admin::client::{Client, connect};
 use crate::admin::formation::{Formation, Refusal};
-use crate::admin::plan::{self, Part, Step};
+use crate::admin::plan::{self, PlannedShard, Step};
 use crate::admin::view::{View, address};
 use crate::admin::{admission, change, in_sync, migration, names, prompt};
 use crate::args::scaling::CreateArgs;
@@ -20,7 +20,7 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum retries of a migration that was rolled back. The delay before each retry is one second longer than
 /// the previous one.
 const RETRIES_MAX: u64 = 7;
@@ -51,8 +51,8 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
     let json = args.ask.json;
     let mut client = connect(&args.ask)?;
     let (view, nodes) = registered(&mut client, &args).await?;
-    let free = admission::free(&view, nodes.iter().copied());
-    let view = admission::known(&mut client, view, &free, &args.ask).await?;
+    let free = admission::unassigned(&view, nodes.iter().copied());
+    let view = admission::wait_for_key_counts(&mut client, view, &free, &args.ask).await?;
     let rows: Vec<&NodeRow> = nodes.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
     let plan =
         Formation::of(&view, &rows, usize::from(args.replicas), args.keys).map_err(|why| match why {
@@ -65,14 +65,14 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
         plan.notes.iter().for_each(|(_, note)| output::line(note));
     }
     if args.steps.dry_run {
-        return Ok(end(&view, &plan, (false, 0), json));
+        return Ok(print_result(&view, &plan, (false, 0), json));
     }
     if matches!(first, Step::Propose { .. }) || !free.is_empty() {
         prompt::confirm_on(&mut client, &view, args.steps, "Form this cluster?").await?;
     }
     let steps = form(&mut client, &plan, &args).await?;
-    let view = View::now(&mut client).await?;
-    Ok(end(&view, &plan, (true, steps), json))
+    let view = View::fetch(&mut client).await?;
+    Ok(print_result(&view, &plan, (true, steps), json))
 }
 
 /// Sends the missing requests and waits until the cluster is formed. Returns the number of requests sent.
@@ -81,12 +81,12 @@ async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Resul
     let (mut sent, mut sent_at, mut progress) = (0, clock.boot(), StatusLines::new(args.ask.json));
     let (mut begun, mut retries): (Option<(Verb, MigrationId, u64)>, u64) = (None, 0);
     loop {
-        let view = View::now(client).await?;
+        let view = View::fetch(client).await?;
         match plan.next(&view, change::new_shard_id).map_err(Ended::refused)? {
-            Step::Propose { verb, said } => {
+            Step::Propose { verb, summary: said } => {
                 if let Some((_, id, index)) = begun.take().filter(|(last, ..)| *last == verb) {
                     retries += 1;
-                    pause_after_undone(client, (id, index), retries, &mut progress).await?;
+                    back_off_after_rollback(client, (id, index), retries, &mut progress).await?;
                     continue;
                 }
                 let reply = change::ask(client, None, verb.clone()).await?;
@@ -95,31 +95,31 @@ async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Resul
                 {
                     begun = MigrationId::try_from(id).ok().map(|id| (verb, id, view.topology.version.index));
                 }
-                progress.say(&said);
+                progress.print(&said);
                 (sent, sent_at) = (sent + 1, clock.boot());
                 continue;
             }
             Step::Formed => return Ok(sent),
             Step::Await(what) if clock.boot().since(sent_at) >= Duration::from_secs(args.wait.seconds) => {
                 let all_joined =
-                    admission::free(&view, plan.parts.iter().flat_map(|it| it.nodes.clone())).is_empty();
+                    admission::unassigned(&view, plan.parts.iter().flat_map(|it| it.nodes.clone())).is_empty();
                 let message = match all_joined && !plan.spreads {
                     true => {
                         format!("all requests were applied, and the rest continues in the background: {what}")
                     }
                     false => format!("the cluster is not finished ({what}): run the same command again"),
                 };
-                return Err(Ended::Badly { code: Code::Unknown, message });
+                return Err(Ended::Failure { code: Code::Unknown, message });
             }
-            Step::Await(what) => progress.say(&what),
+            Step::Await(what) => progress.print(&what),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Reports why migration `id`, started after history index `index`, was rolled back, and sleeps before the
 /// retry. Fails if an operator cancelled it or it has failed too often.
-async fn pause_after_undone(
+async fn back_off_after_rollback(
     client: &mut Client,
     (id, index): (MigrationId, u64),
     retries: u64,
@@ -131,7 +131,7 @@ async fn pause_after_undone(
             "slots could not be moved: {why}. The first shard still serves them; run the same command again to resume"
         )));
     }
-    progress.say(&format!("the migration was rolled back ({why}); retrying in {retries} s"));
+    progress.print(&format!("the migration was rolled back ({why}); retrying in {retries} s"));
     tokio::time::sleep(Duration::from_secs(retries)).await;
     Ok(())
 }
@@ -141,7 +141,7 @@ async fn registered(client: &mut Client, args: &CreateArgs) -> Result<(View, Vec
     let clock = Env::real().clock;
     let until = clock.boot().after(Duration::from_secs(args.ask.timeout));
     loop {
-        let view = View::now(client).await?;
+        let view = View::fetch(client).await?;
         let found: Result<Vec<NodeId>, String> =
             args.nodes.iter().map(|text| names::node(&view, text)).collect();
         match found {
@@ -154,21 +154,21 @@ async fn registered(client: &mut Client, args: &CreateArgs) -> Result<(View, Vec
                     "{why}. Start it with `capstan node --meta ...`; nothing was done"
                 )));
             }
-            Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-fn shards(view: &View, plan: &[Part]) -> Vec<Shard> {
-    let one = |part: &Part| {
+fn shards(view: &View, plan: &[PlannedShard]) -> Vec<Shard> {
+    let one = |part: &PlannedShard| {
         let rows: Vec<&NodeRow> = part.nodes.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
         let machines: BTreeSet<&str> = rows.iter().map(|row| plan::machine(row)).collect();
         let of_first = rows.first().and_then(|row| row.shard);
         let shard: Option<&ShardRow> = of_first.and_then(|id| view.topology.shards.get(&id));
         // The primary may have changed since the shard was created.
-        let leads = shard.map(|shard| shard.primary).or(part.nodes.first().copied());
+        let primary_id = shard.map(|shard| shard.primary).or(part.nodes.first().copied());
         let (primary, replicas): (Vec<&NodeRow>, Vec<&NodeRow>) =
-            rows.iter().copied().partition(|row| Some(row.id) == leads);
+            rows.iter().copied().partition(|row| Some(row.id) == primary_id);
         let at = |rows: Vec<&NodeRow>| rows.iter().map(|row| address(&row.addresses)).collect::<Vec<_>>();
         Shard {
             number: shard.map(|shard| shard.number),
@@ -181,7 +181,7 @@ fn shards(view: &View, plan: &[Part]) -> Vec<Shard> {
     plan.iter().map(one).collect()
 }
 
-fn show(view: &View, plan: &[Part]) {
+fn show(view: &View, plan: &[PlannedShard]) {
     let shards = shards(view, plan);
     let all: BTreeSet<&str> = view.topology.nodes.values().map(plan::machine).collect();
     let alone = shards.iter().all(|shard| shard.replicas.is_empty());
@@ -205,7 +205,7 @@ fn show(view: &View, plan: &[Part]) {
     }
 }
 
-fn end(view: &View, plan: &Formation, (done, steps): (bool, usize), json: bool) -> Ended {
+fn print_result(view: &View, plan: &Formation, (done, steps): (bool, usize), json: bool) -> Ended {
     if json {
         let notes = plan.notes.iter().map(|(_, note)| note.clone()).collect();
         output::json(&Created { done, steps, shards: shards(view, &plan.parts), notes });
@@ -217,5 +217,5 @@ fn end(view: &View, plan: &Formation, (done, steps): (bool, usize), json: bool) 
     } else {
         output::line("nothing was done");
     }
-    Ended::Well
+    Ended::Success
 }

@@ -1,6 +1,6 @@
 //! `capstan migrations`: lists slot migrations with their progress, or cancels one.
 
-use crate::admin::change::{Change, propose, would};
+use crate::admin::change::{Change, propose, print_dry_run};
 use crate::admin::client::connect;
 use crate::admin::migration::MigrationProgress;
 use crate::admin::names;
@@ -12,29 +12,29 @@ use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1::verb::Verb;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-    let mut view = View::now(&mut client).await?;
+    let mut view = View::fetch(&mut client).await?;
     if let Some(text) = &args.cancel {
         let id = named(&view, text).map_err(Ended::refused)?;
         let said = format!("migration {text} is cancelled: its slots stay on the source");
         if args.step.dry_run {
-            return Ok(would(&said, args.ask.json));
+            return Ok(print_dry_run(&said, args.ask.json));
         }
         let verb = Verb::CancelMigration((&id).into());
-        return propose(&mut client, Change { verb, request_id: None, said, json: args.ask.json }).await;
+        return propose(&mut client, Change { verb, request_id: None, description: said, json: args.ask.json }).await;
     }
     loop {
         let seen: Vec<MigrationProgress> =
             view.topology.migrations.values().map(|it| MigrationProgress::of(&view, it)).collect();
         show(&seen, args.ask.json);
         if !args.watch || seen.is_empty() {
-            return Ok(Ended::Well);
+            return Ok(Ended::Success);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
-        view = View::now(&mut client).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        view = View::fetch(&mut client).await?;
     }
 }
 

@@ -5,7 +5,7 @@
 //! Stopping the subcommand ends only the retries, while `capstan migrations --cancel` also cancels the
 //! migration in progress.
 
-use crate::admin::change::{author, in_words, request_id};
+use crate::admin::change::{author, with_readable_names, request_id};
 use crate::admin::client::{Client, connect};
 use crate::admin::migration::{MigrationProgress, name, why_undone};
 use crate::admin::names;
@@ -14,9 +14,9 @@ use crate::admin::view::View;
 use crate::args::scaling::MoveSlotsArgs;
 use crate::output::{self, Code, Ended};
 use crate::progress::Meter;
-use capstan_proto::env::{Boot, Env};
+use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::ids::{AttemptId, RequestId, ShardId};
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::v1::finished_request::Outcome;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::{Slot, SlotRange};
@@ -25,13 +25,13 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before the first retry of a migration that was rolled back. It doubles with each retry.
-const PAUSE_FIRST: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How long to wait for the old owner to report the length of its client pause, which it does as soon as the
 /// pause ends.
-const HOLD_TOLD_WITHIN: Duration = Duration::from_millis(1500);
+const PAUSE_REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 struct SlotMove {
     from: ShardId,
@@ -54,10 +54,10 @@ struct MoveReport {
 
 pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.request.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     // Wait for fresh reports: `repair` may have just moved these keys to their owner.
     let has_keys = Unexplained::all(&view).next().is_some();
-    let view = if has_keys { unexplained::counted_in(&mut client, view).await? } else { view };
+    let view = if has_keys { unexplained::wait_for_counts(&mut client, view).await? } else { view };
     let plan = plan(&view, &args)?;
     let count = output::counted(plan.slots.iter().map(SlotRange::count).sum::<u32>().into(), "slot");
     let said = format!("{count} from shard {} to shard {}: {}", args.from, args.to, list(&plan.slots));
@@ -78,34 +78,34 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
             ),
             false => output::line(format!("would move {said}")),
         }
-        return Ok(Ended::Well);
+        return Ok(Ended::Success);
     }
     let clock = Env::real().clock;
-    let (began, mut pause, mut tries) = (clock.boot(), PAUSE_FIRST, 0);
+    let (began, mut pause, mut tries) = (clock.boot(), BACKOFF_INITIAL, 0);
     let mut request = request_id(args.request.request_id);
     loop {
         tries += 1;
         let id = begin(&mut client, &plan, request).await?;
-        let called = name(&view, id);
+        let migration_name = name(&view, id);
         if !json {
-            output::line(format!("migration {called}: {said}"));
+            output::line(format!("migration {migration_name}: {said}"));
         } else if args.no_wait {
-            output::json(&serde_json::json!({ "migration": called }));
+            output::json(&serde_json::json!({ "migration": migration_name }));
         }
         if args.no_wait {
-            return Ok(Ended::Well);
+            return Ok(Ended::Success);
         }
         let after = tokio::select! {
             biased;
-            _ = tokio::signal::ctrl_c() => return Err(left(&called)),
-            after = over(&mut client, id, json) => after?,
+            _ = tokio::signal::ctrl_c() => return Err(interrupted(&migration_name)),
+            after = wait_for_end(&mut client, id, json) => after?,
         };
         if has_moved(&after.topology, &plan) {
-            let hold_us = hold(&mut client, &after, id, clock.boot().after(HOLD_TOLD_WITHIN)).await?;
+            let hold_us = pause_duration_us(&mut client, &after, id, clock.boot().after(PAUSE_REPORT_TIMEOUT)).await?;
             let took_ms = clock.boot().since(began).as_millis() as u64;
             let (from, to) = (args.from, args.to);
-            tell(&MoveReport { migration: called, slots, from, to, hold_us, took_ms, tries }, json);
-            return Ok(Ended::Well);
+            print_result(&MoveReport { migration: migration_name, slots, from, to, hold_us, took_ms, tries }, json);
+            return Ok(Ended::Success);
         }
         let why = why_undone(&mut client, id, view.topology.version.index).await?;
         if !json {
@@ -113,12 +113,12 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
             output::line(format!("the migration was rolled back: {why}; retrying in {pause}"));
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(BACKOFF_MAX);
         request = request_id(None);
     }
 }
 
-fn tell(done: &MoveReport, json: bool) {
+fn print_result(done: &MoveReport, json: bool) {
     if json {
         return output::json(done);
     }
@@ -126,8 +126,8 @@ fn tell(done: &MoveReport, json: bool) {
 }
 
 /// Returns the result for Ctrl-C, which stops this subcommand but not the migration.
-fn left(called: &str) -> Ended {
-    Ended::Badly {
+fn interrupted(called: &str) -> Ended {
+    Ended::Failure {
         code: Code::Interrupted,
         message: format!(
             "migration {called} continues: `capstan migrations` shows it, and `capstan migrations --cancel {called}` \
@@ -175,9 +175,9 @@ fn last(topology: &Topology, shard: ShardId, count: u16) -> Result<BTreeSet<Slot
 
 async fn begin(client: &mut Client, plan: &SlotMove, request: RequestId) -> Result<MigrationId, Ended> {
     let id = MigrationId { source: plan.from, attempt: AttemptId(0) };
-    let wanted = Migration { id, target: Some(plan.to), slots: plan.slots.clone(), way: Way::Copied };
+    let wanted = Migration { id, target: Some(plan.to), slots: plan.slots.clone(), way: MigrationKind::Copied };
     let reply = client.propose(request, &author(), Verb::BeginMigration((&wanted).into())).await?;
-    let reply = in_words(client, reply).await;
+    let reply = with_readable_names(client, reply).await;
     if !reply.done {
         return Err(Ended::refused(format!("refused: {} ({})", reply.rejected_why, reply.rejected_code)));
     }
@@ -189,14 +189,14 @@ async fn begin(client: &mut Client, plan: &SlotMove, request: RequestId) -> Resu
 }
 
 /// Waits for a migration to end while showing its progress. Returns the first view without it.
-async fn over(client: &mut Client, id: MigrationId, json: bool) -> Result<View, Ended> {
+async fn wait_for_end(client: &mut Client, id: MigrationId, json: bool) -> Result<View, Ended> {
     let mut meter = Meter::new("", 100, json);
     loop {
-        let view = View::now(client).await?;
+        let view = View::fetch(client).await?;
         let Some(migration) = view.topology.migrations.get(&id) else { return Ok(view) };
         let progress = MigrationProgress::of(&view, migration);
         meter.show(progress.percent, progress.line());
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -205,23 +205,23 @@ fn has_moved(topology: &Topology, plan: &SlotMove) -> bool {
 }
 
 /// Returns how long the old owner paused its clients, or `None` if it has not reported that by `until`.
-async fn hold(client: &mut Client, after: &View, id: MigrationId, until: Boot) -> Result<Option<u64>, Ended> {
+async fn pause_duration_us(client: &mut Client, after: &View, id: MigrationId, until: BootInstant) -> Result<Option<u64>, Ended> {
     let Some(source) = after.topology.shards.get(&id.source).map(|shard| shard.primary) else {
         return Ok(None);
     };
-    let told = |view: &View| {
-        let held = view.reports.get(&source)?.held.as_ref()?;
+    let reported = |view: &View| {
+        let held = view.reports.get(&source)?.last_pause.as_ref()?;
         (held.attempt == id.attempt.0 && held.shard == id.source.0[..]).then_some(held.hold_us)
     };
     loop {
-        let view = View::now(client).await?;
-        if let Some(hold) = told(&view) {
+        let view = View::fetch(client).await?;
+        if let Some(hold) = reported(&view) {
             return Ok(Some(hold));
         }
         if Env::real().clock.boot() >= until {
             return Ok(None);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -231,7 +231,7 @@ mod tests {
     use capstan_proto::topology::Row;
 
     #[test]
-    fn so_many_slots_are_the_last_ones_of_the_shard_in_as_few_runs_as_that_makes() {
+    fn slot_count_selects_the_highest_slots_of_the_shard() {
         let (mut topology, shard) = (Topology::default(), ShardId([1; 20]));
         for (first, end) in [(10, 19), (100, 109)] {
             let slot = |n| Slot::new(n).expect("a slot");

@@ -38,7 +38,7 @@ struct Assignment {
 }
 
 impl Assignment {
-    fn said(&self) -> String {
+    fn describe(&self) -> String {
         let role = match self.shard {
             Some((_, number)) => format!("{} is a replica of shard {number}", self.address),
             None => format!("{} is the primary of a new shard, which has no slots yet", self.address),
@@ -46,25 +46,25 @@ impl Assignment {
         [role].into_iter().chain(self.note.clone()).collect::<Vec<_>>().join("; ")
     }
 
-    fn answer(&self, done: bool, json: bool) -> Ended {
-        let (said, shard) = (self.said(), self.shard.map(|(_, number)| number));
+    fn print_result(&self, done: bool, json: bool) -> Ended {
+        let (said, shard) = (self.describe(), self.shard.map(|(_, number)| number));
         if json {
             let role = if shard.is_some() { "replica" } else { "primary" };
             output::json(&JoinReport { done, node: &self.address, shard, role, said: &said });
         } else {
             output::line(if done { said } else { format!("would be done: {said}") });
         }
-        Ended::Well
+        Ended::Success
     }
 }
 
 pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
     let json = args.request.ask.json;
     let mut client = connect(&args.request.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let node = names::free_node(&view, &args.node).map_err(Ended::refused)?;
     let role = if args.new_shard { Role::Primary } else { Role::Replica };
-    let (view, note) = match admission::free(&view, [node]).is_empty() {
+    let (view, note) = match admission::unassigned(&view, [node]).is_empty() {
         true => (view, None),
         false => admission::admit(&mut client, view, (node, role), args.keys, &args.request.ask).await?,
     };
@@ -79,9 +79,9 @@ pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
         })?),
     };
     shard.map_or(Ok(()), |shard| admission::must_have_copy(&view, shard)).map_err(Ended::refused)?;
-    let part = part(&view, node, shard, note);
+    let part = new_assignment(&view, node, shard, note);
     if args.step.dry_run {
-        return Ok(part.answer(false, json));
+        return Ok(part.print_result(false, json));
     }
     let joined = row.shard.is_some() && row.shard == shard;
     if !joined {
@@ -90,21 +90,21 @@ pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
         let join = v1::JoinVerb { node: node.0.to_vec().into(), shard: to, new_shard: new_shard.into() };
         change::ask(&mut client, args.request.request_id, Verb::Join(join)).await?;
     }
-    copied(&mut client, &part, args.wait.seconds, json).await
+    finish_when_synced(&mut client, &part, args.wait.seconds, json).await
 }
 
 pub(super) async fn replicate(args: ReplicateArgs) -> Result<Ended, Ended> {
     let json = args.request.ask.json;
     let mut client = connect(&args.request.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let node = names::node(&view, &args.node).map_err(Ended::refused)?;
     let shard = names::shard(&view, &args.shard).map_err(Ended::refused)?;
     let joining = (node, Role::Replica);
     let (view, note) = admission::admit(&mut client, view, joining, args.keys, &args.request.ask).await?;
     admission::must_have_copy(&view, shard).map_err(Ended::refused)?;
-    let part = part(&view, node, Some(shard), note);
+    let part = new_assignment(&view, node, Some(shard), note);
     if args.steps.dry_run {
-        return Ok(part.answer(false, json));
+        return Ok(part.print_result(false, json));
     }
     let left = view.shards().into_iter().find(|row| row.replicas.contains(&node) && row.id != shard);
     let question = left.and_then(|left| match in_sync::refusal_without_one(&view, left) {
@@ -119,19 +119,19 @@ pub(super) async fn replicate(args: ReplicateArgs) -> Result<Ended, Ended> {
     }
     let verb = v1::ReplicateVerb { node: node.0.to_vec().into(), shard: shard.0.to_vec().into() };
     change::ask(&mut client, args.request.request_id, Verb::Replicate(verb)).await?;
-    copied(&mut client, &part, args.wait.seconds, json).await
+    finish_when_synced(&mut client, &part, args.wait.seconds, json).await
 }
 
-fn part(view: &View, node: NodeId, shard: Option<ShardId>, note: Option<String>) -> Assignment {
+fn new_assignment(view: &View, node: NodeId, shard: Option<ShardId>, note: Option<String>) -> Assignment {
     let shard = shard.and_then(|id| view.topology.shards.get(&id)).map(|shard| (shard.id, shard.number));
     Assignment { node, address: view.address(node), shard, note }
 }
 
-async fn copied(client: &mut Client, part: &Assignment, seconds: u64, json: bool) -> Result<Ended, Ended> {
+async fn finish_when_synced(client: &mut Client, part: &Assignment, seconds: u64, json: bool) -> Result<Ended, Ended> {
     if part.shard.is_some() {
         until_in_sync(client, part.node, seconds, json).await?;
     }
-    Ok(part.answer(true, json))
+    Ok(part.print_result(true, json))
 }
 
 /// Picks the shard that most needs another replica. It prefers shards that still have a copy, then those with
@@ -148,7 +148,7 @@ fn neediest(view: &View, node: &NodeRow) -> Option<ShardId> {
     view.shards().iter().min_by_key(need).map(|shard| shard.id)
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits up to `seconds` for a replica to be in sync. The sync continues even if this subcommand exits.
 async fn until_in_sync(client: &mut Client, node: NodeId, seconds: u64, json: bool) -> Result<(), Ended> {
@@ -156,11 +156,11 @@ async fn until_in_sync(client: &mut Client, node: NodeId, seconds: u64, json: bo
     let until = clock.boot().after(Duration::from_secs(seconds));
     let mut progress = StatusLines::new(json);
     loop {
-        let view = View::now(client).await?;
+        let view = View::fetch(client).await?;
         let Some(row) = view.topology.nodes.get(&node) else {
             return Err(Ended::refused("the node is gone"));
         };
-        if view.is_whole(row) && view.reports.contains_key(&node) {
+        if view.is_synced(row) && view.reports.contains_key(&node) {
             return Ok(());
         }
         row.shard.map_or(Ok(()), |shard| admission::must_have_copy(&view, shard)).map_err(Ended::refused)?;
@@ -177,10 +177,10 @@ async fn until_in_sync(client: &mut Client, node: NodeId, seconds: u64, json: bo
         if clock.boot() >= until {
             let message =
                 format!("{address} is a replica, and still {doing}: `capstan nodes` shows when it is done");
-            return Err(Ended::Badly { code: Code::Unknown, message });
+            return Err(Ended::Failure { code: Code::Unknown, message });
         }
-        progress.say(&format!("{address} is {doing}"));
-        tokio::time::sleep(LOOK_EVERY).await;
+        progress.print(&format!("{address} is {doing}"));
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -191,7 +191,7 @@ mod tests {
     use capstan_proto::topology::Row;
 
     #[test]
-    fn a_node_that_is_not_told_where_helps_the_shard_with_the_fewest_copies() {
+    fn node_joins_the_shard_with_the_fewest_replicas_by_default() {
         let mut view = well();
         let (other, lead) = (ShardId([8; 20]), NodeId([3; 20]));
         let row = NodeRow { shard: Some(other), ..free(lead, "10.0.0.1", 7003) };

@@ -8,9 +8,9 @@
 //! `capstan lost` or a forced failover.
 
 use super::candidates::{self, CandidatePosition};
-use super::{Said, View, validity};
-pub use crate::state::holders::{has_no_copy, holders, holds, is_given_up};
-use crate::state::{Consent, Fence, LEAP};
+use super::{LastHeartbeat, View, validity};
+pub use crate::state::holders::{has_no_copy, holders, may_hold_copy, is_declared_lost};
+use crate::state::{Consent, Fence, EPOCH_JUMP};
 use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::level::Level;
@@ -31,18 +31,18 @@ pub struct Disk {
     /// The node may lack more acknowledged writes than a power failure could lose.
     pub stale: bool,
     /// The node acknowledges nothing until its first checkpoint is written.
-    pub basing: bool,
+    pub needs_checkpoint: bool,
     /// The node is a replica whose link has been down for longer than a failover takes.
-    pub astray: bool,
+    pub long_disconnected: bool,
     /// The disk currently rejects writes or, while `loading`, cannot be read.
-    pub sick: bool,
+    pub failed: bool,
     /// Writers recently had to wait for this disk after a replica's disk had already fsynced their writes.
     pub was_outrun: bool,
 }
 
 /// The log progress that a primary with a WAL last reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Reached {
+pub struct PrimaryProgress {
     /// The position of the primary's newest batch.
     pub last: Position,
     /// A replica at or above this position lacks no more than `failover-max-loss` allows.
@@ -64,7 +64,7 @@ pub(super) fn members<'a>(view: &View<'a>, shard: &ShardRow) -> Vec<&'a NodeRow>
 /// Returns the position of the copy that a member recovered from disk, if the cluster state does not record
 /// its current incarnation as in sync.
 pub(super) fn recovered(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<Position> {
-    let said = shown(view, row).filter(|_| !row.whole)?;
+    let said = loaded_heartbeat(view, row).filter(|_| !row.whole)?;
     said.position.filter(|_| said.disk.is_some_and(|disk| disk.of == Some(shard.id)))
 }
 
@@ -78,14 +78,14 @@ pub(super) fn consent(view: &View<'_>, shard: &ShardRow) -> Option<Consent> {
 }
 
 /// Returns the last heartbeat of a member that is not dead and has finished loading its data.
-pub(super) fn shown<'v>(view: &'v View<'_>, row: &NodeRow) -> Option<&'v Said> {
-    view.present(row.id).filter(|said| !row.dead && said.disk.is_none_or(|disk| !disk.loading))
+pub(super) fn loaded_heartbeat<'v>(view: &'v View<'_>, row: &NodeRow) -> Option<&'v LastHeartbeat> {
+    view.current_heartbeat(row.id).filter(|said| !row.dead && said.disk.is_none_or(|disk| !disk.loading))
 }
 
 /// Returns the members that may have more data than `best` and have not reported otherwise.
 pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosition) -> Vec<&'a NodeRow> {
-    let may_have_more = |row: &&NodeRow| match shown(view, row) {
-        _ if row.id == best.node || is_given_up(view.topology, row) => false,
+    let may_have_more = |row: &&NodeRow| match loaded_heartbeat(view, row) {
+        _ if row.id == best.node || is_declared_lost(view.topology, row) => false,
         Some(_) if !row.whole => recovered(view, shard, row) > Some(best.position),
         // An in-sync member may have advanced since its last heartbeat, unless that heartbeat answered the
         // position query.
@@ -101,9 +101,9 @@ pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosi
 /// Returns whether a member keeps a WAL, according to the cluster state. Until that is committed (below
 /// feature level 6 it never is), the member's last heartbeat to this leader counts.
 fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
-    let has_said = |other: &NodeRow| view.said.get(&other.id).is_some_and(|said| said.disk.is_some());
-    match (row.holding.log, view.said.get(&row.id)) {
-        (_, Some(Said { disk: Some(_), .. })) | (DiskLog::Kept, _) => true,
+    let has_said = |other: &NodeRow| view.heartbeats.get(&other.id).is_some_and(|said| said.disk.is_some());
+    match (row.holding.log, view.heartbeats.get(&row.id)) {
+        (_, Some(LastHeartbeat { disk: Some(_), .. })) | (DiskLog::Kept, _) => true,
         // A new cluster is also below feature level 5 during its first second, even if its nodes keep WALs.
         (DiskLog::Unknown, None) => {
             view.topology.level >= Level::FIFTH || members(view, shard).into_iter().any(has_said)
@@ -113,8 +113,8 @@ fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
 }
 
 /// Returns the progress that the primary of the current epoch last reported to this leader.
-pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
-    view.said.get(&shard.primary)?.reached.filter(|reached| reached.last.epoch == shard.epoch)
+pub(super) fn primary_progress(view: &View<'_>, shard: &ShardRow) -> Option<PrimaryProgress> {
+    view.heartbeats.get(&shard.primary)?.reached.filter(|reached| reached.last.epoch == shard.epoch)
 }
 
 /// Returns the disk state of a restarted primary, if it recovered a log of its own epoch that covers all
@@ -122,10 +122,10 @@ pub(super) fn reached(view: &View<'_>, shard: &ShardRow) -> Option<Reached> {
 pub(super) fn of_primary(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<Disk> {
     let row = view.topology.nodes.get(&shard.primary)?;
     let position = recovered(view, shard, row)?;
-    let mut disk = view.present(shard.primary)?.disk.filter(|disk| !disk.stale)?;
+    let mut disk = view.current_heartbeat(shard.primary)?.disk.filter(|disk| !disk.stale)?;
     // A node cannot detect that its whole data directory was replaced with an older copy.
     disk.intact &= !row.holding.directory_replaced
-        && reached(view, shard).is_none_or(|reached| position >= reached.last);
+        && primary_progress(view, shard).is_none_or(|reached| position >= reached.last);
     (position.epoch == shard.epoch && Some(position) >= shard.floor && best.position >= position)
         .then_some(disk)
 }
@@ -140,8 +140,8 @@ pub(super) fn wait<'a>(
     let row = view.topology.nodes.get(&best.node)?;
     let was_connected = row.whole && !row.holding.missed_writes && candidates::follows(view, shard, row.id);
     // A leader that has had no heartbeat from the primary must rely on the replica's report.
-    let astray = view.present(row.id)?.disk.is_some_and(|disk| disk.astray);
-    let is_near = reached(view, shard).map_or(!astray, |reached| best.position >= reached.near);
+    let astray = view.current_heartbeat(row.id)?.disk.is_some_and(|disk| disk.long_disconnected);
+    let is_near = primary_progress(view, shard).map_or(!astray, |reached| best.position >= reached.near);
     // Below feature level 5, a restarted member cannot be promoted while an in-sync replica is running.
     if was_connected && is_near || row.whole && view.topology.level < Level::FIFTH {
         return None;
@@ -169,23 +169,23 @@ pub(super) fn wait<'a>(
 /// same primary a new epoch (rule `one-meta-group`), and that primary is then unreachable only if the
 /// operator left it out.
 fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
-    let followed = view.present(row.id).and_then(|said| said.whole_of);
+    let followed = view.current_heartbeat(row.id).and_then(|said| said.synced_with);
     row.whole
         && !row.holding.missed_writes
-        && followed.is_some_and(|(id, epoch)| id == shard.id && epoch.0.saturating_add(LEAP) == shard.epoch.0)
+        && followed.is_some_and(|(id, epoch)| id == shard.id && epoch.0.saturating_add(EPOCH_JUMP) == shard.epoch.0)
 }
 
 /// Returns whether a member is loading its data. A member that restarts in time is allowed to finish. A
 /// primary counts as loading from its registration, which precedes its first heartbeat.
 fn is_loading(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
-    let is_reading = |said: &Said| {
+    let is_reading = |said: &LastHeartbeat| {
         view.now.since(said.received) <= restart_wait(view)
-            && said.disk.is_some_and(|disk| disk.loading && !disk.sick)
+            && said.disk.is_some_and(|disk| disk.loading && !disk.failed)
     };
     let has_registered = row.id == shard.primary
         && row.incarnation != shard.incarnation
         && view.rules.on(Rule::HoldersAreAwaited);
-    !row.dead && view.present(row.id).map_or(has_registered, is_reading)
+    !row.dead && view.current_heartbeat(row.id).map_or(has_registered, is_reading)
 }
 
 pub(super) fn restart_wait(view: &View<'_>) -> Duration {

@@ -1,25 +1,25 @@
 //! Tests of which member is promoted after restarts.
 
 use super::super::Decision;
-use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, life};
+use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
 use super::*;
 use crate::state::{Body, FOLDER_LOST, NodeUpdate};
 use capstan_proto::ids::NodeId;
 use capstan_proto::rules::Rules;
 
-const CUT: Disk = Disk {
+const TRUNCATED: Disk = Disk {
     loading: false,
     of: Some(SHARD),
     intact: false,
     stale: false,
-    basing: false,
-    astray: false,
-    sick: false,
+    needs_checkpoint: false,
+    long_disconnected: false,
+    failed: false,
     was_outrun: false,
 };
-const INTACT: Disk = Disk { intact: true, ..CUT };
-const LOADING: Disk = Disk { loading: true, ..CUT };
-const SICK: Disk = Disk { sick: true, ..CUT };
+const INTACT: Disk = Disk { intact: true, ..TRUNCATED };
+const LOADING: Disk = Disk { loading: true, ..TRUNCATED };
+const FAILED: Disk = Disk { failed: true, ..TRUNCATED };
 const DAY_MS: u64 = 86_400_000;
 
 fn scene(replicas: &[NodeId]) -> Scene {
@@ -29,26 +29,26 @@ fn scene(replicas: &[NodeId]) -> Scene {
 }
 
 /// Delivers a heartbeat with this disk state and position. Batch 0 means that the node has no data.
-fn says(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
-    let said = scene.hear(node);
+fn report(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
+    let said = scene.heartbeat(node);
     (said.disk, said.position) = (Some(disk), (batch > 0).then_some(at(4, batch)));
 }
 
 fn is_back(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
     let row = scene.node(node);
-    (row.incarnation, row.whole, row.dead) = (life(2), false, false);
-    says(scene, node, disk, batch);
+    (row.incarnation, row.whole, row.dead) = (nth_incarnation(2), false, false);
+    report(scene, node, disk, batch);
 }
 
 /// A scene in which the primary died after reporting batch 100, and its replica has answered with batch
 /// `replica`.
 fn killed(replica: u64) -> Scene {
     let mut scene = scene(&[REPLICA]);
-    let said = scene.hear(PRIMARY);
-    (said.disk, said.reached) = (Some(CUT), Some(Reached { last: at(4, 100), near: at(4, 80) }));
+    let said = scene.heartbeat(PRIMARY);
+    (said.disk, said.reached) = (Some(TRUNCATED), Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) }));
     scene.node(PRIMARY).dead = true;
     scene.ask();
-    says(&mut scene, REPLICA, CUT, replica);
+    report(&mut scene, REPLICA, TRUNCATED, replica);
     scene
 }
 
@@ -58,7 +58,7 @@ fn first_back(node: NodeId, disk: Disk, batch: u64) -> Scene {
     [PRIMARY, REPLICA].into_iter().for_each(|node| scene.node(node).dead = true);
     is_back(&mut scene, node, disk, batch);
     scene.ask();
-    says(&mut scene, node, disk, batch);
+    report(&mut scene, node, disk, batch);
     scene
 }
 
@@ -72,54 +72,54 @@ fn a_replica_that_has_kept_up_waits_for_nobody() {
 }
 
 #[test]
-fn a_replica_that_lags_takes_over_after_a_bounded_wait_and_the_history_says_from_where() {
+fn lagging_replica_is_promoted_after_a_bounded_wait_with_loss_recorded() {
     let mut scene = killed(79);
-    scene.pass(9999);
+    scene.advance(9999);
     assert_eq!(scene.plan(), []);
-    scene.pass(1);
+    scene.advance(1);
     let why = scene.promotion().why;
     assert!(why.contains("possible loss of writes after 4:79"), "{why}");
 }
 
 #[test]
-fn a_primary_that_is_back_in_time_may_read_to_the_end_and_wins_with_what_it_has() {
+fn primary_restarted_in_time_finishes_loading_and_is_promoted() {
     let mut scene = killed(79);
-    scene.pass(60_000);
+    scene.advance(60_000);
     is_back(&mut scene, PRIMARY, LOADING, 0);
-    scene.pass(9000);
+    scene.advance(9000);
     assert_eq!(scene.plan(), []);
-    says(&mut scene, PRIMARY, INTACT, 120);
+    report(&mut scene, PRIMARY, INTACT, 120);
     let promotion = scene.promotion();
     assert_eq!((promotion.candidate, promotion.consent), (PRIMARY, Consent::Recovered));
     assert!(!promotion.why.contains("loss"), "{}", promotion.why);
-    says(&mut scene, PRIMARY, CUT, 70);
+    report(&mut scene, PRIMARY, TRUNCATED, 70);
     assert_eq!(scene.promotion().candidate, REPLICA);
 }
 
 #[test]
-fn an_intact_primary_waits_for_no_dead_replica_and_one_that_lost_power_for_every_holder() {
+fn restarted_primary_waits_for_dead_holders_only_after_power_loss() {
     assert_eq!(first_back(PRIMARY, INTACT, 9).promotion().candidate, PRIMARY);
-    let mut scene = first_back(PRIMARY, CUT, 9);
-    scene.pass(DAY_MS);
+    let mut scene = first_back(PRIMARY, TRUNCATED, 9);
+    scene.advance(DAY_MS);
     assert_eq!(scene.plan(), []);
-    scene.said.remove(&REPLICA);
+    scene.heartbeats.remove(&REPLICA);
     scene.node(REPLICA).holding.log = DiskLog::Absent;
     assert!(scene.promotion().why.contains("possible loss"), "a replica without a log holds nothing");
     scene.node(REPLICA).holding.log = DiskLog::Kept;
     for (batch, winner) in [(9, PRIMARY), (10, REPLICA)] {
-        is_back(&mut scene, REPLICA, CUT, batch);
+        is_back(&mut scene, REPLICA, TRUNCATED, batch);
         assert_eq!(scene.promotion().candidate, winner);
     }
 }
 
 #[test]
-fn a_log_is_not_intact_in_another_directory_or_short_of_what_the_leader_has_heard() {
+fn wal_is_not_intact_if_replaced_or_shorter_than_last_reported() {
     let mut scene = first_back(PRIMARY, INTACT, 99);
-    scene.pass(DAY_MS);
+    scene.advance(DAY_MS);
     scene.node(PRIMARY).holding.directory_replaced = true;
     assert_eq!(scene.plan(), []);
     scene.node(PRIMARY).holding.directory_replaced = false;
-    scene.said.get_mut(&PRIMARY).expect("heard").reached = Some(Reached { last: at(4, 100), near: at(4, 1) });
+    scene.heartbeats.get_mut(&PRIMARY).expect("heard").reached = Some(PrimaryProgress { last: at(4, 100), near: at(4, 1) });
     assert_eq!(scene.plan(), []);
 }
 
@@ -129,36 +129,36 @@ fn a_log_is_not_intact_in_another_directory_or_short_of_what_the_leader_has_hear
 fn a_restarted_replica_is_not_promoted_by_the_return_of_its_primary() {
     let mut scene = killed(90);
     is_back(&mut scene, REPLICA, INTACT, 90);
-    scene.pass(DAY_MS);
+    scene.advance(DAY_MS);
     assert_eq!(scene.plan(), []);
     let row = scene.node(PRIMARY);
-    (row.incarnation, row.whole, row.dead) = (life(2), false, false);
+    (row.incarnation, row.whole, row.dead) = (nth_incarnation(2), false, false);
     assert_eq!(scene.plan(), []);
     scene.rules = Rules::ALL.without(Rule::HoldersAreAwaited);
     assert_eq!(scene.promotion().candidate, REPLICA);
 }
 
 #[test]
-fn a_replica_that_missed_writes_or_an_epoch_waits_for_its_primarys_disk_without_a_limit() {
+fn replica_that_missed_writes_or_an_epoch_waits_for_the_primary_forever() {
     let mut scene = killed(99);
     scene.node(REPLICA).holding.missed_writes = true;
-    scene.pass(DAY_MS);
+    scene.advance(DAY_MS);
     assert_eq!(scene.plan(), []);
     scene.node(REPLICA).holding.missed_writes = false;
-    scene.said.get_mut(&REPLICA).expect("heard").whole_of = Some((SHARD, at(3, 1).epoch));
+    scene.heartbeats.get_mut(&REPLICA).expect("heard").synced_with = Some((SHARD, at(3, 1).epoch));
     assert_eq!(scene.plan(), []);
 }
 
 #[test]
-fn who_keeps_a_log_and_who_misses_writes_is_committed_from_the_sixth_level_on() {
+fn holders_and_missed_writes_are_committed_from_level_6() {
     let mut scene = scene(&[REPLICA]);
-    scene.hear(REPLICA);
-    says(&mut scene, PRIMARY, CUT, 9);
-    scene.said.get_mut(&PRIMARY).expect("heard").disconnected = vec![REPLICA];
+    scene.heartbeat(REPLICA);
+    report(&mut scene, PRIMARY, TRUNCATED, 9);
+    scene.heartbeats.get_mut(&PRIMARY).expect("heard").disconnected = vec![REPLICA];
     assert_eq!(scene.plan(), []);
     scene.topology.level = Level::SIXTH;
     let news =
-        |by, node, what| Decision::News { node: by, body: Body::Update { node, incarnation: life(1), what } };
+        |by, node, what| Decision::Record { node: by, body: Body::Update { node, incarnation: nth_incarnation(1), what } };
     let missed = NodeUpdate::MissedWrites { shard: SHARD, epoch: at(4, 9).epoch, missed: true };
     let all = [
         news(PRIMARY, PRIMARY, NodeUpdate::KeptLog { shard: SHARD, kept: true }),
@@ -171,7 +171,7 @@ fn who_keeps_a_log_and_who_misses_writes_is_committed_from_the_sixth_level_on() 
 }
 
 #[test]
-fn a_shard_has_no_copy_only_once_every_holder_is_lost_or_has_shown_an_empty_disk() {
+fn shard_has_no_copy_only_when_every_holder_is_lost_or_empty() {
     let mut scene = first_back(REPLICA, INTACT, 9);
     let has_none = |scene: &Scene, rules, is_empty| {
         has_no_copy(&scene.topology, &scene.topology.shards[&SHARD], rules, |_| is_empty)
@@ -191,7 +191,7 @@ fn a_shard_has_no_copy_only_once_every_holder_is_lost_or_has_shown_an_empty_disk
 #[test]
 fn a_copy_of_unknown_age_waits_for_its_primary_until_that_is_declared_lost() {
     let mut scene = first_back(REPLICA, INTACT, 9);
-    scene.pass(DAY_MS);
+    scene.advance(DAY_MS);
     assert_eq!(scene.plan(), []);
     scene.topology.drained.insert(PRIMARY);
     assert_eq!(scene.plan(), [], "a drain gives up no disk");
@@ -204,32 +204,32 @@ fn a_copy_of_unknown_age_waits_for_its_primary_until_that_is_declared_lost() {
 
 #[test]
 fn a_primary_whose_log_was_switched_off_waits_for_its_replicas_disks() {
-    let mut scene = first_back(PRIMARY, Disk { stale: true, ..CUT }, 9);
-    scene.pass(DAY_MS);
+    let mut scene = first_back(PRIMARY, Disk { stale: true, ..TRUNCATED }, 9);
+    scene.advance(DAY_MS);
     assert_eq!(scene.plan(), []);
 }
 
 #[test]
-fn a_leader_that_never_heard_the_primary_waits_for_it_if_the_replica_was_cut_off_for_long() {
+fn new_leader_waits_for_the_primary_if_the_replica_was_long_disconnected() {
     let mut scene = killed(9);
-    scene.said.remove(&PRIMARY);
+    scene.heartbeats.remove(&PRIMARY);
     assert_eq!(scene.promotion().candidate, REPLICA);
-    says(&mut scene, REPLICA, Disk { astray: true, ..CUT }, 9);
+    report(&mut scene, REPLICA, Disk { long_disconnected: true, ..TRUNCATED }, 9);
     assert_eq!(scene.plan(), []);
 }
 
 #[test]
-fn an_empty_primary_waits_for_every_disk_and_that_of_another_shard_counts_for_nothing() {
+fn empty_primary_waits_for_every_disk_and_ignores_other_shards_data() {
     let mut scene = scene(&[REPLICA]);
     scene.node(REPLICA).dead = true;
     is_back(&mut scene, PRIMARY, INTACT, 0);
-    scene.pass(DAY_MS);
+    scene.advance(DAY_MS);
     assert_eq!(scene.plan(), []);
     is_back(&mut scene, REPLICA, LOADING, 0);
     assert_eq!(scene.plan(), []);
-    says(&mut scene, REPLICA, Disk { of: Some(ShardId([1; 20])), ..CUT }, 9);
+    report(&mut scene, REPLICA, Disk { of: Some(ShardId([1; 20])), ..TRUNCATED }, 9);
     assert_eq!((scene.promotion().candidate, scene.promotion().consent), (PRIMARY, Consent::NoCopyLeft));
-    says(&mut scene, REPLICA, CUT, 9);
+    report(&mut scene, REPLICA, TRUNCATED, 9);
     assert_eq!(scene.ask(), [REPLICA]);
 }
 
@@ -240,12 +240,12 @@ fn a_copy_below_the_floor_is_promoted_only_when_nobody_can_have_more() {
     scene.node(REPLICA).dead = true;
     is_back(&mut scene, PRIMARY, INTACT, 8);
     assert_eq!(scene.plan(), []);
-    is_back(&mut scene, REPLICA, CUT, 9);
+    is_back(&mut scene, REPLICA, TRUNCATED, 9);
     assert_eq!((scene.promotion().candidate, scene.promotion().consent), (REPLICA, Consent::NoCopyLeft));
 }
 
 #[test]
-fn below_the_fifth_level_nothing_is_proposed_that_an_older_release_would_refuse() {
+fn promotions_below_level_5_are_valid_for_older_releases() {
     let (mut alone, mut beside) = (first_back(PRIMARY, INTACT, 9), killed(79));
     is_back(&mut beside, PRIMARY, INTACT, 120);
     (alone.topology.level, beside.topology.level) = (Level::FOURTH, Level::FOURTH);
@@ -255,44 +255,44 @@ fn below_the_fifth_level_nothing_is_proposed_that_an_older_release_would_refuse(
 }
 
 #[test]
-fn a_cluster_that_stopped_before_its_level_was_raised_waits_for_the_primarys_disk_too() {
+fn cluster_stopped_at_level_1_waits_for_the_primarys_disk() {
     let mut scene = first_back(REPLICA, INTACT, 9);
     scene.topology.level = Level::FIRST;
-    scene.pass(DAY_MS);
+    scene.advance(DAY_MS);
     assert_eq!(scene.plan(), []);
 }
 
 #[test]
-fn a_primary_whose_disk_is_sick_hands_over_to_a_replica_that_can_write() {
+fn primary_with_a_failed_disk_hands_over_to_a_healthy_replica() {
     let mut scene = scene(&[REPLICA, OTHER]);
-    [PRIMARY, REPLICA, OTHER].into_iter().for_each(|node| says(&mut scene, node, SICK, 9));
+    [PRIMARY, REPLICA, OTHER].into_iter().for_each(|node| report(&mut scene, node, FAILED, 9));
     assert_eq!(scene.plan(), []);
-    says(&mut scene, OTHER, Disk { basing: true, ..CUT }, 8);
+    report(&mut scene, OTHER, Disk { needs_checkpoint: true, ..TRUNCATED }, 8);
     assert_eq!(scene.plan(), []);
-    says(&mut scene, OTHER, CUT, 8);
+    report(&mut scene, OTHER, TRUNCATED, 8);
     assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: OTHER, .. }));
 }
 
 #[test]
-fn a_disk_that_is_outrun_hands_over_to_the_one_that_did_it_unless_that_was_outrun_lately() {
+fn stalled_primary_hands_over_to_a_replica_that_has_not_stalled() {
     let mut scene = scene(&[REPLICA, OTHER]);
-    says(&mut scene, REPLICA, CUT, 9);
-    says(&mut scene, OTHER, Disk { was_outrun: true, ..CUT }, 8);
-    let said = scene.hear(PRIMARY);
+    report(&mut scene, REPLICA, TRUNCATED, 9);
+    report(&mut scene, OTHER, Disk { was_outrun: true, ..TRUNCATED }, 8);
+    let said = scene.heartbeat(PRIMARY);
     (said.claim, said.outrun_by) = (Some((SHARD, at(4, 9).epoch)), vec![OTHER]);
     assert_eq!(scene.plan(), []);
-    says(&mut scene, OTHER, CUT, 8);
+    report(&mut scene, OTHER, TRUNCATED, 8);
     assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: OTHER, .. }));
 }
 
 #[test]
 fn a_replica_that_writes_its_first_checkpoint_is_passed_over_and_says_why() {
     let mut scene = scene(&[REPLICA, OTHER]);
-    says(&mut scene, REPLICA, Disk { basing: true, ..CUT }, 9);
-    says(&mut scene, OTHER, CUT, 8);
+    report(&mut scene, REPLICA, Disk { needs_checkpoint: true, ..TRUNCATED }, 9);
+    report(&mut scene, OTHER, TRUNCATED, 8);
     let (view, shard) = (scene.view(), &scene.topology.shards[&SHARD]);
     assert_eq!(candidates::best(&view, shard), Some(OTHER));
     assert_eq!(candidates::best_by_force(&view, shard), Some(REPLICA), "it has more");
-    assert!(candidates::all_refused(&view, shard).contains("still writing its copy"));
-    assert!(candidates::is_nearly_fit(&view, shard, Some(REPLICA)));
+    assert!(candidates::describe_ineligible(&view, shard).contains("still writing its copy"));
+    assert!(candidates::is_nearly_eligible(&view, shard, Some(REPLICA)));
 }

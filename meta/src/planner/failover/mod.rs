@@ -16,22 +16,22 @@
 //! mode.
 
 use super::candidates::{self, CandidatePosition};
-use super::{Asked, Decision, Promotion, View, disks, holder, in_sync, last_heartbeat, validity};
+use super::{PositionQuery, Decision, Promotion, View, disks, holder, in_sync, last_heartbeat, validity};
 use crate::lease::Holder;
 use crate::state::{Consent, Fence};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
 /// How long to wait for the remaining candidates, if one that followed the primary has answered.
-pub const ANSWER_LIMIT: Duration = Duration::from_millis(300);
+pub const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long to wait for any candidate to answer. After that the old primary may renew its lease if it
 /// returns, and otherwise the candidates are asked again.
-pub const ASK_LIMIT: Duration = Duration::from_millis(1500);
+pub const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A primary counts as alive if a heartbeat claimed its shard within this time. Its next heartbeat is
 /// answered with a grant.
-const HEARD: Duration = Duration::from_millis(1250);
+const ALIVE_WINDOW: Duration = Duration::from_millis(1250);
 
 /// Returns the next step of an automatic failover of `shard`, if one is due.
 #[must_use]
@@ -39,7 +39,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let old = holder(shard);
     let asked = view.asked.get(&shard.id).filter(|asked| asked.old == old);
     let Some(fence) = fence(view, shard) else {
-        return asked.map(|_| Decision::GiveUp(old));
+        return asked.map(|_| Decision::ResumeGranting(old));
     };
     let candidates = candidates::of(view, shard);
     let Some(asked) = asked else {
@@ -50,18 +50,18 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let waited = view.now.since(asked.at);
     let member = in_sync::successor(view, shard, &answers);
     let Some(best) = member.or_else(|| in_sync::highest(view, shard, &answers)) else {
-        return (waited >= ASK_LIMIT || candidates.is_empty()).then_some(Decision::GiveUp(old));
+        return (waited >= QUERY_TIMEOUT || candidates.is_empty()).then_some(Decision::ResumeGranting(old));
     };
     let row = view.topology.nodes.get(&best.node)?;
     let all_answered = answers.len() == candidates.len();
     let loss = if member.is_some() {
-        (waited >= patience(view, (fence, Stake::Little), all_answered))
+        (waited >= answer_timeout(view, (fence, LossRisk::InFlight), all_answered))
             .then_some(in_sync::NOTHING_LOST)?
             .to_owned()
     } else {
-        let stake = if row.whole { stake(view, shard, (&candidates, &answers), best) } else { Stake::Little };
+        let stake = if row.whole { loss_risk(view, shard, (&candidates, &answers), best) } else { LossRisk::InFlight };
         let wait = disks::wait(view, shard, fence, best);
-        if waited < patience(view, (fence, stake), all_answered)
+        if waited < answer_timeout(view, (fence, stake), all_answered)
             || wait.as_ref().is_some_and(|wait| waited < wait.limit)
             || validity::is_too_stale(view, shard, best)
             || in_sync::must_wait(view, shard, best)
@@ -70,10 +70,10 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         }
         let loss =
             disks::loss(view, shard, best, wait.as_ref()).or_else(|| validity::loss(view, shard, best));
-        loss.unwrap_or_else(|| stake.in_words().to_owned())
+        loss.unwrap_or_else(|| stake.history_suffix().to_owned())
     };
     let reached =
-        disks::reached(view, shard).map(|reached| format!("; the primary had reached {}", reached.last));
+        disks::primary_progress(view, shard).map(|reached| format!("; the primary had reached {}", reached.last));
     Some(Decision::Promote(Box::new(Promotion {
         old,
         candidate: best.node,
@@ -90,50 +90,50 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
 
 /// The writes that may be lost by promoting the best candidate that has answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stake {
+enum LossRisk {
     /// At most the writes that were in flight when the primary failed.
-    Little,
+    InFlight,
     /// The writes held only by an unreachable candidate that last reported a higher position.
-    SilentOnes,
+    UnreachableAhead,
     /// All writes since an outdated copy was taken, because the best candidate did not follow the primary.
-    Epoch,
+    OutdatedCopy,
 }
 
-impl Stake {
-    const fn in_words(self) -> &'static str {
+impl LossRisk {
+    const fn history_suffix(self) -> &'static str {
         match self {
-            Self::Little => "",
-            Self::SilentOnes => "; possible loss: a replica with more data is unreachable",
-            Self::Epoch => "; possible loss: no replica that had caught up is reachable",
+            Self::InFlight => "",
+            Self::UnreachableAhead => "; possible loss: a replica with more data is unreachable",
+            Self::OutdatedCopy => "; possible loss: no replica that had caught up is reachable",
         }
     }
 }
 
-fn stake(
+fn loss_risk(
     view: &View<'_>,
     shard: &ShardRow,
     (candidates, answers): (&[&NodeRow], &[CandidatePosition]),
     best: CandidatePosition,
-) -> Stake {
+) -> LossRisk {
     if !candidates::follows(view, shard, best.node) {
-        return Stake::Epoch;
+        return LossRisk::OutdatedCopy;
     }
     let silent = candidates.iter().filter(|row| answers.iter().all(|answer| answer.node != row.id));
-    let mut last_heard = silent.filter_map(|row| candidates::standing(view, row.id));
+    let mut last_heard = silent.filter_map(|row| candidates::reported_position(view, row.id));
     match last_heard.any(|standing| standing.position > best.position) {
-        true => Stake::SilentOnes,
-        false => Stake::Little,
+        true => LossRisk::UnreachableAhead,
+        false => LossRisk::InFlight,
     }
 }
 
 /// Returns how long to wait for a better candidate to answer.
-fn patience(view: &View<'_>, (fence, stake): (Fence, Stake), all_answered: bool) -> Duration {
+fn answer_timeout(view: &View<'_>, (fence, stake): (Fence, LossRisk), all_answered: bool) -> Duration {
     match (stake, fence) {
-        (Stake::Little, _) if all_answered => Duration::ZERO,
-        (Stake::Little, _) => ANSWER_LIMIT,
+        (LossRisk::InFlight, _) if all_answered => Duration::ZERO,
+        (LossRisk::InFlight, _) => STRAGGLER_TIMEOUT,
         // No other node could have more data.
-        (Stake::SilentOnes | Stake::Epoch, Fence::ProvenDead) if all_answered => Duration::ZERO,
-        (Stake::SilentOnes | Stake::Epoch, _) => lease(view),
+        (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, Fence::ProvenDead) if all_answered => Duration::ZERO,
+        (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, _) => lease(view),
     }
 }
 
@@ -142,40 +142,40 @@ fn lease(view: &View<'_>) -> Duration {
 }
 
 /// Returns the instants at which a pending position query must be checked again.
-pub(super) fn deadlines(view: &View<'_>, asked: &Asked) -> [Boot; 4] {
-    [ANSWER_LIMIT, ASK_LIMIT, lease(view), disks::restart_wait(view)].map(|limit| asked.at.after(limit))
+pub(super) fn deadlines(view: &View<'_>, asked: &PositionQuery) -> [BootInstant; 4] {
+    [STRAGGLER_TIMEOUT, QUERY_TIMEOUT, lease(view), disks::restart_wait(view)].map(|limit| asked.at.after(limit))
 }
 
 /// Returns the proof that the primary no longer serves, or `None` if it may still serve.
 #[must_use]
 pub fn fence(view: &View<'_>, shard: &ShardRow) -> Option<Fence> {
-    if ended(view, shard) {
+    if primary_exited(view, shard) {
         return Some(Fence::ProvenDead);
     }
     // A newly promoted primary has no lease until it learns of its promotion, so it gets one lease duration.
-    let away = view.over.contains(&shard.id) && !view.young.contains(&shard.id) && !claims(view, shard);
+    let away = view.lease_expired.contains(&shard.id) && !view.newly_promoted.contains(&shard.id) && !claims(view, shard);
     away.then_some(Fence::LeaseOver)
 }
 
 /// Returns whether the promoted incarnation is proven dead. The registration of a later incarnation is also
 /// proof (rule `death-needs-proof`).
-pub(super) fn ended(view: &View<'_>, shard: &ShardRow) -> bool {
+pub(super) fn primary_exited(view: &View<'_>, shard: &ShardRow) -> bool {
     let primary = view.topology.nodes.get(&shard.primary);
     primary.is_some_and(|row| row.dead || row.incarnation != shard.incarnation)
 }
 
 /// Returns whether the promoted incarnation claimed the current epoch within `ALIVE_WINDOW`.
 pub(super) fn claims(view: &View<'_>, shard: &ShardRow) -> bool {
-    let said = view.said.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
+    let said = view.heartbeats.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
     said.is_some_and(|said| {
-        said.claim == Some((shard.id, shard.epoch)) && view.now.since(said.received) < HEARD
+        said.claim == Some((shard.id, shard.epoch)) && view.now.since(said.received) < ALIVE_WINDOW
     })
 }
 
 /// Returns whether the promoted incarnation sent a heartbeat within the last five heartbeat intervals.
-pub(crate) fn is_heard(view: &View<'_>, shard: &ShardRow) -> bool {
-    let said = view.said.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
-    said.is_some_and(|said| view.now.since(said.received) < 2 * HEARD)
+pub(crate) fn is_primary_reachable(view: &View<'_>, shard: &ShardRow) -> bool {
+    let said = view.heartbeats.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
+    said.is_some_and(|said| view.now.since(said.received) < 2 * ALIVE_WINDOW)
 }
 
 /// Returns the positions that candidates reported after they were asked, omitting those below the shard's
@@ -184,10 +184,10 @@ fn answers(
     view: &View<'_>,
     shard: &ShardRow,
     candidates: &[&NodeRow],
-    asked: &Asked,
+    asked: &PositionQuery,
 ) -> Vec<CandidatePosition> {
-    let answered = |row: &&&NodeRow| view.present(row.id).is_some_and(|said| said.number > asked.after);
-    let standings = candidates.iter().filter(answered).filter_map(|row| candidates::standing(view, row.id));
+    let answered = |row: &&&NodeRow| view.current_heartbeat(row.id).is_some_and(|said| said.number > asked.after);
+    let standings = candidates.iter().filter(answered).filter_map(|row| candidates::reported_position(view, row.id));
     standings.filter(|standing| shard.floor.is_none_or(|floor| standing.position >= floor)).collect()
 }
 

@@ -7,7 +7,7 @@
 //! That wait has no timeout.
 
 use super::candidates::{self, CandidatePosition};
-use super::{Said, View, disks};
+use super::{LastHeartbeat, View, disks};
 use crate::state::{Body, NodeUpdate, in_sync};
 use capstan_proto::ids::Position;
 use capstan_proto::rules::{Break, Rule};
@@ -33,7 +33,7 @@ pub(super) fn successor(
         false => applies(view, shard) && holds_all(view, shard, *answer),
     };
     let complete: Vec<CandidatePosition> = answers.iter().copied().filter(is_complete).collect();
-    candidates::highest_free(view, shard, &complete)
+    candidates::highest_preferred(view, shard, &complete)
 }
 
 fn holds_all(view: &View<'_>, shard: &ShardRow, answer: CandidatePosition) -> bool {
@@ -53,7 +53,7 @@ fn holds_all(view: &View<'_>, shard: &ShardRow, answer: CandidatePosition) -> bo
     }
     // An intact disk has the writes that the previous incarnation acknowledged, but proves nothing about
     // earlier incarnations.
-    let disk = view.present(row.id).and_then(|said| said.disk);
+    let disk = view.current_heartbeat(row.id).and_then(|said| said.disk);
     member.counter.checked_add(1) == Some(row.incarnation.counter)
         && !row.holding.directory_replaced
         && disk.is_some_and(|disk| disk.intact && !disk.stale)
@@ -66,13 +66,13 @@ pub(super) fn highest(
     shard: &ShardRow,
     answers: &[CandidatePosition],
 ) -> Option<CandidatePosition> {
-    let best = candidates::highest_free(view, shard, answers)?;
+    let best = candidates::highest_preferred(view, shard, answers)?;
     let may_stand_in = |answer: &CandidatePosition| {
         answer.position == best.position
             && in_sync::may_succeed(view.topology, shard, answer.node, view.rules)
     };
     let equals: Vec<CandidatePosition> = answers.iter().copied().filter(may_stand_in).collect();
-    candidates::highest_free(view, shard, &equals).or(Some(best))
+    candidates::highest_preferred(view, shard, &equals).or(Some(best))
 }
 
 /// Returns whether `best`, which may lack acknowledged writes, must wait for another member or for an
@@ -85,7 +85,7 @@ pub(super) fn must_wait(view: &View<'_>, shard: &ShardRow, best: CandidatePositi
 
 /// Returns the update for the in-sync set that a primary proposes, if the proposal is based on the current
 /// epoch and revision.
-pub(super) fn proposal(view: &View<'_>, row: &NodeRow, said: &Said) -> Option<Body> {
+pub(super) fn proposal(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
     let shard = view.topology.led_by(row.id)?;
     let (epoch, set) = said.in_sync.clone()?;
     let fits = epoch == shard.epoch && set.revision == shard.safety.in_sync.revision;

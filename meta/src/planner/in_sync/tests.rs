@@ -2,9 +2,9 @@
 
 use super::super::Decision;
 use super::super::disks::Disk;
-use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, life};
+use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
 use crate::state::FOLDER_LOST;
-use Fate::{Crashed, CrashedTwice, Down, Lost, LostPower, Running};
+use NodeCondition::{Crashed, CrashedTwice, Down, Lost, LostPower, Running};
 use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::NodeId;
 use capstan_proto::in_sync::{Member, WriteSafety};
@@ -14,7 +14,7 @@ const DAY_MS: u64 = 86_400_000;
 
 /// What happened to a node, and the last batch in its log.
 #[derive(Debug, Clone, Copy)]
-enum Fate {
+enum NodeCondition {
     Running(u64),
     Crashed(u64),
     CrashedTwice(u64),
@@ -24,7 +24,7 @@ enum Fate {
     Lost,
 }
 
-fn meets(scene: &mut Scene, node: NodeId, fate: Fate) {
+fn set_condition(scene: &mut Scene, node: NodeId, fate: NodeCondition) {
     let (counter, intact, batch) = match fate {
         Running(batch) => (1, false, batch),
         Crashed(batch) => (2, true, batch),
@@ -40,28 +40,28 @@ fn meets(scene: &mut Scene, node: NodeId, fate: Fate) {
         }
     };
     let row = scene.node(node);
-    (row.incarnation, row.whole) = (life(counter), counter == 1);
-    let said = scene.hear(node);
+    (row.incarnation, row.whole) = (nth_incarnation(counter), counter == 1);
+    let said = scene.heartbeat(node);
     (said.disk, said.position) =
         (Some(Disk { of: Some(SHARD), intact, ..Disk::default() }), Some(at(4, batch)));
 }
 
 /// Returns the node that is promoted within a day. The array describes the primary, [`REPLICA`] (in the
 /// in-sync set) and [`OTHER`] (outside it).
-fn successor(fates: [Fate; 3]) -> Option<NodeId> {
+fn successor(fates: [NodeCondition; 3]) -> Option<NodeId> {
     let mut scene = Scene::new(&[REPLICA, OTHER]);
     scene.topology.level = Level::SIXTH;
     let safety = &mut scene.shard().safety;
     safety.own = Some(WriteSafety::Strict);
-    safety.in_sync.members.push(Member { node: REPLICA, incarnation: life(1) });
+    safety.in_sync.members.push(Member { node: REPLICA, incarnation: nth_incarnation(1) });
     let all = |scene: &mut Scene| {
-        [PRIMARY, REPLICA, OTHER].into_iter().zip(fates).for_each(|(node, fate)| meets(scene, node, fate));
+        [PRIMARY, REPLICA, OTHER].into_iter().zip(fates).for_each(|(node, fate)| set_condition(scene, node, fate));
         // Their reports that they keep logs are committed.
         [PRIMARY, REPLICA, OTHER].into_iter().for_each(|node| scene.node(node).holding.log = DiskLog::Kept);
     };
     all(&mut scene);
     scene.ask();
-    scene.pass(DAY_MS);
+    scene.advance(DAY_MS);
     all(&mut scene);
     let decision = scene.plan().pop()?;
     let Decision::Promote(promotion) = decision else { panic!("{fates:?}: {decision:?}") };
@@ -69,7 +69,7 @@ fn successor(fates: [Fate; 3]) -> Option<NodeId> {
 }
 
 #[test]
-fn a_strict_shard_promotes_a_member_that_has_everything_and_else_waits_for_every_disk() {
+fn strict_shard_promotes_a_complete_member_or_waits_for_every_disk() {
     let table = [
         ([Down, Running(7), Running(9)], Some(REPLICA)),
         ([Down, Crashed(7), Down], Some(REPLICA)),

@@ -7,7 +7,7 @@
 
 use super::{View, candidates, disks, in_sync};
 use crate::state::{Consent, Fence, Promote};
-use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::ShardRow;
@@ -40,12 +40,12 @@ pub enum Loss {
 /// Relates a log position to a time: a log that has reached `position` has every write acknowledged before
 /// that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct TimeMark {
     pub(crate) position: Position,
     /// The time on the wall clock of the node that reported the mark.
     pub(crate) wall: UnixMs,
     /// The same time on the leader's clock. It is late by the heartbeat's transit time.
-    pub(crate) at: Boot,
+    pub(crate) at: BootInstant,
 }
 
 /// The timing information that the leader has for assessing a loss.
@@ -55,14 +55,14 @@ pub(crate) struct Times<'a> {
     /// The candidate's wall clock, if it reports one.
     pub(crate) candidate_now: Option<UnixMs>,
     /// The marks reported by the shard's primaries and by the candidate.
-    pub(crate) marks: &'a [Mark],
+    pub(crate) marks: &'a [TimeMark],
     /// Returns when the promotion that began the given epoch was proposed.
     pub(crate) began: &'a dyn Fn(ShardEpoch) -> Option<UnixMs>,
 }
 
 /// Returns the writes that `promote` may lose. Where two wall clocks disagree, uses the one that makes the
 /// range wider.
-pub(crate) fn judge(view: &View<'_>, shard: &ShardRow, promote: &Promote, times: &Times<'_>) -> Loss {
+pub(crate) fn assess(view: &View<'_>, shard: &ShardRow, promote: &Promote, times: &Times<'_>) -> Loss {
     if is_lossless(view, shard, promote) {
         return Loss::None;
     }
@@ -70,7 +70,7 @@ pub(crate) fn judge(view: &View<'_>, shard: &ShardRow, promote: &Promote, times:
     if promote.consent == Consent::NoCopyLeft && promote.position == Position::default() {
         return Loss::All { until };
     }
-    let after = held(view, shard, promote);
+    let after = candidate_position(view, shard, promote);
     // A candidate below the floor lacks migrated slots, whose keys may have been written at any time (rule
     // `target-has-all-data`).
     let from = after.filter(|after| Some(*after) >= shard.floor).and_then(|after| {
@@ -96,9 +96,9 @@ fn is_lossless(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> bool {
 
 /// Returns the position that the candidate itself reports for this shard. `promote.position` is not used,
 /// because in a forced handover it is the old primary's position.
-fn held(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> Option<Position> {
+fn candidate_position(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> Option<Position> {
     let row = view.topology.nodes.get(&promote.candidate)?;
-    if row.whole { view.present(row.id)?.position } else { disks::recovered(view, shard, row) }
+    if row.whole { view.current_heartbeat(row.id)?.position } else { disks::recovered(view, shard, row) }
 }
 
 /// Formats the clause that is stored in the promotion's evidence.

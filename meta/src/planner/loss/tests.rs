@@ -1,7 +1,7 @@
 //! Tests the loss reported for each kind of promotion, and that it can be parsed back from the history.
 
 use super::super::disks::Disk;
-use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, at, life};
+use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
 use super::*;
 
 /// The leader's wall clock.
@@ -12,11 +12,11 @@ const BEGAN: u64 = 5000;
 /// A scene in which the replica has reached batch 80.
 fn scene() -> (Scene, Promote) {
     let mut scene = Scene::new(&[REPLICA]);
-    scene.hear(REPLICA).position = Some(at(4, 80));
+    scene.heartbeat(REPLICA).position = Some(at(4, 80));
     let promote = Promote {
         shard: SHARD,
         candidate: REPLICA,
-        incarnation: life(1),
+        incarnation: nth_incarnation(1),
         expected_epoch: ShardEpoch(4),
         position: at(4, 80),
         fence: Fence::ProvenDead,
@@ -32,10 +32,10 @@ fn scene() -> (Scene, Promote) {
 /// `ahead` milliseconds ahead of the leader's.
 fn judged(scene: &Scene, promote: &Promote, marks: &[(u64, u64)], ahead: i64) -> Loss {
     let theirs = NOW.saturating_add_signed(ahead);
-    let mark = |&(batch, age): &(u64, u64)| Mark {
+    let mark = |&(batch, age): &(u64, u64)| TimeMark {
         position: at(4, batch),
         wall: UnixMs(theirs - age),
-        at: Boot(scene.now.0 - age * 1_000_000),
+        at: BootInstant(scene.now.0 - age * 1_000_000),
     };
     let times = Times {
         now: UnixMs(NOW),
@@ -43,7 +43,7 @@ fn judged(scene: &Scene, promote: &Promote, marks: &[(u64, u64)], ahead: i64) ->
         marks: &marks.iter().map(mark).collect::<Vec<_>>(),
         began: &|epoch| (epoch == ShardEpoch(4)).then_some(UnixMs(BEGAN)),
     };
-    judge(&scene.view(), &scene.topology.shards[&SHARD], promote, &times)
+    assess(&scene.view(), &scene.topology.shards[&SHARD], promote, &times)
 }
 
 fn between(from: Option<u64>, until: u64) -> Loss {
@@ -51,7 +51,7 @@ fn between(from: Option<u64>, until: u64) -> Loss {
 }
 
 #[test]
-fn the_range_begins_at_the_newest_mark_that_the_candidate_has_reached_or_with_its_epoch() {
+fn range_begins_at_the_newest_reached_mark_or_the_epoch_start() {
     let (scene, promote) = scene();
     let marks = [(70, 900), (80, 400), (81, 100)];
     assert_eq!(judged(&scene, &promote, &marks, 0), between(Some(NOW - 401), NOW));
@@ -79,7 +79,7 @@ fn a_candidate_that_lacks_migrated_slots_or_a_copy_may_lack_writes_of_any_age() 
 }
 
 #[test]
-fn a_loss_is_ruled_out_only_by_a_planned_hand_over_an_in_sync_member_or_an_intact_disk() {
+fn only_a_handover_in_sync_member_or_intact_disk_rules_out_loss() {
     let (mut scene, promote) = scene();
     let member = Promote { why: format!("ended{}", in_sync::NOTHING_LOST), ..promote.clone() };
     assert_eq!(judged(&scene, &member, &[], 0), Loss::None);
@@ -88,10 +88,10 @@ fn a_loss_is_ruled_out_only_by_a_planned_hand_over_an_in_sync_member_or_an_intac
     let forced = Promote { consent: Consent::Operator { who: "ada".into() }, ..planned };
     assert_eq!(judged(&scene, &forced, &[(90, 1)], 0), between(Some(BEGAN), NOW));
 
-    (scene.node(PRIMARY).incarnation, scene.node(PRIMARY).whole) = (life(2), false);
+    (scene.node(PRIMARY).incarnation, scene.node(PRIMARY).whole) = (nth_incarnation(2), false);
     let restarted = Promote { candidate: PRIMARY, consent: Consent::Recovered, ..promote };
     for (intact, loss) in [(true, Loss::None), (false, between(Some(BEGAN), NOW))] {
-        let said = scene.hear(PRIMARY);
+        let said = scene.heartbeat(PRIMARY);
         said.position = Some(at(4, 80));
         said.disk = Some(Disk { of: Some(SHARD), intact, ..Disk::default() });
         assert_eq!(judged(&scene, &restarted, &[], 0), loss);
@@ -104,7 +104,7 @@ fn event(mark: &str, why: &str, evidence: &str) -> v1::HistoryEvent {
 }
 
 #[test]
-fn every_statement_reads_back_whatever_the_operator_is_called() {
+fn loss_clause_round_trips_for_any_operator_name() {
     let unknown = Loss::Possible { from: None, until: UnixMs(2), after: None };
     for loss in [Loss::None, Loss::All { until: UnixMs(2) }, between(Some(1), 2), between(None, 2), unknown] {
         let evidence = format!("candidate at 4:80; {CLAUSE}none; x consented to the loss; {loss}; from 9");

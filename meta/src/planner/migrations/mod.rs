@@ -10,10 +10,10 @@
 
 use super::planned::hold_limit;
 use super::{Decision, View};
-use crate::state::{End, Rejection};
-use capstan_proto::env::Boot;
+use crate::state::{MigrationOutcome, Rejection};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Position, ShardEpoch};
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Break;
 use capstan_proto::topology::ShardRow;
@@ -24,24 +24,24 @@ const MARGIN: Duration = Duration::from_millis(500);
 
 /// A target primary's report on a migration that it is importing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct TakenIn {
+pub struct ImportReport {
     pub id: MigrationId,
     /// The epoch of the source primary that the data comes from.
     pub source: ShardEpoch,
     /// The log position from which the target, and every replica that could succeed it, has all the data
     /// (rule `target-has-all-data`). `None` until then.
-    pub whole_at: Option<Position>,
+    pub complete_at: Option<Position>,
 }
 
 /// When this leader first saw each stage of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MigrationTimes {
     /// When the leader first saw the migration.
-    pub begun: Boot,
+    pub begun: BootInstant,
     /// When the leader first saw that the source had stopped serving the slots.
-    pub let_go: Option<Boot>,
+    pub source_stopped: Option<BootInstant>,
     /// The earliest time to retry after a proposal to end the migration was rejected.
-    pub not_before: Boot,
+    pub not_before: BootInstant,
 }
 
 /// Returns a decision for each migration that should end now.
@@ -58,34 +58,34 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
 }
 
 /// Returns how `migration` should end now, with the reason if it is aborted, or `None` if it continues.
-fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>)> {
+fn end(view: &View<'_>, migration: &Migration) -> Option<(MigrationOutcome, Option<Rejection>)> {
     let source = view.topology.shards.get(&migration.id.source)?;
     let target = migration.target.and_then(|target| view.topology.shards.get(&target));
     let slot = migration.slots.first()?.first;
     let arrived = |floor, evidence: String| {
         let (source, target) = (source.epoch, target.map(|target| target.epoch));
-        Some((End::Arrived { source, target, floor, evidence }, None))
+        Some((MigrationOutcome::Completed { source, target, floor, evidence }, None))
     };
-    if migration.way == Way::Left && has_died_out(view, source) {
+    if migration.way == MigrationKind::Left && all_members_dead(view, source) {
         return arrived(None, "every node of the source shard is dead: data lost".to_owned());
     }
     if view.rules.is_broken(Break::MigrationCommittedEarly) && has_reported(view, target, migration.id) {
         return arrived(None, "the target has reported its import".to_owned());
     }
-    let Some(keys) = let_go(view, migration.id) else { return overdue(view, migration) };
+    let Some(keys) = keys_when_stopped(view, migration.id) else { return overdue(view, migration) };
     match migration.way {
-        Way::Emptied if keys > 0 => {
+        MigrationKind::Emptied if keys > 0 => {
             let why = Rejection::KeysLeft { slot, keys };
-            Some((End::Undone { why: why.to_string() }, Some(why)))
+            Some((MigrationOutcome::Aborted { why: why.to_string() }, Some(why)))
         }
-        Way::Emptied => arrived(None, "its primary had stopped serving them, and no key was left".to_owned()),
-        Way::Left => arrived(None, format!("its primary had stopped serving them; {keys} keys stay there")),
-        Way::Copied => match whole_at(view, source, target?, migration.id) {
+        MigrationKind::Emptied => arrived(None, "its primary had stopped serving them, and no key was left".to_owned()),
+        MigrationKind::Left => arrived(None, format!("its primary had stopped serving them; {keys} keys stay there")),
+        MigrationKind::Copied => match import_complete_at(view, source, target?, migration.id) {
             Some(floor) => arrived(
                 Some(floor),
                 format!("its primary had stopped serving them; the target holds all of it from {floor} on"),
             ),
-            None if view.said.get(&source.primary)?.broken.contains(&migration.id) => Some(undone(
+            None if view.heartbeats.get(&source.primary)?.broken_links.contains(&migration.id) => Some(undone(
                 migration,
                 "the link to the target broke after the source had stopped serving the slots".to_owned(),
             )),
@@ -96,7 +96,7 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>
 
 /// Returns whether every member of `shard`, including the promoted incarnation, is recorded as dead (rule
 /// `death-needs-proof`). Then no node serves the slots, and none can confirm that it has stopped.
-fn has_died_out(view: &View<'_>, shard: &ShardRow) -> bool {
+fn all_members_dead(view: &View<'_>, shard: &ShardRow) -> bool {
     let dead = |node| view.topology.nodes.get(node).filter(|row| row.dead);
     dead(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation)
         && shard.replicas.iter().all(|node| dead(node).is_some())
@@ -105,60 +105,60 @@ fn has_died_out(view: &View<'_>, shard: &ShardRow) -> bool {
 /// Returns the number of keys in the slots when the source's current primary stopped serving them, or `None`
 /// if it has not reported stopping.
 #[must_use]
-pub fn let_go(view: &View<'_>, id: MigrationId) -> Option<u64> {
+pub fn keys_when_stopped(view: &View<'_>, id: MigrationId) -> Option<u64> {
     let source = view.topology.shards.get(&id.source)?;
-    let said = view.said.get(&source.primary).filter(|said| said.incarnation == source.incarnation)?;
+    let said = view.heartbeats.get(&source.primary).filter(|said| said.incarnation == source.incarnation)?;
     if said.claim != Some((source.id, source.epoch)) {
         return None;
     }
-    said.let_go.iter().find(|(let_go, _)| *let_go == id).map(|(_, keys)| *keys)
+    said.stopped_serving.iter().find(|(stopped, _)| *stopped == id).map(|(_, keys)| *keys)
 }
 
 /// Returns whether the target has sent any report about migration `id`.
 fn has_reported(view: &View<'_>, target: Option<&ShardRow>, id: MigrationId) -> bool {
-    let said = target.and_then(|target| view.said.get(&target.primary));
-    said.is_some_and(|said| said.taken_in.iter().any(|taken| taken.id == id))
+    let said = target.and_then(|target| view.heartbeats.get(&target.primary));
+    said.is_some_and(|said| said.imports.iter().any(|taken| taken.id == id))
 }
 
-fn whole_at(view: &View<'_>, source: &ShardRow, target: &ShardRow, id: MigrationId) -> Option<Position> {
-    let said = view.said.get(&target.primary).filter(|said| said.incarnation == target.incarnation)?;
+fn import_complete_at(view: &View<'_>, source: &ShardRow, target: &ShardRow, id: MigrationId) -> Option<Position> {
+    let said = view.heartbeats.get(&target.primary).filter(|said| said.incarnation == target.incarnation)?;
     if said.claim != Some((target.id, target.epoch)) {
         return None;
     }
-    said.taken_in.iter().find(|taken| taken.id == id && taken.source == source.epoch)?.whole_at
+    said.imports.iter().find(|taken| taken.id == id && taken.source == source.epoch)?.complete_at
 }
 
 /// Returns an abort if `migration` has passed its deadline.
-fn overdue(view: &View<'_>, migration: &Migration) -> Option<(End, Option<Rejection>)> {
+fn overdue(view: &View<'_>, migration: &Migration) -> Option<(MigrationOutcome, Option<Rejection>)> {
     if view.now < deadline(view, migration)? {
         return None;
     }
     let limit = hold_limit(view).as_millis();
     let why = match migration.way {
-        Way::Copied => {
+        MigrationKind::Copied => {
             format!(
                 "the target did not catch up within {limit} ms after the source had stopped serving the slots"
             )
         }
-        Way::Emptied | Way::Left => {
+        MigrationKind::Emptied | MigrationKind::Left => {
             format!("the source's primary did not release the slots within {limit} ms")
         }
     };
     Some(undone(migration, why))
 }
 
-fn undone(migration: &Migration, why: String) -> (End, Option<Rejection>) {
-    (End::Undone { why: why.clone() }, Some(Rejection::Undone { migration: migration.id, why }))
+fn undone(migration: &Migration, why: String) -> (MigrationOutcome, Option<Rejection>) {
+    (MigrationOutcome::Aborted { why: why.clone() }, Some(Rejection::Undone { migration: migration.id, why }))
 }
 
 /// Adds the target's statistics (slots, keys, bytes and duration) to the evidence in `end`, for the history.
-pub(crate) fn counted<'a>(
-    mut end: End,
+pub(crate) fn with_statistics<'a>(
+    mut end: MigrationOutcome,
     id: MigrationId,
     mut told: impl Iterator<Item = &'a v1::TakenIn>,
-) -> End {
+) -> MigrationOutcome {
     let id = Some(v1::MigrationId::from(&id));
-    if let End::Arrived { evidence, floor: Some(_), .. } = &mut end
+    if let MigrationOutcome::Completed { evidence, floor: Some(_), .. } = &mut end
         && let Some(v1::TakenIn { slots, keys, bytes, took_ms: took_ms @ 1.., .. }) =
             told.find(|taken| taken.id == id && taken.whole_at.is_some())
     {
@@ -170,12 +170,12 @@ pub(crate) fn counted<'a>(
 }
 
 /// Returns the instant at which `migration` is aborted unless it has ended.
-pub(super) fn deadline(view: &View<'_>, migration: &Migration) -> Option<Boot> {
+pub(super) fn deadline(view: &View<'_>, migration: &Migration) -> Option<BootInstant> {
     let course = view.migrations.get(&migration.id)?;
     let since = match migration.way {
         // The copy itself has no time limit.
-        Way::Copied => course.let_go?,
-        Way::Emptied | Way::Left => course.begun,
+        MigrationKind::Copied => course.source_stopped?,
+        MigrationKind::Emptied | MigrationKind::Left => course.begun,
     };
     Some(since.after(hold_limit(view) + MARGIN))
 }

@@ -1,6 +1,6 @@
 //! Tests of when a migration ends, and of which reports count.
 
-use super::super::scene::{OTHER, PRIMARY, SHARD, Scene, at, life};
+use super::super::scene::{OTHER, PRIMARY, SHARD, Scene, at, nth_incarnation};
 use super::*;
 use capstan_proto::ids::{AttemptId, ShardId};
 use capstan_proto::slot::{Slot, SlotRange};
@@ -9,7 +9,7 @@ use capstan_proto::topology::{NodeRow, Row, SlotRun};
 const TARGET: ShardId = ShardId([8; 20]);
 
 /// A scene in which slots 5 to 9 are migrating to another shard, whose primary is `OTHER` in epoch 3.
-fn scene(way: Way) -> (Scene, MigrationId) {
+fn scene(way: MigrationKind) -> (Scene, MigrationId) {
     let mut scene = Scene::new(&[]);
     let node = NodeRow { id: OTHER, shard: Some(TARGET), ..scene.node(PRIMARY).clone() };
     let shard =
@@ -26,12 +26,12 @@ fn scene(way: Way) -> (Scene, MigrationId) {
     ] {
         scene.topology.set(row);
     }
-    let course = MigrationTimes { begun: scene.now, let_go: None, not_before: Boot(0) };
+    let course = MigrationTimes { begun: scene.now, source_stopped: None, not_before: BootInstant(0) };
     scene.migrations.insert(id, course);
     (scene, id)
 }
 
-fn end(scene: &Scene) -> Option<End> {
+fn end(scene: &Scene) -> Option<MigrationOutcome> {
     match &scene.plan()[..] {
         [] => None,
         [Decision::Migration { end, .. }] => Some(end.clone()),
@@ -40,89 +40,89 @@ fn end(scene: &Scene) -> Option<End> {
 }
 
 /// Delivers a heartbeat in which `node` claims the shard and epoch that the cluster state assigns to it.
-fn hear(scene: &mut Scene, node: capstan_proto::ids::NodeId) -> &mut super::super::Said {
+fn hear(scene: &mut Scene, node: capstan_proto::ids::NodeId) -> &mut super::super::LastHeartbeat {
     let claim = scene.topology.led_by(node).map(|shard| (shard.id, shard.epoch));
-    let said = scene.hear(node);
+    let said = scene.heartbeat(node);
     said.claim = claim;
     said
 }
 
 #[test]
-fn an_emptied_slot_gets_its_next_owner_once_its_primary_has_let_it_go_and_not_while_keys_are_left() {
-    let (mut scene, id) = scene(Way::Emptied);
+fn emptied_slot_moves_once_the_source_stops_and_no_keys_remain() {
+    let (mut scene, id) = scene(MigrationKind::Emptied);
     hear(&mut scene, PRIMARY);
     assert_eq!(end(&scene), None, "its primary serves it");
-    hear(&mut scene, PRIMARY).let_go = vec![(id, 3)];
-    assert!(matches!(end(&scene), Some(End::Undone { why }) if why.contains("3 keys")));
-    hear(&mut scene, PRIMARY).let_go = vec![(id, 0)];
+    hear(&mut scene, PRIMARY).stopped_serving = vec![(id, 3)];
+    assert!(matches!(end(&scene), Some(MigrationOutcome::Aborted { why }) if why.contains("3 keys")));
+    hear(&mut scene, PRIMARY).stopped_serving = vec![(id, 0)];
     assert!(matches!(
         end(&scene),
-        Some(End::Arrived { source: ShardEpoch(4), target: Some(ShardEpoch(3)), .. })
+        Some(MigrationOutcome::Completed { source: ShardEpoch(4), target: Some(ShardEpoch(3)), .. })
     ));
 }
 
 #[test]
-fn slots_are_taken_from_a_shard_that_has_died_out_but_only_by_who_wants_no_keys() {
-    for way in [Way::Left, Way::Emptied, Way::Copied] {
+fn slots_leave_a_dead_shard_only_without_their_keys() {
+    for way in [MigrationKind::Left, MigrationKind::Emptied, MigrationKind::Copied] {
         let (mut scene, _) = scene(way);
         assert!(plan(&scene.view()).is_empty(), "silence proves nothing");
         scene.node(PRIMARY).dead = true;
         let arrives =
-            matches!(plan(&scene.view())[..], [Decision::Migration { end: End::Arrived { .. }, .. }]);
-        assert_eq!(arrives, way == Way::Left);
+            matches!(plan(&scene.view())[..], [Decision::Migration { end: MigrationOutcome::Completed { .. }, .. }]);
+        assert_eq!(arrives, way == MigrationKind::Left);
         scene.shard().replicas.push(OTHER);
         assert!(plan(&scene.view()).is_empty(), "a replica lives");
     }
 }
 
 #[test]
-fn only_the_word_of_the_present_life_in_the_epoch_in_force_counts() {
-    let (mut scene, id) = scene(Way::Emptied);
+fn only_reports_of_the_current_incarnation_and_epoch_count() {
+    let (mut scene, id) = scene(MigrationKind::Emptied);
     let said = hear(&mut scene, PRIMARY);
-    said.let_go = vec![(id, 0)];
+    said.stopped_serving = vec![(id, 0)];
     said.claim = Some((SHARD, ShardEpoch(3)));
     assert_eq!(end(&scene), None, "of an earlier epoch");
     let said = hear(&mut scene, PRIMARY);
-    said.let_go = vec![(id, 0)];
-    said.incarnation = life(2);
+    said.stopped_serving = vec![(id, 0)];
+    said.incarnation = nth_incarnation(2);
     assert_eq!(scene.plan().iter().filter(|d| matches!(d, Decision::Migration { .. })).count(), 0);
 }
 
 #[test]
-fn copied_slots_move_once_the_target_holds_everything_that_the_source_of_this_epoch_had() {
-    let (mut scene, id) = scene(Way::Copied);
-    hear(&mut scene, PRIMARY).let_go = vec![(id, 7)];
-    let taken = |source, whole_at| vec![TakenIn { id, source: ShardEpoch(source), whole_at }];
-    hear(&mut scene, OTHER).taken_in = taken(4, None);
+fn copied_slots_move_once_the_target_has_all_data_of_this_epoch() {
+    let (mut scene, id) = scene(MigrationKind::Copied);
+    hear(&mut scene, PRIMARY).stopped_serving = vec![(id, 7)];
+    let taken = |source, complete_at| vec![ImportReport { id, source: ShardEpoch(source), complete_at }];
+    hear(&mut scene, OTHER).imports = taken(4, None);
     assert_eq!(end(&scene), None);
-    hear(&mut scene, OTHER).taken_in = taken(3, Some(at(3, 9)));
+    hear(&mut scene, OTHER).imports = taken(3, Some(at(3, 9)));
     assert_eq!(end(&scene), None, "what an earlier primary had is not all there is");
-    hear(&mut scene, OTHER).taken_in = taken(4, Some(at(3, 9)));
-    assert!(matches!(end(&scene), Some(End::Arrived { floor: Some(floor), .. }) if floor == at(3, 9)));
+    hear(&mut scene, OTHER).imports = taken(4, Some(at(3, 9)));
+    assert!(matches!(end(&scene), Some(MigrationOutcome::Completed { floor: Some(floor), .. }) if floor == at(3, 9)));
 }
 
 #[test]
-fn clients_wait_for_a_migration_no_longer_than_they_may_and_copying_takes_as_long_as_it_takes() {
+fn client_pause_is_limited_but_copying_is_not() {
     let later = Duration::from_secs(60);
-    let (mut scene, _) = scene(Way::Left);
+    let (mut scene, _) = scene(MigrationKind::Left);
     scene.now = scene.now.after(later);
-    assert!(matches!(end(&scene), Some(End::Undone { .. })));
-    let (mut scene, id) = self::scene(Way::Copied);
+    assert!(matches!(end(&scene), Some(MigrationOutcome::Aborted { .. })));
+    let (mut scene, id) = self::scene(MigrationKind::Copied);
     scene.now = scene.now.after(later);
     assert_eq!(end(&scene), None);
-    hear(&mut scene, PRIMARY).let_go = vec![(id, 7)];
-    scene.migrations.get_mut(&id).expect("known").let_go = Some(scene.now);
+    hear(&mut scene, PRIMARY).stopped_serving = vec![(id, 7)];
+    scene.migrations.get_mut(&id).expect("known").source_stopped = Some(scene.now);
     assert_eq!(end(&scene), None);
     scene.now = scene.now.after(later);
-    assert!(matches!(end(&scene), Some(End::Undone { .. })));
+    assert!(matches!(end(&scene), Some(MigrationOutcome::Aborted { .. })));
 }
 
 #[test]
-fn nobody_waits_for_a_target_whose_link_broke_before_it_had_everything() {
-    let (mut scene, id) = scene(Way::Copied);
+fn migration_is_aborted_if_the_link_breaks_before_completion() {
+    let (mut scene, id) = scene(MigrationKind::Copied);
     let said = hear(&mut scene, PRIMARY);
-    (said.let_go, said.broken) = (vec![(id, 7)], vec![id]);
-    assert!(matches!(end(&scene), Some(End::Undone { why }) if why.contains("broke")));
-    hear(&mut scene, OTHER).taken_in = vec![TakenIn { id, source: ShardEpoch(4), whole_at: Some(at(3, 9)) }];
-    assert!(matches!(end(&scene), Some(End::Arrived { .. })), "it broke afterwards");
+    (said.stopped_serving, said.broken_links) = (vec![(id, 7)], vec![id]);
+    assert!(matches!(end(&scene), Some(MigrationOutcome::Aborted { why }) if why.contains("broke")));
+    hear(&mut scene, OTHER).imports = vec![ImportReport { id, source: ShardEpoch(4), complete_at: Some(at(3, 9)) }];
+    assert!(matches!(end(&scene), Some(MigrationOutcome::Completed { .. })), "it broke afterwards");
 }

@@ -6,10 +6,10 @@
 //! donor shard always keeps one. The decision is not urgent: it runs every [`POLL_INTERVAL`], separately from
 //! [`super::plan`], and moves at most one replica per poll.
 
-use super::Said;
-use super::candidates::RECENT;
+use super::LastHeartbeat;
+use super::candidates::HEARTBEAT_AGE_MAX;
 use crate::state::{REPLICAS_MAX, ReplicaMove, replicas};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, Position, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::settings::REPLICA_MIGRATION;
@@ -20,54 +20,54 @@ use std::time::Duration;
 
 /// Two heartbeat intervals. By then a replica that keeps up has reported the position that its primary had at
 /// the previous poll.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer gap between polls means that the leader was stalled and may have missed heartbeats.
-const GAP: Duration = Duration::from_millis(2500);
+const POLL_GAP_MAX: Duration = Duration::from_millis(2500);
 
 /// The input of one poll.
 #[derive(Clone, Copy)]
-pub(crate) struct Sight<'a> {
+pub(crate) struct PollInput<'a> {
     pub(crate) topology: &'a Topology,
-    pub(crate) said: &'a BTreeMap<NodeId, Said>,
-    pub(crate) now: Boot,
+    pub(crate) heartbeats: &'a BTreeMap<NodeId, LastHeartbeat>,
+    pub(crate) now: BootInstant,
 }
 
-impl Sight<'_> {
+impl PollInput<'_> {
     /// Returns the last heartbeat of `node`, if it is recent and comes from the node's current incarnation.
-    fn heard(&self, node: NodeId) -> Option<&Said> {
+    fn recent_heartbeat(&self, node: NodeId) -> Option<&LastHeartbeat> {
         let row = self.topology.nodes.get(&node).filter(|row| !row.dead)?;
         let lately =
-            |said: &&Said| said.incarnation == row.incarnation && self.now.since(said.received) <= RECENT;
-        self.said.get(&node).filter(lately)
+            |said: &&LastHeartbeat| said.incarnation == row.incarnation && self.now.since(said.received) <= HEARTBEAT_AGE_MAX;
+        self.heartbeats.get(&node).filter(lately)
     }
 
     /// Like `recent_heartbeat`, but returns `None` if the node is about to stop.
-    fn staying(&self, node: NodeId) -> Option<&Said> {
-        self.heard(node).filter(|said| !said.wants_handover)
+    fn staying(&self, node: NodeId) -> Option<&LastHeartbeat> {
+        self.recent_heartbeat(node).filter(|said| !said.wants_handover)
     }
 }
 
 /// A shard that has had no failover, slot migration or other change at any poll after `since`.
-struct Calm {
+struct StableShard {
     shard: ShardRow,
     /// None of the shard's replicas has sent a recent heartbeat.
     alone: bool,
-    since: Boot,
+    since: BootInstant,
     /// The primary's position at the last two polls, oldest first.
-    stood: [Option<Position>; 2],
+    positions: [Option<Position>; 2],
 }
 
 /// Tracks how long each shard has been stable, as observed by this leader.
 #[derive(Default)]
 pub(crate) struct Orphans {
-    shards: BTreeMap<ShardId, Calm>,
-    looked: Boot,
+    shards: BTreeMap<ShardId, StableShard>,
+    last_poll: BootInstant,
 }
 
 impl Orphans {
     /// Updates the observations and returns the replica that should move now, if any.
-    pub(crate) fn look(&mut self, sight: Sight<'_>) -> Option<ReplicaMove> {
-        let Sight { topology, now, .. } = sight;
+    pub(crate) fn poll(&mut self, sight: PollInput<'_>) -> Option<ReplicaMove> {
+        let PollInput { topology, now, .. } = sight;
         if topology.level < Level::FOURTH || !topology.setting_on(REPLICA_MIGRATION) {
             return None;
         }
@@ -84,46 +84,46 @@ impl Orphans {
         offers.max_by_key(|(merit, _)| *merit).map(|(_, what)| what)
     }
 
-    fn note(&mut self, sight: Sight<'_>) {
-        let Sight { topology, now, .. } = sight;
+    fn note(&mut self, sight: PollInput<'_>) {
+        let PollInput { topology, now, .. } = sight;
         let mut known = std::mem::take(&mut self.shards);
-        if now.since(std::mem::replace(&mut self.looked, now)) > GAP {
+        if now.since(std::mem::replace(&mut self.last_poll, now)) > POLL_GAP_MAX {
             known.clear();
         }
-        for shard in topology.shards.values().filter(|shard| replicas::is_at_rest(topology, shard)) {
+        for shard in topology.shards.values().filter(|shard| replicas::is_stable(topology, shard)) {
             let Some(primary) = sight.staying(shard.primary) else { continue };
-            let alone = shard.replicas.iter().all(|replica| sight.heard(*replica).is_none());
+            let alone = shard.replicas.iter().all(|replica| sight.recent_heartbeat(*replica).is_none());
             let same = known.remove(&shard.id).filter(|calm| calm.shard == *shard && calm.alone == alone);
             let calm =
-                same.unwrap_or_else(|| Calm { shard: shard.clone(), alone, since: now, stood: [None; 2] });
-            self.shards.insert(shard.id, Calm { stood: [calm.stood[1], primary.position], ..calm });
+                same.unwrap_or_else(|| StableShard { shard: shard.clone(), alone, since: now, positions: [None; 2] });
+            self.shards.insert(shard.id, StableShard { positions: [calm.positions[1], primary.position], ..calm });
         }
     }
 }
 
 /// The criteria for ranking the replicas that could move, most important first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Merit {
-    outlives_the_orphans_machine: bool,
-    heirs_of_its_shard: usize,
-    dies_with_its_primary: bool,
+struct MoveScore {
+    apart_from_orphan: bool,
+    donor_replicas: usize,
+    shares_primary_host: bool,
     lowest_id: Reverse<NodeId>,
 }
 
 /// Returns the best replica that `donor` can spare for `orphan`.
-fn offer(sight: Sight<'_>, donor: &Calm, orphan: &Calm) -> Option<(Merit, ReplicaMove)> {
+fn offer(sight: PollInput<'_>, donor: &StableShard, orphan: &StableShard) -> Option<(MoveScore, ReplicaMove)> {
     let (topology, from, to) = (sight.topology, &donor.shard, &orphan.shard);
-    let needed = donor.stood[0].max(from.floor).unwrap_or_default();
-    let keeps_up = |said: &Said| {
-        said.whole_of == Some((from.id, from.epoch)) && said.position.unwrap_or_default() >= needed
+    let needed = donor.positions[0].max(from.floor).unwrap_or_default();
+    let keeps_up = |said: &LastHeartbeat| {
+        said.synced_with == Some((from.id, from.epoch)) && said.position.unwrap_or_default() >= needed
     };
     let heirs: Vec<&NodeRow> =
-        replicas::heirs(topology, from).filter(|row| sight.staying(row.id).is_some_and(keeps_up)).collect();
+        replicas::promotable(topology, from).filter(|row| sight.staying(row.id).is_some_and(keeps_up)).collect();
     let home = |shard: &ShardRow| topology.nodes.get(&shard.primary).map(NodeRow::machine);
-    let merit = |row: &&NodeRow| Merit {
-        outlives_the_orphans_machine: home(to) != Some(row.machine()),
-        heirs_of_its_shard: heirs.len(),
-        dies_with_its_primary: home(from) == Some(row.machine()),
+    let merit = |row: &&NodeRow| MoveScore {
+        apart_from_orphan: home(to) != Some(row.machine()),
+        donor_replicas: heirs.len(),
+        shares_primary_host: home(from) == Some(row.machine()),
         lowest_id: Reverse(row.id),
     };
     let best =
@@ -134,7 +134,7 @@ fn offer(sight: Sight<'_>, donor: &Calm, orphan: &Calm) -> Option<(Merit, Replic
         expected_epoch: from.epoch,
         following: heirs.iter().map(|row| row.incarnation.token).collect(),
         to: to.id,
-        absent: replicas::of(topology, to).map(|row| row.incarnation.token).collect(),
+        absent: replicas::replicas_of(topology, to).map(|row| row.incarnation.token).collect(),
         alone_ms: u64::try_from(sight.now.since(orphan.since).as_millis()).unwrap_or(u64::MAX),
     };
     Some((best, what))

@@ -9,7 +9,7 @@ const ORPHAN: NodeId = NodeId([4; 20]);
 /// The orphan's own replica.
 const ABSENT: NodeId = NodeId([5; 20]);
 const SECOND: ShardId = ShardId([8; 20]);
-const HEARD: [NodeId; 4] = [PRIMARY, REPLICA, OTHER, ORPHAN];
+const REACHABLE: [NodeId; 4] = [PRIMARY, REPLICA, OTHER, ORPHAN];
 
 fn slot_of(owner: Option<ShardId>) -> Row {
     Row::Slots(SlotRun { first: Slot::of_key(b"a"), last: Slot::of_key(b"a"), owner })
@@ -39,17 +39,17 @@ fn scene() -> Scene {
 fn moved(meanwhile: impl Fn(&mut Scene, u64)) -> Option<(u64, NodeId)> {
     let (mut scene, mut orphans) = (scene(), Orphans::default());
     (0..20).find_map(|second| {
-        scene.pass(1000);
-        HEARD.into_iter().for_each(|node| scene.hear(node).position = Some(at(4, 100 + second)));
+        scene.advance(1000);
+        REACHABLE.into_iter().for_each(|node| scene.heartbeat(node).position = Some(at(4, 100 + second)));
         meanwhile(&mut scene, second);
-        let what = orphans.look(Sight { topology: &scene.topology, said: &scene.said, now: scene.now })?;
+        let what = orphans.poll(PollInput { topology: &scene.topology, heartbeats: &scene.heartbeats, now: scene.now })?;
         assert_eq!((what.from, what.to), (SHARD, SECOND));
         Some((second, what.node))
     })
 }
 
 #[test]
-fn an_orphan_gets_a_replica_after_one_node_timeout_in_which_nothing_else_has_happened() {
+fn orphan_gets_a_replica_after_one_node_timeout_without_changes() {
     assert_eq!(moved(|_, _| ()), Some((5, REPLICA)));
     let after = |event: fn(&mut Scene)| {
         moved(|scene, second| {
@@ -58,15 +58,15 @@ fn an_orphan_gets_a_replica_after_one_node_timeout_in_which_nothing_else_has_hap
             }
         })
     };
-    assert_eq!(after(|scene| _ = scene.hear(ABSENT)), Some((10, REPLICA)), "its own has spoken");
+    assert_eq!(after(|scene| _ = scene.heartbeat(ABSENT)), Some((10, REPLICA)), "its own has spoken");
     assert_eq!(
         after(|scene| scene.shard().last_attempt.0 += 1),
         Some((8, REPLICA)),
         "an operator is at work"
     );
     let paused = |scene: &mut Scene| {
-        scene.pass(60_000);
-        HEARD.into_iter().for_each(|node| _ = scene.hear(node));
+        scene.advance(60_000);
+        REACHABLE.into_iter().for_each(|node| _ = scene.heartbeat(node));
     };
     assert_eq!(after(paused), Some((8, REPLICA)), "the leader has heard nobody meanwhile");
 }
@@ -74,23 +74,23 @@ fn an_orphan_gets_a_replica_after_one_node_timeout_in_which_nothing_else_has_hap
 #[test]
 fn no_replica_moves_that_is_needed_where_it_is_or_is_not_needed_elsewhere() {
     let never = |why: &str, so: fn(&mut Scene)| assert_eq!(moved(|scene, _| so(scene)), None, "{why}");
-    never("the other is silent", |scene| _ = scene.said.remove(&OTHER));
-    never("the other falls behind", |scene| scene.hear(OTHER).position = Some(at(4, 100)));
-    never("the other is copied anew", |scene| scene.said.get_mut(&OTHER).expect("heard").whole_of = None);
+    never("the other is silent", |scene| _ = scene.heartbeats.remove(&OTHER));
+    never("the other falls behind", |scene| scene.heartbeat(OTHER).position = Some(at(4, 100)));
+    never("the other is copied anew", |scene| scene.heartbeats.get_mut(&OTHER).expect("heard").synced_with = None);
     never("both are below the floor", |scene| scene.shard().floor = Some(at(4, 999)));
-    never("their primary is silent", |scene| _ = scene.said.remove(&PRIMARY));
-    never("their primary is about to stop", |scene| scene.hear(PRIMARY).wants_handover = true);
-    never("the orphan is silent", |scene| _ = scene.said.remove(&ORPHAN));
+    never("their primary is silent", |scene| _ = scene.heartbeats.remove(&PRIMARY));
+    never("their primary is about to stop", |scene| scene.heartbeat(PRIMARY).wants_handover = true);
+    never("the orphan is silent", |scene| _ = scene.heartbeats.remove(&ORPHAN));
     never("the orphan has no slots", |scene| scene.topology.set(slot_of(None)));
-    never("its own is being copied to", |scene| scene.hear(ABSENT).whole_of = None);
+    never("its own is being copied to", |scene| scene.heartbeat(ABSENT).synced_with = None);
     never("an older release takes part", |scene| scene.topology.level = Level::THIRD);
 }
 
 #[test]
-fn a_replica_is_chosen_so_that_both_shards_survive_a_machine_where_that_can_be() {
+fn chosen_replica_lets_both_shards_survive_a_host_failure_if_possible() {
     let on = |machines: [&str; 4]| {
         let place = |scene: &mut Scene, _| {
-            HEARD
+            REACHABLE
                 .into_iter()
                 .zip(machines)
                 .for_each(|(node, ip)| scene.node(node).addresses.ip = ip.to_owned());

@@ -10,10 +10,10 @@
 //! proof of its death (I4). The history records how long it waited.
 
 use super::candidates;
-use super::failover::{self, ended};
-use super::{Decision, Promotion, Said, View, holder, last_heartbeat};
+use super::failover::{self, primary_exited};
+use super::{Decision, Promotion, LastHeartbeat, View, holder, last_heartbeat};
 use crate::state::{Body, Consent, Fence};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, NodeId, Position};
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::timing::{busy_max, counted_by_leader};
@@ -33,7 +33,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             // attempt.
             let due = (*attempt, *candidate);
             handed_over(view, shard, due, Consent::None)
-                .or_else(|| (!ended(view, shard)).then(|| end(view, shard, due)).flatten())
+                .or_else(|| (!primary_exited(view, shard)).then(|| end(view, shard, due)).flatten())
         }
         ShardPhase::Forced { attempt, candidate, who } => {
             let due = (*attempt, *candidate);
@@ -41,7 +41,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             handed_over(view, shard, due, consent.clone())
                 .or_else(|| fenced(view, shard, due, consent))
                 .or_else(|| end(view, shard, due))
-                .or(Some(Decision::Stop(holder(shard))))
+                .or(Some(Decision::StopGranting(holder(shard))))
         }
     }
 }
@@ -54,15 +54,15 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     }
     // A primary that is unreachable after its lease expired cannot hand over, even if its last heartbeat
     // asked to.
-    if failover::fence(view, shard).is_some() && !failover::is_heard(view, shard) {
+    if failover::fence(view, shard).is_some() && !failover::is_primary_reachable(view, shard) {
         return None;
     }
-    let wants = view.present(shard.primary).is_some_and(|said| said.wants_handover);
-    let quicker = candidates::quicker(view, shard);
+    let wants = view.current_heartbeat(shard.primary).is_some_and(|said| said.wants_handover);
+    let quicker = candidates::best_with_faster_disk(view, shard);
     let why = match (view.topology.drained.contains(&shard.primary), wants) {
         (true, _) => "the primary is drained",
         (false, true) => "the primary is about to stop",
-        (false, false) if view.present(shard.primary).is_some_and(Said::is_sick) => {
+        (false, false) if view.current_heartbeat(shard.primary).is_some_and(LastHeartbeat::has_failed_disk) => {
             "the primary's disk has failed"
         }
         (false, false) if quicker.is_some() => {
@@ -87,7 +87,7 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
 /// Returns how long the primary's current command has been running, if that is too long to begin a handover.
 #[must_use]
 pub fn long_command(view: &View<'_>, shard: &ShardRow) -> Option<Duration> {
-    let busy = view.present(shard.primary)?.busy;
+    let busy = view.current_heartbeat(shard.primary)?.busy;
     (busy > busy_max(hold_limit(view))).then_some(busy)
 }
 
@@ -99,9 +99,9 @@ fn handed_over(
     due: (AttemptId, NodeId),
     consent: Consent,
 ) -> Option<Decision> {
-    let said = view.said.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation)?;
+    let said = view.heartbeats.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation)?;
     let (_, position) = said.handed_over.filter(|(attempt, _)| *attempt == due.0)?;
-    if consent == Consent::None && !living(view, shard, due.1)?.whole {
+    if consent == Consent::None && !running_replica(view, shard, due.1)?.whole {
         // The candidate has restarted and is not in sync. Its promotion would always be rejected, so the
         // attempt must be aborted.
         return None;
@@ -111,12 +111,12 @@ fn handed_over(
 
 /// Promotes the candidate of a forced failover once the primary has exited or its lease has expired.
 fn fenced(view: &View<'_>, shard: &ShardRow, due: (AttemptId, NodeId), consent: Consent) -> Option<Decision> {
-    let fence = match (ended(view, shard), view.over.contains(&shard.id)) {
+    let fence = match (primary_exited(view, shard), view.lease_expired.contains(&shard.id)) {
         (true, _) => Fence::ProvenDead,
         (false, true) => Fence::LeaseOver,
         (false, false) => return None,
     };
-    let position = candidates::standing(view, due.1).map(|standing| standing.position).unwrap_or_default();
+    let position = candidates::reported_position(view, due.1).map(|standing| standing.position).unwrap_or_default();
     promote(view, shard, due, (fence, position, consent))
 }
 
@@ -126,9 +126,9 @@ fn promote(
     (attempt, candidate): (AttemptId, NodeId),
     (fence, position, consent): (Fence, Position, Consent),
 ) -> Option<Decision> {
-    let row = living(view, shard, candidate)?;
+    let row = running_replica(view, shard, candidate)?;
     let old = holder(shard);
-    let waited = view.now.since(since(view, shard)).as_millis();
+    let waited = view.now.since(attempt_seen_at(view, shard)).as_millis();
     let (kind, at) = match consent {
         Consent::None | Consent::Recovered => ("planned", "the candidate has everything up to"),
         Consent::NoCopyLeft | Consent::Operator { .. } => ("forced", "the candidate is at"),
@@ -151,13 +151,13 @@ fn promote(
 
 /// Aborts the attempt if its candidate has exited or fallen out of sync, or if it has timed out.
 fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, NodeId)) -> Option<Decision> {
-    let why = match living(view, shard, candidate) {
+    let why = match running_replica(view, shard, candidate) {
         None => "the candidate has exited".to_owned(),
-        Some(row) if fell_back(view, shard, row) && matches!(shard.phase, ShardPhase::Planned { .. }) => {
+        Some(row) if is_out_of_sync(view, shard, row) && matches!(shard.phase, ShardPhase::Planned { .. }) => {
             "the candidate is no longer in sync".to_owned()
         }
         Some(_) => {
-            let lasts = view.now.since(since(view, shard));
+            let lasts = view.now.since(attempt_seen_at(view, shard));
             if lasts < limit(view, shard) {
                 return None;
             }
@@ -169,17 +169,17 @@ fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, Node
 
 /// Returns whether the candidate has restarted or is repeating a full sync. A candidate that has not yet sent
 /// this leader a heartbeat may still be in sync.
-fn fell_back(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
-    !row.whole || (view.present(row.id).is_some() && !candidates::follows(view, shard, row.id))
+fn is_out_of_sync(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
+    !row.whole || (view.current_heartbeat(row.id).is_some() && !candidates::follows(view, shard, row.id))
 }
 
-fn living<'a>(view: &View<'a>, shard: &ShardRow, candidate: NodeId) -> Option<&'a NodeRow> {
+fn running_replica<'a>(view: &View<'a>, shard: &ShardRow, candidate: NodeId) -> Option<&'a NodeRow> {
     let row = view.topology.nodes.get(&candidate)?;
     (!row.dead && shard.replicas.contains(&candidate)).then_some(row)
 }
 
 /// Returns when this leader first saw the shard's current attempt.
-fn since(view: &View<'_>, shard: &ShardRow) -> Boot {
+fn attempt_seen_at(view: &View<'_>, shard: &ShardRow) -> BootInstant {
     let under_way = shard.phase.planned().map(|(attempt, _)| attempt);
     let known = view.attempts.get(&shard.id).filter(|(attempt, _)| Some(*attempt) == under_way);
     known.map_or(view.now, |(_, since)| *since)
@@ -202,8 +202,8 @@ fn limit(view: &View<'_>, shard: &ShardRow) -> Duration {
 }
 
 /// Returns the instant at which the shard's current attempt times out.
-pub(super) fn deadline(view: &View<'_>, shard: &ShardRow) -> Option<Boot> {
-    shard.phase.planned().map(|_| since(view, shard).after(limit(view, shard)))
+pub(super) fn deadline(view: &View<'_>, shard: &ShardRow) -> Option<BootInstant> {
+    shard.phase.planned().map(|_| attempt_seen_at(view, shard).after(limit(view, shard)))
 }
 
 #[cfg(test)]

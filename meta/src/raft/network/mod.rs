@@ -7,7 +7,7 @@
 mod transfer;
 
 use super::types::{MetaNode, TypeConfig};
-use super::wire::{self, End, Ends, Kind};
+use super::wire::{self, MemberIdentity, Addressing, Kind};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::rpc::redirect;
@@ -34,7 +34,7 @@ use tonic::{Code, Status};
 const BACKOFF: Duration = Duration::from_millis(200);
 /// The timeout for requests that are not part of Raft, such as status queries and requests to start an
 /// election.
-pub(crate) const ASK_LIMIT: Duration = Duration::from_millis(1500);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The channels to the other servers.
 #[derive(Clone)]
@@ -42,13 +42,13 @@ pub(crate) struct Links {
     env: Env,
     secret: Secret,
     open: Arc<Mutex<BTreeMap<String, Arc<Peer>>>>,
-    detours: Arc<Mutex<Detours>>,
+    address_overrides: Arc<Mutex<AddressOverrides>>,
     /// Set when another member reports that this server was removed from the group.
     removed: watch::Sender<bool>,
 }
 
 /// Maps a member's id and recorded address to the address at which it actually answers.
-type Detours = BTreeMap<(u64, String), String>;
+type AddressOverrides = BTreeMap<(u64, String), String>;
 
 struct Peer {
     client: RaftClient<Channel>,
@@ -60,7 +60,7 @@ pub(crate) const REMOVED: &str = "this server was removed from the group";
 
 impl Links {
     pub(crate) fn new(env: Env, secret: Secret) -> Self {
-        Self { env, secret, open: Arc::default(), detours: Arc::default(), removed: watch::channel(false).0 }
+        Self { env, secret, open: Arc::default(), address_overrides: Arc::default(), removed: watch::channel(false).0 }
     }
 
     /// Returns a channel that becomes `true` when another member reports that this server was removed.
@@ -85,8 +85,8 @@ impl Links {
 
     /// Replaces all address overrides. Raft messages for the listed members go to the given address instead
     /// of the recorded one.
-    pub(crate) fn set_detours(&self, detours: Detours) {
-        *self.detours.lock() = detours;
+    pub(crate) fn set_address_overrides(&self, detours: AddressOverrides) {
+        *self.address_overrides.lock() = detours;
     }
 
     /// Drops the channels to all addresses that are not in `addresses`.
@@ -131,32 +131,32 @@ impl Links {
     /// Queries the status of the server at `address`.
     pub(crate) async fn status(&self, address: &str) -> Result<v1::ServerStatus, Status> {
         let asked = wire::envelope(Kind::Status, bytes::Bytes::new());
-        read_status(self.call(address, asked, ASK_LIMIT).await?)
+        read_status(self.call(address, asked, REQUEST_TIMEOUT).await?)
     }
 
     /// Invites the server at `address` to join the group under the id in the invitation.
     pub(crate) async fn invite(
         &self,
         address: &str,
-        seat: v1::Invitation,
+        invitation: v1::Invitation,
     ) -> Result<v1::ServerStatus, Status> {
-        let asked = wire::envelope(Kind::Invite, seat.encode_to_vec().into());
-        read_status(self.call(address, asked, ASK_LIMIT).await?)
+        let asked = wire::envelope(Kind::Invite, invitation.encode_to_vec().into());
+        read_status(self.call(address, asked, REQUEST_TIMEOUT).await?)
     }
 
     /// Asks a follower to start an election.
-    pub(crate) async fn campaign(&self, ends: Ends, address: &str) -> Result<(), Status> {
-        self.tell(Kind::Campaign, ends, address).await
+    pub(crate) async fn campaign(&self, ends: Addressing, address: &str) -> Result<(), Status> {
+        self.send_request(Kind::Campaign, ends, address).await
     }
 
     /// Asks another server to restart by executing the binary that is now at its path.
-    pub(crate) async fn renew(&self, ends: Ends, address: &str) -> Result<(), Status> {
-        self.tell(Kind::Renew, ends, address).await
+    pub(crate) async fn renew(&self, ends: Addressing, address: &str) -> Result<(), Status> {
+        self.send_request(Kind::Renew, ends, address).await
     }
 
-    async fn tell(&self, kind: Kind, ends: Ends, address: &str) -> Result<(), Status> {
+    async fn send_request(&self, kind: Kind, ends: Addressing, address: &str) -> Result<(), Status> {
         let asked = wire::pack(kind, &ends).map_err(|why| Status::internal(why.to_string()))?;
-        self.call(address, asked, ASK_LIMIT).await.map(drop)
+        self.call(address, asked, REQUEST_TIMEOUT).await.map(drop)
     }
 }
 
@@ -167,13 +167,13 @@ fn read_status(envelope: v1::Envelope) -> Result<v1::ServerStatus, Status> {
 /// Creates a `Link` for each of openraft's peers.
 pub(super) struct Factory {
     pub(super) links: Links,
-    pub(super) me: End,
+    pub(super) me: MemberIdentity,
 }
 
 /// openraft's connection to one other server.
 pub(super) struct Link {
     links: Links,
-    ends: Ends,
+    ends: Addressing,
     address: String,
     transfers: transfer::Transfers,
 }
@@ -182,10 +182,10 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &MetaNode) -> Link {
-        let to = End { id: target, store: node.store };
+        let to = MemberIdentity { id: target, store: node.store };
         Link {
             links: self.links.clone(),
-            ends: Ends { from: self.me, to },
+            ends: Addressing { from: self.me, to },
             address: node.address.clone(),
             transfers: transfer::Transfers::default(),
         }
@@ -206,7 +206,7 @@ impl Link {
         let unreachable = |status: Status| RPCError::Unreachable(Unreachable::new(&status));
         let packed = wire::pack(kind, &(self.ends, asked));
         let packed = packed.map_err(|why| unreachable(Status::internal(why.to_string())))?;
-        let detour = self.links.detours.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
+        let detour = self.links.address_overrides.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
         let address = detour.as_deref().unwrap_or(&self.address);
         let answer = self.links.call(address, packed, limit).await.map_err(unreachable)?;
         let answer: Result<A, RaftError<u64, E>> = wire::unpack(&answer).map_err(unreachable)?;

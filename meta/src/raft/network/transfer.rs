@@ -152,7 +152,7 @@ impl Link {
         };
         loop {
             // The reply to the chunk reports a higher vote or a failure.
-            let _: AppendResult = self.call(Kind::Append, &heartbeat, super::ASK_LIMIT).await;
+            let _: AppendResult = self.call(Kind::Append, &heartbeat, super::REQUEST_TIMEOUT).await;
             tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         }
     }
@@ -165,7 +165,7 @@ impl Link {
     ) -> Result<impl Future<Output = Reply> + Send + use<Q>, Status> {
         let envelope =
             wire::pack(kind, &(self.ends, rpc)).map_err(|why| Status::internal(why.to_string()))?;
-        let detour = self.links.detours.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
+        let detour = self.links.address_overrides.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
         let (links, address) = (self.links.clone(), detour.unwrap_or_else(|| self.address.clone()));
         let bulk =
             (envelope.body.len() > SHARED_BYTES_MAX).then(|| self.bulk_client(&address)).transpose()?;

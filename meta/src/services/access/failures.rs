@@ -1,12 +1,12 @@
 //! Computes the delay before replying to a failed login, with the same rules as the client port. Pure.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 /// The number of failures per address that are answered without delay.
-const FREE: u32 = 5;
+const UNDELAYED_FAILURES: u32 = 5;
 /// Each further failure adds this much delay, up to [`DELAY_MAX`].
 const DELAY_STEP: Duration = Duration::from_millis(20);
 const DELAY_MAX: Duration = Duration::from_millis(200);
@@ -17,18 +17,18 @@ const ADDRESSES_MAX: usize = 1024;
 
 /// For each address, the number of failed logins and the time of the last one.
 #[derive(Debug, Default)]
-pub(super) struct Failures(BTreeMap<IpAddr, (u32, Boot)>);
+pub(super) struct Failures(BTreeMap<IpAddr, (u32, BootInstant)>);
 
 impl Failures {
     /// Records a failed login, and returns how long to delay the reply.
-    pub(super) fn add(&mut self, from: IpAddr, now: Boot) -> Duration {
+    pub(super) fn add(&mut self, from: IpAddr, now: BootInstant) -> Duration {
         self.0.retain(|_, (_, last)| now.since(*last) < FORGET_AFTER);
         if self.0.len() >= ADDRESSES_MAX && !self.0.contains_key(&from) {
             return DELAY_MAX;
         }
         let (count, last) = self.0.entry(from).or_insert((0, now));
         (*count, *last) = (count.saturating_add(1), now);
-        DELAY_STEP.saturating_mul(count.saturating_sub(FREE)).min(DELAY_MAX)
+        DELAY_STEP.saturating_mul(count.saturating_sub(UNDELAYED_FAILURES)).min(DELAY_MAX)
     }
 }
 
@@ -39,10 +39,10 @@ mod tests {
     #[test]
     fn an_address_waits_longer_with_each_failure_until_it_has_rested() {
         let (mut failures, address) = (Failures::default(), |n: u32| IpAddr::from(n.to_be_bytes()));
-        let waits = Vec::from_iter((0..20).map(|_| failures.add(address(0), Boot(0)).as_millis()));
+        let waits = Vec::from_iter((0..20).map(|_| failures.add(address(0), BootInstant(0)).as_millis()));
         assert_eq!((&waits[3..8], waits[19]), (&[0, 0, 20, 40, 60][..], 200));
-        let others = (1..2 * ADDRESSES_MAX as u32).filter(|n| failures.add(address(*n), Boot(0)).is_zero());
+        let others = (1..2 * ADDRESSES_MAX as u32).filter(|n| failures.add(address(*n), BootInstant(0)).is_zero());
         assert_eq!(others.count(), ADDRESSES_MAX - 1);
-        assert!(failures.add(address(0), Boot(0).after(FORGET_AFTER)).is_zero());
+        assert!(failures.add(address(0), BootInstant(0).after(FORGET_AFTER)).is_zero());
     }
 }

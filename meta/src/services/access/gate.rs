@@ -5,7 +5,7 @@
 //! health and reflection.
 
 use super::failures::Failures;
-use super::table::{self, Need};
+use super::table::{self, Requirement};
 use super::{Admin, Caller};
 use crate::host::Host;
 use crate::raft::ReadError;
@@ -51,14 +51,14 @@ pub(super) struct Guard {
 
 /// The credential presented by a caller without the cluster secret. A token takes precedence over a
 /// certificate.
-enum Shown<'a> {
+enum PresentedCredential<'a> {
     /// `None` if the `authorization` header is not a well-formed bearer token.
     Token(Option<TokenHash>),
     Certificate(&'a str),
     Nothing,
 }
 
-impl<'a> Shown<'a> {
+impl<'a> PresentedCredential<'a> {
     fn of(headers: &HeaderMap, guest: &'a Guest) -> Self {
         let Some(value) = headers.get(header::AUTHORIZATION) else {
             return guest.certificate.as_deref().map_or(Self::Nothing, Self::Certificate);
@@ -97,21 +97,21 @@ impl Guard {
     /// Authenticates the caller, and checks that its role satisfies `need`.
     async fn check(
         self: &Arc<Self>,
-        (need, what): (Need, &str),
-        shown: &Shown<'_>,
+        (need, what): (Requirement, &str),
+        shown: &PresentedCredential<'_>,
         from: SocketAddr,
     ) -> Result<Admin, Status> {
         let admin = |credential| Admin { credential, from, guard: Arc::clone(self) };
         let is_enough =
-            |credential: &Credential| matches!(need, Need::Role(least) if credential.role >= least);
+            |credential: &Credential| matches!(need, Requirement::Role(least) if credential.role >= least);
         if let Some(credential) = shown.find(&self.host).filter(is_enough) {
             return Ok(admin(credential));
         }
         // This server may not have applied a newly granted credential yet. The leader catches up with a
         // linearizable read, and a follower adds the leader's address to its error.
         let leader = match shown {
-            Shown::Token(None) | Shown::Nothing => None,
-            Shown::Token(Some(_)) | Shown::Certificate(_) => {
+            PresentedCredential::Token(None) | PresentedCredential::Nothing => None,
+            PresentedCredential::Token(Some(_)) | PresentedCredential::Certificate(_) => {
                 match self.host.in_group()?.raft.read_index().await {
                     Ok(_) => None,
                     Err(ReadError::NotLeader { leader: Some(leader) }) => Some(leader),
@@ -148,11 +148,11 @@ impl Guard {
     }
 
     /// Logs a denied request (rate-limited), and returns an error that names the required role.
-    pub(super) fn deny(&self, admin: &Admin, need: Need, what: &str) -> Status {
+    pub(super) fn deny(&self, admin: &Admin, need: Requirement, what: &str) -> Status {
         let Credential { identity, role, .. } = &admin.credential;
         let needed = match need {
-            Need::Role(least) => format!("the role {least}"),
-            Need::Nothing | Need::Secret => "the cluster secret".to_owned(),
+            Requirement::Role(least) => format!("the role {least}"),
+            Requirement::Nothing | Requirement::Secret => "the cluster secret".to_owned(),
         };
         let why = format!("{what} needs {needed}, but {identity} has the role {role}");
         if let Some(others) = self.denials.lock().add(self.host.env.clock.boot()) {
@@ -184,8 +184,8 @@ impl Gate {
         let full = || Status::resource_exhausted(format!("a connection may have {CALLS_MAX} calls at once"));
         let place = guest.place_for_call().ok_or_else(full)?;
         let (route, mut routes) = (table::route(request.uri().path()), self.for_viewers);
-        if route.0 != Need::Nothing {
-            let shown = Shown::of(request.headers(), &guest);
+        if route.0 != Requirement::Nothing {
+            let shown = PresentedCredential::of(request.headers(), &guest);
             let admin = self.guard.check(route, &shown, from).await?;
             guest.has_logged_in();
             match admin.credential.role {

@@ -18,11 +18,11 @@ use gate::Guard;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use table::{Asking, Need};
+use table::{ChangeRequest, Requirement};
 use tonic::{Request, Status};
 
 /// How often an idle stream checks whether its credential was revoked.
-const REVOKED_LOOK_EVERY: Duration = Duration::from_millis(200);
+const REVOCATION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The login kind of a caller with the cluster secret. Also the default author of its changes.
 const SECRET: &str = "secret";
 
@@ -66,7 +66,7 @@ impl Caller {
     pub(super) async fn revoked(&self) -> Status {
         while let Self::Admin(_) = self {
             match self.is_valid() {
-                Ok(()) => tokio::time::sleep(REVOKED_LOOK_EVERY).await,
+                Ok(()) => tokio::time::sleep(REVOCATION_POLL_INTERVAL).await,
                 Err(why) => return why,
             }
         }
@@ -87,7 +87,7 @@ impl Caller {
     }
 
     /// Removes the rows that [`Caller::may_see`] forbids from a reply.
-    pub(super) fn conceal(&self, rows: &mut Vec<v1::Row>) {
+    pub(super) fn remove_hidden_rows(&self, rows: &mut Vec<v1::Row>) {
         rows.retain(|row| self.is_owner() || !matches!(row.row, Some(v1::row::Row::User(_))));
     }
 
@@ -114,7 +114,7 @@ fn author_with_secret(claimed: String) -> String {
 
 /// Checks that the caller's role allows the requested change, and returns the message with its author set
 /// from the login.
-pub(super) async fn admit<T: Asking>(request: Request<T>) -> Result<T, Status> {
+pub(super) async fn authorize<T: ChangeRequest>(request: Request<T>) -> Result<T, Status> {
     let (caller, mut message) = (Caller::of(&request)?, request.into_inner());
     let author = match &caller {
         Caller::Secret => author_with_secret(std::mem::take(message.author())),
@@ -122,9 +122,9 @@ pub(super) async fn admit<T: Asking>(request: Request<T>) -> Result<T, Status> {
             // A new leader may not yet have applied a revocation that its predecessor has acknowledged.
             admin.guard.host.in_group()?.raft.read_index().await.map_err(read_status)?;
             caller.is_valid()?;
-            let (least, what) = message.needs();
+            let (least, what) = message.required_role();
             if admin.credential.role < least {
-                return Err(admin.guard.deny(admin, Need::Role(least), what));
+                return Err(admin.guard.deny(admin, Requirement::Role(least), what));
             }
             admin.credential.identity.to_string()
         }

@@ -2,13 +2,13 @@
 //! listed requires the cluster secret.
 
 use capstan_proto::access::Role::{self, Operator, Owner, Viewer};
-use capstan_proto::migration::{Migration, Way};
+use capstan_proto::migration::{Migration, MigrationKind};
 use capstan_proto::rpc::v1::{self, asked::Ask, change_members_request::Change, verb::Verb};
 use capstan_proto::settings;
 
 /// The minimum authorization that a caller must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Requirement {
     Nothing,
     Role(Role),
     /// For calls between servers. They could be used to forge any state, so no token or certificate is
@@ -16,27 +16,27 @@ pub(super) enum Need {
     Secret,
 }
 
-const ROUTES: &[(&str, Need)] = &[
-    ("/grpc.health.v1.Health/Check", Need::Nothing),
-    ("/grpc.health.v1.Health/Watch", Need::Nothing),
-    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Need::Nothing),
-    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Need::Nothing),
-    ("/capstan.v1.Admin/WhoAmI", Need::Role(Viewer)),
-    ("/capstan.v1.Admin/State", Need::Role(Viewer)),
-    ("/capstan.v1.Admin/History", Need::Role(Viewer)),
-    ("/capstan.v1.Admin/Past", Need::Role(Viewer)),
-    ("/capstan.v1.Admin/Members", Need::Role(Viewer)),
-    ("/capstan.v1.Admin/Outcome", Need::Role(Viewer)),
-    ("/capstan.v1.Watch/Watch", Need::Role(Viewer)),
+const ROUTES: &[(&str, Requirement)] = &[
+    ("/grpc.health.v1.Health/Check", Requirement::Nothing),
+    ("/grpc.health.v1.Health/Watch", Requirement::Nothing),
+    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Requirement::Nothing),
+    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Requirement::Nothing),
+    ("/capstan.v1.Admin/WhoAmI", Requirement::Role(Viewer)),
+    ("/capstan.v1.Admin/State", Requirement::Role(Viewer)),
+    ("/capstan.v1.Admin/History", Requirement::Role(Viewer)),
+    ("/capstan.v1.Admin/Past", Requirement::Role(Viewer)),
+    ("/capstan.v1.Admin/Members", Requirement::Role(Viewer)),
+    ("/capstan.v1.Admin/Outcome", Requirement::Role(Viewer)),
+    ("/capstan.v1.Watch/Watch", Requirement::Role(Viewer)),
     // Individual requests on these routes may require a higher role: see `ChangeRequest`.
-    ("/capstan.v1.Admin/Propose", Need::Role(Operator)),
-    ("/capstan.v1.Admin/ChangeMembers", Need::Role(Operator)),
-    ("/capstan.v1.Admin/Renew", Need::Role(Operator)),
-    ("/capstan.v1.Admin/Credentials", Need::Role(Owner)),
-    ("/capstan.v1.Nodes/Register", Need::Secret),
-    ("/capstan.v1.Nodes/Heartbeat", Need::Secret),
-    ("/capstan.v1.Nodes/Dead", Need::Secret),
-    ("/capstan.v1.Raft/Call", Need::Secret),
+    ("/capstan.v1.Admin/Propose", Requirement::Role(Operator)),
+    ("/capstan.v1.Admin/ChangeMembers", Requirement::Role(Operator)),
+    ("/capstan.v1.Admin/Renew", Requirement::Role(Operator)),
+    ("/capstan.v1.Admin/Credentials", Requirement::Role(Owner)),
+    ("/capstan.v1.Nodes/Register", Requirement::Secret),
+    ("/capstan.v1.Nodes/Heartbeat", Requirement::Secret),
+    ("/capstan.v1.Nodes/Dead", Requirement::Secret),
+    ("/capstan.v1.Raft/Call", Requirement::Secret),
 ];
 
 /// The settings that an operator may change. The others control how much data a failure can lose, or how long
@@ -51,22 +51,22 @@ const OPERATOR_SETTINGS: [&str; 6] = [
 ];
 
 /// Returns the requirement of a route, and its name for messages. An unknown path is never echoed.
-pub(super) fn route(path: &str) -> (Need, &'static str) {
+pub(super) fn route(path: &str) -> (Requirement, &'static str) {
     let found = ROUTES.iter().find(|(route, _)| *route == path);
-    found.map_or((Need::Secret, "an unknown route"), |(route, need)| (*need, route.trim_start_matches('/')))
+    found.map_or((Requirement::Secret, "an unknown route"), |(route, need)| (*need, route.trim_start_matches('/')))
 }
 
 /// A request that changes something.
-pub(in crate::services) trait Asking {
+pub(in crate::services) trait ChangeRequest {
     /// Returns the minimum role for this request, and a description of the operation.
-    fn needs(&self) -> (Role, &'static str);
+    fn required_role(&self) -> (Role, &'static str);
     /// Returns the request's author field.
     fn author(&mut self) -> &mut String;
 }
 
-impl Asking for v1::ProposeRequest {
-    fn needs(&self) -> (Role, &'static str) {
-        self.verb.as_ref().and_then(|verb| verb.verb.as_ref()).map_or((Owner, "an unknown operation"), verb)
+impl ChangeRequest for v1::ProposeRequest {
+    fn required_role(&self) -> (Role, &'static str) {
+        self.verb.as_ref().and_then(|verb| verb.verb.as_ref()).map_or((Owner, "an unknown operation"), command_role)
     }
 
     fn author(&mut self) -> &mut String {
@@ -74,9 +74,9 @@ impl Asking for v1::ProposeRequest {
     }
 }
 
-fn verb(verb: &Verb) -> (Role, &'static str) {
+fn command_role(verb: &Verb) -> (Role, &'static str) {
     let keeps_keys = |asked: &v1::Migration| {
-        Migration::try_from(asked.clone()).is_ok_and(|it| it.way == Way::Copied && it.target.is_some())
+        Migration::try_from(asked.clone()).is_ok_and(|it| it.way == MigrationKind::Copied && it.target.is_some())
     };
     match verb {
         Verb::Failover(v1::FailoverVerb { kind: 0, .. }) | Verb::EndAttempt(_) => {
@@ -105,8 +105,8 @@ fn verb(verb: &Verb) -> (Role, &'static str) {
     }
 }
 
-impl Asking for v1::ChangeMembersRequest {
-    fn needs(&self) -> (Role, &'static str) {
+impl ChangeRequest for v1::ChangeMembersRequest {
+    fn required_role(&self) -> (Role, &'static str) {
         match self.change {
             Some(Change::Lead(_)) => (Operator, "transferring the meta leadership"),
             Some(Change::Add(_) | Change::Remove(_) | Change::Replace(_) | Change::Moved(_)) | None => {
@@ -120,8 +120,8 @@ impl Asking for v1::ChangeMembersRequest {
     }
 }
 
-impl Asking for v1::RenewRequest {
-    fn needs(&self) -> (Role, &'static str) {
+impl ChangeRequest for v1::RenewRequest {
+    fn required_role(&self) -> (Role, &'static str) {
         (Operator, "a rolling restart")
     }
 
@@ -148,22 +148,22 @@ mod tests {
         }
         let named = ROUTES.iter().map(|(route, _)| route.to_string()).filter(|it| it.starts_with("/capstan"));
         assert_eq!(BTreeSet::from_iter(named), declared);
-        assert!(declared.iter().all(|path| route(path).0 != Need::Nothing));
-        assert_eq!(route("/capstan.v1.Admin/State/").0, Need::Secret);
+        assert!(declared.iter().all(|path| route(path).0 != Requirement::Nothing));
+        assert_eq!(route("/capstan.v1.Admin/State/").0, Requirement::Secret);
     }
 
     #[test]
-    fn of_all_verbs_an_operator_has_only_those_that_lose_no_data() {
+    fn operator_may_use_only_commands_that_lose_no_data() {
         // An empty message under each field number yields every kind of admin command, plus an unknown one.
         let empty = |field: u32| {
             let mut bytes = Vec::new();
             prost::encoding::bytes::encode(field, &Vec::<u8>::new(), &mut bytes);
             v1::ProposeRequest { verb: v1::Verb::decode(&bytes[..]).ok(), ..Default::default() }
         };
-        let allowed = Vec::from_iter((1..100).filter(|field| empty(*field).needs().0 < Owner));
+        let allowed = Vec::from_iter((1..100).filter(|field| empty(*field).required_role().0 < Owner));
         assert_eq!(allowed, [1, 2, 3, 5, 6, 8, 11, 12]);
-        assert_eq!(verb(&Verb::Failover(v1::FailoverVerb { kind: 1, ..Default::default() })).0, Owner);
-        let asked = |ask| verb(&Verb::Asked(v1::Asked { ask: Some(ask), ..Default::default() })).0;
+        assert_eq!(command_role(&Verb::Failover(v1::FailoverVerb { kind: 1, ..Default::default() })).0, Owner);
+        let asked = |ask| command_role(&Verb::Asked(v1::Asked { ask: Some(ask), ..Default::default() })).0;
         assert_eq!(
             [Ask::Forget(Default::default()), Ask::DelSlots(Default::default())].map(asked),
             [Operator, Owner]
@@ -171,11 +171,11 @@ mod tests {
         let moved = |(way, has_target): (u32, bool)| {
             let id = Some(v1::MigrationId { source: vec![1; 20].into(), attempt: 0 });
             let (target, slots) = (has_target.then(|| vec![2; 20].into()), vec![v1::SlotRun::default()]);
-            verb(&Verb::BeginMigration(v1::Migration { id, target, slots, way })).0
+            command_role(&Verb::BeginMigration(v1::Migration { id, target, slots, way })).0
         };
         assert_eq!([(0, true), (0, false), (1, true), (2, true)].map(moved), [Operator, Owner, Owner, Owner]);
         let set =
-            |name: &str| verb(&Verb::SetSetting(v1::Setting { name: name.into(), value: String::new() })).0;
+            |name: &str| command_role(&Verb::SetSetting(v1::Setting { name: name.into(), value: String::new() })).0;
         assert_eq!(["migration-rate", "history-length", "write-safety"].map(set), [Operator, Owner, Owner]);
     }
 }

@@ -7,14 +7,14 @@
 
 use super::access::{self, Caller};
 use super::settled::settled;
-use super::{layout, lost, past, read_status, refused, restart, users};
-use crate::controller::{Begun, FailoverKind, FailoverWish};
-use crate::group_fencing::{self, Interregnum};
-use crate::host::{Host, Seated};
+use super::{layout, lost, past, read_status, propose_status, restart, users};
+use crate::controller::{FailoverCommands, FailoverKind, ManualFailover};
+use crate::group_fencing::{self, RestoreWait};
+use crate::host::{Host, GroupMember};
 use crate::members::{self, Change};
 use crate::raft::MetaRaft;
 use crate::state::{
-    Body, Command, Done, Draining, End, Event, JoinRole, LayoutChange, Outcome, Rejection, Restore,
+    Body, Command, Done, Draining, MigrationOutcome, Event, JoinRole, LayoutChange, Outcome, Rejection, Restore,
     read_asked,
 };
 use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, Version};
@@ -32,31 +32,31 @@ const EVENTS_MAX: usize = 10_000;
 pub(crate) struct AdminService {
     host: Arc<Host>,
     /// Held during a membership change, so that only one runs at a time.
-    changing: Mutex<()>,
+    membership_lock: Mutex<()>,
     /// Held during a query for a past state, so that only one runs at a time.
-    looking_back: Mutex<()>,
-    interregnum: parking_lot::Mutex<Interregnum>,
+    past_query_lock: Mutex<()>,
+    old_lease_wait: parking_lot::Mutex<RestoreWait>,
 }
 
 impl AdminService {
     pub(crate) fn new(host: Arc<Host>) -> Self {
         Self {
             host,
-            changing: Mutex::default(),
-            looking_back: Mutex::default(),
-            interregnum: Default::default(),
+            membership_lock: Mutex::default(),
+            past_query_lock: Mutex::default(),
+            old_lease_wait: Default::default(),
         }
     }
 
     /// Prepares a restore. It is rejected with MUSTWAIT while a lease of the lost meta group may still be
     /// valid (rule `one-meta-group`).
-    fn restore(&self, raft: &MetaRaft, asked: v1::Restoration) -> Result<Judged, Status> {
+    fn restore(&self, raft: &MetaRaft, asked: v1::Restoration) -> Result<PreparedProposal, Status> {
         raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()))?;
         let (env, leases_ms) = (&self.host.env, asked.leases_ms);
-        let restore = Restore::try_from(asked).map_err(bad)?;
-        let left = self.interregnum.lock().left(&restore.last, leases_ms, env.clock.boot(), env.rules);
+        let restore = Restore::try_from(asked).map_err(invalid_argument)?;
+        let left = self.old_lease_wait.lock().remaining(&restore.last, leases_ms, env.clock.boot(), env.rules);
         if left.is_zero() {
-            return Ok(Ok((None, Begun { first: None, body: Body::Restore(Box::new(restore)) })));
+            return Ok(Ok((None, FailoverCommands { first: None, body: Body::Restore(Box::new(restore)) })));
         }
         let text =
             format!("a lease of the lost group may last for {} s more", left.as_millis().div_ceil(1000));
@@ -64,84 +64,84 @@ impl AdminService {
     }
 }
 
-fn bad(why: impl std::fmt::Display) -> Status {
+fn invalid_argument(why: impl std::fmt::Display) -> Status {
     Status::invalid_argument(why.to_string())
 }
 
 fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
-    RequestId::from_slice(bytes).map_err(bad)
+    RequestId::from_slice(bytes).map_err(invalid_argument)
 }
 
 /// Converts an admin command to a log command. Fails for commands that depend on the leader's own knowledge.
 fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
-    let verb = verb.verb.ok_or_else(|| bad("this version does not know the requested operation"))?;
+    let verb = verb.verb.ok_or_else(|| invalid_argument("this version does not know the requested operation"))?;
     Ok(match verb {
         v1::verb::Verb::Join(join) => {
-            let node = NodeId::from_slice(&join.node).map_err(bad)?;
+            let node = NodeId::from_slice(&join.node).map_err(invalid_argument)?;
             let role = match join.shard {
-                Some(shard) => JoinRole::Replica { shard: ShardId::from_slice(&shard).map_err(bad)? },
-                None => JoinRole::Primary { new_shard: ShardId::from_slice(&join.new_shard).map_err(bad)? },
+                Some(shard) => JoinRole::Replica { shard: ShardId::from_slice(&shard).map_err(invalid_argument)? },
+                None => JoinRole::Primary { new_shard: ShardId::from_slice(&join.new_shard).map_err(invalid_argument)? },
             };
             Body::Join { node, role }
         }
         v1::verb::Verb::AddSlots(add) => {
             let ranges: Result<Vec<SlotRange>, BadMessage> =
                 add.runs.into_iter().map(TryInto::try_into).collect();
-            let shard = ShardId::from_slice(&add.shard).map_err(bad)?;
-            Body::AddSlots { shard, ranges: ranges.map_err(bad)? }
+            let shard = ShardId::from_slice(&add.shard).map_err(invalid_argument)?;
+            Body::AddSlots { shard, ranges: ranges.map_err(invalid_argument)? }
         }
         v1::verb::Verb::Replicate(replicate) => Body::Replicate {
-            node: NodeId::from_slice(&replicate.node).map_err(bad)?,
-            shard: ShardId::from_slice(&replicate.shard).map_err(bad)?,
+            node: NodeId::from_slice(&replicate.node).map_err(invalid_argument)?,
+            shard: ShardId::from_slice(&replicate.shard).map_err(invalid_argument)?,
         },
         v1::verb::Verb::SetSetting(setting) => Body::SetSetting { name: setting.name, value: setting.value },
         v1::verb::Verb::Drain(drain) => Body::Drain {
-            node: NodeId::from_slice(&drain.node).map_err(bad)?,
+            node: NodeId::from_slice(&drain.node).map_err(invalid_argument)?,
             what: if drain.end { Draining::Ends } else { Draining::Begins },
         },
         v1::verb::Verb::Evict(evict) => Body::Evict {
-            node: NodeId::from_slice(&evict.node).map_err(bad)?,
-            incarnation: evict.incarnation.unwrap_or_default().try_into().map_err(bad)?,
+            node: NodeId::from_slice(&evict.node).map_err(invalid_argument)?,
+            incarnation: evict.incarnation.unwrap_or_default().try_into().map_err(invalid_argument)?,
             why: format!("requested by {who}"),
         },
         v1::verb::Verb::EndAttempt(end) => Body::EndAttempt {
-            shard: ShardId::from_slice(&end.shard).map_err(bad)?,
+            shard: ShardId::from_slice(&end.shard).map_err(invalid_argument)?,
             attempt: AttemptId(end.attempt),
             why: format!("requested by {who}"),
         },
         v1::verb::Verb::Asked(asked) => {
-            let (node, ask) = read_asked(asked).map_err(bad)?;
+            let (node, ask) = read_asked(asked).map_err(invalid_argument)?;
             Body::Asked { node, ask }
         }
         v1::verb::Verb::Layout(layout) => {
-            Body::Layout(LayoutChange::Declare(layout.try_into().map_err(bad)?))
+            Body::Layout(LayoutChange::Declare(layout.try_into().map_err(invalid_argument)?))
         }
         v1::verb::Verb::BeginMigration(what) => Body::BeginMigration {
-            request: what.try_into().map_err(bad)?,
+            request: what.try_into().map_err(invalid_argument)?,
             why: format!("requested by {who}"),
         },
         v1::verb::Verb::CancelMigration(id) => Body::EndMigration {
-            migration: id.try_into().map_err(bad)?,
-            end: End::Undone { why: format!("requested by {who}") },
+            migration: id.try_into().map_err(invalid_argument)?,
+            end: MigrationOutcome::Aborted { why: format!("requested by {who}") },
         },
-        v1::verb::Verb::Access(change) => Body::Access(change.try_into().map_err(bad)?),
-        v1::verb::Verb::Libraries(change) => Body::Libraries(change.try_into().map_err(bad)?),
-        v1::verb::Verb::Users(change) => Body::Users(change.try_into().map_err(bad)?),
+        v1::verb::Verb::Access(change) => Body::Access(change.try_into().map_err(invalid_argument)?),
+        v1::verb::Verb::Libraries(change) => Body::Libraries(change.try_into().map_err(invalid_argument)?),
+        v1::verb::Verb::Users(change) => Body::Users(change.try_into().map_err(invalid_argument)?),
         v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_) | v1::verb::Verb::Restore(_) => {
-            return Err(bad("only the meta leader can decide this request"));
+            return Err(invalid_argument("only the meta leader can decide this request"));
         }
     })
 }
 
-fn wish(failover: &v1::FailoverVerb, who: &str) -> Result<FailoverWish, Status> {
+fn parse_failover(failover: &v1::FailoverVerb, who: &str) -> Result<ManualFailover, Status> {
     let kind = match failover.kind {
         0 => FailoverKind::Planned,
         1 => FailoverKind::Forced,
-        other => return Err(bad(format!("a kind of failover that this version does not know: {other}"))),
+        other => return Err(invalid_argument(format!("a kind of failover that this version does not know: {other}"))),
     };
-    Ok(FailoverWish {
-        shard: ShardId::from_slice(&failover.shard).map_err(bad)?,
-        candidate: failover.candidate.as_deref().map(NodeId::from_slice).transpose().map_err(bad)?,
+    Ok(ManualFailover {
+        shard: ShardId::from_slice(&failover.shard).map_err(invalid_argument)?,
+        candidate: failover.candidate.as_deref().map(NodeId::from_slice).transpose().map_err(invalid_argument)?,
         kind,
         who: who.to_owned(),
     })
@@ -149,11 +149,11 @@ fn wish(failover: &v1::FailoverVerb, who: &str) -> Result<FailoverWish, Status> 
 
 /// The commands to propose, with the id of the leader that decided on them if they depend on it, or the
 /// reason for rejecting the request.
-pub(super) type Judged = Result<(Option<LeaderId>, Begun), Rejection>;
+pub(super) type PreparedProposal = Result<(Option<LeaderId>, FailoverCommands), Rejection>;
 
 /// Validates an admin command and prepares its proposal. A failover depends on the leader's knowledge of the
 /// replicas, so the leader first applies everything that is committed.
-async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Status> {
+async fn prepare_proposal(seated: &GroupMember, verb: v1::Verb, who: &str) -> Result<PreparedProposal, Status> {
     let Some(v1::verb::Verb::Failover(failover)) = &verb.verb else {
         let body = body(verb, who)?;
         if let Body::SetSetting { name, .. } = &body
@@ -171,11 +171,11 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
         {
             return Ok(Err(rejection));
         }
-        let judged = seated.controller.judge_leaving(&body).and(seated.controller.judge_import(&body).await);
-        return Ok(judged.map(|()| (None, Begun { first: None, body })));
+        let judged = seated.controller.check_leaving(&body).and(seated.controller.check_migration_target(&body).await);
+        return Ok(judged.map(|()| (None, FailoverCommands { first: None, body })));
     };
-    let wish = wish(failover, who)?;
-    seated.controller.until_ripe(&wish).await;
+    let wish = parse_failover(failover, who)?;
+    seated.controller.wait_for_candidate(&wish).await;
     seated.raft.read_index().await.map_err(read_status)?;
     match seated.controller.failover(&wish) {
         Some(judged) => Ok(judged.map(|(leader, begun)| (Some(leader), begun))),
@@ -184,7 +184,7 @@ async fn judge(seated: &Seated, verb: v1::Verb, who: &str) -> Result<Judged, Sta
 }
 
 /// Returns the reply to a request that needs no proposal, or `None` if it needs one.
-async fn known(seated: &Seated, verb: &v1::Verb, id: &RequestId) -> Result<Option<v1::ProposeReply>, Status> {
+async fn cached_reply(seated: &GroupMember, verb: &v1::Verb, id: &RequestId) -> Result<Option<v1::ProposeReply>, Status> {
     let raft = &seated.raft;
     // These commands are decided afresh on each try, so their bodies can differ, and a known request id is
     // answered from its remembered outcome. All other commands go through the log, which rejects a known id
@@ -199,7 +199,7 @@ async fn known(seated: &Seated, verb: &v1::Verb, id: &RequestId) -> Result<Optio
 }
 
 /// Returns the outcome of the sender's own command, which is the last one in its log entry.
-pub(super) fn last_of(raft: &MetaRaft, outcome: Outcome) -> Result<Outcome, Status> {
+pub(super) fn own_outcome(raft: &MetaRaft, outcome: Outcome) -> Result<Outcome, Status> {
     match outcome {
         Outcome::Done { done: Done::Batch(mut outcomes), version } => {
             Ok(outcomes.pop().unwrap_or(Outcome::Done { version, done: Done::Updated }))
@@ -268,7 +268,7 @@ pub(super) fn event(event: &Event) -> v1::HistoryEvent {
 }
 
 /// Returns the requested history events, oldest first.
-fn history(seated: &Seated, request: &v1::HistoryRequest) -> v1::HistoryReply {
+fn history(seated: &GroupMember, request: &v1::HistoryRequest) -> v1::HistoryReply {
     let state = seated.raft.state();
     let limit = match request.limit as usize {
         0 => EVENTS_MAX,
@@ -291,7 +291,7 @@ fn history(seated: &Seated, request: &v1::HistoryRequest) -> v1::HistoryReply {
     v1::HistoryReply { events, version: Some((&state.version()).into()) }
 }
 
-fn state(seated: &Seated) -> v1::StateReply {
+fn state(seated: &GroupMember) -> v1::StateReply {
     let state = seated.raft.state();
     let (leader, age) = seated.raft.leader_now();
     v1::StateReply {
@@ -307,11 +307,11 @@ fn state(seated: &Seated) -> v1::StateReply {
 fn change(change: Option<v1::change_members_request::Change>) -> Result<Change, Status> {
     use v1::change_members_request::Change as Wire;
     let numbered = |id: u64| (id != 0).then_some(id);
-    Ok(match change.ok_or_else(|| bad("a change of the members that this version does not know"))? {
+    Ok(match change.ok_or_else(|| invalid_argument("a change of the members that this version does not know"))? {
         Wire::Add(fresh) => Change::Add { id: numbered(fresh.id), address: fresh.address },
         Wire::Remove(id) => Change::Remove { id },
         Wire::Replace(replace) => {
-            let fresh = replace.fresh.ok_or_else(|| bad("a replacement without the new server"))?;
+            let fresh = replace.fresh.ok_or_else(|| invalid_argument("a replacement without the new server"))?;
             Change::Replace { old: replace.old, id: numbered(fresh.id), address: fresh.address }
         }
         Wire::Moved(moved) => Change::Move { id: moved.id, address: moved.address },
@@ -325,19 +325,19 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeReply>, Status> {
-        let v1::ProposeRequest { request_id: id, author, verb, obeys } = access::admit(request).await?;
+        let v1::ProposeRequest { request_id: id, author, verb, obeys } = access::authorize(request).await?;
         let id = request_id(&id)?;
         let seated = self.host.in_group()?;
         let raft = &seated.raft;
-        group_fencing::answers(&raft.state(), obeys.as_ref(), self.host.env.rules)
+        group_fencing::check_group(&raft.state(), obeys.as_ref(), self.host.env.rules)
             .map_err(Status::unavailable)?;
         let verb = verb.unwrap_or_default();
-        if let Some(known) = known(seated, &verb, &id).await? {
+        if let Some(known) = cached_reply(seated, &verb, &id).await? {
             return Ok(Response::new(known));
         }
         // A command from a node's client is answered as Redis answers it: only after it has taken effect.
         let asked = match &verb.verb {
-            Some(v1::verb::Verb::Asked(asked)) => Some(read_asked(asked.clone()).map_err(bad)?.1),
+            Some(v1::verb::Verb::Asked(asked)) => Some(read_asked(asked.clone()).map_err(invalid_argument)?.1),
             Some(_) | None => None,
         };
         let command = |request, leader, body| {
@@ -350,22 +350,22 @@ impl v1::admin_server::Admin for AdminService {
             RequestId(id)
         };
         if let Some(v1::verb::Verb::Lost(verb)) = &verb.verb {
-            let node = NodeId::from_slice(&verb.node).map_err(bad)?;
+            let node = NodeId::from_slice(&verb.node).map_err(invalid_argument)?;
             return lost::declare(seated, node, (id, fresh()), command).await.map(Response::new);
         }
         let judged = match verb.verb {
             Some(v1::verb::Verb::Restore(asked)) => self.restore(raft, asked)?,
-            Some(_) | None => judge(seated, verb, &author).await?,
+            Some(_) | None => prepare_proposal(seated, verb, &author).await?,
         };
         let judged = users::prepare(seated, judged, |body| command(fresh(), None, body)).await?;
-        let (leader, Begun { first, body }) = match judged {
+        let (leader, FailoverCommands { first, body }) = match judged {
             Ok(begun) => begun,
             Err(rejection) => {
                 let refused = Outcome::Rejected(rejection);
                 return Ok(Response::new(reply(&refused, false, raft.state().version())));
             }
         };
-        let spread = users::Spread::of(&body);
+        let spread = users::Propagation::of(&body);
         let command = match leader {
             None => command(id, None, body),
             // Wrap the commands in one batch. If another leader's log entry carries it, the whole batch is
@@ -376,8 +376,8 @@ impl v1::admin_server::Admin for AdminService {
                 command(fresh(), leader, Body::Batch(all))
             }
         };
-        let mut proposed = raft.submit(command).await.map_err(|error| refused(&error))?;
-        proposed.outcome = last_of(raft, proposed.outcome)?;
+        let mut proposed = raft.submit(command).await.map_err(|error| propose_status(&error))?;
+        proposed.outcome = own_outcome(raft, proposed.outcome)?;
         if let Some(ask) = asked {
             proposed.outcome = settled(seated, &ask, proposed.outcome).await?;
         }
@@ -404,7 +404,7 @@ impl v1::admin_server::Admin for AdminService {
             seated.raft.read_index().await.map_err(read_status)?;
         }
         let mut reply = state(seated);
-        Caller::of(&request)?.conceal(&mut reply.rows);
+        Caller::of(&request)?.remove_hidden_rows(&mut reply.rows);
         Ok(Response::new(reply))
     }
 
@@ -426,11 +426,11 @@ impl v1::admin_server::Admin for AdminService {
             raft.read_index().await.map_err(read_status)?;
         }
         // Rebuilding a past state may process megabytes, which must not delay heartbeats.
-        let _alone = self.looking_back.lock().await;
+        let _alone = self.past_query_lock.lock().await;
         let state = raft.state();
         let answer = tokio::task::spawn_blocking(move || past::answer(&state, asked.at)).await;
-        let mut reply = answer.map_err(|why| Status::unavailable(why.to_string()))?.map_err(bad)?;
-        Caller::of(&request)?.conceal(&mut reply.rows);
+        let mut reply = answer.map_err(|why| Status::unavailable(why.to_string()))?.map_err(invalid_argument)?;
+        Caller::of(&request)?.remove_hidden_rows(&mut reply.rows);
         Ok(Response::new(reply))
     }
 
@@ -446,13 +446,13 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::ChangeMembersRequest>,
     ) -> Result<Response<v1::MembersReply>, Status> {
-        let request = access::admit(request).await?;
+        let request = access::authorize(request).await?;
         request_id(&request.request_id)?;
         let wanted = change(request.change)?;
         let raft = &self.host.in_group()?.raft;
         raft.read_index().await.map_err(read_status)?;
         let busy = |_| Status::unavailable("another change of the meta servers is under way: try again");
-        let _changing = self.changing.try_lock().map_err(busy)?;
+        let _changing = self.membership_lock.try_lock().map_err(busy)?;
         tracing::info!(author = request.author, change = %wanted, "changing the meta servers");
         members::change(raft, &wanted).await?;
         tracing::info!(author = request.author, change = %wanted, "the meta servers are changed");
@@ -461,7 +461,7 @@ impl v1::admin_server::Admin for AdminService {
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {
         let is_owner = Caller::of(&request)?.is_owner();
-        restart::renew(&self.host, access::admit(request).await?, is_owner).await.map(Response::new)
+        restart::renew(&self.host, access::authorize(request).await?, is_owner).await.map(Response::new)
     }
 
     async fn who_am_i(

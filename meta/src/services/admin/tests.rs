@@ -10,7 +10,7 @@ fn told(outcome: &Outcome) -> (v1::ProposeReply, Option<Wire>) {
 }
 
 #[test]
-fn a_sender_of_the_first_release_and_one_of_today_are_told_the_same() {
+fn legacy_and_current_reply_fields_agree() {
     let done = |done| Outcome::Done { version: Version::default(), done };
     let (first, all) = told(&done(Done::AttemptBegun { attempt: AttemptId(3) }));
     assert_eq!((first.done, first.attempt, all), (true, 3, Some(Wire::AttemptBegun(3))));

@@ -30,26 +30,26 @@ const WATCHERS_MAX: usize = 8192;
 /// Watchers without the cluster secret have a separate limit, so that they cannot lock out data nodes.
 const GUEST_WATCHERS_MAX: usize = 512;
 /// The maximum number of events queued for one watcher.
-const ON_THE_WAY: usize = 16;
+const QUEUED_EVENTS_MAX: usize = 16;
 /// No further change is added to an event once it has this many rows.
 const GATHERED_ROWS_MAX: usize = 4096;
 /// A watcher that accepts no event for this long is disconnected.
-const SLOW_LIMIT: Duration = Duration::from_secs(20);
+const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a server that is behind its watcher waits to catch up.
-const BEHIND_LIMIT: Duration = Duration::from_secs(3);
-const BEHIND_LOOK_EVERY: Duration = Duration::from_millis(50);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct WatchService {
     host: Arc<Host>,
-    places: Arc<Semaphore>,
-    guest_places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
+    guest_permits: Arc<Semaphore>,
 }
 
 impl WatchService {
     pub(crate) fn new(host: Arc<Host>) -> Self {
         let [places, guest_places] =
             [WATCHERS_MAX, GUEST_WATCHERS_MAX].map(|it| Arc::new(Semaphore::new(it)));
-        Self { host, places, guest_places }
+        Self { host, permits: places, guest_permits: guest_places }
     }
 }
 
@@ -63,18 +63,18 @@ impl v1::watch_server::Watch for WatchService {
         let (caller, request) = (Caller::of(&request)?, request.into_inner());
         let from = request.from.map(|from| Version { generation: from.generation, index: from.index });
         let raft = self.host.in_group()?.raft.clone();
-        group_fencing::answers(&raft.state(), request.obeys.as_ref(), self.host.env.rules)
+        group_fencing::check_group(&raft.state(), request.obeys.as_ref(), self.host.env.rules)
             .map_err(Status::unavailable)?;
-        let (node, places) = (NodeId::from_slice(&request.node).ok(), Arc::clone(&self.places));
+        let (node, permits) = (NodeId::from_slice(&request.node).ok(), Arc::clone(&self.permits));
         let (own_places, most) = match caller {
-            Caller::Secret => (&self.places, WATCHERS_MAX),
-            Caller::Admin(_) => (&self.guest_places, GUEST_WATCHERS_MAX),
+            Caller::Secret => (&self.permits, WATCHERS_MAX),
+            Caller::Admin(_) => (&self.guest_permits, GUEST_WATCHERS_MAX),
         };
-        let watcher = Watcher { caller, raft, node, places, from, reads: Level::announced(request.level) };
+        let watcher = Watcher { caller, raft, node, permits, from, reads: Level::announced(request.level) };
         watcher.level()?;
         let full = |_| Status::resource_exhausted(format!("the limit of {most} watchers is reached"));
         let place = Arc::clone(own_places).try_acquire_owned().map_err(full)?;
-        let (events, stream) = mpsc::channel(ON_THE_WAY);
+        let (events, stream) = mpsc::channel(QUEUED_EVENTS_MAX);
         let mut stopping = self.host.stopping();
         tokio::spawn(async move {
             let served = serve(&watcher, &events, place);
@@ -82,7 +82,7 @@ impl v1::watch_server::Watch for WatchService {
             tokio::select! {
                 biased;
                 gone = served => if let Some(status) = gone {
-                    let _ = tokio::time::timeout(SLOW_LIMIT, events.send(Err(status))).await;
+                    let _ = tokio::time::timeout(SEND_TIMEOUT, events.send(Err(status))).await;
                 },
                 () = stops => {
                     let _ = events.try_send(Err(Status::unavailable("this meta server is stopping")));
@@ -101,7 +101,7 @@ struct Watcher {
     /// The watching data node, or `None` for a tool, which gets each change as a separate event.
     node: Option<NodeId>,
     /// The server's watcher permits. The number in use is the number of watchers with the cluster secret.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     from: Option<Version>,
     reads: Level,
 }
@@ -138,7 +138,7 @@ impl Watcher {
     /// Waits for the changes that make up the next event. Returns at least one.
     async fn next(&self, live: &mut broadcast::Receiver<Change>) -> Result<Vec<Change>, RecvError> {
         let mut changes = Vec::new();
-        if let Some((node, rest)) = self.node.zip(pace::rest(WATCHERS_MAX - self.places.available_permits()))
+        if let Some((node, rest)) = self.node.zip(pace::event_delay(WATCHERS_MAX - self.permits.available_permits()))
         {
             let interest = Interest::of(self.raft.state().topology(), node);
             changes = gather(live, &interest, rest).await?;
@@ -165,7 +165,7 @@ async fn gather(
             change = live.recv() => change?,
             () = &mut rested => {
                 rests += 1;
-                if !pace::rests_on(rows, rests) {
+                if !pace::should_delay_again(rows, rests) {
                     return Ok(changes);
                 }
                 rested.set(tokio::time::sleep(rest));
@@ -182,7 +182,7 @@ async fn gather(
 }
 
 async fn send(events: &Events, event: v1::WatchEvent) -> Result<(), Status> {
-    match tokio::time::timeout(SLOW_LIMIT, events.send(Ok(event))).await {
+    match tokio::time::timeout(SEND_TIMEOUT, events.send(Ok(event))).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(Status::cancelled("the watcher has disconnected")),
         Err(_) => Err(Status::data_loss("the watcher is too slow: start again")),
@@ -203,16 +203,16 @@ async fn follow(watcher: &Watcher, events: &Events) -> Result<(), Status> {
     let mut follow = loop {
         let follow = watcher.raft.follow(watcher.from);
         let Start::Behind(version) = follow.start else { break follow };
-        if waited >= BEHIND_LIMIT {
+        if waited >= CATCH_UP_TIMEOUT {
             return Err(Status::unavailable(format!(
                 "this meta server is at version {version}: ask another"
             )));
         }
-        tokio::time::sleep(BEHIND_LOOK_EVERY).await;
-        waited += BEHIND_LOOK_EVERY;
+        tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+        waited += CATCH_UP_POLL_INTERVAL;
     };
     match follow.start {
-        Start::Whole(whole) => watcher.send(events, &[whole], true).await?,
+        Start::Full(whole) => watcher.send(events, &[whole], true).await?,
         Start::Since(missed) => {
             for change in missed {
                 watcher.send(events, &[change], false).await?;
@@ -237,7 +237,7 @@ mod tests {
     use capstan_proto::topology::{Row, Topology};
 
     #[tokio::test]
-    async fn changes_elsewhere_travel_together_and_a_nodes_own_does_not_wait() {
+    async fn unrelated_changes_are_grouped_and_a_nodes_own_is_sent_at_once() {
         let change = |byte: u8| {
             let row = Row::Drain { node: NodeId([byte; 20]), on: true };
             Change::new(Version { generation: 0, index: byte.into() }, vec![row])
@@ -245,7 +245,7 @@ mod tests {
         let (feed, mut live) = broadcast::channel(8);
         assert!((1..=5).all(|byte| feed.send(change(byte)).is_ok()));
         let interest = Interest::of(&Topology::default(), NodeId([3; 20]));
-        assert_eq!(gather(&mut live, &interest, SLOW_LIMIT).await, Ok([1, 2, 3].map(change).into()));
+        assert_eq!(gather(&mut live, &interest, SEND_TIMEOUT).await, Ok([1, 2, 3].map(change).into()));
         assert_eq!(gather(&mut live, &interest, Duration::ZERO).await, Ok([4, 5].map(change).into()));
     }
 }

@@ -11,26 +11,26 @@ use capstan_proto::topology::{Row, Topology};
 use std::time::Duration;
 
 /// With up to this many watchers, events are not delayed.
-const FEW: usize = 32;
+const UNPACED_WATCHERS_MAX: usize = 32;
 /// The delay added for each further watcher. It limits a server to about 3,000 non-urgent events per second.
-const REST_PER_WATCHER: Duration = Duration::from_micros(300);
+const DELAY_PER_WATCHER: Duration = Duration::from_micros(300);
 /// The maximum delay, regardless of the number of watchers.
-const REST_MAX: Duration = Duration::from_millis(125);
+const DELAY_MAX: Duration = Duration::from_millis(125);
 /// More rows than this within one delay indicate a burst that will continue. A few failovers or migrations
 /// change fewer rows.
-const STORM_ROWS: usize = 12;
+const BURST_ROWS: usize = 12;
 /// The maximum number of consecutive delays during a burst. They total at most half of the one second after
 /// which a node considers its server to be lagging.
-const STORM_RESTS: u32 = 4;
+const BURST_DELAYS_MAX: u32 = 4;
 
 /// Returns the delay after each event for a server with `watchers` watchers, or `None` for no delay.
-pub(super) fn rest(watchers: usize) -> Option<Duration> {
-    (watchers > FEW).then(|| REST_PER_WATCHER.saturating_mul((watchers - FEW) as u32).min(REST_MAX))
+pub(super) fn event_delay(watchers: usize) -> Option<Duration> {
+    (watchers > UNPACED_WATCHERS_MAX).then(|| DELAY_PER_WATCHER.saturating_mul((watchers - UNPACED_WATCHERS_MAX) as u32).min(DELAY_MAX))
 }
 
 /// Returns whether to delay once more, after `rows` rows have arrived within `rests` delays.
-pub(super) const fn rests_on(rows: usize, rests: u32) -> bool {
-    rows > STORM_ROWS && rests < STORM_RESTS
+pub(super) const fn should_delay_again(rows: usize, rests: u32) -> bool {
+    rows > BURST_ROWS && rests < BURST_DELAYS_MAX
 }
 
 /// The shard and migrations that a node takes part in.
@@ -76,12 +76,12 @@ mod tests {
     use super::*;
     use crate::planner::scene::{PRIMARY, REPLICA, SHARD, Scene};
     use capstan_proto::ids::AttemptId;
-    use capstan_proto::migration::Way;
+    use capstan_proto::migration::MigrationKind;
 
     #[test]
-    fn the_watchers_of_a_small_cluster_never_rest_and_those_of_the_largest_not_for_long() {
-        assert_eq!([6, FEW, 8192].map(rest), [None, None, Some(REST_MAX)]);
-        assert!(!rests_on(4, 1) && rests_on(250, 1) && !rests_on(250, STORM_RESTS));
+    fn delay_is_zero_for_small_clusters_and_capped_for_large_ones() {
+        assert_eq!([6, UNPACED_WATCHERS_MAX, 8192].map(event_delay), [None, None, Some(DELAY_MAX)]);
+        assert!(!should_delay_again(4, 1) && should_delay_again(250, 1) && !should_delay_again(250, BURST_DELAYS_MAX));
     }
 
     #[test]
@@ -89,7 +89,7 @@ mod tests {
         let mut scene = Scene::new(&[REPLICA]);
         let id = MigrationId { source: ShardId([77; 20]), attempt: AttemptId(1) };
         let begun =
-            Row::Migration(Migration { id, target: Some(SHARD), slots: Vec::new(), way: Way::Copied });
+            Row::Migration(Migration { id, target: Some(SHARD), slots: Vec::new(), way: MigrationKind::Copied });
         scene.topology.set(begun.clone());
         let [member, other] = [REPLICA, NodeId([77; 20])].map(|node| Interest::of(&scene.topology, node));
         let (death, promotion) = (Row::Node(scene.node(PRIMARY).clone()), Row::Shard(scene.shard().clone()));

@@ -1,7 +1,7 @@
 //! Converts a `ClusterRequest` to and from protobuf, the format used from node to meta group and in the Raft
 //! log.
 
-use super::{Ask, Side};
+use super::{ClusterRequest, OpenDirection};
 use bytes::Bytes;
 use capstan_proto::ids::{ConfigEpoch, NodeId, ShardId};
 use capstan_proto::rpc::convert::BadMessage;
@@ -26,31 +26,31 @@ fn slot(number: u32) -> Result<Slot, BadMessage> {
 }
 
 /// Encodes a request that a client sent to `node`.
-pub(in crate::state) fn write(node: NodeId, ask: &Ask) -> v1::Asked {
+pub(in crate::state) fn write(node: NodeId, ask: &ClusterRequest) -> v1::Asked {
     let ask = match ask {
-        Ask::AddSlots { ranges, new_shard } => {
+        ClusterRequest::AddSlots { ranges, new_shard } => {
             Wire::AddSlots(v1::AddedSlots { runs: runs(ranges), new_shard: out(&new_shard.0) })
         }
-        Ask::DelSlots { ranges } => Wire::DelSlots(v1::SlotRuns { runs: runs(ranges) }),
-        Ask::SetConfigEpoch { epoch } => Wire::ConfigEpoch(epoch.0),
-        Ask::BumpEpoch => Wire::BumpEpoch(v1::Nothing {}),
-        Ask::Meet { peer, new_shards: [mine, theirs] } => Wire::Meet(v1::Met {
+        ClusterRequest::DelSlots { ranges } => Wire::DelSlots(v1::SlotRuns { runs: runs(ranges) }),
+        ClusterRequest::SetConfigEpoch { epoch } => Wire::ConfigEpoch(epoch.0),
+        ClusterRequest::BumpEpoch => Wire::BumpEpoch(v1::Nothing {}),
+        ClusterRequest::Meet { peer, new_shards: [mine, theirs] } => Wire::Meet(v1::Met {
             peer: out(&peer.0),
             new_shard: out(&mine.0),
             peers_new_shard: out(&theirs.0),
         }),
-        Ask::Forget { node } => Wire::Forget(out(&node.0)),
-        Ask::Reset => Wire::Reset(v1::Nothing {}),
-        Ask::Open { slot, side } => {
+        ClusterRequest::Forget { node } => Wire::Forget(out(&node.0)),
+        ClusterRequest::Reset => Wire::Reset(v1::Nothing {}),
+        ClusterRequest::Open { slot, side } => {
             let (migrating_to, importing_from) = match side {
                 None => (None, None),
-                Some(Side::Migrating { to }) => (Some(out(&to.0)), None),
-                Some(Side::Importing { from }) => (None, Some(out(&from.0))),
+                Some(OpenDirection::Migrating { to }) => (Some(out(&to.0)), None),
+                Some(OpenDirection::Importing { from }) => (None, Some(out(&from.0))),
             };
             Wire::Open(v1::OpenedSlot { slot: slot.number().into(), migrating_to, importing_from })
         }
-        Ask::Keep { ranges } => Wire::Keep(v1::SlotRuns { runs: runs(ranges) }),
-        Ask::Own { slot, owner } => {
+        ClusterRequest::Keep { ranges } => Wire::Keep(v1::SlotRuns { runs: runs(ranges) }),
+        ClusterRequest::Own { slot, owner } => {
             Wire::Own(v1::OwnedSlot { slot: slot.number().into(), owner: out(&owner.0) })
         }
     };
@@ -58,31 +58,31 @@ pub(in crate::state) fn write(node: NodeId, ask: &Ask) -> v1::Asked {
 }
 
 /// Decodes a request, and returns it with the node that received it.
-pub(crate) fn read(asked: v1::Asked) -> Result<(NodeId, Ask), BadMessage> {
+pub(crate) fn read(asked: v1::Asked) -> Result<(NodeId, ClusterRequest), BadMessage> {
     let ask = match asked.ask.ok_or(BadMessage::Missing("a request that this version knows"))? {
         Wire::AddSlots(v1::AddedSlots { runs, new_shard }) => {
-            Ask::AddSlots { ranges: ranges(runs)?, new_shard: ShardId::from_slice(&new_shard)? }
+            ClusterRequest::AddSlots { ranges: ranges(runs)?, new_shard: ShardId::from_slice(&new_shard)? }
         }
-        Wire::DelSlots(v1::SlotRuns { runs }) => Ask::DelSlots { ranges: ranges(runs)? },
-        Wire::ConfigEpoch(epoch) => Ask::SetConfigEpoch { epoch: ConfigEpoch(epoch) },
-        Wire::BumpEpoch(v1::Nothing {}) => Ask::BumpEpoch,
-        Wire::Meet(v1::Met { peer, new_shard, peers_new_shard }) => Ask::Meet {
+        Wire::DelSlots(v1::SlotRuns { runs }) => ClusterRequest::DelSlots { ranges: ranges(runs)? },
+        Wire::ConfigEpoch(epoch) => ClusterRequest::SetConfigEpoch { epoch: ConfigEpoch(epoch) },
+        Wire::BumpEpoch(v1::Nothing {}) => ClusterRequest::BumpEpoch,
+        Wire::Meet(v1::Met { peer, new_shard, peers_new_shard }) => ClusterRequest::Meet {
             peer: NodeId::from_slice(&peer)?,
             new_shards: [ShardId::from_slice(&new_shard)?, ShardId::from_slice(&peers_new_shard)?],
         },
-        Wire::Forget(node) => Ask::Forget { node: NodeId::from_slice(&node)? },
-        Wire::Reset(v1::Nothing {}) => Ask::Reset,
+        Wire::Forget(node) => ClusterRequest::Forget { node: NodeId::from_slice(&node)? },
+        Wire::Reset(v1::Nothing {}) => ClusterRequest::Reset,
         Wire::Open(v1::OpenedSlot { slot: number, migrating_to, importing_from }) => {
             let side = match (migrating_to, importing_from) {
-                (Some(to), _) => Some(Side::Migrating { to: NodeId::from_slice(&to)? }),
-                (None, Some(from)) => Some(Side::Importing { from: NodeId::from_slice(&from)? }),
+                (Some(to), _) => Some(OpenDirection::Migrating { to: NodeId::from_slice(&to)? }),
+                (None, Some(from)) => Some(OpenDirection::Importing { from: NodeId::from_slice(&from)? }),
                 (None, None) => None,
             };
-            Ask::Open { slot: slot(number)?, side }
+            ClusterRequest::Open { slot: slot(number)?, side }
         }
-        Wire::Keep(v1::SlotRuns { runs }) => Ask::Keep { ranges: ranges(runs)? },
+        Wire::Keep(v1::SlotRuns { runs }) => ClusterRequest::Keep { ranges: ranges(runs)? },
         Wire::Own(v1::OwnedSlot { slot: number, owner }) => {
-            Ask::Own { slot: slot(number)?, owner: NodeId::from_slice(&owner)? }
+            ClusterRequest::Own { slot: slot(number)?, owner: NodeId::from_slice(&owner)? }
         }
     };
     Ok((NodeId::from_slice(&asked.node)?, ask))

@@ -16,21 +16,21 @@ use super::State;
 use super::change::{Change, EventText};
 use super::history::Subject;
 use super::members::{joining, leaving};
-use super::migrations::{self, Request};
+use super::migrations::{self, MigrationRequest};
 use super::outcome::Done;
 use super::planted::Planted;
 use super::rejection::Rejection;
 use super::slots;
 use capstan_proto::ids::{ConfigEpoch, NodeId, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Mark, Staged, Way};
+use capstan_proto::migration::{Mark, Staged, MigrationKind};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, SlotRun};
 use std::collections::BTreeSet;
 
 /// A change that a client has requested from the node to which it is connected ("this node" below).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ask {
+pub enum ClusterRequest {
     /// CLUSTER ADDSLOTS: assigns unowned slots to this node's shard.
     AddSlots {
         /// The slots, each listed once.
@@ -66,7 +66,7 @@ pub enum Ask {
     Open {
         slot: Slot,
         /// The direction and the other primary, or `None` to close the slot.
-        side: Option<Side>,
+        side: Option<OpenDirection>,
     },
     /// This node has keys in slots of other shards. Marks each of those slots as IMPORTING from its owner.
     Keep {
@@ -81,7 +81,7 @@ pub enum Ask {
     },
 }
 
-impl Ask {
+impl ClusterRequest {
     /// Returns the lowest feature level that can read this request.
     pub(super) const fn level(&self) -> Level {
         if matches!(self, Self::Keep { .. }) { Level::FIFTH } else { Level::THIRD }
@@ -90,7 +90,7 @@ impl Ask {
     /// Returns whether the slots that this request moves have reached their destination. Always `true` for
     /// requests that move no slots.
     #[must_use]
-    pub fn is_so(&self, state: &State) -> bool {
+    pub fn is_fulfilled(&self, state: &State) -> bool {
         let topology = state.topology();
         match self {
             Self::Own { slot, owner } => {
@@ -113,7 +113,7 @@ impl Ask {
 
 /// The direction of an open slot. The other shard is named by its primary, as clients name it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum OpenDirection {
     /// The slot's keys are moving to another shard.
     Migrating {
         /// The primary of the future owner.
@@ -127,26 +127,26 @@ pub enum Side {
 }
 
 /// Validates a request that a client sent to `node`.
-pub(super) fn judge(state: &State, node: NodeId, ask: &Ask, planted: Planted) -> Result<Change, Rejection> {
-    let asked = state.living(node)?;
+pub(super) fn judge(state: &State, node: NodeId, ask: &ClusterRequest, planted: Planted) -> Result<Change, Rejection> {
+    let asked = state.live_node(node)?;
     match ask {
-        Ask::AddSlots { ranges, new_shard } => add_slots(state, asked, ranges, *new_shard, planted),
-        Ask::DelSlots { ranges } => del_slots(state, asked, ranges),
-        Ask::SetConfigEpoch { epoch } => set_config_epoch(state, asked, *epoch),
-        Ask::BumpEpoch => bump_epoch(state, asked),
-        Ask::Meet { peer, new_shards } => joining::meet(state, asked, state.living(*peer)?, *new_shards),
-        Ask::Forget { node } => {
+        ClusterRequest::AddSlots { ranges, new_shard } => add_slots(state, asked, ranges, *new_shard, planted),
+        ClusterRequest::DelSlots { ranges } => del_slots(state, asked, ranges),
+        ClusterRequest::SetConfigEpoch { epoch } => set_config_epoch(state, asked, *epoch),
+        ClusterRequest::BumpEpoch => bump_epoch(state, asked),
+        ClusterRequest::Meet { peer, new_shards } => joining::meet(state, asked, state.live_node(*peer)?, *new_shards),
+        ClusterRequest::Forget { node } => {
             leaving::judge(state, state.node(*node)?, "CLUSTER FORGET or `capstan remove-node` named it")
         }
-        Ask::Reset => leaving::judge(state, asked, "it was reset"),
-        Ask::Open { slot, side } => open(state, asked, *slot, *side),
-        Ask::Keep { ranges } => keep(state, asked, ranges),
-        Ask::Own { slot, owner } => own(state, asked, *slot, *owner, planted),
+        ClusterRequest::Reset => leaving::judge(state, asked, "it was reset"),
+        ClusterRequest::Open { slot, side } => open(state, asked, *slot, *side),
+        ClusterRequest::Keep { ranges } => keep(state, asked, ranges),
+        ClusterRequest::Own { slot, owner } => own(state, asked, *slot, *owner, planted),
     }
 }
 
 /// Returns the shard whose primary is `node`.
-fn led(state: &State, node: NodeId) -> Result<&ShardRow, Rejection> {
+fn shard_led_by(state: &State, node: NodeId) -> Result<&ShardRow, Rejection> {
     state.node(node)?;
     state.topology.led_by(node).ok_or(Rejection::NotPrimary { node })
 }
@@ -159,13 +159,13 @@ fn add_slots(
     planted: Planted,
 ) -> Result<Change, Rejection> {
     if asked.shard.is_some() {
-        return slots::add_slots(state, led(state, asked.id)?.id, ranges, planted);
+        return slots::add_slots(state, shard_led_by(state, asked.id)?.id, ranges, planted);
     }
     let named = slots::unowned(state, ranges, planted)?;
     let slots = named.len() as u32;
     if state.topology.shards.is_empty() {
         // Assigning the first slots creates the cluster's first shard.
-        let founded = joining::found_shard(state, asked, new_shard)?;
+        let founded = joining::create_shard(state, asked, new_shard)?;
         let given = SlotRange::of(&named).into_iter();
         let given = given.map(|run| SlotRun { first: run.first, last: run.last, owner: Some(new_shard) });
         let rows = founded.rows.into_iter().chain(given.map(Row::Slots)).collect();
@@ -201,12 +201,12 @@ fn stage(asked: &NodeRow, staged: Staged, done: Done) -> Change {
         ),
         Subject::node(asked.id),
     );
-    Change::told(done, vec![Row::Staged { node: asked.id, staged }], told)
+    Change::with_event(done, vec![Row::Staged { node: asked.id, staged }], told)
 }
 
 fn del_slots(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Change, Rejection> {
     if asked.shard.is_none() {
-        let named = slots::named(ranges, |_| Ok(()))?;
+        let named = slots::checked_slots(ranges, |_| Ok(()))?;
         let before = staged(state, asked.id);
         let mut left = slots_of(&before.slots);
         return match named.iter().find(|slot| !left.remove(*slot)) {
@@ -214,12 +214,12 @@ fn del_slots(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Cha
             None => Ok(stage(asked, Staged { slots: SlotRange::of(&left), ..before }, Done::Updated)),
         };
     }
-    let source = led(state, asked.id)?;
-    let named = slots::named(ranges, |slot| match state.topology.owner(slot) {
+    let source = shard_led_by(state, asked.id)?;
+    let named = slots::checked_slots(ranges, |slot| match state.topology.owner(slot) {
         Some(_) => Ok(()),
         None => Err(Rejection::SlotUnowned { slot }),
     })?;
-    let request = Request { source: source.id, target: None, slots: SlotRange::of(&named), way: Way::Left };
+    let request = MigrationRequest { source: source.id, target: None, slots: SlotRange::of(&named), way: MigrationKind::Left };
     migrations::begin(state, &request, "a client asked its primary to give them up")
 }
 
@@ -232,7 +232,7 @@ fn set_config_epoch(state: &State, asked: &NodeRow, epoch: ConfigEpoch) -> Resul
 }
 
 fn bump_epoch(state: &State, asked: &NodeRow) -> Result<Change, Rejection> {
-    let (shard, highest) = (led(state, asked.id)?, state.topology.config_epoch);
+    let (shard, highest) = (shard_led_by(state, asked.id)?, state.topology.config_epoch);
     let Some(group) = state.topology.group else { return Err(Rejection::NotFounded) };
     if shard.config_epoch == highest {
         return Ok(Change::nothing(Done::EpochBumped { epoch: highest, higher: false }));
@@ -243,24 +243,24 @@ fn bump_epoch(state: &State, asked: &NodeRow) -> Result<Change, Rejection> {
         vec![Row::Shard(ShardRow { config_epoch, ..shard.clone() }), Row::Cluster { group, config_epoch }];
     let subject = Subject::shard(shard.id, &[asked.id]);
     let done = Done::EpochBumped { epoch: config_epoch, higher: true };
-    Ok(Change::told(done, rows, EventText::plain(told, subject)))
+    Ok(Change::with_event(done, rows, EventText::plain(told, subject)))
 }
 
 /// Handles SETSLOT MIGRATING, IMPORTING and STABLE.
-fn open(state: &State, asked: &NodeRow, slot: Slot, side: Option<Side>) -> Result<Change, Rejection> {
-    let here = led(state, asked.id)?;
+fn open(state: &State, asked: &NodeRow, slot: Slot, side: Option<OpenDirection>) -> Result<Change, Rejection> {
+    let here = shard_led_by(state, asked.id)?;
     let owner = state.topology.owner(slot);
-    let other = |node| led(state, node).map(|shard| shard.id);
+    let other = |node| shard_led_by(state, node).map(|shard| shard.id);
     let mark = match side {
         None => None,
-        Some(Side::Migrating { .. }) if owner != Some(here.id) => {
+        Some(OpenDirection::Migrating { .. }) if owner != Some(here.id) => {
             return Err(Rejection::NotOwner { slot, shard: here.id });
         }
-        Some(Side::Importing { .. }) if owner == Some(here.id) => {
+        Some(OpenDirection::Importing { .. }) if owner == Some(here.id) => {
             return Err(Rejection::OwnsAlready { slot, shard: here.id });
         }
-        Some(Side::Migrating { to }) => Some(Mark::Migrating { to: other(to)? }),
-        Some(Side::Importing { from }) => Some(Mark::Importing { from: other(from)? }),
+        Some(OpenDirection::Migrating { to }) => Some(Mark::Migrating { to: other(to)? }),
+        Some(OpenDirection::Importing { from }) => Some(Mark::Importing { from: other(from)? }),
     };
     if let Some(Mark::Migrating { to: shard } | Mark::Importing { from: shard }) = mark
         && shard == here.id
@@ -283,19 +283,19 @@ fn open(state: &State, asked: &NodeRow, slot: Slot, side: Option<Side>) -> Resul
         }
     };
     let told = EventText::plain(what, Subject::shard(here.id, &[asked.id]));
-    Ok(Change::told(Done::Updated, vec![Row::Open { slot, shard: here.id, mark }], told))
+    Ok(Change::with_event(Done::Updated, vec![Row::Open { slot, shard: here.id, mark }], told))
 }
 
 /// Performs SETSLOT IMPORTING for many slots at once. Skips slots for which that would be rejected, and slots
 /// that are already open here.
 fn keep(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Change, Rejection> {
-    let (here, topology) = (led(state, asked.id)?, &state.topology);
+    let (here, topology) = (shard_led_by(state, asked.id)?, &state.topology);
     let opened = |slot| {
         let from = topology.owner(slot).filter(|owner| *owner != here.id)?;
         let rests = topology.migration_of(slot).is_none() && !topology.open.contains_key(&(slot, here.id));
         rests.then_some(Row::Open { slot, shard: here.id, mark: Some(Mark::Importing { from }) })
     };
-    let rows: Vec<Row> = slots::named(ranges, |_| Ok(()))?.into_iter().filter_map(opened).collect();
+    let rows: Vec<Row> = slots::checked_slots(ranges, |_| Ok(()))?.into_iter().filter_map(opened).collect();
     if rows.is_empty() {
         return Ok(Change::nothing(Done::Updated));
     }
@@ -304,7 +304,7 @@ fn keep(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Change, 
         rows.len(),
         here.number
     );
-    Ok(Change::told(Done::Updated, rows, EventText::plain(what, Subject::shard(here.id, &[asked.id]))))
+    Ok(Change::with_event(Done::Updated, rows, EventText::plain(what, Subject::shard(here.id, &[asked.id]))))
 }
 
 /// Handles SETSLOT NODE. If another shard owns the slot, begins a migration that completes only if no keys
@@ -316,7 +316,7 @@ fn own(
     owner: NodeId,
     planted: Planted,
 ) -> Result<Change, Rejection> {
-    let (here, next) = (led(state, asked.id)?, led(state, owner)?);
+    let (here, next) = (shard_led_by(state, asked.id)?, shard_led_by(state, owner)?);
     let closed = Row::Open { slot, shard: here.id, mark: None };
     let slots = vec![SlotRange { first: slot, last: slot }];
     match state.topology.owner(slot) {
@@ -330,7 +330,7 @@ fn own(
                 Ok(Change::nothing(Done::MigrationBegun { migration: under_way.id }))
             }
             Some(_) | None => {
-                let request = Request { source: present, target: Some(next.id), slots, way: Way::Emptied };
+                let request = MigrationRequest { source: present, target: Some(next.id), slots, way: MigrationKind::Emptied };
                 migrations::begin(state, &request, "its keys were moved one by one")
             }
         },

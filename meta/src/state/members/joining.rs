@@ -17,23 +17,23 @@ use capstan_proto::migration::Staged;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow, SlotRun};
 
 pub(in crate::state) fn join(state: &State, node: NodeId, role: JoinRole) -> Result<Change, Rejection> {
-    let row = state.living(node)?;
+    let row = state.live_node(node)?;
     if let Some(shard) = row.shard {
         return Err(Rejection::AlreadyMember { node, shard });
     }
     match role {
-        JoinRole::Primary { new_shard } => found_shard(state, row, new_shard),
+        JoinRole::Primary { new_shard } => create_shard(state, row, new_shard),
         JoinRole::Replica { shard } => {
             let (rows, shard_row) = attach(state, row, shard)?;
             let told = format!("node {node} joined shard {} as a replica", shard_row.number);
             let done = Done::Joined { shard, epoch: shard_row.epoch };
-            Ok(Change::told(done, rows, EventText::plain(told, Subject::shard(shard, &[node]))))
+            Ok(Change::with_event(done, rows, EventText::plain(told, Subject::shard(shard, &[node]))))
         }
     }
 }
 
 /// Creates a shard with `node` as its primary, and with the node's staged slots and config epoch.
-pub(in crate::state) fn found_shard(state: &State, node: &NodeRow, id: ShardId) -> Result<Change, Rejection> {
+pub(in crate::state) fn create_shard(state: &State, node: &NodeRow, id: ShardId) -> Result<Change, Rejection> {
     let topology = &state.topology;
     if topology.shards.contains_key(&id) {
         return Err(Rejection::ShardExists { shard: id });
@@ -80,7 +80,7 @@ pub(in crate::state) fn found_shard(state: &State, node: &NodeRow, id: ShardId) 
         rows.extend(given.map(Row::Slots));
         rows.push(Row::Staged { node: node.id, staged: Staged::default() });
     }
-    Ok(Change { founds: 1, ..Change::told(done, rows, EventText::plain(told, subject)) })
+    Ok(Change { shards_created: 1, ..Change::with_event(done, rows, EventText::plain(told, subject)) })
 }
 
 /// Returns the rows that make `node` a replica of shard `id`, and the shard's new row.
@@ -102,7 +102,7 @@ fn attach(state: &State, node: &NodeRow, id: ShardId) -> Result<(Vec<Row>, Shard
 /// Makes `node` a replica of `shard`. The primary of a shard that is still needed is rejected, because it
 /// would first have to stop serving (rule `owner-stops-first`).
 pub(in crate::state) fn replicate(state: &State, node: NodeId, shard: ShardId) -> Result<Change, Rejection> {
-    let row = state.living(node)?;
+    let row = state.live_node(node)?;
     state.shard(shard)?;
     let mut rows = Vec::new();
     let mut left = String::new();
@@ -121,7 +121,7 @@ pub(in crate::state) fn replicate(state: &State, node: NodeId, shard: ShardId) -
     rows.extend(attached);
     let told = format!("node {node} replicates shard {}{left}", shard_row.number);
     let subject = Subject::shard(shard, &[node]);
-    Ok(Change::told(Done::Replicating, rows, EventText::plain(told, subject)))
+    Ok(Change::with_event(Done::Replicating, rows, EventText::plain(told, subject)))
 }
 
 /// Handles CLUSTER MEET. Each of the two nodes that has no shard joins as the primary of a new one. If
@@ -134,24 +134,24 @@ pub(in crate::state) fn meet(
 ) -> Result<Change, Rejection> {
     match (asked.shard, peer.shard) {
         (Some(_), Some(_)) => Ok(Change::nothing(Done::Updated)),
-        (None, Some(_)) => found_shard(state, asked, mine),
-        (Some(_), None) => found_shard(state, peer, theirs),
+        (None, Some(_)) => create_shard(state, asked, mine),
+        (Some(_), None) => create_shard(state, peer, theirs),
         (None, None) if !state.topology.shards.is_empty() => {
             Err(Rejection::BothOutside { asked: asked.id, peer: peer.id })
         }
-        (None, None) if asked.id == peer.id => found_shard(state, asked, mine),
+        (None, None) if asked.id == peer.id => create_shard(state, asked, mine),
         (None, None) => {
-            let first = found_shard(state, asked, mine)?;
+            let first = create_shard(state, asked, mine)?;
             let (topology, founded) =
-                (state.topology.clone(), state.shards_founded.saturating_add(first.founds));
+                (state.topology.clone(), state.shards_founded.saturating_add(first.shards_created));
             let mut then = State { topology, shards_founded: founded, ..State::default() };
             first.rows.iter().for_each(|row| then.topology.set(row.clone()));
-            let second = found_shard(&then, peer, theirs)?;
+            let second = create_shard(&then, peer, theirs)?;
             let told = format!("nodes {} and {} founded the cluster", asked.id, peer.id);
             let subject = Subject { shard: Some(mine), nodes: vec![asked.id, peer.id] };
             let rows = first.rows.into_iter().chain(second.rows).collect();
-            let founds = first.founds.saturating_add(second.founds);
-            Ok(Change { founds, ..Change::told(Done::Updated, rows, EventText::plain(told, subject)) })
+            let founds = first.shards_created.saturating_add(second.shards_created);
+            Ok(Change { shards_created: founds, ..Change::with_event(Done::Updated, rows, EventText::plain(told, subject)) })
         }
     }
 }

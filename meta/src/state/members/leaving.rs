@@ -34,14 +34,14 @@ pub(in crate::state) fn judge(state: &State, node: &NodeRow, why: &str) -> Resul
         evidence: String::new(),
         subject: Subject::shard(old.id, &[id]),
     };
-    Ok(Change::told(Done::Updated, rows, told))
+    Ok(Change::with_event(Done::Updated, rows, told))
 }
 
 /// Returns the rows that update or remove the shard `old` when `node` leaves it.
 pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<Row>, Rejection> {
     let (id, shard) = (node.id, old.id);
     if old.primary == id {
-        return match needed(state, old) {
+        return match why_needed(state, old) {
             // Releases below feature level 3 cannot remove a shard.
             _ if state.topology.level < Level::THIRD => Err(Rejection::IsPrimary { node: id, shard }),
             Some(why) => Err(Rejection::Needed { node: id, shard, why: why.to_owned() }),
@@ -57,7 +57,7 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     if state.node(old.primary).is_ok_and(|row| row.dead || row.incarnation != old.incarnation) {
         if state.topology.level >= Level::SIXTH {
             holders::may_leave_unserved(&state.topology, old, node, |_| true)?;
-        } else if state.topology.level >= Level::FOURTH && is_the_only_heir(state, id, old) {
+        } else if state.topology.level >= Level::FOURTH && is_only_synced_replica(state, id, old) {
             return Err(Rejection::CopyLeft { holder: id, shard });
         }
     }
@@ -68,14 +68,14 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
 
 /// Returns whether `node` has the last copy, by the rule of feature levels 4 and 5. At those levels all
 /// releases must decide alike (I1).
-fn is_the_only_heir(state: &State, node: NodeId, shard: &ShardRow) -> bool {
+fn is_only_synced_replica(state: &State, node: NodeId, shard: &ShardRow) -> bool {
     let replicas = shard.replicas.iter().filter_map(|id| state.topology.nodes.get(id));
     let heirs = replicas.filter(|row| row.whole && !row.dead);
     heirs.map(|row| row.id).eq([node]) && !state.topology.runs_of(shard.id).is_empty()
 }
 
 /// Returns why `shard` cannot be removed, or `None` if it can.
-fn needed(state: &State, shard: &ShardRow) -> Option<&'static str> {
+fn why_needed(state: &State, shard: &ShardRow) -> Option<&'static str> {
     let topology = &state.topology;
     let concerned = |migration: &capstan_proto::migration::Migration| {
         migration.target == Some(shard.id) || migration.id.source == shard.id

@@ -7,7 +7,7 @@
 pub(super) mod joining;
 pub(super) mod leaving;
 
-use super::change::{Change, EventText, within};
+use super::change::{Change, EventText, check_length};
 use super::command::{LeaseOver, NodeUpdate, Register};
 use super::history::Subject;
 use super::outcome::Done;
@@ -35,7 +35,7 @@ impl State {
     }
 
     /// Returns the row of `node`, or a rejection if the node is unknown or recorded as dead.
-    pub(super) fn living(&self, node: NodeId) -> Result<&NodeRow, Rejection> {
+    pub(super) fn live_node(&self, node: NodeId) -> Result<&NodeRow, Rejection> {
         let row = self.node(node)?;
         match row.dead {
             true => Err(Rejection::NodeDead { node, incarnation: row.incarnation }),
@@ -51,7 +51,7 @@ pub(super) fn found(state: &State, group: GroupId) -> Result<Change, Rejection> 
         None => {
             let row = Row::Cluster { group, config_epoch: state.topology.config_epoch };
             let told = EventText::plain(format!("founded group {group}"), Subject::default());
-            Ok(Change::told(Done::Founded { group }, vec![row], told))
+            Ok(Change::with_event(Done::Founded { group }, vec![row], told))
         }
     }
 }
@@ -76,7 +76,7 @@ pub(super) fn register(
     let Register { node, token, place, addresses, software, .. } = register;
     check_place(place)?;
     check_addresses(addresses)?;
-    printable("software", software, SOFTWARE_MAX)?;
+    check_printable("software", software, SOFTWARE_MAX)?;
     let (counter, shard, evidence) = match (state.topology.nodes.get(node), register.last) {
         (Some(row), _) if row.incarnation.token == *token => {
             return match row.dead {
@@ -151,7 +151,7 @@ fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
         told.why = "its process has restarted".to_owned();
         rows.push(Row::Shard(shard));
     }
-    Change::told(Done::Registered { incarnation }, rows, told)
+    Change::with_event(Done::Registered { incarnation }, rows, told)
 }
 
 /// Returns the proof that the incarnation in `row` has stopped, as text for the history, or `MustWait` if
@@ -225,7 +225,7 @@ pub(super) fn dead(
         evidence,
         subject: Subject { shard: row.shard, nodes: vec![node] },
     };
-    Ok(Change::told(done, vec![Row::Node(fresh)], told))
+    Ok(Change::with_event(done, vec![Row::Node(fresh)], told))
 }
 
 /// Removes a node that has no shard and is still in `incarnation`. The cluster does not depend on any data of
@@ -250,7 +250,7 @@ pub(super) fn evict(
         evidence: why.to_owned(),
         subject: Subject::node(node),
     };
-    Ok(Change::told(Done::Updated, vec![Row::NodeGone(node)], told))
+    Ok(Change::with_event(Done::Updated, vec![Row::NodeGone(node)], told))
 }
 
 pub(super) fn update(
@@ -264,7 +264,7 @@ pub(super) fn update(
         let given = incarnation.to_string();
         return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
     }
-    let row = state.living(node)?;
+    let row = state.live_node(node)?;
     let (fresh, told) = match what {
         NodeUpdate::Addresses(addresses) => {
             check_addresses(addresses)?;
@@ -298,7 +298,7 @@ pub(super) fn update(
         NodeUpdate::InSync { shard, epoch, set } => {
             return super::in_sync::propose(state, row, (*shard, *epoch), set);
         }
-        NodeUpdate::KeptLog { shard, kept } => return holders::log_is(row, *shard, *kept),
+        NodeUpdate::KeptLog { shard, kept } => return holders::set_keeps_wal(row, *shard, *kept),
         NodeUpdate::MissedWrites { shard, epoch, missed } => {
             return holders::missed_writes(state, row, (*shard, *epoch), *missed);
         }
@@ -307,17 +307,17 @@ pub(super) fn update(
         return Ok(Change::nothing(Done::Updated));
     }
     let subject = Subject { shard: row.shard, nodes: vec![node] };
-    Ok(Change::told(Done::Updated, vec![Row::Node(fresh)], EventText::plain(told, subject)))
+    Ok(Change::with_event(Done::Updated, vec![Row::Node(fresh)], EventText::plain(told, subject)))
 }
 
 fn check_place(place: &ProcessPlace) -> Result<(), Rejection> {
-    printable("machine id", &place.machine, PLACE_MAX)?;
-    printable("boot id", &place.boot, PLACE_MAX)
+    check_printable("machine id", &place.machine, PLACE_MAX)?;
+    check_printable("boot id", &place.boot, PLACE_MAX)
 }
 
 fn check_addresses(addresses: &Addresses) -> Result<(), Rejection> {
-    host("ip", &addresses.ip)?;
-    host("host name", &addresses.hostname)?;
+    check_host("ip", &addresses.ip)?;
+    check_host("host name", &addresses.hostname)?;
     match addresses.port {
         0 => Err(Rejection::BadField {
             field: "port".to_owned(),
@@ -330,8 +330,8 @@ fn check_addresses(addresses: &Addresses) -> Result<(), Rejection> {
 
 /// Checks that a host is safe to print in `CLUSTER NODES`, whose fields are separated by spaces, commas and
 /// `@`.
-fn host(field: &str, text: &str) -> Result<(), Rejection> {
-    within(field, text, HOST_MAX)?;
+fn check_host(field: &str, text: &str) -> Result<(), Rejection> {
+    check_length(field, text, HOST_MAX)?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".:-_%".contains(&byte);
     match text.bytes().all(plain) {
         true => Ok(()),
@@ -339,8 +339,8 @@ fn host(field: &str, text: &str) -> Result<(), Rejection> {
     }
 }
 
-fn printable(field: &str, text: &str, most: usize) -> Result<(), Rejection> {
-    within(field, text, most)?;
+fn check_printable(field: &str, text: &str, most: usize) -> Result<(), Rejection> {
+    check_length(field, text, most)?;
     match text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') {
         true => Ok(()),
         false => Err(bad_text(field, text, "printable ASCII")),

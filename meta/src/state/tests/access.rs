@@ -1,6 +1,6 @@
 //! Admin credentials: which grants are accepted, and that snapshots preserve them.
 
-use super::builders::Bench;
+use super::builders::Fixture;
 use crate::state::access::CREDENTIALS_MAX;
 use crate::state::{Body, Rejection, State};
 use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role, Token};
@@ -15,7 +15,7 @@ fn grant(name: &str, role: Role, token: Option<&Token>) -> Body {
 
 #[test]
 fn credentials_need_level_6_survive_a_snapshot_and_are_limited() {
-    let (mut bench, [token, other]) = (Bench::cluster(), [(); 2].map(|()| Token::draw(&RealRandom)));
+    let (mut bench, [token, other]) = (Fixture::cluster(), [(); 2].map(|()| Token::draw(&RealRandom)));
     let early = bench.command(None, grant("ci", Role::Viewer, Some(&token)));
     assert!(matches!(early.clone().for_log(Level::FIFTH), Err(Rejection::LevelTooLow { .. })));
     bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });

@@ -81,12 +81,12 @@ pub(super) fn promotion(state: &State, of: ShardId, candidate: NodeId) -> Promot
 }
 
 /// A state under a single leader, which assigns consecutive log indexes and request ids.
-pub(super) struct Bench {
+pub(super) struct Fixture {
     pub(super) state: State,
     pub(super) index: u64,
 }
 
-impl Bench {
+impl Fixture {
     /// Returns a founded group without nodes.
     pub(super) fn founded() -> Self {
         let mut bench = Self { state: State::default(), index: 0 };
@@ -107,17 +107,17 @@ impl Bench {
         for n in [2, 3] {
             bench.done(Body::Join { node: node(n), role: JoinRole::Replica { shard: shard(1) } });
         }
-        bench.whole(2);
+        bench.mark_synced(2);
         bench.done(Body::AddSlots { shard: shard(1), ranges: vec![range(0, 8191)] });
         bench
     }
 
     /// Raises the feature level.
-    pub(super) fn raised(&mut self) {
+    pub(super) fn raise_level(&mut self) {
         self.done(Body::Raise { level: Level::NEWEST, evidence: "3 meta servers".into() });
     }
 
-    pub(super) fn whole(&mut self, n: u8) {
+    pub(super) fn mark_synced(&mut self, n: u8) {
         let row = self.state.topology().nodes[&node(n)].clone();
         let of = row.shard.expect("a member");
         let what =
@@ -144,13 +144,13 @@ impl Bench {
     }
 
     /// Applies `body` as a command of the current leader, with a fresh request id.
-    pub(super) fn tell(&mut self, body: Body) -> Outcome {
+    pub(super) fn submit(&mut self, body: Body) -> Outcome {
         let command = self.command(Some(LEADER), body);
         self.apply(&command).outcome
     }
 
     pub(super) fn done(&mut self, body: Body) -> Done {
-        match self.tell(body) {
+        match self.submit(body) {
             Outcome::Done { done, .. } => done,
             Outcome::Rejected(why) => panic!("refused: {why}"),
         }
@@ -158,7 +158,7 @@ impl Bench {
 
     pub(super) fn refused(&mut self, body: Body) -> Rejection {
         let before = self.state.clone();
-        match self.tell(body) {
+        match self.submit(body) {
             Outcome::Rejected(why) => {
                 assert_eq!(self.state.topology(), before.topology(), "a refusal changes nothing");
                 assert_eq!(self.state.history(), before.history(), "a refusal changes nothing");

@@ -2,8 +2,8 @@
 
 use super::builders::{LEADER, OTHER, addresses, node, place, request, shard, token};
 use crate::state::{
-    Ask, Body, Command, Consent, Draining, End, Fence, JoinRole, LeaseOver, NodeUpdate, Noted, Promote,
-    Register, Request, Side, State,
+    ClusterRequest, Body, Command, Consent, Draining, MigrationOutcome, Fence, JoinRole, LeaseOver, NodeUpdate, NodeEvent, Promote,
+    Register, MigrationRequest, OpenDirection, State,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -11,7 +11,7 @@ use capstan_proto::ids::{
 };
 use capstan_proto::in_sync::{InSyncSet, Member, WriteSafety};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Migration, Way};
+use capstan_proto::migration::{Migration, MigrationKind};
 use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::ShardPhase;
@@ -70,8 +70,8 @@ impl Generator {
                 let (source, target) = (epoch(migration.id.source), migration.target.map(epoch));
                 let floor = Some(Position { epoch: ShardEpoch(1), batch: BatchNumber(3) });
                 let end = match self.rng.gen_ratio(1, 4) {
-                    true => End::Undone { why: "too slow".into() },
-                    false => End::Arrived { source, target, floor, evidence: "level".into() },
+                    true => MigrationOutcome::Aborted { why: "too slow".into() },
+                    false => MigrationOutcome::Completed { source, target, floor, evidence: "level".into() },
                 };
                 Body::EndMigration { migration: migration.id, end }
             }
@@ -82,10 +82,10 @@ impl Generator {
                 let drawn =
                     run.and_then(|run| Some((run.owner?, SlotRange { first: run.first, last: run.last })));
                 let Some((source, range)) = drawn else { return self.setting() };
-                let way = *[Way::Copied, Way::Emptied, Way::Left].choose(&mut self.rng).unwrap_or(&Way::Left);
-                let target = (way != Way::Left).then(|| self.shard());
+                let way = *[MigrationKind::Copied, MigrationKind::Emptied, MigrationKind::Left].choose(&mut self.rng).unwrap_or(&MigrationKind::Left);
+                let target = (way != MigrationKind::Left).then(|| self.shard());
                 Body::BeginMigration {
-                    request: Request { source, target, slots: vec![range], way },
+                    request: MigrationRequest { source, target, slots: vec![range], way },
                     why: "asked for".into(),
                 }
             }
@@ -93,21 +93,21 @@ impl Generator {
         }
     }
 
-    fn ask(&mut self) -> Ask {
+    fn ask(&mut self) -> ClusterRequest {
         let at = self.rng.gen_range(0..SLOTS);
         let slot = Slot::new(at).expect("below 16384");
         let ranges = vec![SlotRange { first: slot, last: slot }];
         match self.rng.gen_range(0..11) {
-            0 => Ask::AddSlots { ranges, new_shard: self.shard() },
-            1 => Ask::DelSlots { ranges },
-            2 => Ask::SetConfigEpoch { epoch: ConfigEpoch(self.rng.gen_range(1..9)) },
-            3 => Ask::BumpEpoch,
-            4 | 5 => Ask::Meet { peer: self.node(), new_shards: [self.shard(), self.shard()] },
-            6 => Ask::Forget { node: self.node() },
-            7 => Ask::Reset,
-            8 => Ask::Open { slot, side: Some(Side::Migrating { to: self.node() }) },
-            9 => Ask::Open { slot, side: Some(Side::Importing { from: self.node() }) },
-            _ => Ask::Own { slot, owner: self.node() },
+            0 => ClusterRequest::AddSlots { ranges, new_shard: self.shard() },
+            1 => ClusterRequest::DelSlots { ranges },
+            2 => ClusterRequest::SetConfigEpoch { epoch: ConfigEpoch(self.rng.gen_range(1..9)) },
+            3 => ClusterRequest::BumpEpoch,
+            4 | 5 => ClusterRequest::Meet { peer: self.node(), new_shards: [self.shard(), self.shard()] },
+            6 => ClusterRequest::Forget { node: self.node() },
+            7 => ClusterRequest::Reset,
+            8 => ClusterRequest::Open { slot, side: Some(OpenDirection::Migrating { to: self.node() }) },
+            9 => ClusterRequest::Open { slot, side: Some(OpenDirection::Importing { from: self.node() }) },
+            _ => ClusterRequest::Own { slot, owner: self.node() },
         }
     }
 
@@ -313,8 +313,8 @@ impl Generator {
         let shard = self.shard();
         let row = seen.topology().shards.get(&shard);
         let what = match self.rng.gen_ratio(1, 2) {
-            true => Noted::FirstServed { epoch: row.map_or(ShardEpoch(1), |row| row.epoch) },
-            false => Noted::Held { attempt: AttemptId(1), hold_us: self.rng.gen_range(0..9) },
+            true => NodeEvent::FirstServed { epoch: row.map_or(ShardEpoch(1), |row| row.epoch) },
+            false => NodeEvent::Held { attempt: AttemptId(1), hold_us: self.rng.gen_range(0..9) },
         };
         Body::Note { shard, node: row.map_or_else(|| node(1), |row| row.primary), what, evidence: "x".into() }
     }

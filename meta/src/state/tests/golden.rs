@@ -1,7 +1,7 @@
 //! Golden files for snapshots and log entries. Whatever a release wrote must stay readable, and must be
 //! written identically for as long as that release may be in the cluster.
 
-use super::builders::{Bench, addresses, node, register, request};
+use super::builders::{Fixture, addresses, node, register, request};
 use crate::state::{BadSnapshot, Body, Command, NodeUpdate, SNAPSHOT_FORMAT, State};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::UnixMs;
@@ -27,7 +27,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn at(level: Level) -> State {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     if level > Level::FIRST {
         bench.done(Body::Raise { level, evidence: "3 meta servers".into() });
     }
@@ -44,7 +44,7 @@ fn at(level: Level) -> State {
 }
 
 #[test]
-fn a_snapshot_of_every_release_has_its_very_bytes_and_reads_back() {
+fn snapshots_match_the_golden_files_and_decode() {
     for (name, level) in SNAPSHOTS {
         let state = at(level);
         let bytes = state.encode().expect("plain data");
@@ -58,8 +58,8 @@ fn a_snapshot_of_every_release_has_its_very_bytes_and_reads_back() {
 }
 
 #[test]
-fn commands_with_addresses_have_the_very_bytes_that_each_release_reads() {
-    let mut bench = Bench::cluster();
+fn commands_with_addresses_match_the_golden_files() {
+    let mut bench = Fixture::cluster();
     let life = bench.life(1);
     let new = NodeUpdate::Addresses(addresses(7100));
     let bodies = [
@@ -85,7 +85,7 @@ fn commands_with_addresses_have_the_very_bytes_that_each_release_reads() {
             let outcome = bench.apply(&plain).outcome;
             assert_eq!(state.apply(bench.index, super::builders::LEADER, command).outcome, outcome);
         }
-        bench = Bench::cluster();
+        bench = Fixture::cluster();
     }
 }
 

@@ -1,7 +1,7 @@
 //! Strict mode in `apply`: its feature level, proposals of the in-sync set, and which replicas may be
 //! promoted.
 
-use super::builders::{Bench, node, promotion, shard};
+use super::builders::{Fixture, node, promotion, shard};
 use crate::state::{Body, Consent, NodeUpdate, Promote, Rejection};
 use capstan_proto::in_sync::{InSyncSet, Member, WriteSafety};
 use capstan_proto::level::Level;
@@ -11,19 +11,19 @@ fn set(name: &str, value: &str) -> Body {
     Body::SetSetting { name: name.into(), value: value.into() }
 }
 
-fn strict() -> Bench {
-    let mut bench = Bench::cluster();
-    bench.raised();
+fn strict() -> Fixture {
+    let mut bench = Fixture::cluster();
+    bench.raise_level();
     bench.done(set(WRITE_SAFETY, "strict"));
     bench
 }
 
-fn in_sync(bench: &Bench) -> &InSyncSet {
+fn in_sync(bench: &Fixture) -> &InSyncSet {
     &bench.state.topology().shards[&shard(1)].safety.in_sync
 }
 
 /// Returns a proposal by node `by` of `members` as the in-sync set of shard 1.
-fn proposal(bench: &Bench, by: u8, members: &[u8]) -> Body {
+fn proposal(bench: &Fixture, by: u8, members: &[u8]) -> Body {
     let members = members.iter().map(|n| Member { node: node(*n), incarnation: bench.life(*n) }).collect();
     let set = InSyncSet { revision: in_sync(bench).revision, members };
     let what = NodeUpdate::InSync { shard: shard(1), epoch: bench.epoch(1), set };
@@ -31,8 +31,8 @@ fn proposal(bench: &Bench, by: u8, members: &[u8]) -> Body {
 }
 
 #[test]
-fn below_the_sixth_level_strict_mode_is_refused_at_the_door_and_by_apply() {
-    let mut bench = Bench::cluster();
+fn below_level_6_strict_mode_is_rejected_on_proposal_and_by_apply() {
+    let mut bench = Fixture::cluster();
     bench.done(Body::Raise { level: Level::FIFTH, evidence: "all".into() });
     let of_shard = WriteSafety::setting_of(shard(1));
     for body in [set(WRITE_SAFETY, "strict"), set("WRITE-SAFETY", " Strict"), set(&of_shard, "strict")] {
@@ -45,7 +45,7 @@ fn below_the_sixth_level_strict_mode_is_refused_at_the_door_and_by_apply() {
 }
 
 #[test]
-fn only_the_primary_proposes_and_only_whole_replicas_join() {
+fn only_the_primary_proposes_and_only_synced_replicas_join() {
     let mut bench = strict();
     let table: [(u8, &[u8], &str); 5] = [
         (2, &[2], "STALEEPOCH"),
@@ -63,7 +63,7 @@ fn only_the_primary_proposes_and_only_whole_replicas_join() {
 
 #[test]
 fn a_proposal_is_void_after_any_other_change_of_the_set_or_of_the_mode() {
-    let changes: [fn(&Bench) -> Vec<Body>; 3] = [
+    let changes: [fn(&Fixture) -> Vec<Body>; 3] = [
         |bench| vec![proposal(bench, 1, &[])],
         |_| vec![Body::Replicate { node: node(3), shard: shard(2) }],
         |_| vec![set(WRITE_SAFETY, "async"), set(&WriteSafety::setting_of(shard(1)), "strict")],
@@ -79,9 +79,9 @@ fn a_proposal_is_void_after_any_other_change_of_the_set_or_of_the_mode() {
 }
 
 #[test]
-fn a_replica_outside_the_set_is_promoted_only_with_consent_which_empties_the_set() {
+fn promotion_from_outside_the_set_needs_consent_and_empties_the_set() {
     let mut bench = strict();
-    bench.whole(3);
+    bench.mark_synced(3);
     bench.done(proposal(&bench, 1, &[2]));
     let outside = promotion(&bench.state, shard(1), node(3));
     assert_eq!(bench.refused(Body::Promote(outside.clone())).code(), "NOTINSYNC");

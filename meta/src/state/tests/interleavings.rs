@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, VecDeque};
 const SEEDS: u64 = 60;
 const COMMANDS: u64 = 400;
 /// The number of finished requests that the states keep. It is small so that some are evicted.
-const REMEMBERED: u32 = 64;
+const REQUEST_CAPACITY: u32 = 64;
 /// Most retries repeat one of this many most recent commands.
-const LATELY: usize = 12;
+const RETRY_WINDOW: usize = 12;
 
 #[derive(Default)]
 struct Tally {
@@ -36,9 +36,9 @@ impl Tally {
 
 /// A model of the table of finished requests: the newest ones, in the order of their first use.
 #[derive(Default)]
-struct Memory(VecDeque<(Command, Outcome)>);
+struct RequestModel(VecDeque<(Command, Outcome)>);
 
-impl Memory {
+impl RequestModel {
     /// Returns whether the request was already known, or an error if `outcome` is not the expected one.
     fn recall(&mut self, command: &Command, outcome: &Outcome, level: Level) -> Result<bool, String> {
         let Some((first, answer)) = self.0.iter().find(|(first, _)| first.request == command.request) else {
@@ -47,7 +47,7 @@ impl Memory {
                 return Ok(false);
             }
             self.0.push_back((command.clone(), outcome.clone()));
-            if self.0.len() > REMEMBERED as usize {
+            if self.0.len() > REQUEST_CAPACITY as usize {
                 self.0.pop_front();
             }
             return Ok(false);
@@ -58,7 +58,7 @@ impl Memory {
         };
         let same = match (outcome, &expected) {
             // From level 2 on, a rejection is stored as text.
-            (Outcome::Rejected(said), Outcome::Rejected(known)) => said.in_words() == known.in_words(),
+            (Outcome::Rejected(said), Outcome::Rejected(known)) => said.to_text_form() == known.to_text_form(),
             (said, known) => said == known,
         };
         match same {
@@ -78,7 +78,7 @@ struct Run {
     /// Earlier states, from which stale commands are generated.
     seen: Vec<State>,
     log: Vec<(u64, Command)>,
-    memory: Memory,
+    memory: RequestModel,
     snapshots: Vec<(usize, Vec<u8>)>,
     tally: Tally,
 }
@@ -89,11 +89,11 @@ impl Run {
             switches,
             generator: Generator::new(seed),
             raises: seed.is_multiple_of(2),
-            state: State::remembering(REMEMBERED),
+            state: State::remembering(REQUEST_CAPACITY),
             watcher: Topology::default(),
-            seen: vec![State::remembering(REMEMBERED)],
+            seen: vec![State::remembering(REQUEST_CAPACITY)],
             log: Vec::new(),
-            memory: Memory::default(),
+            memory: RequestModel::default(),
             snapshots: Vec::new(),
             tally: Tally::default(),
         }
@@ -122,7 +122,7 @@ impl Run {
             }
         }
         self.replay()?;
-        self.look_back()?;
+        self.check_past()?;
         Ok(self.tally)
     }
 
@@ -145,12 +145,12 @@ impl Run {
         let rng = &mut self.generator.rng;
         match rng.gen_range(0..10) {
             0 => {
-                let lately = rng.gen_range(1..=LATELY.min(self.log.len()));
+                let lately = rng.gen_range(1..=RETRY_WINDOW.min(self.log.len()));
                 self.log[self.log.len() - lately].1.clone()
             }
             1 => self.log[rng.gen_range(0..self.log.len())].1.clone(),
             2 => {
-                let lately = rng.gen_range(1..=LATELY.min(self.log.len()));
+                let lately = rng.gen_range(1..=RETRY_WINDOW.min(self.log.len()));
                 let request = self.log[self.log.len() - lately].1.request;
                 Command { request, ..self.generator.command(&self.state) }
             }
@@ -174,7 +174,7 @@ impl Run {
             }
             Outcome::Done { .. } => Ok(()),
             Outcome::Rejected(_) if !applied.rows.is_empty() => Err("a refusal changed rows".to_owned()),
-            Outcome::Rejected(_) if unrequested(&self.state) != unrequested(before) => {
+            Outcome::Rejected(_) if without_requests(&self.state) != without_requests(before) => {
                 Err("a refusal changed more than the finished requests".to_owned())
             }
             Outcome::Rejected(_) => Ok(()),
@@ -218,7 +218,7 @@ impl Run {
             let differs = old.shards.get(&shard.id) != Some(*shard)
                 || old.nodes.get(&shard.primary) != new.nodes.get(&shard.primary)
                 || !owned(0, shard.id).eq(owned(1, shard.id));
-            differs && self.state.touched(shard.id) != new.version
+            differs && self.state.grant_version(shard.id) != new.version
         };
         match new.shards.values().find(late) {
             Some(shard) => Err(format!(
@@ -251,7 +251,7 @@ impl Run {
     }
 
     /// Checks that queries for past versions return the topology as it was then.
-    fn look_back(&self) -> Result<(), String> {
+    fn check_past(&self) -> Result<(), String> {
         let mut kept = self.seen.iter().map(State::topology).filter(|then| then.level >= Level::FOURTH);
         match kept.find(|then| self.state.topology_at(then.version).as_ref() != Ok(*then)) {
             Some(then) => Err(format!("version {} is shown otherwise than it was", then.version)),
@@ -263,7 +263,7 @@ impl Run {
     fn replay(&self) -> Result<(), String> {
         let encode = |state: &State| state.encode_with(self.switches).map_err(|e| e.to_string());
         let last = encode(&self.state)?;
-        let empty = (0, State::remembering(REMEMBERED));
+        let empty = (0, State::remembering(REQUEST_CAPACITY));
         let decoded = self.snapshots.iter().map(|(from, bytes)| Ok((*from, State::decode(bytes)?)));
         let decoded: Result<Vec<_>, crate::state::BadSnapshot> = decoded.collect();
         for (from, mut state) in decoded.map_err(|e| e.to_string())?.into_iter().chain([empty]) {
@@ -279,7 +279,7 @@ impl Run {
 }
 
 /// Returns `state` without its finished requests.
-fn unrequested(state: &State) -> State {
+fn without_requests(state: &State) -> State {
     let mut state = state.clone();
     state.requests = crate::state::requests::Requests::new(1);
     state
@@ -293,7 +293,7 @@ fn seeds() -> Vec<u64> {
 }
 
 #[test]
-fn after_every_command_of_a_random_interleaving_the_invariants_hold_and_replays_are_byte_equal() {
+fn random_interleavings_keep_the_invariants_and_replay_identically() {
     let mut tally = Tally::default();
     let seeds = seeds();
     for seed in &seeds {
@@ -354,9 +354,9 @@ mod nets {
 }
 
 #[test]
-fn the_leader_of_a_batch_stands_for_all_of_it_and_each_member_for_itself() {
-    use super::builders::{Bench, OTHER};
-    let mut bench = Bench::cluster();
+fn leader_id_is_checked_for_a_batch_and_for_each_of_its_commands() {
+    use super::builders::{Fixture, OTHER};
+    let mut bench = Fixture::cluster();
     let set = |value: &str| Body::SetSetting { name: "hold-limit".into(), value: value.into() };
     let ours = bench.command(Some(LEADER), set("500"));
     let theirs = bench.command(Some(OTHER), set("600"));

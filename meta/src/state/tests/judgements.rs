@@ -1,6 +1,6 @@
 //! Validation of promotions, attempts, slots, settings and request ids, and the messages of rejections.
 
-use super::builders::{Bench, LEADER, OTHER, node, promotion, range, register, request, shard};
+use super::builders::{Fixture, LEADER, OTHER, node, promotion, range, register, request, shard};
 use crate::state::{Body, Command, Consent, Done, Fence, JoinRole, NODES_MAX, Outcome, Rejection, State};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
@@ -8,8 +8,8 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::ShardPhase;
 
 #[test]
-fn a_promotion_takes_a_whole_living_replica_in_its_present_life_and_raises_both_epochs() {
-    let mut bench = Bench::cluster();
+fn promotion_needs_a_running_synced_replica_and_raises_both_epochs() {
+    let mut bench = Fixture::cluster();
     let whole = promotion(&bench.state, shard(1), node(2));
     let why = bench.refused(Body::Promote(promotion(&bench.state, shard(1), node(3))));
     assert!(matches!(why, Rejection::NotWhole { .. }), "validate-promotion: {why}");
@@ -31,7 +31,7 @@ fn a_promotion_takes_a_whole_living_replica_in_its_present_life_and_raises_both_
 
 #[test]
 fn a_promotion_without_a_leader_or_of_another_leader_is_refused() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let body = Body::Promote(promotion(&bench.state, shard(1), node(2)));
     for leader in [None, Some(OTHER)] {
         let command = bench.command(leader, body.clone());
@@ -47,8 +47,8 @@ fn a_promotion_without_a_leader_or_of_another_leader_is_refused() {
 }
 
 #[test]
-fn nothing_lifts_the_fence_and_only_an_operator_lifts_wholeness_while_a_copy_may_live() {
-    let mut bench = Bench::cluster();
+fn only_an_operator_can_waive_a_surviving_copy_and_never_the_fence() {
+    let mut bench = Fixture::cluster();
     let mut promote = promotion(&bench.state, shard(1), node(3));
     promote.consent = Consent::Operator { who: "ops".into() };
     for fence in [Fence::ProvenDead, Fence::HandedOver] {
@@ -69,8 +69,8 @@ fn nothing_lifts_the_fence_and_only_an_operator_lifts_wholeness_while_a_copy_may
 
 #[test]
 fn an_attempt_is_over_once_a_promotion_or_its_end_is_committed() {
-    let mut bench = Bench::cluster();
-    let begin = |bench: &Bench| {
+    let mut bench = Fixture::cluster();
+    let begin = |bench: &Fixture| {
         let row = &bench.state.topology().shards[&shard(1)];
         Body::BeginPlanned {
             shard: shard(1),
@@ -107,8 +107,8 @@ fn an_attempt_is_over_once_a_promotion_or_its_end_is_committed() {
 }
 
 #[test]
-fn slots_are_given_all_or_none_and_refusals_speak_as_redis_does() {
-    let mut bench = Bench::cluster();
+fn slots_are_assigned_atomically_and_rejections_match_redis() {
+    let mut bench = Fixture::cluster();
     let add = |ranges: &[SlotRange]| Body::AddSlots { shard: shard(2), ranges: ranges.to_vec() };
     for (ranges, text) in [
         (vec![range(8192, 9000), range(8000, 8200)], "Slot 8000 is already busy"),
@@ -117,7 +117,7 @@ fn slots_are_given_all_or_none_and_refusals_speak_as_redis_does() {
     ] {
         let why = bench.refused(add(&ranges));
         assert_eq!(why.redis_text().as_deref(), Some(text), "{why}");
-        assert_eq!(why.in_words().redis_text().as_deref(), Some(text), "as it is remembered");
+        assert_eq!(why.to_text_form().redis_text().as_deref(), Some(text), "as it is remembered");
         assert!(why.to_string().starts_with(text), "{why}");
     }
     assert!(matches!(bench.refused(add(&[])), Rejection::NoSlots));
@@ -129,7 +129,7 @@ fn slots_are_given_all_or_none_and_refusals_speak_as_redis_does() {
 
 #[test]
 fn a_node_joins_once_and_a_primary_replicates_nobody() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let join = |n, s| Body::Join { node: node(n), role: JoinRole::Primary { new_shard: shard(s) } };
     assert!(matches!(bench.refused(join(1, 3)), Rejection::AlreadyMember { .. }));
     assert!(matches!(bench.refused(join(9, 3)), Rejection::UnknownNode { .. }));
@@ -150,8 +150,8 @@ fn a_node_joins_once_and_a_primary_replicates_nobody() {
 }
 
 #[test]
-fn a_lowered_ttl_stays_in_force_for_one_old_ttl_whatever_the_clocks_say() {
-    let mut bench = Bench::founded();
+fn old_ttl_stays_in_force_after_lowering_despite_clock_skew() {
+    let mut bench = Fixture::founded();
     let set = |value: &str| Body::SetSetting { name: "cluster-node-timeout".into(), value: value.into() };
     bench.done(set("20000"));
     assert_eq!(bench.state.lowered_ttl(), None, "raising takes effect at once");
@@ -181,7 +181,7 @@ fn a_lowered_ttl_stays_in_force_for_one_old_ttl_whatever_the_clocks_say() {
 
 #[test]
 fn a_setting_back_at_its_default_leaves_no_row_and_unknown_ones_are_refused() {
-    let mut bench = Bench::founded();
+    let mut bench = Fixture::founded();
     let set = |name: &str, value: &str| Body::SetSetting { name: name.into(), value: value.into() };
     bench.done(set("Cluster-Require-Full-Coverage", "NO"));
     assert_eq!(bench.state.topology().settings["cluster-require-full-coverage"], "no");
@@ -194,7 +194,7 @@ fn a_setting_back_at_its_default_leaves_no_row_and_unknown_ones_are_refused() {
 
 #[test]
 fn a_request_id_stands_for_one_command() {
-    let mut bench = Bench::founded();
+    let mut bench = Fixture::founded();
     let command = bench.command(None, Body::Register(register(1, 1, None)));
     let first = bench.apply(&command);
     let later = Command { author: "somebody else".into(), at: UnixMs(9), ..command.clone() };
@@ -208,8 +208,8 @@ fn a_request_id_stands_for_one_command() {
 }
 
 #[test]
-fn a_refused_request_stays_refused_when_it_is_sent_again_although_it_would_be_accepted_now() {
-    let mut bench = Bench::founded();
+fn rejected_request_stays_rejected_on_retry_even_if_now_valid() {
+    let mut bench = Fixture::founded();
     let join = Body::Join { node: node(1), role: JoinRole::Primary { new_shard: shard(1) } };
     let early = bench.command(None, join);
     let refused = bench.apply(&early).outcome;
@@ -219,9 +219,9 @@ fn a_refused_request_stays_refused_when_it_is_sent_again_although_it_would_be_ac
 }
 
 #[test]
-fn before_its_founding_a_group_takes_nothing_and_after_it_no_other_identity() {
+fn group_must_be_founded_first_and_only_once() {
     let mut state = State::default();
-    let mut bench = Bench::founded();
+    let mut bench = Fixture::founded();
     let command = bench.command(Some(LEADER), Body::Register(register(1, 1, None)));
     assert_eq!(state.apply(1, LEADER, &command).outcome, Outcome::Rejected(Rejection::NotFounded));
     let group = capstan_proto::ids::GroupId([8; 16]);
@@ -232,7 +232,7 @@ fn before_its_founding_a_group_takes_nothing_and_after_it_no_other_identity() {
 
 #[test]
 fn the_state_has_a_limit_on_everything_that_can_be_sent() {
-    let mut bench = Bench::founded();
+    let mut bench = Fixture::founded();
     for n in 0..NODES_MAX as u32 {
         let mut id = [0; 20];
         id[..4].copy_from_slice(&n.to_le_bytes());
@@ -249,7 +249,7 @@ fn the_state_has_a_limit_on_everything_that_can_be_sent() {
 #[test]
 fn every_refusal_has_a_code_of_its_own_and_says_what_to_do() {
     use capstan_proto::ids::{ConfigEpoch, GroupId, Position, ShardEpoch};
-    let life = Bench::cluster().life(1);
+    let life = Fixture::cluster().life(1);
     let (node, shard, slot) = (node(1), shard(1), Slot::new(5).expect("a slot"));
     let (epoch, attempt, text) = (ShardEpoch(1), AttemptId(1), "x".to_owned());
     let _ = ConfigEpoch(0);

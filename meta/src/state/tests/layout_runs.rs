@@ -1,10 +1,10 @@
 //! Runs the layout planner against the real state machine: from any layout to any other, also when new
 //! layouts and failovers interrupt a plan.
 
-use super::builders::{Bench, node, promotion, range, register};
-use crate::planner::layout::{Facts, next};
+use super::builders::{Fixture, node, promotion, range, register};
+use crate::planner::layout::{LayoutFacts, next};
 use crate::planner::scene::{SHARD, Scene};
-use crate::state::{Body, End, Fence, LayoutChange, Promote, invariants};
+use crate::state::{Body, MigrationOutcome, Fence, LayoutChange, Promote, invariants};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{Layout, LayoutShard, Progress};
 use capstan_proto::topology::ShardRow;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 const NODES: u8 = 6;
 const QUARTER: u16 = 4096;
 /// An upper bound on the planner passes that a plan for this few nodes needs.
-const LOOKS_MAX: usize = 60;
+const PASSES_MAX: usize = 60;
 
 /// Generates a layout of one to three shards. The first nodes of a random order are the primaries, the others
 /// are replicas or unassigned, and each quarter of the slots goes to a random shard.
@@ -37,19 +37,19 @@ fn layout() -> impl Strategy<Value = Layout> {
     )
 }
 
-fn commit(bench: &mut Bench, body: Body) {
+fn commit(bench: &mut Fixture, body: Body) {
     let before = bench.state.clone();
     bench.done(body);
     invariants::check(&before, &bench.state).expect("a valid step");
 }
 
 /// Simulates the nodes between two planner passes: full syncs, migrations and planned failovers finish.
-fn nodes_work(bench: &mut Bench) {
+fn nodes_work(bench: &mut Fixture) {
     let topology = bench.state.topology().clone();
     for (id, migration) in &topology.migrations {
         let epoch = |shard: ShardId| topology.shards[&shard].epoch;
         let (source, target) = (epoch(id.source), migration.target.map(epoch));
-        let end = End::Arrived { source, target, floor: None, evidence: String::new() };
+        let end = MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
         commit(bench, Body::EndMigration { migration: *id, end });
     }
     for shard in topology.shards.values() {
@@ -64,13 +64,13 @@ fn nodes_work(bench: &mut Bench) {
     for n in 1..=NODES {
         let row = &bench.state.topology().nodes[&node(n)];
         if row.shard.is_some() && !row.whole {
-            bench.whole(n);
+            bench.mark_synced(n);
         }
     }
 }
 
 /// Runs one planner pass with fresh heartbeats from all nodes. Returns whether the plan is done.
-fn look(bench: &mut Bench) -> bool {
+fn planner_pass(bench: &mut Fixture) -> bool {
     let topology = bench.state.topology().clone();
     let plan = topology.layout.clone().expect("a plan");
     if !plan.is_active() {
@@ -82,10 +82,10 @@ fn look(bench: &mut Bench) -> bool {
     scene.topology.shards.put(SHARD, own);
     for row in topology.nodes.values() {
         let shard = row.shard.map(|id| (id, topology.shards[&id].epoch));
-        scene.hear(row.id).whole_of = shard.filter(|_| row.whole);
+        scene.heartbeat(row.id).synced_with = shard.filter(|_| row.whole);
     }
     scene.topology = topology;
-    let due = next(&scene.view(), &plan, &Facts { is_empty: &|_| true, may_try: &|_| true });
+    let due = next(&scene.view(), &plan, &LayoutFacts { is_empty: &|_| true, may_try: &|_| true });
     due.steps.into_iter().for_each(|step| commit(bench, step.body));
     if !due.is_unfinished {
         commit(bench, Body::Layout(LayoutChange::Report { number: plan.number, progress: Progress::Done }));
@@ -94,7 +94,7 @@ fn look(bench: &mut Bench) -> bool {
 }
 
 /// Returns whether a shard could fail over.
-fn fail_over(bench: &mut Bench) -> bool {
+fn fail_over(bench: &mut Fixture) -> bool {
     let topology = bench.state.topology();
     let heir = |row: &ShardRow| {
         let whole = row.replicas.iter().find(|id| topology.nodes[*id].whole && row.phase.planned().is_none());
@@ -106,22 +106,22 @@ fn fail_over(bench: &mut Bench) -> bool {
 }
 
 fn run(earlier: &[(Layout, usize)], last: &Layout, failover_at: usize) {
-    let mut bench = Bench::founded();
-    bench.raised();
+    let mut bench = Fixture::founded();
+    bench.raise_level();
     (1..=NODES).for_each(|n| drop(bench.done(Body::Register(register(n, n.into(), None)))));
     for (layout, looks) in earlier {
         commit(&mut bench, Body::Layout(LayoutChange::Declare(layout.clone())));
         for _ in 0..*looks {
             nodes_work(&mut bench);
-            look(&mut bench);
+            planner_pass(&mut bench);
         }
     }
     commit(&mut bench, Body::Layout(LayoutChange::Declare(last.clone())));
     let mut has_failed_over = false;
-    let is_done = (0..LOOKS_MAX).any(|at| {
+    let is_done = (0..PASSES_MAX).any(|at| {
         nodes_work(&mut bench);
         has_failed_over |= at == failover_at && fail_over(&mut bench);
-        look(&mut bench)
+        planner_pass(&mut bench)
     });
     let topology = bench.state.topology();
     assert!(is_done, "{topology:?}");

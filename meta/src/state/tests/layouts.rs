@@ -1,9 +1,9 @@
 //! Declared layouts: what the first commit changes, and that it takes nothing from a shard.
 
-use super::builders::{Bench, node, promotion, range, shard};
-use crate::state::{Body, End, LayoutChange, Request, invariants};
+use super::builders::{Fixture, node, promotion, range, shard};
+use crate::state::{Body, MigrationOutcome, LayoutChange, MigrationRequest, invariants};
 use capstan_proto::layout::{Layout, LayoutPlan, LayoutShard, Progress};
-use capstan_proto::migration::Way;
+use capstan_proto::migration::MigrationKind;
 use std::sync::Arc;
 
 /// Declares a layout. Each shard is given as its nodes (primary first) and its last slot; its slots follow
@@ -20,37 +20,37 @@ fn declare(shards: &[(&[u8], u16)]) -> Body {
 }
 
 /// Returns a layout that moves slots 4096 to 8191 from shard 1 to shard 2.
-pub(super) fn moves_a_range(bench: &mut Bench) -> Body {
-    bench.raised();
+pub(super) fn moves_a_range(bench: &mut Fixture) -> Body {
+    bench.raise_level();
     declare(&[(&[1, 2, 3], 4095), (&[4], 16383)])
 }
 
-fn accept(bench: &mut Bench, body: Body) -> Arc<LayoutPlan> {
+fn accept(bench: &mut Fixture, body: Body) -> Arc<LayoutPlan> {
     let before = bench.state.clone();
     bench.done(body);
     invariants::check(&before, &bench.state).expect("a valid step");
     plan(bench)
 }
 
-fn plan(bench: &Bench) -> Arc<LayoutPlan> {
+fn plan(bench: &Fixture) -> Arc<LayoutPlan> {
     bench.state.topology().layout.clone().expect("a plan")
 }
 
 fn begin_move() -> Body {
-    let request = Request {
+    let request = MigrationRequest {
         source: shard(1),
         target: Some(shard(2)),
         slots: vec![range(4096, 8191)],
-        way: Way::Copied,
+        way: MigrationKind::Copied,
     };
     Body::BeginMigration { request, why: String::new() }
 }
 
 #[test]
-fn unassigned_nodes_and_slots_are_placed_in_one_commit_and_the_same_layout_changes_nothing_after_a_failover()
+fn layout_is_placed_in_one_commit_and_is_idempotent_after_a_failover()
 {
-    let mut bench = Bench::cluster();
-    bench.raised();
+    let mut bench = Fixture::cluster();
+    bench.raise_level();
     let layout = declare(&[(&[1, 2, 3], 8191), (&[4], 12000), (&[5], 16383)]);
     assert_eq!(accept(&mut bench, layout.clone()).progress, Progress::Done);
     assert_eq!(bench.state.topology().led_by(node(5)).map(|row| row.number), Some(3));
@@ -61,8 +61,8 @@ fn unassigned_nodes_and_slots_are_placed_in_one_commit_and_the_same_layout_chang
 }
 
 #[test]
-fn a_layout_takes_nothing_from_a_shard_and_the_next_one_cancels_a_move_that_it_does_not_want() {
-    let mut bench = Bench::cluster();
+fn layout_takes_nothing_from_a_shard_and_cancels_unwanted_moves() {
+    let mut bench = Fixture::cluster();
     let layout = moves_a_range(&mut bench);
     let first = accept(&mut bench, layout);
     assert_eq!(
@@ -81,13 +81,13 @@ fn a_layout_takes_nothing_from_a_shard_and_the_next_one_cancels_a_move_that_it_d
 
 #[test]
 fn an_operator_who_cancels_a_move_stops_the_plan_until_the_layout_is_sent_again() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let layout = moves_a_range(&mut bench);
     accept(&mut bench, layout.clone());
     bench.done(begin_move());
     let migration = *bench.state.topology().migrations.keys().next().expect("one");
     let cancel =
-        bench.command(None, Body::EndMigration { migration, end: End::Undone { why: String::new() } });
+        bench.command(None, Body::EndMigration { migration, end: MigrationOutcome::Aborted { why: String::new() } });
     bench.apply(&cancel);
     assert_eq!(plan(&bench).progress, Progress::Stopped);
     assert_eq!(accept(&mut bench, layout).progress, Progress::Running);
@@ -95,7 +95,7 @@ fn an_operator_who_cancels_a_move_stops_the_plan_until_the_layout_is_sent_again(
 
 #[test]
 fn a_layout_with_an_unknown_node_or_a_move_from_a_dead_primary_is_refused_whole() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let layout = moves_a_range(&mut bench);
     let unknown = bench.refused(declare(&[(&[1, 2, 3, 5], 8191), (&[9], 16383)])).to_string();
     assert!(unknown.contains("unknown node id"), "{unknown}");

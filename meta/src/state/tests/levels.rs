@@ -1,6 +1,6 @@
 //! Feature levels: what may be written at each level, what raising it changes, and which nodes are rejected.
 
-use super::builders::{Bench, LEADER, OTHER, node, place, register, shard};
+use super::builders::{Fixture, LEADER, OTHER, node, place, register, shard};
 use crate::state::{Body, Command, Event, Message, Outcome, Rejection};
 use capstan_proto::codec;
 use capstan_proto::ids::{NodeId, ShardId};
@@ -14,7 +14,7 @@ fn raise() -> Body {
 
 #[test]
 fn what_the_first_release_cannot_read_is_refused_before_it_is_written() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let evict = Body::Evict { node: node(5), incarnation: bench.life(5), why: "silent".into() };
     let evict = bench.command(Some(LEADER), evict);
     let batch = bench.command(Some(LEADER), Body::Batch(vec![evict.clone()]));
@@ -35,7 +35,7 @@ fn what_the_first_release_cannot_read_is_refused_before_it_is_written() {
 }
 
 #[test]
-fn a_command_of_a_later_level_is_an_error_where_the_log_is_read_and_never_judged() {
+fn a_command_of_a_newer_level_fails_to_decode() {
     let bytes = codec::encode(1, &(Level(Level::NEWEST.0 + 1), vec![0u8; 4])).expect("plain data");
     let error = codec::decode::<Message>(1, &bytes).expect_err("a later release wrote it");
     assert!(error.to_string().contains("upgrade it"), "{error}");
@@ -45,9 +45,9 @@ fn a_command_of_a_later_level_is_an_error_where_the_log_is_read_and_never_judged
 }
 
 #[test]
-fn from_the_second_level_on_a_decision_under_a_lost_leadership_can_be_asked_for_again() {
+fn from_level_2_a_decision_of_a_former_leader_can_be_retried() {
     for (raised, forgotten) in [(false, false), (true, true)] {
-        let mut bench = Bench::cluster();
+        let mut bench = Fixture::cluster();
         if raised {
             bench.done(raise());
         }
@@ -62,7 +62,7 @@ fn from_the_second_level_on_a_decision_under_a_lost_leadership_can_be_asked_for_
 /// The first release limits the history by count, and all servers must discard the same events (I1).
 #[test]
 fn the_history_is_bounded_in_bytes_from_the_second_level_on() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let long =
         Event { evidence: "x".repeat(2048), ..Event::clone(bench.state.history.iter().next().expect("one")) };
     (0..6000).for_each(|_| bench.state.history.push(long.clone()));
@@ -74,7 +74,7 @@ fn the_history_is_bounded_in_bytes_from_the_second_level_on() {
 
 #[test]
 fn an_evicted_node_comes_back_as_a_newcomer_and_a_member_is_never_evicted() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     bench.done(raise());
     let life = bench.life(1);
     let why = bench.refused(Body::Evict { node: node(1), incarnation: life, why: "silent".into() });
@@ -89,9 +89,9 @@ fn an_evicted_node_comes_back_as_a_newcomer_and_a_member_is_never_evicted() {
 /// A lease holder must have seen the changes that affect its shard, but no others (rule
 /// `grant-waits-for-version`).
 #[test]
-fn a_change_concerns_the_shards_whose_primaries_may_serve_something_else_afterwards() {
-    let mut bench = Bench::cluster();
-    let touched = |bench: &Bench| [1, 2].map(|n| bench.state.touched(shard(n)));
+fn a_change_advances_the_grant_version_of_affected_shards_only() {
+    let mut bench = Fixture::cluster();
+    let touched = |bench: &Fixture| [1, 2].map(|n| bench.state.grant_version(shard(n)));
     let before = touched(&bench);
     bench.done(Body::SetSetting { name: "cluster-node-timeout".into(), value: "3000".into() });
     bench.done(Body::Register(crate::state::Register {
@@ -105,7 +105,7 @@ fn a_change_concerns_the_shards_whose_primaries_may_serve_something_else_afterwa
     // Moving slots affects both the source and the target shard, whichever command moves them.
     let slot = |n| Slot::new(n).expect("a slot");
     let run = |owner: Option<ShardId>| Row::Slots(SlotRun { first: slot(8000), last: slot(9000), owner });
-    let concerned = |row: &Row| crate::state::touched::concerned(bench.state.topology(), row);
+    let concerned = |row: &Row| crate::state::touched::affected_shards(bench.state.topology(), row);
     assert_eq!(concerned(&run(Some(shard(2)))), [shard(1), shard(2)]);
     assert_eq!(concerned(&run(None)), [shard(1)]);
     assert_eq!(concerned(&Row::NodeGone(NodeId([9; 20]))), []);

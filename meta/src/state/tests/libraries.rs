@@ -1,7 +1,7 @@
 //! Function libraries in the cluster state: their rows, their feature level, snapshots, past versions and
 //! restores.
 
-use super::builders::Bench;
+use super::builders::Fixture;
 use super::restores::loses_its_group;
 use crate::state::{Body, State};
 use capstan_proto::level::Level;
@@ -17,19 +17,19 @@ fn load(library: &Arc<Library>, policy: Policy) -> Body {
     Body::Libraries(LibraryChange::Load { libraries: vec![Arc::clone(library)], policy })
 }
 
-fn raise(bench: &mut Bench) {
+fn raise(bench: &mut Fixture) {
     bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
 }
 
 /// Applies `body` in its Raft log form and returns the changed rows.
-fn rows(bench: &mut Bench, body: Body) -> Vec<Row> {
+fn rows(bench: &mut Fixture, body: Body) -> Vec<Row> {
     let command = bench.command(None, body).for_log(Level::SIXTH).expect("its level");
     bench.apply(&command).rows
 }
 
 #[test]
 fn only_the_libraries_that_change_become_rows_and_none_below_the_sixth_level() {
-    let (mut bench, [a, b]) = (Bench::cluster(), [library("a", 1), library("b", 1)]);
+    let (mut bench, [a, b]) = (Fixture::cluster(), [library("a", 1), library("b", 1)]);
     let early = bench.command(None, load(&a, Policy::Append)).for_log(Level::FIFTH);
     assert_eq!(early.expect_err("too early").code(), "LEVELTOOLOW");
     raise(&mut bench);
@@ -43,7 +43,7 @@ fn only_the_libraries_that_change_become_rows_and_none_below_the_sixth_level() {
 
 #[test]
 fn large_libraries_survive_a_snapshot_and_a_restore_and_do_not_displace_the_past() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     raise(&mut bench);
     let before = bench.state.topology().clone();
     for more in 0..12 {

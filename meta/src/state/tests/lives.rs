@@ -1,6 +1,6 @@
 //! Incarnations: what proves that one has exited, and how a node registers again (rule `death-needs-proof`).
 
-use super::builders::{Bench, LEADER, node, place, register, shard, token};
+use super::builders::{Fixture, LEADER, node, place, register, shard, token};
 use crate::state::{
     Body, Consent, Done, Fence, JoinRole, LeaseOver, NodeUpdate, Outcome, Register, Rejection, Switches,
 };
@@ -9,7 +9,7 @@ use capstan_proto::topology::ProcessPlace;
 
 #[test]
 fn a_registration_sent_again_gets_the_same_incarnation() {
-    let mut bench = Bench::founded();
+    let mut bench = Fixture::founded();
     let first = bench.done(Body::Register(register(1, 1, None)));
     let again = bench.done(Body::Register(register(1, 1, None)));
     assert_eq!(first, again);
@@ -18,8 +18,8 @@ fn a_registration_sent_again_gets_the_same_incarnation() {
 }
 
 #[test]
-fn a_next_life_on_the_same_folder_in_the_same_boot_proves_the_end_of_the_last() {
-    let mut bench = Bench::founded();
+fn restart_in_the_same_dir_and_boot_proves_the_previous_exit() {
+    let mut bench = Fixture::founded();
     bench.done(Body::Register(register(1, 1, None)));
     let last = bench.life(1);
     bench.done(Body::Register(register(1, 2, Some(last))));
@@ -27,9 +27,9 @@ fn a_next_life_on_the_same_folder_in_the_same_boot_proves_the_end_of_the_last() 
 }
 
 #[test]
-fn a_life_elsewhere_must_wait_until_its_death_is_committed_or_its_leader_says_that_the_lease_is_over() {
+fn restart_elsewhere_waits_for_a_committed_death_or_lease_expiry() {
     let elsewhere = |last| Register { place: place(99), ..register(1, 2, Some(last)) };
-    let mut bench = Bench::founded();
+    let mut bench = Fixture::founded();
     bench.done(Body::Register(register(1, 1, None)));
     let last = bench.life(1);
     let why = bench.refused(Body::Register(elsewhere(last)));
@@ -62,7 +62,7 @@ fn after_a_reboot_or_on_a_machine_without_an_id_the_folder_proves_nothing() {
         ProcessPlace { pid_namespace: 5, ..place(1) },
         ProcessPlace { folder: (1, 2), ..place(1) },
     ] {
-        let mut bench = Bench::founded();
+        let mut bench = Fixture::founded();
         bench.done(Body::Register(register(1, 1, None)));
         let last = bench.life(1);
         let why = bench.refused(Body::Register(Register { place, ..register(1, 2, Some(last)) }));
@@ -71,8 +71,8 @@ fn after_a_reboot_or_on_a_machine_without_an_id_the_folder_proves_nothing() {
 }
 
 #[test]
-fn a_registration_delayed_past_the_next_life_is_refused_and_proves_nobody_dead() {
-    let mut bench = Bench::cluster();
+fn stale_registration_is_rejected_and_proves_no_death() {
+    let mut bench = Fixture::cluster();
     let first = bench.life(4);
     bench.done(Body::Register(register(4, 40, Some(first))));
     let mut promote = super::builders::promotion(&bench.state, shard(2), node(4));
@@ -80,7 +80,7 @@ fn a_registration_delayed_past_the_next_life_is_refused_and_proves_nobody_dead()
     promote.consent = Consent::NoCopyLeft;
     bench.done(Body::Promote(promote));
     bench.done(Body::Join { node: node(5), role: JoinRole::Replica { shard: shard(2) } });
-    bench.whole(5);
+    bench.mark_synced(5);
 
     // All come from the same directory, but its lock proves an exit only for the direct successor of the
     // current incarnation.
@@ -110,7 +110,7 @@ fn a_registration_delayed_past_the_next_life_is_refused_and_proves_nobody_dead()
 
 #[test]
 fn a_death_ends_only_the_life_that_it_names() {
-    let mut bench = Bench::founded();
+    let mut bench = Fixture::founded();
     bench.done(Body::Register(register(1, 1, None)));
     let first = bench.life(1);
     bench.done(Body::Register(register(1, 2, Some(first))));
@@ -124,8 +124,8 @@ fn a_death_ends_only_the_life_that_it_names() {
 }
 
 #[test]
-fn a_node_that_lived_under_another_group_is_refused() {
-    let mut bench = Bench::founded();
+fn a_node_from_another_group_is_rejected() {
+    let mut bench = Fixture::founded();
     bench.done(Body::Register(register(1, 1, None)));
     let foreign = bench.life(1);
     let why = bench.refused(Body::Register(register(2, 1, Some(foreign))));
@@ -133,8 +133,8 @@ fn a_node_that_lived_under_another_group_is_refused() {
 }
 
 #[test]
-fn a_restarted_primary_without_copies_serves_only_after_a_promotion_that_records_the_loss() {
-    let mut bench = Bench::cluster();
+fn restarted_primary_without_copies_needs_a_promotion_that_records_the_loss() {
+    let mut bench = Fixture::cluster();
     let last = bench.life(4);
     bench.done(Body::Register(register(4, 40, Some(last))));
     let row = bench.state.topology().shards[&shard(2)].clone();
@@ -154,8 +154,8 @@ fn a_restarted_primary_without_copies_serves_only_after_a_promotion_that_records
 }
 
 #[test]
-fn a_new_life_of_a_replica_is_whole_only_once_it_says_so_of_its_shard_and_epoch() {
-    let mut bench = Bench::cluster();
+fn restarted_replica_is_in_sync_only_after_reporting_its_shard_and_epoch() {
+    let mut bench = Fixture::cluster();
     let last = bench.life(2);
     bench.done(Body::Register(register(2, 20, Some(last))));
     assert!(!bench.state.topology().nodes[&node(2)].whole);
@@ -174,8 +174,8 @@ fn a_new_life_of_a_replica_is_whole_only_once_it_says_so_of_its_shard_and_epoch(
 }
 
 #[test]
-fn texts_that_would_break_cluster_nodes_or_have_no_end_are_refused() {
-    let mut bench = Bench::founded();
+fn texts_that_break_cluster_nodes_or_are_too_long_are_rejected() {
+    let mut bench = Fixture::founded();
     for ip in ["1.2.3.4 master", "a,b", "a@b", "a\nb", &"x".repeat(300)] {
         let mut register = register(1, 1, None);
         register.addresses.ip = ip.to_owned();
@@ -188,12 +188,12 @@ fn texts_that_would_break_cluster_nodes_or_have_no_end_are_refused() {
 }
 
 #[test]
-fn the_history_says_who_knew_of_an_end_a_supervisor_or_an_operator_who_has_given_the_node_up() {
+fn history_distinguishes_an_observed_exit_from_a_declared_loss() {
     for (leader, what, evidence) in [
         (None, "died", "its supervisor saw the process exit"),
         (Some(LEADER), "was declared lost", "its exit was not observed"),
     ] {
-        let mut bench = Bench::cluster();
+        let mut bench = Fixture::cluster();
         let dead = bench.command(leader, Body::Dead { node: node(4), token: bench.life(4).token });
         assert!(matches!(bench.apply(&dead).outcome, Outcome::Done { .. }));
         let event = bench.state.history().iter().next_back().expect("an event");
@@ -207,8 +207,8 @@ fn the_history_tells_a_clean_stop_from_a_crash() {
     for (code, signal, what, why) in
         [(0, 0, " stopped ", ""), (0, 9, " died ", "signal 9"), (1, 0, " died ", "exit code 1")]
     {
-        let mut bench = Bench::cluster();
-        bench.raised();
+        let mut bench = Fixture::cluster();
+        bench.raise_level();
         let exited = Body::Exited { node: node(4), token: bench.life(4).token, exit: Exit { code, signal } };
         let exited = bench.command(None, exited);
         bench.apply(&exited);

@@ -1,11 +1,11 @@
 //! Slot migrations and the CLUSTER commands that clients send to nodes: their validation, and the rejection
 //! of late and stale ones.
 
-use super::builders::{Bench, node, range, register, shard};
-use crate::state::{Ask, Body, Done, End, JoinRole, Noted, Rejection, Request, Side};
+use super::builders::{Fixture, node, range, register, shard};
+use crate::state::{ClusterRequest, Body, Done, MigrationOutcome, JoinRole, NodeEvent, Rejection, MigrationRequest, OpenDirection};
 use capstan_proto::ids::{AttemptId, BatchNumber, ConfigEpoch, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Mark, MigrationId, Way};
+use capstan_proto::migration::{Mark, MigrationId, MigrationKind};
 use capstan_proto::slot::{Slot, SlotRange};
 
 fn slot(n: u16) -> Slot {
@@ -14,7 +14,7 @@ fn slot(n: u16) -> Slot {
 
 /// Returns the command that begins a migration of `slots` from shard 1 to shard 2.
 pub(super) fn begins(slots: SlotRange) -> Body {
-    let request = Request { source: shard(1), target: Some(shard(2)), slots: vec![slots], way: Way::Copied };
+    let request = MigrationRequest { source: shard(1), target: Some(shard(2)), slots: vec![slots], way: MigrationKind::Copied };
     Body::BeginMigration { request, why: "asked for".into() }
 }
 
@@ -27,39 +27,39 @@ fn floor(batch: u64) -> Position {
 }
 
 /// Returns the command that completes a migration under the current epochs.
-pub(super) fn arrives(bench: &Bench, attempt: u64) -> Body {
+pub(super) fn arrives(bench: &Fixture, attempt: u64) -> Body {
     let (source, target) = (bench.epoch(1), Some(bench.epoch(2)));
-    let end = End::Arrived { source, target, floor: Some(floor(7)), evidence: "level".into() };
+    let end = MigrationOutcome::Completed { source, target, floor: Some(floor(7)), evidence: "level".into() };
     Body::EndMigration { migration: id(attempt), end }
 }
 
-fn asks(n: u8, ask: Ask) -> Body {
+fn asks(n: u8, ask: ClusterRequest) -> Body {
     Body::Asked { node: node(n), ask }
 }
 
 /// Sets up a running migration, a slot that is open on both sides, and slots claimed by a node without a
 /// shard.
-pub(super) fn everything_moves(bench: &mut Bench) {
+pub(super) fn everything_moves(bench: &mut Fixture) {
     bench.done(begins(range(0, 99)));
-    let open = |side| Ask::Open { slot: slot(777), side: Some(side) };
-    bench.done(asks(4, open(Side::Importing { from: node(1) })));
-    bench.done(asks(1, open(Side::Migrating { to: node(4) })));
-    bench.done(asks(5, Ask::AddSlots { ranges: vec![range(9000, 9100)], new_shard: shard(9) }));
-    bench.done(asks(5, Ask::SetConfigEpoch { epoch: ConfigEpoch(77) }));
+    let open = |side| ClusterRequest::Open { slot: slot(777), side: Some(side) };
+    bench.done(asks(4, open(OpenDirection::Importing { from: node(1) })));
+    bench.done(asks(1, open(OpenDirection::Migrating { to: node(4) })));
+    bench.done(asks(5, ClusterRequest::AddSlots { ranges: vec![range(9000, 9100)], new_shard: shard(9) }));
+    bench.done(asks(5, ClusterRequest::SetConfigEpoch { epoch: ConfigEpoch(77) }));
 }
 
 /// Returns [`Bench::cluster`] at a feature level that supports migrations.
-fn cluster() -> Bench {
-    let mut bench = Bench::cluster();
-    bench.raised();
+fn cluster() -> Fixture {
+    let mut bench = Fixture::cluster();
+    bench.raise_level();
     bench
 }
 
 #[test]
-fn slots_have_their_old_owner_until_a_migration_has_arrived_and_then_all_at_once_the_new_one() {
+fn slots_change_owner_atomically_when_a_migration_completes() {
     let mut bench = cluster();
     assert_eq!(bench.done(begins(range(0, 99))), Done::MigrationBegun { migration: id(1) });
-    let owners = |bench: &Bench| [0, 99, 100].map(|n| bench.state.topology().owner(slot(n)));
+    let owners = |bench: &Fixture| [0, 99, 100].map(|n| bench.state.topology().owner(slot(n)));
     assert_eq!(owners(&bench), [Some(shard(1)); 3]);
     let why = bench.refused(begins(range(50, 200)));
     assert!(matches!(why, Rejection::SlotMoving { .. }), "{why}");
@@ -81,7 +81,7 @@ fn a_promotion_on_either_side_makes_the_end_of_a_migration_void() {
     for promoted in [1, 2] {
         let mut bench = cluster();
         bench.done(Body::Replicate { node: node(5), shard: shard(2) });
-        bench.whole(5);
+        bench.mark_synced(5);
         bench.done(begins(range(0, 99)));
         let end = arrives(&bench, 1);
         let candidate = if promoted == 1 { 2 } else { 5 };
@@ -95,11 +95,11 @@ fn a_promotion_on_either_side_makes_the_end_of_a_migration_void() {
 }
 
 #[test]
-fn an_undone_migration_has_changed_nothing_and_the_next_one_has_a_number_of_its_own() {
+fn an_aborted_migration_changes_nothing_and_its_id_is_not_reused() {
     let mut bench = cluster();
     let before = bench.state.topology().runs();
     bench.done(begins(range(0, 99)));
-    bench.done(Body::EndMigration { migration: id(1), end: End::Undone { why: "cancelled".into() } });
+    bench.done(Body::EndMigration { migration: id(1), end: MigrationOutcome::Aborted { why: "cancelled".into() } });
     assert_eq!(bench.state.topology().runs(), before);
     assert_eq!(bench.done(begins(range(0, 99))), Done::MigrationBegun { migration: id(2) });
     let end = arrives(&bench, 1);
@@ -107,17 +107,17 @@ fn an_undone_migration_has_changed_nothing_and_the_next_one_has_a_number_of_its_
 }
 
 #[test]
-fn the_redis_way_opens_a_slot_on_both_sides_and_closes_it_when_it_has_its_next_owner() {
+fn setslot_opens_a_slot_on_both_sides_and_closes_it_on_change_of_owner() {
     let mut bench = cluster();
-    let open = |side| Ask::Open { slot: slot(7), side: Some(side) };
-    bench.done(asks(4, open(Side::Importing { from: node(1) })));
-    bench.done(asks(1, open(Side::Migrating { to: node(4) })));
+    let open = |side| ClusterRequest::Open { slot: slot(7), side: Some(side) };
+    bench.done(asks(4, open(OpenDirection::Importing { from: node(1) })));
+    bench.done(asks(1, open(OpenDirection::Migrating { to: node(4) })));
     let marks = &bench.state.topology().open;
     assert_eq!(marks[&(slot(7), shard(1))], Mark::Migrating { to: shard(2) });
     assert_eq!(marks[&(slot(7), shard(2))], Mark::Importing { from: shard(1) });
     let why = bench.refused(begins(range(0, 99)));
     assert!(matches!(why, Rejection::SlotOpen { .. }), "{why}");
-    let own = |n| asks(n, Ask::Own { slot: slot(7), owner: node(4) });
+    let own = |n| asks(n, ClusterRequest::Own { slot: slot(7), owner: node(4) });
     // SETSLOT NODE goes to the target first, then to the source, then to all other nodes.
     assert_eq!(bench.done(own(4)), Done::MigrationBegun { migration: id(1) });
     assert_eq!(bench.done(own(1)), Done::MigrationBegun { migration: id(1) }, "the same one");
@@ -129,16 +129,16 @@ fn the_redis_way_opens_a_slot_on_both_sides_and_closes_it_when_it_has_its_next_o
 }
 
 /// Returns the moves at which shards 1 and 2 released and acquired slot `n`.
-fn versions(bench: &Bench, n: u16) -> [(u32, u32); 2] {
+fn versions(bench: &Fixture, n: u16) -> [(u32, u32); 2] {
     let of = |at| bench.state.topology().slot_versions.of(shard(at)).of(slot(n));
     [1, 2].map(of).map(|version| (version.released, version.acquired))
 }
 
 #[test]
-fn a_slot_is_released_when_it_has_arrived_elsewhere_or_its_copy_is_undone_and_by_nothing_else() {
+fn a_slot_is_released_only_by_a_completed_or_aborted_migration() {
     let mut bench = cluster();
     let undone =
-        |attempt| Body::EndMigration { migration: id(attempt), end: End::Undone { why: "cancelled".into() } };
+        |attempt| Body::EndMigration { migration: id(attempt), end: MigrationOutcome::Aborted { why: "cancelled".into() } };
     bench.done(begins(range(0, 99)));
     bench.done(undone(1));
     assert_eq!(versions(&bench, 99), [(0, 0), (1, 0)]);
@@ -151,39 +151,39 @@ fn a_slot_is_released_when_it_has_arrived_elsewhere_or_its_copy_is_undone_and_by
     );
     assert_eq!(bench.state.topology_at(before.version), Ok(before));
 
-    bench.done(asks(4, Ask::Own { slot: slot(200), owner: node(4) }));
+    bench.done(asks(4, ClusterRequest::Own { slot: slot(200), owner: node(4) }));
     bench.done(undone(3));
     assert_eq!(versions(&bench, 200), [(0, 0); 2], "the target keeps the keys that were sent one by one");
-    bench.done(asks(4, Ask::Own { slot: slot(200), owner: node(4) }));
+    bench.done(asks(4, ClusterRequest::Own { slot: slot(200), owner: node(4) }));
     bench.done(arrives(&bench, 4));
     assert_eq!(versions(&bench, 200), [(1, 0), (0, 1)]);
-    bench.done(asks(1, Ask::DelSlots { ranges: vec![range(300, 300)] }));
+    bench.done(asks(1, ClusterRequest::DelSlots { ranges: vec![range(300, 300)] }));
     bench.done(arrives(&bench, 5));
     assert_eq!(versions(&bench, 300), [(0, 0); 2], "DELSLOTS leaves the keys");
 }
 
 /// Returns a cluster at `level` in which slot 7 of shard 1 is open at a third shard.
-fn open_at_a_third_shard(level: Level) -> Bench {
-    let mut bench = Bench::cluster();
+fn open_at_a_third_shard(level: Level) -> Fixture {
+    let mut bench = Fixture::cluster();
     bench.done(Body::Raise { level, evidence: String::new() });
     bench.done(Body::Join { node: node(5), role: JoinRole::Primary { new_shard: shard(3) } });
-    bench.done(asks(5, Ask::Keep { ranges: vec![range(7, 7)] }));
+    bench.done(asks(5, ClusterRequest::Keep { ranges: vec![range(7, 7)] }));
     bench
 }
 
 #[test]
-fn a_slot_that_is_open_at_a_third_shard_is_not_copied_and_stays_open_there_when_it_changes_owner() {
+fn a_slot_open_at_a_third_shard_is_not_copied_and_stays_open_there() {
     let mut bench = open_at_a_third_shard(Level::SIXTH);
     assert_eq!(bench.refused(begins(range(0, 99))), Rejection::SlotOpen { slot: slot(7) });
-    bench.done(asks(4, Ask::Open { slot: slot(7), side: Some(Side::Importing { from: node(1) }) }));
-    bench.done(asks(4, Ask::Own { slot: slot(7), owner: node(4) }));
+    bench.done(asks(4, ClusterRequest::Open { slot: slot(7), side: Some(OpenDirection::Importing { from: node(1) }) }));
+    bench.done(asks(4, ClusterRequest::Own { slot: slot(7), owner: node(4) }));
     let end = arrives(&bench, 1);
     bench.done(end);
     assert_eq!(Vec::from_iter(bench.state.topology().open.keys()), [&(slot(7), shard(3))]);
 }
 
 #[test]
-fn below_the_sixth_level_the_mark_of_a_third_shard_is_treated_as_earlier_releases_treat_it() {
+fn below_level_6_a_third_shards_mark_is_treated_as_in_earlier_releases() {
     let mut bench = open_at_a_third_shard(Level::FIFTH);
     bench.done(begins(range(0, 99)));
     let end = arrives(&bench, 1);
@@ -193,52 +193,52 @@ fn below_the_sixth_level_the_mark_of_a_third_shard_is_treated_as_earlier_release
 }
 
 #[test]
-fn of_slots_whose_keys_are_kept_those_are_opened_that_rest_at_another_shard() {
+fn keep_opens_only_slots_that_another_shard_owns_and_is_not_migrating() {
     let mut bench = cluster();
     bench.done(begins(range(0, 4)));
     for primary in [4, 4, 1] {
-        bench.done(asks(primary, Ask::Keep { ranges: vec![range(3, 6), range(9000, 9000)] }));
+        bench.done(asks(primary, ClusterRequest::Keep { ranges: vec![range(3, 6), range(9000, 9000)] }));
     }
     let open: Vec<_> = bench.state.topology().open.iter().map(|(at, mark)| (*at, *mark)).collect();
     assert_eq!(open, [5, 6].map(|n| ((slot(n), shard(2)), Mark::Importing { from: shard(1) })));
-    let why = bench.refused(asks(2, Ask::Keep { ranges: vec![range(7, 7)] }));
+    let why = bench.refused(asks(2, ClusterRequest::Keep { ranges: vec![range(7, 7)] }));
     assert!(matches!(why, Rejection::NotPrimary { .. }), "{why}");
 }
 
 #[test]
-fn who_is_asked_for_what_it_cannot_do_says_so_as_redis_does() {
+fn invalid_cluster_requests_get_the_errors_of_redis() {
     let mut bench = cluster();
     let mut told = |n, ask| bench.refused(asks(n, ask)).redis_text().unwrap_or_default();
-    let open = |side| Ask::Open { slot: slot(7), side: Some(side) };
-    assert_eq!(told(2, open(Side::Migrating { to: node(4) })), "Please use SETSLOT only with masters.");
-    assert_eq!(told(4, open(Side::Migrating { to: node(1) })), "I'm not the owner of hash slot 7");
-    assert_eq!(told(1, open(Side::Importing { from: node(4) })), "I'm already the owner of hash slot 7");
-    assert_eq!(told(1, Ask::DelSlots { ranges: vec![range(9000, 9000)] }), "Slot 9000 is already unassigned");
-    let twice = Ask::AddSlots { ranges: vec![range(9000, 9001), range(9001, 9001)], new_shard: shard(9) };
+    let open = |side| ClusterRequest::Open { slot: slot(7), side: Some(side) };
+    assert_eq!(told(2, open(OpenDirection::Migrating { to: node(4) })), "Please use SETSLOT only with masters.");
+    assert_eq!(told(4, open(OpenDirection::Migrating { to: node(1) })), "I'm not the owner of hash slot 7");
+    assert_eq!(told(1, open(OpenDirection::Importing { from: node(4) })), "I'm already the owner of hash slot 7");
+    assert_eq!(told(1, ClusterRequest::DelSlots { ranges: vec![range(9000, 9000)] }), "Slot 9000 is already unassigned");
+    let twice = ClusterRequest::AddSlots { ranges: vec![range(9000, 9001), range(9001, 9001)], new_shard: shard(9) };
     assert_eq!(told(1, twice), "Slot 9001 specified multiple times");
 }
 
 /// Follows the steps of `redis-cli --cluster create` on five new nodes.
 #[test]
 fn nodes_that_are_given_slots_one_by_one_and_then_meet_become_one_cluster() {
-    let mut bench = Bench::founded();
-    bench.raised();
+    let mut bench = Fixture::founded();
+    bench.raise_level();
     (1..=5).for_each(|n| drop(bench.done(Body::Register(register(n, u32::from(n), None)))));
     for (n, ranges) in [(1, range(0, 5460)), (2, range(5461, 10922)), (3, range(10923, 16383))] {
-        bench.done(asks(n, Ask::AddSlots { ranges: vec![ranges], new_shard: shard(n) }));
+        bench.done(asks(n, ClusterRequest::AddSlots { ranges: vec![ranges], new_shard: shard(n) }));
     }
     assert_eq!(bench.state.topology().shards.len(), 1, "the first slots found the cluster");
     for n in 2..=5 {
-        bench.done(asks(n, Ask::SetConfigEpoch { epoch: ConfigEpoch(n.into()) }));
+        bench.done(asks(n, ClusterRequest::SetConfigEpoch { epoch: ConfigEpoch(n.into()) }));
     }
-    let again = asks(2, Ask::SetConfigEpoch { epoch: ConfigEpoch(9) });
+    let again = asks(2, ClusterRequest::SetConfigEpoch { epoch: ConfigEpoch(9) });
     assert!(matches!(bench.refused(again), Rejection::EpochSet { .. }));
     for n in 2..=5 {
-        let meet = Ask::Meet { peer: node(1), new_shards: [shard(n), shard(9)] };
+        let meet = ClusterRequest::Meet { peer: node(1), new_shards: [shard(n), shard(9)] };
         bench.done(asks(n, meet.clone()));
         assert_eq!(bench.done(asks(n, meet)), Done::Updated, "again");
     }
-    let epochs = |bench: &Bench| -> Vec<u64> {
+    let epochs = |bench: &Fixture| -> Vec<u64> {
         bench.state.topology().shards.values().map(|shard| shard.config_epoch.0).collect()
     };
     assert_eq!(epochs(&bench), [1, 2, 3, 4, 5]);
@@ -250,13 +250,13 @@ fn nodes_that_are_given_slots_one_by_one_and_then_meet_become_one_cluster() {
 }
 
 #[test]
-fn two_nodes_that_meet_before_there_is_a_cluster_found_it_and_afterwards_need_a_member() {
-    let mut bench = Bench::founded();
-    bench.raised();
+fn the_first_meet_creates_the_cluster_and_later_ones_need_a_member() {
+    let mut bench = Fixture::founded();
+    bench.raise_level();
     (1..=4).for_each(|n| drop(bench.done(Body::Register(register(n, u32::from(n), None)))));
-    let meet = |n, peer| asks(n, Ask::Meet { peer: node(peer), new_shards: [shard(n), shard(peer)] });
+    let meet = |n, peer| asks(n, ClusterRequest::Meet { peer: node(peer), new_shards: [shard(n), shard(peer)] });
     bench.done(meet(1, 2));
-    let of = |bench: &Bench, n| bench.state.topology().nodes[&node(n)].shard;
+    let of = |bench: &Fixture, n| bench.state.topology().nodes[&node(n)].shard;
     assert_eq!([1, 2, 3].map(|n| of(&bench, n)), [Some(shard(1)), Some(shard(2)), None]);
     assert!(matches!(bench.refused(meet(3, 4)), Rejection::BothOutside { .. }));
     bench.done(meet(1, 3));
@@ -266,30 +266,30 @@ fn two_nodes_that_meet_before_there_is_a_cluster_found_it_and_afterwards_need_a_
 #[test]
 fn a_node_leaves_when_nobody_counts_on_it_and_forgetting_it_again_is_no_error() {
     let mut bench = cluster();
-    let forget = |n| asks(4, Ask::Forget { node: node(n) });
+    let forget = |n| asks(4, ClusterRequest::Forget { node: node(n) });
     let why = bench.refused(forget(1));
     assert!(matches!(why, Rejection::Needed { .. }), "{why}");
     for _ in 0..2 {
         bench.done(forget(3));
         assert_eq!(bench.state.topology().nodes[&node(3)].shard, None);
     }
-    let stranger = asks(4, Ask::Forget { node: NodeId([99; 20]) });
+    let stranger = asks(4, ClusterRequest::Forget { node: NodeId([99; 20]) });
     assert!(matches!(bench.refused(stranger), Rejection::UnknownNode { .. }));
     // Shard 2 has neither slots nor replicas.
-    bench.done(asks(4, Ask::Reset));
+    bench.done(asks(4, ClusterRequest::Reset));
     assert!(!bench.state.topology().shards.contains_key(&shard(2)));
 }
 
 #[test]
-fn the_last_copy_of_a_shard_does_not_leave_on_a_word_from_before_its_primary_died() {
+fn the_last_copy_of_a_shard_cannot_be_forgotten_after_its_primary_died() {
     let mut bench = cluster();
     bench.done(Body::Dead { node: node(1), token: bench.life(1).token });
-    let why = bench.refused(asks(4, Ask::Forget { node: node(2) }));
+    let why = bench.refused(asks(4, ClusterRequest::Forget { node: node(2) }));
     assert_eq!(why.code(), "COPYLEFT", "{why}");
     // Node 3 has no complete copy, and the other replica is about to take over.
-    bench.done(asks(4, Ask::Forget { node: node(3) }));
+    bench.done(asks(4, ClusterRequest::Forget { node: node(3) }));
     bench.done(Body::Dead { node: node(2), token: bench.life(2).token });
-    let why = bench.refused(asks(4, Ask::Forget { node: node(2) }));
+    let why = bench.refused(asks(4, ClusterRequest::Forget { node: node(2) }));
     assert_eq!(why.code(), "COPYLEFT", "its disk still has the copy: {why}");
 }
 
@@ -297,20 +297,20 @@ fn the_last_copy_of_a_shard_does_not_leave_on_a_word_from_before_its_primary_die
 fn an_epoch_is_raised_above_all_others_unless_it_is_the_highest() {
     let mut bench = cluster();
     let highest = bench.state.topology().config_epoch;
-    assert_eq!(bench.done(asks(4, Ask::BumpEpoch)), Done::EpochBumped { epoch: highest, higher: false });
+    assert_eq!(bench.done(asks(4, ClusterRequest::BumpEpoch)), Done::EpochBumped { epoch: highest, higher: false });
     let next = highest.next();
-    assert_eq!(bench.done(asks(1, Ask::BumpEpoch)), Done::EpochBumped { epoch: next, higher: true });
+    assert_eq!(bench.done(asks(1, ClusterRequest::BumpEpoch)), Done::EpochBumped { epoch: next, higher: true });
     assert_eq!(bench.state.topology().shards[&shard(1)].config_epoch, next);
 }
 
 #[test]
-fn the_pace_of_migrations_and_the_hold_of_one_that_was_overtaken_are_known_from_the_fourth_level_on() {
-    let mut bench = Bench::cluster();
+fn migration_rate_and_pause_notes_of_earlier_attempts_need_level_4() {
+    let mut bench = Fixture::cluster();
     let raise = |level| Body::Raise { level, evidence: String::new() };
     bench.done(raise(Level::THIRD));
     let pace = || Body::SetSetting { name: "migration-rate".into(), value: "1mb".into() };
     assert!(matches!(bench.refused(pace()), Rejection::UnknownSetting { .. }));
-    let held = |attempt| Noted::Held { attempt: AttemptId(attempt), hold_us: 7 };
+    let held = |attempt| NodeEvent::Held { attempt: AttemptId(attempt), hold_us: 7 };
     let note = |what| Body::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
     bench.done(begins(range(0, 9)));
     bench.done(begins(range(10, 19)));

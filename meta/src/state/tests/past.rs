@@ -1,6 +1,6 @@
 //! How far back past topologies can be queried. The random interleavings check that they are correct.
 
-use super::builders::{Bench, node};
+use super::builders::{Fixture, node};
 use crate::state::{Body, Draining, NotKept, State};
 use capstan_proto::ids::Version;
 
@@ -9,9 +9,9 @@ fn at(index: u64) -> Version {
 }
 
 #[test]
-fn the_past_begins_with_the_fourth_level_and_is_forgotten_with_the_history() {
-    let mut bench = Bench::cluster();
-    bench.raised();
+fn past_topologies_start_at_level_4_and_are_trimmed_with_the_history() {
+    let mut bench = Fixture::cluster();
+    bench.raise_level();
     let raised = bench.index;
     bench.done(Body::SetSetting { name: "history-length".into(), value: "100".into() });
     assert_eq!(bench.state.topology_at(at(raised - 1)), Err(NotKept::Before(at(raised))));
@@ -27,8 +27,8 @@ fn the_past_begins_with_the_fourth_level_and_is_forgotten_with_the_history() {
 
 #[test]
 fn a_node_that_was_forgotten_is_shown_with_all_that_went_with_it() {
-    let mut bench = Bench::cluster();
-    bench.raised();
+    let mut bench = Fixture::cluster();
+    bench.raise_level();
     bench.done(Body::Drain { node: node(5), what: Draining::Begins });
     let before = bench.state.topology().clone();
     bench.done(Body::Evict { node: node(5), incarnation: bench.life(5), why: "silent".into() });

@@ -1,12 +1,12 @@
 //! Validation of forced failovers, drained nodes and notes in the history.
 
-use super::builders::{Bench, node, promotion, register, shard};
-use crate::state::{Body, Consent, Done, Draining, Fence, Noted, Promote, Rejection, State};
+use super::builders::{Fixture, node, promotion, register, shard};
+use crate::state::{Body, Consent, Done, Draining, Fence, NodeEvent, Promote, Rejection, State};
 use capstan_proto::ids::{AttemptId, ShardEpoch};
 use capstan_proto::level::Level;
 use capstan_proto::topology::ShardPhase;
 
-fn forced(bench: &Bench, n: u8) -> Body {
+fn forced(bench: &Fixture, n: u8) -> Body {
     let row = &bench.state.topology().shards[&shard(1)];
     Body::BeginForced {
         shard: shard(1),
@@ -18,7 +18,7 @@ fn forced(bench: &Bench, n: u8) -> Body {
     }
 }
 
-fn planned(bench: &Bench, n: u8) -> Body {
+fn planned(bench: &Fixture, n: u8) -> Body {
     let row = &bench.state.topology().shards[&shard(1)];
     Body::BeginPlanned {
         shard: shard(1),
@@ -29,14 +29,14 @@ fn planned(bench: &Bench, n: u8) -> Body {
     }
 }
 
-fn last_event(bench: &Bench) -> String {
+fn last_event(bench: &Fixture) -> String {
     let event = bench.state.history().iter().next_back().expect("an event");
     format!("{}; {}", event.what, event.evidence)
 }
 
 #[test]
-fn force_lifts_wholeness_and_never_the_fence() {
-    let mut bench = Bench::cluster();
+fn force_waives_the_in_sync_check_but_never_the_fence() {
+    let mut bench = Fixture::cluster();
     assert!(matches!(bench.refused(planned(&bench, 3)), Rejection::NotWhole { .. }));
     let begin = forced(&bench, 3);
     assert_eq!(bench.done(begin), Done::AttemptBegun { attempt: AttemptId(1) });
@@ -65,7 +65,7 @@ fn force_lifts_wholeness_and_never_the_fence() {
 #[test]
 fn a_promotion_that_names_an_attempt_is_refused_once_that_was_ended() {
     for begin in [forced, planned] {
-        let mut bench = Bench::cluster();
+        let mut bench = Fixture::cluster();
         let begin = begin(&bench, 2);
         bench.done(begin.clone());
         let late = Promote {
@@ -88,17 +88,17 @@ fn a_promotion_that_names_an_attempt_is_refused_once_that_was_ended() {
 #[test]
 fn a_candidate_that_restarts_ends_its_attempt_and_is_not_promoted_empty() {
     for (begin, level, ends) in [
-        (forced as fn(&Bench, u8) -> Body, Level::THIRD, true),
+        (forced as fn(&Fixture, u8) -> Body, Level::THIRD, true),
         (planned, Level::THIRD, true),
         // At this level the outcome must match the older release, which applies the same log.
         (forced, Level::SECOND, false),
     ] {
-        let mut bench = Bench::cluster();
+        let mut bench = Fixture::cluster();
         bench.done(Body::Raise { level, evidence: "3 meta servers".into() });
         let begin = begin(&bench, 2);
         bench.done(begin);
-        let phase = |bench: &Bench| bench.state.topology().shards[&shard(1)].phase.clone();
-        let next_life = |bench: &mut Bench, n: u8| {
+        let phase = |bench: &Fixture| bench.state.topology().shards[&shard(1)].phase.clone();
+        let next_life = |bench: &mut Fixture, n: u8| {
             let last = bench.life(n);
             bench.done(Body::Register(register(n, 70 + u32::from(n), Some(last))));
         };
@@ -121,7 +121,7 @@ fn a_candidate_that_restarts_ends_its_attempt_and_is_not_promoted_empty() {
 
 #[test]
 fn a_drained_node_stays_drained_over_its_lives_and_is_no_planned_candidate() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let drain = |what| Body::Drain { node: node(2), what };
     bench.done(drain(Draining::Begins));
     assert!(matches!(bench.refused(planned(&bench, 2)), Rejection::NodeDrained { .. }));
@@ -141,12 +141,12 @@ fn a_drained_node_stays_drained_over_its_lives_and_is_no_planned_candidate() {
 }
 
 #[test]
-fn a_note_stands_in_the_history_once_and_changes_nothing_else() {
-    let mut bench = Bench::cluster();
+fn a_note_is_recorded_once_and_changes_nothing_else() {
+    let mut bench = Fixture::cluster();
     let note = |epoch| Body::Note {
         shard: shard(1),
         node: node(1),
-        what: Noted::FirstServed { epoch: ShardEpoch(epoch) },
+        what: NodeEvent::FirstServed { epoch: ShardEpoch(epoch) },
         evidence: "3 ms before".into(),
     };
     let before = bench.state.topology().clone();
@@ -156,9 +156,9 @@ fn a_note_stands_in_the_history_once_and_changes_nothing_else() {
     assert_eq!(bench.done(note(1)), Done::Noted);
     assert_eq!(bench.state.history().len(), events);
     assert_eq!(*bench.state.topology(), before);
-    assert!(bench.state.is_noted(shard(1), node(1), Noted::FirstServed { epoch: ShardEpoch(1) }));
+    assert!(bench.state.is_noted(shard(1), node(1), NodeEvent::FirstServed { epoch: ShardEpoch(1) }));
     assert!(matches!(bench.refused(note(2)), Rejection::StaleEpoch { .. }));
-    let held = Noted::Held { attempt: AttemptId(4), hold_us: 1234 };
+    let held = NodeEvent::Held { attempt: AttemptId(4), hold_us: 1234 };
     bench.done(Body::Note { shard: shard(1), node: node(1), what: held, evidence: String::new() });
     assert!(last_event(&bench).contains("for 1234 us in attempt 4"));
 }
@@ -166,11 +166,11 @@ fn a_note_stands_in_the_history_once_and_changes_nothing_else() {
 /// A primary repeats its reports for weeks, and they are new to every new meta leader.
 #[test]
 fn a_note_that_the_history_has_forgotten_is_not_written_again() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     bench.done(Body::Raise { level: Level::SECOND, evidence: "3 meta servers".into() });
     bench.done(Body::SetSetting { name: "history-length".into(), value: "100".into() });
     let news =
-        [Noted::FirstServed { epoch: ShardEpoch(1) }, Noted::Held { attempt: AttemptId(4), hold_us: 1234 }];
+        [NodeEvent::FirstServed { epoch: ShardEpoch(1) }, NodeEvent::Held { attempt: AttemptId(4), hold_us: 1234 }];
     let note = |what| Body::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
     for what in news {
         bench.done(note(what));
@@ -185,7 +185,7 @@ fn a_note_that_the_history_has_forgotten_is_not_written_again() {
         assert!(bench.state.is_noted(shard(1), node(1), what) && read.is_noted(shard(1), node(1), what));
         assert_eq!((bench.done(note(what)), last_event(&bench)), (Done::Noted, last.clone()));
     }
-    let next = Noted::Held { attempt: AttemptId(5), hold_us: 1234 };
+    let next = NodeEvent::Held { attempt: AttemptId(5), hold_us: 1234 };
     bench.done(note(next));
     assert!(last_event(&bench).contains("in attempt 5"));
 }

@@ -1,14 +1,14 @@
 //! A replica migrates only if everything that the decision was based on still holds.
 
-use super::builders::{Bench, node, promotion, range, register, shard, token};
+use super::builders::{Fixture, node, promotion, range, register, shard, token};
 use crate::state::{Body, Draining, JoinRole, Outcome, Rejection, ReplicaMove};
 use capstan_proto::ids::AttemptId;
 use capstan_proto::level::Level;
 
 /// Marks node 3 as in sync with shard 1, and returns the command that moves it to shard 2.
-pub(super) fn migrates(bench: &mut Bench) -> Body {
+pub(super) fn migrates(bench: &mut Fixture) -> Body {
     bench.done(Body::Raise { level: Level::FOURTH, evidence: "3 meta servers".into() });
-    bench.whole(3);
+    bench.mark_synced(3);
     Body::MoveReplica(ReplicaMove {
         node: node(3),
         from: shard(1),
@@ -25,8 +25,8 @@ fn set(name: &str, value: &str) -> Body {
 }
 
 #[test]
-fn a_replica_migrates_by_a_leaders_decision_from_the_fourth_level_on_and_is_no_candidate_yet() {
-    let mut bench = Bench::cluster();
+fn replica_migration_needs_a_leader_and_level_4_and_clears_in_sync() {
+    let mut bench = Fixture::cluster();
     let body = migrates(&mut bench);
     let unnamed = bench.command(None, body);
     assert!(matches!(bench.apply(&unnamed).outcome, Outcome::Rejected(Rejection::LeaderUnnamed { .. })));
@@ -38,8 +38,8 @@ fn a_replica_migrates_by_a_leaders_decision_from_the_fourth_level_on_and_is_no_c
 }
 
 #[test]
-fn a_replica_stays_whatever_has_overtaken_the_decision() {
-    let mut bench = Bench::cluster();
+fn an_outdated_replica_migration_is_rejected() {
+    let mut bench = Fixture::cluster();
     let late = migrates(&mut bench);
     bench.done(set("cluster-migration-barrier", "0"));
     let (expected_epoch, last_attempt) = (bench.epoch(1), AttemptId(0));
@@ -62,16 +62,16 @@ fn a_replica_stays_whatever_has_overtaken_the_decision() {
     meanwhile.extend((1..=4).map(|n| Body::Dead { node: node(n), token: bench.life(n).token }));
     meanwhile.extend((1..=4).map(|n| Body::Register(register(n, 99, Some(bench.life(n))))));
     for body in meanwhile {
-        let mut bench = Bench { state: bench.state.clone(), index: bench.index };
+        let mut bench = Fixture { state: bench.state.clone(), index: bench.index };
         bench.done(body.clone());
-        assert!(matches!(bench.tell(late.clone()), Outcome::Rejected(_)), "after {body:?}");
+        assert!(matches!(bench.submit(late.clone()), Outcome::Rejected(_)), "after {body:?}");
     }
     bench.done(late);
 }
 
 #[test]
-fn a_replica_that_has_left_and_returned_is_believed_only_once_it_has_heard_of_that() {
-    let mut bench = Bench::cluster();
+fn a_returned_replica_is_trusted_only_once_it_has_seen_its_move() {
+    let mut bench = Fixture::cluster();
     let before = bench.state.version();
     assert!(bench.state.believes_copy(node(3), before));
     for to in [2, 1] {

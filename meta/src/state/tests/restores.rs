@@ -1,12 +1,12 @@
 //! Restoring a lost meta group into a fresh one, with and without rule `one-meta-group`.
 
-use super::builders::{Bench, LEADER, node, promotion, range, register, shard, token};
-use crate::group_fencing::{Interregnum, answers};
-use crate::state::{Body, Request, Restore, State, Switches, invariants};
-use capstan_proto::env::Boot;
+use super::builders::{Fixture, LEADER, node, promotion, range, register, shard, token};
+use crate::group_fencing::{RestoreWait, check_group};
+use crate::state::{Body, MigrationRequest, Restore, State, Switches, invariants};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, GroupId, Incarnation, Version};
 use capstan_proto::level::Level;
-use capstan_proto::migration::Way;
+use capstan_proto::migration::MigrationKind;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::Row;
@@ -16,17 +16,17 @@ const WITHOUT: Rules = Rules::ALL.without(Rule::LostGroupIsFenced);
 
 /// Replaces the state of `bench` with that of a fresh group (id 8), and returns the command that restores the
 /// previous state.
-pub(super) fn loses_its_group(bench: &mut Bench) -> Body {
+pub(super) fn loses_its_group(bench: &mut Fixture) -> Body {
     let last = std::mem::take(&mut bench.state).topology().clone();
     bench.done(Body::Found { group: GroupId([8; 16]) });
-    bench.raised();
+    bench.raise_level();
     Body::Restore(Box::new(Restore { last, evidence: "5 nodes".into() }))
 }
 
 #[test]
-fn a_restore_keeps_nodes_and_slots_undoes_what_was_under_way_and_begins_a_generation() {
-    let mut bench = Bench::cluster();
-    bench.raised();
+fn restore_keeps_nodes_and_slots_aborts_attempts_and_begins_a_generation() {
+    let mut bench = Fixture::cluster();
+    bench.raise_level();
     let (expected_epoch, last_attempt, why) = (bench.epoch(1), AttemptId(0), String::new);
     bench.done(Body::BeginPlanned {
         shard: shard(1),
@@ -36,7 +36,7 @@ fn a_restore_keeps_nodes_and_slots_undoes_what_was_under_way_and_begins_a_genera
         why: why(),
     });
     let request =
-        Request { source: shard(1), target: Some(shard(2)), slots: vec![range(0, 9)], way: Way::Copied };
+        MigrationRequest { source: shard(1), target: Some(shard(2)), slots: vec![range(0, 9)], way: MigrationKind::Copied };
     bench.done(Body::BeginMigration { request, why: why() });
     let lost = bench.state.topology().clone();
     // The restore shares a log entry with the next command.
@@ -53,15 +53,15 @@ fn a_restore_keeps_nodes_and_slots_undoes_what_was_under_way_and_begins_a_genera
 
 #[test]
 fn a_state_that_contradicts_itself_is_not_restored() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     bench.state.topology.set(Row::NodeGone(node(1)));
     let restore = loses_its_group(&mut bench);
     assert_eq!(bench.refused(restore).code(), "NOTRESTORED");
 }
 
 #[test]
-fn a_life_that_only_the_lost_group_knew_is_followed_by_the_next() {
-    let mut bench = Bench::cluster();
+fn a_node_registers_after_an_incarnation_that_only_the_lost_group_knew() {
+    let mut bench = Fixture::cluster();
     let next = Body::Register(register(2, 23, Some(Incarnation { counter: 2, token: token(22) })));
     bench.refused(next.clone());
     let restore = loses_its_group(&mut bench);
@@ -72,29 +72,29 @@ fn a_life_that_only_the_lost_group_knew_is_followed_by_the_next() {
 
 #[test]
 fn without_one_meta_group_two_primaries_write_under_one_epoch() {
-    let promoted = |bench: &mut Bench, n| {
-        bench.whole(n);
+    let promoted = |bench: &mut Fixture, n| {
+        bench.mark_synced(n);
         bench.done(Body::Promote(promotion(&bench.state, shard(1), node(n))));
         bench.epoch(1)
     };
     let after_a_restore = |rules| {
-        let mut bench = Bench::cluster();
+        let mut bench = Fixture::cluster();
         let restore = loses_its_group(&mut bench);
         let restore = bench.command(None, restore);
         bench.state.apply_with(Switches { rules, ..Switches::default() }, bench.index, LEADER, &restore);
         promoted(&mut bench, 3)
     };
-    let unseen = promoted(&mut Bench::cluster(), 2);
+    let unseen = promoted(&mut Fixture::cluster(), 2);
     assert!(after_a_restore(Rules::ALL) > unseen);
     assert_eq!(after_a_restore(WITHOUT), unseen, "I6 rests on the rule");
 }
 
 #[test]
 fn without_one_meta_group_a_group_is_restored_while_a_lease_of_the_lost_one_lasts() {
-    let lost = Bench::cluster().state;
+    let lost = Fixture::cluster().state;
     let restored_at = |leases_ms, rules| {
-        let (mut wait, at) = (Interregnum::default(), |ms| Boot(0).after(Duration::from_millis(ms)));
-        (0..20_000).find(|ms| wait.left(lost.topology(), leases_ms, at(*ms), rules).is_zero())
+        let (mut wait, at) = (RestoreWait::default(), |ms| BootInstant(0).after(Duration::from_millis(ms)));
+        (0..20_000).find(|ms| wait.remaining(lost.topology(), leases_ms, at(*ms), rules).is_zero())
     };
     assert_eq!([0, 10_000].map(|ms| restored_at(ms, Rules::ALL)), [Some(5050), Some(10_100)]);
     assert_eq!(restored_at(0, WITHOUT), Some(0), "I4 rests on the rule");
@@ -102,14 +102,14 @@ fn without_one_meta_group_a_group_is_restored_while_a_lease_of_the_lost_one_last
 
 #[test]
 fn without_one_meta_group_a_node_is_answered_by_two_groups() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let lost = bench.state.clone();
     let restore = loses_its_group(&mut bench);
     let fresh = bench.state.clone();
     bench.done(restore);
     let answered = |group, adopted, rules| {
         let obeys = v1::Obeyed { group: vec![group; 16].into(), adopted };
-        [&lost, &fresh, &bench.state].map(|state: &State| answers(state, Some(&obeys), rules).is_ok())
+        [&lost, &fresh, &bench.state].map(|state: &State| check_group(state, Some(&obeys), rules).is_ok())
     };
     assert_eq!(answered(7, false, Rules::ALL), [true, false, false]);
     assert_eq!(answered(8, true, Rules::ALL), [false, false, true]);

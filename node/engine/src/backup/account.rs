@@ -20,7 +20,7 @@ const FORMAT_WITH_VERSIONS: u8 = 2;
 
 /// A node's report about itself, for `capstan adopt`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Account {
+pub struct AdoptionReport {
     /// The meta group that last adopted the node.
     pub adopter: Option<GroupId>,
     /// The meta group of the newest cluster state that the node knows.
@@ -29,7 +29,7 @@ pub struct Account {
     pub version: Version,
     /// Whether the current incarnation received that state from the meta group. A state loaded from disk may
     /// be older than what the previous incarnation acted on.
-    pub has_lived_on: bool,
+    #[serde(rename = "has_lived_on")] pub is_state_current: bool,
     /// Whether the node holds a lease.
     pub has_lease: bool,
     /// How much longer a lease of any node may last, in milliseconds.
@@ -45,15 +45,15 @@ pub struct Account {
     pub versions: Vec<(SlotRange, SlotVersion)>,
 }
 
-impl Account {
+impl AdoptionReport {
     /// Decodes the report in `reply`, and the node's cluster state if that was newer than the CLI's. Returns
     /// `None` if the reply is malformed.
     #[must_use]
     pub fn read(reply: &Reply) -> Option<(Self, Option<Topology>)> {
-        let with_versions = codec::decode::<(Self, Option<Vec<u8>>, _)>(FORMAT_WITH_VERSIONS, &reply.load);
+        let with_versions = codec::decode::<(Self, Option<Vec<u8>>, _)>(FORMAT_WITH_VERSIONS, &reply.payload);
         let with_versions =
             with_versions.map(|(account, state, versions)| (Self { versions, ..account }, state));
-        match with_versions.or_else(|_| codec::decode(FORMAT, &reply.load)).ok()? {
+        match with_versions.or_else(|_| codec::decode(FORMAT, &reply.payload)).ok()? {
             (account, Some(state)) => Some((account, Some(saved::read(&state).ok()?.topology))),
             (account, None) => Some((account, None)),
         }
@@ -61,8 +61,8 @@ impl Account {
 }
 
 /// Builds the node's report. It includes the cluster state if that is newer than `known`. Blocking.
-pub(super) fn give(core: &Backups, known: Version) -> Result<Reply, Refusal> {
-    let (view, allegiance) = (core.engine.view_snapshot(), &core.engine.allegiance);
+pub(super) fn report(core: &Backups, known: Version) -> Result<Reply, Refusal> {
+    let (view, allegiance) = (core.engine.view_snapshot(), &core.engine.group_binding);
     let seen = allegiance.seen.get().map(|seen| Arc::clone(&seen.borrow()));
     let state =
         seen.as_ref().filter(|seen| seen.version > view.topology().version).unwrap_or(view.topology());
@@ -72,17 +72,17 @@ pub(super) fn give(core: &Backups, known: Version) -> Result<Reply, Refusal> {
     }
     let mut versions = versions::stored(&core.engine.lanes).runs().to_vec();
     versions.retain(|(_, version)| *version != SlotVersion::IMPORTED);
-    let account = Account {
+    let account = AdoptionReport {
         adopter: allegiance.adopter(),
         group: state.group,
         version: state.version,
-        has_lived_on: state
+        is_state_current: state
             .nodes
             .get(&view.me())
             .is_some_and(|row| Some(row.incarnation) == view.incarnation()),
         has_lease: super::has_lease(core),
         leases_ms: allegiance.leases_end().since(core.engine.now()).as_millis() as u64,
-        shard: core.engine.log_of(),
+        shard: core.engine.log_shard(),
         position: core.engine.log.last(),
         filled: SlotRange::of(&filled),
         versions,
@@ -92,5 +92,5 @@ pub(super) fn give(core: &Backups, known: Version) -> Result<Reply, Refusal> {
         true => codec::encode(FORMAT, &(&account, news)),
         false => codec::encode(FORMAT_WITH_VERSIONS, &(&account, news, &account.versions)),
     });
-    Ok(Reply { load: load.map_err(|_| Refusal::OutOfPlace)?, ..Reply::default() })
+    Ok(Reply { payload: load.map_err(|_| Refusal::UnexpectedRequest)?, ..Reply::default() })
 }

@@ -9,12 +9,12 @@
 use super::wire::Reply;
 use super::{Refusal, STEP_BYTES, STEP_TIME, has_lease};
 use crate::backup::Backups;
-use crate::migration::give_way;
+use crate::migration::yield_to_clients;
 use crate::migration::relay::Relay;
-use crate::replication::snapshot::{Taking, Which};
+use crate::replication::snapshot::{PieceTaker, SlotSelection};
 use crate::store::slot_set::SlotSet;
-use crate::store::slot_stream::Place;
-use crate::store::{Access, Held};
+use crate::store::slot_stream::StreamCursor;
+use crate::store::{Access, LaneGuard};
 use capstan_proto::ids::{Position, ShardEpoch};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -22,17 +22,17 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 /// The longest pause, whatever the CLI requests.
-const HOLD_MAX: Duration = Duration::from_secs(1);
+const CUT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The number of bytes read from the log at a time.
-const PORTION: usize = 256 * 1024;
+const LOG_READ_BYTES: usize = 256 * 1024;
 
-pub(super) struct Giving<'a> {
+pub(super) struct Export<'a> {
     core: &'a Arc<Backups>,
     epoch: ShardEpoch,
     slots: Arc<SlotSet>,
-    taking: Taking<'a>,
+    taking: PieceTaker<'a>,
     lane: usize,
-    place: Place,
+    place: StreamCursor,
     relay: Relay,
     /// The log has been exported up to this position.
     position: Position,
@@ -42,13 +42,13 @@ pub(super) struct Giving<'a> {
     hold: Option<(mpsc::Sender<()>, JoinHandle<bool>)>,
 }
 
-impl<'a> Giving<'a> {
+impl<'a> Export<'a> {
     /// Starts an export of `slots`. The caller must have made the node keep a log (`count_readers`).
     pub(super) fn begin(core: &'a Arc<Backups>, slots: SlotSet) -> Result<Self, Refusal> {
-        let (copy, slots, epoch) = (core.engine.env.random.u64(), Arc::new(slots), core.engine.log.leads());
+        let (copy, slots, epoch) = (core.engine.env.random.u64(), Arc::new(slots), core.engine.log.primary_epoch());
         has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
         tracing::info!(slots = slots.count(), "a backup is being taken");
-        let taking = Taking::new(&core.engine, copy, Which::Some(Arc::clone(&slots)));
+        let taking = PieceTaker::new(&core.engine, copy, SlotSelection::Some(Arc::clone(&slots)));
         let (relay, position) = (Relay::new(copy, Arc::clone(&slots)), core.engine.log.last());
         let (lane, place, cut, hold) = Default::default();
         Ok(Self { core, epoch, slots, taking, lane, place, relay, position, cut, hold })
@@ -66,19 +66,19 @@ impl<'a> Giving<'a> {
         let is_level = |it: &Self| it.is_copied() && it.position >= end;
         let mut load = Vec::new();
         while !is_level(self) && load.len() < STEP_BYTES && clock.boot() < until {
-            (log.leads() == self.epoch).then_some(()).ok_or(Refusal::NotPrimary)?;
+            (log.primary_epoch() == self.epoch).then_some(()).ok_or(Refusal::NotPrimary)?;
             if self.relay.is_waiting() || self.is_copied() {
                 self.follow(&mut load).await?;
             } else if let Some(taken) = self.taking.next(self.lane, &mut self.place, 0).await {
                 self.relay.wait_for(taken);
                 self.taking.rest().await;
             } else {
-                (self.lane, self.place) = (self.lane + 1, Place::default());
+                (self.lane, self.place) = (self.lane + 1, StreamCursor::default());
             }
-            give_way().await;
+            yield_to_clients().await;
         }
         let (keys, position) = (self.relay.keys(), self.position);
-        Ok(Reply { done: is_level(self), keys, position, load, ..Reply::default() })
+        Ok(Reply { done: is_level(self), keys, position, payload: load, ..Reply::default() })
     }
 
     async fn follow(&mut self, load: &mut Vec<u8>) -> Result<(), Refusal> {
@@ -86,7 +86,7 @@ impl<'a> Giving<'a> {
         // If no batch arrives in time, the step ends.
         let _ =
             tokio::time::timeout(STEP_TIME, log.until(|log| (log.last() != position).then_some(()))).await;
-        let frames = log.read_after(position, PORTION)?;
+        let frames = log.read_after(position, LOG_READ_BYTES)?;
         for frame in frames.iter().take_while(|frame| cut.is_none_or(|cut| frame.position() <= cut)) {
             self.relay.frame(frame, load)?;
             self.position = frame.position();
@@ -95,15 +95,15 @@ impl<'a> Giving<'a> {
     }
 
     /// Pauses the node for the cut, for at most `limit`. Returns once no command is executing.
-    pub(super) async fn hold(&mut self, limit: Duration) -> Result<Reply, Refusal> {
-        (self.is_copied() && self.hold.is_none()).then_some(()).ok_or(Refusal::OutOfPlace)?;
+    pub(super) async fn pause(&mut self, limit: Duration) -> Result<Reply, Refusal> {
+        (self.is_copied() && self.hold.is_none()).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
         let (core, slots, epoch) = (Arc::clone(self.core), Arc::clone(&self.slots), self.epoch);
         let ((tell, told), (go, going)) = (oneshot::channel(), mpsc::channel());
         let lasted = tokio::task::spawn_blocking(move || {
-            let (all, position) = core.engine.log.stand_still();
-            let leads = || core.engine.log.leads() == epoch && has_lease(&core);
+            let (all, position) = core.engine.log.lock_all_and_seal();
+            let leads = || core.engine.log.primary_epoch() == epoch && has_lease(&core);
             let keys = if leads() { keys_of(&all, &slots) } else { Err(Refusal::NotPrimary) };
-            tell.send((keys, position)).is_ok() && going.recv_timeout(limit.min(HOLD_MAX)).is_ok() && leads()
+            tell.send((keys, position)).is_ok() && going.recv_timeout(limit.min(CUT_PAUSE_MAX)).is_ok() && leads()
         });
         let (keys, position) = told.await.map_err(|_| Refusal::Stopping)?;
         let keys = keys?;
@@ -112,15 +112,15 @@ impl<'a> Giving<'a> {
     }
 
     /// Ends the pause, and returns whether it lasted until now.
-    pub(super) async fn go(&mut self) -> Result<bool, Refusal> {
-        let (go, lasted) = self.hold.take().ok_or(Refusal::OutOfPlace)?;
+    pub(super) async fn resume(&mut self) -> Result<bool, Refusal> {
+        let (go, lasted) = self.hold.take().ok_or(Refusal::UnexpectedRequest)?;
         Ok(go.send(()).is_ok() && lasted.await.unwrap_or(false))
     }
 }
 
 /// Counts the keys in `slots`. Fails unless the node has all keys of each of them, and neither serves nor
 /// imports any other slot.
-fn keys_of(all: &[Held<'_>], slots: &SlotSet) -> Result<u64, Refusal> {
+fn keys_of(all: &[LaneGuard<'_>], slots: &SlotSet) -> Result<u64, Refusal> {
     let keys = all.iter().flat_map(|lane| lane.slots()).map(|(slot, table)| match slots.has(slot) {
         true if table.access() == Access::Mine => Ok(table.len() as u64),
         // This slot is being imported, and the log after the cut would lack the keys that have already

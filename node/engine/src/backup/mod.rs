@@ -20,9 +20,9 @@ mod sums;
 pub mod wire;
 
 use crate::engine::Engine;
-use crate::engine::allegiance::NotAdopted;
+use crate::engine::group_binding::AdoptionError;
 use crate::engine::offload::Offload;
-use crate::log::{FrameError, Gone};
+use crate::log::{FrameError, BacklogError};
 use crate::store::codec::DecodeError;
 use crate::store::{Access, Lane};
 use capstan_proto::slot::Slot;
@@ -42,9 +42,9 @@ enum Refusal {
     #[error("it is stopping")]
     Stopping,
     #[error("it cannot be adopted: {0}")]
-    Adoption(#[from] NotAdopted),
+    Adoption(#[from] AdoptionError),
     #[error("the request has no place here")]
-    OutOfPlace,
+    UnexpectedRequest,
     #[error("it is not the primary that it was, or has no lease")]
     NotPrimary,
     #[error("slot {0} is moving, has moved, or is not served (`capstan check`)")]
@@ -52,7 +52,7 @@ enum Refusal {
     #[error(
         "clients write faster than this is copied ({0}): raise repl-backlog-size, or choose a quieter time"
     )]
-    Outrun(#[from] Gone),
+    Outrun(#[from] BacklogError),
     #[error("its log cannot be read: {0}")]
     Log(#[from] FrameError),
     #[error("its directory cannot be read: {0}")]
@@ -75,7 +75,7 @@ enum Refusal {
 }
 
 /// Runs `call` off the I/O workers, because it may wait for lanes or hold one for a long time.
-async fn aside<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     core: &Arc<Backups>,
     call: impl FnOnce(&Backups) -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {
@@ -89,7 +89,7 @@ fn has_lease(core: &Backups) -> bool {
 
 /// Checks, under the lane lock, that this node has a lease and serves all keys of `slot` (rule
 /// `check-under-lane-lock`).
-fn serves(core: &Backups, lane: &Lane, slot: Slot) -> Result<(), Refusal> {
+fn check_serving(core: &Backups, lane: &Lane, slot: Slot) -> Result<(), Refusal> {
     has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
     (lane.slot(slot).access() == Access::Mine).then_some(()).ok_or(Refusal::Slot(slot))
 }

@@ -11,8 +11,8 @@
 //! are written.
 
 use super::sums::PAUSE_MAX;
-use super::wire::{Present, Reply};
-use super::{Refusal, STEP_BYTES, STEP_TIME, aside, serves};
+use super::wire::{ExistingKeys, Reply};
+use super::{Refusal, STEP_BYTES, STEP_TIME, run_blocking, check_serving};
 use crate::backup::Backups;
 use crate::engine::memory::{Incoming, Placing};
 use crate::migration::replica_acks;
@@ -29,16 +29,16 @@ use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
 /// The lane is released after the key that reaches this many bytes.
-const HOLD_BYTES: usize = 64 * 1024;
+const BYTES_PER_LOCK: usize = 64 * 1024;
 
 pub(super) struct Restoring {
     lead: Lead,
     slots: SlotSet,
     shadow: Shadow,
     /// The slots that remain to be written, with the next one last. `bucket` is the next bucket of that slot.
-    left: Vec<Slot>,
+    remaining: Vec<Slot>,
     bucket: usize,
-    put: u64,
+    keys_written: u64,
     /// The log position that includes all keys written so far.
     position: Position,
     /// The size of the largest string or element that was received.
@@ -63,9 +63,9 @@ impl Restoring {
             lead,
             slots,
             shadow: Shadow::of(&core.engine.lanes),
-            left,
+            remaining: left,
             bucket: 0,
-            put: 0,
+            keys_written: 0,
             position: Position::default(),
             largest_write_bytes: 0,
             placing: None,
@@ -74,10 +74,10 @@ impl Restoring {
     }
 
     /// Applies effects to the shadow. Slow, so do not call it on an I/O worker.
-    pub(super) fn take(mut self, core: &Backups, mut load: &[u8]) -> Result<Self, Refusal> {
+    pub(super) fn apply_to_shadow(mut self, core: &Backups, mut load: &[u8]) -> Result<Self, Refusal> {
         while !load.is_empty() {
             let (effect, rest) = codec::decode(load)?;
-            (effect.db == 0 && self.slots.has(effect.slot)).then_some(()).ok_or(Refusal::OutOfPlace)?;
+            (effect.db == 0 && self.slots.has(effect.slot)).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
             let needed = effect.change.level();
             (needed <= core.engine.lanes.tagging().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
@@ -107,24 +107,24 @@ impl Restoring {
 
     /// Returns the bytes that the shadow's keys will occupy in their slots.
     fn bytes(&mut self) -> usize {
-        self.left.iter().map(|slot| bytes_of_keys(self.shadow.lane(*slot).slot(*slot))).sum()
+        self.remaining.iter().map(|slot| bytes_of_keys(self.shadow.lane(*slot).slot(*slot))).sum()
     }
 
     /// Returns the number of keys in the shadow.
     pub(super) fn keys(&mut self) -> u64 {
-        self.left.iter().map(|slot| self.shadow.lane(*slot).slot(*slot).len() as u64).sum()
+        self.remaining.iter().map(|slot| self.shadow.lane(*slot).slot(*slot).len() as u64).sum()
     }
 
     pub(super) fn progress(&self, core: &Backups) -> Reply {
-        let done = self.left.is_empty();
+        let done = self.remaining.is_empty();
         let load = done.then(|| excess_warning(core)).flatten().unwrap_or_default().into_bytes();
-        Reply { done, keys: self.put, position: self.position, load, ..Reply::default() }
+        Reply { done, keys: self.keys_written, position: self.position, payload: load, ..Reply::default() }
     }
 
     /// Orders the slots that shrink before those that grow. Wherever the restore is interrupted, the data
     /// then never exceeds the larger of the old keys and the backup. Blocking.
     fn order_slots(&mut self, core: &Backups) {
-        self.left.sort_by_cached_key(|slot| {
+        self.remaining.sort_by_cached_key(|slot| {
             let present = bytes_of_keys(core.engine.lanes.lock(core.engine.lanes.of(*slot)).slot(*slot));
             present > bytes_of_keys(self.shadow.lane(*slot).slot(*slot))
         });
@@ -132,8 +132,8 @@ impl Restoring {
 
     /// Writes the next keys into their slots. Returns when the disk and every replica that may be promoted
     /// have them.
-    pub(super) async fn put(mut self, core: &Arc<Backups>, present: Present) -> Result<Self, Refusal> {
-        let putting = aside(core, move |core| {
+    pub(super) async fn put(mut self, core: &Arc<Backups>, present: ExistingKeys) -> Result<Self, Refusal> {
+        let putting = run_blocking(core, move |core| {
             if self.placing.is_none() {
                 self.order_slots(core);
                 self.placing = Some(core.engine.memory.begin_placing(self.bytes()));
@@ -141,7 +141,7 @@ impl Restoring {
             let (mut bytes, until) = (0, core.engine.now().after(STEP_TIME));
             take_logged();
             while let Some(&slot) =
-                self.left.last().filter(|_| bytes < STEP_BYTES && core.engine.now() < until)
+                self.remaining.last().filter(|_| bytes < STEP_BYTES && core.engine.now() < until)
             {
                 bytes += self.put_some(core, slot, present)?;
             }
@@ -151,7 +151,7 @@ impl Restoring {
         let mut kept = std::pin::pin!(replica_acks::floor(&core.engine, this.lead, batch));
         loop {
             let floor = tokio::time::timeout(STEP_TIME, &mut kept).await;
-            (core.engine.log.leads() == this.lead.epoch).then_some(()).ok_or(Refusal::NotPrimary)?;
+            (core.engine.log.primary_epoch() == this.lead.epoch).then_some(()).ok_or(Refusal::NotPrimary)?;
             if let Ok(position) = floor {
                 return Ok(Self { position, ..this });
             }
@@ -159,24 +159,24 @@ impl Restoring {
     }
 
     /// Writes as many keys of `slot` as fit into one hold of the lane lock, and returns their size in bytes.
-    fn put_some(&mut self, core: &Backups, slot: Slot, present: Present) -> Result<usize, Refusal> {
+    fn put_some(&mut self, core: &Backups, slot: Slot, present: ExistingKeys) -> Result<usize, Refusal> {
         let clear = Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) };
         // Declared before the lane, so that the shadow's entries are freed after the lane is released.
         let mut copied = Vec::new();
         let mut lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
-        serves(core, &lane, slot)?;
+        check_serving(core, &lane, slot)?;
         if lane.is_stale() {
             // The lease may reflect a change that the lane has not applied yet. The lane applies it when it
             // is next locked.
             return Ok(0);
         }
         if self.bucket == 0 && !lane.slot(slot).is_empty() {
-            (present == Present::Replaced).then_some(()).ok_or(Refusal::Written(slot))?;
+            (present == ExistingKeys::Replaced).then_some(()).ok_or(Refusal::Written(slot))?;
             lane.apply(&clear);
         }
         let (level, mut bytes) = (core.engine.lanes.tagging().level(), 0);
         let buckets = self.shadow.lane(slot).slot(slot).table().num_buckets();
-        while self.bucket < buckets && bytes < HOLD_BYTES {
+        while self.bucket < buckets && bytes < BYTES_PER_LOCK {
             if let Some(entry) = self.shadow.remove(slot, self.bucket) {
                 let key = entry.key();
                 let is_there = || {
@@ -185,18 +185,18 @@ impl Restoring {
                         .find(core.engine.lanes.hash(key), |other| other.is(0, key))
                         .is_some()
                 };
-                if present == Present::Kept && is_there() {
+                if present == ExistingKeys::Kept && is_there() {
                     return Err(Refusal::Written(slot));
                 }
-                rebuild::instead(&entry, level, |change| lane.apply(&Effect { key, change, ..clear }));
-                (bytes, self.put) = (bytes + entry.allocated(), self.put + 1);
+                rebuild::replace(&entry, level, |change| lane.apply(&Effect { key, change, ..clear }));
+                (bytes, self.keys_written) = (bytes + entry.allocated(), self.keys_written + 1);
                 copied.push(entry);
             }
             self.bucket += 1;
         }
         if self.bucket >= buckets {
             self.shadow.lane(slot).apply(&clear);
-            self.left.pop();
+            self.remaining.pop();
             self.bucket = 0;
         }
         Ok(bytes)

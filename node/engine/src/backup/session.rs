@@ -1,13 +1,13 @@
 //! One connection from the CLI. Each request is answered before the next is read, and a refusal closes the
 //! connection.
 
-use super::export::Giving;
+use super::export::Export;
 use super::restoring::Restoring;
 use super::sums::{self, Cursor, PAUSE_MAX, Pause};
 use super::wire::{Greeting, Link, Reply, Request};
-use super::{Refusal, account, aside};
+use super::{Refusal, account, run_blocking};
 use crate::backup::Backups;
-use crate::engine::allegiance;
+use crate::engine::group_binding;
 use crate::persistence::retention;
 use crate::store::slot_set::SlotSet;
 use capstan_proto::env::Stream;
@@ -21,7 +21,7 @@ use tokio::io::{AsyncBufReadExt, BufStream};
 struct Session<'a> {
     core: &'a Arc<Backups>,
     keeps_log: bool,
-    giving: Option<Giving<'a>>,
+    export: Option<Export<'a>>,
     restoring: Option<Restoring>,
     pause: Option<Pause<'a>>,
     cursor: Cursor,
@@ -30,8 +30,8 @@ struct Session<'a> {
 /// Serves the connection until it ends, and returns the reason.
 pub(crate) async fn serve(core: &Arc<Backups>, stream: Stream) -> io::Error {
     let (keeps_log, giving, restoring, pause, cursor) = Default::default();
-    let mut session = Session { core, keeps_log, giving, restoring, pause, cursor };
-    let Err(ended) = session.talk(Link(BufStream::new(stream))).await;
+    let mut session = Session { core, keeps_log, export: giving, restoring, pause, cursor };
+    let Err(ended) = session.run(Link(BufStream::new(stream))).await;
     let keeps_log = session.keeps_log;
     // Drop the session first, because it may hold the lanes.
     drop(session);
@@ -43,8 +43,8 @@ pub(crate) async fn serve(core: &Arc<Backups>, stream: Stream) -> io::Error {
 }
 
 async fn count_readers(core: &Arc<Backups>, more: isize) -> Result<(), Refusal> {
-    let counting = aside(core, move |core| {
-        core.engine.log.count_readers(more);
+    let counting = run_blocking(core, move |core| {
+        core.engine.log.adjust_readers(more);
         Ok(())
     });
     counting.await
@@ -56,13 +56,13 @@ fn greeting(core: &Backups) -> Result<Greeting, Refusal> {
     Ok(Greeting {
         node,
         group: view.topology().group,
-        shard: core.engine.log_of(),
+        shard: core.engine.log_shard(),
         keys: core.engine.lanes.by_database().iter().map(|database| database.keys).sum(),
     })
 }
 
 fn epochs(core: &Backups, shard: ShardId) -> Result<Reply, Refusal> {
-    (core.engine.log.leads().0 != 0 && core.engine.log_of() == Some(shard))
+    (core.engine.log.primary_epoch().0 != 0 && core.engine.log_shard() == Some(shard))
         .then_some(())
         .ok_or(Refusal::NotPrimary)?;
     let epochs =
@@ -71,7 +71,7 @@ fn epochs(core: &Backups, shard: ShardId) -> Result<Reply, Refusal> {
 }
 
 impl Session<'_> {
-    async fn talk(&mut self, mut link: Link) -> io::Result<Infallible> {
+    async fn run(&mut self, mut link: Link) -> io::Result<Infallible> {
         let greeting = greeting(self.core).map_err(|refusal| refusal.to_string());
         link.send(&greeting, &[]).await?;
         greeting.map_err(io::Error::other)?;
@@ -91,10 +91,10 @@ impl Session<'_> {
             let reply = tokio::select! {
                 biased;
                 reply = self.answer(request, load) => reply,
-                _ = link.0.fill_buf(), if may_hang => Err(Refusal::OutOfPlace),
+                _ = link.0.fill_buf(), if may_hang => Err(Refusal::UnexpectedRequest),
             };
             let reply = reply.map_err(|refusal| refusal.to_string());
-            link.send(&reply, reply.as_ref().map_or(&[], |reply| &reply.load)).await?;
+            link.send(&reply, reply.as_ref().map_or(&[], |reply| &reply.payload)).await?;
             reply.map_err(io::Error::other)?;
         }
     }
@@ -106,17 +106,17 @@ impl Session<'_> {
                 if !std::mem::replace(&mut self.keeps_log, true) {
                     count_readers(core, 1).await?;
                 }
-                self.giving = Some(Giving::begin(core, SlotSet::of(&slots))?);
+                self.export = Some(Export::begin(core, SlotSet::of(&slots))?);
             }
-            Request::Next => reply = begun(self.giving.as_mut())?.next().await?,
-            Request::Hold(limit) => reply = begun(self.giving.as_mut())?.hold(limit).await?,
-            Request::Go => reply.done = begun(self.giving.as_mut())?.go().await?,
+            Request::Next => reply = begun(self.export.as_mut())?.next().await?,
+            Request::Hold(limit) => reply = begun(self.export.as_mut())?.pause(limit).await?,
+            Request::Go => reply.done = begun(self.export.as_mut())?.resume().await?,
             Request::Restore(slots) => {
                 self.restoring = Some(Restoring::begin(core, SlotSet::of(&slots)).await?)
             }
             Request::Take => {
                 let restoring = begun(self.restoring.take())?;
-                let restoring = aside(core, move |core| restoring.take(core, &load)).await?;
+                let restoring = run_blocking(core, move |core| restoring.apply_to_shadow(core, &load)).await?;
                 reply.keys = self.restoring.insert(restoring).keys();
             }
             Request::Put(present) => {
@@ -126,7 +126,7 @@ impl Session<'_> {
             Request::Sync(position) => {
                 let synced = tokio::time::timeout(
                     PAUSE_MAX,
-                    core.engine.log.journal().until_durable(position.batch.0),
+                    core.engine.log.wal().until_durable(position.batch.0),
                 );
                 reply.done = core.engine.log.holds(position) && synced.await.is_ok();
             }
@@ -135,7 +135,7 @@ impl Session<'_> {
                 let of = Arc::clone(core);
                 let (load, later) =
                     core.engine.env.on_disk(move |_| retention::read(&of.disk, shard, from)).await?;
-                (reply.load, reply.position.batch.0) = (load, later.unwrap_or(0));
+                (reply.payload, reply.position.batch.0) = (load, later.unwrap_or(0));
             }
             Request::Pause => {
                 drop(pause);
@@ -143,16 +143,16 @@ impl Session<'_> {
             }
             Request::Sum => {
                 let cursor = self.cursor;
-                (reply, self.cursor) = aside(core, move |core| sums::next(core, cursor)).await?;
+                (reply, self.cursor) = run_blocking(core, move |core| sums::next(core, cursor)).await?;
             }
             Request::SumAt(position, slots) => reply = sums::at(core, pause, position, slots).await?,
-            Request::Account(known) => reply = aside(core, move |core| account::give(core, known)).await?,
-            Request::Obey(group, servers) => allegiance::obey(&core.engine, group, servers).await?,
+            Request::Account(known) => reply = run_blocking(core, move |core| account::report(core, known)).await?,
+            Request::Obey(group, servers) => group_binding::switch_group(&core.engine, group, servers).await?,
         }
         Ok(reply)
     }
 }
 
 fn begun<T>(work: Option<T>) -> Result<T, Refusal> {
-    work.ok_or(Refusal::OutOfPlace)
+    work.ok_or(Refusal::UnexpectedRequest)
 }

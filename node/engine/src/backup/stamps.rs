@@ -7,12 +7,12 @@
 use crate::engine::Engine;
 use crate::log::{Frame, FrameError, Kind};
 use crate::store::effect::KeyChange;
-use crate::store::frame::HEAD;
+use crate::store::frame::FRAME_HEADER_BYTES;
 use crate::store::log::take_logged;
 use crate::store::{Change, Effect, codec as effects};
-use crate::view::role::Duty;
+use crate::view::role::ShardRole;
 use capstan_proto::codec;
-use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::{Position, ShardId, Version};
 use capstan_proto::settings::LOG_RETENTION;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
@@ -26,9 +26,9 @@ use tokio::sync::watch::Receiver;
 const FORMAT: u8 = 1;
 const MARKER: Change<'static> = Change::Key(KeyChange::Marker { copy: 0, piece: 0 });
 /// The interval between stamps while the log grows.
-const EVERY: Duration = Duration::from_millis(100);
+const STAMP_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between stamps in an idle log. Without them, an idle log would look like a truncated one.
-const IDLE_EVERY: Duration = Duration::from_secs(1);
+const IDLE_STAMP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of a shard at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ pub enum LogRecord<'a> {
 pub fn each_record(frame: &Frame, each: &mut dyn FnMut(LogRecord<'_>)) -> Result<(), FrameError> {
     let (clear, mut flushed, mut rest) = (Change::Key(KeyChange::Clear), Vec::new(), frame.body());
     if frame.kind() == Kind::NodeWide {
-        if !matches!(frame.whole_node_change()?, crate::store::NodeWide::SwapDb(..)) {
+        if !matches!(frame.node_wide_change()?, crate::store::NodeWide::SwapDb(..)) {
             // A cluster has one database.
             Slot::all().for_each(|slot| {
                 effects::encode(&Effect { slot, db: 0, key: b"", change: clear }, &mut flushed)
@@ -90,15 +90,15 @@ pub fn each_record(frame: &Frame, each: &mut dyn FnMut(LogRecord<'_>)) -> Result
 /// The previous stamp: its time, its version of the cluster state, and the total bytes logged if nothing has
 /// followed it.
 #[derive(Clone, Copy, Default)]
-struct Last {
-    at: Boot,
+struct LastStamp {
+    at: BootInstant,
     version: Version,
     grown: u64,
 }
 
 /// Writes stamps while this node is a primary and `log-retention` is set. Runs until the node stops.
-pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Receiver<Duty>) {
-    let mut last = Last::default();
+pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Receiver<ShardRole>) {
+    let mut last = LastStamp::default();
     loop {
         if core.topology().setting_number(LOG_RETENTION) == 0 || duty.borrow().lead().is_none() {
             let Ok(()) = in_force.changed().await else { return };
@@ -108,24 +108,24 @@ pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Recei
         let of = Arc::clone(&core);
         let stamping = core.spawn(async move { stamp(&of, last) });
         last = stamping.await.ok().flatten().unwrap_or(last);
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(STAMP_INTERVAL).await;
     }
 }
 
 /// Writes a stamp. Returns `None` if none is due, or none can be written at this moment.
-fn stamp(core: &Engine, last: Last) -> Option<Last> {
+fn stamp(core: &Engine, last: LastStamp) -> Option<LastStamp> {
     let (clock, view) = (&core.env.clock, core.view_snapshot());
     // During a planned failover, the log may already have its final batch (rule `commit-ends-attempt`).
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase.planned().is_none())?;
     let version = view.topology().version;
-    let is_idle = (core.log.grown().1, version) == (last.grown, last.version);
-    (!is_idle || clock.boot().since(last.at) >= IDLE_EVERY).then_some(())?;
-    let (slots, is_bare) = standing(view.topology(), shard.id);
+    let is_idle = (core.log.last_and_total_bytes().1, version) == (last.grown, last.version);
+    (!is_idle || clock.boot().since(last.at) >= IDLE_STAMP_INTERVAL).then_some(())?;
+    let (slots, is_bare) = complete_slots(view.topology(), shard.id);
     let keys = core.lanes.by_database().iter().map(|database| database.keys).sum();
     let mut lane = (0..core.lanes.count()).find_map(|number| core.lanes.enter(number).ok())?;
-    let (time, (position, grown), at) = (clock.wall(), core.log.grown(), clock.boot());
+    let (time, (position, grown), at) = (clock.wall(), core.log.last_and_total_bytes(), clock.boot());
     let is_one_moment = clock.wall() == time && core.topology().version == version;
-    let leads = core.serving.covers(at) && core.log.leads() == shard.epoch;
+    let leads = core.serving.covers(at) && core.log.primary_epoch() == shard.epoch;
     (is_one_moment && leads).then_some(())?;
     let key = codec::encode(FORMAT, &Stamp { time, position, version, slots, is_bare, keys }).ok()?;
     let (effect, mut bytes) =
@@ -135,12 +135,12 @@ fn stamp(core: &Engine, last: Last) -> Option<Last> {
     // No reply should wait for this batch.
     take_logged();
     effects::encode(&effect, &mut bytes);
-    Some(Last { at, version, grown: grown + (HEAD + bytes.len()) as u64 })
+    Some(LastStamp { at, version, grown: grown + (FRAME_HEADER_BYTES + bytes.len()) as u64 })
 }
 
 /// Returns the `slots` and `is_bare` fields of a stamp. Slots that are open at any shard are excluded,
 /// because their keys may be in two places.
-fn standing(topology: &Topology, shard: ShardId) -> (Vec<SlotRange>, bool) {
+fn complete_slots(topology: &Topology, shard: ShardId) -> (Vec<SlotRange>, bool) {
     let mut slots = Vec::from_iter(
         topology.runs_of(shard).iter().map(|run| SlotRange { first: run.first, last: run.last }),
     );

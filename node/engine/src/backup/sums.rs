@@ -4,8 +4,8 @@
 //! and reports its log position. The replicas advance to exactly that position and checksum the same slots.
 //! Nothing is written to the log, and the primary never waits for a replica.
 
-use super::wire::{Reply, Sum};
-use super::{Refusal, aside, has_lease};
+use super::wire::{Reply, SlotChecksum};
+use super::{Refusal, run_blocking, has_lease};
 use crate::backup::Backups;
 use crate::log::Drained;
 use crate::rdb::crc64;
@@ -19,10 +19,10 @@ use std::time::Duration;
 /// A paused replica resumes by itself after this time.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The time that a replica has to reach a position.
-const REACH_MAX: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The lane is released after the slot that reaches this many bytes.
-const HOLD_BYTES: usize = 256 * 1024;
+const BYTES_PER_LOCK: usize = 256 * 1024;
 
 /// While this guard is held, a replica applies no batch, so its data matches its log position.
 pub(super) type Pause<'a> = tokio::sync::MutexGuard<'a, ()>;
@@ -31,11 +31,11 @@ pub(super) type Cursor = (usize, usize);
 
 /// Computes a primary's next checksums, and returns them with the cursor to continue from. Blocking.
 pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, Cursor), Refusal> {
-    (number < core.engine.lanes.count()).then_some(()).ok_or(Refusal::OutOfPlace)?;
+    (number < core.engine.lanes.count()).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
     let lane = core.engine.lanes.lock_long(number);
     has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
     let (mut sums, mut bytes) = (Vec::new(), 0);
-    while let Some((slot, table)) = lane.slot_at(at).filter(|_| bytes < HOLD_BYTES) {
+    while let Some((slot, table)) = lane.slot_at(at).filter(|_| bytes < BYTES_PER_LOCK) {
         if table.access().is_served() {
             sums.push(of_slot(slot, table));
             bytes += table.bytes();
@@ -43,7 +43,7 @@ pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, C
         at += 1;
     }
     // Seal the open batch, so that the position covers every change in the lane.
-    while core.engine.log.drain() == Drained::Taken {
+    while core.engine.log.drain() == Drained::Busy {
         std::thread::yield_now();
     }
     core.engine.lanes.tagging().schedule();
@@ -60,7 +60,7 @@ pub(super) async fn at<'a>(
     position: Position,
     slots: Vec<Slot>,
 ) -> Result<Reply, Refusal> {
-    let until = core.engine.now().after(REACH_MAX);
+    let until = core.engine.now().after(CATCH_UP_TIMEOUT);
     while pause.is_none() || core.engine.log.last() < position && core.engine.now() < until {
         let before = core.engine.log.last();
         // Queue for the lock again before releasing it. The lock is fair, so at most one batch is applied in
@@ -70,24 +70,24 @@ pub(super) async fn at<'a>(
         pause = Some(again);
         tokio::task::yield_now().await;
         if core.engine.log.last() == before {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    let summing = aside(core, move |core| {
+    let summing = run_blocking(core, move |core| {
         let sum = |slot| {
             let lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
             // Check under the lane lock, because a full sync ignores the pause.
             (core.engine.log.last() == position).then(|| of_slot(slot, lane.slot(slot)))
         };
-        let sums: Option<Vec<Sum>> = slots.into_iter().map(sum).collect();
+        let sums: Option<Vec<SlotChecksum>> = slots.into_iter().map(sum).collect();
         let (done, position) = (sums.is_some(), core.engine.log.last());
         Ok(Reply { done, position, sums: sums.unwrap_or_default(), ..Reply::default() })
     });
     summing.await
 }
 
-pub(super) fn of_slot(slot: Slot, table: &SlotTable) -> Sum {
-    Sum { slot, keys: table.len() as u64, checksum: in_any_order(table.entries().map(of_entry)) }
+pub(super) fn of_slot(slot: Slot, table: &SlotTable) -> SlotChecksum {
+    SlotChecksum { slot, keys: table.len() as u64, checksum: in_any_order(table.entries().map(of_entry)) }
 }
 
 /// Returns a checksum of `entry` that does not depend on its encoding in memory.

@@ -1,12 +1,12 @@
 //! Cases that are hard to produce on a real cluster: a CLI that stops responding, a slot that moves away,
 //! data that differs.
 
-use super::export::Giving;
+use super::export::Export;
 use super::*;
 use crate::config::Config;
 use crate::engine::run_batcher;
-use crate::log::Wanted;
-use crate::replication::snapshot::hold;
+use crate::log::LogWanted;
+use crate::replication::snapshot::with_lane;
 use crate::replication::tests::pair::Shard;
 use crate::services::Services;
 use crate::store::slot_set::SlotSet;
@@ -19,25 +19,25 @@ use capstan_proto::rules::Rules;
 fn primary() -> Arc<Services> {
     let core = Services::bare(Env::real(), Config::default());
     core.engine.log.open_epoch(ShardEpoch(1));
-    core.engine.log.begin(Wanted::No);
-    core.engine.log.count_readers(1);
+    core.engine.log.begin(LogWanted::No);
+    core.engine.log.adjust_readers(1);
     tokio::spawn(run_batcher(Arc::clone(&core.engine)));
     core
 }
 
-async fn copied(core: &Arc<Services>) -> Giving<'_> {
+async fn copied(core: &Arc<Services>) -> Export<'_> {
     let mut slots = SlotSet::default();
     Slot::all().for_each(|slot| slots.add(slot));
-    let mut giving = Giving::begin(&core.backups, slots).expect("it serves");
+    let mut giving = Export::begin(&core.backups, slots).expect("it serves");
     rest(&mut giving).await;
     giving
 }
 
-async fn rest(giving: &mut Giving<'_>) -> String {
+async fn rest(giving: &mut Export<'_>) -> String {
     let mut all = String::new();
     loop {
         let reply = giving.next().await.expect("it goes on");
-        all += &String::from_utf8_lossy(&reply.load);
+        all += &String::from_utf8_lossy(&reply.payload);
         if reply.done {
             return all;
         }
@@ -46,32 +46,32 @@ async fn rest(giving: &mut Giving<'_>) -> String {
 
 async fn write(lanes: &Lanes, key: &[u8], change: Change<'_>) {
     let slot = Slot::of_key(key);
-    hold(lanes, lanes.of(slot), |lane| lane.apply(&Effect { slot, db: 0, key, change })).await;
+    with_lane(lanes, lanes.of(slot), |lane| lane.apply(&Effect { slot, db: 0, key, change })).await;
 }
 
 #[tokio::test]
-async fn a_hold_ends_by_itself_and_says_so_and_nothing_from_behind_it_is_given() {
+async fn a_pause_times_out_and_writes_after_the_cut_are_not_exported() {
     let core = primary();
     let mut giving = copied(&core).await;
     write(&core.engine.lanes, b"before", Change::set(b"1", None)).await;
-    assert_eq!(giving.hold(Duration::from_millis(20)).await.expect("it serves").keys, 1);
+    assert_eq!(giving.pause(Duration::from_millis(20)).await.expect("it serves").keys, 1);
     write(&core.engine.lanes, b"behind", Change::set(b"1", None)).await;
-    assert!(!giving.go().await.expect("it has held"), "something was written before the word came");
+    assert!(!giving.resume().await.expect("it has held"), "something was written before the word came");
     let _ = core.engine.log.seal();
     let given = rest(&mut giving).await;
     assert!(given.contains("before") && !given.contains("behind"), "{given:?}");
 }
 
 #[tokio::test]
-async fn there_is_no_cut_once_a_slot_or_the_lead_has_gone_elsewhere() {
+async fn the_cut_fails_after_losing_a_slot_or_the_primary_role() {
     let (core, moved) = (primary(), Slot::of_key(b"moved"));
     let mut giving = copied(&core).await;
-    for access in [Access::Elsewhere, Access::Migrating, Access::Held] {
+    for access in [Access::Elsewhere, Access::Migrating, Access::Paused] {
         core.engine.lanes.set_access(|slot| if slot == moved { access } else { Access::Mine });
-        assert!(matches!(giving.hold(Duration::ZERO).await, Err(Refusal::Slot(slot)) if slot == moved));
+        assert!(matches!(giving.pause(Duration::ZERO).await, Err(Refusal::Slot(slot)) if slot == moved));
     }
     core.engine.log.step_down();
-    assert!(matches!(giving.hold(Duration::ZERO).await, Err(Refusal::NotPrimary)));
+    assert!(matches!(giving.pause(Duration::ZERO).await, Err(Refusal::NotPrimary)));
 }
 
 #[tokio::test]

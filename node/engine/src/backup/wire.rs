@@ -22,9 +22,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufStream};
 /// The format version of the encoded fields.
 const FORMAT: u8 = 1;
 /// Time limit for sending or receiving one message.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum bytes allocated for a block before its data arrives. Also the size limit of the fields block.
-const RESERVE_MAX: u64 = 8 << 20;
+const PREALLOC_BYTES_MAX: u64 = 8 << 20;
 
 /// A request from an admin subcommand to a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub enum Request {
     Take,
     /// Moves the next keys received by `Take` into their slots. The final reply's payload is a warning for
     /// the operator, or empty.
-    Put(Present),
+    Put(ExistingKeys),
     /// Waits briefly for the node's WAL to be fsynced up to this position.
     Sync(Position),
     /// Asks the primary of this shard for the start of each epoch, and for its wall-clock time.
@@ -67,7 +67,7 @@ pub enum Request {
 
 /// What a restore does with existing keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Present {
+pub enum ExistingKeys {
     /// A conflict with existing keys aborts the restore.
     Kept,
     /// Existing keys are deleted.
@@ -97,19 +97,19 @@ pub struct Reply {
     /// The log position of the pause, of the checksums, or of the restored keys.
     pub position: Position,
     /// Checksums of slots.
-    pub sums: Vec<Sum>,
+    pub sums: Vec<SlotChecksum>,
     /// The position of the first batch of each epoch.
     pub epochs: Vec<Position>,
     /// The node's wall-clock time, sent with `epochs`.
     pub time: UnixMs,
     /// Bulk data, sent in a separate block.
     #[serde(skip)]
-    pub load: Vec<u8>,
+    #[serde(rename = "load")] pub payload: Vec<u8>,
 }
 
 /// The key count and checksum of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sum {
+pub struct SlotChecksum {
     pub slot: Slot,
     /// The number of keys.
     pub keys: u64,
@@ -126,12 +126,12 @@ pub async fn write_block(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io
 }
 
 /// Reads a block of at most `bytes_max` bytes. Returns its contents and checksum.
-pub async fn read_block(from: &mut (impl AsyncRead + Unpin), most: u64) -> io::Result<(Vec<u8>, u32)> {
+pub async fn read_block(from: &mut (impl AsyncRead + Unpin), bytes_max: u64) -> io::Result<(Vec<u8>, u32)> {
     let (length, sum) = (from.read_u64_le().await?, from.read_u32_le().await?);
-    if length > most {
+    if length > bytes_max {
         return Err(io::Error::other("block exceeds the maximum length"));
     }
-    let mut bytes = Vec::with_capacity(length.min(RESERVE_MAX) as usize);
+    let mut bytes = Vec::with_capacity(length.min(PREALLOC_BYTES_MAX) as usize);
     if from.take(length).read_to_end(&mut bytes).await? as u64 != length {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
@@ -140,11 +140,11 @@ pub async fn read_block(from: &mut (impl AsyncRead + Unpin), most: u64) -> io::R
 }
 
 /// Calls `each` with the slot and the encoded bytes of every effect in `payload`.
-pub fn each_effect(mut load: &[u8], each: &mut dyn FnMut(Slot, &[u8])) -> io::Result<()> {
-    while !load.is_empty() {
-        let (effect, rest) = effects::decode(load).map_err(io::Error::other)?;
-        each(effect.slot, &load[..load.len() - rest.len()]);
-        load = rest;
+pub fn each_effect(mut payload: &[u8], each: &mut dyn FnMut(Slot, &[u8])) -> io::Result<()> {
+    while !payload.is_empty() {
+        let (effect, rest) = effects::decode(payload).map_err(io::Error::other)?;
+        each(effect.slot, &payload[..payload.len() - rest.len()]);
+        payload = rest;
     }
     Ok(())
 }
@@ -166,40 +166,40 @@ impl Link {
     /// Connects to a node's peer port and reads its greeting.
     pub async fn open(env: &Env, secret: &Secret, address: &str) -> io::Result<(Self, Greeting)> {
         let mut link = Self(BufStream::new(transport::dial(env, Service::Peer, secret, address).await?));
-        link.0.write_all(&Message::Verb.to_bytes().map_err(io::Error::other)?).await?;
+        link.0.write_all(&Message::Admin.to_bytes().map_err(io::Error::other)?).await?;
         link.0.flush().await?;
         let (greeting, _) = link.receive::<Result<Greeting, String>>().await?;
         Ok((link, greeting.map_err(io::Error::other)?))
     }
 
     /// Sends a request without waiting for the reply.
-    pub async fn ask(&mut self, request: &Request, load: &[u8]) -> io::Result<()> {
-        self.send(request, load).await
+    pub async fn send_request(&mut self, request: &Request, payload: &[u8]) -> io::Result<()> {
+        self.send(request, payload).await
     }
 
     /// Receives the next reply. If the node refused the request, returns an error; the node then closes the
     /// connection.
     pub async fn reply(&mut self) -> io::Result<Reply> {
         let (reply, load) = self.receive::<Result<Reply, String>>().await?;
-        Ok(Reply { load, ..reply.map_err(io::Error::other)? })
+        Ok(Reply { payload: load, ..reply.map_err(io::Error::other)? })
     }
 
-    pub(super) async fn send(&mut self, fields: &impl Serialize, load: &[u8]) -> io::Result<()> {
+    pub(super) async fn send(&mut self, fields: &impl Serialize, payload: &[u8]) -> io::Result<()> {
         let fields = codec::encode(FORMAT, fields).map_err(io::Error::other)?;
         let sending = async {
             write_block(&mut self.0, &fields).await?;
-            write_block(&mut self.0, load).await?;
+            write_block(&mut self.0, payload).await?;
             self.0.flush().await
         };
-        tokio::time::timeout(SILENCE_MAX, sending).await?
+        tokio::time::timeout(MESSAGE_TIMEOUT, sending).await?
     }
 
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<(T, Vec<u8>)> {
         let receiving = async {
-            let (fields, _) = read_block(&mut self.0, RESERVE_MAX).await?;
+            let (fields, _) = read_block(&mut self.0, PREALLOC_BYTES_MAX).await?;
             let (load, _) = read_block(&mut self.0, u32::MAX.into()).await?;
             Ok((codec::decode(FORMAT, &fields).map_err(io::Error::other)?, load))
         };
-        tokio::time::timeout(SILENCE_MAX, receiving).await?
+        tokio::time::timeout(MESSAGE_TIMEOUT, receiving).await?
     }
 }

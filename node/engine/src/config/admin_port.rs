@@ -1,7 +1,7 @@
 //! The admin port: a second RESP port, and the only one that accepts Dragonfly's cluster commands. The rules
 //! of the client port apply to it too.
 
-use super::{Config, Key, Needed, PEER_PORT_OFFSET};
+use super::{Config, Key, BindPolicy, PEER_PORT_OFFSET};
 
 impl Config {
     /// The admin port, if there is one.
@@ -12,7 +12,7 @@ impl Config {
 
     /// The addresses that the admin port listens on: those of `admin-bind`, or else those of `bind`.
     #[must_use]
-    pub fn admin_addresses(&self) -> Vec<(String, Needed)> {
+    pub fn admin_addresses(&self) -> Vec<(String, BindPolicy)> {
         match self.admin_port().map(|_| self.addresses_of(Key::AdminBind)) {
             None => Vec::new(),
             Some(own) if own.is_empty() => self.bind_addresses(),
@@ -23,7 +23,7 @@ impl Config {
     /// Returns whether a RESP port uses TLS. The admin port does if the node has no plain-text port, since it
     /// would otherwise bypass TLS.
     #[must_use]
-    pub fn speaks_tls_on(&self, port: u16) -> bool {
+    pub fn uses_tls_on(&self, port: u16) -> bool {
         Some(port) == self.tls_port() || Some(port) == self.admin_port() && !self.has_plain_port()
     }
 

@@ -1,7 +1,7 @@
 //! The values that a node was started with, and which of them have no effect on it.
 
 use super::load::Source;
-use super::{Config, Key, Row, Scope, When};
+use super::{Config, Key, Row, Scope, Mutability};
 use capstan_proto::settings::ClusterSetting;
 
 /// A value from the file, the environment or a flag.
@@ -23,7 +23,7 @@ impl std::fmt::Debug for Configured {
 }
 
 fn is_cluster_wide(row: &Row) -> bool {
-    row.scope == Scope::Cluster && row.when == When::Running
+    row.scope == Scope::Cluster && row.when == Mutability::Running
 }
 
 impl Config {

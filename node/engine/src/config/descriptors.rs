@@ -5,12 +5,12 @@ use super::{Config, Key, Value};
 
 /// File descriptors reserved for the WAL, checkpoints, peers, the meta group and the runtime. At most half of
 /// the limit is reserved.
-const RESERVED: u64 = 256;
+const RESERVED_DESCRIPTORS: u64 = 256;
 
 /// How many clients fit into a limit on open files.
 fn clients_max(descriptors: usize) -> u64 {
     let descriptors = descriptors as u64;
-    descriptors - RESERVED.min(descriptors / 2)
+    descriptors - RESERVED_DESCRIPTORS.min(descriptors / 2)
 }
 
 /// Rejects a `maxclients` value that exceeds the limit on open files, with Redis' error message.
@@ -32,7 +32,7 @@ impl Config {
             tracing::warn!(
                 "maxclients is lowered from {wanted} to {most}, since this process may open {descriptors} files: raise \
                  `ulimit -Hn` or LimitNOFILE to {}",
-                wanted + RESERVED
+                wanted + RESERVED_DESCRIPTORS
             );
             self.store(Key::Maxclients, Value::Number(most.cast_signed()));
         }

@@ -26,13 +26,13 @@ impl Config {
         let is_set = book.configured.contains_key(&Key::Save) || book.unsaved.contains(&Key::Save);
         book.origin.save_is_explicit |= is_set;
         let has_directory = !self.text(Key::Dir).is_empty();
-        if !book.origin.save_is_explicit && !self.in_cluster() && has_directory && self.keeps_nothing() {
+        if !book.origin.save_is_explicit && !self.in_cluster() && has_directory && self.is_persistence_off() {
             self.store(Key::Save, Value::Text(REDIS_SAVE.to_owned()));
         }
     }
 
     /// Returns whether both the WAL and automatic dumps are off.
-    pub(super) fn keeps_nothing(&self) -> bool {
+    pub(super) fn is_persistence_off(&self) -> bool {
         self.number(Key::Appendonly) == 0 && self.text(Key::Save).is_empty()
     }
 
@@ -42,7 +42,7 @@ impl Config {
             Some(
                 "this node has no data directory, so its keys are lost when it stops: start it with --dir to keep them",
             )
-        } else if self.keeps_nothing() {
+        } else if self.is_persistence_off() {
             Some(
                 "appendonly is no and save is empty, so this node loses its keys when it stops, except for those that \
                  SAVE has written: set appendonly yes to keep them",
@@ -61,7 +61,7 @@ pub(crate) fn read(text: &str) -> Result<String, String> {
 
 /// Returns whether the `save` rules in `text` call for a dump, given the time and the number of changes since
 /// the last one.
-pub(crate) fn are_reached(text: &str, since: Duration, changed: u64) -> bool {
+pub(crate) fn is_dump_due(text: &str, since: Duration, changed: u64) -> bool {
     pairs(text)
         .into_iter()
         .flatten()
@@ -79,7 +79,7 @@ pub(crate) fn dump_name(text: &str) -> Result<String, String> {
     // A dump gets these extensions while it is being written, and after it was set aside.
     let is_derived =
         ending == "part" || matches!(ending.split_once('-'), Some(("kept" | "read" | "unread", _)));
-    if !is_name(text) {
+    if !is_file_name(text) {
         Err("argument must be a file name, not a path".into())
     } else if is_reserved || is_derived {
         Err("the node uses this name for another file of its directory: choose another, such as dump.rdb"
@@ -90,7 +90,7 @@ pub(crate) fn dump_name(text: &str) -> Result<String, String> {
 }
 
 /// Returns whether `text` is a plain file name, which cannot escape its directory.
-pub(crate) fn is_name(text: &str) -> bool {
+pub(crate) fn is_file_name(text: &str) -> bool {
     !matches!(text, "" | "." | "..") && !text.contains(|letter: char| letter == '/' || letter.is_control())
 }
 
@@ -98,9 +98,9 @@ pub(crate) fn is_name(text: &str) -> bool {
 fn a_dump_is_due_when_both_numbers_of_one_pair_are_reached() {
     assert_eq!(read(" 60  1 5 100").as_deref(), Ok("60 1 5 100"));
     assert!(["60", "0 1", "5 -1", "a b"].into_iter().all(|text| read(text).is_err()));
-    let due = |(seconds, changes)| are_reached("60 1 5 100", Duration::from_secs(seconds), changes);
+    let due = |(seconds, changes)| is_dump_due("60 1 5 100", Duration::from_secs(seconds), changes);
     assert_eq!([(60, 1), (5, 100), (59, 99), (600, 0)].map(due), [true, true, false, false]);
-    assert!(!are_reached("", Duration::MAX, u64::MAX));
+    assert!(!is_dump_due("", Duration::MAX, u64::MAX));
 }
 
 #[cfg(test)]
@@ -149,7 +149,7 @@ mod tests {
             "without CONFIG REWRITE the next start reads the dump"
         );
         set(&config, "save", "");
-        config.saved(&config.unsaved());
+        config.mark_saved(&config.unsaved());
         set(&config, "appendonly", "no");
         assert_eq!(config.shown(Key::Save), "");
     }

@@ -35,7 +35,7 @@ const KEYS: [(&str, &str); 21] = [
 ];
 
 /// Values that are spelled differently: (setting, Ferrite's value, Capstan's value).
-const WORDS: [(&str, &str, &str); 8] = [
+const VALUE_ALIASES: [(&str, &str, &str); 8] = [
     ("appendfsync", "everysecond", "everysec"),
     ("maxmemory-policy", "no-eviction", "noeviction"),
     ("proto-max-bulk-len", "0", "536870912"),
@@ -111,7 +111,7 @@ pub(super) fn translate(tables: &[Table], contents: &mut Contents) -> Result<(),
                     implied.extend([pair.entry("tls-port", "6380"), pair.entry("tls-auth-clients", "no")]);
                 }
                 _ if is_unset && has_address => {}
-                (_, Some(name)) => contents.entries.extend(pair.entries(name)?.into_iter().map(in_our_words)),
+                (_, Some(name)) => contents.entries.extend(pair.entries(name)?.into_iter().map(translate_value)),
                 (written, None) => {
                     let why = REASONS.iter().find(|(key, _)| *key == written).map_or("", |(_, why)| *why);
                     contents.ignored.push((written.to_owned(), why));
@@ -161,9 +161,9 @@ fn setting(table: &str, pair: &Pair) -> Option<&'static str> {
     row.map(|row| row.name)
 }
 
-fn in_our_words(entry: Entry) -> Entry {
+fn translate_value(entry: Entry) -> Entry {
     let word =
-        WORDS.iter().find(|(name, word, _)| *name == entry.name && entry.value.eq_ignore_ascii_case(word));
+        VALUE_ALIASES.iter().find(|(name, word, _)| *name == entry.name && entry.value.eq_ignore_ascii_case(word));
     match word {
         Some((_, _, ours)) => Entry { value: (*ours).to_owned(), ..entry },
         None => entry,

@@ -1,6 +1,6 @@
 //! How a setting is described in `--help` and in the reference: its values, its unit and its default.
 
-use super::{Key, Kind, Row, Scope, When};
+use super::{Key, Kind, Row, Scope, Mutability};
 
 /// The largest maximum that is shown. A larger one is just the limit of the integer type.
 const MAX_SHOWN: i64 = i32::MAX as i64 - 1;
@@ -66,7 +66,7 @@ impl Row {
     #[must_use]
     pub fn help(&self) -> String {
         let mut help = self.about.to_owned();
-        if self.scope == Scope::Cluster && self.when == When::Running {
+        if self.scope == Scope::Cluster && self.when == Mutability::Running {
             help.push_str(" [cluster-wide]");
         }
         if self.key == Key::Appendonly {

@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_values_are_refused_in_the_words_of_redis() {
+    fn invalid_values_get_redis_error_messages() {
         let error = |kind: Kind, text: &str| kind.read(text).expect_err(text);
         let int = Kind::Int { min: 1, max: 9 };
         assert_eq!(error(int, "x"), "argument couldn't be parsed into an integer");

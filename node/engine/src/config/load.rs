@@ -106,7 +106,7 @@ pub fn load_from(
 }
 
 fn set(config: &Config, (source, place): (Source, String), name: &str, text: &str) -> Result<(), LoadError> {
-    let Some(row) = rows::find(name) else { return leave_out(config, place, name, text) };
+    let Some(row) = rows::find(name) else { return ignore_or_reject(config, place, name, text) };
     if let Kind::Fixed(why) = row.kind {
         let mut book = config.book.lock();
         book.origin.ignored.remove(row.name);
@@ -130,16 +130,16 @@ fn set(config: &Config, (source, place): (Source, String), name: &str, text: &st
 
 /// Handles a name that is not in the settings table: ignores a harmless Redis directive, and rejects anything
 /// else.
-fn leave_out(config: &Config, place: String, name: &str, text: &str) -> Result<(), LoadError> {
+fn ignore_or_reject(config: &Config, place: String, name: &str, text: &str) -> Result<(), LoadError> {
     let Some(directive) = foreign::find(name) else {
         let known = ROWS.iter().flat_map(Row::names).chain(foreign::all().map(|directive| directive.name));
         return Err(LoadError::Unknown { place, closest: closest(name, known) });
     };
     if directive.name.starts_with("shutdown-on-") {
         let asks_for_dump = text.split_ascii_whitespace().any(|word| word.eq_ignore_ascii_case("save"));
-        let wishes = &mut config.book.lock().origin.dumps_at_exit;
-        wishes.remove(directive.name);
-        wishes.extend(asks_for_dump.then(|| (directive.name, place.clone())));
+        let requests = &mut config.book.lock().origin.dumps_at_exit;
+        requests.remove(directive.name);
+        requests.extend(asks_for_dump.then(|| (directive.name, place.clone())));
     }
     match directive.omission(text) {
         Omission::Harmless(why) => _ = config.book.lock().origin.ignored.insert(name.to_owned(), why),
@@ -152,7 +152,7 @@ fn leave_out(config: &Config, place: String, name: &str, text: &str) -> Result<(
 
 /// Checks the constraints that involve several settings.
 fn check(config: &Config) -> Result<(), LoadError> {
-    let logs = config.check_now(Key::Appendonly, &super::Value::Number(config.number(Key::Appendonly)));
+    let logs = config.check_allowed(Key::Appendonly, &super::Value::Number(config.number(Key::Appendonly)));
     logs.map_err(|why| LoadError::Value { place: "appendonly".into(), why })?;
     if config.in_cluster() && config.size(Key::Port) > u64::from(u16::MAX - PEER_PORT_OFFSET) {
         let why = format!(
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_wins_over_the_environment_and_that_over_the_file() {
+    fn flags_override_environment_which_overrides_file() {
         let file = "maxmemory = '1mb'\ntimeout = 1\nmaxclients = 11\n";
         let variable = |name: &str| match name {
             "CAPSTAN_TIMEOUT" => Some("2".into()),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_is_not_read_beside_its_flag_nor_is_the_port_of_a_kubernetes_service() {
+    fn overridden_and_kubernetes_service_variables_are_ignored() {
         let port = |text: &str, given: &[(&str, &str)]| {
             let variable = |name: &str| (name == "CAPSTAN_PORT").then(|| text.to_owned());
             load(None, variable, flags(given)).map(|config| config.number(Key::Port)).ok()
@@ -222,14 +222,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_a_cluster_keeps_a_log_unless_it_is_told_not_to() {
+    fn cluster_node_has_a_wal_by_default() {
         let logs =
             |file| load(Some(file), |_| None, flags(&[("dir", "d")])).expect("valid").shown(Key::Appendonly);
         assert_eq!(["meta = 'a:1'", "meta = 'a:1'\nappendonly = false", ""].map(logs), ["yes", "no", "no"]);
     }
 
     #[test]
-    fn a_wrong_value_is_named_with_its_place() {
+    fn invalid_value_error_names_its_location() {
         let error = |file: Option<&str>, variable: Option<&str>, flag: &[(&str, &str)]| {
             let ask = |name: &str| variable.filter(|_| name == "CAPSTAN_PORT").map(Into::into);
             load(file, ask, flags(flag)).expect_err("refused").to_string()

@@ -29,7 +29,7 @@ pub mod units;
 
 pub use kind::{Kind, Value};
 pub use output_limits::{Limit, OutputLimits, Verdict};
-pub use rows::{Key, ROWS, Row, Scope, When};
+pub use rows::{Key, ROWS, Row, Scope, Mutability};
 
 pub use mode::{Mode, PEER_PORT_OFFSET};
 
@@ -75,7 +75,7 @@ struct Cell {
 
 /// Bookkeeping about where settings came from and which have changed. Its lock also serializes CONFIG SET.
 #[derive(Debug, Default)]
-struct Book {
+struct Bookkeeping {
     /// Where CONFIG REWRITE writes.
     file: Option<PathBuf>,
     /// The format of the file, and the directives that were ignored.
@@ -94,7 +94,7 @@ struct Book {
 pub struct Config {
     cells: Vec<Cell>,
     limits: ArcSwap<OutputLimits>,
-    book: Mutex<Book>,
+    book: Mutex<Bookkeeping>,
     changes: watch::Sender<u64>,
 }
 
@@ -233,7 +233,7 @@ impl Config {
         let mut changes: Vec<Change> = Vec::with_capacity(pairs.len());
         for (row, (name, text)) in rows {
             let refused = |why: String| SetError::Refused { name: String::from_utf8_lossy(name).into(), why };
-            if row.when == When::Start {
+            if row.when == Mutability::Start {
                 return Err(refused("can't set immutable config".into()));
             }
             if changes.iter().any(|change| change.key == row.key) {
@@ -242,7 +242,7 @@ impl Config {
             let text =
                 std::str::from_utf8(text).map_err(|_| refused("argument must be UTF-8 text".into()))?;
             let value = self.read(row, text).map_err(refused)?;
-            self.check_now(row.key, &value).map_err(refused)?;
+            self.check_allowed(row.key, &value).map_err(refused)?;
             if row.key == Key::Maxclients {
                 descriptors::check(&value, capstan_proto::env::RealNet::descriptors()).map_err(refused)?;
             }
@@ -276,7 +276,7 @@ impl Config {
     }
 
     /// Rejects a value that is valid in itself but not allowed in the node's current state.
-    fn check_now(&self, key: Key, value: &Value) -> Result<(), String> {
+    fn check_allowed(&self, key: Key, value: &Value) -> Result<(), String> {
         if key == Key::Requirepass && *value == Value::Text(String::new()) && !self.listens_on_loopback_only()
         {
             return Err("a node that listens beyond loopback needs a password".into());
@@ -298,15 +298,15 @@ impl Config {
 
     /// Returns the addresses to listen on, and whether each is required.
     #[must_use]
-    pub fn bind_addresses(&self) -> Vec<(String, Needed)> {
+    pub fn bind_addresses(&self) -> Vec<(String, BindPolicy)> {
         self.addresses_of(Key::Bind)
     }
 
-    fn addresses_of(&self, key: Key) -> Vec<(String, Needed)> {
+    fn addresses_of(&self, key: Key) -> Vec<(String, BindPolicy)> {
         let text = self.text(key);
         let one = |word: &str| match word.strip_prefix('-') {
-            Some(address) => (address.to_owned(), Needed::IfThere),
-            None => (word.to_owned(), Needed::Always),
+            Some(address) => (address.to_owned(), BindPolicy::Optional),
+            None => (word.to_owned(), BindPolicy::Required),
         };
         text.split_ascii_whitespace().map(one).collect()
     }
@@ -340,7 +340,7 @@ impl Config {
         // logged as a change.
         let is_logged = std::mem::replace(&mut self.book.lock().follows_cluster, true);
         let mut changed = false;
-        for row in ROWS.iter().filter(|row| row.scope == Scope::Cluster && row.when == When::Running) {
+        for row in ROWS.iter().filter(|row| row.scope == Scope::Cluster && row.when == Mutability::Running) {
             let text = settings.get(row.name).map_or(row.default, String::as_str);
             match row.kind.read(text) {
                 Ok(value) if row.kind.show(&value) != self.shown(row.key) => {
@@ -423,7 +423,7 @@ impl Config {
 
     /// Records that these values were written to the file. A setting that has changed again since stays
     /// unsaved.
-    pub fn saved(&self, written: &[(&'static Row, String)]) {
+    pub fn mark_saved(&self, written: &[(&'static Row, String)]) {
         let mut book = self.book.lock();
         for (row, value) in written {
             if self.shown(row.key) == *value {
@@ -440,11 +440,11 @@ impl Config {
 
 /// Whether a listen address is required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Needed {
+pub enum BindPolicy {
     /// The node does not start unless it can bind the address.
-    Always,
+    Required,
     /// The address is skipped if the host does not have it.
-    IfThere,
+    Optional,
 }
 
 /// Returns whether `address` is a loopback address. Host names are not resolved: only `localhost` counts.

@@ -91,7 +91,7 @@ pub(super) fn check(config: &Config) -> Result<(), LoadError> {
     let has_socket = config.book.lock().origin.ignored.get("unixsocket").is_some_and(|why| !why.is_empty());
     let has_tls = super::rows::find("tls-port").is_some_and(|row| config.number(row.key) != 0);
     let dump_at_exit = config.book.lock().origin.dumps_at_exit.values().next().cloned();
-    if let Some(place) = dump_at_exit.filter(|_| config.keeps_nothing()) {
+    if let Some(place) = dump_at_exit.filter(|_| config.is_persistence_off()) {
         let why = "it is not supported, and the data would be lost at shutdown: add a rule such as \
             `save 86400 1`, which also writes a dump then";
         Err(LoadError::Value { place, why: why.to_owned() })

@@ -6,7 +6,7 @@
 
 use super::memory;
 use super::units::Unit;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
 /// The class names, as CONFIG GET spells and orders them.
@@ -26,29 +26,29 @@ pub struct Limit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Below both limits.
-    Fine,
+    WithinLimits,
     /// At or above the soft limit since this time. The caller must check again later.
-    Above(Boot),
+    AboveSoftLimit(BootInstant),
     /// The client must be disconnected.
-    Over,
+    Disconnect,
 }
 
 impl Limit {
     /// Checks `waiting` pending bytes against the limits. `since` is the time at which the soft limit was
     /// first exceeded, from the previous verdict.
     #[must_use]
-    pub fn judge(&self, waiting: u64, since: Option<Boot>, now: Boot) -> Verdict {
+    pub fn check(&self, waiting: u64, since: Option<BootInstant>, now: BootInstant) -> Verdict {
         if self.hard != 0 && waiting >= self.hard {
-            return Verdict::Over;
+            return Verdict::Disconnect;
         }
         if self.soft == 0 || waiting < self.soft {
-            return Verdict::Fine;
+            return Verdict::WithinLimits;
         }
         let since = since.unwrap_or(now);
         if now.since(since) > Duration::from_secs(self.soft_seconds.into()) {
-            return Verdict::Over;
+            return Verdict::Disconnect;
         }
-        Verdict::Above(since)
+        Verdict::AboveSoftLimit(since)
     }
 }
 
@@ -115,14 +115,14 @@ mod tests {
     }
 
     #[test]
-    fn the_hard_limit_cuts_at_once_and_the_soft_one_when_it_lasts() {
+    fn hard_limit_applies_at_once_and_soft_limit_after_its_delay() {
         let limit = Limit { hard: 100, soft: 10, soft_seconds: 5 };
-        let at = |s: u64| Boot(s * 1_000_000_000);
-        assert_eq!(limit.judge(100, None, at(0)), Verdict::Over);
-        assert_eq!(limit.judge(9, Some(at(0)), at(50)), Verdict::Fine);
-        assert_eq!(limit.judge(10, None, at(1)), Verdict::Above(at(1)));
-        assert_eq!(limit.judge(10, Some(at(1)), at(6)), Verdict::Above(at(1)));
-        assert_eq!(limit.judge(10, Some(at(1)), at(7)), Verdict::Over);
-        assert_eq!(Limit::default().judge(u64::MAX, None, at(0)), Verdict::Fine);
+        let at = |s: u64| BootInstant(s * 1_000_000_000);
+        assert_eq!(limit.check(100, None, at(0)), Verdict::Disconnect);
+        assert_eq!(limit.check(9, Some(at(0)), at(50)), Verdict::WithinLimits);
+        assert_eq!(limit.check(10, None, at(1)), Verdict::AboveSoftLimit(at(1)));
+        assert_eq!(limit.check(10, Some(at(1)), at(6)), Verdict::AboveSoftLimit(at(1)));
+        assert_eq!(limit.check(10, Some(at(1)), at(7)), Verdict::Disconnect);
+        assert_eq!(Limit::default().check(u64::MAX, None, at(0)), Verdict::WithinLimits);
     }
 }

@@ -23,7 +23,7 @@ pub enum Scope {
 
 /// When a setting can change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum When {
+pub enum Mutability {
     /// At any time, by CONFIG SET.
     Running,
     /// Only when the node starts.
@@ -44,7 +44,7 @@ pub struct Row {
     /// implies bytes.
     pub unit: &'static str,
     pub scope: Scope,
-    pub when: When,
+    pub when: Mutability,
     /// The description for `--help` and the documentation.
     pub about: &'static str,
 }
@@ -71,7 +71,7 @@ macro_rules! rows {
                 default: $default,
                 unit: concat!($($unit)?),
                 scope: Scope::$scope,
-                when: When::$when,
+                when: Mutability::$when,
                 about: $about,
             },)*
             $(of_cluster(Key::$shared, setting(CLUSTER_SETTINGS, $shared_name), concat!($($shared_alias)?)),)*
@@ -89,7 +89,7 @@ const fn of_cluster(key: Key, setting: ClusterSetting, alias: &'static str) -> R
         default: setting.default,
         unit: setting.unit,
         scope: Scope::Cluster,
-        when: When::Running,
+        when: Mutability::Running,
         about: setting.about,
     }
 }
@@ -324,7 +324,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn every_row_stands_at_its_key_with_a_name_of_its_own_and_a_valid_default() {
+    fn rows_are_in_key_order_with_unique_names_and_valid_defaults() {
         let mut names = HashSet::new();
         for (at, row) in ROWS.iter().enumerate() {
             assert_eq!(row.key as usize, at, "{}", row.name);
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_take_units_and_words_any_case_and_are_shown_as_ever() {
+    fn units_and_mixed_case_are_shown_in_canonical_form() {
         let config = Config::default();
         for (name, text, shown) in [
             ("hash-max-listpack-value", "1k", "1000"),
@@ -383,7 +383,7 @@ mod tests {
     /// A value from a client is validated by the node, validated again by the meta group, and returns as
     /// text.
     #[test]
-    fn a_setting_of_the_cluster_is_the_same_to_a_node_and_to_the_meta_group() {
+    fn node_and_meta_group_agree_on_cluster_wide_settings() {
         for row in ROWS {
             let Some(shared) = ClusterSetting::find(row.name) else {
                 assert_eq!(row.scope, Scope::Node, "the meta group does not know {}", row.name);
@@ -392,10 +392,10 @@ mod tests {
             assert_eq!(row.scope, Scope::Cluster, "the meta group decides {}", row.name);
             if row.key == Key::Databases {
                 // A standalone node has more databases, and in a cluster the number is fixed.
-                assert_eq!((row.when, shared.form), (When::Start, Form::Number { min: 1, max: 1 }));
+                assert_eq!((row.when, shared.form), (Mutability::Start, Form::Number { min: 1, max: 1 }));
                 continue;
             }
-            assert_eq!((row.when, row.default), (When::Running, shared.default), "{}", row.name);
+            assert_eq!((row.when, row.default), (Mutability::Running, shared.default), "{}", row.name);
             let here = |text: &str| row.kind.read(text).ok().map(|value| row.kind.show(&value));
             let there = |text: &str| shared.check(text).ok().map(|accepted| accepted.value);
             let (kept, others) = values(shared.form);

@@ -25,7 +25,7 @@ fn all_pairs_are_set_or_none() {
 }
 
 #[test]
-fn what_cannot_be_set_is_refused_in_the_words_of_redis() {
+fn invalid_changes_get_redis_error_messages() {
     let config = Config::default();
     let error = |pairs: &[(&str, &str)]| plan(&config, pairs).expect_err("refused");
     assert_eq!(error(&[("foo", "1")]), "ERR Unknown option or number of arguments for CONFIG SET - 'foo'");
@@ -51,14 +51,14 @@ fn get_takes_patterns_and_shows_old_names_beside_new_ones() {
 }
 
 #[test]
-fn a_lease_below_the_floor_is_raised_and_shown_so() {
+fn node_timeout_below_the_minimum_is_raised() {
     let config = Config::default();
     set(&config, &[("cluster-node-timeout", "100")]);
     assert_eq!(config.shown(Key::ClusterNodeTimeout), "3000");
 }
 
 #[test]
-fn a_node_that_others_reach_keeps_its_password() {
+fn password_cannot_be_cleared_on_an_exposed_node() {
     let config = Config::default();
     config.store(Key::Bind, Value::Text("10.0.0.1 -::1".into()));
     set(&config, &[("requirepass", "hunter2")]);
@@ -80,7 +80,7 @@ fn the_clusters_settings_are_followed_and_fall_back_to_their_defaults() {
 }
 
 #[test]
-fn loopback_is_told_from_the_rest() {
+fn loopback_addresses_are_recognized() {
     for (address, loopback) in [
         ("127.0.0.1", true),
         ("127.9.9.9", true),
@@ -100,7 +100,7 @@ fn loaded(file: &str) -> Config {
 }
 
 #[test]
-fn a_setting_that_nothing_obeys_on_this_node_is_named() {
+fn settings_without_effect_are_reported() {
     let unused = |file| Vec::from_iter(loaded(file).unused().into_iter().map(|(name, _)| name));
     assert_eq!(unused("hold-limit = 5\nmin-replicas-to-write = 1\ndatabases = 2"), ["hold-limit"]);
     let file = "meta = 'a:1'\nhold-limit = 5\ndatabases = 2\nmin-in-sync = 2\nstrict-reads = 'lease'";
@@ -120,7 +120,7 @@ fn a_rewrite_brings_the_files_cluster_wide_settings_up_to_date() {
         Vec::from_iter(unsaved.iter().map(|(row, value)| (row.name, &**value))),
         [("hold-limit", "7")]
     );
-    config.saved(&unsaved);
+    config.mark_saved(&unsaved);
     assert_eq!(config.cluster_wide(), [("hold-limit", "7".to_owned())]);
     assert!(config.unsaved().is_empty());
 }

@@ -231,7 +231,7 @@ pub fn with_unit(name: &str, value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Key, ROWS, When, load};
+    use crate::config::{Config, Key, ROWS, Mutability, load};
     use Unit::{Bytes, Days, Microseconds, Milliseconds, Minutes, Seconds};
 
     #[test]
@@ -306,7 +306,7 @@ mod tests {
             for config in loaded {
                 assert_eq!(config.expect(row.name).shown(row.key), number.to_string(), "{}", row.name);
             }
-            assert_eq!(row.when, When::Running, "{}", row.name);
+            assert_eq!(row.when, Mutability::Running, "{}", row.name);
             let config = load::load(Some("meta = 'a:1'"), |_| None, []).unwrap();
             let changes = config.plan(&[(row.name.as_bytes(), text.as_bytes())]).expect(row.name);
             assert_eq!((&changes[0].value, &changes[0].raised_from), (&Value::Number(number as i64), &None));

@@ -14,11 +14,11 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 /// Time limit for resolving a meta server's name.
-const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The local addresses that a node has discovered.
 #[derive(Debug, Default)]
-pub struct Local {
+pub struct LocalAddresses {
     /// The addresses that the client port is bound to.
     pub bound: OnceLock<Vec<IpAddr>>,
     /// The source address of connections to the meta group.
@@ -101,7 +101,7 @@ fn is_in_wildcard(bound: &[IpAddr], ip: IpAddr) -> bool {
 ///
 /// A loopback result is used only until a better address is found: many systems resolve their own host name
 /// to loopback, and the names of the other meta servers may not resolve yet.
-pub async fn learn(core: &Engine, meta: &str) {
+pub async fn discover_route(core: &Engine, meta: &str) {
     let (net, bound) = (&core.env.net, bound(core));
     let is_known = core.local.route.lock().is_some_and(|route| !route.is_loopback());
     if is_known || bound.iter().all(IpAddr::is_loopback) {
@@ -112,7 +112,7 @@ pub async fn learn(core: &Engine, meta: &str) {
     let names: Vec<&str> = [meta].into_iter().chain(others).collect();
     let mut is_all_loopback = true;
     for name in names {
-        let servers = tokio::time::timeout(RESOLVE_LIMIT, net.resolve(name)).await.unwrap_or_default();
+        let servers = tokio::time::timeout(RESOLVE_TIMEOUT, net.resolve(name)).await.unwrap_or_default();
         let sources = servers.into_iter().filter_map(|server| net.source_for(server));
         let usable = sources.filter(|source| choose(&bound, Some(*source)).is_some());
         let Some(route) = usable.min_by_key(IpAddr::is_loopback) else {

@@ -16,16 +16,16 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 /// A thread flushes once this many outboxes have gathered replies.
-const TOGETHER: usize = 32;
+const GATHERED_OUTBOXES_MAX: usize = 32;
 /// Longer replies are written immediately, because copying them would cost more than gathering saves.
-const LONGEST: usize = 4096;
+const GATHERED_REPLY_BYTES_MAX: usize = 4096;
 /// Maximum number of outboxes whose pushes a worker writes itself. Others are left to the fan-out task.
-const PUSHED_TO: usize = 8;
+const PUSH_OUTBOXES_MAX: usize = 8;
 
 #[derive(Default)]
 struct Gathered {
     /// Whether this thread's runtime calls [`flush_gathered`].
-    on: bool,
+    is_enabled: bool,
     /// Whether the thread may have stopped being a worker; see [`suspend`].
     is_suspended: bool,
     core: Option<Arc<Engine>>,
@@ -42,14 +42,14 @@ thread_local! {
 /// Enables gathering on this thread. Its runtime must call [`flush_gathered`] whenever the thread is about to
 /// park.
 pub fn gather_on_this_thread() {
-    GATHERED.with_borrow_mut(|gathered| gathered.on = true);
+    GATHERED.with_borrow_mut(|gathered| gathered.is_enabled = true);
 }
 
 /// Flushes and stops gathering. Called when this thread hands its worker role to another thread, and so will
 /// not park as a worker.
 pub fn suspend() {
     GATHERED.with_borrow_mut(|gathered| gathered.is_suspended = true);
-    depart();
+    flush_gathered();
 }
 
 /// Undoes [`suspend`], if it was called: this thread is a worker.
@@ -62,24 +62,24 @@ pub fn resume() {
 #[inline]
 #[must_use]
 pub fn gathers(len: usize) -> bool {
-    len <= LONGEST && GATHERED.with_borrow(|gathered| gathered.on && !gathered.is_suspended)
+    len <= GATHERED_REPLY_BYTES_MAX && GATHERED.with_borrow(|gathered| gathered.is_enabled && !gathered.is_suspended)
 }
 
 /// Defers writing the replies of `outbox` until this thread parks or has gathered too many.
 pub fn enlist(core: &Arc<Engine>, outbox: &Arc<Outbox>) {
-    let (full, stranger) = GATHERED.with_borrow_mut(|gathered| {
-        let stranger = gathered.core.as_ref().is_some_and(|of| !Arc::ptr_eq(of, core));
-        if !stranger {
+    let (full, other_engine) = GATHERED.with_borrow_mut(|gathered| {
+        let other_engine = gathered.core.as_ref().is_some_and(|of| !Arc::ptr_eq(of, core));
+        if !other_engine {
             gathered.core.get_or_insert_with(|| core.clone());
             gathered.outboxes.push(outbox.clone());
         }
-        (gathered.outboxes.len() >= TOGETHER, stranger)
+        (gathered.outboxes.len() >= GATHERED_OUTBOXES_MAX, other_engine)
     });
-    if full || stranger {
-        depart();
+    if full || other_engine {
+        flush_gathered();
     }
-    if stranger {
-        outbox.release(core, core.log.leaves_up_to());
+    if other_engine {
+        outbox.release(core, core.log.reply_gate());
     }
 }
 
@@ -99,10 +99,10 @@ pub fn gathering_pushes<T>(step: impl FnOnce() -> T) -> T {
 pub(super) fn enlist_pushes(core: &Arc<Engine>, outbox: &Arc<Outbox>) -> bool {
     let enlisted = GATHERED.try_with(|gathered| {
         let mut gathered = gathered.borrow_mut();
-        let has_room = gathered.on
+        let has_room = gathered.is_enabled
             && !gathered.is_suspended
             && GATHERS_PUSHES.get()
-            && gathered.pushed_to.len() < PUSHED_TO;
+            && gathered.pushed_to.len() < PUSH_OUTBOXES_MAX;
         let fits = has_room && Arc::ptr_eq(gathered.core.get_or_insert_with(|| core.clone()), core);
         if fits {
             gathered.pushed_to.push(outbox.clone());
@@ -113,7 +113,7 @@ pub(super) fn enlist_pushes(core: &Arc<Engine>, outbox: &Arc<Outbox>) -> bool {
 }
 
 /// Writes the pushes and replies gathered on this thread.
-pub fn depart() {
+pub fn flush_gathered() {
     // Release the thread-local borrow before writing, because buffers and wakers may re-enter this module.
     let Ok((core, mut outboxes, mut pushed_to)) = GATHERED.try_with(|gathered| {
         let mut gathered = gathered.borrow_mut();
@@ -128,7 +128,7 @@ pub fn depart() {
     let Some(core) = core else { return };
     // Write pushes first, so that an invalidation is sent before the reply to the write that caused it.
     pushed_to.drain(..).for_each(|outbox| outbox.write_pushes(&core));
-    let sent = core.log.leaves_up_to();
+    let sent = core.log.reply_gate();
     outboxes.drain(..).for_each(|outbox| outbox.release(&core, sent));
     let _ = GATHERED.try_with(|gathered| {
         let mut gathered = gathered.borrow_mut();

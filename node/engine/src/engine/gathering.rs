@@ -10,7 +10,7 @@
 use crate::engine::Engine;
 use crate::store::Access;
 use crate::view::View;
-use crate::view::hold::Until;
+use crate::view::slot_pause::PauseUntil;
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::{Slot, SlotRange};
 use parking_lot::Mutex;
@@ -33,13 +33,13 @@ pub struct Gatherings {
 
 impl Gatherings {
     /// Records that a key of `slot` has moved to or from another node.
-    pub fn gets_on(&self, slot: Slot) {
+    pub fn record_progress(&self, slot: Slot) {
         for (gathered, moved) in self.slots.lock().values_mut() {
             *moved |= *gathered == slot;
         }
     }
 
-    fn has_got_on(&self, number: u64) -> bool {
+    fn take_progress(&self, number: u64) -> bool {
         self.slots.lock().get_mut(&number).is_some_and(|(_, moved)| std::mem::take(moved))
     }
 
@@ -60,7 +60,7 @@ impl Gatherings {
 #[derive(Debug)]
 pub struct Gathering {
     pub slot: Slot,
-    _goes_on: oneshot::Sender<()>,
+    _keep_alive: oneshot::Sender<()>,
 }
 
 impl Gathering {
@@ -68,33 +68,33 @@ impl Gathering {
     pub fn begin(core: &Arc<Engine>, slot: Slot) -> Self {
         let shared = Arc::clone(core);
         let number = core.gatherings.begun.fetch_add(1, Ordering::Relaxed);
-        let (until, slots) = (Until::Gathered(number), Arc::from([SlotRange { first: slot, last: slot }]));
+        let (until, slots) = (PauseUntil::Gathered(number), Arc::from([SlotRange { first: slot, last: slot }]));
         core.hold.begin_slots(core.env.clock.boot(), WAIT_MAX, until, slots);
         core.gatherings.slots.lock().insert(number, (slot, false));
-        core.put_access_in_force();
+        core.update_slot_access();
         let (_goes_on, dropped) = oneshot::channel();
         core.spawn(async move {
             tokio::select! {
                 biased;
                 _ = dropped => {}
-                () = stands_still(&shared, number) => {
+                () = until_stalled(&shared, number) => {
                     tracing::warn!(%slot, "the migration of this slot has made no progress for hold-limit: keys on the other shard count as missing");
                 }
             }
             shared.gatherings.slots.lock().remove(&number);
-            shared.put_access_in_force();
+            shared.update_slot_access();
             shared.hold.end(until);
         });
-        Self { slot, _goes_on }
+        Self { slot, _keep_alive: _goes_on }
     }
 }
 
 /// Completes when no key has moved for one `hold-limit`.
-async fn stands_still(core: &Engine, number: u64) {
+async fn until_stalled(core: &Engine, number: u64) {
     loop {
         let limit = core.topology().setting_number(HOLD_LIMIT);
         tokio::time::sleep(Duration::from_millis(limit)).await;
-        if !core.gatherings.has_got_on(number) {
+        if !core.gatherings.take_progress(number) {
             return;
         }
     }
@@ -105,12 +105,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_moves_keeps_the_gathering_of_its_slot_going_for_one_more_look() {
+    fn moved_key_counts_as_progress_for_one_check() {
         let gatherings = Gatherings::default();
         let [one, other] = [5, 9].map(|n| Slot::new(n).expect("a slot"));
         gatherings.slots.lock().insert(0, (one, false));
         gatherings.slots.lock().insert(1, (other, false));
-        gatherings.gets_on(one);
-        assert_eq!([0, 1, 0].map(|number| gatherings.has_got_on(number)), [true, false, false]);
+        gatherings.record_progress(one);
+        assert_eq!([0, 1, 0].map(|number| gatherings.take_progress(number)), [true, false, false]);
     }
 }

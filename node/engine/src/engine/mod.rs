@@ -3,7 +3,7 @@
 //! Each part above it has a handle of its own, which holds that part's state and the [`Engine`].
 
 pub mod addresses;
-pub mod allegiance;
+pub mod group_binding;
 pub mod flush;
 pub mod gathering;
 pub mod memory;
@@ -19,25 +19,25 @@ pub mod stopping;
 pub use release::run_batcher;
 
 use crate::config::{Config, Key, Mode};
-use crate::engine::allegiance::Allegiance;
+use crate::engine::group_binding::GroupBinding;
 use crate::log::Log;
 use crate::scripting::{LibraryStore, ScriptCache};
 use crate::store::{Access, Lanes};
 use crate::view::View;
-use crate::view::hold::Hold;
+use crate::view::slot_pause::SlotPauses;
 use crate::view::moves::Moves;
 use crate::view::report::Report;
 use crate::view::role::Role;
 use crate::view::serving::Serving;
 use arc_swap::ArcSwap;
-use capstan_proto::env::{Boot, Env};
+use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::topology::{Addresses, Topology};
 use gathering::Gatherings;
 use memory::MemoryBudget;
 use parking_lot::Mutex;
-use release::Releases;
+use release::ReleaseQueue;
 use slot_handoff::SlotHandoff;
 use stats::Stats;
 use std::sync::{Arc, OnceLock};
@@ -62,7 +62,7 @@ pub struct Engine {
     /// The replication log: changes to the data, as numbered batches.
     pub log: Arc<Log>,
     /// Outboxes whose replies wait for a batch.
-    pub releases: Releases,
+    pub releases: ReleaseQueue,
     /// Clients with pushes to be written.
     pub fan_out: outbox::FanOut,
     /// The primary's lease.
@@ -74,7 +74,7 @@ pub struct Engine {
     /// Wakes one task after the view has been replaced.
     view_changed: tokio::sync::Notify,
     /// The clients that are paused for a planned failover or a migration.
-    pub hold: Hold,
+    pub hold: SlotPauses,
     /// Slots that this node is handing to another shard.
     pub slot_handoff: SlotHandoff,
     /// Slots whose keys an external tool is consolidating on one node.
@@ -82,14 +82,14 @@ pub struct Engine {
     /// The migrations to and from its shard that this node has observed.
     moves: Mutex<Moves>,
     /// The meta group that this node belongs to.
-    pub allegiance: Allegiance,
+    pub group_binding: GroupBinding,
     /// The state that heartbeats report to the meta group.
     pub report: Arc<Report>,
     pub stats: Stats,
     /// The shutdown state.
     pub stopping: Stopping,
     /// When this incarnation started.
-    started: Boot,
+    started: BootInstant,
     /// INFO's `run_id`, random for each incarnation.
     run_id: String,
     /// The node's id, once it is known.
@@ -99,9 +99,9 @@ pub struct Engine {
     /// The peer port, once it is bound.
     peer_port: OnceLock<u16>,
     /// The addresses that a cluster node listens on, and its source address towards the meta group.
-    pub local: addresses::Local,
+    pub local: addresses::LocalAddresses,
     runtime: OnceLock<tokio::runtime::Handle>,
-    log_of: Mutex<Option<ShardId>>,
+    log_shard: Mutex<Option<ShardId>>,
 }
 
 impl Engine {
@@ -138,17 +138,17 @@ impl Engine {
             log,
             libraries: LibraryStore::default(),
             scripts: ScriptCache::default(),
-            releases: Releases::default(),
+            releases: ReleaseQueue::default(),
             fan_out: Default::default(),
             serving,
             topology: ArcSwap::default(),
             view: ArcSwap::from_pointee(view),
             view_changed: Default::default(),
-            hold: Hold::default(),
+            hold: SlotPauses::default(),
             slot_handoff: SlotHandoff::default(),
             gatherings: Gatherings::default(),
             moves: Mutex::default(),
-            allegiance: Allegiance::default(),
+            group_binding: GroupBinding::default(),
             report: Arc::default(),
             stats,
             stopping: Stopping::default(),
@@ -159,7 +159,7 @@ impl Engine {
             peer_port: OnceLock::new(),
             local: Default::default(),
             runtime: OnceLock::new(),
-            log_of: Mutex::default(),
+            log_shard: Mutex::default(),
             env,
         })
     }
@@ -199,14 +199,14 @@ impl Engine {
 
     /// Records that this node's log belongs to `shard`. Returns `true` if it belonged to another shard, in
     /// which case its positions are meaningless.
-    pub fn log_is_of(&self, shard: ShardId) -> bool {
-        self.log_of.lock().replace(shard).is_some_and(|before| before != shard)
+    pub fn set_log_shard(&self, shard: ShardId) -> bool {
+        self.log_shard.lock().replace(shard).is_some_and(|before| before != shard)
     }
 
     /// Returns the shard that this node's log belongs to, or last belonged to.
     #[must_use]
-    pub fn log_of(&self) -> Option<ShardId> {
-        *self.log_of.lock()
+    pub fn log_shard(&self) -> Option<ShardId> {
+        *self.log_shard.lock()
     }
 }
 
@@ -215,18 +215,18 @@ impl Engine {
     /// lane after this returns sees the new access. A command that already held its lane may still be
     /// running; `Lanes::settle_access` waits for those (rule `check-under-lane-lock`).
     pub fn install(&self, view: View) {
-        self.tell_clients(view);
+        self.publish_view(view);
         match self.mode {
             Mode::Emulated => {}
             Mode::Cluster => {
-                self.put_access_in_force();
+                self.update_slot_access();
             }
         }
     }
 
     /// Replaces the view without updating slot access. That is sufficient if the new view leaves access
     /// unchanged.
-    pub fn tell_clients(&self, view: View) {
+    pub fn publish_view(&self, view: View) {
         self.replace_topology(view.topology().clone());
         self.replace_view(Arc::new(view.after(&self.view.load())));
         self.view_changed.notify_one();

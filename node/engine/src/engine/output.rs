@@ -6,12 +6,12 @@ use std::cell::RefCell;
 pub const FLUSH_BYTES: usize = 256 * 1024;
 
 /// Maximum idle buffers per worker, sized for the number of connections whose replies wait for one batch.
-const KEPT: usize = 64;
+const IDLE_BUFFERS_MAX: usize = 64;
 /// A buffer with a larger capacity counts as large.
-const SMALL: usize = 4096;
-const KEPT_LARGE: usize = 8;
+const SMALL_BUFFER_BYTES: usize = 4096;
+const IDLE_LARGE_BUFFERS_MAX: usize = 8;
 /// Larger buffers are freed. A turn ends at [`FLUSH_BYTES`], so such a buffer held one huge reply.
-const LARGEST: usize = 4 * FLUSH_BYTES;
+const POOLED_BUFFER_BYTES_MAX: usize = 4 * FLUSH_BYTES;
 
 thread_local! {
     static IDLE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
@@ -25,18 +25,18 @@ pub fn borrow() -> Vec<u8> {
 
 /// Returns a buffer to this thread's pool, or frees it.
 pub fn give_back(mut buffer: Vec<u8>) {
-    if buffer.capacity() == 0 || buffer.capacity() > LARGEST {
+    if buffer.capacity() == 0 || buffer.capacity() > POOLED_BUFFER_BYTES_MAX {
         return;
     }
     buffer.clear();
-    let is_large = |buffer: &Vec<u8>| buffer.capacity() > SMALL;
+    let is_large = |buffer: &Vec<u8>| buffer.capacity() > SMALL_BUFFER_BYTES;
     // The thread may be exiting, in which case the pool is gone.
     let _ = IDLE.try_with(|idle| {
         if let Ok(mut idle) = idle.try_borrow_mut()
-            && idle.len() < KEPT
-            && (idle.len() < KEPT_LARGE
+            && idle.len() < IDLE_BUFFERS_MAX
+            && (idle.len() < IDLE_LARGE_BUFFERS_MAX
                 || !is_large(&buffer)
-                || idle.iter().filter(|it| is_large(it)).count() < KEPT_LARGE)
+                || idle.iter().filter(|it| is_large(it)).count() < IDLE_LARGE_BUFFERS_MAX)
         {
             idle.push(buffer);
         }
@@ -49,9 +49,9 @@ mod tests {
 
     #[test]
     fn a_few_large_buffers_are_kept_however_many_small_ones_are_idle() {
-        (0..KEPT / 2).for_each(|_| give_back(Vec::with_capacity(SMALL)));
-        (0..KEPT).for_each(|_| give_back(Vec::with_capacity(FLUSH_BYTES)));
-        let large = std::iter::repeat_with(borrow).take_while(|buffer| buffer.capacity() > SMALL);
-        assert_eq!(large.count(), KEPT_LARGE);
+        (0..IDLE_BUFFERS_MAX / 2).for_each(|_| give_back(Vec::with_capacity(SMALL_BUFFER_BYTES)));
+        (0..IDLE_BUFFERS_MAX).for_each(|_| give_back(Vec::with_capacity(FLUSH_BYTES)));
+        let large = std::iter::repeat_with(borrow).take_while(|buffer| buffer.capacity() > SMALL_BUFFER_BYTES);
+        assert_eq!(large.count(), IDLE_LARGE_BUFFERS_MAX);
     }
 }

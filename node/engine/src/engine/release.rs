@@ -18,17 +18,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 /// Maximum number of outboxes dequeued under one lock acquisition.
-const TAKEN: usize = 256;
+const DEQUEUE_MAX: usize = 256;
 
 /// The release queue: outboxes with the batch that each waits for, in arrival order.
 #[derive(Debug, Default)]
-pub struct Releases {
+pub struct ReleaseQueue {
     waiting: Mutex<VecDeque<(u64, Arc<Outbox>)>>,
     /// The number of threads that have dequeued outboxes and not finished writing them.
     releasing: AtomicUsize,
 }
 
-impl Releases {
+impl ReleaseQueue {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.waiting.lock().is_empty()
@@ -40,7 +40,7 @@ impl Releases {
         let up_to;
         {
             let mut waiting = self.waiting.lock();
-            up_to = core.log.leaves_up_to();
+            up_to = core.log.reply_gate();
             if batch > up_to {
                 // If the batch was sent but the gate is closed, the outbox's earlier queue entry may already
                 // be gone.
@@ -55,12 +55,12 @@ impl Releases {
 
     /// Sends the replies that wait for batches up to `batch`, as far as the gate allows.
     pub fn release(&self, core: &Engine, batch: u64) {
-        let batch = batch.min(core.log.leaves_up_to());
+        let batch = batch.min(core.log.reply_gate());
         let mut taken = Vec::new();
         loop {
             {
                 let mut waiting = self.waiting.lock();
-                while taken.len() < TAKEN && waiting.front().is_some_and(|(number, _)| *number <= batch) {
+                while taken.len() < DEQUEUE_MAX && waiting.front().is_some_and(|(number, _)| *number <= batch) {
                     taken.extend(waiting.pop_front().map(|(_, outbox)| outbox));
                 }
                 if taken.is_empty() {
@@ -86,7 +86,7 @@ impl Releases {
     /// have run but may not be durable (rule `reply-under-lease`).
     pub(crate) fn abandon(&self, core: &Engine) {
         self.release(core, core.log.sent());
-        let gate = core.log.journal().gate();
+        let gate = core.log.wal().gate();
         self.waiting.lock().retain(|(batch, outbox)| (*batch > gate).then(|| outbox.abandon(core)).is_none());
     }
 
@@ -94,7 +94,7 @@ impl Releases {
     /// `reply-under-lease`).
     pub fn sweep(&self, core: &Engine) {
         // Remove closed outboxes from the queue, which would otherwise keep their sockets open.
-        self.waiting.lock().retain(|(_, outbox)| !outbox.sweep(core));
+        self.waiting.lock().retain(|(_, outbox)| !outbox.close_if_lease_lost(core));
     }
 }
 
@@ -108,9 +108,9 @@ pub async fn run_batcher(core: Arc<Engine>) {
         tokio::task::yield_now().await;
         tagging.unschedule();
         core.log.drain();
-        core.log.journal().flush(flush::depart);
+        core.log.wal().flush(flush::flush_gathered);
         core.releases.release(&core, core.log.sent());
         // This worker does not park while batches keep coming, so flush the replies that it has gathered.
-        flush::depart();
+        flush::flush_gathered();
     }
 }

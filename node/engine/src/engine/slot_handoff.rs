@@ -12,12 +12,12 @@
 use crate::engine::Engine;
 use crate::store::{Access, Lane};
 use crate::view::View;
-use crate::view::hold::Until;
+use crate::view::slot_pause::PauseUntil;
 use crate::view::lease::Lead;
-use crate::view::report::Held;
+use crate::view::report::FailoverPause;
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rules::Rule;
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::{Slot, SlotRange};
@@ -35,7 +35,7 @@ pub struct SlotHandoff(Mutex<State>);
 struct State {
     /// Copying migrations whose target has nearly caught up, each with the shard and epoch in which the pause
     /// was requested. A request is void in any other epoch.
-    asked: BTreeMap<MigrationId, Lead>,
+    requested: BTreeMap<MigrationId, Lead>,
     /// The migrations whose slots are paused for any command that locks a lane from now on, with this node's
     /// shard and epoch. `None` if this node is not a primary.
     in_force: Option<(Lead, Vec<Migration>)>,
@@ -43,12 +43,12 @@ struct State {
 
 impl State {
     /// Returns the migrations whose slots this node must pause as the source's primary.
-    fn held<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Migration> {
+    fn paused<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Migration> {
         let due = move |migration: &&Migration| {
             let source = view.topology().shards.get(&migration.id.source).filter(|shard| view.leads(shard));
             let lead = source.map(|shard| Lead { shard: shard.id, epoch: shard.epoch });
-            let asked = || self.asked.get(&migration.id) == lead.as_ref();
-            lead.is_some() && (migration.way != Way::Copied || asked())
+            let asked = || self.requested.get(&migration.id) == lead.as_ref();
+            lead.is_some() && (migration.way != MigrationKind::Copied || asked())
         };
         view.topology().migrations.values().filter(due)
     }
@@ -57,27 +57,27 @@ impl State {
 impl SlotHandoff {
     /// Returns whether the slots of the copying migration `id` are paused in the epoch of `lead`.
     #[must_use]
-    pub(crate) fn has(&self, id: MigrationId, lead: Lead) -> bool {
-        self.0.lock().asked.get(&id) == Some(&lead)
+    pub(crate) fn is_paused(&self, id: MigrationId, lead: Lead) -> bool {
+        self.0.lock().requested.get(&id) == Some(&lead)
     }
 }
 
 impl Engine {
     /// Recomputes slot access from the current view and the paused slots. It applies to every later lock of a
     /// lane.
-    pub(super) fn put_access_in_force(&self) {
+    pub(super) fn update_slot_access(&self) {
         let mut state = self.slot_handoff.0.lock();
         let view = self.view_snapshot();
-        let held: Vec<Migration> = state.held(&view).cloned().collect();
+        let held: Vec<Migration> = state.paused(&view).cloned().collect();
         let mut table = crate::view::access_table(&view);
         self.gatherings.open(&view, &mut table);
         for slot in held.iter().flat_map(|migration| migration.slots.iter().flat_map(SlotRange::slots)) {
             if let Some(access) = table.get_mut(slot.index()).filter(|access| **access != Access::Elsewhere) {
-                *access = Access::Held;
+                *access = Access::Paused;
             }
         }
         let access = |slot: Slot| table.get(slot.index()).copied().unwrap_or_default();
-        self.lanes.put_standing_in_force(access, wanted_versions(self, &view));
+        self.lanes.put_access_and_versions_in_force(access, wanted_versions(self, &view));
         let lead = view.shard().filter(|shard| view.leads(shard));
         state.in_force = lead.map(|shard| (Lead { shard: shard.id, epoch: shard.epoch }, held));
     }
@@ -87,18 +87,18 @@ impl Engine {
     ///
     /// Returns `false` if the migration is over or another one is paused. A heartbeat reports only one pause,
     /// so migrations take turns.
-    pub(crate) fn hold_for(&self, migration: &Migration, lead: Lead) -> bool {
+    pub(crate) fn pause_for_migration(&self, migration: &Migration, lead: Lead) -> bool {
         let mut state = self.slot_handoff.0.lock();
         // Check under the lock that `end` takes, so that a pause that `end` has cleared is not restored.
-        if state.asked.values().any(|of| *of == lead)
+        if state.requested.values().any(|of| *of == lead)
             || !self.topology().migrations.contains_key(&migration.id)
         {
             return false;
         }
-        self.expect_end_of(migration);
-        state.asked.insert(migration.id, lead);
+        self.pause_clients_of(migration);
+        state.requested.insert(migration.id, lead);
         drop(state);
-        self.put_access_in_force();
+        self.update_slot_access();
         true
     }
 
@@ -107,15 +107,15 @@ impl Engine {
     pub(crate) fn expect_arrival_of(&self, migration: &Migration) {
         let _as_in_hold_for = self.slot_handoff.0.lock();
         if self.topology().migrations.contains_key(&migration.id) {
-            self.expect_end_of(migration);
+            self.pause_clients_of(migration);
         }
     }
 
     /// Makes clients of the migration's slots wait until it ends.
-    pub(crate) fn expect_end_of(&self, migration: &Migration) {
+    pub(crate) fn pause_clients_of(&self, migration: &Migration) {
         let limit = limit(&self.topology());
         let (now, slots) = (self.env.clock.boot(), Arc::from(&migration.slots[..]));
-        self.hold.begin_slots(now, limit, Until::Migrated(migration.id), slots);
+        self.hold.begin_slots(now, limit, PauseUntil::Migrated(migration.id), slots);
     }
 }
 
@@ -128,10 +128,10 @@ fn limit(topology: &Topology) -> Duration {
 pub fn begin(core: &Engine, topology: &Topology, me: NodeId) {
     let led = topology.led_by(me).map(|shard| shard.id);
     let concerned = |migration: &&Migration| {
-        migration.way != Way::Copied
+        migration.way != MigrationKind::Copied
             && led.is_some_and(|led| migration.id.source == led || migration.target == Some(led))
     };
-    topology.migrations.values().filter(concerned).for_each(|migration| core.expect_end_of(migration));
+    topology.migrations.values().filter(concerned).for_each(|migration| core.pause_clients_of(migration));
 }
 
 /// Resumes the clients of migrations that have ended. Called after `topology` has taken effect.
@@ -139,19 +139,19 @@ pub fn end(core: &Engine, topology: &Topology) {
     let over = |id: &MigrationId| !topology.migrations.contains_key(id);
     let mut state = core.slot_handoff.0.lock();
     for id in core.hold.migrations().into_iter().filter(over) {
-        let Some(since) = core.hold.end(Until::Migrated(id)) else { continue };
+        let Some(since) = core.hold.end(PauseUntil::Migrated(id)) else { continue };
         let hold = core.env.clock.boot().since(since);
         tracing::info!(
             migration = topology.migration_name(id),
             paused_us = hold.as_micros() as u64,
             "clients of the migrating slots are resumed"
         );
-        if state.asked.contains_key(&id) {
-            core.report.set_held(Held { shard: id.source, attempt: id.attempt, hold });
-            core.moves().held(id, hold);
+        if state.requested.contains_key(&id) {
+            core.report.set_last_pause(FailoverPause { shard: id.source, attempt: id.attempt, duration: hold });
+            core.moves().record_pause(id, hold);
         }
     }
-    state.asked.retain(|id, _| !over(id));
+    state.requested.retain(|id, _| !over(id));
 }
 
 /// Locks every lane once, so that all previously admitted commands have finished, and then reports the paused
@@ -163,45 +163,45 @@ pub fn settle(core: &Engine) {
         // A newer state may have taken effect meanwhile, and its confirmation must not be cleared.
         let state = core.slot_handoff.0.lock();
         if state.in_force.is_none() {
-            core.report.set_let_go(None);
+            core.report.set_stopped_serving(None);
         }
         return;
     };
     // Skip copying migrations: their key counts are not needed, and counting is slow.
-    let counted = held.iter().filter(|migration| migration.way != Way::Copied);
-    tell(core, lead, counted.map(|migration| (migration.id, keys(core, migration))).collect());
+    let counted = held.iter().filter(|migration| migration.way != MigrationKind::Copied);
+    report_stopped(core, lead, counted.map(|migration| (migration.id, count_live_keys(core, migration))).collect());
 }
 
 /// Reports that a copying migration's slots are no longer served. The caller has locked each of their lanes
 /// since the pause began. `let_go` is the migration and its key count.
-pub(crate) fn has_let_go(core: &Engine, lead: Lead, let_go: (MigrationId, u64)) {
-    tell(core, lead, vec![let_go]);
+pub(crate) fn confirm_stopped(core: &Engine, lead: Lead, let_go: (MigrationId, u64)) {
+    report_stopped(core, lead, vec![let_go]);
 }
 
 /// Cancels a pause that never took effect in the epoch of `lead`, and resumes its clients.
-pub(crate) fn keeps(core: &Engine, lead: Lead, id: MigrationId) {
+pub(crate) fn cancel_pause(core: &Engine, lead: Lead, id: MigrationId) {
     let mut state = core.slot_handoff.0.lock();
-    if state.asked.get(&id) == Some(&lead) {
-        state.asked.remove(&id);
-        core.hold.end(Until::Migrated(id));
+    if state.requested.get(&id) == Some(&lead) {
+        state.requested.remove(&id);
+        core.hold.end(PauseUntil::Migrated(id));
     }
 }
 
 /// Adds migrations and their key counts to the heartbeat's report of stopped slots, and removes those that
 /// are no longer paused.
-fn tell(core: &Engine, lead: Lead, let_go: Vec<(MigrationId, u64)>) {
+fn report_stopped(core: &Engine, lead: Lead, let_go: Vec<(MigrationId, u64)>) {
     let state = core.slot_handoff.0.lock();
-    let Some((present, held)) = &state.in_force else { return core.report.set_let_go(None) };
-    let mut told: BTreeMap<MigrationId, u64> = core.report.let_go(Some(*present)).into_iter().collect();
+    let Some((present, held)) = &state.in_force else { return core.report.set_stopped_serving(None) };
+    let mut told: BTreeMap<MigrationId, u64> = core.report.stopped_serving(Some(*present)).into_iter().collect();
     if lead == *present {
         told.extend(let_go);
     }
     told.retain(|id, _| held.iter().any(|migration| migration.id == *id));
-    core.report.set_let_go((!told.is_empty()).then(|| (*present, told.into_iter().collect())));
+    core.report.set_stopped_serving((!told.is_empty()).then(|| (*present, told.into_iter().collect())));
 }
 
 /// Counts the unexpired keys in the slots of a migration.
-fn keys(core: &Engine, migration: &Migration) -> u64 {
+fn count_live_keys(core: &Engine, migration: &Migration) -> u64 {
     let now = core.env.clock.wall();
     let live = |slot: Slot| {
         let lane = core.lanes.lock(core.lanes.of(slot));

@@ -4,7 +4,7 @@ use super::Engine;
 use crate::view::View;
 use crate::view::moves::Moves;
 use arc_swap::Guard;
-use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::NodeId;
 use capstan_proto::topology::Topology;
 use parking_lot::MutexGuard;
@@ -14,7 +14,7 @@ use std::time::Duration;
 impl Engine {
     /// Reads the monotonic clock, which leases and timeouts use.
     #[inline]
-    pub fn now(&self) -> Boot {
+    pub fn now(&self) -> BootInstant {
         self.env.clock.boot()
     }
 
@@ -25,7 +25,7 @@ impl Engine {
     }
 
     /// Returns when this incarnation started.
-    pub fn started(&self) -> Boot {
+    pub fn started(&self) -> BootInstant {
         self.started
     }
 

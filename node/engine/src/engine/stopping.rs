@@ -15,16 +15,16 @@ pub(crate) enum Stage {
     /// The node keeps serving until another node has taken over, or the handover has failed.
     HandingOver,
     /// The node is exiting.
-    Ending,
+    Exiting,
 }
 
 /// Whether SHUTDOWN came with NOW.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Hurry {
+pub enum ShutdownMode {
     /// Replicas may catch up first.
-    No,
+    Graceful,
     /// The node exits without a handover.
-    Yes,
+    Immediate,
 }
 
 /// The shutdown stage, and the reason for the shutdown.
@@ -33,7 +33,7 @@ pub struct Stopping {
     stage: watch::Sender<Stage>,
     orphaned: AtomicBool,
     shut_down: AtomicBool,
-    renewed: AtomicBool,
+    restart_requested: AtomicBool,
 }
 
 impl Default for Stopping {
@@ -42,7 +42,7 @@ impl Default for Stopping {
             stage: watch::Sender::new(Stage::Running),
             orphaned: AtomicBool::new(false),
             shut_down: AtomicBool::new(false),
-            renewed: AtomicBool::new(false),
+            restart_requested: AtomicBool::new(false),
         }
     }
 }
@@ -50,7 +50,7 @@ impl Default for Stopping {
 impl Stopping {
     /// Requests an immediate shutdown. Idempotent.
     pub fn begin(&self) {
-        self.raise(Stage::Ending);
+        self.raise(Stage::Exiting);
     }
 
     /// Requests a shutdown after the node has handed over its role as primary.
@@ -67,22 +67,22 @@ impl Stopping {
 
     /// Requests a restart for an operator: the node hands over, and its supervisor then executes the binary
     /// that is now at its path.
-    pub fn renew(&self) {
-        self.renewed.store(true, Ordering::Relaxed);
+    pub fn request_restart(&self) {
+        self.restart_requested.store(true, Ordering::Relaxed);
         self.hand_over_first();
     }
 
     #[must_use]
-    pub fn is_renewed(&self) -> bool {
-        self.renewed.load(Ordering::Relaxed)
+    pub fn is_restart_requested(&self) -> bool {
+        self.restart_requested.load(Ordering::Relaxed)
     }
 
     /// Handles SHUTDOWN: the node exits and is not restarted.
-    pub fn shut_down(&self, hurry: Hurry) {
+    pub fn shut_down(&self, mode: ShutdownMode) {
         self.shut_down.store(true, Ordering::Relaxed);
-        match hurry {
-            Hurry::No => self.hand_over_first(),
-            Hurry::Yes => self.begin(),
+        match mode {
+            ShutdownMode::Graceful => self.hand_over_first(),
+            ShutdownMode::Immediate => self.begin(),
         }
     }
 
@@ -110,23 +110,23 @@ impl Stopping {
 
     /// Returns whether a shutdown was requested, with or without a handover.
     #[must_use]
-    pub fn is_wanted(&self) -> bool {
+    pub fn is_requested(&self) -> bool {
         *self.stage.borrow() >= Stage::HandingOver
     }
 
     /// Returns whether the node is exiting.
     #[must_use]
     pub fn has_begun(&self) -> bool {
-        *self.stage.borrow() == Stage::Ending
+        *self.stage.borrow() == Stage::Exiting
     }
 
     /// Waits until the node is exiting.
     pub async fn begun(&self) {
-        self.reached(Stage::Ending).await;
+        self.reached(Stage::Exiting).await;
     }
 
     /// Waits until a shutdown is requested, with or without a handover.
-    pub async fn wanted(&self) {
+    pub async fn requested(&self) {
         self.reached(Stage::HandingOver).await;
     }
 
@@ -138,22 +138,22 @@ impl Stopping {
 }
 
 /// How long connections may take to finish when the node stops.
-pub const GRACE: Duration = Duration::from_secs(5);
+pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_hand_over_comes_before_the_end_and_no_step_is_taken_back() {
+    async fn handover_precedes_exit_and_stages_only_advance() {
         let stopping = Stopping::default();
         stopping.hand_over_first();
-        stopping.wanted().await;
+        stopping.requested().await;
         assert!(!stopping.has_begun() && !stopping.is_orphaned());
         stopping.begin();
         stopping.orphan();
         stopping.begun().await;
-        stopping.wanted().await;
+        stopping.requested().await;
         assert!(stopping.has_begun() && stopping.is_orphaned());
     }
 }

@@ -4,16 +4,16 @@
 //! oldest first. The memory kept for reuse is bounded. A frame is contiguous within one segment, and a long
 //! frame gets a larger segment.
 
-use crate::store::frame::HEAD;
+use crate::store::frame::FRAME_HEADER_BYTES;
 use bytes::BytesMut;
 use std::collections::VecDeque;
 
 /// The minimum size of a segment.
-pub(crate) const SEGMENT: usize = 1 << 20;
+pub(crate) const SEGMENT_BYTES: usize = 1 << 20;
 
 /// Memory kept beyond the log's budget: the next segment to be written, and one that is still being sent to
 /// replicas.
-const SPARE: usize = 2 * SEGMENT;
+const SPARE_BYTES: usize = 2 * SEGMENT_BYTES;
 
 /// A block of memory that is filled from start to end.
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ impl Arena {
     /// Changes the budget, and frees memory that is no longer needed.
     pub(crate) fn set_budget(&mut self, budget: usize) {
         self.budget = budget;
-        if self.open.is_empty() && self.open_size > budget.saturating_add(SPARE) {
+        if self.open.is_empty() && self.open_size > budget.saturating_add(SPARE_BYTES) {
             (self.open, self.open_size) = (BytesMut::new(), 0);
         }
         self.trim();
@@ -58,8 +58,8 @@ impl Arena {
 
     /// Starts a frame, reserving space for its header.
     pub(crate) fn begin(&mut self) {
-        self.make_room(HEAD);
-        self.open.resize(HEAD, 0);
+        self.make_room(FRAME_HEADER_BYTES);
+        self.open.resize(FRAME_HEADER_BYTES, 0);
     }
 
     /// Appends to the body of the current frame.
@@ -86,7 +86,7 @@ impl Arena {
         }
         // Sizes are powers of two, so a growing frame moves only a few times, and the segments that it
         // vacates can be reused.
-        let size = (begun + more).next_power_of_two().max(SEGMENT);
+        let size = (begun + more).next_power_of_two().max(SEGMENT_BYTES);
         // Move the partial frame, because a frame never spans segments.
         let mut fresh = self.segment(size);
         fresh.extend_from_slice(&self.open);
@@ -116,7 +116,7 @@ impl Arena {
     /// Releases the oldest segments while the total exceeds the budget. A segment that is still being read is
     /// freed when its last frame is dropped.
     fn trim(&mut self) {
-        while self.full_bytes > self.budget.saturating_add(SPARE)
+        while self.full_bytes > self.budget.saturating_add(SPARE_BYTES)
             && let Some(oldest) = self.full.pop_front()
         {
             self.full_bytes -= oldest.size;
@@ -135,34 +135,34 @@ mod tests {
         for piece in body.chunks(1000) {
             arena.extend(piece);
         }
-        assert_eq!(arena.open.len() - HEAD, body.len());
+        assert_eq!(arena.open.len() - FRAME_HEADER_BYTES, body.len());
         arena.finish().freeze()
     }
 
     #[test]
     fn what_is_written_piece_by_piece_is_one_frame_whatever_its_size() {
-        let mut arena = Arena::new(4 * SEGMENT);
-        for len in [0, 1, 700_000, 700_001, SEGMENT, 3 * SEGMENT, 5] {
+        let mut arena = Arena::new(4 * SEGMENT_BYTES);
+        for len in [0, 1, 700_000, 700_001, SEGMENT_BYTES, 3 * SEGMENT_BYTES, 5] {
             let body: Vec<u8> = (0..len).map(|i| (i * 7) as u8).collect();
-            assert_eq!(frame(&mut arena, &body)[HEAD..], body, "{len}");
+            assert_eq!(frame(&mut arena, &body)[FRAME_HEADER_BYTES..], body, "{len}");
         }
     }
 
     #[test]
-    fn segments_whose_frames_are_gone_are_used_again_and_those_that_are_read_are_not() {
-        let mut arena = Arena::new(2 * SEGMENT);
-        let held = frame(&mut arena, &vec![1; SEGMENT - HEAD]);
+    fn segments_are_reused_only_after_their_frames_are_dropped() {
+        let mut arena = Arena::new(2 * SEGMENT_BYTES);
+        let held = frame(&mut arena, &vec![1; SEGMENT_BYTES - FRAME_HEADER_BYTES]);
         let mut seen = HashSet::new();
         for round in 0..50u8 {
-            seen.insert(frame(&mut arena, &vec![round; SEGMENT - HEAD]).as_ptr() as usize);
-            assert!(held[HEAD..].iter().all(|byte| *byte == 1), "a frame that is held was overwritten");
+            seen.insert(frame(&mut arena, &vec![round; SEGMENT_BYTES - FRAME_HEADER_BYTES]).as_ptr() as usize);
+            assert!(held[FRAME_HEADER_BYTES..].iter().all(|byte| *byte == 1), "a frame that is held was overwritten");
         }
         assert!(seen.len() <= 8, "{} segments for frames that are all gone", seen.len());
     }
 
     #[test]
     fn a_long_frame_that_comes_in_many_pieces_is_moved_a_few_times_only() {
-        let mut arena = Arena::new(4 * SEGMENT);
+        let mut arena = Arena::new(4 * SEGMENT_BYTES);
         arena.begin();
         let mut places = Vec::new();
         for _ in 0..200 {
@@ -174,24 +174,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_for_the_next_frames_is_bounded_in_bytes_whatever_their_size() {
-        let mut arena = Arena::new(8 * SEGMENT);
+    fn retained_memory_is_bounded_for_any_frame_size() {
+        let mut arena = Arena::new(8 * SEGMENT_BYTES);
         let mut log = VecDeque::new();
         for round in 0..100 {
-            log.push_back(frame(&mut arena, &vec![1; (1 + round % 7) * SEGMENT]));
+            log.push_back(frame(&mut arena, &vec![1; (1 + round % 7) * SEGMENT_BYTES]));
             log.drain(..log.len().saturating_sub(2));
         }
-        assert!(arena.full_bytes <= 10 * SEGMENT, "{} bytes", arena.full_bytes);
-        arena.set_budget(SEGMENT);
-        assert!(arena.full_bytes <= 3 * SEGMENT, "{} bytes", arena.full_bytes);
+        assert!(arena.full_bytes <= 10 * SEGMENT_BYTES, "{} bytes", arena.full_bytes);
+        arena.set_budget(SEGMENT_BYTES);
+        assert!(arena.full_bytes <= 3 * SEGMENT_BYTES, "{} bytes", arena.full_bytes);
     }
 
     #[test]
     fn an_abandoned_frame_leaves_nothing_behind() {
-        let mut arena = Arena::new(SEGMENT);
+        let mut arena = Arena::new(SEGMENT_BYTES);
         arena.begin();
         arena.extend(b"lost");
         arena.abandon();
-        assert_eq!(frame(&mut arena, b"kept")[HEAD..], *b"kept");
+        assert_eq!(frame(&mut arena, b"kept")[FRAME_HEADER_BYTES..], *b"kept");
     }
 }

@@ -7,9 +7,9 @@
 //! the order of operations that makes batch tags exact.
 
 use super::arena::Arena;
-use super::follower::{Pushed, Slot};
-use super::{Log, Shared, Wanted};
-use crate::store::Held;
+use super::follower::{Pushed, FollowerState};
+use super::{Log, Shared, LogWanted};
+use crate::store::LaneGuard;
 use crate::store::frame::{BODY_MAX, Frame, Kind};
 use crate::store::log::{LaneBits, Part};
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
@@ -25,7 +25,7 @@ pub(super) struct Drain {
     /// Whether data has changed without being logged since the last frame.
     pub(super) has_gap: bool,
     /// Whether other nodes read the log.
-    pub(super) wanted: Wanted,
+    pub(super) wanted: LogWanted,
     /// The number of backups that read the log.
     pub(super) readers: usize,
     /// Whether batch `next` is closed and being drained. If not, the arena has no open frame.
@@ -34,7 +34,7 @@ pub(super) struct Drain {
     /// The size of the batch's body in bytes. Bytes beyond the frame limit are counted but not stored.
     body: usize,
     arena: Arena,
-    targets: Vec<Arc<Slot>>,
+    targets: Vec<Arc<FollowerState>>,
 }
 
 impl Drain {
@@ -43,7 +43,7 @@ impl Drain {
             epoch: ShardEpoch(0),
             next: 1,
             has_gap: false,
-            wanted: Wanted::No,
+            wanted: LogWanted::No,
             readers: 0,
             begun: false,
             entries: 0,
@@ -96,13 +96,13 @@ pub enum Drained {
     /// All effects recorded before the call are in the log.
     All,
     /// Another thread is draining, and will schedule the batcher again.
-    Taken,
+    Busy,
 }
 
 impl Log {
     /// Seals batches until no effects are pending. Blocks at most while a worker copies its effects.
     pub fn drain(&self) -> Drained {
-        let Some(mut drain) = self.drain.try_lock() else { return Drained::Taken };
+        let Some(mut drain) = self.drain.try_lock() else { return Drained::Busy };
         loop {
             self.seal_closed(&mut drain);
             let next = drain.next;
@@ -111,7 +111,7 @@ impl Log {
                 continue;
             }
             match self.lanes.tagging().close(next) {
-                Some(lanes) => self.visit(&mut drain, lanes),
+                Some(lanes) => self.drain_lanes(&mut drain, lanes),
                 None if self.lanes.tagging().open() != next => {}
                 None => return Drained::All,
             }
@@ -120,12 +120,12 @@ impl Log {
 
     /// Returns the newest sent batch if there is pending work, or `None` if the batcher is idle.
     #[must_use]
-    pub fn work(&self) -> Option<u64> {
-        (self.lanes.tagging().has_work() || self.journal.holds_a_worker()).then(|| self.sent.load(SeqCst))
+    pub fn pending_work(&self) -> Option<u64> {
+        (self.lanes.tagging().has_work() || self.wal.is_blocking_a_worker()).then(|| self.sent.load(SeqCst))
     }
 
     /// Collects the effects that `lanes` have recorded for the batch that was just closed.
-    fn visit(&self, drain: &mut Drain, mut lanes: LaneBits) {
+    fn drain_lanes(&self, drain: &mut Drain, mut lanes: LaneBits) {
         drain.begin();
         while let Some(lane) = lanes.first() {
             lanes.remove(lane);
@@ -166,11 +166,11 @@ impl Log {
     }
 
     /// Locks every lane, seals all recorded effects, and then runs `change`. Blocking; not for I/O workers.
-    pub(super) fn settled(&self, change: impl FnOnce(&mut Drain)) {
+    pub(super) fn with_all_sealed(&self, change: impl FnOnce(&mut Drain)) {
         // Lock the lanes first, so that the batcher can run while this waits for them.
         let mut all = self.lanes.lock_all();
         let mut drain = self.drain.lock();
-        self.settle(&mut drain, &mut all);
+        self.seal_all(&mut drain, &mut all);
         change(&mut drain);
         drop((all, drain));
         // The batcher may have found the drain locked meanwhile, and replies may be ready to send.
@@ -179,23 +179,23 @@ impl Log {
 
     /// Locks every lane and seals all recorded effects. Returns the locks and the end of the log. Blocking;
     /// not for I/O workers.
-    pub(crate) fn stand_still(&self) -> (Vec<Held<'_>>, Position) {
+    pub(crate) fn lock_all_and_seal(&self) -> (Vec<LaneGuard<'_>>, Position) {
         let mut all = self.lanes.lock_all();
-        self.settle(&mut self.drain.lock(), &mut all);
+        self.seal_all(&mut self.drain.lock(), &mut all);
         self.lanes.tagging().schedule();
         (all, self.last())
     }
 
     /// Seals all recorded effects into frames. The caller holds every lane, so no more can be recorded.
-    fn settle(&self, drain: &mut Drain, all: &mut [Held<'_>]) {
+    fn seal_all(&self, drain: &mut Drain, all: &mut [LaneGuard<'_>]) {
         self.lanes.close_batch(all);
         self.seal_closed(drain);
-        self.go_on(drain);
+        self.resume_numbering(drain);
     }
 
     /// Continues batch numbering from the end of the ring, which may have advanced or been reset while this
     /// node was a replica. No effects may be recorded concurrently.
-    pub(super) fn go_on(&self, drain: &mut Drain) {
+    pub(super) fn resume_numbering(&self, drain: &mut Drain) {
         drain.next = self.shared.lock().ring.last().batch.0 + 1;
         self.lanes.tagging().set_open(drain.next);
         self.sent.store(drain.next - 1, SeqCst);
@@ -214,31 +214,31 @@ impl Log {
                 // continues across it.
                 tracing::error!(%error, "a locally sealed frame is out of sequence");
                 ring.skip_to(frame.position());
-                self.journal.break_off(frame.position());
+                self.wal.restart_stream(frame.position());
             } else {
-                self.journal.push(&frame);
+                self.wal.push(&frame);
             }
             targets.extend(followers.iter().cloned());
         }
         // The drain's lock, not the ring's, keeps the frames to each follower in order.
         for slot in targets.drain(..) {
             match slot.push(&frame) {
-                Pushed::Taken => {}
-                Pushed::NotLevel | Pushed::Blocked | Pushed::Fallen => {
-                    slot.tell();
+                Pushed::Written => {}
+                Pushed::NotStreaming | Pushed::Blocked | Pushed::FellBehind => {
+                    slot.wake();
                     has_woken = true;
                 }
             }
         }
         drain.targets = targets;
         drain.next = number + 1;
-        self.asks(number);
+        self.expect_ack(number);
         self.sent.store(number, SeqCst);
         self.progress.notify_waiters();
-        if has_woken && self.journal.is_on() {
+        if has_woken && self.wal.is_on() {
             // This worker writes the WAL next, which may hang. A session stuck behind it would block any
             // handover.
-            share_woken();
+            displace_lifo_task();
         }
     }
 
@@ -246,8 +246,8 @@ impl Log {
     pub(super) fn skip(&self, drain: &mut Drain, position: Position) {
         let mut shared = self.shared.lock();
         shared.ring.skip_to(position);
-        self.journal.break_off(position);
-        shared.followers.iter().for_each(|slot| slot.fall());
+        self.wal.restart_stream(position);
+        shared.followers.iter().for_each(|slot| slot.stop_streaming());
         drop(shared);
         drain.next = position.batch.0 + 1;
         self.sent.store(position.batch.0, SeqCst);
@@ -257,7 +257,7 @@ impl Log {
 
 /// Moves the most recently woken task out of tokio's LIFO slot, where other workers cannot steal it, by
 /// spawning an empty task.
-pub(crate) fn share_woken() {
+pub(crate) fn displace_lifo_task() {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         runtime.spawn(async {});
     }

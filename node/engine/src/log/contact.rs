@@ -12,56 +12,56 @@
 //! Isolation is evaluated for each batch before its replies can be sent, so a process that was suspended
 //! checks before it replies.
 
-use super::{Log, Wanted};
-use capstan_proto::env::Boot;
+use super::{Log, LogWanted};
+use capstan_proto::env::BootInstant;
 use capstan_proto::rules::{Rule, Rules};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 /// Replies to writes are withheld when neither a replica nor the meta group has responded for this long.
-pub const SILENCE: Duration = Duration::from_millis(300);
+pub const ISOLATION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Whether any replica could be promoted in place of this primary, as far as the primary knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Heirs {
+pub enum Successors {
     /// At least one replica could be promoted.
     #[default]
-    Living,
+    Available,
     /// All replicas are recorded as stopped. Their next incarnations must first sync from this primary.
-    AllEnded,
+    AllStopped,
 }
 
 /// When the replicas and the meta group last responded. Pure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Talk {
+struct ContactState {
     /// Whether this node is the primary of a shard with replicas.
-    matters: bool,
-    heirs: Heirs,
+    has_replicas: bool,
+    successors: Successors,
     /// The oldest unacknowledged batch, and since when no replica has responded.
-    question: Option<(u64, Boot)>,
+    unacked: Option<(u64, BootInstant)>,
     /// The send time of the newest heartbeat that was answered with a grant.
-    granted: Boot,
+    granted: BootInstant,
 }
 
-impl Talk {
-    fn ask(&mut self, batch: u64, now: Boot) {
-        if self.matters && self.heirs == Heirs::Living {
-            self.question.get_or_insert((batch, now));
+impl ContactState {
+    fn on_sent(&mut self, batch: u64, now: BootInstant) {
+        if self.has_replicas && self.successors == Successors::Available {
+            self.unacked.get_or_insert((batch, now));
         }
     }
 
-    fn answer(&mut self, batch: u64, now: Boot) {
+    fn on_ack(&mut self, batch: u64, now: BootInstant) {
         // An acknowledgement of an older batch also shows contact: the replica may be syncing, or busy.
-        self.question = self.question.filter(|(asked, _)| *asked > batch).map(|(asked, _)| (asked, now));
+        self.unacked = self.unacked.filter(|(asked, _)| *asked > batch).map(|(asked, _)| (asked, now));
     }
 
-    fn replicas_silent_for(&self, now: Boot) -> Duration {
-        self.question.map_or(Duration::ZERO, |(_, since)| now.since(since))
+    fn replicas_silent_for(&self, now: BootInstant) -> Duration {
+        self.unacked.map_or(Duration::ZERO, |(_, since)| now.since(since))
     }
 
-    fn is_lost(&self, now: Boot) -> bool {
-        self.replicas_silent_for(now) >= SILENCE && now.since(self.granted) >= SILENCE
+    fn is_lost(&self, now: BootInstant) -> bool {
+        self.replicas_silent_for(now) >= ISOLATION_TIMEOUT && now.since(self.granted) >= ISOLATION_TIMEOUT
     }
 }
 
@@ -69,13 +69,13 @@ impl Talk {
 #[derive(Debug)]
 pub struct Contact {
     rules: Rules,
-    talk: Mutex<Talk>,
+    state: Mutex<ContactState>,
     lost: AtomicBool,
 }
 
 impl Contact {
     pub(super) fn new(rules: Rules) -> Self {
-        Self { rules, talk: Mutex::default(), lost: AtomicBool::new(false) }
+        Self { rules, state: Mutex::default(), lost: AtomicBool::new(false) }
     }
 
     /// Returns whether the primary is isolated, so that replies to writes must wait. Costs one atomic load.
@@ -87,14 +87,14 @@ impl Contact {
 
     /// Returns how long an unacknowledged batch has gone without a response from any replica.
     #[must_use]
-    pub fn replicas_silent_for(&self, now: Boot) -> Duration {
-        self.talk.lock().replicas_silent_for(now)
+    pub fn replicas_silent_for(&self, now: BootInstant) -> Duration {
+        self.state.lock().replicas_silent_for(now)
     }
 
     /// Applies `change` and re-evaluates isolation. Returns `true` if isolation has just ended.
-    fn note(&self, now: Boot, said: impl FnOnce(&mut Talk)) -> bool {
-        let mut talk = self.talk.lock();
-        said(&mut talk);
+    fn update(&self, now: BootInstant, change: impl FnOnce(&mut ContactState)) -> bool {
+        let mut talk = self.state.lock();
+        change(&mut talk);
         let lost = self.rules.on(Rule::SilenceHoldsReplies) && talk.is_lost(now);
         if self.lost.load(SeqCst) == lost {
             return false;
@@ -116,38 +116,38 @@ impl Log {
     }
 
     /// Records that `batch` is about to count as sent, and awaits an acknowledgement.
-    pub(super) fn asks(&self, batch: u64) {
+    pub(super) fn expect_ack(&self, batch: u64) {
         let now = self.clock.boot();
-        self.note(now, |talk| talk.ask(batch, now));
+        self.update_contact(now, |talk| talk.on_sent(batch, now));
     }
 
     /// Records that a replica has acknowledged all batches up to `batch`.
-    pub(super) fn is_answered(&self, batch: u64, now: Boot) {
-        self.note(now, |talk| talk.answer(batch, now));
+    pub(super) fn record_ack(&self, batch: u64, now: BootInstant) {
+        self.update_contact(now, |talk| talk.on_ack(batch, now));
     }
 
     /// Records a lease grant in response to the heartbeat that was sent at `sent`.
-    pub fn is_granted(&self, sent: Boot) {
-        self.note(self.clock.boot(), |talk| talk.granted = talk.granted.max(sent));
+    pub fn record_grant(&self, sent: BootInstant) {
+        self.update_contact(self.clock.boot(), |talk| talk.granted = talk.granted.max(sent));
     }
 
     /// Enables or disables isolation detection, depending on whether the shard has replicas.
-    pub(super) fn may_be_left_alone(&self, wanted: Wanted) {
-        let matters = wanted == Wanted::Yes;
-        self.note(self.clock.boot(), |talk| *talk = Talk { matters, question: None, ..*talk });
+    pub(super) fn reset_contact(&self, wanted: LogWanted) {
+        let matters = wanted == LogWanted::Yes;
+        self.update_contact(self.clock.boot(), |talk| *talk = ContactState { has_replicas: matters, unacked: None, ..*talk });
     }
 
     /// Records whether any replica could take over, according to the newest cluster state.
-    pub fn set_heirs(&self, heirs: Heirs) {
-        self.note(self.clock.boot(), |talk| {
-            if talk.heirs != heirs {
-                *talk = Talk { heirs, question: None, ..*talk };
+    pub fn set_successors(&self, heirs: Successors) {
+        self.update_contact(self.clock.boot(), |talk| {
+            if talk.successors != heirs {
+                *talk = ContactState { successors: heirs, unacked: None, ..*talk };
             }
         });
     }
 
-    fn note(&self, now: Boot, said: impl FnOnce(&mut Talk)) {
-        if self.contact.note(now, said) {
+    fn update_contact(&self, now: BootInstant, change: impl FnOnce(&mut ContactState)) {
+        if self.contact.update(now, change) {
             // The batcher sends the withheld replies.
             self.lanes.tagging().schedule();
         }
@@ -158,20 +158,20 @@ impl Log {
 mod tests {
     use super::*;
 
-    const fn ms(ms: u64) -> Boot {
-        Boot(ms * 1_000_000)
+    const fn ms(ms: u64) -> BootInstant {
+        BootInstant(ms * 1_000_000)
     }
 
     /// A primary with replicas, whose last granted heartbeat was sent at 1000 ms.
-    fn talk() -> Talk {
-        Talk { matters: true, granted: ms(1000), ..Talk::default() }
+    fn talk() -> ContactState {
+        ContactState { has_replicas: true, granted: ms(1000), ..ContactState::default() }
     }
 
     #[test]
-    fn contact_is_lost_when_a_batch_and_the_meta_group_are_without_an_answer_for_long() {
+    fn contact_is_lost_when_neither_replicas_nor_meta_group_respond() {
         let mut talk = talk();
-        talk.ask(7, ms(1100));
-        talk.ask(8, ms(1390));
+        talk.on_sent(7, ms(1100));
+        talk.on_sent(8, ms(1390));
         assert!(!talk.is_lost(ms(1399)) && talk.is_lost(ms(1400)));
         talk.granted = ms(1101);
         assert!(!talk.is_lost(ms(1400)), "the meta group alone is enough");
@@ -179,23 +179,23 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_answer_are_enough_and_those_that_nobody_asks_are_not_silent() {
+    fn responding_or_idle_replicas_keep_contact() {
         let mut talk = talk();
         assert!(!talk.is_lost(ms(99_000)), "idle");
-        talk.ask(7, ms(99_000));
+        talk.on_sent(7, ms(99_000));
         assert!(!talk.is_lost(ms(99_299)));
-        talk.answer(6, ms(99_200));
+        talk.on_ack(6, ms(99_200));
         assert!(!talk.is_lost(ms(99_499)), "it is behind, and speaks");
         assert!(talk.is_lost(ms(99_500)));
-        talk.answer(7, ms(99_600));
+        talk.on_ack(7, ms(99_600));
         assert!(!talk.is_lost(ms(200_000)));
     }
 
     #[test]
-    fn a_primary_without_replicas_or_whose_replicas_have_all_ended_cannot_be_left_alone() {
-        for nobody in [Talk { matters: false, ..talk() }, Talk { heirs: Heirs::AllEnded, ..talk() }] {
+    fn primary_without_running_replicas_is_never_isolated() {
+        for nobody in [ContactState { has_replicas: false, ..talk() }, ContactState { successors: Successors::AllStopped, ..talk() }] {
             let mut talk = nobody;
-            talk.ask(7, ms(1100));
+            talk.on_sent(7, ms(1100));
             assert!(!talk.is_lost(ms(9000)));
         }
     }

@@ -23,10 +23,10 @@ pub mod ring;
 pub mod wal;
 
 pub use crate::store::frame::{self, Frame, FrameError, Kind};
-pub use contact::Heirs;
+pub use contact::Successors;
 pub use follower::{Follower, FollowerOut, FollowerStatus};
-pub use required::Required;
-pub use ring::{EpochStart, Gone, NotNext};
+pub use required::MinReplicas;
+pub use ring::{EpochStart, BacklogError, OutOfSequence};
 
 use crate::config::Mode;
 use crate::store::Lanes;
@@ -36,17 +36,17 @@ use capstan_proto::env::Clock;
 use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position, ShardEpoch};
 use capstan_proto::rules::Rules;
 use contact::Contact;
-use follower::Slot;
+use follower::FollowerState;
 use parking_lot::Mutex;
 use ring::Ring;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use tokio::sync::Notify;
-use wal::Journal;
+use wal::Wal;
 
 /// Whether other nodes need this primary's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Wanted {
+pub enum LogWanted {
     /// No other node reads the log. Effects are recorded only if the WAL or a backup needs them.
     No,
     /// This node is the primary of a shard with a replica.
@@ -56,7 +56,7 @@ pub enum Wanted {
 /// The ring and its followers, under one briefly held lock.
 struct Shared {
     ring: Ring,
-    followers: Vec<Arc<Slot>>,
+    followers: Vec<Arc<FollowerState>>,
     /// The ring's size limit in bytes: (while it may have readers, while it has none).
     budgets: (usize, usize),
     /// Whether this node produces the log and only its WAL consumes it.
@@ -83,14 +83,14 @@ pub struct Log {
     /// The newest batch that was handed to every streaming replica.
     sent: AtomicU64,
     /// The epoch in which this node is the primary, or 0 if it is not.
-    leads: AtomicU64,
+    primary_epoch: AtomicU64,
     /// Notified when the log advances, or a follower connects, disconnects or acknowledges.
     progress: Notify,
     required: required::Cells,
     contact: Contact,
     in_sync: in_sync::InSync,
     /// Receives each change to the ring, under the ring's lock.
-    journal: Journal,
+    wal: Wal,
 }
 
 impl Log {
@@ -99,7 +99,7 @@ impl Log {
     pub fn new(lanes: Arc<Lanes>, clock: Arc<dyn Clock>, rules: Rules, budget: usize) -> Self {
         Self {
             lanes,
-            journal: Journal::new(clock.clone()),
+            wal: Wal::new(clock.clone()),
             clock,
             rules,
             drain: Mutex::new(Drain::new(budget)),
@@ -110,7 +110,7 @@ impl Log {
                 is_unread: false,
             }),
             sent: AtomicU64::new(0),
-            leads: AtomicU64::new(0),
+            primary_epoch: AtomicU64::new(0),
             progress: Notify::new(),
             required: required::Cells::default(),
             contact: Contact::new(rules),
@@ -120,8 +120,8 @@ impl Log {
 
     #[inline]
     #[must_use]
-    pub const fn journal(&self) -> &Journal {
-        &self.journal
+    pub const fn wal(&self) -> &Wal {
+        &self.wal
     }
 
     /// Replaces the ring with the one recovered from disk.
@@ -131,13 +131,13 @@ impl Log {
 
     /// Calls `switch` with the last position to turn the WAL on or off there. A primary or standalone node
     /// then starts or stops recording effects accordingly. Blocking.
-    pub(crate) fn switch_disk(&self, mode: Mode, switch: impl FnOnce(Position)) {
-        self.settled(|drain| {
+    pub(crate) fn switch_wal(&self, mode: Mode, switch: impl FnOnce(Position)) {
+        self.with_all_sealed(|drain| {
             let shared = self.shared.lock();
             switch(shared.ring.last());
             drop(shared);
-            if mode == Mode::Emulated || self.leads().0 != 0 {
-                self.want(drain, drain.wanted);
+            if mode == Mode::Emulated || self.primary_epoch().0 != 0 {
+                self.update_recording(drain, drain.wanted);
             }
         });
     }
@@ -149,9 +149,9 @@ impl Log {
     }
 
     /// Returns the position of the newest batch, and the total bytes ever appended.
-    pub fn grown(&self) -> (Position, u64) {
+    pub fn last_and_total_bytes(&self) -> (Position, u64) {
         let shared = self.shared.lock();
-        (shared.ring.last(), shared.ring.grown)
+        (shared.ring.last(), shared.ring.total_bytes)
     }
 
     /// Returns the start of each epoch that the log remembers, oldest first.
@@ -162,15 +162,15 @@ impl Log {
 
     /// Returns the epoch in which this node is the primary, or 0 if it is not.
     #[must_use]
-    pub fn leads(&self) -> ShardEpoch {
-        ShardEpoch(self.leads.load(SeqCst))
+    pub fn primary_epoch(&self) -> ShardEpoch {
+        ShardEpoch(self.primary_epoch.load(SeqCst))
     }
 
     /// Returns whether the batch that this node once wrote at `position` is still part of the log. It is not
     /// if the next primary never received it, and reused its number.
     #[must_use]
     pub fn holds(&self, position: Position) -> bool {
-        position.epoch == self.leads() || self.shared.lock().ring.agrees(position)
+        position.epoch == self.primary_epoch() || self.shared.lock().ring.has_prefix(position)
     }
 
     /// Returns whether a replica whose log ends at `position` can continue from there ([`Ring::continues`],
@@ -182,29 +182,29 @@ impl Log {
 
     /// Returns the frames after `position`, oldest first, up to `bytes_max` bytes. The first frame is
     /// returned whatever its size.
-    pub fn read_after(&self, position: Position, bytes_max: usize) -> Result<Vec<Frame>, Gone> {
+    pub fn read_after(&self, position: Position, bytes_max: usize) -> Result<Vec<Frame>, BacklogError> {
         self.shared.lock().ring.read_after(position, bytes_max)
     }
 
     /// Returns the number of the oldest frame in the backlog, and the backlog's size in bytes.
     #[must_use]
-    pub fn held(&self) -> (u64, usize) {
+    pub fn backlog(&self) -> (u64, usize) {
         let shared = self.shared.lock();
         (shared.ring.first(), shared.ring.bytes())
     }
 
     /// Appends a frame that a replica has received, unchanged. It must have the next number, and no older
     /// epoch (I5).
-    pub fn append_received(&self, frame: &Frame) -> Result<(), NotNext> {
+    pub fn append_received(&self, frame: &Frame) -> Result<(), OutOfSequence> {
         let mut shared = self.shared.lock();
-        shared.ring.append(frame.clone()).map(|()| self.journal.push(frame))
+        shared.ring.append(frame.clone()).map(|()| self.wal.push(frame))
     }
 
     /// Resets the log to start after `at`, following a full sync.
     pub fn start_over(&self, at: Position, epochs: Vec<EpochStart>) {
         let mut shared = self.shared.lock();
         shared.ring.start_over(at, epochs);
-        self.journal.break_off(at);
+        self.wal.restart_stream(at);
     }
 
     /// Sets the size of the backlog in bytes (`repl-backlog-size`).
@@ -237,8 +237,8 @@ impl Log {
     pub fn open_epoch(&self, epoch: ShardEpoch) {
         let mut drain = self.drain.lock();
         drain.epoch = epoch;
-        self.leads.store(epoch.0, SeqCst);
-        self.go_on(&mut drain);
+        self.primary_epoch.store(epoch.0, SeqCst);
+        self.resume_numbering(&mut drain);
         if let Some(position) = ring::opening(epoch, BatchNumber(drain.next), self.rules) {
             self.publish(&mut drain, Frame::epoch_opened(position));
             self.lanes.tagging().set_open(drain.next);
@@ -249,25 +249,25 @@ impl Log {
 
     /// Sets whether a new primary records effects. Each lane sees the change before its next write, so this
     /// waits for no lane. Call it after [`Self::open_epoch`] and before the node serves.
-    pub fn begin(&self, wanted: Wanted) {
-        self.want(&mut self.drain.lock(), wanted);
-        self.may_be_left_alone(wanted);
+    pub fn begin(&self, wanted: LogWanted) {
+        self.update_recording(&mut self.drain.lock(), wanted);
+        self.reset_contact(wanted);
     }
 
     /// Sets whether a serving primary records effects. Blocks until all lanes are free, so I/O workers must
     /// not call it.
-    pub fn set_wanted(&self, wanted: Wanted) {
-        self.settled(|drain| self.want(drain, wanted));
-        self.may_be_left_alone(wanted);
+    pub fn set_wanted(&self, wanted: LogWanted) {
+        self.with_all_sealed(|drain| self.update_recording(drain, wanted));
+        self.reset_contact(wanted);
     }
 
     /// Adjusts the number of backups that read the log by `more`. Effects are recorded while there is any.
     /// Blocking; not for I/O workers.
-    pub(crate) fn count_readers(&self, more: isize) {
-        self.settled(|drain| {
+    pub(crate) fn adjust_readers(&self, more: isize) {
+        self.with_all_sealed(|drain| {
             drain.readers = drain.readers.saturating_add_signed(more);
-            if self.leads().0 != 0 {
-                self.want(drain, drain.wanted);
+            if self.primary_epoch().0 != 0 {
+                self.update_recording(drain, drain.wanted);
             } else {
                 self.set_unread(false);
             }
@@ -276,26 +276,26 @@ impl Log {
 
     /// Starts or stops recording effects. Resuming after a period without recording leaves a gap in the log,
     /// which forces a full sync of every replica.
-    fn want(&self, drain: &mut Drain, wanted: Wanted) {
+    fn update_recording(&self, drain: &mut Drain, wanted: LogWanted) {
         drain.wanted = wanted;
-        self.set_unread(wanted == Wanted::No && drain.readers == 0);
-        let wanted = wanted == Wanted::Yes || self.journal.is_on() || drain.readers > 0;
+        self.set_unread(wanted == LogWanted::No && drain.readers == 0);
+        let wanted = wanted == LogWanted::Yes || self.wal.is_on() || drain.readers > 0;
         if wanted && drain.has_gap {
             let position = Position { epoch: drain.epoch, batch: BatchNumber(drain.next) };
             self.skip(drain, position);
             self.lanes.tagging().set_open(drain.next);
         }
         drain.has_gap = !wanted;
-        self.lanes.put_wanted_in_force(wanted);
+        self.lanes.set_logging(wanted);
     }
 
     /// Ends this node's role as primary: seals the recorded effects, stops recording and disconnects the
     /// followers. If the node has served without recording, its data has no position, and the log is reset.
     /// Blocking; not for I/O workers.
     pub fn step_down(&self) {
-        self.settled(|drain| {
-            self.lanes.put_wanted_in_force(false);
-            self.leads.store(0, SeqCst);
+        self.with_all_sealed(|drain| {
+            self.lanes.set_logging(false);
+            self.primary_epoch.store(0, SeqCst);
             self.set_unread(false);
             let mut shared = self.shared.lock();
             shared.followers.drain(..).for_each(|slot| slot.end());
@@ -303,14 +303,14 @@ impl Log {
                 shared.ring.start_over(Position::default(), Vec::new());
             }
         });
-        self.may_be_left_alone(Wanted::No);
+        self.reset_contact(LogWanted::No);
         self.progress.notify_waiters();
     }
 
     /// Seals all recorded effects and returns the end of the log. Blocking; not for I/O workers.
     #[must_use]
     pub fn seal(&self) -> Position {
-        self.settled(|_| ());
+        self.with_all_sealed(|_| ());
         self.last()
     }
 
@@ -327,17 +327,17 @@ impl Log {
     /// primary is isolated.
     #[inline]
     #[must_use]
-    pub fn leaves_up_to(&self) -> u64 {
-        if self.contact.is_lost() { 0 } else { self.sent().min(self.journal.gate()).min(self.in_sync.gate()) }
+    pub fn reply_gate(&self) -> u64 {
+        if self.contact.is_lost() { 0 } else { self.sent().min(self.wal.gate()).min(self.in_sync.gate()) }
     }
 
     /// Registers a replica. The batcher sends it nothing before [`Follower::start_streaming`]. Dropping the
     /// result unregisters it.
-    pub fn follow(self: &Arc<Self>, who: NodeId, incarnation: Incarnation, out: FollowerOut) -> Follower {
-        let slot = Arc::new(Slot::new(who, incarnation, out));
+    pub fn follow(self: &Arc<Self>, node: NodeId, incarnation: Incarnation, out: FollowerOut) -> Follower {
+        let slot = Arc::new(FollowerState::new(node, incarnation, out));
         let mut shared = self.shared.lock();
         // A replica that reconnects before its old connection has closed must count only once.
-        shared.followers.extract_if(.., |earlier| earlier.is_of(who)).for_each(|earlier| earlier.end());
+        shared.followers.extract_if(.., |earlier| earlier.is_of(node)).for_each(|earlier| earlier.end());
         shared.followers.push(slot.clone());
         drop(shared);
         self.progress.notify_waiters();

@@ -7,28 +7,28 @@
 use super::Log;
 use super::follower::FollowerStatus;
 use crate::config::{Config, Key};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The values of `min-replicas-to-write` and `min-replicas-max-lag`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Required {
+pub struct MinReplicas {
     /// The minimum number of replicas.
     pub replicas: u64,
     /// The maximum age of a replica's last acknowledgement.
     pub lag_max: Duration,
 }
 
-impl Required {
+impl MinReplicas {
     const fn is_off(&self) -> bool {
         self.replicas == 0 || self.lag_max.is_zero()
     }
 
-    fn is_met(&self, followers: &[FollowerStatus], now: Boot) -> bool {
+    fn is_met(&self, followers: &[FollowerStatus], now: BootInstant) -> bool {
         let good = |follower: &&FollowerStatus| {
-            follower.acked > 0 && follower.heard.is_some_and(|heard| now.since(heard) <= self.lag_max)
+            follower.acked > 0 && follower.last_ack.is_some_and(|heard| now.since(heard) <= self.lag_max)
         };
         followers.iter().filter(good).count() as u64 >= self.replicas
     }
@@ -46,14 +46,14 @@ impl Log {
     /// Applies the current `min-replicas-to-write` and `min-replicas-max-lag`.
     pub fn follow_required(&self, config: &Config) {
         let _copying = self.required.copying.lock();
-        self.set_required(Required {
+        self.set_required(MinReplicas {
             replicas: config.size(Key::MinReplicasToWrite),
             lag_max: Duration::from_secs(config.size(Key::MinReplicasMaxLag)),
         });
     }
 
     /// Sets the replicas that writes require.
-    pub fn set_required(&self, required: Required) {
+    pub fn set_required(&self, required: MinReplicas) {
         let replicas = if required.is_off() { 0 } else { required.replicas };
         self.required.lag_max_ms.store(required.lag_max.as_millis() as u64, Relaxed);
         self.required.replicas.store(replicas, Relaxed);
@@ -70,7 +70,7 @@ impl Log {
     #[cold]
     fn lacks(&self, replicas: u64) -> bool {
         let lag_max = Duration::from_millis(self.required.lag_max_ms.load(Relaxed));
-        !Required { replicas, lag_max }.is_met(&self.followers(), self.clock.boot())
+        !MinReplicas { replicas, lag_max }.is_met(&self.followers(), self.clock.boot())
     }
 }
 
@@ -80,22 +80,22 @@ mod tests {
     use capstan_proto::ids::{Incarnation, NodeId, SpawnToken};
 
     #[test]
-    fn only_replicas_that_were_heard_lately_count() {
+    fn only_replicas_with_a_recent_ack_count() {
         let standing = |acked, heard| FollowerStatus {
-            who: NodeId([1; 20]),
+            node: NodeId([1; 20]),
             incarnation: Incarnation { counter: 1, token: SpawnToken([1; 16]) },
             sent: 9,
             acked,
-            heard,
-            holds: 0,
-            is_level: true,
+            last_ack: heard,
+            applied: 0,
+            is_streaming: true,
         };
-        let required = Required { replicas: 1, lag_max: Duration::from_nanos(10) };
-        let now = Boot(100);
+        let required = MinReplicas { replicas: 1, lag_max: Duration::from_nanos(10) };
+        let now = BootInstant(100);
         assert!(!required.is_met(&[], now));
         assert!(!required.is_met(&[standing(0, Some(now))], now), "it is still being copied");
-        assert!(!required.is_met(&[standing(5, None), standing(5, Some(Boot(89)))], now));
-        assert!(required.is_met(&[standing(5, Some(Boot(90)))], now));
-        assert!(Required { replicas: 3, lag_max: Duration::ZERO }.is_off());
+        assert!(!required.is_met(&[standing(5, None), standing(5, Some(BootInstant(89)))], now));
+        assert!(required.is_met(&[standing(5, Some(BootInstant(90)))], now));
+        assert!(MinReplicas { replicas: 3, lag_max: Duration::ZERO }.is_off());
     }
 }

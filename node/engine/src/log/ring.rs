@@ -24,7 +24,7 @@ pub struct EpochStart {
 
 /// Why the frames after a position cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Gone {
+pub enum BacklogError {
     /// The backlog no longer holds the frames after this position, so a full sync is needed.
     #[error("the backlog no longer reaches back to {0}")]
     TooOld(Position),
@@ -36,7 +36,7 @@ pub enum Gone {
 /// The error for a frame that is out of sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{got} cannot follow {last}")]
-pub struct NotNext {
+pub struct OutOfSequence {
     /// The end of the log.
     pub last: Position,
     /// The position of the rejected frame.
@@ -67,7 +67,7 @@ pub struct Ring {
     bytes: usize,
     budget: usize,
     /// Total bytes of all frames ever appended.
-    pub(super) grown: u64,
+    pub(super) total_bytes: u64,
 }
 
 impl Ring {
@@ -81,7 +81,7 @@ impl Ring {
             starts: VecDeque::new(),
             bytes: 0,
             budget,
-            grown: 0,
+            total_bytes: 0,
         }
     }
 
@@ -117,7 +117,7 @@ impl Ring {
 
     /// Whether the log up to `position` is a prefix of this one (I6).
     #[must_use]
-    pub fn agrees(&self, position: Position) -> bool {
+    pub fn has_prefix(&self, position: Position) -> bool {
         if position == Position::default() {
             return true;
         }
@@ -136,17 +136,17 @@ impl Ring {
     /// replica's data could be anything.
     #[must_use]
     pub fn continues(&self, position: Position, rules: Rules) -> bool {
-        position != Position::default() && (self.agrees(position) || !rules.on(Rule::TailIsNotContinued))
+        position != Position::default() && (self.has_prefix(position) || !rules.on(Rule::TailIsNotContinued))
     }
 
     /// Returns the frames after `position`, oldest first, up to `bytes_max` bytes. The first frame is
     /// returned whatever its size.
-    pub fn read_after(&self, position: Position, bytes_max: usize) -> Result<Vec<Frame>, Gone> {
-        if !self.agrees(position) {
-            return Err(Gone::Diverged(position));
+    pub fn read_after(&self, position: Position, bytes_max: usize) -> Result<Vec<Frame>, BacklogError> {
+        if !self.has_prefix(position) {
+            return Err(BacklogError::Diverged(position));
         }
         let next = position.batch.0.saturating_add(1);
-        let Some(skip) = next.checked_sub(self.first) else { return Err(Gone::TooOld(position)) };
+        let Some(skip) = next.checked_sub(self.first) else { return Err(BacklogError::TooOld(position)) };
         let mut bytes = 0;
         let wanted = self.frames.iter().skip(usize::try_from(skip).unwrap_or(usize::MAX));
         let fits = |frame: &&Frame| {
@@ -158,14 +158,14 @@ impl Ring {
     }
 
     /// Appends the next frame, unchanged.
-    pub fn append(&mut self, frame: Frame) -> Result<(), NotNext> {
+    pub fn append(&mut self, frame: Frame) -> Result<(), OutOfSequence> {
         let (last, got) = (self.last, frame.position());
         if got.batch.0 != last.batch.0.saturating_add(1) || got.epoch < last.epoch {
-            return Err(NotNext { last, got });
+            return Err(OutOfSequence { last, got });
         }
         self.reach(got);
         self.bytes += frame.bytes().len();
-        self.grown += frame.bytes().len() as u64;
+        self.total_bytes += frame.bytes().len() as u64;
         self.frames.push_back(frame);
         self.trim();
         Ok(())
@@ -231,8 +231,8 @@ mod tests {
     }
 
     fn frame(epoch: u64, batch: u64, body: usize) -> Frame {
-        let mut room = BytesMut::zeroed(crate::store::frame::HEAD);
-        room.resize(crate::store::frame::HEAD + body, 1);
+        let mut room = BytesMut::zeroed(crate::store::frame::FRAME_HEADER_BYTES);
+        room.resize(crate::store::frame::FRAME_HEADER_BYTES + body, 1);
         Frame::seal(room, at(epoch, batch), crate::store::frame::Kind::Effects, 0)
     }
 
@@ -246,7 +246,7 @@ mod tests {
         ring.append(frame(3, 1, 5)).expect("the first");
         for wrong in [(3, 1), (3, 3), (2, 2)] {
             let refused = ring.append(frame(wrong.0, wrong.1, 5));
-            assert_eq!(refused, Err(NotNext { last: at(3, 1), got: at(wrong.0, wrong.1) }));
+            assert_eq!(refused, Err(OutOfSequence { last: at(3, 1), got: at(wrong.0, wrong.1) }));
         }
         ring.append(frame(5, 2, 5)).expect("a newer epoch");
         assert_eq!(ring.last(), at(5, 2));
@@ -259,25 +259,25 @@ mod tests {
             ring.append(frame(epoch, batch, 5)).expect("in order");
         }
         for good in [(0, 0), (1, 1), (1, 2), (4, 3), (4, 5)] {
-            assert!(ring.agrees(at(good.0, good.1)), "{good:?}");
+            assert!(ring.has_prefix(at(good.0, good.1)), "{good:?}");
         }
         // (1, 3) is a tail that the primary of epoch 4 never saw; (4, 6) is ahead; epoch 2 is not in this
         // log.
         for diverged in [(1, 3), (4, 2), (4, 6), (2, 2), (5, 6)] {
-            assert!(!ring.agrees(at(diverged.0, diverged.1)), "{diverged:?}");
-            let gone = Gone::Diverged(at(diverged.0, diverged.1));
+            assert!(!ring.has_prefix(at(diverged.0, diverged.1)), "{diverged:?}");
+            let gone = BacklogError::Diverged(at(diverged.0, diverged.1));
             assert_eq!(ring.read_after(at(diverged.0, diverged.1), 9), Err(gone));
         }
     }
 
     #[test]
-    fn the_oldest_frames_leave_when_the_budget_is_used_up_and_the_newest_stays_whatever_its_size() {
+    fn budget_drops_the_oldest_frames_but_never_the_newest() {
         let mut ring = Ring::new(300);
         for batch in 1..=10 {
             ring.append(frame(1, batch, 60)).expect("in order");
         }
         assert!(ring.bytes() <= 300 && ring.first() == 8);
-        assert_eq!(ring.read_after(at(1, 6), 1000), Err(Gone::TooOld(at(1, 6))));
+        assert_eq!(ring.read_after(at(1, 6), 1000), Err(BacklogError::TooOld(at(1, 6))));
         assert_eq!(numbers(&ring.read_after(at(1, 7), 1000).expect("held")), [8, 9, 10]);
         ring.append(frame(1, 11, 5000)).expect("in order");
         assert_eq!(numbers(&ring.read_after(at(1, 10), 10).expect("held")), [11]);
@@ -294,18 +294,18 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_skips_a_number_sends_everybody_behind_it_to_a_copy() {
+    fn skipped_batch_forces_a_full_sync_of_earlier_readers() {
         let mut ring = Ring::new(1 << 20);
         (1..=4).for_each(|batch| ring.append(frame(1, batch, 5)).expect("in order"));
         ring.skip_to(at(1, 5));
-        assert_eq!(ring.read_after(at(1, 4), 100), Err(Gone::TooOld(at(1, 4))));
+        assert_eq!(ring.read_after(at(1, 4), 100), Err(BacklogError::TooOld(at(1, 4))));
         assert_eq!(ring.read_after(at(1, 5), 100), Ok(vec![]));
         ring.append(frame(1, 6, 5)).expect("goes on");
         assert_eq!(numbers(&ring.read_after(at(1, 5), 100).expect("held")), [6]);
     }
 
     #[test]
-    fn a_copied_log_begins_behind_its_position_with_the_epochs_of_its_source() {
+    fn log_restarts_after_a_full_sync_with_the_epochs_of_its_source() {
         let mut ring = Ring::new(1 << 20);
         ring.append(frame(1, 1, 5)).expect("the first");
         let starts = vec![
@@ -315,7 +315,7 @@ mod tests {
         ];
         ring.start_over(at(6, 50), starts);
         assert_eq!(ring.last(), at(6, 50));
-        assert!(ring.agrees(at(2, 39)) && ring.agrees(at(6, 40)) && !ring.agrees(at(2, 40)));
+        assert!(ring.has_prefix(at(2, 39)) && ring.has_prefix(at(6, 40)) && !ring.has_prefix(at(2, 40)));
         assert_eq!(ring.starts().len(), 2, "an epoch behind the position is not in the copy");
         ring.append(frame(9, 51, 5)).expect("goes on");
         ring.start_over(Position::default(), Vec::new());
@@ -341,7 +341,7 @@ mod tests {
             for batch in 1..=shared + theirs {
                 let read = other.read_after(Position::default(), usize::MAX).expect("held");
                 let position = read[batch as usize - 1].position();
-                prop_assert_eq!(mine.agrees(position), batch <= shared);
+                prop_assert_eq!(mine.has_prefix(position), batch <= shared);
             }
         }
     }

@@ -22,7 +22,7 @@ fn log_with(lanes: usize, order: Order, rules: Rules) -> (Arc<Lanes>, Arc<Log>) 
 pub(super) fn primary(lanes: usize) -> (Arc<Lanes>, Arc<Log>) {
     let (lanes, log) = log_with(lanes, Order::default(), Rules::ALL);
     log.open_epoch(ShardEpoch(1));
-    log.set_wanted(Wanted::Yes);
+    log.set_wanted(LogWanted::Yes);
     (lanes, log)
 }
 
@@ -60,7 +60,7 @@ fn replay(frames: &[Frame]) -> Lanes {
                     copy.lock(copy.of(effect.slot)).apply(&effect);
                 }
             }
-            Kind::NodeWide => copy.apply_node_wide(frame.whole_node_change().expect("was sealed here")),
+            Kind::NodeWide => copy.apply_node_wide(frame.node_wide_change().expect("was sealed here")),
             Kind::EpochOpened => {}
         }
     }
@@ -130,7 +130,7 @@ fn race(lanes: &Lanes, log: &Log, writers: u64, each: u64) -> BTreeMap<Vec<u8>, 
 }
 
 #[test]
-fn each_batch_holds_exactly_what_was_tagged_for_it_and_is_a_prefix_of_what_was_executed() {
+fn batches_match_their_tags_and_respect_execution_order() {
     for lanes in [4, 64] {
         let (lanes, log) = primary(lanes);
         let writes = race(&lanes, &log, 4, 20_000);
@@ -164,17 +164,17 @@ fn each_batch_holds_exactly_what_was_tagged_for_it_and_is_a_prefix_of_what_was_e
 #[test]
 #[cfg(debug_assertions)]
 #[should_panic(expected = "an entry missed its batch")]
-fn a_number_that_is_read_before_the_dirty_bit_is_set_lets_entries_miss_their_batch() {
+fn reading_the_batch_number_before_setting_the_dirty_bit_loses_entries() {
     let (lanes, log) = log_with(4, Order::NumberFirst, Rules::ALL);
     log.open_epoch(ShardEpoch(1));
-    log.set_wanted(Wanted::Yes);
+    log.set_wanted(LogWanted::Yes);
     for _ in 0..100 {
         race(&lanes, &log, 4, 20_000);
     }
 }
 
 #[test]
-fn a_replay_of_the_log_is_the_data_also_when_the_whole_node_was_flushed_in_the_middle_of_drains() {
+fn replay_matches_the_data_when_flushall_races_with_drains() {
     let (lanes, log) = primary(16);
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -216,7 +216,7 @@ fn a_replay_of_the_log_is_the_data_also_when_the_whole_node_was_flushed_in_the_m
 }
 
 #[test]
-fn what_is_recorded_while_a_lane_is_held_is_one_batch_and_the_next_hold_begins_another() {
+fn effects_under_one_lane_lock_share_a_batch() {
     let (lanes, log) = primary(1);
     let effect = |key: &'static [u8]| Effect {
         slot: HashSlot::of_key(key),
@@ -256,7 +256,7 @@ fn a_long_command_that_has_written_holds_back_no_batch_of_other_lanes() {
     long.apply(&Effect { slot: here, db: 0, key: b"a", change: Change::set(b"", None) });
     let batch = write(&lanes, other.expect("a lane of four").as_bytes(), b"");
     assert_eq!(log.drain(), Drained::All);
-    assert!(log.is_sent(batch) && log.work().is_none());
+    assert!(log.is_sent(batch) && log.pending_work().is_none());
     take_logged();
     drop(long);
     assert_eq!(take_logged(), batch + 1);
@@ -268,7 +268,7 @@ fn a_long_command_that_has_written_holds_back_no_batch_of_other_lanes() {
 }
 
 #[test]
-fn nothing_is_kept_while_nobody_wants_a_log_and_nothing_to_drain_makes_no_batch() {
+fn unwanted_log_records_nothing_and_empty_drain_makes_no_batch() {
     let (lanes, log) = log_with(4, Order::default(), Rules::ALL);
     log.open_epoch(ShardEpoch(1));
     let last = log.last();
@@ -289,11 +289,11 @@ fn a_value_of_many_megabytes_is_a_batch_like_any_other() {
 /// Rule `batch-opens-epoch`: without the opening batch, the old primary's longer tail would outrank the new
 /// primary's log.
 #[test]
-fn a_new_primary_stands_above_every_tail_of_the_epochs_before_it_because_it_opens_its_epoch_with_a_batch() {
+fn opening_batch_puts_a_new_primary_above_every_older_tail() {
     let above = |rules: Rules| {
         let (lanes, old) = log_with(4, Order::default(), rules);
         old.open_epoch(ShardEpoch(1));
-        old.set_wanted(Wanted::Yes);
+        old.set_wanted(LogWanted::Yes);
         for i in 0..3u8 {
             write(&lanes, &[i], b"");
             old.drain();
@@ -305,7 +305,7 @@ fn a_new_primary_stands_above_every_tail_of_the_epochs_before_it_because_it_open
             .iter()
             .for_each(|frame| promoted.append_received(frame).expect("in order"));
         promoted.open_epoch(ShardEpoch(2));
-        promoted.set_wanted(Wanted::Yes);
+        promoted.set_wanted(LogWanted::Yes);
         assert!(!promoted.continues(old.last()), "the tail is no prefix");
         assert_eq!(
             promoted.last().batch.0,
@@ -328,7 +328,7 @@ fn a_promoted_replica_goes_on_where_the_log_it_received_ends() {
     }
     assert!(log.append_received(&frames(&old)[0]).is_err(), "I6: a number is there once");
     log.open_epoch(ShardEpoch(5));
-    log.set_wanted(Wanted::Yes);
+    log.set_wanted(LogWanted::Yes);
     let tag = write(&mine, b"b", b"2");
     assert_eq!(tag, old.last().batch.0 + 2);
     log.drain();
@@ -339,7 +339,7 @@ fn a_promoted_replica_goes_on_where_the_log_it_received_ends() {
 }
 
 #[test]
-fn a_former_primary_that_was_copied_anew_goes_on_where_the_copy_ends() {
+fn former_primary_continues_from_the_end_of_its_full_sync() {
     let (lanes, log) = primary(4);
     for i in 0..20u8 {
         write(&lanes, &[i], b"");
@@ -351,7 +351,7 @@ fn a_former_primary_that_was_copied_anew_goes_on_where_the_copy_ends() {
     let copied = Position { epoch: ShardEpoch(2), batch: BatchNumber(9) };
     log.start_over(copied, vec![EpochStart { epoch: ShardEpoch(1), first: BatchNumber(1) }, opened]);
     log.open_epoch(ShardEpoch(3));
-    log.set_wanted(Wanted::Yes);
+    log.set_wanted(LogWanted::Yes);
     assert_eq!(write(&lanes, b"a", b""), 11);
     log.drain();
     let numbers: Vec<_> =
@@ -360,20 +360,20 @@ fn a_former_primary_that_was_copied_anew_goes_on_where_the_copy_ends() {
 }
 
 #[test]
-fn a_time_without_a_log_sends_every_replica_of_before_to_a_copy() {
+fn unlogged_period_forces_a_full_sync_of_every_replica() {
     let (lanes, log) = primary(4);
     write(&lanes, b"a", b"1");
     log.drain();
     let before = log.last();
-    log.set_wanted(Wanted::No);
+    log.set_wanted(LogWanted::No);
     write(&lanes, b"a", b"2");
-    log.set_wanted(Wanted::Yes);
-    assert_eq!(log.read_after(before, 1), Err(Gone::TooOld(before)));
+    log.set_wanted(LogWanted::Yes);
+    assert_eq!(log.read_after(before, 1), Err(BacklogError::TooOld(before)));
     assert_eq!(log.read_after(log.last(), 1), Ok(vec![]), "a copy that begins now goes on from here");
     write(&lanes, b"b", b"1");
     log.drain();
     // A primary that has served without a log has no position when it becomes a replica.
-    log.set_wanted(Wanted::No);
+    log.set_wanted(LogWanted::No);
     log.step_down();
     assert_eq!(log.last(), Position::default());
     assert!(!log.continues(Position::default()));
@@ -383,16 +383,16 @@ fn a_time_without_a_log_sends_every_replica_of_before_to_a_copy() {
 fn a_log_that_is_wanted_no_more_has_no_work_left() {
     let (lanes, log) = primary(4);
     write(&lanes, b"a", b"1");
-    log.set_wanted(Wanted::No);
+    log.set_wanted(LogWanted::No);
     assert_eq!(
-        (log.drain(), log.work()),
+        (log.drain(), log.pending_work()),
         (Drained::All, None),
         "else the node gives its lease up: nothing moves"
     );
 }
 
 #[test]
-fn a_write_behind_a_change_of_the_whole_node_is_not_forgotten_by_a_drainer_that_was_closing_a_batch() {
+fn write_after_flushall_is_not_lost_by_a_concurrent_drain() {
     let (lanes, log) = primary(4);
     let first = write(&lanes, b"a", b"1");
     // The drainer increments the batch number, and is preempted before it takes the dirty bits.

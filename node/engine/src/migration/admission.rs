@@ -4,25 +4,25 @@
 //! source, and both must agree on the epochs of both shards. A target with an older or newer cluster state is
 //! refused, and retries shortly.
 
-use crate::replication::wire::migration::{Refusal, Wish};
+use crate::replication::wire::migration::{Refusal, MigrationRequest};
 use crate::view::View;
 use crate::view::lease::Lead;
-use capstan_proto::migration::{Migration, Way};
+use capstan_proto::migration::{Migration, MigrationKind};
 
 /// Validates a target's request. Returns the shard and epoch in which this node serves it, and the migration.
-pub(super) fn judge(wish: &Wish, view: &View) -> Result<(Lead, Migration), Refusal> {
+pub(super) fn admit(request: &MigrationRequest, view: &View) -> Result<(Lead, Migration), Refusal> {
     let topology = view.topology();
-    if topology.group != Some(wish.group) {
+    if topology.group != Some(request.group) {
         return Err(Refusal::OtherGroup);
     }
-    let source = topology.shards.get(&wish.source).filter(|shard| view.leads(shard));
+    let source = topology.shards.get(&request.source).filter(|shard| view.leads(shard));
     let source = source.ok_or(Refusal::NotPrimary)?;
-    let fits = |migration: &&Migration| migration.way == Way::Copied && migration.target == Some(wish.target);
-    let migration = topology.migrations.get(&wish.id()).filter(fits).ok_or(Refusal::NoMigration)?;
-    let asks = topology.shards.get(&wish.target).is_some_and(|target| {
-        (target.epoch, target.primary, target.incarnation) == (wish.target_epoch, wish.node, wish.incarnation)
+    let fits = |migration: &&Migration| migration.way == MigrationKind::Copied && migration.target == Some(request.target);
+    let migration = topology.migrations.get(&request.id()).filter(fits).ok_or(Refusal::NoMigration)?;
+    let asks = topology.shards.get(&request.target).is_some_and(|target| {
+        (target.epoch, target.primary, target.incarnation) == (request.target_epoch, request.node, request.incarnation)
     });
-    match asks && source.epoch == wish.source_epoch {
+    match asks && source.epoch == request.source_epoch {
         true => Ok((Lead { shard: source.id, epoch: source.epoch }, migration.clone())),
         false => Err(Refusal::OtherEpoch),
     }

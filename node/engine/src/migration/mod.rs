@@ -27,18 +27,18 @@ mod target;
 
 use crate::engine::{Engine, flush};
 use crate::view::lease::Lead;
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 /// Yields between two pieces of a copy, so that this worker's clients can run. Also flushes their replies,
 /// since the worker may not park for a long time.
-pub(crate) async fn give_way() {
+pub(crate) async fn yield_to_clients() {
     // The first yield only lets the runtime find out which connections are ready.
     for _ in 0..2 {
         tokio::task::yield_now().await;
-        flush::depart();
+        flush::flush_gathered();
     }
     // Yield the CPU core too. Otherwise the OS scheduler would keep other threads waiting for milliseconds.
     std::thread::yield_now();
@@ -62,12 +62,12 @@ impl Imports {
     pub fn follow(&mut self, core: &Arc<Migrations>, lead: Option<Lead>) {
         let topology = core.engine.topology();
         let wanted = |migration: &&Migration| {
-            migration.way == Way::Copied && lead.is_some_and(|lead| migration.target == Some(lead.shard))
+            migration.way == MigrationKind::Copied && lead.is_some_and(|lead| migration.target == Some(lead.shard))
         };
         let wanted: BTreeMap<MigrationId, &Migration> =
             topology.migrations.values().filter(wanted).map(|migration| (migration.id, migration)).collect();
         self.0.retain(|(id, of), _| lead == Some(*of) && wanted.contains_key(id));
-        core.engine.report.keep_taken_in(|id| wanted.contains_key(id));
+        core.engine.report.retain_imports(|id| wanted.contains_key(id));
         for (id, migration) in wanted {
             let Some(lead) = lead else { continue };
             self.0.entry((id, lead)).or_insert_with(|| {

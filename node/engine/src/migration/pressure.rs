@@ -14,7 +14,7 @@
 use crate::key::KeyAt;
 use crate::resp::args::Args;
 use crate::store::slot_set::SlotSet;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::migration::MigrationId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The initial threshold: after a round this short, clients may be paused for the remainder.
-const SHORT: Duration = Duration::from_millis(2);
+const SHORT_ROUND: Duration = Duration::from_millis(2);
 /// A round with fewer bytes was not prolonged by writers, so it does not raise the price.
 const FEW_BYTES: u64 = 16 * 1024;
 /// The initial delay per write, which allows 250,000 writes per second. It doubles with each increase.
@@ -31,7 +31,7 @@ const PRICE_FIRST: Duration = Duration::from_micros(4);
 /// The maximum delay per write, which allows 1,000 writes per second.
 pub(super) const PRICE_MAX: Duration = Duration::from_millis(1);
 /// A command counts as one more write for each multiple of this size.
-const WRITE_BYTES: usize = 256;
+const BYTES_PER_WRITE: usize = 256;
 /// The timer resolution. A shorter delay is carried over to the next write.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The longest delay of any reply.
@@ -41,7 +41,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Pause the clients and send the remainder.
-    Level,
+    CaughtUp,
     /// Run another round, with this delay per write.
     Again(Duration),
 }
@@ -58,8 +58,8 @@ impl Rounds {
     /// Records a round that sent `bytes` in the time `took`, and decides what comes next.
     pub(super) fn took(&mut self, took: Duration, bytes: u64) -> Verdict {
         // The threshold is 13 ms after ten rounds, 37 ms after twenty, and one second after eighty.
-        if took <= SHORT + Duration::from_millis(1) * (self.count + self.count.saturating_pow(3) / 512) {
-            return Verdict::Level;
+        if took <= SHORT_ROUND + Duration::from_millis(1) * (self.count + self.count.saturating_pow(3) / 512) {
+            return Verdict::CaughtUp;
         }
         // A round that is a third shorter than the last is good progress.
         if bytes >= FEW_BYTES && self.last.is_some_and(|last| took * 3 > last * 2) {
@@ -89,15 +89,15 @@ struct Slowed {
     slots: Arc<SlotSet>,
     price: Duration,
     /// The time at which all delays charged so far have elapsed.
-    paid: Boot,
+    paid_until: BootInstant,
 }
 
 impl Slowed {
     /// Charges `writes` more writes, and returns how long their replies must wait.
-    fn charge(&mut self, writes: usize, now: Boot) -> Duration {
+    fn charge(&mut self, writes: usize, now: BootInstant) -> Duration {
         let cost = self.price.saturating_mul(u32::try_from(writes).unwrap_or(u32::MAX));
-        let pause = (self.paid.since(now) + cost).min(PAUSE_MAX);
-        self.paid = now.after(pause);
+        let pause = (self.paid_until.since(now) + cost).min(PAUSE_MAX);
+        self.paid_until = now.after(pause);
         if pause < PAUSE_MIN { Duration::ZERO } else { pause }
     }
 }
@@ -106,9 +106,9 @@ impl Pressure {
     /// Sets the delay per write for the slots of a migration. Zero removes it.
     pub fn set(&self, id: MigrationId, slots: &Arc<SlotSet>, price: Duration) {
         let mut slowed = self.slowed.lock();
-        let paid = slowed.remove(&id).map(|before| before.paid).unwrap_or_default();
+        let paid = slowed.remove(&id).map(|before| before.paid_until).unwrap_or_default();
         if !price.is_zero() {
-            slowed.insert(id, Slowed { slots: Arc::clone(slots), price, paid });
+            slowed.insert(id, Slowed { slots: Arc::clone(slots), price, paid_until: paid });
         }
         self.on.store(!slowed.is_empty(), Relaxed);
     }
@@ -116,18 +116,18 @@ impl Pressure {
     /// Charges these write commands, and returns how long their replies must wait.
     #[inline]
     #[must_use]
-    pub fn on<'c>(&self, writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>, now: Boot) -> Duration {
+    pub fn delay_for<'c>(&self, writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>, now: BootInstant) -> Duration {
         if self.on.load(Relaxed) { self.longest(writes, now) } else { Duration::ZERO }
     }
 
     #[cold]
-    fn longest<'c>(&self, writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>, now: Boot) -> Duration {
+    fn longest<'c>(&self, writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>, now: BootInstant) -> Duration {
         let mut slowed = self.slowed.lock();
         let pauses = writes.filter_map(|(keys, args)| {
             // In a cluster, all keys of a command are in one slot.
             let slot = keys.first()?.slot;
             let line = slowed.values_mut().find(|line| line.slots.has(slot))?;
-            Some(line.charge(1 + args.from(1).map(<[u8]>::len).sum::<usize>() / WRITE_BYTES, now))
+            Some(line.charge(1 + args.from(1).map(<[u8]>::len).sum::<usize>() / BYTES_PER_WRITE, now))
         });
         pauses.max().unwrap_or_default()
     }
@@ -142,16 +142,16 @@ mod tests {
     }
 
     #[test]
-    fn rounds_that_get_shorter_slow_nobody_down_nor_do_those_of_a_long_way() {
+    fn shrinking_or_latency_bound_rounds_do_not_slow_writers() {
         let mut rounds = Rounds::default();
         let verdicts = [900, 300, 90, 20, 5].map(|took| rounds.took(ms(took), 1 << 20));
         assert_eq!(verdicts[..4], [Verdict::Again(Duration::ZERO); 4]);
-        assert_eq!(verdicts[4], Verdict::Level);
+        assert_eq!(verdicts[4], Verdict::CaughtUp);
         assert_eq!([30; 3].map(|took| rounds.took(ms(took), 100)), [Verdict::Again(Duration::ZERO); 3]);
     }
 
     #[test]
-    fn writers_are_slowed_more_and_more_while_rounds_do_not_get_shorter_and_there_is_a_last_round() {
+    fn price_rises_while_rounds_do_not_shrink_and_rounds_end() {
         let mut rounds = Rounds::default();
         let mut prices = Vec::new();
         while let Verdict::Again(price) = rounds.took(ms(900), 1 << 20) {
@@ -162,10 +162,10 @@ mod tests {
     }
 
     #[test]
-    fn a_price_bounds_the_writes_of_a_second_whatever_connections_and_pipelines_there_are() {
+    fn price_bounds_the_write_rate_for_any_connections_and_pipelines() {
         for (connections, pipeline) in [(1, 1), (1, 1000), (1000, 1), (50, 64)] {
-            let mut line = Slowed { slots: Arc::default(), price: Duration::from_micros(20), paid: Boot(0) };
-            let mut ready: std::collections::VecDeque<Boot> = vec![Boot(0); connections].into();
+            let mut line = Slowed { slots: Arc::default(), price: Duration::from_micros(20), paid_until: BootInstant(0) };
+            let mut ready: std::collections::VecDeque<BootInstant> = vec![BootInstant(0); connections].into();
             let mut writes = 0;
             while let Some(now) = ready.pop_front().filter(|now| now.0 < 1_000_000_000) {
                 ready.push_back(now.after(line.charge(pipeline, now)));

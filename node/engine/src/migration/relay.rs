@@ -9,14 +9,14 @@ use crate::log::FrameError;
 use crate::store::effect::{KeyChange, NodeWide};
 use crate::store::frame::{Frame, Kind};
 use crate::store::slot_set::SlotSet;
-use crate::store::slot_stream::Taken;
+use crate::store::slot_stream::SlotPiece;
 use crate::store::{Change, Effect, codec};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
 /// The piece number of a lane's final marker, which has no piece: the lane runs no more commands on these
 /// slots.
-pub(super) const LAST: u64 = u64::MAX;
+pub(super) const FINAL_MARKER: u64 = u64::MAX;
 
 /// The state of one copy in progress.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(crate) struct Relay {
     slots: Arc<SlotSet>,
     begun: SlotSet,
     /// A piece that was taken, and whose marker has not appeared in the log yet.
-    waiting: Option<Taken>,
+    waiting: Option<SlotPiece>,
     /// The number of keys in the pieces so far.
     keys: u64,
     /// The number of lanes whose final marker has appeared.
@@ -39,7 +39,7 @@ impl Relay {
     }
 
     /// Holds a piece until its marker appears in the log.
-    pub(crate) fn wait_for(&mut self, taken: Taken) {
+    pub(crate) fn wait_for(&mut self, taken: SlotPiece) {
         self.waiting = Some(taken);
     }
 
@@ -62,7 +62,7 @@ impl Relay {
     pub(crate) fn frame(&mut self, frame: &Frame, out: &mut Vec<u8>) -> Result<(), FrameError> {
         match frame.kind() {
             Kind::EpochOpened => {}
-            Kind::NodeWide => match frame.whole_node_change()? {
+            Kind::NodeWide => match frame.node_wide_change()? {
                 NodeWide::FlushAll | NodeWide::FlushDb(_) => {
                     self.begun.slots().for_each(|slot| clear(slot, out));
                 }
@@ -92,7 +92,7 @@ impl Relay {
         if copy != self.copy {
             return;
         }
-        if piece == LAST {
+        if piece == FINAL_MARKER {
             self.ended += 1;
             return;
         }

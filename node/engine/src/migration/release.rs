@@ -8,12 +8,12 @@
 //! that it has seen end.
 
 use crate::engine::Engine;
-use crate::replication::snapshot::hold;
+use crate::replication::snapshot::with_lane;
 use crate::store::{Access, Lane, SlotTable};
 use crate::view::lease::Lead;
 use capstan_proto::ids::ShardId;
 use capstan_proto::level::Level;
-use capstan_proto::migration::Way;
+use capstan_proto::migration::MigrationKind;
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::Topology;
@@ -54,7 +54,7 @@ impl Unrecorded {
         let Some(shard) = shard else { return };
         self.slots.retain(|slot| !is_explained(topology, shard, *slot));
         let copied =
-            topology.migrations.values().filter(|it| it.way == Way::Copied && topology.level < Level::SIXTH);
+            topology.migrations.values().filter(|it| it.way == MigrationKind::Copied && topology.level < Level::SIXTH);
         let ours = copied.filter(|it| it.id.source == shard || it.target == Some(shard));
         self.slots.extend(ours.flat_map(|it| it.slots.iter().flat_map(SlotRange::slots)));
     }
@@ -73,11 +73,11 @@ impl Unrecorded {
 /// Frees slots from [`Unrecorded`], one at a time. Returns `None` if it must be retried.
 pub async fn free(core: Arc<Engine>, lead: Lead, slots: BTreeSet<Slot>) -> Option<()> {
     for slot in slots {
-        hold(&core.lanes, core.lanes.of(slot), |lane| empty(&core, lead, lane, slot)).await?;
+        with_lane(&core.lanes, core.lanes.of(slot), |lane| empty(&core, lead, lane, slot)).await?;
     }
     // Request an fsync, because after a restart the node would not know that a migration had left these keys
     // behind.
-    core.log.journal().urge(core.lanes.tagging().newest());
+    core.log.wal().request_fsync(core.lanes.tagging().newest());
     Some(())
 }
 
@@ -103,7 +103,7 @@ mod tests {
 
     /// Returns whether the first shard frees a slot that left it by `way`, and was then owned by the shards
     /// of the nodes `owners` in turn (0 for no owner).
-    fn is_freed_after(level: Level, way: Way, owners: &[u8]) -> bool {
+    fn is_freed_after(level: Level, way: MigrationKind, owners: &[u8]) -> bool {
         let (mut topology, mut seen, slot) = (cluster(), Unrecorded::default(), slot(200));
         topology.level = level;
         let ours = topology.owner(slot).expect("it is owned");
@@ -123,14 +123,14 @@ mod tests {
 
     #[test]
     fn below_the_sixth_level_only_a_slot_that_was_seen_being_copied_away_is_freed() {
-        assert!(is_freed_after(Level::FIFTH, Way::Copied, &[2]));
-        assert!(is_freed_after(Level::FIFTH, Way::Copied, &[2, 0]), "DELSLOTS at its new owner");
-        assert!(!is_freed_after(Level::FIFTH, Way::Copied, &[2, 1]));
+        assert!(is_freed_after(Level::FIFTH, MigrationKind::Copied, &[2]));
+        assert!(is_freed_after(Level::FIFTH, MigrationKind::Copied, &[2, 0]), "DELSLOTS at its new owner");
+        assert!(!is_freed_after(Level::FIFTH, MigrationKind::Copied, &[2, 1]));
         assert!(
-            !is_freed_after(Level::FIFTH, Way::Left, &[0]),
+            !is_freed_after(Level::FIFTH, MigrationKind::Left, &[0]),
             "ADDSLOTS finds the keys that DELSLOTS has left"
         );
-        assert!(!is_freed_after(Level::FIFTH, Way::Left, &[2]));
-        assert!(!is_freed_after(Level::SIXTH, Way::Copied, &[2]), "only a release frees it");
+        assert!(!is_freed_after(Level::FIFTH, MigrationKind::Left, &[2]));
+        assert!(!is_freed_after(Level::SIXTH, MigrationKind::Copied, &[2]), "only a release frees it");
     }
 }

@@ -18,7 +18,7 @@ use capstan_proto::topology::Topology;
 use std::time::Duration;
 
 /// How often to re-read the cluster state, which may have fewer replicas to wait for.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until an import is durable here and present on every promotable replica, and returns the position
 /// from which the log contains it. `batch` is the newest batch of the import, or 0 if no log was kept;
@@ -29,19 +29,19 @@ pub(crate) async fn floor(core: &Engine, lead: Lead, batch: u64) -> Position {
         _ => Position { epoch: lead.epoch, batch: BatchNumber(batch) },
     };
     // The source is about to free what may be the only copy on any disk.
-    core.log.journal().until_durable(floor.batch.0).await;
-    have(core, lead.shard, floor.batch.0).await;
+    core.log.wal().until_durable(floor.batch.0).await;
+    until_replicated(core, lead.shard, floor.batch.0).await;
     floor
 }
 
 /// Waits until every promotable replica of `shard` has `batch`.
-pub(super) async fn have(core: &Engine, shard: ShardId, batch: u64) {
+pub(super) async fn until_replicated(core: &Engine, shard: ShardId, batch: u64) {
     if batch == 0 || !core.env.rules.on(Rule::TargetIsWhole) {
         return;
     }
     loop {
         let held = core.log.until_acked(batch, |log| all_have(log, &core.topology(), shard, batch));
-        if tokio::time::timeout(LOOK_EVERY, held).await.is_ok() {
+        if tokio::time::timeout(POLL_INTERVAL, held).await.is_ok() {
             return;
         }
     }
@@ -51,8 +51,8 @@ fn all_have(log: &Log, topology: &Topology, shard: ShardId, batch: u64) -> Optio
     let followers = log.followers();
     let has = |replica| {
         let Some(row) = topology.nodes.get(replica).filter(|row| !row.dead) else { return true };
-        match followers.iter().find(|it| (it.who, it.incarnation) == (row.id, row.incarnation)) {
-            Some(it) if it.is_level || it.acked > 0 => it.acked.max(it.holds) >= batch,
+        match followers.iter().find(|it| (it.node, it.incarnation) == (row.id, row.incarnation)) {
+            Some(it) if it.is_streaming || it.acked > 0 => it.acked.max(it.applied) >= batch,
             Some(_) | None => !row.whole,
         }
     };
@@ -67,7 +67,7 @@ fn all_have(log: &Log, topology: &Topology, shard: ShardId, batch: u64) -> Optio
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::log::{FollowerOut, Wanted};
+    use crate::log::{FollowerOut, LogWanted};
     use crate::view::samples::{change, cluster, node};
     use capstan_proto::env::Env;
     use std::sync::Arc;
@@ -80,13 +80,13 @@ mod tests {
             (Lead { shard: shard.id, epoch: shard.epoch }, topology.nodes[&node(4)].incarnation);
         core.engine.replace_topology(Arc::new(topology));
         core.engine.log.open_epoch(lead.epoch);
-        core.engine.log.begin(Wanted::No);
-        core.engine.log.set_wanted(Wanted::Yes);
+        core.engine.log.begin(LogWanted::No);
+        core.engine.log.set_wanted(LogWanted::Yes);
         let (last, replica) = (
             core.engine.log.last(),
             core.engine.log.follow(node(4), life, FollowerOut::new(tokio::io::sink())),
         );
-        assert_eq!(replica.level_from(last), Ok(true));
+        assert_eq!(replica.start_streaming(last), Ok(true));
         for batch in [last.batch.0, 0] {
             let named = tokio::time::timeout(Duration::ZERO, floor(&core.engine, lead, batch)).await;
             assert_eq!(named.ok(), None, "a floor that the replica has not reached (import up to {batch})");
@@ -96,12 +96,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_floor_of_an_import_without_a_log_is_held_by_a_replica_that_came_meanwhile() {
+    async fn unlogged_import_waits_for_a_replica_that_joined_meanwhile() {
         floor_waits_for_the_replica(cluster()).await;
     }
 
     #[tokio::test]
-    async fn a_replica_whose_copy_is_complete_is_waited_for_before_the_cluster_state_says_so() {
+    async fn synced_replica_is_awaited_before_the_cluster_state_records_it() {
         let mut topology = cluster();
         change(&mut topology, 4, |row| row.whole = false);
         floor_waits_for_the_replica(topology).await;

@@ -8,20 +8,20 @@
 //! attempt.
 
 use super::pressure::{PRICE_MAX, Rounds, Verdict};
-use super::relay::{LAST, Relay};
-use super::{admission, give_way};
+use super::relay::{FINAL_MARKER, Relay};
+use super::{admission, yield_to_clients};
 use crate::config::Key;
 use crate::engine::slot_handoff;
-use crate::log::{FollowerOut, FrameError, Gone};
+use crate::log::{FollowerOut, FrameError, BacklogError};
 use crate::migration::Migrations;
 use crate::replication::scripts::{self, Recipient};
-use crate::replication::snapshot::{Taking, Which, hold, put_mark};
-use crate::replication::wire::migration::{Moving, Refusal, Wish};
+use crate::replication::snapshot::{PieceTaker, SlotSelection, with_lane, put_mark};
+use crate::replication::wire::migration::{MigrationMessage, Refusal, MigrationRequest};
 use crate::replication::wire::{Inbox, Message, Received, WireError};
-use crate::replication::{ECHO_EVERY, LINK_TIMEOUT, WINDOW};
+use crate::replication::{ECHO_INTERVAL, LINK_TIMEOUT, COPY_WINDOW_BYTES};
 use crate::store::Access;
 use crate::store::slot_set::SlotSet;
-use crate::store::slot_stream::Place;
+use crate::store::slot_stream::StreamCursor;
 use crate::view::lease::Lead;
 use capstan_proto::env::Stream;
 use capstan_proto::ids::Position;
@@ -38,17 +38,17 @@ use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::sync::Notify;
 
 /// How long to wait for a newer cluster state before refusing a target, which may be ahead of this node.
-const NEWS_LIMIT: Duration = Duration::from_millis(500);
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const ADMISSION_WAIT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often a throttled copy relays new writes from the log.
 const FOLLOW_EVERY: Duration = Duration::from_millis(10);
 /// A connected target that confirms nothing for this long is dropped, because it holds a permit and slows
 /// down writers.
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// Bytes of the log read at a time.
-const PORTION: usize = 256 * 1024;
+const LOG_READ_BYTES: usize = 256 * 1024;
 /// Effects are sent once this many bytes have accumulated.
-const PART: usize = 64 * 1024;
+const PART_BYTES: usize = 64 * 1024;
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
@@ -58,17 +58,17 @@ pub(crate) enum SourceError {
     #[error("the target closed the connection")]
     Closed,
     #[error("nothing heard for {} s", LINK_TIMEOUT.as_secs())]
-    Silent,
+    Timeout,
     #[error("the target has confirmed nothing for {} s", STALL_MAX.as_secs())]
     Stalled,
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error("unexpected message")]
-    OutOfPlace,
+    UnexpectedMessage,
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
     #[error("it fell out of the log: {0}")]
-    Gone(#[from] Gone),
+    Gone(#[from] BacklogError),
     #[error("the log cannot be read: {0}")]
     Log(#[from] FrameError),
     #[error("the migration is over, or a role has changed")]
@@ -81,34 +81,34 @@ pub(crate) async fn serve(
     read: ReadHalf<Stream>,
     out: FollowerOut,
     inbox: Inbox,
-    wish: Wish,
+    request: MigrationRequest,
 ) -> SourceError {
-    let (lead, migration) = match judge(core, &wish).await {
+    let (lead, migration) = match admit(core, &request).await {
         Ok(judged) => judged,
         Err(refusal) => return refuse(&out, refusal).await,
     };
     let most = core.engine.topology().setting_number(MIGRATIONS_PER_NODE);
-    let Some(_turn) = core.limits.giving.take(most) else {
+    let Some(_turn) = core.limits.outgoing.try_acquire(most) else {
         return refuse(&out, Refusal::Full).await;
     };
     let slots = Arc::new(SlotSet::of(&migration.slots));
     let lanes: BTreeSet<usize> = slots.slots().map(|slot| core.engine.lanes.of(slot)).collect();
     let (taken, heard, has_let_go) = Default::default();
-    let session = Session { core, wish, lead, migration, slots, lanes, out, taken, heard, has_let_go };
+    let session = Session { core, request, lead, migration, slots, lanes, out, confirmed_bytes: taken, ack_received: heard, has_paused: has_let_go };
     let id = session.migration.id;
     let name = core.engine.topology().migration_name(id);
-    tracing::info!(migration = name, target = %core.engine.topology().node_name(session.wish.node), "migrating slots to another shard");
+    tracing::info!(migration = name, target = %core.engine.topology().node_name(session.request.node), "migrating slots to another shard");
     let ended = tokio::select! {
         biased;
         ended = session.listen(read, inbox) => ended,
         ended = scripts::send(&core.engine, &session.out, Recipient::Target) => ended,
-        ended = session.give() => ended,
-        ended = session.show_life() => ended,
+        ended = session.send_all() => ended,
+        ended = session.send_keepalives() => ended,
     };
     core.pressure.set(id, &session.slots, Duration::ZERO);
     // Below feature level 4, a target closes the connection once it has everything, so that is not a failure.
-    if session.has_let_go.load(Relaxed)
-        && core.engine.slot_handoff.has(id, lead)
+    if session.has_paused.load(Relaxed)
+        && core.engine.slot_handoff.is_paused(id, lead)
         && core.engine.topology().level >= Level::FOURTH
     {
         core.engine.report.set_broken(id, lead);
@@ -119,15 +119,15 @@ pub(crate) async fn serve(
 }
 
 /// Validates a target's request, waiting briefly for a newer cluster state before refusing it.
-async fn judge(core: &Migrations, wish: &Wish) -> Result<(Lead, Migration), Refusal> {
-    let until = core.engine.now().after(NEWS_LIMIT);
+async fn admit(core: &Migrations, request: &MigrationRequest) -> Result<(Lead, Migration), Refusal> {
+    let until = core.engine.now().after(ADMISSION_WAIT);
     loop {
-        let judged = admission::judge(wish, &core.engine.view());
+        let judged = admission::admit(request, &core.engine.view());
         match judged {
-            Ok((lead, _)) if core.engine.slot_handoff.has(wish.id(), lead) => return Err(Refusal::LetGo),
+            Ok((lead, _)) if core.engine.slot_handoff.is_paused(request.id(), lead) => return Err(Refusal::LetGo),
             Ok(judged) => return Ok(judged),
             Err(refusal) if core.engine.now() >= until => return Err(refusal),
-            Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -135,13 +135,13 @@ async fn judge(core: &Migrations, wish: &Wish) -> Result<(Lead, Migration), Refu
 /// Sends a refusal to the target.
 pub(crate) async fn refuse(out: &FollowerOut, refusal: Refusal) -> SourceError {
     let told = async {
-        let refused = Message::Moving(Moving::Refused(refusal)).to_bytes()?;
+        let refused = Message::Migration(MigrationMessage::Refused(refusal)).to_bytes()?;
         Ok::<_, SourceError>(out.send(refused).await?)
     };
     match tokio::time::timeout(LINK_TIMEOUT, told).await {
         Ok(Ok(())) => refusal.into(),
         Ok(Err(error)) => error,
-        Err(_) => SourceError::Silent,
+        Err(_) => SourceError::Timeout,
     }
 }
 
@@ -150,7 +150,7 @@ type Endless = Result<Infallible, SourceError>;
 
 struct Session<'a> {
     core: &'a Arc<Migrations>,
-    wish: Wish,
+    request: MigrationRequest,
     lead: Lead,
     migration: Migration,
     slots: Arc<SlotSet>,
@@ -158,10 +158,10 @@ struct Session<'a> {
     lanes: BTreeSet<usize>,
     out: FollowerOut,
     /// Bytes of effects that the target has confirmed as safely stored.
-    taken: AtomicU64,
-    heard: Notify,
+    confirmed_bytes: AtomicU64,
+    ack_received: Notify,
     /// Whether this session has paused the slots.
-    has_let_go: AtomicBool,
+    has_paused: AtomicBool,
 }
 
 /// The progress of sending.
@@ -181,14 +181,14 @@ impl Session<'_> {
     async fn listen(&self, mut read: ReadHalf<Stream>, mut inbox: Inbox) -> Endless {
         loop {
             while let Some(received) = inbox.pop()? {
-                let Received::Message(Message::Moving(Moving::Taken { bytes })) = received else {
-                    return Err(SourceError::OutOfPlace);
+                let Received::Message(Message::Migration(MigrationMessage::Taken { bytes })) = received else {
+                    return Err(SourceError::UnexpectedMessage);
                 };
-                self.taken.fetch_max(bytes, Relaxed);
-                self.heard.notify_one();
+                self.confirmed_bytes.fetch_max(bytes, Relaxed);
+                self.ack_received.notify_one();
             }
-            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.room())).await {
-                Err(_) => return Err(SourceError::Silent),
+            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
+                Err(_) => return Err(SourceError::Timeout),
                 Ok(Ok(0)) => return Err(SourceError::Closed),
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => return Err(error.into()),
@@ -197,34 +197,34 @@ impl Session<'_> {
     }
 
     /// Sends keepalives for as long as the migration and both primaries are unchanged.
-    async fn show_life(&self) -> Endless {
+    async fn send_keepalives(&self) -> Endless {
         loop {
-            tokio::time::sleep(ECHO_EVERY).await;
-            let judged = admission::judge(&self.wish, &self.core.engine.view());
+            tokio::time::sleep(ECHO_INTERVAL).await;
+            let judged = admission::admit(&self.request, &self.core.engine.view());
             match judged {
-                Ok((lead, _)) if lead == self.lead => self.say(Moving::Still).await?,
+                Ok((lead, _)) if lead == self.lead => self.send_message(MigrationMessage::Keepalive).await?,
                 Ok(_) | Err(_) => return Err(SourceError::Over),
             }
         }
     }
 
-    async fn say(&self, message: Moving) -> Result<(), SourceError> {
-        Ok(self.out.send(Message::Moving(message).to_bytes()?).await?)
+    async fn send_message(&self, message: MigrationMessage) -> Result<(), SourceError> {
+        Ok(self.out.send(Message::Migration(message).to_bytes()?).await?)
     }
 
     /// Sends all data, from the first key to the end marker.
-    async fn give(&self) -> Endless {
+    async fn send_all(&self) -> Endless {
         self.until_logged().await;
         let (mut keys, mut bytes) = (0, 0);
         for lane in &self.lanes {
-            let held = hold(&self.core.engine.lanes, *lane, |lane| {
+            let held = with_lane(&self.core.engine.lanes, *lane, |lane| {
                 let moving = lane.slots().filter(|(slot, _)| self.slots.has(*slot));
                 moving.fold((0, 0), |sum, (_, table)| (sum.0 + table.len(), sum.1 + table.occupied()))
             });
             let held = held.await;
             (keys, bytes) = (keys + held.0 as u64, bytes + held.1 as u64);
         }
-        self.say(Moving::Begin { keys, bytes }).await?;
+        self.send_message(MigrationMessage::Begin { keys, bytes }).await?;
         let copy = self.core.engine.env.random.u64();
         let mut course = SendProgress {
             relay: Relay::new(copy, Arc::clone(&self.slots)),
@@ -235,31 +235,31 @@ impl Session<'_> {
             price: Duration::ZERO,
         };
         self.copy(copy, &mut course).await?;
-        self.get_level(&mut course).await?;
-        self.let_go(copy, &mut course).await?;
+        self.catch_up_and_pause(&mut course).await?;
+        self.hand_off(copy, &mut course).await?;
         std::future::pending().await
     }
 
     /// Waits until effects are being recorded. A primary without replicas keeps no log until it learns of the
     /// migration.
     async fn until_logged(&self) {
-        while !hold(&self.core.engine.lanes, 0, |lane| lane.gathered().is_wanted()).await {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while !with_lane(&self.core.engine.lanes, 0, |lane| lane.gathered().is_enabled()).await {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn copy(&self, copy: u64, course: &mut SendProgress) -> Result<(), SourceError> {
-        let taking = Taking::new(&self.core.engine, copy, Which::Some(Arc::clone(&self.slots)));
+        let taking = PieceTaker::new(&self.core.engine, copy, SlotSelection::Some(Arc::clone(&self.slots)));
         let mut pieces = 0;
         for lane in &self.lanes {
-            let mut place = Place::default();
+            let mut place = StreamCursor::default();
             while let Some(taken) = taking.next(*lane, &mut place, pieces).await {
                 pieces += 1;
                 let bytes = taken.effects.len();
                 course.relay.wait_for(taken);
                 self.follow(course, |course| !course.relay.is_waiting()).await?;
                 self.throttle(course, bytes).await?;
-                give_way().await;
+                yield_to_clients().await;
             }
         }
         Ok(())
@@ -271,7 +271,7 @@ impl Session<'_> {
         loop {
             let (rate, now) =
                 (self.core.engine.topology().setting_number(MIGRATION_RATE), self.core.engine.now());
-            let wait = self.core.limits.throttle.lock().spent(std::mem::take(&mut bytes), rate, now);
+            let wait = self.core.limits.throttle.lock().record_and_delay(std::mem::take(&mut bytes), rate, now);
             if wait.is_zero() {
                 return Ok(());
             }
@@ -294,7 +294,7 @@ impl Session<'_> {
     ) -> Result<(), SourceError> {
         let log = &self.core.engine.log;
         while !enough(course) {
-            let frames = log.read_after(course.position, PORTION)?;
+            let frames = log.read_after(course.position, LOG_READ_BYTES)?;
             if frames.is_empty() {
                 let position = course.position;
                 log.until(|log| (log.last() != position).then_some(())).await;
@@ -303,13 +303,13 @@ impl Session<'_> {
             for frame in &frames {
                 course.relay.frame(frame, &mut course.ready)?;
                 course.position = frame.position();
-                if course.ready.len() >= PART {
+                if course.ready.len() >= PART_BYTES {
                     self.send(course).await?;
                 }
             }
-            self.press(course);
+            self.update_pressure(course);
             if !enough(course) {
-                give_way().await;
+                yield_to_clients().await;
             }
         }
         self.send(course).await
@@ -322,18 +322,18 @@ impl Session<'_> {
         }
         let (keys, effects) = (course.relay.keys(), std::mem::take(&mut course.ready));
         course.sent += effects.len() as u64;
-        self.say(Moving::Part { keys, effects: effects.into() }).await?;
-        self.until_taken(course, course.sent.saturating_sub(WINDOW)).await
+        self.send_message(MigrationMessage::Part { keys, effects: effects.into() }).await?;
+        self.until_confirmed(course, course.sent.saturating_sub(COPY_WINDOW_BYTES)).await
     }
 
-    async fn until_taken(&self, course: &mut SendProgress, bytes: u64) -> Result<(), SourceError> {
+    async fn until_confirmed(&self, course: &mut SendProgress, bytes: u64) -> Result<(), SourceError> {
         let clock = &self.core.engine.env.clock;
-        let (mut taken, mut since) = (self.taken.load(Relaxed), clock.boot());
+        let (mut taken, mut since) = (self.confirmed_bytes.load(Relaxed), clock.boot());
         while taken < bytes {
-            self.press(course);
-            self.heard.notified().await;
-            if taken < self.taken.load(Relaxed) {
-                (taken, since) = (self.taken.load(Relaxed), clock.boot());
+            self.update_pressure(course);
+            self.ack_received.notified().await;
+            if taken < self.confirmed_bytes.load(Relaxed) {
+                (taken, since) = (self.confirmed_bytes.load(Relaxed), clock.boot());
             } else if clock.boot().since(since) > STALL_MAX {
                 return Err(SourceError::Stalled);
             }
@@ -343,9 +343,9 @@ impl Session<'_> {
 
     /// Sets the write delay from the last round, or to the maximum if this session is about to fall out of
     /// the backlog.
-    fn press(&self, course: &mut SendProgress) {
+    fn update_pressure(&self, course: &mut SendProgress) {
         let log = &self.core.engine.log;
-        let ((first, bytes), last) = (log.held(), log.last().batch.0);
+        let ((first, bytes), last) = (log.backlog(), log.last().batch.0);
         let (behind, held) = (last.saturating_sub(course.position.batch.0), last.saturating_sub(first));
         let is_full = bytes as u64 > self.core.engine.config.size(Key::ReplBacklogSize) / 2;
         let price = if is_full && behind > held / 2 { PRICE_MAX } else { course.rounds.price() };
@@ -356,27 +356,27 @@ impl Session<'_> {
     }
 
     /// Relays in rounds until the remainder is small enough, and then pauses the slots.
-    async fn get_level(&self, course: &mut SendProgress) -> Result<(), SourceError> {
+    async fn catch_up_and_pause(&self, course: &mut SendProgress) -> Result<(), SourceError> {
         let clock = &self.core.engine.env.clock;
         loop {
             let (began, sent) = (clock.boot(), course.sent);
             self.catch_up(course).await?;
-            self.until_taken(course, course.sent).await?;
+            self.until_confirmed(course, course.sent).await?;
             let took = clock.boot().since(began);
             match course.rounds.took(took, course.sent - sent) {
-                Verdict::Level if self.core.engine.hold_for(&self.migration, self.lead) => return Ok(()),
-                Verdict::Level => tokio::time::sleep(LOOK_EVERY).await,
+                Verdict::CaughtUp if self.core.engine.pause_for_migration(&self.migration, self.lead) => return Ok(()),
+                Verdict::CaughtUp => tokio::time::sleep(POLL_INTERVAL).await,
                 Verdict::Again(_) => {
                     tracing::debug!(took_ms = took.as_millis() as u64, "the target has not caught up yet")
                 }
             }
-            self.press(course);
+            self.update_pressure(course);
         }
     }
 
     /// Stops serving the slots, and sends their last effects and the end marker.
-    async fn let_go(&self, copy: u64, course: &mut SendProgress) -> Result<(), SourceError> {
-        self.has_let_go.store(true, Relaxed);
+    async fn hand_off(&self, copy: u64, course: &mut SendProgress) -> Result<(), SourceError> {
+        self.has_paused.store(true, Relaxed);
         // Stop delaying writers: they are paused now, and will be redirected.
         course.rounds = Rounds::default();
         // Run this in its own task: the meta group must get the confirmation to end the pause, even if this
@@ -388,7 +388,7 @@ impl Session<'_> {
             return Err(SourceError::Over);
         }
         self.follow(course, |course| course.relay.ended() == self.lanes.len()).await?;
-        self.say(Moving::End { bytes: course.sent }).await
+        self.send_message(MigrationMessage::End { bytes: course.sent }).await
     }
 }
 
@@ -403,19 +403,19 @@ async fn settle(
 ) -> bool {
     let mut keys = 0;
     for lane in lanes {
-        let ended = hold(&core.engine.lanes, lane, |lane| {
+        let ended = with_lane(&core.engine.lanes, lane, |lane| {
             let moving = lane.slots().filter(|(slot, _)| slots.has(*slot));
             let keys = moving.map(|(_, table)| (table.access() != Access::Mine).then_some(table.len()));
             let keys = keys.sum::<Option<usize>>();
-            put_mark(lane, (copy, LAST));
+            put_mark(lane, (copy, FINAL_MARKER));
             keys
         });
         let Some(ended) = ended.await else {
-            slot_handoff::keeps(&core.engine, lead, id);
+            slot_handoff::cancel_pause(&core.engine, lead, id);
             return false;
         };
         keys += ended as u64;
     }
-    slot_handoff::has_let_go(&core.engine, lead, (id, keys));
+    slot_handoff::confirm_stopped(&core.engine, lead, (id, keys));
     true
 }

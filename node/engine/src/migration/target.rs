@@ -8,20 +8,20 @@
 //! `target-has-all-data`). By then, clients that learn of the new owner before this node does are already
 //! being paused.
 
-use super::limits::Turn;
-use super::{give_way, release, replica_acks};
+use super::limits::Permit;
+use super::{yield_to_clients, release, replica_acks};
 use crate::engine::memory::Incoming;
 use crate::migration::Migrations;
-use crate::replication::snapshot::hold;
-use crate::replication::wire::migration::{Moving, Refusal, Wish};
+use crate::replication::snapshot::with_lane;
+use crate::replication::wire::migration::{MigrationMessage, Refusal, MigrationRequest};
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
-use crate::replication::{ECHO_EVERY, LINK_TIMEOUT, apply, receiver};
+use crate::replication::{ECHO_INTERVAL, LINK_TIMEOUT, apply, receiver};
 use crate::store::codec::DecodeError;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Lane};
-use crate::view::hold::Until;
+use crate::view::slot_pause::PauseUntil;
 use crate::view::lease::Lead;
-use crate::view::report::TakenIn;
+use crate::view::report::ImportProgress;
 use capstan_proto::auth::Service;
 use capstan_proto::env::Stream;
 use capstan_proto::ids::{Position, ShardEpoch};
@@ -41,9 +41,9 @@ use tokio::sync::Notify;
 const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
 const BACK_OFF_MAX: Duration = Duration::from_secs(2);
 /// The longest interval between progress reports to the source.
-const SAY_EVERY: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest interval between attempts to get a permit.
-const TURN_EVERY: Duration = Duration::from_millis(250);
+const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why an import failed.
 #[derive(Debug, thiserror::Error)]
@@ -53,13 +53,13 @@ enum TargetError {
     #[error("the source closed the connection")]
     Closed,
     #[error("nothing heard from the source for {} s", LINK_TIMEOUT.as_secs())]
-    Silent,
+    Timeout,
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error(transparent)]
     Entry(#[from] DecodeError),
     #[error("unexpected message")]
-    OutOfPlace,
+    UnexpectedMessage,
     #[error("the source refuses: {0}")]
     Refused(Refusal),
     #[error("this node does not know how to reach the primary of the source")]
@@ -78,53 +78,53 @@ enum TargetError {
 pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead) {
     let mut pause = BACK_OFF_FIRST;
     loop {
-        let turn = turn(&core, &migration, lead).await;
+        let turn = acquire_permit(&core, &migration, lead).await;
         let began = core.engine.now();
         let source = core.engine.topology().shards.get(&migration.id.source).map(|shard| shard.epoch);
         let source = source.unwrap_or_default();
         let Err(error) = import(&core, &migration, (lead, source), turn).await;
-        core.engine.hold.end(Until::Migrated(migration.id));
-        let mut told = TakenIn { source, ..TakenIn::default() };
+        core.engine.hold.end(PauseUntil::Migrated(migration.id));
+        let mut status = ImportProgress { source, ..ImportProgress::default() };
         if matches!(error, TargetError::Refused(Refusal::Full)) {
-            (told.waits, pause) = (true, pause.min(TURN_EVERY));
+            (status.is_queued, pause) = (true, pause.min(PERMIT_RETRY_INTERVAL));
         } else {
             tracing::warn!(migration = core.engine.topology().migration_name(migration.id), %error, "the import of slots has failed: retrying");
-            told.trouble = error.to_string();
+            status.trouble = error.to_string();
         }
-        core.engine.report.set_taken_in(lead, migration.id, told);
+        core.engine.report.set_import_progress(lead, migration.id, status);
         if core.engine.now().since(began) > LINK_TIMEOUT {
             pause = BACK_OFF_FIRST;
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(BACK_OFF_MAX);
-        until_followed(&core, &migration, lead).await;
+        until_replicas_ready(&core, &migration, lead).await;
     }
 }
 
 /// Waits until the promotable replicas have caught up. Retrying earlier would only put load on the source.
-async fn until_followed(core: &Migrations, migration: &Migration, lead: Lead) {
+async fn until_replicas_ready(core: &Migrations, migration: &Migration, lead: Lead) {
     let batch = core.engine.log.last().batch.0;
-    while tokio::time::timeout(ECHO_EVERY, replica_acks::have(&core.engine, lead.shard, batch)).await.is_err()
+    while tokio::time::timeout(ECHO_INTERVAL, replica_acks::until_replicated(&core.engine, lead.shard, batch)).await.is_err()
     {
         let trouble = match core.engine.log.in_sync().refuses_writes() {
             true => "the target has fewer in-sync replicas than min-in-sync: see `capstan shards`",
             false => "a replica of the target does not follow: see `capstan status`",
         };
         let trouble = trouble.to_owned();
-        core.engine.report.set_taken_in(lead, migration.id, TakenIn { trouble, ..TakenIn::default() });
+        core.engine.report.set_import_progress(lead, migration.id, ImportProgress { trouble, ..ImportProgress::default() });
     }
 }
 
 /// Waits for a permit under `migrations-per-node`.
-async fn turn<'c>(core: &'c Migrations, migration: &Migration, lead: Lead) -> Turn<'c> {
-    let turns = &core.limits.taking;
+async fn acquire_permit<'c>(core: &'c Migrations, migration: &Migration, lead: Lead) -> Permit<'c> {
+    let turns = &core.limits.incoming;
     loop {
-        if let Some(turn) = turns.take(core.engine.topology().setting_number(MIGRATIONS_PER_NODE)) {
+        if let Some(turn) = turns.try_acquire(core.engine.topology().setting_number(MIGRATIONS_PER_NODE)) {
             return turn;
         }
-        core.engine.report.set_taken_in(lead, migration.id, TakenIn { waits: true, ..TakenIn::default() });
+        core.engine.report.set_import_progress(lead, migration.id, ImportProgress { is_queued: true, ..ImportProgress::default() });
         // The limit may rise meanwhile.
-        let _ = tokio::time::timeout(TURN_EVERY, turns.ended()).await;
+        let _ = tokio::time::timeout(PERMIT_RETRY_INTERVAL, turns.ended()).await;
     }
 }
 
@@ -135,29 +135,29 @@ async fn import(
     core: &Arc<Migrations>,
     migration: &Migration,
     (lead, source): (Lead, ShardEpoch),
-    turn: Turn<'_>,
+    turn: Permit<'_>,
 ) -> Endless {
     let (stream, wish) = dial(core, migration, lead, source).await?;
     let (read, write) = tokio::io::split(stream);
     let lanes = 0..core.engine.lanes.count();
     let mut swept = Vec::with_capacity(lanes.len());
     for lane in lanes {
-        swept.push(hold(&core.engine.lanes, lane, |lane| lane.swept()).await);
+        swept.push(with_lane(&core.engine.lanes, lane, |lane| lane.node_wide_changes()).await);
     }
     let import = Import {
         core,
         migration,
         lead,
-        wish,
+        request: wish,
         swept,
         slots: SlotSet::of(&migration.slots),
-        course: Mutex::default(),
-        news: Notify::new(),
+        progress: Mutex::default(),
+        progressed: Notify::new(),
     };
     let mut acknowledging = std::pin::pin!(import.acknowledge(write));
     let position = tokio::select! {
         biased;
-        whole_at = import.take_in(read, turn) => whole_at?,
+        whole_at = import.receive(read, turn) => whole_at?,
         ended = &mut acknowledging => return ended,
     };
     tracing::info!(migration = core.engine.topology().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
@@ -165,8 +165,8 @@ async fn import(
     // longer matters.
     tokio::select! {
         biased;
-        ended = import.stays_whole() => ended,
-        _ = acknowledging => import.stays_whole().await,
+        ended = import.watch_source_epoch() => ended,
+        _ = acknowledging => import.watch_source_epoch().await,
     }
 }
 
@@ -176,10 +176,10 @@ async fn dial(
     migration: &Migration,
     lead: Lead,
     source: ShardEpoch,
-) -> Result<(Stream, Wish), TargetError> {
+) -> Result<(Stream, MigrationRequest), TargetError> {
     let view = core.engine.view_snapshot();
     let owner = view.topology().shards.get(&migration.id.source).ok_or(TargetError::Unknown)?;
-    let wish = Wish {
+    let wish = MigrationRequest {
         group: view.topology().group.ok_or(TargetError::Unknown)?,
         source: owner.id,
         source_epoch: source,
@@ -192,7 +192,7 @@ async fn dial(
     let address = receiver::address(&core.replication, owner.primary).ok_or(TargetError::Unknown)?;
     let secret = core.replication.secret();
     let mut stream = transport::dial(&core.engine.env, Service::Peer, &secret, &address).await?;
-    stream.write_all(&Message::Moving(Moving::Wish(wish.clone())).to_bytes()?).await?;
+    stream.write_all(&Message::Migration(MigrationMessage::Request(wish.clone())).to_bytes()?).await?;
     stream.flush().await?;
     Ok((stream, wish))
 }
@@ -205,27 +205,27 @@ struct ReceiveProgress {
     /// The newest batch of this shard's log that contains imported effects, or 0 if it keeps no log.
     batch: u64,
     /// Bytes that are durable here and present on every promotable replica.
-    held: u64,
+    confirmed: u64,
 }
 
 struct Import<'a> {
     core: &'a Arc<Migrations>,
     migration: &'a Migration,
     lead: Lead,
-    wish: Wish,
+    request: MigrationRequest,
     /// Each lane's count of node-wide changes when the import began.
     swept: Vec<u32>,
     slots: SlotSet,
-    course: Mutex<ReceiveProgress>,
-    news: Notify,
+    progress: Mutex<ReceiveProgress>,
+    progressed: Notify,
 }
 
 impl Import<'_> {
     /// Applies incoming effects up to the source's end marker, and waits until the promotable replicas have
     /// them. Returns the position from which the log contains the import.
-    async fn take_in(&self, mut read: ReadHalf<Stream>, mut turn: Turn<'_>) -> Result<Position, TargetError> {
+    async fn receive(&self, mut read: ReadHalf<Stream>, mut turn: Permit<'_>) -> Result<Position, TargetError> {
         let mut inbox = Inbox::new(Side::Target);
-        let mut told = TakenIn { source: self.wish.source_epoch, ..TakenIn::default() };
+        let mut status = ImportProgress { source: self.request.source_epoch, ..ImportProgress::default() };
         let (clock, mut begun) = (&self.core.engine.env.clock, SlotSet::default());
         let began = clock.boot();
         loop {
@@ -234,12 +234,12 @@ impl Import<'_> {
                     update.apply(&self.core.engine);
                     continue;
                 }
-                let Received::Message(Message::Moving(message)) = received else {
-                    return Err(TargetError::OutOfPlace);
+                let Received::Message(Message::Migration(message)) = received else {
+                    return Err(TargetError::UnexpectedMessage);
                 };
                 match message {
-                    Moving::Refused(refusal) => return Err(TargetError::Refused(refusal)),
-                    Moving::Begin { keys, bytes } => {
+                    MigrationMessage::Refused(refusal) => return Err(TargetError::Refused(refusal)),
+                    MigrationMessage::Begin { keys, bytes } => {
                         self.admit(bytes, &mut turn).await?;
                         tracing::info!(
                             migration = self.core.engine.topology().migration_name(self.migration.id),
@@ -247,23 +247,23 @@ impl Import<'_> {
                             bytes,
                             "importing slots"
                         );
-                        (told.keys_expected, told.bytes_expected) = (keys, bytes);
+                        (status.keys_expected, status.bytes_expected) = (keys, bytes);
                     }
-                    Moving::Part { keys, effects } => {
+                    MigrationMessage::Part { keys, effects } => {
                         self.apply(&effects, &mut begun).await?;
-                        turn.came(effects.len() as u64);
-                        (told.keys, told.bytes) = (keys, told.bytes + effects.len() as u64);
+                        turn.consume(effects.len() as u64);
+                        (status.keys, status.bytes) = (keys, status.bytes + effects.len() as u64);
                     }
-                    Moving::Still => {}
-                    Moving::End { bytes } => return self.end(bytes, told).await,
-                    Moving::Wish(_) | Moving::Taken { .. } => return Err(TargetError::OutOfPlace),
+                    MigrationMessage::Keepalive => {}
+                    MigrationMessage::End { bytes } => return self.end(bytes, status).await,
+                    MigrationMessage::Request(_) | MigrationMessage::Taken { .. } => return Err(TargetError::UnexpectedMessage),
                 }
-                (told.slots, told.took) = (begun.count(), clock.boot().since(began));
-                self.core.engine.report.set_taken_in(self.lead, self.migration.id, told.clone());
-                give_way().await;
+                (status.slots, status.took) = (begun.count(), clock.boot().since(began));
+                self.core.engine.report.set_import_progress(self.lead, self.migration.id, status.clone());
+                yield_to_clients().await;
             }
-            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.room())).await {
-                Err(_) => return Err(TargetError::Silent),
+            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
+                Err(_) => return Err(TargetError::Timeout),
                 Ok(Ok(0)) => return Err(TargetError::Closed),
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => return Err(error.into()),
@@ -272,30 +272,30 @@ impl Import<'_> {
     }
 
     /// Reserves `bytes` for the slots, if they fit beside the reservations of other migrations.
-    async fn admit(&self, bytes: u64, turn: &mut Turn<'_>) -> Result<(), TargetError> {
+    async fn admit(&self, bytes: u64, turn: &mut Permit<'_>) -> Result<(), TargetError> {
         let (lanes, memory) = (&self.core.engine.lanes, &self.core.engine.memory);
         if memory.limit().is_none() {
             return Ok(());
         }
         let mut staged_bytes = 0;
         for slot in self.slots.slots() {
-            staged_bytes += hold(lanes, lanes.of(slot), |lane| lane.slot(slot).occupied()).await;
+            staged_bytes += with_lane(lanes, lanes.of(slot), |lane| lane.slot(slot).occupied()).await;
         }
         let Some(room) = memory.room_for(Incoming::Slots { staged_bytes }) else { return Ok(()) };
-        turn.promise(bytes, room.free_bytes as u64).map_err(|left| TargetError::Memory { bytes, left })
+        turn.reserve(bytes, room.free_bytes as u64).map_err(|left| TargetError::Memory { bytes, left })
     }
 
     async fn apply(&self, effects: &[u8], begun: &mut SlotSet) -> Result<(), TargetError> {
-        let applied = apply::as_guest(&self.core.engine.lanes, effects, |lane, slot| {
+        let applied = apply::on_primary(&self.core.engine.lanes, effects, |lane, slot| {
             begun.add(slot);
             self.slots.has(slot) && self.may_change(lane, slot)
         });
         let batch = applied.await?.ok_or(TargetError::Interrupted)?;
-        let mut course = self.course.lock();
+        let mut course = self.progress.lock();
         course.applied += effects.len() as u64;
         course.batch = course.batch.max(batch);
         drop(course);
-        self.news.notify_one();
+        self.progressed.notify_one();
         Ok(())
     }
 
@@ -309,66 +309,66 @@ impl Import<'_> {
             && serving.tenure(now).epoch == self.lead.epoch
             && lane.slot(slot).access() == Access::Staged
             && !release::is_due(&self.core.engine, self.lead.shard, slot, lane.slot(slot))
-            && self.swept.get(lane.number()) == Some(&lane.swept())
+            && self.swept.get(lane.number()) == Some(&lane.node_wide_changes())
     }
 
     /// Keeps reporting to the source how many bytes are safely stored.
     async fn acknowledge(&self, mut write: WriteHalf<Stream>) -> Endless {
         loop {
             let (applied, batch, held) = {
-                let course = self.course.lock();
-                (course.applied, course.batch, course.held)
+                let course = self.progress.lock();
+                (course.applied, course.batch, course.confirmed)
             };
             let more = async {
                 if applied == held {
-                    self.news.notified().await;
+                    self.progressed.notified().await;
                 } else {
                     // Wait for this node's disk too. Otherwise its backlog would be fsynced while clients are
                     // paused.
-                    self.core.engine.log.journal().until_durable(batch).await;
-                    replica_acks::have(&self.core.engine, self.lead.shard, batch).await;
-                    self.course.lock().held = applied;
+                    self.core.engine.log.wal().until_durable(batch).await;
+                    replica_acks::until_replicated(&self.core.engine, self.lead.shard, batch).await;
+                    self.progress.lock().confirmed = applied;
                 }
             };
-            let _ = tokio::time::timeout(SAY_EVERY, more).await;
-            let bytes = self.course.lock().held;
-            write.write_all(&Message::Moving(Moving::Taken { bytes }).to_bytes()?).await?;
+            let _ = tokio::time::timeout(PROGRESS_INTERVAL, more).await;
+            let bytes = self.progress.lock().confirmed;
+            write.write_all(&Message::Migration(MigrationMessage::Taken { bytes }).to_bytes()?).await?;
             write.flush().await?;
         }
     }
 
     /// Handles the end marker: the source has sent everything and no longer serves the slots.
-    async fn end(&self, bytes: u64, told: TakenIn) -> Result<Position, TargetError> {
+    async fn end(&self, bytes: u64, status: ImportProgress) -> Result<Position, TargetError> {
         self.core.engine.expect_arrival_of(self.migration);
         let (applied, batch) = {
-            let course = self.course.lock();
+            let course = self.progress.lock();
             (course.applied, course.batch)
         };
         if applied != bytes {
-            return Err(TargetError::OutOfPlace);
+            return Err(TargetError::UnexpectedMessage);
         }
         for slot in self.slots.slots() {
             // From now on, a node-wide change waits for the end of the migration.
             let lane = self.core.engine.lanes.of(slot);
-            let is_whole = hold(&self.core.engine.lanes, lane, |lane| self.may_change(lane, slot));
+            let is_whole = with_lane(&self.core.engine.lanes, lane, |lane| self.may_change(lane, slot));
             if !is_whole.await {
                 return Err(TargetError::Interrupted);
             }
         }
         let position = replica_acks::floor(&self.core.engine, self.lead, batch).await;
-        let whole = TakenIn { whole_at: Some(position), ..told };
-        self.core.engine.report.set_taken_in(self.lead, self.migration.id, whole);
+        let whole = ImportProgress { complete_at: Some(position), ..status };
+        self.core.engine.report.set_import_progress(self.lead, self.migration.id, whole);
         Ok(position)
     }
 
     /// Fails when the source gets a new primary, whose data for the slots may differ. If the migration ends
     /// first, the import task is aborted.
-    async fn stays_whole(&self) -> Endless {
+    async fn watch_source_epoch(&self) -> Endless {
         loop {
-            tokio::time::sleep(SAY_EVERY).await;
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
             let topology = self.core.engine.topology();
             let source = topology.shards.get(&self.migration.id.source).map(|shard| shard.epoch);
-            if source != Some(self.wish.source_epoch) {
+            if source != Some(self.request.source_epoch) {
                 return Err(TargetError::OtherSource);
             }
         }

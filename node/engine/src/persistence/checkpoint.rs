@@ -10,17 +10,17 @@ use super::Persistence;
 use crate::engine::flush;
 use crate::engine::offload::Offload;
 use crate::log::wal::State;
-use crate::log::wal::error::Care;
-use crate::log::wal::folder::Folder;
-use crate::log::wal::format::{Manifest, Name};
-use crate::log::wal::watermarks::{Footing, SEGMENT};
+use crate::log::wal::error::Safeguard;
+use crate::log::wal::folder::WalDir;
+use crate::log::wal::format::{Manifest, FileName};
+use crate::log::wal::watermarks::{StreamPhase, SEGMENT_BYTES};
 use crate::log::{Drained, Frame, Kind};
 use crate::store::effect::KeyChange;
-use crate::store::frame::{BODY_MAX, HEAD};
-use crate::store::slot_stream::{self, Budget, Place, Taken};
+use crate::store::frame::{BODY_MAX, FRAME_HEADER_BYTES};
+use crate::store::slot_stream::{self, Budget, StreamCursor, SlotPiece};
 use crate::store::{Change, Effect, Lane, codec};
 use bytes::{Bytes, BytesMut};
-use capstan_proto::env::{Boot, File};
+use capstan_proto::env::{BootInstant, File};
 use capstan_proto::ids::Position;
 use capstan_proto::level::Level;
 use std::collections::VecDeque;
@@ -35,70 +35,70 @@ const WRITE_BYTES: u64 = 1 << 20;
 const SYNC_BYTES: u64 = 8 << 20;
 /// While clients are active, the checkpoint alternates between working for `WORK_SLICE` and sleeping for
 /// `REST_SLICE`.
-const WORK: Duration = Duration::from_micros(500);
-const REST: Duration = Duration::from_millis(1);
+const WORK_SLICE: Duration = Duration::from_micros(500);
+const REST_SLICE: Duration = Duration::from_millis(1);
 /// Maximum number of obsolete segments kept for reuse.
 const SPARES_MAX: usize = 16;
 
 /// Why a checkpoint was not completed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unfinished {
+pub(super) enum CheckpointError {
     #[error("its WAL stream has ended, or the node is stopping")]
-    Overtaken,
+    Cancelled,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 /// Writes a checkpoint, commits its manifest, and deletes obsolete files. Only one call may run at a time.
-pub(super) async fn write(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, Unfinished> {
+pub(super) async fn write(core: &Arc<Persistence>, folder: &WalDir) -> Result<Manifest, CheckpointError> {
     let written = attempt(core, folder).await;
-    if matches!(written, Err(Unfinished::Io(_))) {
+    if matches!(written, Err(CheckpointError::Io(_))) {
         // If this was the stream's first checkpoint, the retry needs none of the WAL written so far.
-        core.engine.log.journal().change(|State { ledger, .. }| {
-            ledger.durable().is_none().then(|| ledger.break_off(ledger.history.last))
+        core.engine.log.wal().change(|State { watermarks: ledger, .. }| {
+            ledger.durable().is_none().then(|| ledger.restart_stream(ledger.current.last))
         });
     }
     // After a failure the disk may be full, so keep no spare segments.
     let spares_max = if written.is_ok() { SPARES_MAX } else { 0 };
     let (of, folder) = (Arc::clone(core), folder.clone());
-    if let Err(error) = core.engine.env.on_disk(move |_| sweep(&of, &folder, spares_max)).await {
+    if let Err(error) = core.engine.env.on_disk(move |_| delete_obsolete(&of, &folder, spares_max)).await {
         tracing::debug!(%error, "old files stay until the next checkpoint");
     }
     written
 }
 
-async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, Unfinished> {
-    let (journal, checkpoint) = (core.engine.log.journal(), core.engine.env.random.u64());
-    let (files, path) = (Arc::clone(&folder.files), folder.path(Name::Checkpoint(checkpoint)));
+async fn attempt(core: &Arc<Persistence>, folder: &WalDir) -> Result<Manifest, CheckpointError> {
+    let (journal, checkpoint) = (core.engine.log.wal(), core.engine.env.random.u64());
+    let (files, path) = (Arc::clone(&folder.files), folder.path(FileName::Checkpoint(checkpoint)));
     let of = Arc::clone(core);
-    let file = call(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
-    let start = journal.change(|State { ledger, .. }| {
+    let file = monitored_io(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
+    let start = journal.change(|State { watermarks: ledger, .. }| {
         ledger.end_segment();
-        let history = &ledger.history;
-        (ledger.footing != Footing::Off).then_some((
+        let history = &ledger.current;
+        (ledger.phase != StreamPhase::Off).then_some((
             history.stream,
             ledger.shard,
             history.last,
-            history.grown,
+            history.bytes_since_checkpoint,
         ))
     });
     // The WAL may have been disabled while the file was being created.
-    let (stream, shard, from, needless) = start.ok_or(Unfinished::Overtaken)?;
+    let (stream, shard, from, needless) = start.ok_or(CheckpointError::Cancelled)?;
     let epochs = core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
     let (to, began) = (from.batch.0, core.engine.wall_time());
     let manifest = Manifest { stream, shard, from, to, epochs, checkpoint, began, ..Manifest::default() };
-    let waiting = vec![Name::Checkpoint(checkpoint).header().into()];
-    let mut writing = Writing { core, file, manifest, waiting, written: 0, rested: (core.engine.now(), 0) };
+    let waiting = vec![FileName::Checkpoint(checkpoint).header().into()];
+    let mut writing = CheckpointWriter { core, file, manifest, waiting, written: 0, rested: (core.engine.now(), 0) };
     writing.copy().await?;
-    let Writing { file, manifest, .. } = writing;
-    call(core, move || file.sync()).await?;
+    let CheckpointWriter { file, manifest, .. } = writing;
+    monitored_io(core, move || file.sync()).await?;
     // The pieces form a consistent state only together with the WAL up to the last piece.
-    journal.urge(manifest.to);
+    journal.request_fsync(manifest.to);
     let logged = journal.until(|journal| {
         let state = journal.state.lock();
-        match (&state.ledger.history, &state.writing.failure) {
-            (history, _) if history.stream != stream => Some(Err(Unfinished::Overtaken)),
-            (history, _) if history.synced >= manifest.to || !Care::AwaitLog.is_taken() => Some(Ok(())),
+        match (&state.watermarks.current, &state.writing.failure) {
+            (history, _) if history.stream != stream => Some(Err(CheckpointError::Cancelled)),
+            (history, _) if history.synced >= manifest.to || !Safeguard::AwaitLog.is_enabled() => Some(Ok(())),
             // Give up, because the checkpoint itself may have taken the space that the WAL needs.
             (_, failure) => failure.clone().map(|why| Err(io::Error::other(why).into())),
         }
@@ -106,18 +106,18 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
     logged.await?;
     let folder = folder.clone();
     let (manifest, confirmed) =
-        call(core, move || folder.commit(&manifest).map(|()| (manifest, folder.confirm()))).await?;
-    journal.change(|State { ledger, .. }| {
-        (ledger.history.stream == stream).then(|| ledger.history.needed.base(&manifest))
+        monitored_io(core, move || folder.commit(&manifest).map(|()| (manifest, folder.confirm()))).await?;
+    journal.change(|State { watermarks: ledger, .. }| {
+        (ledger.current.stream == stream).then(|| ledger.current.needed.set_manifest(&manifest))
     });
     confirmed?;
-    if !core.unrenamed.lock().is_empty() {
+    if !core.pending_renames.lock().is_empty() {
         let of = Arc::clone(core);
         Offload::of(&core.engine.env).run(move || super::import::rename_postponed(&of)).await;
     }
     journal.change(|state| {
-        state.ledger.commit(stream, manifest.to, needless);
-        state.basing.failure.take_if(|_| state.ledger.footing == Footing::Based);
+        state.watermarks.commit(stream, manifest.to, needless);
+        state.checkpointing.failure.take_if(|_| state.watermarks.phase == StreamPhase::Active);
     });
     // The batcher releases the replies that waited for the checkpoint.
     core.engine.lanes.tagging().schedule();
@@ -125,70 +125,70 @@ async fn attempt(core: &Arc<Persistence>, folder: &Folder) -> Result<Manifest, U
 }
 
 /// Runs a disk call, recording its start time so that a stalled disk is detected.
-async fn call<T: Send + 'static>(
+async fn monitored_io<T: Send + 'static>(
     core: &Persistence,
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let state = &core.engine.log.journal().state;
-    state.lock().basing.since = Some(core.engine.now());
+    let state = &core.engine.log.wal().state;
+    state.lock().checkpointing.since = Some(core.engine.now());
     let done = core.engine.env.on_disk(|_| call()).await;
-    state.lock().basing.since = None;
+    state.lock().checkpointing.since = None;
     done
 }
 
 /// Deletes obsolete files, except for segments under retention and up to `spares_max` segments for reuse.
 /// Blocking.
-pub(super) fn sweep(core: &Persistence, folder: &Folder, spares_max: usize) -> io::Result<()> {
-    let state = &core.engine.log.journal().state;
-    let mut needless = folder.needless(|| state.lock().ledger.history.stream)?;
-    super::retention::take(core, folder, &mut needless)?;
+pub(super) fn delete_obsolete(core: &Persistence, folder: &WalDir, spares_max: usize) -> io::Result<()> {
+    let state = &core.engine.log.wal().state;
+    let mut needless = folder.obsolete_files(|| state.lock().watermarks.current.stream)?;
+    super::retention::retain_obsolete(core, folder, &mut needless)?;
     {
-        let history = &mut state.lock().ledger.history;
-        let own = |first| Name::Segment { stream: history.stream, first };
+        let history = &mut state.lock().watermarks.current;
+        let own = |first| FileName::Segment { stream: history.stream, first };
         let own = own(history.inherited + 1)..=own(u64::MAX);
-        let spares = needless.extract_if(own, |_, len| (SEGMENT..2 * SEGMENT).contains(len));
+        let spares = needless.extract_if(own, |_, len| (SEGMENT_BYTES..2 * SEGMENT_BYTES).contains(len));
         history.spares = spares.take(spares_max).map(|(name, _)| name).collect();
     }
     needless.into_keys().try_for_each(|name| folder.files.remove(&folder.path(name)))
 }
 
-struct Writing<'a> {
+struct CheckpointWriter<'a> {
     core: &'a Arc<Persistence>,
     file: Arc<dyn File>,
     manifest: Manifest,
     waiting: Vec<Bytes>,
     written: u64,
     /// The start of the current work slice, and the count of processed commands at that time.
-    rested: (Boot, u64),
+    rested: (BootInstant, u64),
 }
 
 /// A lane's next piece (if any), the WAL stream, and the position at which it was taken.
-type Piece = (Option<Taken>, u64, Position);
+type Piece = (Option<SlotPiece>, u64, Position);
 
 /// Takes a lane's next piece. Returns `None` if the lane has effects in a batch that another thread is
 /// sealing right now.
-fn take(core: &Persistence, lane: &mut Lane, place: &mut Place, budget: Budget) -> Option<Piece> {
+fn take(core: &Persistence, lane: &mut Lane, place: &mut StreamCursor, budget: Budget) -> Option<Piece> {
     if lane.gathered().newest() > core.engine.log.last().batch.0 {
         let drained = core.engine.log.drain();
         core.engine.lanes.tagging().schedule();
         (drained == Drained::All).then_some(())?;
     }
     let level = core.engine.topology().level.max(Level::FIFTH);
-    let taken = slot_stream::take_of(lane, place, (budget, level), |_| true);
-    let history = &core.engine.log.journal().state.lock().ledger.history;
+    let taken = slot_stream::next_piece(lane, place, (budget, level), |_| true);
+    let history = &core.engine.log.wal().state.lock().watermarks.current;
     Some((taken, history.stream, history.last))
 }
 
-impl Writing<'_> {
-    async fn copy(&mut self) -> Result<(), Unfinished> {
+impl CheckpointWriter<'_> {
+    async fn copy(&mut self) -> Result<(), CheckpointError> {
         let mut lanes: VecDeque<_> =
-            (0..self.core.engine.lanes.count()).map(|lane| (lane, Place::default())).collect();
+            (0..self.core.engine.lanes.count()).map(|lane| (lane, StreamCursor::default())).collect();
         while let Some((lane, mut place)) = lanes.pop_front() {
             let (taken, stream, at) = self.next(lane, &mut place).await?;
             let can_wait =
-                self.core.is_to_close.load(Relaxed) && self.core.engine.log.journal().durable().is_some();
+                self.core.close_requested.load(Relaxed) && self.core.engine.log.wal().durable().is_some();
             if stream != self.manifest.stream || can_wait {
-                return Err(Unfinished::Overtaken);
+                return Err(CheckpointError::Cancelled);
             }
             let Some(taken) = taken else { continue };
             // Rotate between lanes, so that recovery can use all cores. A large slot is finished first.
@@ -202,7 +202,7 @@ impl Writing<'_> {
         Ok(self.write().await?)
     }
 
-    async fn next(&self, number: usize, place: &mut Place) -> Result<Piece, Unfinished> {
+    async fn next(&self, number: usize, place: &mut StreamCursor) -> Result<Piece, CheckpointError> {
         let core = self.core;
         loop {
             let between = core.between_batches().await;
@@ -210,14 +210,14 @@ impl Writing<'_> {
                 .engine
                 .lanes
                 .enter(number)
-                .map(|mut lane| take(core, &mut lane, place, Budget::OF_A_HOLD));
-            if matches!(&piece, Ok(Some((Some(taken), ..))) if taken.wants_long_hold()) {
+                .map(|mut lane| take(core, &mut lane, place, Budget::STANDARD));
+            if matches!(&piece, Ok(Some((Some(taken), ..))) if taken.needs_long_budget()) {
                 let (of, mut there) = (Arc::clone(core), place.clone());
                 let long = Offload::of(&core.engine.env).run(move || {
-                    let budget = Budget { long: true, ..Budget::OF_A_HOLD };
+                    let budget = Budget { long: true, ..Budget::STANDARD };
                     (Ok(take(&of, &mut of.engine.lanes.lock_long(number), &mut there, budget)), there)
                 });
-                (piece, *place) = long.await.ok_or(Unfinished::Overtaken)?;
+                (piece, *place) = long.await.ok_or(CheckpointError::Cancelled)?;
             }
             drop(between);
             match piece {
@@ -228,8 +228,8 @@ impl Writing<'_> {
         }
     }
 
-    fn add(&mut self, taken: &Taken, at: Position) -> io::Result<()> {
-        let mut bytes = vec![0; HEAD];
+    fn add(&mut self, taken: &SlotPiece, at: Position) -> io::Result<()> {
+        let mut bytes = vec![0; FRAME_HEADER_BYTES];
         // A slot need not be cleared at the checkpoint's starting position, where recovery finds it empty
         // anyway.
         for &slot in taken.begins.iter().filter(|_| at != self.manifest.from) {
@@ -239,12 +239,12 @@ impl Writing<'_> {
             );
         }
         bytes.extend_from_slice(&taken.effects);
-        if bytes.len() - HEAD > BODY_MAX {
+        if bytes.len() - FRAME_HEADER_BYTES > BODY_MAX {
             return Err(io::Error::other(
                 "a slot of more than 4 GiB changes too quickly to be taken in pieces",
             ));
         }
-        if bytes.len() > HEAD {
+        if bytes.len() > FRAME_HEADER_BYTES {
             let piece = Frame::seal(BytesMut::from(Bytes::from(bytes)), at, Kind::Effects, 0);
             self.manifest.tally.add(piece.bytes());
             self.waiting.push(piece.bytes().clone());
@@ -260,7 +260,7 @@ impl Writing<'_> {
             (Arc::clone(&self.file), std::mem::take(&mut self.waiting), self.written);
         self.written += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         let syncs = self.written / SYNC_BYTES > offset / SYNC_BYTES;
-        call(self.core, move || {
+        monitored_io(self.core, move || {
             file.write_at(&mut pieces.iter().map(|piece| IoSlice::new(piece)).collect::<Vec<_>>(), offset)?;
             if syncs { file.sync() } else { Ok(()) }
         })
@@ -271,13 +271,13 @@ impl Writing<'_> {
     /// wait for this checkpoint.
     async fn rest(&mut self) {
         tokio::task::yield_now().await;
-        flush::depart();
+        flush::flush_gathered();
         let (clock, processed) = (&self.core.engine.env.clock, &self.core.engine.stats.processed);
-        if clock.boot().since(self.rested.0) >= WORK {
-            let is_awaited = self.core.engine.log.journal().state.lock().ledger.footing == Footing::Anew;
+        if clock.boot().since(self.rested.0) >= WORK_SLICE {
+            let is_awaited = self.core.engine.log.wal().state.lock().watermarks.phase == StreamPhase::AwaitingCheckpoint;
             let before = processed.load(Relaxed);
             if before != self.rested.1 && !is_awaited {
-                tokio::time::sleep(REST).await;
+                tokio::time::sleep(REST_SLICE).await;
             }
             self.rested = (clock.boot(), before);
         }

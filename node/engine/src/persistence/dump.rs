@@ -7,8 +7,8 @@
 use super::frozen::Frozen;
 use super::{Persistence, versions};
 use crate::config::Mode;
-use crate::rdb::file::Writing;
-use crate::store::{Access, Entry, Held, Lane, Lanes};
+use crate::rdb::file::RdbWriter;
+use crate::store::{Access, Entry, LaneGuard, Lane, Lanes};
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use capstan_proto::env::UnixMs;
 use capstan_proto::library::Libraries;
@@ -20,31 +20,31 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The auxiliary field that marks a file as written by Capstan.
-pub(super) const OURS: &str = "capstan-ver";
+pub(super) const VERSION_FIELD: &str = "capstan-ver";
 /// The auxiliary field that records where the WAL ended when the dump began, and the end that it was about to
 /// reach.
-pub(super) const BEHIND: &str = "capstan-log";
+pub(super) const LOG_FIELD: &str = "capstan-log";
 /// The target size of a piece. A piece may exceed it by one slot.
 const PIECE_BYTES: usize = 256 * 1024;
 /// The file is fsynced after this many bytes, which bounds how long the WAL's fsyncs wait behind it.
-const UNSYNCED_MAX: usize = 4 << 20;
+const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 /// Maximum attempts at a dump. It restarts after a node-wide change (FLUSHALL, SWAPDB or a full sync).
-const BEGINNINGS_MAX: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 
 /// Whether all slots in a dump are from the same instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum DumpConsistency {
     /// Each slot is from its own instant, and clients keep running.
-    EachItsOwn,
+    PerSlot,
     /// Every lane stays locked until the file is written.
-    One,
+    PointInTime,
 }
 
 /// A dump in progress.
 #[derive(Debug)]
 pub struct Dump {
     /// The RDB encoder, or `None` after the last piece.
-    writing: Option<Writing>,
+    writing: Option<RdbWriter>,
     lane: usize,
     /// The index of the next slot within the lane.
     slot: usize,
@@ -65,11 +65,11 @@ impl Dump {
 
     /// Starts a dump for the node's own data directory. Blocking.
     fn of(core: &Persistence) -> Self {
-        let ends = super::log_ends(core).join(" ");
+        let ends = super::stamp_words(core).join(" ");
         let own = versions::shard(&core.engine).map(|shard| (shard, versions::stored(&core.engine.lanes)));
         let field =
             own.as_ref().map_or(versions::NONE.to_owned(), |(shard, all)| versions::write(*shard, all));
-        let mut facts = Vec::from_iter((!ends.is_empty()).then_some((BEHIND, &*ends)));
+        let mut facts = Vec::from_iter((!ends.is_empty()).then_some((LOG_FIELD, &*ends)));
         facts.push((versions::FIELD, &field));
         let dump = Self::with(core.engine.wall_time(), &facts, Arc::clone(&core.saves.frozen));
         Self { versions: own.map(|(_, all)| all), ..dump }.with_libraries(&core.engine.libraries.load())
@@ -95,11 +95,11 @@ impl Dump {
         let seconds = (now.0 / 1000).to_string();
         let about = [
             ("redis-ver", REDIS_VERSION),
-            (OURS, CAPSTAN_VERSION),
+            (VERSION_FIELD, CAPSTAN_VERSION),
             ("redis-bits", "64"),
             ("ctime", &seconds),
         ];
-        let writing = Some(Writing::new(&[&about, facts].concat()));
+        let writing = Some(RdbWriter::new(&[&about, facts].concat()));
         Self { writing, lane: 0, slot: 0, keys: 0, frozen, versions: None, is_outdated: false }
     }
 
@@ -109,7 +109,7 @@ impl Dump {
     }
 
     /// Returns the next piece. `held` contains either every lane or none. Blocking.
-    pub fn piece(&mut self, lanes: &Lanes, held: &[Held<'_>]) -> Vec<u8> {
+    pub fn piece(&mut self, lanes: &Lanes, held: &[LaneGuard<'_>]) -> Vec<u8> {
         let Some(mut writing) = self.writing.take() else { return Vec::new() };
         while writing.size() < PIECE_BYTES {
             let entries = match held.get(self.lane) {
@@ -143,10 +143,10 @@ impl Dump {
 
 /// Writes a dump and atomically replaces `path` once it is complete and fsynced. `on_progress` is called with
 /// the number of keys so far. Blocking.
-pub(super) fn write(core: &Persistence, path: &Path, moment: Moment, so_far: impl Fn(u64)) -> io::Result<()> {
+pub(super) fn write(core: &Persistence, path: &Path, moment: DumpConsistency, on_progress: impl Fn(u64)) -> io::Result<()> {
     let part = path.with_added_extension("part");
-    let swept = || core.engine.lanes.lock(0).swept();
-    let freezes = moment == Moment::EachItsOwn && core.engine.mode == Mode::Emulated;
+    let swept = || core.engine.lanes.lock(0).node_wide_changes();
+    let freezes = moment == DumpConsistency::PerSlot && core.engine.mode == Mode::Emulated;
     let once = || {
         let before = swept();
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o640).open(&part)?;
@@ -154,23 +154,23 @@ pub(super) fn write(core: &Persistence, path: &Path, moment: Moment, so_far: imp
         if freezes {
             dump.frozen.begin();
         }
-        let held = if moment == Moment::One { core.engine.lanes.lock_all() } else { Vec::new() };
+        let held = if moment == DumpConsistency::PointInTime { core.engine.lanes.lock_all() } else { Vec::new() };
         while !dump.has_ended() {
             let piece = dump.piece(&core.engine.lanes, &held);
             file.write_all(&piece)?;
-            so_far(dump.keys);
+            on_progress(dump.keys);
             unsynced += piece.len();
-            if unsynced >= UNSYNCED_MAX && held.is_empty() {
+            if unsynced >= UNSYNCED_BYTES_MAX && held.is_empty() {
                 file.sync_data()?;
                 unsynced = 0;
             }
         }
         drop(held);
         let is_whole = dump.frozen.end() || !freezes;
-        Ok((!dump.is_outdated && (moment == Moment::One || is_whole && swept() == before)).then_some(file))
+        Ok((!dump.is_outdated && (moment == DumpConsistency::PointInTime || is_whole && swept() == before)).then_some(file))
     };
     let write = || {
-        let whole = (0..BEGINNINGS_MAX).find_map(|_| once().transpose());
+        let whole = (0..ATTEMPTS_MAX).find_map(|_| once().transpose());
         core.saves.frozen.end();
         whole
             .unwrap_or_else(|| Err(io::Error::other("all data was replaced again and again")))?

@@ -5,19 +5,19 @@
 //! The dump then contains none of that command's changes.
 
 use crate::key::Key;
-use crate::store::{Entry, Lane, Lanes, Locked, Patience};
+use crate::store::{Entry, Lane, Lanes, Locked, WaitPolicy};
 use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 /// Maximum bytes that an I/O worker copies for one command.
-const WORKER_BYTES: usize = 128 * 1024;
+const WORKER_COPY_BYTES_MAX: usize = 128 * 1024;
 /// The memory overhead of each preserved key name.
-const NAME_BYTES: usize = 96;
+const NAME_OVERHEAD_BYTES: usize = 96;
 /// Preserved key names may use this many bytes plus the size of the data. Values need no limit: each is
 /// preserved at most once.
-const NAMES_BYTES: usize = 256 << 20;
+const NAMES_BYTES_MAX: usize = 256 << 20;
 
 /// A lane number and slot. A dump copies slots in this order.
 type Place = (usize, Slot);
@@ -60,12 +60,12 @@ impl Frozen {
         lanes: &Lanes,
         locked: &Locked<'_>,
         keys: impl Iterator<Item = Key<'k>>,
-        patience: Patience,
+        patience: WaitPolicy,
     ) -> Option<()> {
         if !self.is_wanted.load(SeqCst) {
             return Some(());
         }
-        let mut room = if patience == Patience::Worker { WORKER_BYTES } else { usize::MAX };
+        let mut room = if patience == WaitPolicy::Worker { WORKER_COPY_BYTES_MAX } else { usize::MAX };
         keys.filter_map(|key| Some((locked.lane(lanes.of(key.slot))?, key)))
             .try_for_each(|(lane, key)| self.keep_one(lanes, lane, key, &mut room))
     }
@@ -86,8 +86,8 @@ impl Frozen {
         let entries = entries.map(copy).collect();
         if let Some(kept) = &mut *self.kept.lock() {
             kept.slots.entry(place).or_default().insert(key.bytes.into(), entries);
-            kept.bytes += NAME_BYTES + key.bytes.len();
-            self.is_wanted.fetch_and(kept.bytes <= NAMES_BYTES + lanes.memory(), SeqCst);
+            kept.bytes += NAME_OVERHEAD_BYTES + key.bytes.len();
+            self.is_wanted.fetch_and(kept.bytes <= NAMES_BYTES_MAX + lanes.memory(), SeqCst);
         }
         Some(())
     }
@@ -96,7 +96,7 @@ impl Frozen {
     pub(crate) fn take(&self, lane: &Lane, slot: Slot) -> Vec<Entry> {
         let take = |kept: &mut Kept| {
             let names = kept.slots.remove(kept.taken.insert((lane.number(), slot)))?;
-            kept.bytes -= names.keys().map(|name| NAME_BYTES + name.len()).sum::<usize>();
+            kept.bytes -= names.keys().map(|name| NAME_OVERHEAD_BYTES + name.len()).sum::<usize>();
             Some(names)
         };
         let names = self.kept.lock().as_mut().and_then(take).unwrap_or_default();

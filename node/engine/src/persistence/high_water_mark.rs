@@ -5,63 +5,63 @@
 //! also records a durable position. That file is never fsynced, because an older position is still true.
 
 use crate::engine::Engine;
-use crate::log::wal::folder::Folder;
-use crate::log::wal::format::{self, Name, PADDED};
+use crate::log::wal::folder::WalDir;
+use crate::log::wal::format::{self, FileName, PADDED_BYTES};
 use capstan_proto::ids::{BatchNumber, Position, ShardId};
 use std::convert::Infallible;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
-const EVERY: Duration = Duration::from_secs(1);
+const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 const NAME: &str = "reached";
 
 /// A shard, and the position up to which its WAL has been durable.
 type Reached = (Option<ShardId>, Position);
 
 /// Returns the highest recorded durable position of the WAL of `shard`, if known. Blocking.
-pub(super) fn reached(folder: &Folder, shard: Option<ShardId>) -> Option<Position> {
+pub(super) fn reached(folder: &WalDir, shard: Option<ShardId>) -> Option<Position> {
     record(folder, 0, shard)
 }
 
 /// Like [`reached`], but only if the node had no keys at that position, which a second, identical record
 /// indicates. Blocking.
-pub(super) fn was_empty(folder: &Folder, shard: ShardId) -> Option<Position> {
-    reached(folder, Some(shard)).filter(|first| record(folder, PADDED as u64, Some(shard)) == Some(*first))
+pub(super) fn was_empty(folder: &WalDir, shard: ShardId) -> Option<Position> {
+    reached(folder, Some(shard)).filter(|first| record(folder, PADDED_BYTES as u64, Some(shard)) == Some(*first))
 }
 
-fn record(folder: &Folder, offset: u64, shard: Option<ShardId>) -> Option<Position> {
-    let mut bytes = [0; PADDED];
-    folder.files.read(&folder.dir.with_file_name(NAME)).ok()?.read_at(&mut bytes, offset).ok()?;
+fn record(folder: &WalDir, offset: u64, shard: Option<ShardId>) -> Option<Position> {
+    let mut bytes = [0; PADDED_BYTES];
+    folder.files.read(&folder.root.with_file_name(NAME)).ok()?.read_at(&mut bytes, offset).ok()?;
     format::unpad::<Reached>(&bytes).filter(|reached| reached.0 == shard).map(|reached| reached.1)
 }
 
 fn durable(core: &Engine) -> Option<(u64, Reached)> {
-    let state = &core.log.journal().state;
+    let state = &core.log.wal().state;
     let (stream, shard, batch) = {
-        let ledger = &state.lock().ledger;
-        (ledger.history.stream, ledger.shard, BatchNumber(ledger.durable()?))
+        let ledger = &state.lock().watermarks;
+        (ledger.current.stream, ledger.shard, BatchNumber(ledger.durable()?))
     };
     let epoch = core.log.epochs().iter().rfind(|start| start.first <= batch).map(|start| start.epoch);
     // If the stream has changed meanwhile, the epochs belong to another one.
-    (state.lock().ledger.history.stream == stream)
+    (state.lock().watermarks.current.stream == stream)
         .then(|| (stream, (shard, Position { epoch: epoch.unwrap_or_default(), batch })))
 }
 
 /// Fsyncs the sync mark, and records the current durable position.
-pub(super) async fn attest(core: &Engine, folder: &Folder) -> io::Result<()> {
+pub(super) async fn persist(core: &Engine, folder: &WalDir) -> io::Result<()> {
     let (Some((_, reached)), folder) = (durable(core), folder.clone()) else { return Ok(()) };
     // A simulated node has no directory on the real file system.
     let is_real = !core.env.disk.inline();
     let is_empty = !core.has_keys() && core.log.last() == reached.1;
     let attest = move || {
-        folder.files.read(&folder.path(Name::Mark))?.sync()?;
+        folder.files.read(&folder.path(FileName::Mark))?.sync()?;
         if is_real {
-            let path = folder.dir.with_file_name(NAME);
+            let path = folder.root.with_file_name(NAME);
             let mut file =
                 std::fs::File::options().write(true).create(true).truncate(false).mode(0o640).open(path)?;
             let first = format::pad(&reached)?;
-            let second = if is_empty { first.clone() } else { vec![0; PADDED] };
+            let second = if is_empty { first.clone() } else { vec![0; PADDED_BYTES] };
             file.write_all(&[first, second].concat())?;
         }
         Ok(())
@@ -71,13 +71,13 @@ pub(super) async fn attest(core: &Engine, folder: &Folder) -> io::Result<()> {
 
 /// Records the durable position whenever it has changed. Errors are ignored, because the WAL's own I/O
 /// detects a failed disk.
-pub(super) async fn run(core: &Engine, folder: &Folder) -> Infallible {
+pub(super) async fn run(core: &Engine, folder: &WalDir) -> Infallible {
     let mut attested = None;
     loop {
-        core.log.journal().until(|journal| journal.is_on().then_some(())).await;
-        tokio::time::sleep(EVERY).await;
+        core.log.wal().until(|journal| journal.is_on().then_some(())).await;
+        tokio::time::sleep(RECORD_INTERVAL).await;
         let now = durable(core);
-        if now != attested && attest(core, folder).await.is_ok() {
+        if now != attested && persist(core, folder).await.is_ok() {
             attested = now;
         }
     }

@@ -6,7 +6,7 @@
 //! state is only a cache, and is ignored if damaged. These files determine who the node is and which meta
 //! group it contacts, but never give it the right to serve.
 
-use crate::engine::allegiance::Adoption;
+use crate::engine::group_binding::Adoption;
 use crate::view::saved::{self, Saved};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::{Env, FolderLock};
@@ -78,7 +78,7 @@ impl Identity {
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DataDirError {
     /// Another process has locked the directory.
     #[error(
         "the data directory {0} is in use by another process: stop that one first, or give this node its own --dir"
@@ -105,28 +105,28 @@ pub enum FolderError {
 /// A node's data directory, locked until this value is dropped. If the node has no directory, nothing is
 /// stored.
 #[derive(Clone)]
-pub struct Folder {
+pub struct DataDir {
     env: Env,
     dir: Option<PathBuf>,
     lock: Option<Arc<dyn FolderLock>>,
 }
 
-impl std::fmt::Debug for Folder {
+impl std::fmt::Debug for DataDir {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Folder").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 
-impl Folder {
+impl DataDir {
     /// Locks the data directory `dir`. An empty string means that there is none. Blocking.
-    pub fn open(env: &Env, dir: &str) -> Result<Self, FolderError> {
+    pub fn open(env: &Env, dir: &str) -> Result<Self, DataDirError> {
         if dir.is_empty() {
             return Ok(Self { env: env.clone(), dir: None, lock: None });
         }
         let dir = PathBuf::from(dir);
         let lock = env.disk.lock_folder(&dir).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => FolderError::InUse(dir.clone()),
-            _ => FolderError::Io { path: dir.clone(), error },
+            io::ErrorKind::WouldBlock => DataDirError::InUse(dir.clone()),
+            _ => DataDirError::Io { path: dir.clone(), error },
         })?;
         Ok(Self { env: env.clone(), dir: Some(dir), lock: Some(lock) })
     }
@@ -137,7 +137,7 @@ impl Folder {
     }
 
     /// Reads the identity file, or returns `None` in a new data directory. Blocking.
-    pub(crate) fn kept_identity(&self) -> Result<Option<Identity>, FolderError> {
+    pub(crate) fn load_identity(&self) -> Result<Option<Identity>, DataDirError> {
         self.read(
             IDENTITY,
             "restore it from a backup, or start the node with an empty directory, as a new node",
@@ -146,24 +146,24 @@ impl Folder {
 
     /// Returns the node's identity. In a new data directory, generates a random one and stores it first.
     /// Blocking.
-    pub fn identity(&self) -> Result<Identity, FolderError> {
-        if let Some(identity) = self.kept_identity()? {
+    pub fn identity(&self) -> Result<Identity, DataDirError> {
+        if let Some(identity) = self.load_identity()? {
             return Ok(identity);
         }
         let mut id = [0; 20];
         self.env.random.fill(&mut id);
         let identity = Identity::new(NodeId(id));
-        self.keep_identity(&identity)?;
+        self.save_identity(&identity)?;
         Ok(identity)
     }
 
     /// Replaces the identity file. Blocking.
-    pub fn keep_identity(&self, identity: &Identity) -> Result<(), FolderError> {
+    pub fn save_identity(&self, identity: &Identity) -> Result<(), DataDirError> {
         self.write(IDENTITY, || codec::encode(FORMAT, identity))
     }
 
     /// Reads the adoption record, or returns `None` if the node was never adopted. Blocking.
-    pub fn adoption(&self) -> Result<Option<Adoption>, FolderError> {
+    pub fn adoption(&self) -> Result<Option<Adoption>, DataDirError> {
         self.read(
             ADOPTION,
             "remove it, start the node with its present group's --meta, and run `capstan adopt`",
@@ -171,13 +171,13 @@ impl Folder {
     }
 
     /// Replaces the adoption record. Blocking.
-    pub fn keep_adoption(&self, adoption: &Adoption) -> Result<(), FolderError> {
+    pub fn save_adoption(&self, adoption: &Adoption) -> Result<(), DataDirError> {
         self.write(ADOPTION, || codec::encode(FORMAT, adoption))
     }
 
     /// Reads the cached cluster state, which only speeds up startup. Returns `None` if it is missing, damaged
     /// or in an unknown format. Blocking.
-    pub fn cluster_state(&self) -> Result<Option<Saved>, FolderError> {
+    pub fn cluster_state(&self) -> Result<Option<Saved>, DataDirError> {
         let Some((path, bytes)) = self.bytes(CLUSTER_STATE)? else { return Ok(None) };
         let saved = checked(&bytes).and_then(|body| saved::read(body).map_err(|why| why.to_string()));
         if let Err(why) = &saved {
@@ -187,12 +187,12 @@ impl Folder {
     }
 
     /// Replaces the cached cluster state. Blocking.
-    pub fn keep_cluster_state(&self, topology: &Topology) -> Result<(), FolderError> {
+    pub fn save_cluster_state(&self, topology: &Topology) -> Result<(), DataDirError> {
         if let Some(dir) = self.dir.as_ref().filter(|_| topology.users.iter().next().is_some()) {
             // The file is about to hold password hashes, and an earlier release may have created it with
             // wider permissions.
             let path = dir.join(CLUSTER_STATE);
-            self.env.disk.restrict(&path).map_err(|error| FolderError::Io { path, error })?;
+            self.env.disk.restrict(&path).map_err(|error| DataDirError::Io { path, error })?;
         }
         self.write(CLUSTER_STATE, || saved::write(topology))
     }
@@ -223,18 +223,18 @@ impl Folder {
         &self,
         name: &str,
         remedy: &'static str,
-    ) -> Result<Option<T>, FolderError> {
+    ) -> Result<Option<T>, DataDirError> {
         let Some((path, bytes)) = self.bytes(name)? else { return Ok(None) };
         let read =
             checked(&bytes).and_then(|body| codec::decode(FORMAT, body).map_err(|why| why.to_string()));
-        read.map(Some).map_err(|why| FolderError::Damaged { path, why, remedy })
+        read.map(Some).map_err(|why| DataDirError::Damaged { path, why, remedy })
     }
 
-    fn bytes(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, FolderError> {
+    fn bytes(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, DataDirError> {
         let Some(path) = self.dir.as_ref().map(|dir| dir.join(name)) else { return Ok(None) };
         match self.env.disk.read(&path) {
             Ok(bytes) => Ok(bytes.map(|bytes| (path, bytes))),
-            Err(error) => Err(FolderError::Io { path, error }),
+            Err(error) => Err(DataDirError::Io { path, error }),
         }
     }
 
@@ -243,9 +243,9 @@ impl Folder {
         &self,
         name: &str,
         value: impl FnOnce() -> Result<Vec<u8>, CodecError>,
-    ) -> Result<(), FolderError> {
+    ) -> Result<(), DataDirError> {
         let Some(path) = self.dir.as_ref().map(|dir| dir.join(name)) else { return Ok(()) };
-        let failed = |error| FolderError::Io { path: path.clone(), error };
+        let failed = |error| DataDirError::Io { path: path.clone(), error };
         let mut bytes = value().map_err(|error| failed(io::Error::other(error)))?;
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         // Every incarnation must update the identity to start. `exchange` lets it do so on a full disk, where
@@ -277,23 +277,23 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_the_same_node_when_its_folder_is_opened_again() {
+    fn identity_survives_reopening_the_data_dir() {
         let env = env();
-        let first = Folder::open(&env, "/data").expect("free").identity().expect("fresh");
-        let folder = Folder::open(&env, "/data").expect("free again");
+        let first = DataDir::open(&env, "/data").expect("free").identity().expect("fresh");
+        let folder = DataDir::open(&env, "/data").expect("free again");
         assert_eq!(folder.identity().expect("kept").node, first.node);
         let mut topology = Topology::default();
         topology.group = Some(GroupId([1; 16]));
-        folder.keep_cluster_state(&topology).expect("written");
+        folder.save_cluster_state(&topology).expect("written");
         assert_eq!(folder.cluster_state().expect("whole").map(|saved| saved.topology), Some(topology));
     }
 
     #[test]
-    fn a_cluster_state_that_cannot_be_read_is_none_and_no_reason_not_to_start() {
+    fn unreadable_cached_cluster_state_is_ignored() {
         let env = env();
-        let folder = Folder::open(&env, "/data").expect("free");
+        let folder = DataDir::open(&env, "/data").expect("free");
         let path = Path::new("/data/cluster-state");
-        folder.keep_cluster_state(&Topology::default()).expect("written");
+        folder.save_cluster_state(&Topology::default()).expect("written");
         let whole = env.disk.read(path).expect("readable").expect("written");
         let newer = |version: u8| {
             let mut bytes = vec![version, 1, 2, 3];
@@ -309,15 +309,15 @@ mod tests {
     #[test]
     fn a_folder_is_used_by_one_process_at_a_time() {
         let env = env();
-        let held = Folder::open(&env, "/data").expect("free");
-        assert!(matches!(Folder::open(&env, "/data"), Err(FolderError::InUse(_))));
+        let held = DataDir::open(&env, "/data").expect("free");
+        assert!(matches!(DataDir::open(&env, "/data"), Err(DataDirError::InUse(_))));
         drop(held);
     }
 
     #[test]
-    fn every_damaged_byte_is_an_error_that_names_the_file_and_never_another_identity() {
+    fn any_damage_to_the_identity_is_an_error_naming_the_file() {
         let env = env();
-        let folder = Folder::open(&env, "/data").expect("free");
+        let folder = DataDir::open(&env, "/data").expect("free");
         folder.identity().expect("fresh");
         let path = Path::new("/data/identity");
         let whole = env.disk.read(path).expect("readable").expect("written");
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_whose_registration_was_not_answered_is_known_as_our_own_later() {
+    fn unconfirmed_registration_is_recognized_later() {
         let life = |counter| Incarnation { counter, token: SpawnToken([counter as u8; 16]) };
         let mut identity = Identity::new(NodeId([1; 20]));
         identity.registered(GroupId([1; 16]), life(1));
@@ -350,8 +350,8 @@ mod tests {
     }
 
     #[test]
-    fn without_a_folder_a_place_proves_nothing() {
-        let folder = Folder::open(&env(), "").expect("no folder is fine");
+    fn place_without_a_data_dir_proves_nothing() {
+        let folder = DataDir::open(&env(), "").expect("no folder is fine");
         assert!(!folder.place().proves_end_of(&folder.place()));
     }
 }

@@ -3,7 +3,7 @@
 //! Files are read in the same way as at startup, but nothing is locked, changed or kept in memory. All of
 //! this blocks on disk I/O.
 
-use super::identity::Folder;
+use super::identity::DataDir;
 use super::import::sources::{self, Checked};
 use super::libraries;
 use crate::persistence;
@@ -36,44 +36,44 @@ pub struct Finding {
 }
 
 /// Inspects a data directory. Returns no findings if `dir` has no files of a node.
-fn folder(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
+fn inspect_dir(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
     let mut all = Vec::new();
-    let mut say =
+    let mut report =
         |about: &str, verdict, text: String| all.push(Finding { about: about.to_owned(), verdict, text });
-    let folder = Folder::unlocked(env, dir);
-    match folder.kept_identity() {
+    let folder = DataDir::unlocked(env, dir);
+    match folder.load_identity() {
         Ok(Some(it)) => {
             let place = it.group.map_or("in no cluster".to_owned(), |group| format!("of group {group}"));
-            say("identity", Verdict::Sound, format!("node {}, {place}", it.node));
+            report("identity", Verdict::Sound, format!("node {}, {place}", it.node));
         }
         Ok(None) if dir.join("data").exists() => {
-            say("identity", Verdict::Note, "missing: the node will start as a new node".into())
+            report("identity", Verdict::Note, "missing: the node will start as a new node".into())
         }
         Ok(None) => {}
-        Err(why) => say("identity", Verdict::Damaged, why.to_string()),
+        Err(why) => report("identity", Verdict::Damaged, why.to_string()),
     }
     match folder.adoption() {
-        Ok(Some(it)) => say("adoption", Verdict::Sound, format!("by group {} at {}", it.group, it.servers)),
+        Ok(Some(it)) => report("adoption", Verdict::Sound, format!("by group {} at {}", it.group, it.servers)),
         Ok(None) => {}
-        Err(why) => say("adoption", Verdict::Damaged, why.to_string()),
+        Err(why) => report("adoption", Verdict::Damaged, why.to_string()),
     }
     match folder.cluster_state() {
         Ok(Some(saved)) => {
-            say("cluster-state", Verdict::Sound, format!("version {}", saved.topology.version))
+            report("cluster-state", Verdict::Sound, format!("version {}", saved.topology.version))
         }
         Ok(None) if !dir.join("cluster-state").exists() => {}
         Ok(None) | Err(_) => {
-            say("cluster-state", Verdict::Note, "it cannot be read, and will be fetched again".into())
+            report("cluster-state", Verdict::Note, "it cannot be read, and will be fetched again".into())
         }
     }
     let read = env.disk.read(&dir.join(libraries::NAME)).map_err(|error| error.to_string());
     match read.and_then(|bytes| bytes.map(|bytes| libraries::parse(&bytes)).transpose()) {
-        Ok(Some(all)) => say(libraries::NAME, Verdict::Sound, format!("function libraries: {}", all.len())),
+        Ok(Some(all)) => report(libraries::NAME, Verdict::Sound, format!("function libraries: {}", all.len())),
         Ok(None) => {}
-        Err(why) => say(libraries::NAME, Verdict::Damaged, why),
+        Err(why) => report(libraries::NAME, Verdict::Damaged, why),
     }
-    log(dir, |verdict, text| say("data", verdict, text));
-    all.extend(sources::within(dir)?.iter().flat_map(|name| of_redis(dir, name)));
+    inspect_wal(dir, |verdict, text| report("data", verdict, text));
+    all.extend(sources::names_in(dir)?.iter().flat_map(|name| inspect_redis_source(dir, name)));
     Ok(all)
 }
 
@@ -85,13 +85,13 @@ pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let within = if is_folder { sources::names(&path)? } else { BTreeSet::new() };
     let part = |dir: &Path, about: &str| {
-        Ok((dir.to_owned(), folder(env, dir)?.into_iter().filter(|it| it.about == about).collect()))
+        Ok((dir.to_owned(), inspect_dir(env, dir)?.into_iter().filter(|it| it.about == about).collect()))
     };
     // The files of a WAL, and the files in a Redis manifest, can only be checked together.
     match &*name {
         "data" if within.iter().any(|name| persistence::is_own_name(name)) => part(above, "data"),
         _ if is_folder && !within.iter().any(|name| name.ends_with(".manifest")) => {
-            Ok((path.clone(), folder(env, &path)?))
+            Ok((path.clone(), inspect_dir(env, &path)?))
         }
         "identity" | "adoption" | "cluster-state" | "users" | libraries::NAME => part(above, &name),
         "reached" => part(above, "data"),
@@ -101,11 +101,11 @@ pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
             ))
         }
         _ if persistence::is_own_name(&name) || name.ends_with(".manifest") => any(env, above),
-        _ => Ok((above.to_owned(), of_redis(above, &name))),
+        _ => Ok((above.to_owned(), inspect_redis_source(above, &name))),
     }
 }
 
-fn of_redis(dir: &Path, name: &str) -> Vec<Finding> {
+fn inspect_redis_source(dir: &Path, name: &str) -> Vec<Finding> {
     let finding = |verdict, text| Finding { about: name.to_owned(), verdict, text };
     match sources::check(dir.join(name)) {
         Ok(Checked { keys, unknown, commands, torn }) => {
@@ -119,24 +119,24 @@ fn of_redis(dir: &Path, name: &str) -> Vec<Finding> {
     }
 }
 
-fn log(dir: &Path, mut say: impl FnMut(Verdict, String)) {
+fn inspect_wal(dir: &Path, mut report: impl FnMut(Verdict, String)) {
     let found = match persistence::verify(dir) {
         Ok(Some(found)) => found,
         Ok(None) => return,
-        Err(why) => return say(Verdict::Damaged, why.to_string()),
+        Err(why) => return report(Verdict::Damaged, why.to_string()),
     };
     let persistence::Recovered { keys, checkpoint, batches, position, .. } = found;
     let whose = found.shard.map(|shard| format!(", of shard {shard}")).unwrap_or_default();
-    say(
+    report(
         Verdict::Sound,
         format!(
             "a checkpoint of about {keys} keys at {checkpoint} and {batches} batches of later writes, up to {position}{whose}"
         ),
     );
     if let Some(cut) = found.cut {
-        say(Verdict::Note, format!("what is not known to have been synced is cut off: {cut}"));
+        report(Verdict::Note, format!("what is not known to have been synced is cut off: {cut}"));
     }
     if !found.complete {
-        say(Verdict::Note, "`synced` does not vouch for the end: the last writes may be missing".into());
+        report(Verdict::Note, "`synced` does not vouch for the end: the last writes may be missing".into());
     }
 }

@@ -4,7 +4,7 @@
 //! node of a cluster it holds imported libraries until the cluster state has them.
 
 use super::import::sources::Source;
-use super::import::{Refusal, free_name};
+use super::import::{ImportError, free_name};
 use super::{Persistence, maintenance};
 use crate::config::{Key, Mode};
 use crate::log::wal::error::DiskError;
@@ -25,14 +25,14 @@ const IMPORTED: &str = "functions.imported";
 #[derive(Debug)]
 pub(super) struct LibraryFile {
     /// The contents of the file, or `None` if they are unknown. The lock is held during a change.
-    holds: Mutex<Option<Libraries>>,
+    contents: Mutex<Option<Libraries>>,
     /// The next write may drop libraries that no client has deleted, so it must set them aside first.
-    is_displaced: AtomicBool,
+    may_drop_libraries: AtomicBool,
 }
 
 impl Default for LibraryFile {
     fn default() -> Self {
-        Self { holds: Mutex::new(Some(Libraries::default())), is_displaced: AtomicBool::new(false) }
+        Self { contents: Mutex::new(Some(Libraries::default())), may_drop_libraries: AtomicBool::new(false) }
     }
 }
 
@@ -54,7 +54,7 @@ fn path(core: &Persistence) -> Option<PathBuf> {
 }
 
 fn is_used(core: &Persistence) -> bool {
-    core.engine.mode == Mode::Cluster || maintenance::is_wanted(core)
+    core.engine.mode == Mode::Cluster || maintenance::is_wal_configured(core)
 }
 
 /// Decodes the file. The error text includes advice for the operator.
@@ -69,8 +69,8 @@ pub(super) fn open(core: &Persistence) -> Result<(), DiskError> {
     let Some(path) = path(core) else { return Ok(()) };
     let read = core.engine.env.disk.read(&path).map_err(|error| error.to_string());
     let read = read.and_then(|bytes| bytes.map_or_else(|| Ok(Libraries::default()), |bytes| parse(&bytes)));
-    *core.library_file.holds.lock() = read.as_ref().ok().cloned();
-    core.library_file.is_displaced.store(!is_used(core), Relaxed);
+    *core.library_file.contents.lock() = read.as_ref().ok().cloned();
+    core.library_file.may_drop_libraries.store(!is_used(core), Relaxed);
     if is_used(core) {
         let libraries = read.map_err(|why| DiskError::Refused(format!("{}: {why}", path.display())))?;
         if core.engine.mode == Mode::Emulated {
@@ -82,10 +82,10 @@ pub(super) fn open(core: &Persistence) -> Result<(), DiskError> {
 
 fn write(core: &Persistence, kept: &mut Option<Libraries>, libraries: &Libraries) -> io::Result<()> {
     let Some(path) = path(core).filter(|_| is_used(core)) else { return Ok(()) };
-    if let Some(old) = kept.as_ref().filter(|_| core.library_file.is_displaced.load(Relaxed)) {
+    if let Some(old) = kept.as_ref().filter(|_| core.library_file.may_drop_libraries.load(Relaxed)) {
         set_aside(core, &path, old, libraries)?;
     }
-    core.library_file.is_displaced.store(false, Relaxed);
+    core.library_file.may_drop_libraries.store(false, Relaxed);
     if kept.as_ref() == Some(libraries) {
         return Ok(());
     }
@@ -116,7 +116,7 @@ fn set_aside(core: &Persistence, path: &Path, old: &Libraries, new: &Libraries) 
 
 /// Changes the libraries of a standalone node. Blocking.
 pub fn change(core: &Persistence, change: &LibraryChange) -> Result<(), ChangeError> {
-    let mut kept = core.library_file.holds.lock();
+    let mut kept = core.library_file.contents.lock();
     let next = core.engine.libraries.load().after(change, Scope::Standalone)?;
     write(core, &mut kept, &next)?;
     core.engine.libraries.set(next);
@@ -126,7 +126,7 @@ pub fn change(core: &Persistence, change: &LibraryChange) -> Result<(), ChangeEr
 /// Brings the file of a standalone node up to date, because the WAL may have been off during a change.
 /// Blocking.
 pub(super) fn sync(core: &Persistence) -> io::Result<()> {
-    let mut kept = core.library_file.holds.lock();
+    let mut kept = core.library_file.contents.lock();
     match core.engine.mode {
         Mode::Emulated => write(core, &mut kept, &core.engine.libraries.load()),
         Mode::Cluster => Ok(()),
@@ -135,17 +135,17 @@ pub(super) fn sync(core: &Persistence) -> io::Result<()> {
 
 /// Installs the libraries `found` in the imported `source`. A cluster node queues them for the meta group
 /// instead. Blocking.
-pub fn imported(core: &Persistence, found: &Libraries, source: &Source) -> Result<(), Refusal> {
+pub fn imported(core: &Persistence, found: &Libraries, source: &Source) -> Result<(), ImportError> {
     let load = |policy| LibraryChange::Load { libraries: found.iter().cloned().collect(), policy };
     let taken = match core.engine.mode {
         Mode::Emulated => {
-            core.library_file.is_displaced.store(true, Relaxed);
-            change(core, &load(if source.is_brought() { Policy::Replace } else { Policy::Flush }))
+            core.library_file.may_drop_libraries.store(true, Relaxed);
+            change(core, &load(if source.is_foreign() { Policy::Replace } else { Policy::Flush }))
         }
         Mode::Cluster if found.is_empty() || were_offered(core, found, source) => Ok(()),
         Mode::Cluster => offer(core, found, &load(Policy::Replace)),
     };
-    taken.map_err(|why| Refusal::Libraries(source.path().to_owned(), why))
+    taken.map_err(|why| ImportError::Libraries(source.path().to_owned(), why))
 }
 
 /// Returns the path of the file in which a node without a WAL, which reads the same files at every start,
@@ -175,10 +175,10 @@ fn were_offered(core: &Persistence, found: &Libraries, source: &Source) -> bool 
 
 /// Adds libraries to the pending ones, which are to be offered to the cluster.
 fn offer(core: &Persistence, found: &Libraries, load: &LibraryChange) -> Result<(), ChangeError> {
-    let mut kept = core.library_file.holds.lock();
+    let mut kept = core.library_file.contents.lock();
     let next = kept.clone().unwrap_or_default().after(load, Scope::Standalone)?;
     write(core, &mut kept, &next)?;
-    if let Some(path) = imported_path(core).filter(|_| !maintenance::is_wanted(core)) {
+    if let Some(path) = imported_path(core).filter(|_| !maintenance::is_wal_configured(core)) {
         core.engine.env.disk.replace(&path, &library::encode(found))?;
     }
     Ok(())
@@ -187,12 +187,12 @@ fn offer(core: &Persistence, found: &Libraries, load: &LibraryChange) -> Result<
 /// Returns the imported libraries that the cluster state does not have yet. Blocking.
 #[must_use]
 pub fn pending(core: &Persistence) -> Libraries {
-    core.library_file.holds.lock().clone().unwrap_or_default()
+    core.library_file.contents.lock().clone().unwrap_or_default()
 }
 
 /// Clears the pending libraries once the cluster has accepted or refused each. Saves the `refused` ones, if
 /// any, and returns the path of that file. Blocking.
-pub fn handed_over(core: &Persistence, refused: &Libraries) -> io::Result<Option<PathBuf>> {
+pub fn clear_pending(core: &Persistence, refused: &Libraries) -> io::Result<Option<PathBuf>> {
     let aside = path(core).filter(|_| !refused.is_empty()).map(|path| path.with_file_name(REFUSED));
     if let Some(aside) = &aside {
         core.engine
@@ -200,6 +200,6 @@ pub fn handed_over(core: &Persistence, refused: &Libraries) -> io::Result<Option
             .disk
             .replace(aside, &functions::write(refused.iter().map(|library| &library.code[..])))?;
     }
-    write(core, &mut core.library_file.holds.lock(), &Libraries::default())?;
+    write(core, &mut core.library_file.contents.lock(), &Libraries::default())?;
     Ok(aside)
 }

@@ -1,17 +1,17 @@
 //! Background work for the WAL: applies settings, schedules checkpoints, monitors the disk's health, and
 //! syncs the data at shutdown.
 
-use super::checkpoint::{self, Unfinished};
+use super::checkpoint::{self, CheckpointError};
 use super::stall_detector::{StallDetector, Verdict, Wait};
 use super::status::{Checkpoints, Progress, Trouble};
 use super::{Persistence, aside, high_water_mark, watchdog};
 use crate::config::Key;
 use crate::engine::offload::Offload;
-use crate::engine::stopping::GRACE;
-use crate::log::wal::folder::Folder;
-use crate::log::wal::watermarks::{Footing, Ledger, Policy};
+use crate::engine::stopping::SHUTDOWN_GRACE;
+use crate::log::wal::folder::WalDir;
+use crate::log::wal::watermarks::{StreamPhase, Watermarks, FsyncPolicy};
 use crate::log::wal::{Job, State, file_check};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Position;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,40 +22,40 @@ use tokio::sync::watch;
 /// Interval between checks of the settings, the disk's health and the need for a checkpoint.
 const TICK: Duration = Duration::from_millis(100);
 /// Interval between checks that the WAL's files still exist.
-const CALL_EVERY: Duration = Duration::from_secs(1);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Writers are slowed down while more than this many bytes are queued for the disk.
-const BEHIND: usize = 64 << 20;
+const THROTTLE_QUEUE_BYTES: usize = 64 << 20;
 /// Maximum bytes queued for a failed disk. Beyond it the queue is dropped, and a new checkpoint is needed.
-const KEPT_MAX: usize = 256 << 20;
+const FAILED_QUEUE_BYTES_MAX: usize = 256 << 20;
 /// A WAL with any writes gets a checkpoint this long after the last one, so that deleted data eventually
 /// leaves the disk.
-const AGE_MAX: Duration = Duration::from_secs(6 * 3600);
+const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(6 * 3600);
 /// The pause before an automatic checkpoint, as a multiple of the duration of the previous one.
-const LEISURE: u32 = 4;
+const CHECKPOINT_PAUSE_FACTOR: u32 = 4;
 /// Upper limit of that pause. It is skipped once the WAL exceeds twice the largest of the last checkpoint's
 /// size, `auto-aof-rewrite-min-size` and `SKIP_PAUSE_BYTES`.
-const REST_MAX: Duration = Duration::from_secs(60);
-const LEISURE_BYTES: u64 = 128 << 20;
+const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_secs(60);
+const SKIP_PAUSE_BYTES: u64 = 128 << 20;
 /// A node writes a checkpoint at shutdown if its WAL is larger than both this and the last checkpoint.
-const WORTH_AT_THE_END: u64 = 16 << 20;
+const SHUTDOWN_CHECKPOINT_BYTES: u64 = 16 << 20;
 /// Maximum attempts to make the data durable at shutdown. Switching the WAL off and on again ends three WAL
 /// histories, each of which can cost an attempt.
-const TRIES_AT_THE_END: usize = 8;
+const SHUTDOWN_ATTEMPTS_MAX: usize = 8;
 
 /// Returns whether the settings ask for a WAL: `appendonly yes` and a data directory.
-pub(super) fn is_wanted(core: &Persistence) -> bool {
+pub(super) fn is_wal_configured(core: &Persistence) -> bool {
     core.engine.config.number(Key::Appendonly) != 0 && !core.engine.config.text(Key::Dir).is_empty()
 }
 
 /// Applies the WAL settings. The fsync and write policies apply from the next reply on. A change of
 /// `appendonly` follows shortly, in the background.
-pub fn obey(core: &Persistence) {
-    let journal = core.engine.log.journal();
+pub fn apply_settings(core: &Persistence) {
+    let journal = core.engine.log.wal();
     journal.change(|state| {
-        state.ledger.policy = match core.engine.config.shown(Key::Appendfsync).as_str() {
-            "always" => Policy::Always,
-            "no" => Policy::No,
-            _ => Policy::EverySecond,
+        state.watermarks.policy = match core.engine.config.shown(Key::Appendfsync).as_str() {
+            "always" => FsyncPolicy::Always,
+            "no" => FsyncPolicy::No,
+            _ => FsyncPolicy::EverySecond,
         };
         state.workers_write = core.engine.config.shown(Key::Appendwrite) == "inline";
     });
@@ -64,30 +64,30 @@ pub fn obey(core: &Persistence) {
 
 /// Switches the WAL on or off between two batches. `change` receives the position of the last batch.
 /// Blocking.
-pub(super) fn switch(core: &Persistence, change: impl FnOnce(&mut Ledger, Position)) {
-    core.engine.log.switch_disk(core.engine.mode, |last| {
-        core.engine.log.journal().change(|state| change(&mut state.ledger, last))
+pub(super) fn switch(core: &Persistence, change: impl FnOnce(&mut Watermarks, Position)) {
+    core.engine.log.switch_wal(core.engine.mode, |last| {
+        core.engine.log.wal().change(|state| change(&mut state.watermarks, last))
     });
 }
 
 /// Stops the disk threads when the maintenance task ends, even if it is aborted.
-struct Tended(Arc<Persistence>);
+struct StopThreadsOnDrop(Arc<Persistence>);
 
-impl Drop for Tended {
+impl Drop for StopThreadsOnDrop {
     fn drop(&mut self) {
-        self.0.engine.log.journal().change(|state| state.has_ended = true);
+        self.0.engine.log.wal().change(|state| state.has_ended = true);
     }
 }
 
-pub(super) fn start(core: &Arc<Persistence>, folder: Folder) {
-    let tended = Tended(Arc::clone(core));
-    *core.tending.lock() = Some(core.engine.spawn(async move {
+pub(super) fn start(core: &Arc<Persistence>, folder: WalDir) {
+    let tended = StopThreadsOnDrop(Arc::clone(core));
+    *core.maintenance_task.lock() = Some(core.engine.spawn(async move {
         tokio::select! {
             biased;
-            never = work(&tended.0) => match never {},
-            never = look_after(&tended.0) => match never {},
+            never = run_disk_jobs(&tended.0) => match never {},
+            never = monitor_disk(&tended.0) => match never {},
             never = high_water_mark::run(&tended.0.engine, &folder) => match never {},
-            never = aside::tend(&tended.0) => match never {},
+            never = aside::review_periodically(&tended.0) => match never {},
             () = checkpoints(&tended.0, &folder) => {}
         }
         drop(tended);
@@ -113,18 +113,18 @@ impl Closed {
 
 /// Syncs all data at shutdown, after the last client has been served. Gives up if the disk takes too long.
 pub async fn close(core: &Persistence) -> Closed {
-    let Some(mut task) = core.tending.lock().take() else { return Closed::default() };
-    let journal = core.engine.log.journal();
-    let _ = tokio::time::timeout(GRACE, until_switched_on(core)).await;
+    let Some(mut task) = core.maintenance_task.lock().take() else { return Closed::default() };
+    let journal = core.engine.log.wal();
+    let _ = tokio::time::timeout(SHUTDOWN_GRACE, until_switched_on(core)).await;
     core.engine.log.drain();
-    core.is_to_close.store(true, Relaxed);
-    journal.change(|state| state.ledger.policy = Policy::Always);
+    core.close_requested.store(true, Relaxed);
+    journal.change(|state| state.watermarks.policy = FsyncPolicy::Always);
     journal.alarm.send_replace(());
-    if journal.sickness().is_none() || journal.durable().is_none() {
+    if journal.disk_failure().is_none() || journal.durable().is_none() {
         // A first checkpoint may be the only copy, so wait for it as long as it makes progress.
         let mut copied = None;
-        while tokio::time::timeout(GRACE, &mut task).await.is_err() && journal.durable().is_none() {
-            let now = core.checkpoints.lock().under_way.map(|progress| progress.moved);
+        while tokio::time::timeout(SHUTDOWN_GRACE, &mut task).await.is_err() && journal.durable().is_none() {
+            let now = core.checkpoints.lock().under_way.map(|progress| progress.last_advanced);
             if std::mem::replace(&mut copied, now) == now {
                 break;
             }
@@ -132,10 +132,10 @@ pub async fn close(core: &Persistence) -> Closed {
     }
     let mut closed = Closed { is_busy: !task.is_finished(), failure: None };
     task.abort();
-    if (journal.is_on() || is_wanted(core)) && journal.durable() < Some(core.engine.log.last().batch.0) {
+    if (journal.is_on() || is_wal_configured(core)) && journal.durable() < Some(core.engine.log.last().batch.0) {
         tracing::warn!(synced = journal.durable(), last = %core.engine.log.last(), "the disk does not hold everything");
         // A replica in a full sync has nothing on its disk either, but that is not a failure.
-        closed.failure = match journal.sickness() {
+        closed.failure = match journal.disk_failure() {
             None if core.checkpoints.lock().failures > 0 => Some("no checkpoint could be written".into()),
             None if closed.is_busy => Some("the last sync or checkpoint did not end in time".into()),
             sickness => sickness,
@@ -145,15 +145,15 @@ pub async fn close(core: &Persistence) -> Closed {
 }
 
 fn perform(core: &Persistence, job: Job) {
-    core.engine.log.journal().perform(job);
+    core.engine.log.wal().perform(job);
     // Release the replies on this thread, which is cheaper than waking a worker.
     core.engine.releases.release(&core.engine, core.engine.log.sent());
 }
 
 /// Runs the WAL's disk jobs once the WAL is switched on: on two threads, or in this task if the disk is
 /// simulated and never blocks.
-async fn work(core: &Arc<Persistence>) -> Infallible {
-    let journal = core.engine.log.journal();
+async fn run_disk_jobs(core: &Arc<Persistence>) -> Infallible {
+    let journal = core.engine.log.wal();
     journal.until(|journal| journal.is_on().then_some(())).await;
     while core.engine.env.disk.inline() {
         let take = journal.until(|journal| journal.state.lock().take(core.engine.now()));
@@ -161,7 +161,7 @@ async fn work(core: &Arc<Persistence>) -> Infallible {
     }
     let thread = |core: Arc<Persistence>| {
         let run = move || {
-            std::iter::from_fn(|| core.engine.log.journal().next_job()).for_each(|job| perform(&core, job))
+            std::iter::from_fn(|| core.engine.log.wal().next_job()).for_each(|job| perform(&core, job))
         };
         std::thread::Builder::new().name("disk".into()).spawn(run)
     };
@@ -181,9 +181,9 @@ async fn work(core: &Arc<Persistence>) -> Infallible {
 }
 
 /// Waits for an alarm or, while the WAL is on, for the next tick.
-async fn next_look(core: &Persistence, alarm: &mut watch::Receiver<()>) {
+async fn next_check(core: &Persistence, alarm: &mut watch::Receiver<()>) {
     // `core` owns the sender, so the channel cannot close.
-    match core.engine.log.journal().is_on() {
+    match core.engine.log.wal().is_on() {
         true => _ = tokio::time::timeout(TICK, alarm.changed()).await,
         false => _ = alarm.changed().await,
     }
@@ -191,11 +191,11 @@ async fn next_look(core: &Persistence, alarm: &mut watch::Receiver<()>) {
 
 /// Returns why the disk counts as failed, if it does: an operation has failed or has run for `limit`. Time
 /// before `awake` is not counted, so that a suspended process does not blame its disk.
-fn sickness(state: &State, limit: Duration, awake: Boot, now: Boot) -> Option<String> {
-    let works: &[_] = match state.ledger.footing {
-        Footing::Off | Footing::Joining => &[],
-        Footing::Anew => &[&state.writing, &state.syncing, &state.basing],
-        Footing::Based => &[&state.writing, &state.syncing],
+fn disk_failure(state: &State, limit: Duration, awake: BootInstant, now: BootInstant) -> Option<String> {
+    let works: &[_] = match state.watermarks.phase {
+        StreamPhase::Off | StreamPhase::Enabling => &[],
+        StreamPhase::AwaitingCheckpoint => &[&state.writing, &state.syncing, &state.checkpointing],
+        StreamPhase::Active => &[&state.writing, &state.syncing],
     };
     let hangs = works.iter().filter_map(|work| work.since).any(|since| now.since(since.max(awake)) >= limit);
     let failure = works.iter().find_map(|work| work.failure.clone());
@@ -204,24 +204,24 @@ fn sickness(state: &State, limit: Duration, awake: Boot, now: Boot) -> Option<St
 
 /// Checks whether a primary's disk is stalled while the disks of its replicas make progress, and records
 /// those replicas.
-fn compare(core: &Persistence, detector: &mut StallDetector, now: Boot) {
-    let (journal, sent) = (core.engine.log.journal(), core.engine.log.sent());
+fn check_for_stall(core: &Persistence, detector: &mut StallDetector, now: BootInstant) {
+    let (journal, sent) = (core.engine.log.wal(), core.engine.log.sent());
     let wait = {
         let state = journal.state.lock();
-        let sync = state.syncing.since.filter(|_| state.ledger.waits_for_syncs());
-        let (gate, call) = (state.ledger.gate(), sync.or(state.writing.since));
-        let waits = core.engine.log.leads().0 != 0 && state.ledger.footing == Footing::Based && gate < sent;
+        let sync = state.syncing.since.filter(|_| state.watermarks.waits_for_syncs());
+        let (gate, call) = (state.watermarks.gate(), sync.or(state.writing.since));
+        let waits = core.engine.log.primary_epoch().0 != 0 && state.watermarks.phase == StreamPhase::Active && gate < sent;
         call.filter(|_| waits).map(|since| Wait { batch: gate + 1, since })
     };
     let ahead = wait.map(|wait| core.engine.log.have_synced(wait.batch)).unwrap_or_default();
-    let by = match detector.look(
+    let by = match detector.check(
         wait,
         ahead,
         Duration::from_millis(core.engine.config.size(Key::DiskPatience)),
         now,
     ) {
-        Verdict::Open => Vec::new(),
-        Verdict::Urge => {
+        Verdict::NoAction => Vec::new(),
+        Verdict::RequestSync => {
             (core.urge_replicas)(&core.engine);
             Vec::new()
         }
@@ -237,21 +237,21 @@ fn compare(core: &Persistence, detector: &mut StallDetector, now: Boot) {
 }
 
 /// Switches the WAL on or off according to `appendonly`, and publishes the disk's health.
-async fn look_after(core: &Arc<Persistence>) -> Infallible {
-    let (journal, mut alarm) = (core.engine.log.journal(), core.engine.log.journal().alarm.subscribe());
+async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
+    let (journal, mut alarm) = (core.engine.log.wal(), core.engine.log.wal().alarm.subscribe());
     let (mut awake, mut looked, mut detector, mut was_shut) =
-        (Boot(0), Boot(0), StallDetector::default(), false);
+        (BootInstant(0), BootInstant(0), StallDetector::default(), false);
     loop {
-        if is_wanted(core) != journal.is_on() {
+        if is_wal_configured(core) != journal.is_on() {
             let (of, footing) =
-                (Arc::clone(core), if journal.is_on() { Footing::Off } else { Footing::Joining });
-            if footing == Footing::Off && journal.sickness().is_none() {
+                (Arc::clone(core), if journal.is_on() { StreamPhase::Off } else { StreamPhase::Enabling });
+            if footing == StreamPhase::Off && journal.disk_failure().is_none() {
                 // The files are about to become stale, so first remove their claim to hold every acknowledged
                 // write.
-                journal.change(|state| state.ledger.withdraw_promise());
+                journal.change(|state| state.watermarks.withdraw_promise());
                 let said =
-                    journal.until(|journal| (!journal.state.lock().ledger.owes_promise()).then_some(()));
-                let _ = tokio::time::timeout(GRACE, said).await;
+                    journal.until(|journal| (!journal.state.lock().watermarks.owes_promise()).then_some(()));
+                let _ = tokio::time::timeout(SHUTDOWN_GRACE, said).await;
             }
             Offload::of(&core.engine.env)
                 .run(move || switch(&of, |ledger, last| ledger.begin(footing, last)))
@@ -259,27 +259,27 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
         }
         let (now, limit) =
             (core.engine.now(), Duration::from_millis(core.engine.config.size(Key::DiskTimeout)));
-        if now.since(std::mem::replace(&mut looked, now)) > 10 * TICK && journal.sickness().is_none() {
+        if now.since(std::mem::replace(&mut looked, now)) > 10 * TICK && journal.disk_failure().is_none() {
             awake = now;
         }
         let (sick, fails, queued) = {
             let mut state = journal.state.lock();
             // The watchdog has replaced the stuck worker and this task still runs, so the node need not give
             // up its lease.
-            state.worker_is_writing &= state.stood_in != state.writing.since;
+            state.worker_is_writing &= state.replaced_write_since != state.writing.since;
             (
-                sickness(&state, limit, awake, now),
+                disk_failure(&state, limit, awake, now),
                 state.writing.failure.is_some(),
-                state.ledger.history.queued,
+                state.watermarks.current.queued,
             )
         };
-        compare(core, &mut detector, now);
+        check_for_stall(core, &mut detector, now);
         let is_shut = journal.gate() == 0;
         journal.health.send_if_modified(|_| std::mem::replace(&mut was_shut, is_shut) != is_shut);
         let is_stuck = fails || sick.is_some();
-        core.set(Trouble::BEHIND, queued > BEHIND && !is_stuck);
+        core.set(Trouble::BEHIND, queued > THROTTLE_QUEUE_BYTES && !is_stuck);
         core.set(Trouble::SICK, sick.is_some());
-        if sick != journal.sickness() {
+        if sick != journal.disk_failure() {
             match &sick {
                 Some(why) => {
                     tracing::error!(why, "the log cannot be written: writes are refused until it can")
@@ -294,45 +294,45 @@ async fn look_after(core: &Arc<Persistence>) -> Infallible {
         // `change` also wakes the disk threads, for frames that a replication link delivered before it broke.
         // No disk I/O happens here.
         if is_stuck || queued > 0 {
-            journal.change(|State { ledger, .. }| {
-                (is_stuck && queued > KEPT_MAX).then(|| ledger.break_off(ledger.history.last))
+            journal.change(|State { watermarks: ledger, .. }| {
+                (is_stuck && queued > FAILED_QUEUE_BYTES_MAX).then(|| ledger.restart_stream(ledger.current.last))
             });
         }
         core.engine.releases.release(&core.engine, core.engine.log.sent());
-        next_look(core, &mut alarm).await;
+        next_check(core, &mut alarm).await;
     }
 }
 
 /// Returns whether a checkpoint should start now.
-fn is_due(ledger: &Ledger, last: &Checkpoints, (percentage, size_min): (u64, u64), now: Boot) -> bool {
-    let (rested, took, grown) = (now.since(last.ended), last.took.unwrap_or_default(), ledger.history.grown);
+fn is_due(ledger: &Watermarks, last: &Checkpoints, (percentage, size_min): (u64, u64), now: BootInstant) -> bool {
+    let (rested, took, grown) = (now.since(last.ended), last.took.unwrap_or_default(), ledger.current.bytes_since_checkpoint);
     let is_long = percentage > 0
         && last.bytes + grown >= size_min
         && grown.saturating_mul(100) > last.bytes.saturating_mul(percentage);
-    let is_old = percentage > 0 && grown > 0 && rested >= AGE_MAX;
+    let is_old = percentage > 0 && grown > 0 && rested >= CHECKPOINT_AGE_MAX;
     let rest = match last.failures {
-        0 if grown / 2 > last.bytes.max(size_min).max(LEISURE_BYTES) => Duration::ZERO,
+        0 if grown / 2 > last.bytes.max(size_min).max(SKIP_PAUSE_BYTES) => Duration::ZERO,
         // Back off after failures: on a nearly full disk, each attempt briefly takes the space that the WAL
         // needs.
-        failures => (LEISURE * took).max(TICK) * (1 << failures.min(10)),
+        failures => (CHECKPOINT_PAUSE_FACTOR * took).max(TICK) * (1 << failures.min(10)),
     };
-    match ledger.footing {
-        Footing::Off => false,
-        Footing::Joining | Footing::Anew => last.failures == 0 || rested >= took.clamp(2 * TICK, 10 * TICK),
-        Footing::Based => last.is_asked_for || (is_long || is_old) && rested >= rest.min(REST_MAX),
+    match ledger.phase {
+        StreamPhase::Off => false,
+        StreamPhase::Enabling | StreamPhase::AwaitingCheckpoint => last.failures == 0 || rested >= took.clamp(2 * TICK, 10 * TICK),
+        StreamPhase::Active => last.is_requested || (is_long || is_old) && rested >= rest.min(CHECKPOINT_PAUSE_MAX),
     }
 }
 
 /// Writes checkpoints when they are due. At shutdown, makes all data durable and returns.
-async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
-    let (journal, mut alarm) = (core.engine.log.journal(), core.engine.log.journal().alarm.subscribe());
+async fn checkpoints(core: &Arc<Persistence>, folder: &WalDir) {
+    let (journal, mut alarm) = (core.engine.log.wal(), core.engine.log.wal().alarm.subscribe());
     let check_files = || {
         let (of, folder) = (Arc::clone(core), folder.clone());
-        Offload::of(&core.engine.env).run(move || file_check::call(of.engine.log.journal(), &folder))
+        Offload::of(&core.engine.env).run(move || file_check::verify(of.engine.log.wal(), &folder))
     };
     let mut called = core.engine.now();
-    while !core.is_to_close.swap(false, Relaxed) {
-        if core.engine.now().since(called) >= CALL_EVERY {
+    while !core.close_requested.swap(false, Relaxed) {
+        if core.engine.now().since(called) >= FILE_CHECK_INTERVAL {
             check_files().await;
             called = core.engine.now();
         }
@@ -341,16 +341,16 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
             core.engine.config.size(Key::AutoAofRewriteMinSize),
         );
         let last = *core.checkpoints.lock();
-        if is_due(&journal.state.lock().ledger, &last, limits, core.engine.now()) {
-            one(core, folder).await;
+        if is_due(&journal.state.lock().watermarks, &last, limits, core.engine.now()) {
+            run_checkpoint(core, folder).await;
         } else {
-            next_look(core, &mut alarm).await;
+            next_check(core, &mut alarm).await;
         }
     }
     check_files().await;
     make_durable(core, folder).await;
     // A failure is harmless, because the previous high-water mark is still valid.
-    let _ = high_water_mark::attest(&core.engine, folder).await;
+    let _ = high_water_mark::persist(&core.engine, folder).await;
 }
 
 /// Makes all data durable at shutdown: with an fsync, and with a checkpoint if there is none or the WAL is
@@ -358,16 +358,16 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &Folder) {
 ///
 /// The WAL history may end at any step, because the WAL is still being switched or an fsync fails. Memory
 /// then has the only copy, so this retries.
-pub(super) async fn make_durable(core: &Arc<Persistence>, folder: &Folder) {
-    let journal = core.engine.log.journal();
-    for _ in 0..TRIES_AT_THE_END {
+pub(super) async fn make_durable(core: &Arc<Persistence>, folder: &WalDir) {
+    let journal = core.engine.log.wal();
+    for _ in 0..SHUTDOWN_ATTEMPTS_MAX {
         until_switched_on(core).await;
-        let grown = journal.state.lock().ledger.history.grown;
-        let is_long = grown > WORTH_AT_THE_END.max(core.checkpoints.lock().bytes);
+        let grown = journal.state.lock().watermarks.current.bytes_since_checkpoint;
+        let is_long = grown > SHUTDOWN_CHECKPOINT_BYTES.max(core.checkpoints.lock().bytes);
         let is_due = journal.is_on() && (journal.durable().is_none() || is_long);
-        let has_failed = is_due && !one(core, folder).await;
-        journal.until(|journal| journal.state.lock().ledger.is_settled().then_some(())).await;
-        if has_failed || !is_wanted(core) || journal.durable().is_some() {
+        let has_failed = is_due && !run_checkpoint(core, folder).await;
+        journal.until(|journal| journal.state.lock().watermarks.is_settled().then_some(())).await;
+        if has_failed || !is_wal_configured(core) || journal.durable().is_some() {
             return;
         }
     }
@@ -375,34 +375,34 @@ pub(super) async fn make_durable(core: &Arc<Persistence>, folder: &Folder) {
 
 /// Waits until the WAL is on. Returns at once if no WAL is configured.
 async fn until_switched_on(core: &Persistence) {
-    core.engine.log.journal().until(|journal| (journal.is_on() || !is_wanted(core)).then_some(())).await;
+    core.engine.log.wal().until(|journal| (journal.is_on() || !is_wal_configured(core)).then_some(())).await;
 }
 
 /// Writes a checkpoint and records the outcome. Returns `false` after an I/O error.
-async fn one(core: &Arc<Persistence>, folder: &Folder) -> bool {
+async fn run_checkpoint(core: &Arc<Persistence>, folder: &WalDir) -> bool {
     let (began, keys) = (core.engine.now(), core.engine.lanes.by_database().iter().map(|it| it.keys).sum());
     core.checkpoints.lock().under_way = Some(Progress::new(keys, began));
     let written = checkpoint::write(core, folder).await;
     let (ended, mut last) = (core.engine.now(), *core.checkpoints.lock());
-    let (took, has_failed) = (ended.since(began), matches!(written, Err(Unfinished::Io(_))));
+    let (took, has_failed) = (ended.since(began), matches!(written, Err(CheckpointError::Io(_))));
     match written {
         Ok(manifest) => {
             (last.count, last.failures, last.bytes) = (last.count + 1, 0, manifest.tally.bytes);
             let (keys, seconds) = (manifest.keys, took.as_secs_f64());
             tracing::info!(keys, bytes = last.bytes, from = %manifest.from, seconds, "checkpoint written");
         }
-        Err(Unfinished::Overtaken) => {}
-        Err(Unfinished::Io(error)) => {
+        Err(CheckpointError::Cancelled) => {}
+        Err(CheckpointError::Io(error)) => {
             last.failures = last.failures.saturating_add(1);
             if last.failures.is_power_of_two() {
-                tracing::warn!(%error, dir = %folder.dir.display(), tries = last.failures, "no checkpoint was written");
+                tracing::warn!(%error, dir = %folder.root.display(), tries = last.failures, "no checkpoint was written");
             }
-            let mut state = core.engine.log.journal().state.lock();
-            state.basing.failure = (state.ledger.footing == Footing::Anew).then(|| error.to_string());
+            let mut state = core.engine.log.wal().state.lock();
+            state.checkpointing.failure = (state.watermarks.phase == StreamPhase::AwaitingCheckpoint).then(|| error.to_string());
         }
     }
     *core.checkpoints.lock() =
-        Checkpoints { is_asked_for: false, under_way: None, took: Some(took), ended, ..last };
-    core.engine.log.journal().alarm.send_replace(());
+        Checkpoints { is_requested: false, under_way: None, took: Some(took), ended, ..last };
+    core.engine.log.wal().alarm.send_replace(());
     !has_failed
 }

@@ -42,23 +42,23 @@ pub mod versions;
 pub mod watchdog;
 
 use crate::log::wal::format;
-pub use maintenance::{Closed, close, obey};
+pub use maintenance::{Closed, close, apply_settings};
 pub use owner::until_owned;
 pub use recovery::{Recovered, verify};
-pub(crate) use stamp::{log_end, log_ends};
+pub(crate) use stamp::{log_end, stamp_words};
 pub use start::{has_data, start};
 pub use status::rewrite;
-pub use status::{Persistence, facts, refusal};
+pub use status::{Persistence, info_fields, refusal};
 
 /// Returns whether `name` is the name of a WAL, checkpoint, manifest or sync mark file in `data/`.
 pub(crate) fn is_own_name(name: &str) -> bool {
-    format::Name::parse(name).is_some()
+    format::FileName::parse(name).is_some()
 }
 
 /// What persistence needs from the layers above it.
 pub trait Frontend: Send + Sync {
     /// Loads Redis files into an empty node. Only the command table can run their commands. Blocking.
-    fn import(&self, source: &import::sources::Source) -> Result<(), import::Refusal>;
+    fn import(&self, source: &import::sources::Source) -> Result<(), import::ImportError>;
     /// Whether a client is connected.
     fn has_clients(&self) -> bool;
 }

@@ -5,31 +5,31 @@
 
 use super::{Persistence, identity};
 use crate::config::Key;
-use crate::log::wal::folder::Folder;
+use crate::log::wal::folder::WalDir;
 use capstan_proto::ids::ShardId;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The error is logged once per this many polls, which is once a minute.
-const SAY_EVERY: u64 = 240;
+const POLLS_PER_LOG: u64 = 240;
 
 /// Returns the shard whose data is in the directory, if the identity file is missing. Read errors give
 /// `None`, because startup reports them later. Blocking.
 fn ownerless(core: &Persistence) -> Option<ShardId> {
     let (folder, dir) =
-        (Folder::of(&core.engine.env, &core.engine.config)?, core.engine.config.text(Key::Dir));
-    let identity = identity::Folder::unlocked(&core.engine.env, Path::new(&*dir)).kept_identity().ok()?;
+        (WalDir::of(&core.engine.env, &core.engine.config)?, core.engine.config.text(Key::Dir));
+    let identity = identity::DataDir::unlocked(&core.engine.env, Path::new(&*dir)).load_identity().ok()?;
     identity.is_none().then(|| folder.manifest(&folder.list().ok()?).ok()??.shard)?
 }
 
 /// Returns when the node may start. Until then it changes no file, does not register, and answers clients with LOADING.
 pub async fn until_owned(core: &Arc<Persistence>) {
-    for look in 0u64.. {
+    for poll in 0u64.. {
         let of = Arc::clone(core);
         let Ok(Some(shard)) = core.engine.env.on_disk(move |_| Ok(ownerless(&of))).await else { return };
-        if look.is_multiple_of(SAY_EVERY) {
+        if poll.is_multiple_of(POLLS_PER_LOG) {
             let dir = core.engine.config.text(Key::Dir);
             core.begin_loading(0);
             tracing::error!(
@@ -39,6 +39,6 @@ pub async fn until_owned(core: &Arc<Persistence>) {
                  and with --appendonly yes: it serves these keys, and `redis-cli --rdb FILE` saves them for an import (docs/operations/set-aside.md)"
             );
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -3,9 +3,9 @@
 
 use crate::log::Frame;
 use crate::log::wal::error::{Damage, DiskError};
-use crate::log::wal::folder::{Folder, Listing};
-use crate::log::wal::format::{END, HEADER, Name};
-use crate::store::frame::{HEAD, Head};
+use crate::log::wal::folder::{WalDir, Listing};
+use crate::log::wal::format::{END_MARKER, FILE_HEADER_BYTES, FileName};
+use crate::store::frame::{FRAME_HEADER_BYTES, Head};
 use bytes::{Buf, Bytes};
 use capstan_proto::env::File;
 use std::ops::Range;
@@ -13,11 +13,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Size of one read, unless a frame needs more.
-const READ: usize = 1 << 20;
+const READ_BYTES: usize = 1 << 20;
 
 pub(super) struct Reader {
     file: Arc<dyn File>,
-    name: Name,
+    name: FileName,
     path: PathBuf,
     len: u64,
     /// File offset of the frame that was requested last.
@@ -28,21 +28,21 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn open(folder: &Folder, listing: &Listing, name: Name) -> Result<Self, DiskError> {
+    pub(super) fn open(folder: &WalDir, listing: &Listing, name: FileName) -> Result<Self, DiskError> {
         let len = *listing.get(&name).ok_or_else(|| folder.damage(name, "the file is missing"))?;
         Self::at(folder, folder.path(name), name, len)
     }
 
     /// Opens the file at `path`, which was written as `name` and may have been renamed since.
-    pub(super) fn at(folder: &Folder, path: PathBuf, name: Name, len: u64) -> Result<Self, DiskError> {
+    pub(super) fn at(folder: &WalDir, path: PathBuf, name: FileName, len: u64) -> Result<Self, DiskError> {
         let file = folder.files.read(&path).map_err(|error| DiskError::Io { path: path.clone(), error })?;
         let mut reader = Self { file, name, path, len, at: 0, next: 0, ahead: Bytes::new() };
-        reader.fill(HEADER)?;
+        reader.fill(FILE_HEADER_BYTES)?;
         if !reader.ahead.starts_with(&name.header()) {
             return Err(reader.damage("the header does not match the file's name").into());
         }
-        reader.ahead.advance(HEADER);
-        reader.next = HEADER as u64;
+        reader.ahead.advance(FILE_HEADER_BYTES);
+        reader.next = FILE_HEADER_BYTES as u64;
         Ok(reader)
     }
 
@@ -53,15 +53,15 @@ impl Reader {
 
     /// Returns the file name and byte range of the last frame. The range of the first frame includes the file
     /// header.
-    pub(super) const fn place(&self) -> (Name, Range<u64>) {
-        (self.name, if self.at == HEADER as u64 { 0 } else { self.at }..self.next)
+    pub(super) const fn last_frame_range(&self) -> (FileName, Range<u64>) {
+        (self.name, if self.at == FILE_HEADER_BYTES as u64 { 0 } else { self.at }..self.next)
     }
 
     /// Returns the next frame, or `None` at the end of the file or of its written part.
     pub(crate) fn next(&mut self) -> Result<Option<Frame>, DiskError> {
         self.at = self.next;
-        self.fill(HEAD)?;
-        if self.ahead.iter().take(END.len()).all(|byte| *byte == 0) {
+        self.fill(FRAME_HEADER_BYTES)?;
+        if self.ahead.iter().take(END_MARKER.len()).all(|byte| *byte == 0) {
             return Ok(None);
         }
         let head =
@@ -76,7 +76,7 @@ impl Reader {
     /// Buffers at least `wanted` bytes, or the rest of the file if that is shorter.
     fn fill(&mut self, wanted: usize) -> Result<(), DiskError> {
         if self.ahead.len() < wanted {
-            let mut bytes = vec![0; (self.len - self.next).min(wanted.max(READ) as u64) as usize];
+            let mut bytes = vec![0; (self.len - self.next).min(wanted.max(READ_BYTES) as u64) as usize];
             let read = self.file.read_at(&mut bytes, self.next);
             read.map_err(|error| DiskError::Io { path: self.path.clone(), error })?;
             self.ahead = bytes.into();

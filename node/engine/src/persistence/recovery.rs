@@ -9,10 +9,10 @@ use super::high_water_mark;
 use super::reading::Reader;
 use crate::log::Frame;
 use crate::log::ring::Ring;
-use crate::log::wal::error::{Care, Damage, DiskError, LAST_RESORT};
+use crate::log::wal::error::{Safeguard, Damage, DiskError, LAST_RESORT};
 use crate::log::wal::file_check::NeededFiles;
-use crate::log::wal::folder::{Folder, Listing};
-use crate::log::wal::format::{Manifest, Mark, Name, Promise, Tally};
+use crate::log::wal::folder::{WalDir, Listing};
+use crate::log::wal::format::{Manifest, SyncMark, FileName, Promise, CheckpointTotals};
 use crate::store::replay;
 use capstan_proto::env::RealFiles;
 use capstan_proto::ids::{BatchNumber, Position, ShardId};
@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 /// The value of `--recover`: whether recovery may discard a damaged end of the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Consent {
+pub(crate) enum RecoveryMode {
     Strict,
     TruncateTail,
 }
@@ -57,7 +57,7 @@ pub struct Recovered {
 impl Recovered {
     /// Returns whether the data is a complete copy of its shard as of `position`.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_shard_copy(&self) -> bool {
         self.shard.is_some() && self.position != Position::default()
     }
 }
@@ -65,35 +65,35 @@ impl Recovered {
 /// Checks the checkpoint and WAL in the data directory `dir` as a start would, without changing them. Returns
 /// `None` if there is no data.
 pub fn verify(dir: &Path) -> Result<Option<Recovered>, DiskError> {
-    let Some(found) = Found::in_folder(&Folder::within(Arc::new(RealFiles), dir))? else { return Ok(None) };
-    let check = |frame: &Frame| replay::check(frame).map_err(|why| found.unfit(why));
-    found.read(Consent::Strict, &mut found.ring(0), check).map(Some)
+    let Some(found) = StoredLog::in_folder(&WalDir::within(Arc::new(RealFiles), dir))? else { return Ok(None) };
+    let check = |frame: &Frame| replay::check(frame).map_err(|why| found.load_error(why));
+    found.read(RecoveryMode::Strict, &mut found.ring(0), check).map(Some)
 }
 
 /// The checkpoint and WAL files in a directory that has a manifest.
-pub(super) struct Found {
-    folder: Folder,
+pub(super) struct StoredLog {
+    folder: WalDir,
     listing: Listing,
     pub(crate) manifest: Manifest,
-    mark: Option<Mark>,
+    mark: Option<SyncMark>,
     /// The byte ranges that were read but are not known to be synced.
-    unsure: RefCell<BTreeMap<Name, Range<u64>>>,
+    unsynced: RefCell<BTreeMap<FileName, Range<u64>>>,
     /// The segments that were read.
     pub(crate) needed: RefCell<NeededFiles>,
 }
 
-impl Found {
-    pub(super) fn in_folder(folder: &Folder) -> Result<Option<Self>, DiskError> {
+impl StoredLog {
+    pub(super) fn in_folder(folder: &WalDir) -> Result<Option<Self>, DiskError> {
         let listing = folder.list()?;
         let Some(manifest) = folder.manifest(&listing)? else {
             if !listing.is_empty() {
-                tracing::warn!(dir = %folder.dir.display(), "no first checkpoint was ever finished here: there is no data");
+                tracing::warn!(dir = %folder.root.display(), "no first checkpoint was ever finished here: there is no data");
             }
             return Ok(None);
         };
-        let mark = folder.read(&listing, Name::Mark)?.and_then(|bytes| Mark::parse(&bytes));
+        let mark = folder.read(&listing, FileName::Mark)?.and_then(|bytes| SyncMark::parse(&bytes));
         if mark.is_none() {
-            let path = folder.path(Name::Mark);
+            let path = folder.path(FileName::Mark);
             tracing::warn!(path = %path.display(), "missing or damaged: cannot verify that the end of the log is intact");
         }
         let mark = mark.filter(|mark| mark.stream == manifest.stream);
@@ -102,27 +102,27 @@ impl Found {
             listing,
             manifest,
             mark,
-            unsure: RefCell::default(),
+            unsynced: RefCell::default(),
             needed: RefCell::default(),
         }))
     }
 
-    pub(super) fn unfit(&self, why: impl std::fmt::Display) -> DiskError {
-        DiskError::Refused(format!("the data in {} is not loaded: {why}", self.folder.dir.display()))
+    pub(super) fn load_error(&self, why: impl std::fmt::Display) -> DiskError {
+        DiskError::Refused(format!("the data in {} is not loaded: {why}", self.folder.root.display()))
     }
 
-    fn segment(&self, first: u64) -> Name {
-        Name::Segment { stream: self.manifest.stream, first }
+    fn segment(&self, first: u64) -> FileName {
+        FileName::Segment { stream: self.manifest.stream, first }
     }
 
     /// Returns the names and sizes of the segments that begin after `batch`.
-    fn segments_behind(&self, batch: u64) -> impl Iterator<Item = (&Name, &u64)> {
+    fn segments_after(&self, batch: u64) -> impl Iterator<Item = (&FileName, &u64)> {
         self.listing.range(self.segment(batch.saturating_add(1))..=self.segment(u64::MAX))
     }
 
     /// Returns the approximate number of bytes to read.
     pub(crate) fn bytes(&self) -> u64 {
-        let log = self.segments_behind(self.manifest.from.batch.0).map(|(_, len)| *len);
+        let log = self.segments_after(self.manifest.from.batch.0).map(|(_, len)| *len);
         log.fold(self.manifest.tally.bytes, u64::saturating_add)
     }
 
@@ -134,7 +134,7 @@ impl Found {
     /// Returns the number of the last batch, reading only the newest segment.
     pub(super) fn last(&self) -> u64 {
         let from = self.manifest.from.batch.0;
-        let Some((&name, _)) = self.segments_behind(from).last() else { return from };
+        let Some((&name, _)) = self.segments_after(from).last() else { return from };
         let mut reader = Reader::open(&self.folder, &self.listing, name).ok();
         let last = std::iter::from_fn(|| reader.as_mut()?.next().ok()?).last();
         last.map_or(self.manifest.first_of(name).map_or(from, |first| first - 1), |frame| frame.number())
@@ -143,7 +143,7 @@ impl Found {
     /// Returns an in-memory log that ends where the checkpoint begins.
     pub(super) fn ring(&self, budget: usize) -> Ring {
         let mut ring = Ring::new(budget);
-        if self.recall(&mut ring).is_none() {
+        if self.load_backlog(&mut ring).is_none() {
             ring.start_over(self.manifest.from, self.manifest.starts());
         }
         ring
@@ -151,7 +151,7 @@ impl Found {
 
     /// Fills `ring` with the batches just before the checkpoint. Returns `None` if they are unavailable,
     /// which is harmless.
-    fn recall(&self, ring: &mut Ring) -> Option<()> {
+    fn load_backlog(&self, ring: &mut Ring) -> Option<()> {
         let (name, starts) = (self.manifest.recent(self.listing.keys().copied())?, self.manifest.starts());
         let batch = BatchNumber(self.manifest.first_of(name)?.checked_sub(1)?);
         let epoch = starts.iter().rfind(|start| start.first <= batch).map(|start| start.epoch);
@@ -166,14 +166,14 @@ impl Found {
     /// Calls `each` for every checkpoint piece and batch in order, and appends the batches to `ring`.
     pub(crate) fn read(
         &self,
-        consent: Consent,
+        mode: RecoveryMode,
         ring: &mut Ring,
         mut each: impl FnMut(&Frame) -> Result<(), DiskError>,
     ) -> Result<Recovered, DiskError> {
         let Manifest { shard, from, keys, .. } = self.manifest;
         let mut pieces =
-            Reader::open(&self.folder, &self.listing, Name::Checkpoint(self.manifest.checkpoint))?;
-        let (mut piece, mut tally, mut segment, mut bytes) = (pieces.next()?, Tally::default(), None, 0);
+            Reader::open(&self.folder, &self.listing, FileName::Checkpoint(self.manifest.checkpoint))?;
+        let (mut piece, mut tally, mut segment, mut bytes) = (pieces.next()?, CheckpointTotals::default(), None, 0);
         let cut = loop {
             while let Some(due) = piece.take_if(|piece| piece.number() <= ring.last().batch.0) {
                 each(&due)?;
@@ -191,14 +191,14 @@ impl Found {
             }
         };
         let position = ring.last();
-        cut.iter().try_for_each(|damage| self.judge(damage, position.batch.0, consent))?;
+        cut.iter().try_for_each(|damage| self.check_truncation(damage, position.batch.0, mode))?;
         if tally != self.manifest.tally {
             let why =
                 format!("its {} pieces do not match the {} in the manifest", tally.pieces, self.manifest.tally.pieces);
             return Err(pieces.damage(why).into());
         }
-        let boot = self.folder.files.boot(&self.folder.dir);
-        let vouched = self.mark.as_ref().is_some_and(|mark| mark.vouches(boot.as_ref()));
+        let boot = self.folder.files.boot(&self.folder.root);
+        let vouched = self.mark.as_ref().is_some_and(|mark| mark.covers_all_acked(boot.as_ref()));
         let reached = high_water_mark::reached(&self.folder, shard).filter(|reached| *reached > position);
         if let Some(reached) = reached {
             tracing::warn!(%position, %reached, "the log is shorter than it once was: it was cut, or is an older copy");
@@ -225,12 +225,12 @@ impl Found {
             ring.append(batch.clone()).map_err(|error| reader.damage(error))?;
             self.needed.borrow_mut().add(begins.then_some(name), std::slice::from_ref(&batch));
             if last >= self.synced() {
-                let (name, part) = reader.place();
-                self.unsure.borrow_mut().entry(name).or_insert(part.clone()).end = part.end;
+                let (name, part) = reader.last_frame_range();
+                self.unsynced.borrow_mut().entry(name).or_insert(part.clone()).end = part.end;
             }
             return Ok(Some(batch));
         }
-        if last >= self.synced() && self.segments_behind(last).next().is_none() {
+        if last >= self.synced() && self.segments_after(last).next().is_none() {
             return Ok(None);
         }
         Err(DiskError::from(match segment {
@@ -240,11 +240,11 @@ impl Found {
     }
 
     /// Returns an error unless the WAL may be truncated after batch `last`.
-    fn judge(&self, damage: &Damage, last: u64, consent: Consent) -> Result<(), DiskError> {
+    fn check_truncation(&self, damage: &Damage, last: u64, mode: RecoveryMode) -> Result<(), DiskError> {
         if last < self.manifest.to {
             return Err(damage.clone().into());
         }
-        if last >= self.synced() || consent == Consent::TruncateTail {
+        if last >= self.synced() || mode == RecoveryMode::TruncateTail {
             return Ok(());
         }
         let remedy = format!(
@@ -256,23 +256,23 @@ impl Found {
     }
 
     /// Durably truncates the WAL after batch `last`, so that new batches can follow it.
-    pub(super) fn end_at(&self, last: u64) -> io::Result<()> {
+    pub(super) fn truncate_after(&self, last: u64) -> io::Result<()> {
         let (folder, files, is_loss) = (&self.folder, &self.folder.files, last < self.synced());
-        for (name, part) in self.unsure.take().into_iter().filter(|_| Care::SyncInherited.is_taken()) {
+        for (name, part) in self.unsynced.take().into_iter().filter(|_| Safeguard::SyncInherited.is_enabled()) {
             folder.write_again(name, part)?;
         }
-        for path in self.segments_behind(last).map(|(name, _)| folder.path(*name)) {
+        for path in self.segments_after(last).map(|(name, _)| folder.path(*name)) {
             if is_loss { files.rename(&path, &path.with_extension("cut")) } else { files.remove(&path) }?;
         }
         folder.sync()?;
-        if is_loss { self.promise_nothing(last) } else { Ok(()) }
+        if is_loss { self.mark_incomplete(last) } else { Ok(()) }
     }
 
     /// Writes a sync mark stating that the files are synced up to `batch` and may lack acknowledged writes
     /// after it.
-    pub(super) fn promise_nothing(&self, batch: u64) -> io::Result<()> {
-        let mark = Mark { stream: self.manifest.stream, batch, promise: Promise::Nothing, boot: None };
-        let file = self.folder.files.write(&self.folder.path(Name::Mark))?;
+    pub(super) fn mark_incomplete(&self, batch: u64) -> io::Result<()> {
+        let mark = SyncMark { stream: self.manifest.stream, batch, promise: Promise::Nothing, boot: None };
+        let file = self.folder.files.write(&self.folder.path(FileName::Mark))?;
         file.write_at(&mut [IoSlice::new(&mark.to_bytes()?)], 0)?;
         file.sync()
     }

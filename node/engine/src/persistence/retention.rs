@@ -7,8 +7,8 @@
 
 use super::Persistence;
 use super::reading::Reader;
-use crate::log::wal::folder::{Folder, Listing};
-use crate::log::wal::format::Name;
+use crate::log::wal::folder::{WalDir, Listing};
+use crate::log::wal::format::FileName;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{Incarnation, NodeId, Version};
 use capstan_proto::ids::{Position, ShardId};
@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch::Receiver;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Retained segments are deleted to keep this much disk space free. It is what the WAL and a checkpoint write
 /// between two checks at 1 GB/s.
-const ROOM_MIN: u64 = 1 << 30;
+const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// A WAL segment. Retained segments sort in the order in which they are deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,12 +36,12 @@ struct Segment {
 }
 
 impl Segment {
-    const fn name(&self) -> Name {
-        Name::Segment { stream: self.stream, first: self.first }
+    const fn name(&self) -> FileName {
+        FileName::Segment { stream: self.stream, first: self.first }
     }
 
-    fn path(&self, folder: &Folder) -> PathBuf {
-        let kept = |since: UnixMs| folder.dir.join(format!("kept-{}-{}", since.0, self.name()));
+    fn path(&self, folder: &WalDir) -> PathBuf {
+        let kept = |since: UnixMs| folder.root.join(format!("kept-{}-{}", since.0, self.name()));
         self.since.map_or_else(|| folder.path(self.name()), kept)
     }
 
@@ -50,20 +50,20 @@ impl Segment {
             Some((since, name)) => (Some(UnixMs(since.parse().ok()?)), name),
             None => (None, name),
         };
-        let Name::Segment { stream, first } = Name::parse(name)? else { return None };
+        let FileName::Segment { stream, first } = FileName::parse(name)? else { return None };
         Some(Self { since, first, stream, len })
     }
 }
 
-fn label(folder: &Folder, (stream, shard): (u64, ShardId)) -> PathBuf {
-    folder.dir.join(format!("stream-{stream:016x}-{shard}"))
+fn label(folder: &WalDir, (stream, shard): (u64, ShardId)) -> PathBuf {
+    folder.root.join(format!("stream-{stream:016x}-{shard}"))
 }
 
 /// Returns all segments, sorted, and the shard of each labelled stream. Blocking.
-fn list(core: &Persistence, folder: &Folder) -> io::Result<(Vec<Segment>, BTreeMap<u64, ShardId>)> {
+fn list(core: &Persistence, folder: &WalDir) -> io::Result<(Vec<Segment>, BTreeMap<u64, ShardId>)> {
     // A file that is renamed during the listing might appear under neither name.
-    let _alone = core.keeping.lock();
-    let files = folder.files.list(&folder.dir)?;
+    let _alone = core.retention_lock.lock();
+    let files = folder.files.list(&folder.root)?;
     let mut segments = Vec::from_iter(files.iter().filter_map(|(name, len)| Segment::parse(name, *len)));
     segments.sort();
     let labels = files.iter().filter_map(|(name, _)| {
@@ -75,15 +75,15 @@ fn list(core: &Persistence, folder: &Folder) -> io::Result<(Vec<Segment>, BTreeM
 
 /// Retains the segments in `obsolete` that belong to a labelled stream, and removes them from that list.
 /// Blocking.
-pub(super) fn take(core: &Persistence, folder: &Folder, needless: &mut Listing) -> io::Result<()> {
+pub(super) fn retain_obsolete(core: &Persistence, folder: &WalDir, obsolete: &mut Listing) -> io::Result<()> {
     let ((mut segments, labels), since) = (list(core, folder)?, Some(core.engine.wall_time()));
     segments.retain(|it| {
-        it.since.is_none() && labels.contains_key(&it.stream) && needless.contains_key(&it.name())
+        it.since.is_none() && labels.contains_key(&it.stream) && obsolete.contains_key(&it.name())
     });
     for segment in segments {
-        let _alone = core.keeping.lock();
+        let _alone = core.retention_lock.lock();
         match folder.files.rename(&segment.path(folder), &Segment { since, ..segment }.path(folder)) {
-            Ok(()) => _ = needless.remove(&segment.name()),
+            Ok(()) => _ = obsolete.remove(&segment.name()),
             Err(error) => tracing::warn!(%error, segment = %segment.name(), "a part of the log is not kept"),
         }
     }
@@ -98,17 +98,17 @@ struct Limits {
 }
 
 impl Limits {
-    fn is_over(self, segment: &Segment, now: UnixMs) -> bool {
+    fn is_expired(self, segment: &Segment, now: UnixMs) -> bool {
         segment.since.is_some_and(|since| now.0.saturating_sub(since.0) >= self.age_ms)
     }
 
     /// Returns the segments to delete, given `free_bytes` of free disk space.
-    fn surplus(self, segments: &[Segment], room: u64, now: UnixMs) -> Vec<Segment> {
+    fn surplus(self, segments: &[Segment], free_bytes: u64, now: UnixMs) -> Vec<Segment> {
         let kept = segments.iter().copied().filter(|segment| segment.since.is_some());
         let bytes = kept.clone().map(|segment| segment.len).fold(0, u64::saturating_add);
-        let mut owed = bytes.saturating_sub(self.bytes).max(ROOM_MIN.saturating_sub(room));
+        let mut owed = bytes.saturating_sub(self.bytes).max(FREE_BYTES_MIN.saturating_sub(free_bytes));
         let goes = |segment: &Segment| {
-            let goes = owed > 0 || self.is_over(segment, now);
+            let goes = owed > 0 || self.is_expired(segment, now);
             owed = owed.saturating_sub(segment.len);
             goes
         };
@@ -117,19 +117,19 @@ impl Limits {
 }
 
 /// Deletes the segments beyond the limits, and labels the stream that is being written. Blocking.
-fn tend(core: &Persistence, limits: Limits) -> io::Result<()> {
-    let Some(folder) = Folder::of(&core.engine.env, &core.engine.config) else { return Ok(()) };
+fn enforce_limits(core: &Persistence, limits: Limits) -> io::Result<()> {
+    let Some(folder) = WalDir::of(&core.engine.env, &core.engine.config) else { return Ok(()) };
     let (journal, files, now, is_on) =
-        (core.engine.log.journal(), &folder.files, core.engine.wall_time(), limits.age_ms > 0);
+        (core.engine.log.wal(), &folder.files, core.engine.wall_time(), limits.age_ms > 0);
     let own = {
-        let ledger = &journal.state.lock().ledger;
-        ledger.shard.filter(|_| is_on && journal.is_on()).map(|shard| (ledger.history.stream, shard))
+        let ledger = &journal.state.lock().watermarks;
+        ledger.shard.filter(|_| is_on && journal.is_on()).map(|shard| (ledger.current.stream, shard))
     };
     let (segments, labels) = list(core, &folder)?;
-    let surplus = limits.surplus(&segments, files.room(&folder.dir).unwrap_or(u64::MAX), now);
+    let surplus = limits.surplus(&segments, files.room(&folder.root).unwrap_or(u64::MAX), now);
     // A segment that cannot be removed must not stop the other steps, so errors are returned at the end.
     let removed = Vec::from_iter(surplus.iter().map(|segment| files.remove(&segment.path(&folder))));
-    if surplus.last().is_some_and(|segment| !limits.is_over(segment, now)) {
+    if surplus.last().is_some_and(|segment| !limits.is_expired(segment, now)) {
         tracing::warn!(
             segments = surplus.len(),
             "retained log segments are deleted early: log-retention-size is reached, or the disk is nearly full"
@@ -152,7 +152,7 @@ pub async fn run(
     (node, incarnation): (NodeId, Incarnation),
 ) {
     let (mut alarm, mut is_clean, mut has_failed) =
-        (core.engine.log.journal().alarm.subscribe(), false, false);
+        (core.engine.log.wal().alarm.subscribe(), false, false);
     loop {
         let topology = core.engine.topology_snapshot();
         let [seconds, bytes] = [LOG_RETENTION, LOG_RETENTION_SIZE].map(|name| topology.setting_number(name));
@@ -163,7 +163,7 @@ pub async fn run(
             continue;
         }
         let (of, limits) = (Arc::clone(&core), Limits { age_ms: seconds.saturating_mul(1000), bytes });
-        let tended = core.engine.env.on_disk(move |_| tend(&of, limits)).await;
+        let tended = core.engine.env.on_disk(move |_| enforce_limits(&of, limits)).await;
         if let Err(error) = &tended
             && seconds > 0
             && !has_failed
@@ -173,7 +173,7 @@ pub async fn run(
         (is_clean, has_failed) = (tended.is_ok() && seconds == 0, tended.is_err());
         if !is_clean {
             // A new stream or a failed write raises the alarm.
-            let _ = tokio::time::timeout(LOOK_EVERY, alarm.changed()).await;
+            let _ = tokio::time::timeout(CHECK_INTERVAL, alarm.changed()).await;
         }
     }
 }
@@ -181,13 +181,13 @@ pub async fn run(
 /// Returns the valid frames of `shard`'s log from `from` to the end of that segment (empty if this node does
 /// not have them), and the first batch of the next segment. Blocking.
 pub(crate) fn read(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(Vec<u8>, Option<u64>)> {
-    let found = look(core, shard, from)?;
+    let found = read_once(core, shard, from)?;
     // Retry once, because the segment may just have been renamed.
-    if found.0.is_empty() { look(core, shard, from) } else { Ok(found) }
+    if found.0.is_empty() { read_once(core, shard, from) } else { Ok(found) }
 }
 
-fn look(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(Vec<u8>, Option<u64>)> {
-    let Some(folder) = Folder::of(&core.engine.env, &core.engine.config) else {
+fn read_once(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(Vec<u8>, Option<u64>)> {
+    let Some(folder) = WalDir::of(&core.engine.env, &core.engine.config) else {
         return Ok((Vec::new(), None));
     };
     let (mut segments, labels) = list(core, &folder)?;
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_for_their_age_their_size_or_a_full_disk_and_never_one_that_is_needed() {
+    fn deletes_oldest_unneeded_segments_by_age_size_or_free_space() {
         let segments = [(None, 4), (Some(10), 1), (Some(20), 2), (Some(30), 3)]
             .map(|(since, first)| Segment { since: since.map(UnixMs), first, stream: 7, len: 100 });
         let go = |age_ms, bytes, room| {
@@ -225,11 +225,11 @@ mod tests {
                 Limits { age_ms, bytes }.surplus(&segments, room, UnixMs(25)).iter().map(|it| it.first),
             )
         };
-        assert!(go(16, 300, ROOM_MIN).is_empty());
-        assert_eq!(go(15, 300, ROOM_MIN), [1]);
-        assert_eq!(go(16, 199, ROOM_MIN), [1, 2]);
-        assert_eq!(go(16, 300, ROOM_MIN - 100), [1]);
+        assert!(go(16, 300, FREE_BYTES_MIN).is_empty());
+        assert_eq!(go(15, 300, FREE_BYTES_MIN), [1]);
+        assert_eq!(go(16, 199, FREE_BYTES_MIN), [1, 2]);
+        assert_eq!(go(16, 300, FREE_BYTES_MIN - 100), [1]);
         assert_eq!(go(16, 300, 0), [1, 2, 3]);
-        assert_eq!(go(0, 300, ROOM_MIN), [1, 2, 3], "switched off, under a clock that was set back");
+        assert_eq!(go(0, 300, FREE_BYTES_MIN), [1, 2, 3], "switched off, under a clock that was set back");
     }
 }

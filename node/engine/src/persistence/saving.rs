@@ -6,10 +6,10 @@
 //! dump would replace a complete one.
 
 use super::Persistence;
-use super::dump::{self, Moment};
+use super::dump::{self, DumpConsistency};
 use super::frozen::Frozen;
 use crate::config::{Key, dumps};
-use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::Position;
 use parking_lot::Mutex;
 use std::io;
@@ -19,9 +19,9 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
 /// Delay before `save` retries after a failure.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A node exits without its final dump if the dump makes no progress for this long.
-const STILL_MAX: Duration = Duration::from_secs(60);
+const FINAL_DUMP_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Why no dump was written.
 #[derive(Debug, thiserror::Error)]
@@ -39,10 +39,10 @@ pub enum SaveError {
 
 /// Whether a node writes a dump at shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum AtTheEnd {
+pub enum ShutdownSave {
     /// Only if the `save` setting is not empty.
     #[default]
-    AsSet,
+    AsConfigured,
     /// SHUTDOWN SAVE
     Save,
     /// SHUTDOWN has already written a dump. Write another only if data has changed since.
@@ -55,16 +55,16 @@ pub enum AtTheEnd {
 #[derive(Debug, Default)]
 pub struct Saves {
     turn: Arc<tokio::sync::Mutex<()>>,
-    book: Mutex<Book>,
+    state: Mutex<SaveState>,
     /// Old values that the running dump still needs.
     pub frozen: Arc<Frozen>,
 }
 
 #[derive(Debug, Default)]
-struct Book {
+struct SaveState {
     /// When the last dump completed or, before the first, when the data was loaded. `None` while loading.
-    saved: Option<(Boot, UnixMs)>,
-    failed: Option<Boot>,
+    saved: Option<(BootInstant, UnixMs)>,
+    failed: Option<BootInstant>,
     took: Option<Duration>,
     count: u64,
     under_way: Option<Progress>,
@@ -74,17 +74,17 @@ struct Book {
     counted: (u64, Position),
     /// FLUSHALL has run since the last dump began.
     is_flushed: bool,
-    at_the_end: AtTheEnd,
+    on_shutdown: ShutdownSave,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Progress {
-    began: Boot,
+    began: BootInstant,
     keys: u64,
     keys_in_all: u64,
 }
 
-impl Book {
+impl SaveState {
     fn changes(&mut self, core: &Persistence) -> u64 {
         let calls = core.engine.stats.write_calls();
         let end = core.engine.log.last();
@@ -96,26 +96,26 @@ impl Book {
 }
 
 /// The exclusive right to write the next dump.
-pub struct Turn {
+pub struct SavePermit {
     core: Arc<Persistence>,
     path: PathBuf,
     _alone: OwnedMutexGuard<()>,
 }
 
-impl Turn {
+impl SavePermit {
     /// Returns the permit, or fails at once if a dump is being written.
-    pub fn now(core: &Persistence) -> Result<Self, SaveError> {
+    pub fn try_acquire(core: &Persistence) -> Result<Self, SaveError> {
         Self::with(core, core.saves.turn.clone().try_lock_owned().map_err(|_| SaveError::Busy)?)
     }
 
     /// Waits for any running dump to finish, and returns the permit.
-    pub async fn next(core: &Persistence) -> Result<Self, SaveError> {
+    pub async fn acquire(core: &Persistence) -> Result<Self, SaveError> {
         Self::with(core, core.saves.turn.clone().lock_owned().await)
     }
 
     fn with(core: &Persistence, alone: OwnedMutexGuard<()>) -> Result<Self, SaveError> {
         let path = path(core).ok_or(SaveError::NoFolder)?;
-        let mut book = core.saves.book.lock();
+        let mut book = core.saves.state.lock();
         let shared = core.me.upgrade().filter(|_| book.saved.is_some()).ok_or(SaveError::Loading)?;
         let keys_in_all = core.engine.lanes.by_database().iter().map(|database| database.keys).sum();
         book.under_way = Some(Progress { began: core.engine.now(), keys: 0, keys_in_all });
@@ -124,19 +124,19 @@ impl Turn {
 
     /// Writes the dump in the background. The outcome is logged and shown in INFO.
     pub fn in_background(self) {
-        tokio::task::spawn_blocking(|| self.write(Moment::EachItsOwn));
+        tokio::task::spawn_blocking(|| self.write(DumpConsistency::PerSlot));
     }
 
     /// Starts to write the dump. Writing continues even if the returned future is dropped.
-    pub fn save(self, moment: Moment) -> impl Future<Output = Result<(), SaveError>> {
+    pub fn save(self, moment: DumpConsistency) -> impl Future<Output = Result<(), SaveError>> {
         let path = self.path.clone();
         let written = tokio::task::spawn_blocking(move || self.write(moment));
         async { written.await.map_err(|ended| SaveError::Disk(path, ended.into()))? }
     }
 
-    fn write(self, moment: Moment) -> Result<(), SaveError> {
+    fn write(self, moment: DumpConsistency) -> Result<(), SaveError> {
         let Self { core, path, _alone: alone } = self;
-        let (book, clock) = (&core.saves.book, &core.engine.env.clock);
+        let (book, clock) = (&core.saves.state, &core.engine.env.clock);
         let (changes, began) = (book.lock().changes(&core), clock.boot());
         let was_flushed = std::mem::take(&mut book.lock().is_flushed);
         let so_far = |keys| book.lock().under_way.iter_mut().for_each(|progress| progress.keys = keys);
@@ -166,14 +166,14 @@ pub(super) fn path(core: &Persistence) -> Option<PathBuf> {
 
 /// Enables dumps once the data has been loaded. The loaded data counts as saved.
 pub(super) fn allow(core: &Persistence) {
-    let mut book = core.saves.book.lock();
+    let mut book = core.saves.state.lock();
     book.changes(core);
     (book.saved, book.changes) = (Some((core.engine.now(), core.engine.wall_time())), 0);
 }
 
 /// Resets the node's statistics without losing the count of unsaved changes.
 pub fn reset_stats(core: &Persistence) {
-    let mut book = core.saves.book.lock();
+    let mut book = core.saves.state.lock();
     book.changes(core);
     core.engine.stats.reset();
     book.counted.0 = 0;
@@ -181,58 +181,58 @@ pub fn reset_stats(core: &Persistence) {
 
 /// Records a FLUSHALL. If `save` is set, this makes a dump due, so that a restart does not bring the keys
 /// back.
-pub fn flushed(core: &Persistence) {
-    core.saves.book.lock().is_flushed = true;
+pub fn record_flush(core: &Persistence) {
+    core.saves.state.lock().is_flushed = true;
 }
 
 /// Starts a background dump if the `save` setting calls for one.
-pub fn when_due(core: &Persistence) {
+pub fn save_if_due(core: &Persistence) {
     let (points, now) = (core.engine.config.text(Key::Save), core.engine.now());
     let is_due = !points.is_empty() && {
-        let mut book = core.saves.book.lock();
+        let mut book = core.saves.state.lock();
         let changes = book.changes(core);
-        book.failed.is_none_or(|at| now.since(at) >= AGAIN_AFTER)
+        book.failed.is_none_or(|at| now.since(at) >= RETRY_DELAY)
             && book
                 .saved
-                .is_some_and(|(at, _)| book.is_flushed || dumps::are_reached(&points, now.since(at), changes))
+                .is_some_and(|(at, _)| book.is_flushed || dumps::is_dump_due(&points, now.since(at), changes))
     };
-    if is_due && let Ok(turn) = Turn::now(core) {
+    if is_due && let Ok(turn) = SavePermit::try_acquire(core) {
         turn.in_background();
     }
 }
 
-impl AtTheEnd {
+impl ShutdownSave {
     /// Returns whether a shutdown with this choice would write a dump now.
     pub fn saves(self, core: &Persistence) -> bool {
         match self {
-            Self::AsSet => {
+            Self::AsConfigured => {
                 !core.engine.config.text(Key::Save).is_empty()
                     && path(core).is_some()
-                    && core.saves.book.lock().saved.is_some()
+                    && core.saves.state.lock().saved.is_some()
             }
             Self::Save => true,
-            Self::IfChanged => core.saves.book.lock().changes(core) > 0,
+            Self::IfChanged => core.saves.state.lock().changes(core) > 0,
             Self::NoSave => false,
         }
     }
 
     /// Records this choice for the coming shutdown.
     pub fn choose(self, core: &Persistence) {
-        core.saves.book.lock().at_the_end = self;
+        core.saves.state.lock().on_shutdown = self;
     }
 }
 
 /// Writes the final dump, if one is wanted. Call this after the last client has disconnected.
-pub async fn at_the_end(core: &Persistence) -> Result<(), SaveError> {
-    let wanted = core.saves.book.lock().at_the_end;
+pub async fn save_on_shutdown(core: &Persistence) -> Result<(), SaveError> {
+    let wanted = core.saves.state.lock().on_shutdown;
     if !wanted.saves(core) {
         return Ok(());
     }
-    let mut saving = std::pin::pin!(async { Turn::next(core).await?.save(Moment::EachItsOwn).await });
-    let so_far = || core.saves.book.lock().under_way.map(|progress| progress.keys);
+    let mut saving = std::pin::pin!(async { SavePermit::acquire(core).await?.save(DumpConsistency::PerSlot).await });
+    let so_far = || core.saves.state.lock().under_way.map(|progress| progress.keys);
     loop {
         let before = so_far();
-        match tokio::time::timeout(STILL_MAX, &mut saving).await {
+        match tokio::time::timeout(FINAL_DUMP_STALL_MAX, &mut saving).await {
             Ok(saved) => return saved,
             Err(late) if so_far() == before => {
                 return Err(SaveError::Disk(path(core).unwrap_or_default(), late.into()));
@@ -245,14 +245,14 @@ pub async fn at_the_end(core: &Persistence) -> Result<(), SaveError> {
 /// Returns the reply to LASTSAVE: the Unix time in seconds of the last dump, or of the node's start if there
 /// has been none.
 pub fn last(core: &Persistence) -> u64 {
-    let saved = core.saves.book.lock().saved;
+    let saved = core.saves.state.lock().saved;
     saved.map_or_else(|| core.engine.wall_time(), |(_, at)| at).0 / 1000
 }
 
 /// Returns the INFO fields about dumps.
-pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
+pub fn info_fields(core: &Persistence) -> Vec<(&'static str, String)> {
     let (last, now) = (last(core), core.engine.now());
-    let mut book = core.saves.book.lock();
+    let mut book = core.saves.state.lock();
     let seconds = |time: Option<Duration>| time.map_or("-1".to_owned(), |time| time.as_secs().to_string());
     let spent = book.under_way.map(|progress| now.since(progress.began));
     let (keys, all) = book.under_way.map_or((0, 0), |it| (it.keys, it.keys_in_all.max(it.keys)));

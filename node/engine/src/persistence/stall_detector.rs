@@ -6,12 +6,12 @@
 //! replicas are asked to fsync, and must stay ahead for a while, because one disk is always first to recover
 //! from a shared stall.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use std::time::Duration;
 
 /// A replica must be ahead in this many consecutive checks, and for a third of `disk-patience`.
-const LOOKS: u32 = 3;
+const AHEAD_CHECKS_MIN: u32 = 3;
 
 /// The disk operation for which a primary's writers are waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,14 +19,14 @@ pub(super) struct Wait {
     /// The oldest batch that cannot be acknowledged yet.
     pub(crate) batch: u64,
     /// When the operation that blocks `batch` began.
-    pub(crate) since: Boot,
+    pub(crate) since: BootInstant,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    Open,
+    NoAction,
     /// Ask the replicas to fsync now.
-    Urge,
+    RequestSync,
     OutrunBy(Vec<NodeId>),
 }
 
@@ -35,34 +35,34 @@ pub(super) enum Verdict {
 pub(super) struct StallDetector {
     wait: Option<Wait>,
     /// Since when a replica has been ahead, and in how many checks.
-    ahead: Option<(Boot, u32)>,
+    ahead: Option<(BootInstant, u32)>,
 }
 
 impl StallDetector {
     /// Records one check and returns what to do. `ahead` lists the replicas that have synced the awaited
     /// batch.
-    pub(super) fn look(
+    pub(super) fn check(
         &mut self,
         wait: Option<Wait>,
         ahead: Vec<NodeId>,
         patience: Duration,
-        now: Boot,
+        now: BootInstant,
     ) -> Verdict {
         if std::mem::replace(&mut self.wait, wait) != wait || ahead.is_empty() {
             self.ahead = None;
         }
         let waited = wait.map(|wait| now.since(wait.since)).unwrap_or_default();
         if patience.is_zero() || waited < patience / 3 {
-            return Verdict::Open;
+            return Verdict::NoAction;
         }
         if !ahead.is_empty() {
             let (since, looks) = self.ahead.get_or_insert((now, 0));
             *looks = looks.saturating_add(1);
-            if waited >= patience && *looks >= LOOKS && now.since(*since) >= patience / 3 {
+            if waited >= patience && *looks >= AHEAD_CHECKS_MIN && now.since(*since) >= patience / 3 {
                 return Verdict::OutrunBy(ahead);
             }
         }
-        Verdict::Urge
+        Verdict::RequestSync
     }
 }
 
@@ -73,12 +73,12 @@ mod tests {
     /// Returns the check (one per 100 ms) at which the disk is reported as outrun. Each disk operation lasts
     /// `call` checks, and a replica is ahead from check `ahead_from` on.
     fn outrun_at(call: u64, ahead_from: u64, patience_ms: u64) -> Option<u64> {
-        let (mut detector, at) = (StallDetector::default(), |look| Boot(look * 100_000_000));
+        let (mut detector, at) = (StallDetector::default(), |look| BootInstant(look * 100_000_000));
         (0..40).find(|look| {
             let wait = Wait { batch: look / call, since: at(look - look % call) };
             let ahead = Vec::from_iter((look % call >= ahead_from).then_some(NodeId([2; 20])));
             matches!(
-                detector.look(Some(wait), ahead, Duration::from_millis(patience_ms), at(*look)),
+                detector.check(Some(wait), ahead, Duration::from_millis(patience_ms), at(*look)),
                 Verdict::OutrunBy(_)
             )
         })

@@ -12,8 +12,8 @@
 
 use super::Persistence;
 use super::aside::{self, Origin};
-use super::recovery::Found;
-use crate::log::wal::folder::Folder;
+use super::recovery::StoredLog;
+use crate::log::wal::folder::WalDir;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering::Relaxed;
 type End = (u64, u64);
 
 fn end_on_disk(core: &Persistence) -> Option<End> {
-    let found = Found::in_folder(&Folder::of(&core.engine.env, &core.engine.config)?).transpose()?;
+    let found = StoredLog::in_folder(&WalDir::of(&core.engine.env, &core.engine.config)?).transpose()?;
     Some(found.map_or((0, 0), |found| (found.manifest.stream, found.last())))
 }
 
@@ -36,13 +36,13 @@ pub(crate) fn log_end(core: &Persistence) -> Option<String> {
 }
 
 /// Returns the words of the stamp for a dump that starts now.
-pub(crate) fn log_ends(core: &Persistence) -> Vec<String> {
-    let (on_disk, journal) = (end_on_disk(core), core.engine.log.journal());
+pub(crate) fn stamp_words(core: &Persistence) -> Vec<String> {
+    let (on_disk, journal) = (end_on_disk(core), core.engine.log.wal());
     let next = journal.is_on().then(|| {
         let last = core.engine.log.seal().batch.0;
         // Sync now: if a power failure shortened the WAL, it would no longer match the stamp.
-        journal.urge(last);
-        (journal.state.lock().ledger.history.stream, last)
+        journal.request_fsync(last);
+        (journal.state.lock().watermarks.current.stream, last)
     });
     let mut words = Vec::from_iter(on_disk.into_iter().chain(next).map(word));
     words.extend(core.engine.id().map(|node| format!("node={node}")));
@@ -56,7 +56,7 @@ pub(crate) fn log_ends(core: &Persistence) -> Vec<String> {
         words.push(format!("at={shard}:{}:{}", epoch.0, batch.0));
         if core.engine.stopping.has_begun()
             && core.frontend.upgrade().is_none_or(|it| !it.has_clients())
-            && core.engine.log.leads() == epoch
+            && core.engine.log.primary_epoch() == epoch
         {
             words.push("last".into());
         }
@@ -82,15 +82,15 @@ pub(crate) enum Age {
 pub(crate) struct Stamp(String);
 
 impl Stamp {
-    pub(crate) fn new(fact: &[u8]) -> Self {
-        Self(String::from_utf8_lossy(fact).into_owned())
+    pub(crate) fn new(field: &[u8]) -> Self {
+        Self(String::from_utf8_lossy(field).into_owned())
     }
 
     pub(crate) fn has(&self, word: &str) -> bool {
         self.0.split(' ').any(|own| own == word)
     }
 
-    pub(crate) fn is_of(&self, node: NodeId) -> bool {
+    pub(crate) fn is_written_by(&self, node: NodeId) -> bool {
         self.has(&format!("node={node}"))
     }
 
@@ -104,12 +104,12 @@ impl Stamp {
 
     /// Compares the dump with the WAL in this node's directory.
     pub(crate) fn age(&self, core: &Persistence) -> Age {
-        let is_own = core.engine.id().is_some_and(|node| self.is_of(*node));
-        end_on_disk(core).map_or(Age::Unrelated, |end| self.age_beside(end, is_own))
+        let is_own = core.engine.id().is_some_and(|node| self.is_written_by(*node));
+        end_on_disk(core).map_or(Age::Unrelated, |end| self.age_relative_to(end, is_own))
     }
 
     /// Compares the dump with a WAL that has the given end. `is_own` is whether this node wrote the dump.
-    fn age_beside(&self, (stream, batch): End, is_own: bool) -> Age {
+    fn age_relative_to(&self, (stream, batch): End, is_own: bool) -> Age {
         let end = |word: &str| {
             let (stream, batch) = word.split_once('-')?;
             Some((u64::from_str_radix(stream, 16).ok()?, batch.parse::<u64>().ok()?))
@@ -131,8 +131,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dump_is_newer_only_than_the_log_that_its_data_began_with() {
-        let age = |stamp: &str, is_own| Stamp::new(stamp.as_bytes()).age_beside((0xa, 5), is_own);
+    fn dump_is_newer_only_than_the_wal_it_started_from() {
+        let age = |stamp: &str, is_own| Stamp::new(stamp.as_bytes()).age_relative_to((0xa, 5), is_own);
         assert_eq!(age("a-5 ahead", true), Age::Newer);
         assert_eq!(age("a-6 ahead", true), Age::Newer, "a power cut has shortened the log");
         assert_eq!(age("a-4 ahead", true), Age::Unrelated, "both have gone on");

@@ -4,17 +4,17 @@
 //! The data is built in a shadow, so a refused start has exposed no data to clients and has changed no file.
 
 use super::aside::Origin;
-use super::import::{self, Brought, LogEnd, Own};
-use super::recovery::{Consent, Found, Recovered};
+use super::import::{self, ImportOutcome, LogEnd, WalContents};
+use super::recovery::{RecoveryMode, StoredLog, Recovered};
 use super::stamp::Stamp;
 use super::{Persistence, checkpoint, high_water_mark, libraries, maintenance};
 use crate::config::{Key, Mode};
 use crate::engine::offload::Offload;
 use crate::log::ring::Ring;
 use crate::log::wal::error::DiskError;
-use crate::log::wal::folder::Folder;
-use crate::log::wal::format::Name;
-use crate::log::wal::watermarks::Footing;
+use crate::log::wal::folder::WalDir;
+use crate::log::wal::format::FileName;
+use crate::log::wal::watermarks::StreamPhase;
 use crate::log::{EpochStart, Frame};
 use crate::store::shadow::Shadow;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
@@ -23,8 +23,8 @@ use std::sync::{Arc, mpsc};
 
 /// Frames go to the apply threads in chunks of this size. At most `QUEUED_CHUNKS_MAX` chunks are queued per
 /// thread.
-const PARCEL: usize = 512 * 1024;
-const PARCELS_MAX: usize = 32;
+const CHUNK_BYTES: usize = 512 * 1024;
+const QUEUED_CHUNKS_MAX: usize = 32;
 /// Maximum number of apply threads. Each decodes every frame, so more threads would mostly repeat that work.
 const THREADS_MAX: usize = 16;
 /// An import advances the log position by this many batches. That is more than a replica can have received
@@ -34,16 +34,16 @@ const IMPORT_BATCHES: u64 = 1_000_000_000;
 /// Loads the data of the previous incarnation, and starts the WAL if it is configured. The data directory
 /// must be locked, and no command is served yet.
 pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
-    if let Some(folder) = Folder::of(&core.engine.env, &core.engine.config) {
+    if let Some(folder) = WalDir::of(&core.engine.env, &core.engine.config) {
         let (of, at) = (Arc::clone(core), folder.clone());
         let opened = Offload::of(&core.engine.env).run(move || open(&of, &at)).await;
         let failed = || DiskError::Refused("loading the data has failed".into());
-        let (mut brought, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
+        let (mut outcome, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
         maintenance::start(core, folder);
-        if brought.was_read && !core.engine.log.journal().until_durable(0).await {
-            brought.postpone(core);
+        if outcome.was_read && !core.engine.log.wal().until_durable(0).await {
+            outcome.postpone(core);
         }
-        Offload::of(&core.engine.env).run(move || brought.finish(&of)).await.ok_or_else(failed)??;
+        Offload::of(&core.engine.env).run(move || outcome.finish(&of)).await.ok_or_else(failed)??;
     }
     core.opened();
     Ok(())
@@ -52,12 +52,12 @@ pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
 /// Returns whether an earlier incarnation has left a WAL in the data directory. Blocking.
 #[must_use]
 pub fn has_data(core: &Persistence) -> bool {
-    let listing = Folder::of(&core.engine.env, &core.engine.config).and_then(|folder| folder.list().ok());
-    listing.is_some_and(|listing| listing.contains_key(&Name::Manifest))
+    let listing = WalDir::of(&core.engine.env, &core.engine.config).and_then(|folder| folder.list().ok());
+    listing.is_some_and(|listing| listing.contains_key(&FileName::Manifest))
 }
 
 /// Returns the shard and epoch of which this node was the primary, according to its saved cluster state.
-fn led(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
+fn led_shard(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
     core.engine.topology().led_by(*core.engine.id()?).map(|shard| (shard.id, shard.epoch))
 }
 
@@ -68,12 +68,12 @@ fn led(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
 /// shutdown, and for Redis files in a shard that was empty.
 fn import_follows(
     core: &Persistence,
-    folder: &Folder,
-    brought: &Brought,
+    folder: &WalDir,
+    outcome: &ImportOutcome,
     log: Option<&Recovered>,
 ) -> Option<Origin> {
-    let (shard, epoch) = led(core).filter(|_| core.engine.mode == Mode::Cluster)?;
-    let origin = match (&brought.stamp, log) {
+    let (shard, epoch) = led_shard(core).filter(|_| core.engine.mode == Mode::Cluster)?;
+    let origin = match (&outcome.stamp, log) {
         (Some(stamp), Some(_)) => stamp.origin().filter(|_| stamp.has("last")),
         (Some(_), None) => None,
         (None, Some(log)) => log.shard.filter(|_| log.complete).map(|shard| (shard, log.position)),
@@ -84,45 +84,45 @@ fn import_follows(
 
 /// Records the dump's log position, so that a full sync need not set aside data that is part of the primary's
 /// log. Not on a standalone node, which changes the data at once.
-fn remember_origin(core: &Persistence, brought: &Brought) {
-    let origin = brought.stamp.as_ref().and_then(Stamp::origin);
+fn remember_origin(core: &Persistence, outcome: &ImportOutcome) {
+    let origin = outcome.stamp.as_ref().and_then(Stamp::origin);
     core.aside.remember(origin.filter(|_| core.engine.mode == Mode::Cluster));
 }
 
 /// Continues the epoch after a primary without a WAL has loaded the dump that it wrote at shutdown. The
 /// replicas' copies of that epoch are contained in the dump, so they need not be set aside.
-fn continue_epoch(core: &Persistence, brought: &Brought) {
-    let last = brought.stamp.as_ref().filter(|stamp| stamp.has("last")).and_then(Stamp::origin);
+fn continue_epoch(core: &Persistence, outcome: &ImportOutcome) {
+    let last = outcome.stamp.as_ref().filter(|stamp| stamp.has("last")).and_then(Stamp::origin);
     let Some((shard, mut position)) =
-        last.filter(|(shard, at)| core.engine.mode == Mode::Cluster && led(core) == Some((*shard, at.epoch)))
+        last.filter(|(shard, at)| core.engine.mode == Mode::Cluster && led_shard(core) == Some((*shard, at.epoch)))
     else {
-        return remember_origin(core, brought);
+        return remember_origin(core, outcome);
     };
     position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
     core.engine.log.start_over(position, vec![EpochStart { epoch: position.epoch, first: BatchNumber(1) }]);
-    core.engine.log.journal().belongs_to(shard);
-    core.engine.log_is_of(shard);
+    core.engine.log.wal().set_shard(shard);
+    core.engine.set_log_shard(shard);
 }
 
 /// Assigns a log position to imported data that replaces the recovered `log`. If the import follows no known
 /// position, it gets none, and every other copy is preferred to it.
-fn place_import(core: &Persistence, folder: &Folder, brought: &Brought, log: Option<Recovered>) {
-    let Some((shard, mut position)) = import_follows(core, folder, brought, log.as_ref()) else {
-        if led(core).is_some() {
+fn place_import(core: &Persistence, folder: &WalDir, outcome: &ImportOutcome, log: Option<Recovered>) {
+    let Some((shard, mut position)) = import_follows(core, folder, outcome, log.as_ref()) else {
+        if led_shard(core).is_some() {
             tracing::warn!(
                 "the files are not known to be newer than the other copies of this shard: if one of those is promoted, \
                  their keys are set aside"
             );
         }
-        remember_origin(core, brought);
+        remember_origin(core, outcome);
         return core.engine.log.start_over(Position::default(), Vec::new());
     };
     position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
     // Without a WAL, no earlier epochs are known. A replica that does have keys finds no common prefix, and
     // sets them aside.
     core.engine.log.start_over(position, core.engine.log.epochs());
-    core.engine.log.journal().belongs_to(shard);
-    core.engine.log_is_of(shard);
+    core.engine.log.wal().set_shard(shard);
+    core.engine.set_log_shard(shard);
     let recovered = Recovered {
         shard: Some(shard),
         position,
@@ -134,54 +134,54 @@ fn place_import(core: &Persistence, folder: &Folder, brought: &Brought, log: Opt
         batches: 0,
         bytes: 0,
     };
-    core.has_recovered(recovered, 0);
+    core.set_recovered(recovered, 0);
 }
 
 /// Recovers the WAL, imports other files if needed, and prepares the WAL for new batches. Blocking.
-pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskError> {
-    let journal = core.engine.log.journal();
+pub(super) fn open(core: &Persistence, folder: &WalDir) -> Result<ImportOutcome, DiskError> {
+    let journal = core.engine.log.wal();
     journal.prepare(folder, core.engine.env.random.u64());
-    maintenance::obey(core);
-    let is_wanted = maintenance::is_wanted(core);
+    maintenance::apply_settings(core);
+    let is_wanted = maintenance::is_wal_configured(core);
     libraries::open(core)?;
     let mut loaded = load(core, folder)?;
     let own = match &loaded {
-        Some((_, recovered)) if recovered.keys > 0 => Own::Keys,
-        Some(_) => Own::Empty,
-        None if is_wanted => Own::Missing,
-        None => Own::Off,
+        Some((_, recovered)) if recovered.keys > 0 => WalContents::Keys,
+        Some(_) => WalContents::Empty,
+        None if is_wanted => WalContents::Missing,
+        None => WalContents::Off,
     };
     let is_stale = loaded.as_ref().is_some_and(|(_, recovered)| recovered.stale);
-    let brought = import::read(core, own, &folder.dir, if is_stale { LogEnd::Short } else { LogEnd::Whole })?;
-    led(core).into_iter().for_each(|(shard, epoch)| core.aside.leads(shard, epoch));
-    match (brought.was_read, is_wanted) {
-        (true, true) => place_import(core, folder, &brought, loaded.take().map(|(_, recovered)| recovered)),
-        (true, false) => continue_epoch(core, &brought),
+    let outcome = import::read(core, own, &folder.root, if is_stale { LogEnd::Short } else { LogEnd::Intact })?;
+    led_shard(core).into_iter().for_each(|(shard, epoch)| core.aside.record_primary(shard, epoch));
+    match (outcome.was_read, is_wanted) {
+        (true, true) => place_import(core, folder, &outcome, loaded.take().map(|(_, recovered)| recovered)),
+        (true, false) => continue_epoch(core, &outcome),
         (false, _) => {}
     }
     let Some((found, mut recovered)) = loaded else {
         if is_wanted {
-            maintenance::switch(core, |ledger, last| ledger.begin(Footing::Anew, last));
+            maintenance::switch(core, |ledger, last| ledger.begin(StreamPhase::AwaitingCheckpoint, last));
         }
-        return Ok(brought);
+        return Ok(outcome);
     };
     let end = recovered.position.batch.0;
     // Record staleness on disk. It outlasts this incarnation, and the next one can learn of it only from the
     // files.
     let ended =
-        found.end_at(end).and_then(|()| if recovered.stale { found.promise_nothing(end) } else { Ok(()) });
+        found.truncate_after(end).and_then(|()| if recovered.stale { found.mark_incomplete(end) } else { Ok(()) });
     maintenance::switch(core, |ledger, last| {
         ledger.shard = recovered.shard;
         ledger.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);
-        ledger.history.needed = found.needed.take();
-        ledger.history.needed.base(&found.manifest);
+        ledger.current.needed = found.needed.take();
+        ledger.current.needed.set_manifest(&found.manifest);
     });
     if let Err(error) = &ended {
         tracing::warn!(%error, "cannot append to the recovered log: writing a checkpoint first");
-        journal.change(|state| state.ledger.give_up(found.synced()));
+        journal.change(|state| state.watermarks.abandon_stream(found.synced()));
     }
     match recovered.shard {
-        Some(shard) if core.engine.mode == Mode::Cluster => _ = core.engine.log_is_of(shard),
+        Some(shard) if core.engine.mode == Mode::Cluster => _ = core.engine.set_log_shard(shard),
         // Positions from standalone mode are meaningless in a cluster, and the reverse.
         shard
             if shard.is_some()
@@ -194,27 +194,27 @@ pub(super) fn open(core: &Persistence, folder: &Folder) -> Result<Brought, DiskE
         Some(_) | None => {}
     }
     // Files that cannot be removed now are removed after the next checkpoint.
-    let _ = checkpoint::sweep(core, folder, 0);
-    core.has_recovered(recovered, found.manifest.tally.bytes);
-    Ok(brought)
+    let _ = checkpoint::delete_obsolete(core, folder, 0);
+    core.set_recovered(recovered, found.manifest.tally.bytes);
+    Ok(outcome)
 }
 
 /// Loads the checkpoint and WAL into the lanes. Returns `None` if there are none, or if the WAL is off.
-fn load(core: &Persistence, folder: &Folder) -> Result<Option<(Found, Recovered)>, DiskError> {
-    if !maintenance::is_wanted(core) {
+fn load(core: &Persistence, folder: &WalDir) -> Result<Option<(StoredLog, Recovered)>, DiskError> {
+    if !maintenance::is_wal_configured(core) {
         if has_data(core) {
-            core.has_unread.store(true, Relaxed);
-            let dir = folder.dir.display();
+            core.has_unread_wal.store(true, Relaxed);
+            let dir = folder.root.display();
             tracing::warn!(%dir, "there is data here, which is not loaded: start with `--appendonly yes` to have it");
-            if let Ok(Some(found)) = Found::in_folder(folder)
-                && let Err(error) = found.promise_nothing(found.synced())
+            if let Ok(Some(found)) = StoredLog::in_folder(folder)
+                && let Err(error) = found.mark_incomplete(found.synced())
             {
                 tracing::warn!(%dir, %error, "it could not be marked as stale");
             }
         }
         return Ok(None);
     }
-    let Some(found) = Found::in_folder(folder)? else { return Ok(None) };
+    let Some(found) = StoredLog::in_folder(folder)? else { return Ok(None) };
     let began = core.engine.now();
     core.begin_loading(found.bytes());
     let mut ring =
@@ -234,23 +234,23 @@ fn load(core: &Persistence, folder: &Folder) -> Result<Option<(Found, Recovered)
 
 fn replay(
     core: &Persistence,
-    found: &Found,
+    found: &StoredLog,
     ring: &mut Ring,
     shadow: &mut Shadow,
 ) -> Result<Recovered, DiskError> {
     let consent = if core.engine.config.shown(Key::Recover) == "strict" {
-        Consent::Strict
+        RecoveryMode::Strict
     } else {
-        Consent::TruncateTail
+        RecoveryMode::TruncateTail
     };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         let (mut queues, mut threads) = (Vec::new(), Vec::new());
         for mut share in shadow.shares(cores.min(THREADS_MAX)) {
-            let (queue, parcels) = mpsc::sync_channel::<Arc<Vec<Frame>>>(PARCELS_MAX);
-            let apply = move || parcels.into_iter().try_for_each(|parcel| share.apply(&parcel));
+            let (queue, chunks) = mpsc::sync_channel::<Arc<Vec<Frame>>>(QUEUED_CHUNKS_MAX);
+            let apply = move || chunks.into_iter().try_for_each(|parcel| share.apply(&parcel));
             let thread = std::thread::Builder::new().name("recovery".into()).spawn_scoped(scope, apply);
-            threads.push(thread.map_err(|error| found.unfit(error))?);
+            threads.push(thread.map_err(|error| found.load_error(error))?);
             queues.push(queue);
         }
         let hand_out = move |parcel: Vec<Frame>| {
@@ -258,24 +258,24 @@ fn replay(
             let taken = queues.iter().all(|queue| queue.send(Arc::clone(&parcel)).is_ok());
             (taken && !core.engine.stopping.has_begun())
                 .then_some(())
-                .ok_or_else(|| found.unfit("the node is shutting down"))
+                .ok_or_else(|| found.load_error("the node is shutting down"))
         };
-        let (mut parcel, mut bytes) = (Vec::new(), 0);
+        let (mut chunk, mut bytes) = (Vec::new(), 0);
         let read = found.read(consent, ring, |frame| {
-            parcel.push(frame.clone());
+            chunk.push(frame.clone());
             bytes += frame.bytes().len();
-            if bytes < PARCEL {
+            if bytes < CHUNK_BYTES {
                 return Ok(());
             }
             core.loaded(bytes as u64);
             // A large chunk is followed by empty ones, so that it takes several places in the queue.
-            (0..(std::mem::take(&mut bytes) / PARCEL).min(PARCELS_MAX))
-                .try_for_each(|_| hand_out(std::mem::take(&mut parcel)))
+            (0..(std::mem::take(&mut bytes) / CHUNK_BYTES).min(QUEUED_CHUNKS_MAX))
+                .try_for_each(|_| hand_out(std::mem::take(&mut chunk)))
         });
-        let read = read.and_then(move |recovered| hand_out(parcel).map(|()| recovered));
+        let read = read.and_then(move |recovered| hand_out(chunk).map(|()| recovered));
         // Prefer a failed apply thread's error, which has the real cause.
         for thread in threads {
-            thread.join().map_err(|_| found.unfit("a thread has failed"))?.map_err(|why| found.unfit(why))?;
+            thread.join().map_err(|_| found.load_error("a thread has failed"))?.map_err(|why| found.load_error(why))?;
         }
         read
     })

@@ -2,15 +2,15 @@
 //! fields of INFO.
 
 use super::aside::Aside;
-use super::dump::Moment;
-use super::saving::{Saves, Turn};
+use super::dump::DumpConsistency;
+use super::saving::{Saves, SavePermit};
 use super::{Frontend, Recovered, maintenance};
 use crate::config::Mode;
 use crate::engine::Engine;
 use crate::key::KeyAt;
-use crate::log::wal::watermarks::Footing;
+use crate::log::wal::watermarks::StreamPhase;
 use crate::resp::Error;
-use capstan_proto::env::{Boot, Clock};
+use capstan_proto::env::{BootInstant, Clock};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -19,11 +19,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// Interval between progress messages in the log.
-const SAY_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// At startup, clients wait up to this long for loading to finish before they get LOADING errors.
-const QUICK_LOAD: Duration = Duration::from_millis(200);
+const LOAD_GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// How long writers pause after each turn while the disk is far behind.
-const PAUSE: Duration = Duration::from_millis(50);
+const THROTTLE_DELAY: Duration = Duration::from_millis(50);
 
 bitflags::bitflags! {
     /// Flags for the conditions under which commands are refused or slowed down.
@@ -45,25 +45,25 @@ enum Phase {
 /// The progress of loading (in bytes) or of a checkpoint (in keys).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Progress {
-    began: Boot,
-    said: Boot,
-    pub(super) moved: Boot,
+    began: BootInstant,
+    last_logged: BootInstant,
+    pub(super) last_advanced: BootInstant,
     done: u64,
-    all: u64,
+    total: u64,
 }
 
 impl Progress {
-    pub(crate) const fn new(all: u64, now: Boot) -> Self {
-        Self { began: now, said: now, moved: now, done: 0, all }
+    pub(crate) const fn new(all: u64, now: BootInstant) -> Self {
+        Self { began: now, last_logged: now, last_advanced: now, done: 0, total: all }
     }
 
     fn percent(&self) -> String {
-        format!("{:.2}", (100.0 * self.done as f64 / self.all.max(1) as f64).min(100.0))
+        format!("{:.2}", (100.0 * self.done as f64 / self.total.max(1) as f64).min(100.0))
     }
 
     /// Estimates the remaining time from the average rate so far.
-    fn seconds_left(&self, now: Boot) -> u64 {
-        let left = self.all.saturating_sub(self.done) as f64;
+    fn seconds_left(&self, now: BootInstant) -> u64 {
+        let left = self.total.saturating_sub(self.done) as f64;
         if self.done == 0 {
             1
         } else {
@@ -71,10 +71,10 @@ impl Progress {
         }
     }
 
-    fn add(&mut self, more: u64, now: Boot, what: &str) {
-        (self.done, self.moved) = (self.done + more, now);
-        if now.since(self.said) >= SAY_EVERY {
-            self.said = now;
+    fn add(&mut self, more: u64, now: BootInstant, what: &str) {
+        (self.done, self.last_advanced) = (self.done + more, now);
+        if now.since(self.last_logged) >= PROGRESS_LOG_INTERVAL {
+            self.last_logged = now;
             tracing::info!(percent = self.percent(), seconds_left = self.seconds_left(now), "{what}");
         }
     }
@@ -83,7 +83,7 @@ impl Progress {
 /// The state and statistics of checkpoints.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Checkpoints {
-    pub(super) is_asked_for: bool,
+    pub(super) is_requested: bool,
     pub(super) under_way: Option<Progress>,
     pub(super) count: u64,
     /// The number of consecutive failures.
@@ -92,7 +92,7 @@ pub(super) struct Checkpoints {
     pub(crate) bytes: u64,
     /// The duration of the last attempt.
     pub(super) took: Option<Duration>,
-    pub(super) ended: Boot,
+    pub(super) ended: BootInstant,
 }
 
 /// A node's data on disk, and the state of loading, checkpoints and dumps.
@@ -108,9 +108,9 @@ pub struct Persistence {
     pub saves: Saves,
     pub(super) library_file: super::libraries::LibraryFile,
     /// Redis files to rename once a checkpoint holds their data.
-    pub(super) unrenamed: Mutex<super::import::Renames>,
+    pub(super) pending_renames: Mutex<super::import::Renames>,
     clock: Arc<dyn Clock>,
-    troubles: AtomicU8,
+    conditions: AtomicU8,
     phase: watch::Sender<Phase>,
     loading: Mutex<Option<Progress>>,
     recovered: OnceLock<Recovered>,
@@ -119,19 +119,19 @@ pub struct Persistence {
     pub(super) checkpoints: Mutex<Checkpoints>,
     batches: tokio::sync::Mutex<()>,
     /// Held while listing or renaming the segments that `retention.rs` manages. I/O workers never take it.
-    pub(super) keeping: Mutex<()>,
+    pub(super) retention_lock: Mutex<()>,
     /// Shutdown was requested, and the checkpoint loop in `maintenance.rs` has not noticed yet.
-    pub(super) is_to_close: AtomicBool,
+    pub(super) close_requested: AtomicBool,
     /// The number of running dumps that BGREWRITEAOF started instead of a checkpoint, because there is no
     /// WAL.
-    dumps: AtomicU8,
+    rewrite_dumps: AtomicU8,
     /// The node started without loading the WAL in its data directory.
-    pub(super) has_unread: AtomicBool,
+    pub(super) has_unread_wal: AtomicBool,
     /// The node loaded neither that WAL nor a dump that contains its data.
     pub(crate) ignores_log: AtomicBool,
     /// The state of set-aside data.
     pub aside: Aside,
-    pub(super) tending: Mutex<Option<JoinHandle<()>>>,
+    pub(super) maintenance_task: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Persistence {
@@ -148,21 +148,21 @@ impl Persistence {
             urge_replicas,
             saves: Saves::default(),
             library_file: Default::default(),
-            unrenamed: Mutex::default(),
-            troubles: AtomicU8::new(0),
+            pending_renames: Mutex::default(),
+            conditions: AtomicU8::new(0),
             phase: watch::Sender::new(Phase::Unopened),
             loading: Mutex::default(),
             recovered: OnceLock::new(),
             unreadable: OnceLock::new(),
             checkpoints: Mutex::new(Checkpoints { ended: clock.boot(), ..Checkpoints::default() }),
             batches: tokio::sync::Mutex::default(),
-            keeping: Mutex::default(),
-            is_to_close: AtomicBool::new(false),
-            dumps: AtomicU8::new(0),
-            has_unread: AtomicBool::new(false),
+            retention_lock: Mutex::default(),
+            close_requested: AtomicBool::new(false),
+            rewrite_dumps: AtomicU8::new(0),
+            has_unread_wal: AtomicBool::new(false),
             ignores_log: AtomicBool::new(false),
             aside: Aside::default(),
-            tending: Mutex::default(),
+            maintenance_task: Mutex::default(),
             clock,
         })
     }
@@ -170,22 +170,22 @@ impl Persistence {
     /// Returns whether the node is loading, or its disk has failed or is behind. Costs one atomic load.
     #[inline]
     pub fn is_troubled(&self) -> bool {
-        self.troubles.load(Relaxed) != 0
+        self.conditions.load(Relaxed) != 0
     }
 
     /// Returns whether switching the WAL on would replace a WAL that was never loaded.
     pub fn would_replace_unread(&self) -> bool {
-        self.has_unread.load(Relaxed)
+        self.has_unread_wal.load(Relaxed)
     }
 
     fn has(&self, trouble: Trouble) -> bool {
-        Trouble::from_bits_retain(self.troubles.load(Relaxed)).intersects(trouble)
+        Trouble::from_bits_retain(self.conditions.load(Relaxed)).intersects(trouble)
     }
 
-    pub(super) fn set(&self, trouble: Trouble, is_so: bool) {
-        match is_so {
-            true => self.troubles.fetch_or(trouble.bits(), Relaxed),
-            false => self.troubles.fetch_and(!trouble.bits(), Relaxed),
+    pub(super) fn set(&self, trouble: Trouble, is_set: bool) {
+        match is_set {
+            true => self.conditions.fetch_or(trouble.bits(), Relaxed),
+            false => self.conditions.fetch_and(!trouble.bits(), Relaxed),
         };
     }
 
@@ -195,14 +195,14 @@ impl Persistence {
     }
 
     /// Returns whether writes are refused because the disk has failed.
-    pub fn is_sick(&self) -> bool {
+    pub fn has_disk_failed(&self) -> bool {
         self.has(Trouble::SICK)
     }
 
     /// Returns how long a writing client or a replica's link should pause. Zero unless the disk is far
     /// behind.
-    pub fn pause(&self) -> Duration {
-        if self.has(Trouble::BEHIND) { PAUSE } else { Duration::ZERO }
+    pub fn throttle_delay(&self) -> Duration {
+        if self.has(Trouble::BEHIND) { THROTTLE_DELAY } else { Duration::ZERO }
     }
 
     /// Marks the node as loading, with `bytes` to load in total.
@@ -222,7 +222,7 @@ impl Persistence {
         under_way.iter_mut().for_each(|it| it.add(keys, self.clock.boot(), "writing a checkpoint"));
     }
 
-    pub(super) fn has_recovered(&self, recovered: Recovered, checkpoint_bytes: u64) {
+    pub(super) fn set_recovered(&self, recovered: Recovered, checkpoint_bytes: u64) {
         self.recovered.get_or_init(|| recovered);
         self.checkpoints.lock().bytes = checkpoint_bytes;
     }
@@ -257,11 +257,11 @@ impl Persistence {
 
     /// Waits until clients may be accepted. A standalone node first finds out whether there is data to load,
     /// because it would otherwise serve them from an empty store.
-    pub async fn until_presentable(&self, mode: Mode) {
+    pub async fn until_accepting_clients(&self, mode: Mode) {
         if mode == Mode::Emulated {
             self.reached(Phase::Loading).await;
         }
-        let _ = tokio::time::timeout(QUICK_LOAD, self.until_open()).await;
+        let _ = tokio::time::timeout(LOAD_GRACE_PERIOD, self.until_open()).await;
     }
 
     /// Takes the lock that keeps checkpoint pieces between batches. A replica holds it from appending a batch
@@ -276,7 +276,7 @@ impl Persistence {
     /// Requests a checkpoint. Returns `false` if one is already running or requested.
     fn ask_for_checkpoint(&self) -> bool {
         let mut checkpoints = self.checkpoints.lock();
-        checkpoints.under_way.is_none() && !std::mem::replace(&mut checkpoints.is_asked_for, true)
+        checkpoints.under_way.is_none() && !std::mem::replace(&mut checkpoints.is_requested, true)
     }
 }
 
@@ -284,7 +284,7 @@ impl Persistence {
 /// would load, which here is a dump.
 pub fn rewrite(core: &Persistence) -> Result<(), Error> {
     let disk = core;
-    if maintenance::is_wanted(core) {
+    if maintenance::is_wal_configured(core) {
         return disk
             .ask_for_checkpoint()
             .then_some(())
@@ -295,13 +295,13 @@ pub fn rewrite(core: &Persistence) -> Result<(), Error> {
             "the log in data/ is switched off: CONFIG SET appendonly yes writes it anew, BGSAVE a dump",
         ));
     }
-    let (saved, core) = (Turn::now(core)?.save(Moment::EachItsOwn), core.me.clone());
-    disk.dumps.fetch_add(1, Relaxed);
+    let (saved, core) = (SavePermit::try_acquire(core)?.save(DumpConsistency::PerSlot), core.me.clone());
+    disk.rewrite_dumps.fetch_add(1, Relaxed);
     tokio::spawn(async move {
         let (has_failed, Some(core)) = (saved.await.is_err(), core.upgrade()) else { return };
         let mut last = core.checkpoints.lock();
         (last.count, last.failures) = (last.count + u64::from(!has_failed), has_failed.into());
-        core.dumps.fetch_sub(1, Relaxed);
+        core.rewrite_dumps.fetch_sub(1, Relaxed);
     });
     Ok(())
 }
@@ -319,9 +319,9 @@ pub fn refusal(
     }
     let is_served = |key: &KeyAt| core.engine.view().access(key.slot).is_served();
     let runs_here = || {
-        core.engine.mode == Mode::Emulated || keys.first().map_or(core.engine.log.leads().0 != 0, is_served)
+        core.engine.mode == Mode::Emulated || keys.first().map_or(core.engine.log.primary_epoch().0 != 0, is_served)
     };
-    match (writes && runs_here()).then(|| core.engine.log.journal().sickness()).flatten() {
+    match (writes && runs_here()).then(|| core.engine.log.wal().disk_failure()).flatten() {
         Some(why) => Err(Error::Custom(format!("MISCONF Errors writing to the AOF file: {why}").into())),
         None => Ok(()),
     }
@@ -329,42 +329,42 @@ pub fn refusal(
 
 /// Returns the persistence fields of INFO. Redis' append-only file corresponds to WAL plus checkpoint, and
 /// its rewrite to a checkpoint.
-pub fn facts(core: &Persistence) -> Vec<(&'static str, String)> {
-    let (journal, now, mut facts) = (core.engine.log.journal(), core.engine.now(), Vec::new());
-    let mut say = |name, value: &dyn ToString| facts.push((name, value.to_string()));
+pub fn info_fields(core: &Persistence) -> Vec<(&'static str, String)> {
+    let (journal, now, mut facts) = (core.engine.log.wal(), core.engine.now(), Vec::new());
+    let mut add = |name, value: &dyn ToString| facts.push((name, value.to_string()));
     let (loading, checkpoints) = (*core.loading.lock(), *core.checkpoints.lock());
-    say("loading", &u8::from(loading.is_some()));
-    say("async_loading", &0);
+    add("loading", &u8::from(loading.is_some()));
+    add("async_loading", &0);
     if let Some(loading) = loading {
-        say("loading_total_bytes", &loading.all);
-        say("loading_loaded_bytes", &loading.done);
-        say("loading_loaded_perc", &loading.percent());
-        say("loading_eta_seconds", &loading.seconds_left(now));
+        add("loading_total_bytes", &loading.total);
+        add("loading_loaded_bytes", &loading.done);
+        add("loading_loaded_perc", &loading.percent());
+        add("loading_eta_seconds", &loading.seconds_left(now));
     }
-    let (is_wanted, sickness) = (maintenance::is_wanted(core), journal.sickness());
+    let (is_wanted, sickness) = (maintenance::is_wal_configured(core), journal.disk_failure());
     let state = journal.state.lock();
-    let is_owed = core.dumps.load(Relaxed) > 0
-        || is_wanted && (checkpoints.is_asked_for || state.ledger.footing != Footing::Based);
+    let is_owed = core.rewrite_dumps.load(Relaxed) > 0
+        || is_wanted && (checkpoints.is_requested || state.watermarks.phase != StreamPhase::Active);
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
-    say("aof_enabled", &u8::from(is_wanted));
-    say("aof_rewrite_in_progress", &u8::from(is_owed || checkpoints.under_way.is_some()));
-    say("aof_rewrite_scheduled", &0);
-    say("aof_last_rewrite_time_sec", &seconds(checkpoints.took));
-    say("aof_current_rewrite_time_sec", &seconds(checkpoints.under_way.map(|it| now.since(it.began))));
-    say("aof_last_bgrewrite_status", &if checkpoints.failures == 0 { "ok" } else { "err" });
-    say("aof_rewrites", &checkpoints.count);
-    say("aof_rewrites_consecutive_failures", &checkpoints.failures);
-    say("aof_last_write_status", &if sickness.is_none() { "ok" } else { "err" });
-    sickness.iter().for_each(|why| say("capstan_disk_trouble", why));
+    add("aof_enabled", &u8::from(is_wanted));
+    add("aof_rewrite_in_progress", &u8::from(is_owed || checkpoints.under_way.is_some()));
+    add("aof_rewrite_scheduled", &0);
+    add("aof_last_rewrite_time_sec", &seconds(checkpoints.took));
+    add("aof_current_rewrite_time_sec", &seconds(checkpoints.under_way.map(|it| now.since(it.began))));
+    add("aof_last_bgrewrite_status", &if checkpoints.failures == 0 { "ok" } else { "err" });
+    add("aof_rewrites", &checkpoints.count);
+    add("aof_rewrites_consecutive_failures", &checkpoints.failures);
+    add("aof_last_write_status", &if sickness.is_none() { "ok" } else { "err" });
+    sickness.iter().for_each(|why| add("capstan_disk_trouble", why));
     if is_wanted {
-        say("aof_current_size", &(checkpoints.bytes + state.ledger.history.grown));
-        say("aof_base_size", &checkpoints.bytes);
-        say("aof_buffer_length", &state.ledger.history.queued);
-        say("capstan_synced_offset", &state.ledger.durable().unwrap_or(0));
+        add("aof_current_size", &(checkpoints.bytes + state.watermarks.current.bytes_since_checkpoint));
+        add("aof_base_size", &checkpoints.bytes);
+        add("aof_buffer_length", &state.watermarks.current.queued);
+        add("capstan_synced_offset", &state.watermarks.durable().unwrap_or(0));
     }
     if let Some(progress) = checkpoints.under_way {
-        say("capstan_checkpoint_perc", &progress.percent());
-        say("capstan_checkpoint_eta_seconds", &progress.seconds_left(now));
+        add("capstan_checkpoint_perc", &progress.percent());
+        add("capstan_checkpoint_eta_seconds", &progress.seconds_left(now));
     }
     facts
 }

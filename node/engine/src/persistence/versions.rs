@@ -4,7 +4,7 @@
 //! It is `none` in a dump that does not belong to a shard. Only the same shard uses the versions. Any other
 //! node treats the keys as imported.
 
-use super::import::sources::{Source, long_fact};
+use super::import::sources::{Source, long_aux_field};
 use crate::config::Mode;
 use crate::engine::Engine;
 use capstan_proto::ids::ShardId;
@@ -50,9 +50,9 @@ pub fn assign(core: &Engine, source: &Source) {
     let versions = match source {
         // A dump without the field is from an older software version, and predates any release of a slot.
         Source::OurDump(path) => {
-            long_fact(path, FIELD).map_or(Some(ShardVersions::default()), |field| read(&field, shard(core)))
+            long_aux_field(path, FIELD).map_or(Some(ShardVersions::default()), |field| read(&field, shard(core)))
         }
-        Source::Appended(_) | Source::Dump(_) => None,
+        Source::AppendOnly(_) | Source::Dump(_) => None,
     };
     // A standalone node keeps the versions from a shard's dump, in case it returns to that shard. It sets no
     // other versions.
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_shard_goes_by_the_versions_of_a_dump() {
+    fn only_the_same_shard_uses_the_versions_in_a_dump() {
         let (ours, slot) = (ShardId([1; 20]), Slot::of_key(b"k"));
         let run = (SlotRange { first: slot, last: slot }, SlotVersion { released: 2, acquired: 3 });
         let versions: ShardVersions = [run].into_iter().collect();

@@ -10,7 +10,7 @@
 
 use crate::engine::Engine;
 use crate::engine::run_batcher;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use parking_lot::Mutex;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -18,8 +18,8 @@ use tokio::runtime::Handle;
 
 /// A worker is stuck once this many checks have seen the same write. Checks are counted instead of time, so
 /// that a suspended process does not blame its disk.
-const LOOKS: u32 = 3;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const STUCK_CHECKS: u32 = 3;
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The spare worker sleeps until this sender is dropped.
 static SPARE: Mutex<Option<mpsc::SyncSender<()>>> = Mutex::new(None);
@@ -41,15 +41,15 @@ pub fn workers() -> usize {
 
 /// Runs the watchdog. Blocks until the node shuts down.
 pub(super) fn watch(core: &Arc<Engine>) {
-    let (mut seen, mut looks) = (None, 0);
+    let (mut seen, mut checks) = (None, 0);
     loop {
-        std::thread::park_timeout(LOOK_EVERY);
-        let write = match &*core.log.journal().state.lock() {
+        std::thread::park_timeout(CHECK_INTERVAL);
+        let write = match &*core.log.wal().state.lock() {
             state if state.has_ended => return,
             state => state.writing.since.filter(|_| state.worker_is_writing),
         };
-        looks = if std::mem::replace(&mut seen, write) == write { LOOKS.min(looks) + 1 } else { 1 };
-        if let Some(began) = write.filter(|_| looks == LOOKS) {
+        checks = if std::mem::replace(&mut seen, write) == write { STUCK_CHECKS.min(checks) + 1 } else { 1 };
+        if let Some(began) = write.filter(|_| checks == STUCK_CHECKS) {
             tracing::warn!("a worker is stuck in a write to the log: another takes its place");
             SPARE.lock().take();
             core.spawn(stand_in(Arc::clone(core), began));
@@ -58,9 +58,9 @@ pub(super) fn watch(core: &Arc<Engine>) {
 }
 
 /// Runs a replacement batcher until the write that started at `began` returns.
-async fn stand_in(core: Arc<Engine>, began: Boot) {
-    let (journal, tagging) = (core.log.journal(), core.lanes.tagging());
-    journal.state.lock().stood_in = Some(began);
+async fn stand_in(core: Arc<Engine>, began: BootInstant) {
+    let (journal, tagging) = (core.log.wal(), core.lanes.tagging());
+    journal.state.lock().replaced_write_since = Some(began);
     tokio::select! {
         biased;
         () = journal.until(|journal| (journal.state.lock().writing.since != Some(began)).then_some(())) => {}
@@ -74,14 +74,14 @@ async fn stand_in(core: Arc<Engine>, began: Boot) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::batcher::share_woken;
+    use crate::log::batcher::displace_lifo_task;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_task_that_was_shared_runs_while_its_worker_is_caught() {
+    async fn shared_task_runs_while_its_worker_is_stuck() {
         let caught = tokio::spawn(async {
             let (runs, has_run) = mpsc::sync_channel(1);
             tokio::spawn(async move { runs.send(()) });
-            share_woken();
+            displace_lifo_task();
             // Do what the watchdog thread does.
             let runtime = Handle::current();
             std::thread::spawn(move || drop(runtime.spawn(async {})));

@@ -9,7 +9,7 @@ use crate::view::lease::Lead;
 use capstan_proto::ids::{Incarnation, NodeId, ShardId};
 
 /// Checks a replica's hello. Returns the shard and epoch in which this node may serve it as the primary.
-pub(crate) fn judge(hello: &Hello, view: &View) -> Result<Lead, Refusal> {
+pub(crate) fn admit(hello: &Hello, view: &View) -> Result<Lead, Refusal> {
     if view.topology().group != Some(hello.group) {
         return Err(Refusal::OtherGroup);
     }
@@ -34,8 +34,8 @@ pub(crate) fn is_ahead(hello: &Hello, view: &View) -> bool {
 
 /// Returns whether a session that was admitted under `lead` would still be admitted in `view`.
 #[must_use]
-pub(crate) fn still_holds(hello: &Hello, lead: Lead, view: &View) -> bool {
-    judge(hello, view) == Ok(lead)
+pub(crate) fn is_still_admitted(hello: &Hello, lead: Lead, view: &View) -> bool {
+    admit(hello, view) == Ok(lead)
 }
 
 fn is_replica(view: &View, shard: ShardId, node: NodeId, incarnation: Incarnation) -> bool {

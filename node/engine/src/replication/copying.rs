@@ -6,7 +6,7 @@
 //! [`RECENT_BYTES_MAX`]. They become this node's log, so that other replicas can continue from it after a
 //! promotion.
 
-use super::WINDOW;
+use super::COPY_WINDOW_BYTES;
 use super::receiver::LinkError;
 use super::status::CopyProgress;
 use super::wire::{Piece, Start};
@@ -15,40 +15,40 @@ use crate::store::effect::KeyChange;
 use crate::store::frame::{Frame, Kind};
 use crate::store::shadow::Shadow;
 use crate::store::{Change, Lanes};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Maximum bytes of frames that are kept for this node's own log.
-const RECENT_MAX: usize = 8 << 20;
+const RECENT_BYTES_MAX: usize = 8 << 20;
 /// Interval between progress messages in the log.
-const SAY_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A full sync that is being received.
-pub(crate) struct Copying {
+pub(crate) struct IncomingFullSync {
     copy: u64,
     shadow: Shadow,
     waiting: BTreeMap<u64, Piece>,
     waiting_bytes: u64,
-    taken_in: u64,
+    pieces_applied: u64,
     pieces: Option<u64>,
     position: Position,
     /// The position just before the first frame in `recent`.
-    kept_behind: Position,
+    log_start: Position,
     starts: Vec<EpochStart>,
     recent: VecDeque<Frame>,
     recent_bytes: usize,
     progress: CopyProgress,
-    began: Boot,
-    said: Boot,
+    began: BootInstant,
+    last_logged: BootInstant,
 }
 
-impl Copying {
+impl IncomingFullSync {
     pub(crate) fn new(
         lanes: &Lanes,
         (copy, from, starts, keys): (u64, Position, Vec<Start>, u64),
-        now: Boot,
+        now: BootInstant,
     ) -> Self {
         let start = |(epoch, first)| EpochStart { epoch: ShardEpoch(epoch), first: BatchNumber(first) };
         tracing::info!(from = %from, keys, "a full sync from the primary has begun");
@@ -57,16 +57,16 @@ impl Copying {
             shadow: Shadow::of(lanes),
             waiting: BTreeMap::new(),
             waiting_bytes: 0,
-            taken_in: 0,
+            pieces_applied: 0,
             pieces: None,
             position: from,
-            kept_behind: from,
+            log_start: from,
             starts: starts.into_iter().map(start).collect(),
             recent: VecDeque::new(),
             recent_bytes: 0,
             progress: CopyProgress { keys_expected: keys, ..CopyProgress::default() },
             began: now,
-            said: now,
+            last_logged: now,
         }
     }
 
@@ -76,11 +76,11 @@ impl Copying {
 
     /// Buffers a piece until its marker arrives.
     pub(super) fn piece(&mut self, piece: Piece) -> Result<(), LinkError> {
-        if piece.copy != self.copy || piece.number < self.taken_in {
+        if piece.copy != self.copy || piece.number < self.pieces_applied {
             return Err(LinkError::OutOfPlace("a piece of another copy"));
         }
         // The primary stays within the window, except that the last piece may exceed it.
-        if self.waiting_bytes > WINDOW {
+        if self.waiting_bytes > COPY_WINDOW_BYTES {
             return Err(LinkError::OutOfPlace("more pieces than the window takes"));
         }
         self.waiting_bytes += size(&piece);
@@ -103,11 +103,11 @@ impl Copying {
     pub(super) fn frame(&mut self, frame: Frame) -> Result<(), LinkError> {
         let (last, got) = (self.position, frame.position());
         if got.batch != last.batch.next() || got.epoch < last.epoch {
-            return Err(LinkError::NotNext(crate::log::NotNext { last, got }));
+            return Err(LinkError::NotNext(crate::log::OutOfSequence { last, got }));
         }
         match frame.kind() {
             Kind::Effects => self.effects(&frame)?,
-            Kind::NodeWide => self.shadow.apply_node_wide(frame.whole_node_change()?),
+            Kind::NodeWide => self.shadow.apply_node_wide(frame.node_wide_change()?),
             Kind::EpochOpened => {}
         }
         self.position = got;
@@ -120,7 +120,7 @@ impl Copying {
             let effect = effect?;
             if let Change::Key(KeyChange::Marker { copy, piece }) = effect.change {
                 if copy == self.copy {
-                    self.take_in(piece)?;
+                    self.apply_piece(piece)?;
                 }
             } else {
                 self.shadow.apply(&effect);
@@ -129,12 +129,12 @@ impl Copying {
         Ok(())
     }
 
-    fn take_in(&mut self, number: u64) -> Result<(), LinkError> {
+    fn apply_piece(&mut self, number: u64) -> Result<(), LinkError> {
         let Some(piece) = self.waiting.remove(&number) else {
             return Err(LinkError::OutOfPlace("a marker came before its piece"));
         };
-        self.shadow.take_in(&piece.begins, &piece.effects).map_err(LinkError::Entry)?;
-        self.taken_in += 1;
+        self.shadow.apply_piece(&piece.begins, &piece.effects).map_err(LinkError::Entry)?;
+        self.pieces_applied += 1;
         self.waiting_bytes -= size(&piece);
         self.progress.bytes += size(&piece);
         self.progress.keys = self.shadow.keys();
@@ -144,10 +144,10 @@ impl Copying {
     fn keep(&mut self, frame: Frame) {
         self.recent_bytes += frame.bytes().len();
         self.recent.push_back(frame);
-        while self.recent_bytes > RECENT_MAX {
+        while self.recent_bytes > RECENT_BYTES_MAX {
             let Some(gone) = self.recent.pop_front() else { break };
             self.recent_bytes -= gone.bytes().len();
-            self.kept_behind = gone.position();
+            self.log_start = gone.position();
             let last = self.starts.last().map_or(ShardEpoch(0), |start| start.epoch);
             if gone.position().epoch > last {
                 let (epoch, first) = (gone.position().epoch, gone.position().batch);
@@ -158,16 +158,16 @@ impl Copying {
 
     /// Returns whether all pieces have been applied.
     pub(super) fn is_complete(&self) -> bool {
-        self.pieces == Some(self.taken_in) && self.waiting.is_empty()
+        self.pieces == Some(self.pieces_applied) && self.waiting.is_empty()
     }
 
     /// Replaces the node's data and log with the copy, atomically for all lanes. Returns the new log
     /// position. Blocking.
-    pub(super) fn swap(self, lanes: &Lanes, log: &Log, now: Boot) -> Result<Position, LinkError> {
+    pub(super) fn swap(self, lanes: &Lanes, log: &Log, now: BootInstant) -> Result<Position, LinkError> {
         if !self.shadow.has_every_slot() {
             return Err(LinkError::OutOfPlace("the end of a copy that lacks slots"));
         }
-        let Self { shadow, recent, kept_behind, starts, position, progress, began, .. } = self;
+        let Self { shadow, recent, log_start: kept_behind, starts, position, progress, began, .. } = self;
         let appended = shadow.swap_into(lanes, || {
             log.start_over(kept_behind, starts);
             recent.iter().try_for_each(|frame| log.append_received(frame))
@@ -180,11 +180,11 @@ impl Copying {
     }
 
     /// Logs the progress, at most once per `PROGRESS_LOG_INTERVAL`.
-    pub(super) fn say(&mut self, now: Boot) {
-        if now.since(self.said) < SAY_EVERY {
+    pub(super) fn log_progress(&mut self, now: BootInstant) {
+        if now.since(self.last_logged) < PROGRESS_LOG_INTERVAL {
             return;
         }
-        self.said = now;
+        self.last_logged = now;
         let seconds = now.since(self.began).as_secs_f64();
         let CopyProgress { keys, keys_expected, bytes } = self.progress;
         tracing::info!(

@@ -1,7 +1,7 @@
 //! The replication state that INFO and ROLE report. Offsets are batch numbers, and the replication id is the
 //! shard's id.
 
-use super::status::{CopyProgress, Serving};
+use super::status::{CopyProgress, SessionPhase};
 use crate::config::Key;
 use crate::replication::Replication;
 use crate::view::role::Role;
@@ -19,7 +19,7 @@ pub struct FollowerFacts {
     /// The newest batch that the replica has acknowledged.
     pub offset: u64,
     /// Time since the replica's last acknowledgement.
-    pub silent: Duration,
+    pub since_ack: Duration,
 }
 
 /// A snapshot of this node's replication state.
@@ -36,7 +36,7 @@ pub struct ReplicationFacts {
     /// acknowledged.
     pub in_sync: Option<(usize, u64)>,
     /// The oldest batch in the backlog, and the backlog's size in bytes.
-    pub held: (u64, u64),
+    pub backlog: (u64, u64),
     /// The backlog's limit in bytes (`repl-backlog-size`).
     pub backlog_size: u64,
     /// The connected replicas, ordered by node id.
@@ -46,7 +46,7 @@ pub struct ReplicationFacts {
     /// On a replica: the progress of a running full sync.
     pub copying: Option<CopyProgress>,
     /// On a replica: time since data last arrived from the primary.
-    pub silent: Option<Duration>,
+    pub since_last_io: Option<Duration>,
     /// On a replica: time since the link went down.
     pub down: Option<Duration>,
     /// On a replica: an upper bound for its lag. It has every write that was acknowledged longer ago than
@@ -55,7 +55,7 @@ pub struct ReplicationFacts {
     /// On a replica: reads are refused because of `replica-max-lag`.
     pub is_too_stale: bool,
     /// The numbers of full syncs, accepted partial syncs (including rewinds), and refused partial syncs.
-    pub resumptions: (u64, u64, u64),
+    pub sync_counts: (u64, u64, u64),
 }
 
 impl ReplicationFacts {
@@ -65,7 +65,7 @@ impl ReplicationFacts {
         let view = core.engine.view();
         let (link, repl) = (core.link(), core);
         let role = core.engine.role();
-        let (first, bytes) = core.engine.log.held();
+        let (first, bytes) = core.engine.log.backlog();
         let in_sync = core.engine.log.in_sync();
         let is_replica = matches!(role, Role::Replica { .. });
         Self {
@@ -79,19 +79,19 @@ impl ReplicationFacts {
                 let members = view.shard().map_or(0, |shard| shard.safety.in_sync.members.len());
                 (members, in_sync.gate().min(core.engine.log.sent()))
             }),
-            held: (first, bytes as u64),
+            backlog: (first, bytes as u64),
             backlog_size: core.engine.config.size(Key::ReplBacklogSize),
             followers: followers(core),
-            link_up: link.up && link.copying.is_none() && view.is_whole_replica(),
+            link_up: link.up && link.copying.is_none() && view.is_synced_replica(),
             copying: link.copying,
-            silent: link.last_io.map(|at| now.since(at)),
+            since_last_io: link.last_io.map(|at| now.since(at)),
             down: link.down_since.filter(|_| is_replica && !link.up).map(|at| now.since(at)),
             lag: core.lag(now),
             is_too_stale: core.is_too_stale(now),
-            resumptions: (
-                repl.copies.load(Relaxed),
-                repl.continued.load(Relaxed),
-                repl.refused_positions.load(Relaxed),
+            sync_counts: (
+                repl.full_syncs.load(Relaxed),
+                repl.partial_syncs.load(Relaxed),
+                repl.partial_syncs_refused.load(Relaxed),
             ),
             role,
         }
@@ -111,15 +111,15 @@ impl ReplicationFacts {
 fn followers(core: &Replication) -> Vec<FollowerFacts> {
     let (now, view, served) = (core.engine.now(), core.engine.view(), core.served());
     let mut standings = core.engine.log.followers();
-    standings.sort_by_key(|standing| standing.who);
+    standings.sort_by_key(|standing| standing.node);
     let facts = standings.into_iter().filter_map(|standing| {
-        let at = &view.topology().nodes.get(&standing.who)?.addresses;
+        let at = &view.topology().nodes.get(&standing.node)?.addresses;
         Some(FollowerFacts {
             ip: at.ip.clone(),
             port: at.port,
-            copying: served.get(&standing.who) == Some(&Serving::Copying),
+            copying: served.get(&standing.node) == Some(&SessionPhase::Copying),
             offset: standing.acked,
-            silent: standing.heard.map(|heard| now.since(heard)).unwrap_or_default(),
+            since_ack: standing.last_ack.map(|heard| now.since(heard)).unwrap_or_default(),
         })
     });
     facts.collect()

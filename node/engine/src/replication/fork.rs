@@ -7,7 +7,7 @@
 
 use super::LINK_TIMEOUT;
 use super::session::{Session, SessionError};
-use super::snapshot::{Taking, Which, hold, put_mark};
+use super::snapshot::{PieceTaker, SlotSelection, with_lane, put_mark};
 use super::wire::{Answer, Fork, Hello, Inbox, Message, Piece, Received, Start};
 use crate::engine::offload::Offload;
 use crate::key::Key;
@@ -25,21 +25,21 @@ use tokio::io::{AsyncReadExt, ReadHalf};
 
 /// The largest value that a rewind copies under one lock hold. With small elements this takes a millisecond
 /// or two.
-const VALUE_MAX: usize = 1 << 20;
+const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// A key with its slot and database.
-type Name = (Slot, u8, Bytes);
+type KeyId = (Slot, u8, Bytes);
 
 /// A rewind that a replica has agreed to.
 pub(super) struct Rewind {
     fork: Fork,
     /// The requested keys, indexed by lane.
-    keys: Vec<Vec<Name>>,
+    keys: Vec<Vec<KeyId>>,
 }
 
 /// Returns the last position that two logs share (I6). Each log is given as the starts of its epochs and its
 /// last batch.
-pub(super) fn shared(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<Position> {
+pub(super) fn common_position(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<Position> {
     let end = |(starts, last): (&[Start], u64), epoch| {
         let at = starts.iter().position(|start| start.0 == epoch)?;
         starts.get(at + 1).map_or(Some(last), |next| next.1.checked_sub(1))
@@ -57,7 +57,7 @@ fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
     let starts: Vec<Start> =
         core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
     let level = core.engine.log.last();
-    let at = shared((&starts, level.batch.0), (&hello.starts, theirs.batch.0))?;
+    let at = common_position((&starts, level.batch.0), (&hello.starts, theirs.batch.0))?;
     (at != theirs && core.engine.log.read_after(at, 0).is_ok()).then(|| Fork {
         at,
         copy: core.engine.env.random.u64(),
@@ -78,13 +78,13 @@ pub(super) async fn offer(
     let touched = loop {
         match inbox.pop()? {
             Some(Received::Message(Message::Touched(touched))) => break touched,
-            Some(Received::Message(Message::WantsCopy)) => return Ok(None),
-            Some(Received::Message(Message::Ack(_) | Message::Holds(_))) => continue,
+            Some(Received::Message(Message::RequestFullSync)) => return Ok(None),
+            Some(Received::Message(Message::Ack(_) | Message::Applied(_))) => continue,
             Some(Received::Message(_) | Received::Frame(_)) => return Err(SessionError::SecondHello),
             None => {}
         }
-        let came = tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.room())).await;
-        if came.map_err(|_| SessionError::Silent)?? == 0 {
+        let came = tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await;
+        if came.map_err(|_| SessionError::TimedOut)?? == 0 {
             return Err(SessionError::Closed);
         }
     };
@@ -93,7 +93,7 @@ pub(super) async fn offer(
     Ok(Some(Rewind { fork, keys: keys.ok_or(SessionError::NoRewind("its keys cannot be read"))? }))
 }
 
-fn by_lane(lanes: &Lanes, touched: &Bytes) -> Option<Vec<Vec<Name>>> {
+fn by_lane(lanes: &Lanes, touched: &Bytes) -> Option<Vec<Vec<KeyId>>> {
     let (mut keys, mut left) = (vec![Vec::new(); lanes.count()], &touched[..]);
     while !left.is_empty() {
         let (effect, rest) = codec::decode(left).ok()?;
@@ -107,11 +107,11 @@ impl Session<'_> {
     /// Sends the current values of the requested keys. Returns the position after which the log must be sent.
     pub(super) async fn rewind(&self, Rewind { fork, keys }: Rewind) -> Result<Position, SessionError> {
         let (copy, mut number) = (fork.copy, 0);
-        let mut pace = Taking::new(&self.core.engine, copy, Which::All);
+        let mut pace = PieceTaker::new(&self.core.engine, copy, SlotSelection::All);
         for (lane, mut keys) in keys.into_iter().enumerate() {
             while !keys.is_empty() {
                 let taken =
-                    hold(&self.core.engine.lanes, lane, |lane| take(lane, &mut keys, (copy, number))).await;
+                    with_lane(&self.core.engine.lanes, lane, |lane| take(lane, &mut keys, (copy, number))).await;
                 let effects = taken.ok_or(SessionError::NoRewind("its tail has touched a large value"))?;
                 self.out
                     .send(Message::Piece(Piece { copy, number, begins: Vec::new(), effects }).to_bytes()?)
@@ -128,16 +128,16 @@ impl Session<'_> {
 
 /// Pops as many `keys` as one lock hold allows, and encodes for each a deletion followed by its current
 /// value, if any. Returns `None` if a value is too large.
-fn take(lane: &mut Lane, keys: &mut Vec<Name>, mark: (u64, u64)) -> Option<Bytes> {
+fn take(lane: &mut Lane, keys: &mut Vec<KeyId>, mark: (u64, u64)) -> Option<Bytes> {
     let mut effects = Vec::new();
-    for _ in 0..Budget::OF_A_HOLD.steps {
-        let Some((slot, db, key)) = keys.pop_if(|_| effects.len() < Budget::OF_A_HOLD.bytes) else { break };
+    for _ in 0..Budget::STANDARD.steps {
+        let Some((slot, db, key)) = keys.pop_if(|_| effects.len() < Budget::STANDARD.bytes) else { break };
         let mut put =
             |change: Change<'_>| codec::encode(&Effect { slot, db, key: &key, change }, &mut effects);
         put(Change::DELETE);
         if let Some(entry) = lane.find(db, Key { bytes: &key, slot, hash: lane.hasher().hash(&key) }) {
             let size = entry.object().map_or(entry.value().len(), |object| object.memory());
-            (size <= VALUE_MAX).then(|| rebuild::all(entry, put))?;
+            (size <= VALUE_BYTES_MAX).then(|| rebuild::all(entry, put))?;
         }
     }
     put_mark(lane, mark);
@@ -149,9 +149,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_logs_part_where_the_first_of_them_leaves_the_newest_epoch_that_both_know() {
+    fn logs_diverge_at_the_earlier_end_of_their_newest_common_epoch() {
         let at = |theirs: &[Start], last| {
-            shared((&[(1, 1), (3, 10), (6, 20)], 30), (theirs, last)).map(|at| (at.epoch.0, at.batch.0))
+            common_position((&[(1, 1), (3, 10), (6, 20)], 30), (theirs, last)).map(|at| (at.epoch.0, at.batch.0))
         };
         assert_eq!(at(&[(1, 1), (3, 10)], 25), Some((3, 19)));
         assert_eq!(at(&[(1, 1), (3, 10), (4, 15)], 16), Some((3, 14)));

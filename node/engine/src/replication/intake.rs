@@ -5,7 +5,7 @@
 //! epoch than the link's is refused (I5). If an entry cannot be applied, the data no longer matches any log
 //! position, and the next link asks for a full sync.
 
-use super::copying::Copying;
+use super::copying::IncomingFullSync;
 use super::receiver::{LinkError, Target};
 use super::rewinding::Rewinding;
 use super::wire::{Ack, Answer, Fork, Message, Received};
@@ -14,19 +14,19 @@ use crate::engine::offload::Offload;
 use crate::persistence::aside::{self, Loss};
 use crate::replication::Replication;
 use crate::store::frame::{Frame, Kind};
-use crate::view::report::WholeOf;
+use crate::view::report::SyncedWith;
 use capstan_proto::ids::Position;
 use std::sync::Arc;
 
 /// The phase of the link.
 enum State {
     /// The primary has not answered yet.
-    Asked,
+    AwaitingAnswer,
     /// Frames are appended and applied. The replica is in sync for this epoch once it reaches `synced_at`,
     /// which is `None` after that has been reported.
-    Following { level: Option<Position> },
+    Following { synced_at: Option<Position> },
     /// A full sync is running, and frames go to its shadow.
-    Copying(Box<Copying>),
+    Copying(Box<IncomingFullSync>),
     /// Frames are buffered until the keys of the rewind have arrived.
     Rewinding(Box<Rewinding>),
 }
@@ -38,20 +38,20 @@ pub(super) struct Intake<'a> {
     state: State,
     copied: u64,
     /// The primary has requested an acknowledgement.
-    asked: bool,
+    ack_requested: bool,
     /// A message to send before the next acknowledgement.
     reply: Option<Message>,
 }
 
 impl<'a> Intake<'a> {
     pub(crate) const fn new(core: &'a Arc<Replication>, target: Target) -> Self {
-        Self { core, target, state: State::Asked, copied: 0, asked: false, reply: None }
+        Self { core, target, state: State::AwaitingAnswer, copied: 0, ack_requested: false, reply: None }
     }
 
     /// Returns the acknowledgement to send. A batch counts only if it is applied to the live data and the WAL
     /// allows acknowledging it.
     pub(super) fn ack(&self) -> Ack {
-        let number = self.applied().min(self.core.engine.log.journal().gate());
+        let number = self.applied().min(self.core.engine.log.wal().gate());
         Ack { number, clock_ms: super::status::clock_ms(&self.core.engine), copied: self.copied }
     }
 
@@ -60,13 +60,13 @@ impl<'a> Intake<'a> {
     pub(super) fn applied(&self) -> u64 {
         match &self.state {
             State::Following { .. } => self.core.engine.log.last().batch.0,
-            State::Asked | State::Copying(_) | State::Rewinding(_) => 0,
+            State::AwaitingAnswer | State::Copying(_) | State::Rewinding(_) => 0,
         }
     }
 
     /// Returns whether the primary has requested an acknowledgement since the last call.
-    pub(super) const fn take_ask(&mut self) -> bool {
-        std::mem::replace(&mut self.asked, false)
+    pub(super) const fn take_ack_request(&mut self) -> bool {
+        std::mem::replace(&mut self.ack_requested, false)
     }
 
     /// Takes the pending reply to a rewind offer, if there is one.
@@ -75,7 +75,7 @@ impl<'a> Intake<'a> {
     }
 
     /// Processes one message or frame.
-    pub(super) async fn take(&mut self, received: Received) -> Result<(), LinkError> {
+    pub(super) async fn process(&mut self, received: Received) -> Result<(), LinkError> {
         match received {
             Received::Message(part @ (Message::Piece(_) | Message::CopyEnd { .. }))
                 if matches!(self.state, State::Rewinding(_)) =>
@@ -95,47 +95,47 @@ impl<'a> Intake<'a> {
                 }
                 Ok(())
             }
-            Received::Message(Message::Urge) => {
-                self.core.engine.log.journal().urge(self.applied());
+            Received::Message(Message::RequestFsync) => {
+                self.core.engine.log.wal().request_fsync(self.applied());
                 Ok(())
             }
             Received::Message(Message::Script(update)) => {
                 update.apply(&self.core.engine);
                 Ok(())
             }
-            Received::Message(Message::Ask) => {
-                self.asked = true;
+            Received::Message(Message::RequestAck) => {
+                self.ack_requested = true;
                 Ok(())
             }
             Received::Message(
                 Message::Hello(_)
                 | Message::Ack(_)
                 | Message::Synced(_)
-                | Message::Holds(_)
+                | Message::Applied(_)
                 | Message::EchoEvery(_)
                 | Message::Touched(_)
-                | Message::WantsCopy
-                | Message::Verb
-                | Message::Moving(_),
+                | Message::RequestFullSync
+                | Message::Admin
+                | Message::Migration(_),
             ) => Err(LinkError::OutOfPlace("a message of a replica")),
         }
     }
 
     async fn answer(&mut self, answer: Answer) -> Result<(), LinkError> {
-        if !matches!(self.state, State::Asked) {
+        if !matches!(self.state, State::AwaitingAnswer) {
             return Err(LinkError::OutOfPlace("a second answer"));
         }
         match answer {
             Answer::Continue { level } => {
-                self.state = State::Following { level: Some(level) };
-                self.reach();
+                self.state = State::Following { synced_at: Some(level) };
+                self.report_if_synced();
             }
             Answer::Copy { copy, from, starts, keys } => {
                 // The old data is still served here, but it does not match the primary's.
-                self.core.engine.report.set_whole_of(None);
+                self.core.engine.report.set_synced_with(None);
                 replaced::before_full_sync(self.core, self.target.shard, (&starts, from)).await?;
                 let now = self.core.engine.now();
-                let copying = Copying::new(&self.core.engine.lanes, (copy, from, starts, keys), now);
+                let copying = IncomingFullSync::new(&self.core.engine.lanes, (copy, from, starts, keys), now);
                 self.core.with_link(|link| link.copying = Some(copying.progress()));
                 self.state = State::Copying(Box::new(copying));
             }
@@ -149,10 +149,10 @@ impl<'a> Intake<'a> {
     /// Answers a rewind offer: requests the keys of this node's tail, or else a full sync, which the primary
     /// starts with another answer.
     async fn forked(&mut self, fork: Fork) -> Result<(), LinkError> {
-        replaced::on_a_link(self.core, Loss::After(fork.at)).await?;
+        replaced::set_aside_on_link(self.core, Loss::After(fork.at)).await?;
         let core = Arc::clone(self.core);
         let begun = Offload::of(&self.core.engine.env).run(move || Rewinding::begin(&core, fork)).await;
-        (self.reply, self.asked) = (Some(Message::WantsCopy), true);
+        (self.reply, self.ack_requested) = (Some(Message::RequestFullSync), true);
         if let Some((rewinding, keys)) = begun.ok_or(LinkError::Stopping)? {
             (self.state, self.reply) = (State::Rewinding(Box::new(rewinding)), Some(Message::Touched(keys)));
         }
@@ -161,7 +161,7 @@ impl<'a> Intake<'a> {
 
     /// Buffers a message or frame of a rewind, and applies the rewind once it is complete.
     async fn rewind(&mut self, received: Received) -> Result<(), LinkError> {
-        let State::Rewinding(mut rewinding) = std::mem::replace(&mut self.state, State::Asked) else {
+        let State::Rewinding(mut rewinding) = std::mem::replace(&mut self.state, State::AwaitingAnswer) else {
             return Ok(());
         };
         rewinding.take(received)?;
@@ -173,16 +173,16 @@ impl<'a> Intake<'a> {
         let swapped = Offload::of(&self.core.engine.env)
             .run(move || rewinding.swap(&core.engine.lanes, &core.engine.log))
             .await;
-        let level = swapped.ok_or(LinkError::Stopping)?.map_err(|error| self.distrust(error))?;
-        self.state = State::Following { level: Some(level) };
-        self.reach();
+        let level = swapped.ok_or(LinkError::Stopping)?.map_err(|error| self.invalidate_position(error))?;
+        self.state = State::Following { synced_at: Some(level) };
+        self.report_if_synced();
         Ok(())
     }
 
-    fn copying(&mut self) -> Result<&mut Copying, LinkError> {
+    fn copying(&mut self) -> Result<&mut IncomingFullSync, LinkError> {
         match &mut self.state {
             State::Copying(copying) => Ok(copying),
-            State::Asked | State::Following { .. } | State::Rewinding(_) => {
+            State::AwaitingAnswer | State::Following { .. } | State::Rewinding(_) => {
                 Err(LinkError::OutOfPlace("a full sync message"))
             }
         }
@@ -193,18 +193,18 @@ impl<'a> Intake<'a> {
             return Err(LinkError::NewerEpoch(frame.position()));
         }
         match &mut self.state {
-            State::Asked => Err(LinkError::OutOfPlace("a frame before the answer")),
+            State::AwaitingAnswer => Err(LinkError::OutOfPlace("a frame before the answer")),
             State::Following { .. } => {
                 let _applying = self.core.disk.between_batches().await;
                 self.core.engine.log.append_received(&frame).map_err(LinkError::NotNext)?;
                 self.apply(&frame).await?;
-                self.reach();
+                self.report_if_synced();
                 Ok(())
             }
             State::Rewinding(_) => self.rewind(Received::Frame(frame)).await,
             State::Copying(copying) => {
                 copying.frame(frame)?;
-                copying.say(self.core.engine.now());
+                copying.log_progress(self.core.engine.now());
                 let progress = copying.progress();
                 self.copied = progress.bytes;
                 self.core.with_link(|link| link.copying = Some(progress));
@@ -218,7 +218,7 @@ impl<'a> Intake<'a> {
         match frame.kind() {
             Kind::EpochOpened => Ok(()),
             Kind::NodeWide => {
-                let record = frame.whole_node_change().map_err(|error| self.distrust(error.into()))?;
+                let record = frame.node_wide_change().map_err(|error| self.invalidate_position(error.into()))?;
                 let lanes = Arc::clone(lanes);
                 let applied =
                     Offload::of(&self.core.engine.env).run(move || lanes.apply_node_wide(record)).await;
@@ -226,31 +226,31 @@ impl<'a> Intake<'a> {
             }
             Kind::Effects => {
                 let applied = apply::body(lanes, frame.body()).await;
-                applied.map_err(|unfinished| self.distrust(LinkError::Unfinished(unfinished)))
+                applied.map_err(|unfinished| self.invalidate_position(LinkError::Unfinished(unfinished)))
             }
         }
     }
 
     /// Discards the log position after a logged batch could not be applied completely, because the data no
     /// longer matches the log. Returns `error`.
-    fn distrust(&self, error: LinkError) -> LinkError {
+    fn invalidate_position(&self, error: LinkError) -> LinkError {
         tracing::error!(%error, "a batch cannot be applied: this replica needs a full sync");
         self.core.disk.aside.remember(aside::origin(&self.core.disk));
         self.core.engine.log.start_over(Position::default(), Vec::new());
-        self.core.engine.report.set_whole_of(None);
+        self.core.engine.report.set_synced_with(None);
         self.core.forget_echoes();
         error
     }
 
     /// Reports, once per link, that the replica is in sync for this epoch.
-    fn reach(&mut self) {
-        if let State::Following { level } = &mut self.state
+    fn report_if_synced(&mut self) {
+        if let State::Following { synced_at: level } = &mut self.state
             && level.is_some_and(|level| self.core.engine.log.last() >= level)
         {
             *level = None;
             let Target { shard, epoch, .. } = self.target;
             tracing::info!(position = %self.core.engine.log.last(), %epoch, "this replica is in sync");
-            self.core.engine.report.set_whole_of(Some(WholeOf { shard, epoch }));
+            self.core.engine.report.set_synced_with(Some(SyncedWith { shard, epoch }));
         }
     }
 
@@ -259,18 +259,18 @@ impl<'a> Intake<'a> {
         if !matches!(&self.state, State::Copying(copying) if copying.is_complete()) {
             return Ok(());
         }
-        self.core.engine.report.copy_has_come();
-        let State::Copying(copying) = std::mem::replace(&mut self.state, State::Asked) else { return Ok(()) };
+        self.core.engine.report.record_full_sync();
+        let State::Copying(copying) = std::mem::replace(&mut self.state, State::AwaitingAnswer) else { return Ok(()) };
         let core = Arc::clone(self.core);
         let now = core.engine.now();
         let swapped = Offload::of(&self.core.engine.env)
             .run(move || copying.swap(&core.engine.lanes, &core.engine.log, now))
             .await;
         let position = swapped.ok_or(LinkError::Stopping)??;
-        self.core.disk.aside.has_changed();
+        self.core.disk.aside.mark_data_changed();
         self.core.with_link(|link| link.copying = None);
-        self.state = State::Following { level: Some(position) };
-        self.reach();
+        self.state = State::Following { synced_at: Some(position) };
+        self.report_if_synced();
         Ok(())
     }
 }

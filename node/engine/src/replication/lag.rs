@@ -6,12 +6,12 @@
 //! `t` has applied every write that was acknowledged before `t` on its own clock. An echo is answered with an
 //! acknowledgement, which keeps the cycle going on an idle shard.
 
-use super::ECHO_EVERY;
+use super::ECHO_INTERVAL;
 use crate::config::Key;
 use crate::engine::Engine;
 use crate::log::Follower;
 use crate::replication::Replication;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::level::Level;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -21,45 +21,45 @@ use tokio::sync::Notify;
 /// the bound for the network and for applying.
 const ECHOES_PER_BOUND: u64 = 4;
 /// The shortest interval between echoes that a replica can request.
-const PAUSE_MIN_MS: u64 = 2;
+const ECHO_INTERVAL_MS_MIN: u64 = 2;
 /// The interval between echoes unless a replica requests a shorter one.
-pub(super) const PAUSE_USUAL_MS: u64 = ECHO_EVERY.as_millis() as u64;
+pub(super) const ECHO_INTERVAL_MS_DEFAULT: u64 = ECHO_INTERVAL.as_millis() as u64;
 
 /// The timer for a primary's echoes to one replica.
 #[derive(Debug)]
-pub(super) struct Pace {
-    pause_ms: AtomicU64,
+pub(super) struct EchoTimer {
+    interval_ms: AtomicU64,
     changed: Notify,
 }
 
-impl Default for Pace {
+impl Default for EchoTimer {
     fn default() -> Self {
-        Self { pause_ms: AtomicU64::new(PAUSE_USUAL_MS), changed: Notify::new() }
+        Self { interval_ms: AtomicU64::new(ECHO_INTERVAL_MS_DEFAULT), changed: Notify::new() }
     }
 }
 
-impl Pace {
+impl EchoTimer {
     /// Sets the interval that the replica has requested, clamped to the allowed range.
-    pub(super) fn set(&self, pause_ms: u64) {
-        self.pause_ms.store(pause_ms.clamp(PAUSE_MIN_MS, PAUSE_USUAL_MS), SeqCst);
+    pub(super) fn set(&self, interval_ms: u64) {
+        self.interval_ms.store(interval_ms.clamp(ECHO_INTERVAL_MS_MIN, ECHO_INTERVAL_MS_DEFAULT), SeqCst);
         self.changed.notify_one();
     }
 
     /// Waits until the next echo is due.
     pub(super) async fn due(&self) {
-        let pause = Duration::from_millis(self.pause_ms.load(SeqCst));
+        let pause = Duration::from_millis(self.interval_ms.load(SeqCst));
         let _ = tokio::time::timeout(pause, self.changed.notified()).await;
     }
 }
 
 /// A replica's clock in milliseconds, and the newest batch that the primary had sent when it read that value.
-type Heard = (u64, u64);
+type ClockSample = (u64, u64);
 
 /// Chooses the clock values that a primary echoes to one replica.
 #[derive(Debug, Default)]
 pub(super) struct Echoes {
     /// A sample whose batch has not been sent to the replica yet, because the replica is catching up.
-    waiting: Option<Heard>,
+    waiting: Option<ClockSample>,
 }
 
 impl Echoes {
@@ -67,15 +67,15 @@ impl Echoes {
     pub(super) fn next(&mut self, core: &Engine, follower: &Follower) -> u64 {
         // The order matters: lease and log must be read after the replica's clock had this value.
         let clock_ms = follower.clock_ms();
-        let heard = core.serving.covers(core.env.clock.boot()).then(|| (clock_ms, core.log.sent()));
-        self.choose(heard, follower.queued_up_to().0)
+        let sample = core.serving.covers(core.env.clock.boot()).then(|| (clock_ms, core.log.sent()));
+        self.choose(sample, follower.queued_up_to().0)
     }
 
-    fn choose(&mut self, heard: Option<Heard>, queued: u64) -> u64 {
-        let is_due = |heard: &Heard| heard.1 <= queued;
+    fn choose(&mut self, sample: Option<ClockSample>, queued: u64) -> u64 {
+        let is_due = |heard: &ClockSample| heard.1 <= queued;
         let waited = self.waiting.take_if(|waiting| is_due(waiting));
-        self.waiting = self.waiting.or(heard.filter(|heard| !is_due(heard)));
-        heard.filter(is_due).or(waited).map_or(0, |(clock_ms, _)| clock_ms)
+        self.waiting = self.waiting.or(sample.filter(|heard| !is_due(heard)));
+        sample.filter(is_due).or(waited).map_or(0, |(clock_ms, _)| clock_ms)
     }
 }
 
@@ -99,25 +99,25 @@ impl Replication {
     }
 
     /// Returns the echo interval that this replica's `replica-max-lag` requires.
-    pub(super) fn wanted_pause_ms(&self) -> u64 {
+    pub(super) fn wanted_echo_interval_ms(&self) -> u64 {
         match self.engine.config.size(Key::ReplicaMaxLag) {
-            bound @ 1.. if self.trusts_echoes() => (bound / ECHOES_PER_BOUND).min(PAUSE_USUAL_MS),
-            _ => PAUSE_USUAL_MS,
+            bound @ 1.. if self.trusts_echoes() => (bound / ECHOES_PER_BOUND).min(ECHO_INTERVAL_MS_DEFAULT),
+            _ => ECHO_INTERVAL_MS_DEFAULT,
         }
     }
 
     /// Returns an upper bound for the lag, or `None` if it is unknown. This replica has every write that was
     /// acknowledged longer ago than that.
     #[must_use]
-    pub fn lag(&self, now: Boot) -> Option<Duration> {
+    pub fn lag(&self, now: BootInstant) -> Option<Duration> {
         let echoed_ms = Some(self.echoed_ms.load(SeqCst)).filter(|ms| *ms != 0)?;
-        Some(now.since(Boot(echoed_ms * 1_000_000)))
+        Some(now.since(BootInstant(echoed_ms * 1_000_000)))
     }
 
     /// Returns whether `replica-max-lag` forbids reads. Costs one atomic load while the setting is off.
     #[inline]
     #[must_use]
-    pub fn is_too_stale(&self, now: Boot) -> bool {
+    pub fn is_too_stale(&self, now: BootInstant) -> bool {
         let bound = self.engine.config.size(Key::ReplicaMaxLag);
         bound != 0 && self.lag(now).is_none_or(|lag| lag > Duration::from_millis(bound))
     }
@@ -127,11 +127,11 @@ impl Replication {
     ///
     /// A primary reports 0 while it holds its lease and logs its writes, and `None` otherwise.
     #[must_use]
-    pub fn log_lag_ms(&self, now: Boot) -> Option<u64> {
-        if self.engine.log.leads().0 == 0 {
+    pub fn log_lag_ms(&self, now: BootInstant) -> Option<u64> {
+        if self.engine.log.primary_epoch().0 == 0 {
             return self.lag(now).map(|lag| lag.as_millis() as u64 + 1);
         }
-        let logs = self.engine.log.journal().is_on() || !self.engine.log.followers().is_empty();
+        let logs = self.engine.log.wal().is_on() || !self.engine.log.followers().is_empty();
         (logs && self.engine.serving.covers(now)).then_some(0)
     }
 }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_echo_never_overtakes_a_batch_that_was_sent_before_its_clock_was_heard() {
+    fn echo_never_overtakes_batches_sent_before_its_clock_was_received() {
         let mut echoes = Echoes::default();
         assert_eq!(echoes.choose(Some((100, 7)), 7), 100, "level");
         assert_eq!(echoes.choose(Some((200, 20)), 10), 0, "behind");

@@ -40,17 +40,17 @@ use std::time::Duration;
 /// A link counts as dead if nothing is received for this long.
 pub const LINK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default interval between a primary's echoes, which its replica answers. They also serve as keepalives.
-pub const ECHO_EVERY: Duration = Duration::from_millis(500);
+pub const ECHO_INTERVAL: Duration = Duration::from_millis(500);
 /// Several echoes must fit into the link timeout.
-const _: () = assert!(LINK_TIMEOUT.as_millis() > 4 * ECHO_EVERY.as_millis());
+const _: () = assert!(LINK_TIMEOUT.as_millis() > 4 * ECHO_INTERVAL.as_millis());
 /// Maximum bytes of pieces that have been sent and that the receiver has not applied yet.
-pub const WINDOW: u64 = 4 << 20;
+pub const COPY_WINDOW_BYTES: u64 = 4 << 20;
 
 /// Returns the message that makes a replica fsync what it has applied, or `None` below the feature level that has it.
 #[must_use]
 pub fn fsync_request(core: &crate::engine::Engine) -> Option<bytes::Bytes> {
     let is_known = core.lanes.tagging().level() >= capstan_proto::level::Level::FIFTH;
-    wire::Message::Urge.to_bytes().ok().filter(|_| is_known)
+    wire::Message::RequestFsync.to_bytes().ok().filter(|_| is_known)
 }
 
 /// Asks the replicas to fsync what they have received, regardless of their `appendfsync` policy.

@@ -8,45 +8,45 @@
 //! Clients that wait for acknowledgements must not be delayed, so there are no pauses for a second after an
 //! acknowledgement was requested.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
 /// A read larger than this is worth its wake-up.
-const SMALL: usize = 2048;
+const SMALL_READ_BYTES: usize = 2048;
 /// Reads count as quick if they are at most this far apart, so that a pause would combine several.
-const QUICK: Duration = PAUSE;
+const QUICK_READ_GAP: Duration = PAUSE;
 /// The number of consecutive quick, small reads before the first pause.
-const IN_A_ROW: u32 = 16;
+const READS_BEFORE_PAUSE: u32 = 16;
 /// How long pauses are disabled after a request for an acknowledgement.
-const ATTENTIVE: Duration = Duration::from_secs(1);
+const NO_PAUSE_AFTER_REQUEST: Duration = Duration::from_secs(1);
 /// The length of a pause.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
 /// Replaces `QUICK_READ_GAP` once pauses have begun.
-const PAUSED_QUICK: Duration = Duration::from_millis(5);
+const PAUSED_READ_GAP: Duration = Duration::from_millis(5);
 
 /// The recent read pattern of a link.
 #[derive(Debug, Default)]
 pub(super) struct Moderation {
     in_a_row: u32,
-    last: Option<Boot>,
-    asked: Option<Boot>,
+    last: Option<BootInstant>,
+    asked: Option<BootInstant>,
 }
 
 impl Moderation {
     /// Records a read of `bytes`, and returns whether to pause before the next one. `asked` is whether an
     /// acknowledgement was requested.
-    pub(super) fn pauses_after(&mut self, now: Boot, bytes: usize, asked: bool) -> bool {
+    pub(super) fn pauses_after(&mut self, now: BootInstant, bytes: usize, asked: bool) -> bool {
         if asked {
             self.asked = Some(now);
         }
-        let paused = self.in_a_row >= IN_A_ROW;
+        let paused = self.in_a_row >= READS_BEFORE_PAUSE;
         let since = self.last.replace(now).map(|last| now.since(last));
         // A read after a pause includes everything that arrived meanwhile, so the limits are wider.
-        let (quick, small) = if paused { (PAUSED_QUICK, 16 * SMALL) } else { (QUICK, SMALL) };
+        let (quick, small) = if paused { (PAUSED_READ_GAP, 16 * SMALL_READ_BYTES) } else { (QUICK_READ_GAP, SMALL_READ_BYTES) };
         let goes_on = bytes <= small && since.is_some_and(|since| since <= quick);
-        let attentive = self.asked.is_some_and(|asked| now.since(asked) < ATTENTIVE);
-        self.in_a_row = if goes_on && !attentive { (self.in_a_row + 1).min(IN_A_ROW) } else { 0 };
-        self.in_a_row == IN_A_ROW
+        let attentive = self.asked.is_some_and(|asked| now.since(asked) < NO_PAUSE_AFTER_REQUEST);
+        self.in_a_row = if goes_on && !attentive { (self.in_a_row + 1).min(READS_BEFORE_PAUSE) } else { 0 };
+        self.in_a_row == READS_BEFORE_PAUSE
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     fn reads(moderation: &mut Moderation, at: &mut u64, count: u32, bytes: usize, apart: u64) -> Vec<bool> {
         let read = |_| {
             *at += apart * US;
-            moderation.pauses_after(Boot(*at), bytes, false)
+            moderation.pauses_after(BootInstant(*at), bytes, false)
         };
         (0..count).map(read).collect()
     }
@@ -83,10 +83,10 @@ mod tests {
     }
 
     #[test]
-    fn whoever_asks_is_answered_without_pauses_for_a_second() {
+    fn ack_request_disables_pauses_for_a_second() {
         let (mut moderation, mut at) = (Moderation::default(), 0);
         assert!(reads(&mut moderation, &mut at, 40, 100, 50).contains(&true));
-        assert!(!moderation.pauses_after(Boot(at + US), 100, true));
+        assert!(!moderation.pauses_after(BootInstant(at + US), 100, true));
         assert!(!reads(&mut moderation, &mut at, 15_000, 100, 60).contains(&true));
         assert!(reads(&mut moderation, &mut at, 2_500, 100, 60).contains(&true));
     }

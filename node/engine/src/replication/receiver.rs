@@ -7,20 +7,20 @@
 //! Applied batches are acknowledged periodically, and immediately on request or in strict mode. A link error
 //! is logged once and retried with backoff.
 
-use super::apply::Unfinished;
+use super::apply::ApplyError;
 use super::intake::Intake;
 use super::moderation::{self, Moderation};
-use super::status::{clock_ms, say_once};
+use super::status::{clock_ms, log_link_error};
 use super::wire::{Hello, Inbox, Message, Refusal, Side, Start, WireError};
 use super::{LINK_TIMEOUT, status};
 use crate::engine::flush;
-use crate::log::wal::Journal;
-use crate::log::{FrameError, NotNext};
+use crate::log::wal::Wal;
+use crate::log::{FrameError, OutOfSequence};
 use crate::persistence::aside;
 use crate::replication::Replication;
 use crate::store::codec::DecodeError;
 use capstan_proto::auth::Service;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::transport;
@@ -39,15 +39,15 @@ const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
 /// The longest delay before reconnecting.
 const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 /// A stopping receiver keeps reading until no data arrives for this long.
-const DRAIN_PAUSE: Duration = Duration::from_millis(5);
+const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(5);
 /// Limit on the total time for that draining, because a promotion waits for it.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
 /// Minimum interval between unrequested acknowledgements. Each costs both sides a system call and a wake-up.
-const ACK_PAUSE: Duration = Duration::from_millis(1);
+const ACK_INTERVAL: Duration = Duration::from_millis(1);
 /// After this much uninterrupted work, the receiver yields to the clients of its worker.
 const WORK_MAX: Duration = Duration::from_millis(1);
 /// If an acknowledgement cannot be written within this time, the link sends no more acknowledgements.
-const ACK_LIMIT: Duration = Duration::from_secs(2);
+const ACK_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The primary that a receiver follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub(crate) enum LinkError {
     #[error("the primary closed the connection")]
     Closed,
     #[error("nothing received for {} s", LINK_TIMEOUT.as_secs())]
-    Silent,
+    TimedOut,
     /// The primary refused this replica.
     #[error("refused: {0}")]
     Refused(Refusal),
@@ -79,10 +79,10 @@ pub(crate) enum LinkError {
     Frame(#[from] FrameError),
     /// A frame that does not continue the log (I6).
     #[error(transparent)]
-    NotNext(NotNext),
+    NotNext(OutOfSequence),
     /// A batch could not be applied completely.
     #[error(transparent)]
-    Unfinished(Unfinished),
+    Unfinished(ApplyError),
     /// An entry of a full sync or rewind cannot be decoded.
     #[error(transparent)]
     Entry(DecodeError),
@@ -118,15 +118,15 @@ impl Receiver {
     #[must_use]
     pub fn start(core: &Arc<Replication>, shard: ShardId, primary: NodeId, epoch: ShardEpoch) -> Self {
         let target = Target { shard, primary, epoch };
-        if core.engine.log_is_of(shard) {
+        if core.engine.set_log_shard(shard) {
             tracing::info!("this node has changed its shard: its replication log starts over");
             core.disk.aside.remember(aside::origin(&core.disk));
             core.engine.log.start_over(Position::default(), Vec::new());
-            core.engine.report.set_whole_of(None);
+            core.engine.report.set_synced_with(None);
             core.forget_echoes();
         }
-        core.engine.log.journal().belongs_to(shard);
-        let handed_over = core.engine.report.told().handed_over.map(|over| (over.position, epoch));
+        core.engine.log.wal().set_shard(shard);
+        let handed_over = core.engine.report.snapshot().handed_over.map(|over| (over.position, epoch));
         *core.handed_over.lock() = handed_over.filter(|(last, _)| last.epoch.0 + 1 == epoch.0);
         let (stop, stopped) = watch::channel(false);
         let task = core.engine.spawn(run(Arc::clone(core), target, stopped));
@@ -151,7 +151,7 @@ impl Receiver {
 }
 
 async fn run(core: Arc<Replication>, target: Target, mut stop: watch::Receiver<bool>) {
-    let (mut said, mut pause) = (String::new(), BACK_OFF_FIRST);
+    let (mut last_error, mut pause) = (String::new(), BACK_OFF_FIRST);
     while !*stop.borrow() {
         let began = core.engine.now();
         let address = address(&core, target.primary);
@@ -159,18 +159,18 @@ async fn run(core: Arc<Replication>, target: Target, mut stop: watch::Receiver<b
             None => Err(LinkError::Unknown),
             Some(address) => follow(&core, target, address, &mut stop).await,
         };
-        core.link_is_down(core.engine.now());
+        core.set_link_down(core.engine.now());
         match ended {
             Ok(()) => break,
-            Err(error) => say_once(&mut said, &error, address.as_deref().unwrap_or("?")),
+            Err(error) => log_link_error(&mut last_error, &error, address.as_deref().unwrap_or("?")),
         }
         if core.engine.now().since(began) > LINK_TIMEOUT {
-            (said, pause) = (String::new(), BACK_OFF_FIRST);
+            (last_error, pause) = (String::new(), BACK_OFF_FIRST);
         }
         tokio::select! {
             biased;
-            () = told(&mut stop) => break,
-            _ = async { (tokio::time::sleep(pause).await, core.disk.aside.until_passed().await) } => {}
+            () = stop_requested(&mut stop) => break,
+            _ = async { (tokio::time::sleep(pause).await, core.disk.aside.until_safe_to_replace().await) } => {}
         }
         pause = (pause * 2).min(BACK_OFF_MAX);
     }
@@ -178,7 +178,7 @@ async fn run(core: Arc<Replication>, target: Target, mut stop: watch::Receiver<b
 }
 
 /// Waits until the receiver is asked to stop.
-async fn told(stop: &mut watch::Receiver<bool>) {
+async fn stop_requested(stop: &mut watch::Receiver<bool>) {
     // An error means that the sender was dropped, which also counts as a stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }
@@ -229,14 +229,14 @@ async fn follow(
     };
     let stream = tokio::select! {
         biased;
-        () = told(stop) => return Ok(()),
+        () = stop_requested(stop) => return Ok(()),
         opened = opening => opened?,
     };
     Link::new(core, target, stream).run(stop).await
 }
 
 /// Returns the last batch that the WAL allows to be acknowledged, and the last batch that is synced.
-fn on_disk(journal: &Journal) -> (u64, Option<u64>) {
+fn on_disk(journal: &Wal) -> (u64, Option<u64>) {
     (journal.gate(), journal.durable())
 }
 
@@ -250,15 +250,15 @@ pub(super) struct Link<'a> {
     intake: Intake<'a>,
     moderation: Moderation,
     /// Data has arrived that is not acknowledged yet.
-    owes: bool,
-    last_ack: Boot,
+    ack_pending: bool,
+    last_ack: BootInstant,
     /// The result of `on_disk` at the last acknowledgement.
     on_disk: (u64, Option<u64>),
-    told_synced: u64,
+    reported_synced: u64,
     /// The echo interval last requested from the primary.
-    told_pause_ms: u64,
+    echo_interval_ms: u64,
     /// When this task last yielded or waited.
-    works_since: Boot,
+    busy_since: BootInstant,
 }
 
 impl<'a> Link<'a> {
@@ -275,23 +275,23 @@ impl<'a> Link<'a> {
             inbox: Inbox::new(Side::Replica),
             intake: Intake::new(core, target),
             moderation: Moderation::default(),
-            owes: false,
-            last_ack: Boot::default(),
-            on_disk: on_disk(core.engine.log.journal()),
-            told_synced: 0,
-            told_pause_ms: super::lag::PAUSE_USUAL_MS,
-            works_since: core.engine.now(),
+            ack_pending: false,
+            last_ack: BootInstant::default(),
+            on_disk: on_disk(core.engine.log.wal()),
+            reported_synced: 0,
+            echo_interval_ms: super::lag::ECHO_INTERVAL_MS_DEFAULT,
+            busy_since: core.engine.now(),
         }
     }
 
     pub(super) async fn run(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), LinkError> {
         loop {
-            let patience = if self.owes { ACK_PAUSE } else { LINK_TIMEOUT };
-            let (journal, known) = (self.core.engine.log.journal(), self.on_disk);
-            let heeds_disk = journal.is_on() && !self.owes;
+            let patience = if self.ack_pending { ACK_INTERVAL } else { LINK_TIMEOUT };
+            let (journal, known) = (self.core.engine.log.wal(), self.on_disk);
+            let heeds_disk = journal.is_on() && !self.ack_pending;
             let got = tokio::select! {
                 biased;
-                () = told(stop) => return self.drain().await,
+                () = stop_requested(stop) => return self.drain().await,
                 got = tokio::time::timeout(patience, self.read()) => got,
                 () = journal.until(|journal| (on_disk(journal) != known).then_some(())), if heeds_disk => {
                     self.acknowledge().await?;
@@ -299,21 +299,21 @@ impl<'a> Link<'a> {
                 }
             };
             match got {
-                Err(_) if self.owes => {}
-                Err(_) => return Err(LinkError::Silent),
+                Err(_) if self.ack_pending => {}
+                Err(_) => return Err(LinkError::TimedOut),
                 Ok(Ok(0)) => return Err(LinkError::Closed),
                 Ok(Err(error)) => return Err(error.into()),
                 Ok(Ok(read)) => {
-                    self.take_in().await?;
-                    self.owes = true;
-                    let asked = self.intake.take_ask() || self.core.engine.log.in_sync().is_of_strict_shard();
+                    self.process_inbox().await?;
+                    self.ack_pending = true;
+                    let asked = self.intake.take_ack_request() || self.core.engine.log.in_sync().is_of_strict_shard();
                     let now = self.core.engine.now();
                     let pauses = self.moderation.pauses_after(now, read, asked);
-                    if asked || now.since(self.last_ack) >= ACK_PAUSE {
+                    if asked || now.since(self.last_ack) >= ACK_INTERVAL {
                         self.acknowledge().await?;
                     }
                     if pauses {
-                        let _ = tokio::time::timeout(moderation::PAUSE, told(stop)).await;
+                        let _ = tokio::time::timeout(moderation::PAUSE, stop_requested(stop)).await;
                     }
                     continue;
                 }
@@ -324,7 +324,7 @@ impl<'a> Link<'a> {
 
     /// Reads from the socket, and resets `busy_since` if it had to wait.
     async fn read(&mut self) -> io::Result<usize> {
-        let mut reading = std::pin::pin!(self.read.read_buf(self.inbox.room()));
+        let mut reading = std::pin::pin!(self.read.read_buf(self.inbox.buffer_mut()));
         let mut rested = false;
         let read = poll_fn(|context| {
             let read = reading.as_mut().poll(context);
@@ -333,57 +333,57 @@ impl<'a> Link<'a> {
         });
         let read = read.await;
         if rested {
-            self.works_since = self.core.engine.now();
+            self.busy_since = self.core.engine.now();
         }
         read
     }
 
     /// Processes all complete messages and frames in the inbox, and yields to clients in between.
-    async fn take_in(&mut self) -> Result<(), LinkError> {
+    async fn process_inbox(&mut self) -> Result<(), LinkError> {
         let clock = &self.core.engine.env.clock;
         let mut now = clock.boot();
         while let Some(received) = self.inbox.pop()? {
             self.core.applying_since.store(now.0, Relaxed);
-            let taken = self.intake.take(received).await;
+            let taken = self.intake.process(received).await;
             self.core.applying_since.store(0, Relaxed);
             taken?;
             now = clock.boot();
-            if now.since(self.works_since) >= WORK_MAX {
+            if now.since(self.busy_since) >= WORK_MAX {
                 tokio::task::yield_now().await;
                 // Pending client replies are sent when a worker goes idle, and this one may stay busy as long
                 // as data arrives.
-                flush::depart();
-                self.works_since = clock.boot();
+                flush::flush_gathered();
+                self.busy_since = clock.boot();
             }
         }
-        self.core.engine.log.journal().flush(flush::depart);
-        if !self.core.disk.pause().is_zero() {
+        self.core.engine.log.wal().flush(flush::flush_gathered);
+        if !self.core.disk.throttle_delay().is_zero() {
             // The disk is far behind, so let further batches wait in the primary's backlog.
-            tokio::time::sleep(self.core.disk.pause()).await;
+            tokio::time::sleep(self.core.disk.throttle_delay()).await;
         }
         self.core.with_link(|link| link.last_io = Some(now));
         Ok(())
     }
 
     async fn acknowledge(&mut self) -> Result<(), LinkError> {
-        (self.owes, self.last_ack) = (false, self.core.engine.now());
-        self.on_disk = on_disk(self.core.engine.log.journal());
+        (self.ack_pending, self.last_ack) = (false, self.core.engine.now());
+        self.on_disk = on_disk(self.core.engine.log.wal());
         let Some(acks) = &mut self.acks else { return Ok(()) };
         let ack = self.intake.ack();
         let synced = self.on_disk.1.unwrap_or(0).min(ack.number);
         let mut ack = Message::Ack(ack).to_bytes()?;
-        if synced != self.told_synced && self.core.engine.lanes.tagging().level() > Level::FOURTH {
-            self.told_synced = synced;
+        if synced != self.reported_synced && self.core.engine.lanes.tagging().level() > Level::FOURTH {
+            self.reported_synced = synced;
             ack = [ack, Message::Synced(synced).to_bytes()?].concat().into();
         }
-        if self.core.disk.is_sick() && self.core.engine.lanes.tagging().level() > Level::FOURTH {
-            ack = [ack, Message::Holds(self.intake.applied()).to_bytes()?].concat().into();
+        if self.core.disk.has_disk_failed() && self.core.engine.lanes.tagging().level() > Level::FOURTH {
+            ack = [ack, Message::Applied(self.intake.applied()).to_bytes()?].concat().into();
         }
-        let pause_ms = self.core.wanted_pause_ms();
+        let pause_ms = self.core.wanted_echo_interval_ms();
         // Only once the link follows the log: a primary that offers a rewind expects nothing but the list of
         // keys.
-        if pause_ms != self.told_pause_ms && self.intake.applied() != 0 {
-            self.told_pause_ms = pause_ms;
+        if pause_ms != self.echo_interval_ms && self.intake.applied() != 0 {
+            self.echo_interval_ms = pause_ms;
             ack = [ack, Message::EchoEvery(pause_ms).to_bytes()?].concat().into();
         }
         let reply = self.intake.take_reply().map(|reply| reply.to_bytes()).transpose()?;
@@ -392,7 +392,7 @@ impl<'a> Link<'a> {
             acks.write_all(&ack).await?;
             acks.flush().await
         };
-        if !matches!(tokio::time::timeout(ACK_LIMIT, sending).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(ACK_WRITE_TIMEOUT, sending).await, Ok(Ok(()))) {
             // Keep reading. Closing now would discard what the primary sent before it failed.
             self.acks = None;
         }
@@ -403,8 +403,8 @@ impl<'a> Link<'a> {
     async fn drain(&mut self) -> Result<(), LinkError> {
         let until = clock_ms(&self.core.engine) + DRAIN_MAX.as_millis() as u64;
         while status::clock_ms(&self.core.engine) < until {
-            let Ok(Ok(1..)) = tokio::time::timeout(DRAIN_PAUSE, self.read()).await else { break };
-            if let Err(error) = self.take_in().await {
+            let Ok(Ok(1..)) = tokio::time::timeout(DRAIN_IDLE_TIMEOUT, self.read()).await else { break };
+            if let Err(error) = self.process_inbox().await {
                 tracing::warn!(%error, "cannot process the remaining data from the old primary");
                 break;
             }

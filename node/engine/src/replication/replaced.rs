@@ -13,7 +13,7 @@ use crate::log::ring::Ring;
 use crate::persistence::aside::entries::Reason;
 use crate::persistence::aside::{self, Loss, Origin};
 use crate::replication::Replication;
-use crate::view::role::Data;
+use crate::view::role::DataOnLeave;
 use capstan_proto::auth::Service;
 use capstan_proto::ids::{BatchNumber, Incarnation, Position, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::rpc::transport;
@@ -24,13 +24,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// How long an open link waits for data to be set aside before it disconnects and retries. Short, because a
 /// promotion waits for the link.
-const LINK_WAITS: Duration = Duration::from_millis(500);
+const SET_ASIDE_WAIT: Duration = Duration::from_millis(500);
 /// Timeout for probing the primary of a former shard.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many times a former shard's primary is probed before the keys are set aside.
-const ASKS_MAX: usize = 4;
-const ASK_AGAIN: Duration = Duration::from_millis(250);
-const _: () = assert!(LINK_WAITS.as_millis() + ANSWER_LIMIT.as_millis() < LINK_TIMEOUT.as_millis());
+const PROBES_MAX: usize = 4;
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const _: () = assert!(SET_ASIDE_WAIT.as_millis() + PROBE_TIMEOUT.as_millis() < LINK_TIMEOUT.as_millis());
 
 /// A log, described by the starts of its epochs and its last position.
 type History<'a> = (&'a [Start], Position);
@@ -40,8 +40,8 @@ fn lacked(ours: History<'_>, (starts, last): History<'_>) -> Option<Loss> {
     let start = |&(epoch, first): &Start| EpochStart { epoch: ShardEpoch(epoch), first: BatchNumber(first) };
     let mut theirs = Ring::new(0);
     theirs.start_over(last, starts.iter().map(start).collect());
-    let fork = fork::shared((starts, last.batch.0), (ours.0, ours.1.batch.0)).filter(|at| theirs.agrees(*at));
-    (!theirs.agrees(ours.1)).then(|| fork.map_or(Loss::All(Reason::Replaced), Loss::After))
+    let fork = fork::common_position((starts, last.batch.0), (ours.0, ours.1.batch.0)).filter(|at| theirs.has_prefix(*at));
+    (!theirs.has_prefix(ours.1)).then(|| fork.map_or(Loss::All(Reason::Replaced), Loss::After))
 }
 
 /// Sets aside whatever a full sync from the primary of `shard`, whose log is `theirs`, would destroy.
@@ -60,42 +60,42 @@ pub(super) async fn before_full_sync(
             .then_some(Loss::All(Reason::Left)),
     };
     match loss {
-        Some(loss) => on_a_link(core, loss).await,
+        Some(loss) => set_aside_on_link(core, loss).await,
         None => Ok(()),
     }
 }
 
 /// Sets `loss` aside while the primary waits for a reply. Fails if that does not finish within
 /// `SET_ASIDE_WAIT`.
-pub(super) async fn on_a_link(core: &Arc<Replication>, loss: Loss) -> Result<(), LinkError> {
+pub(super) async fn set_aside_on_link(core: &Arc<Replication>, loss: Loss) -> Result<(), LinkError> {
     aside::begin(&core.disk, loss);
-    let is_passed = tokio::time::timeout(LINK_WAITS, core.disk.aside.until_passed()).await;
+    let is_passed = tokio::time::timeout(SET_ASIDE_WAIT, core.disk.aside.until_safe_to_replace()).await;
     if is_passed == Ok(true) { Ok(()) } else { Err(LinkError::SettingAside) }
 }
 
 /// Called when the node has left its shard. If its data is to be dropped, waits without a time limit until
 /// that is safe.
-pub async fn before_leaving(core: &Arc<Replication>, topology: &Topology, data: Data) {
+pub async fn before_leaving(core: &Arc<Replication>, topology: &Topology, data: DataOnLeave) {
     match data {
-        Data::Kept => {}
-        Data::Dropped => before_dropping(core, topology).await,
+        DataOnLeave::Kept => {}
+        DataOnLeave::Dropped => before_dropping(core, topology).await,
     }
-    core.disk.aside.has_changed();
+    core.disk.aside.mark_data_changed();
 }
 
 async fn before_dropping(core: &Arc<Replication>, topology: &Topology) {
     if let Some(origin) = aside::origin(&core.disk) {
         // Retry, because a successor may not know of its promotion yet, or may be briefly slow.
-        for _ in 0..ASKS_MAX {
+        for _ in 0..PROBES_MAX {
             if !core.engine.has_keys() || is_held_by_primary(core, topology, origin).await {
                 return;
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
     aside::begin(&core.disk, Loss::All(Reason::Left));
-    while !core.disk.aside.until_passed().await {
-        tokio::time::sleep(LINK_WAITS).await;
+    while !core.disk.aside.until_safe_to_replace().await {
+        tokio::time::sleep(SET_ASIDE_WAIT).await;
         aside::begin(&core.disk, Loss::All(Reason::Left));
     }
 }
@@ -118,7 +118,7 @@ async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, las
         stream.write_all(&Message::Hello(hello).to_bytes().ok()?).await.ok()?;
         stream.flush().await.ok()?;
         let mut inbox = Inbox::new(Side::Replica);
-        while stream.read_buf(inbox.room()).await.ok()? > 0 {
+        while stream.read_buf(inbox.buffer_mut()).await.ok()? > 0 {
             if let Some(first) = inbox.pop().ok()? {
                 return Some(matches!(
                     first,
@@ -128,7 +128,7 @@ async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, las
         }
         None
     };
-    tokio::time::timeout(ANSWER_LIMIT, ask).await == Ok(Some(true))
+    tokio::time::timeout(PROBE_TIMEOUT, ask).await == Ok(Some(true))
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@
 //! A rewind is attempted once. If it fails, the old data stays and the next link asks for a full sync.
 
 use super::receiver::LinkError;
-use super::wire::{Fork, Message, Received, TOUCHED_MAX};
-use crate::log::{Frame, Kind, Log, NotNext};
+use super::wire::{Fork, Message, Received, TOUCHED_KEYS_BYTES_MAX};
+use crate::log::{Frame, Kind, Log, OutOfSequence};
 use crate::replication::Replication;
 use crate::store::effect::KeyChange;
 use crate::store::{Change, Effect, Lanes, codec};
@@ -20,7 +20,7 @@ use capstan_proto::rules::Rule;
 use std::collections::BTreeSet;
 
 /// Maximum bytes of buffered pieces and frames: twice the default size of the backlog.
-const WAITING_MAX: usize = 128 << 20;
+const BUFFERED_BYTES_MAX: usize = 128 << 20;
 
 /// A rewind in progress.
 pub(crate) struct Rewinding {
@@ -69,7 +69,7 @@ impl Rewinding {
                         codec::encode(&Effect { key, change: Change::DELETE, ..effect }, &mut asked);
                     }
                 }
-                (asked.len() <= TOUCHED_MAX).then_some(())?;
+                (asked.len() <= TOUCHED_KEYS_BYTES_MAX).then_some(())?;
             }
         }
         tracing::warn!(after = %fork.at, up_to = %last, keys = wrong.len(), "discarding writes that the primary never had");
@@ -94,13 +94,13 @@ impl Rewinding {
             Received::Message(_) => return Err(LinkError::OutOfPlace("a part of another copy")),
             Received::Frame(frame) => self.frame(frame)?,
         }
-        if self.bytes > WAITING_MAX { Err(LinkError::NoRewind("too much has changed")) } else { Ok(()) }
+        if self.bytes > BUFFERED_BYTES_MAX { Err(LinkError::NoRewind("too much has changed")) } else { Ok(()) }
     }
 
     fn frame(&mut self, frame: Frame) -> Result<(), LinkError> {
         let (last, got) = (self.frames.last().map_or(self.fork.at, Frame::position), frame.position());
         if got.batch != last.batch.next() || got.epoch < last.epoch {
-            return Err(LinkError::NotNext(NotNext { last, got }));
+            return Err(LinkError::NotNext(OutOfSequence { last, got }));
         }
         for effect in effects_of(&frame)? {
             let effect = effect?;

@@ -4,7 +4,7 @@
 //! Scripts are sent outside the log, and no reply waits for them. A lost script costs a client one NOSCRIPT
 //! error.
 
-use super::ECHO_EVERY;
+use super::ECHO_INTERVAL;
 use super::wire::{Message, WireError};
 use crate::engine::Engine;
 use crate::log::FollowerOut;
@@ -64,7 +64,7 @@ impl ScriptUpdate {
         body.advance(1);
         body.copy_to_slice(&mut sha);
         let sum = body.get_u32_le();
-        if crc32c::crc32c(&body) == sum { Ok(Self::Add(origin, sha, body)) } else { Err(WireError::Sum) }
+        if crc32c::crc32c(&body) == sum { Ok(Self::Add(origin, sha, body)) } else { Err(WireError::Checksum) }
     }
 
     /// Applies the update to this node's cache.
@@ -112,7 +112,7 @@ pub(crate) async fn send<E: From<io::Error>>(
         };
         // An older peer would close the link on an unknown message.
         while core.topology().level < Level::SIXTH {
-            tokio::time::sleep(ECHO_EVERY).await;
+            tokio::time::sleep(ECHO_INTERVAL).await;
         }
         if let Ok(bytes) = Message::Script(update).to_bytes() {
             out.send(bytes).await?;
@@ -159,9 +159,9 @@ mod tests {
         let (engine, out) = (Arc::clone(&core.engine), FollowerOut::new(near));
         tokio::spawn(async move { send::<io::Error>(&engine, &out, Recipient::Replica).await });
         let mut inbox = Inbox::new(Side::Replica);
-        assert!(tokio::time::timeout(PAUSE, far.read_buf(inbox.room())).await.is_err());
+        assert!(tokio::time::timeout(PAUSE, far.read_buf(inbox.buffer_mut())).await.is_err());
         set_level(Level::SIXTH);
-        far.read_buf(inbox.room()).await.expect("the link is open");
+        far.read_buf(inbox.buffer_mut()).await.expect("the link is open");
         let script = ScriptUpdate::Add(Origin::Loaded, [7; 20], "return 1".into());
         assert_eq!(inbox.pop(), Ok(Some(Received::Message(Message::Script(script)))));
     }

@@ -6,12 +6,12 @@
 //! up is served from the backlog, and one that falls out of the backlog needs a full sync.
 
 use super::fork::{self, Rewind};
-use super::lag::{Echoes, Pace};
+use super::lag::{Echoes, EchoTimer};
 use super::scripts::{self, Recipient};
-use super::status::Serving;
+use super::status::SessionPhase;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, WireError};
 use super::{LINK_TIMEOUT, admission};
-use crate::log::{Follower, FollowerOut, Gone};
+use crate::log::{Follower, FollowerOut, BacklogError};
 use crate::replication::Replication;
 use crate::view::View;
 use crate::view::lease::Lead;
@@ -28,14 +28,14 @@ use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::sync::{Notify, SemaphorePermit};
 
 /// An authenticated peer must send its hello within this time.
-pub(crate) const HELLO_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a newer cluster state before refusing a replica that knows a newer epoch. A refusal
 /// makes the replica back off, which also delays the clients that its old role has paused.
-const NEWS_LIMIT: Duration = Duration::from_millis(500);
+const NEWER_STATE_WAIT: Duration = Duration::from_millis(500);
 /// Interval between checks for that newer state.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Bytes of frames that are read from the backlog at a time while a replica catches up.
-pub(super) const PORTION: usize = 1 << 20;
+pub(super) const CATCH_UP_BYTES: usize = 1 << 20;
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +45,7 @@ pub(crate) enum SessionError {
     #[error("the replica closed the connection")]
     Closed,
     #[error("nothing received for {} s", LINK_TIMEOUT.as_secs())]
-    Silent,
+    TimedOut,
     #[error("no hello in time")]
     NoHello,
     #[error(transparent)]
@@ -55,7 +55,7 @@ pub(crate) enum SessionError {
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
     #[error("it fell out of the log: {0}")]
-    Gone(#[from] Gone),
+    Gone(#[from] BacklogError),
     #[error("it cannot be rewound by keys: {0}")]
     NoRewind(&'static str),
     #[error("the roles have changed")]
@@ -67,10 +67,10 @@ pub(crate) async fn serve(
     core: &Arc<Replication>,
     (mut read, out, mut inbox): (ReadHalf<Stream>, FollowerOut, Inbox),
     (hello, from): (Hello, SocketAddr),
-    place: Result<SemaphorePermit<'_>, Refusal>,
+    permit: Result<SemaphorePermit<'_>, Refusal>,
 ) -> SessionError {
-    let (view, judged) = judge(core, &hello).await;
-    let (lead, _place) = match (judged, place) {
+    let (view, judged) = admit(core, &hello).await;
+    let (lead, _place) = match (judged, permit) {
         (Ok(lead), Ok(place)) => (lead, place),
         (Err(refusal), _) | (Ok(_), Err(refusal)) => return refuse(&out, refusal).await,
     };
@@ -86,8 +86,8 @@ pub(crate) async fn serve(
         out,
         follower,
         copied: AtomicU64::new(0),
-        heard: Notify::new(),
-        pace: Pace::default(),
+        acked: Notify::new(),
+        echo_timer: EchoTimer::default(),
     };
     let (who, position) = (session.hello.node, session.hello.position);
     tracing::info!(replica = %session.name(), %from, position = position.map(tracing::field::display), "a replica has connected");
@@ -95,10 +95,10 @@ pub(crate) async fn serve(
         biased;
         ended = session.listen(read, inbox, view) => ended,
         ended = session.send(rewind) => ended,
-        ended = session.show_life() => ended,
+        ended = session.send_echoes() => ended,
         ended = scripts::send(&core.engine, &session.out, Recipient::Replica) => ended,
     };
-    core.serves_no_more(who);
+    core.remove_session(who);
     let Err(ended) = ended;
     tracing::info!(replica = %session.name(), %ended, "a replica has disconnected");
     ended
@@ -106,15 +106,15 @@ pub(crate) async fn serve(
 
 /// Checks a replica against the current view. If the replica knows a newer epoch, waits briefly for the view
 /// to catch up.
-async fn judge(core: &Replication, hello: &Hello) -> (Arc<View>, Result<Lead, Refusal>) {
-    let until = core.engine.now().after(NEWS_LIMIT);
+async fn admit(core: &Replication, hello: &Hello) -> (Arc<View>, Result<Lead, Refusal>) {
+    let until = core.engine.now().after(NEWER_STATE_WAIT);
     loop {
         let view = core.engine.view_snapshot();
-        let judged = admission::judge(hello, &view);
+        let judged = admission::admit(hello, &view);
         if judged.is_ok() || !admission::is_ahead(hello, &view) || core.engine.now() >= until {
             return (view, judged);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -123,10 +123,10 @@ type Endless = Result<Infallible, SessionError>;
 
 async fn refuse(out: &FollowerOut, refusal: Refusal) -> SessionError {
     match Message::Answer(Answer::Refused(refusal)).to_bytes() {
-        Ok(bytes) => match tokio::time::timeout(HELLO_LIMIT, out.send(bytes)).await {
+        Ok(bytes) => match tokio::time::timeout(HELLO_TIMEOUT, out.send(bytes)).await {
             Ok(Ok(())) => refusal.into(),
             Ok(Err(error)) => error.into(),
-            Err(_) => SessionError::Silent,
+            Err(_) => SessionError::TimedOut,
         },
         Err(error) => error.into(),
     }
@@ -141,8 +141,8 @@ pub(super) struct Session<'a> {
     /// Bytes of pieces that the replica has applied.
     pub(super) copied: AtomicU64,
     /// Notified on each acknowledgement.
-    pub(super) heard: Notify,
-    pace: Pace,
+    pub(super) acked: Notify,
+    echo_timer: EchoTimer,
 }
 
 impl Session<'_> {
@@ -159,17 +159,17 @@ impl Session<'_> {
                 match received {
                     Received::Message(Message::Ack(ack)) => newest = Some(ack),
                     Received::Message(Message::Synced(number)) => self.follower.synced(number),
-                    Received::Message(Message::Holds(number)) => self.follower.holds(number),
-                    Received::Message(Message::EchoEvery(pause_ms)) => self.pace.set(pause_ms),
+                    Received::Message(Message::Applied(number)) => self.follower.applied(number),
+                    Received::Message(Message::EchoEvery(pause_ms)) => self.echo_timer.set(pause_ms),
                     Received::Message(_) | Received::Frame(_) => return Err(SessionError::SecondHello),
                 }
             }
             if let Some(ack) = newest {
                 self.check(&mut view)?;
-                self.count(ack);
+                self.record_ack(ack);
             }
-            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.room())).await {
-                Err(_) => return Err(SessionError::Silent),
+            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
+                Err(_) => return Err(SessionError::TimedOut),
                 Ok(Ok(0)) => return Err(SessionError::Closed),
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => return Err(error.into()),
@@ -180,7 +180,7 @@ impl Session<'_> {
     fn check(&self, view: &mut Arc<View>) -> Result<(), SessionError> {
         let present = self.core.engine.view();
         if !Arc::ptr_eq(&present, view) {
-            if !admission::still_holds(&self.hello, self.lead, &present) {
+            if !admission::is_still_admitted(&self.hello, self.lead, &present) {
                 return Err(SessionError::Ended);
             }
             *view = Arc::clone(&present);
@@ -188,46 +188,46 @@ impl Session<'_> {
         if self.follower.has_ended() { Err(SessionError::Ended) } else { Ok(()) }
     }
 
-    fn count(&self, ack: Ack) {
+    fn record_ack(&self, ack: Ack) {
         let (log, member) =
             (&self.core.engine.log, Member { node: self.hello.node, incarnation: self.hello.incarnation });
         // Release replies first, so that they are gone when `acked` wakes a planned failover.
-        if log.count_in_sync(self.lead.epoch, member, ack.number) {
+        if log.record_in_sync_ack(self.lead.epoch, member, ack.number) {
             self.core.engine.releases.release(&self.core.engine, log.sent());
         }
         self.follower.acked(ack.number, ack.clock_ms);
         self.copied.store(ack.copied, Relaxed);
-        self.heard.notify_one();
+        self.acked.notify_one();
     }
 
     /// Brings the replica up to date and then streams the log, until an error occurs.
     async fn send(&self, rewind: Option<Rewind>) -> Endless {
         let mut position = match rewind.ok_or_else(|| self.resumable()) {
             Ok(rewind) => {
-                self.core.serves(self.hello.node, Serving::Following);
-                self.core.continued.fetch_add(1, Relaxed);
+                self.core.set_session_phase(self.hello.node, SessionPhase::Following);
+                self.core.partial_syncs.fetch_add(1, Relaxed);
                 self.rewind(rewind).await?
             }
             Err(Some(position)) => {
-                self.core.serves(self.hello.node, Serving::Following);
-                self.core.continued.fetch_add(1, Relaxed);
+                self.core.set_session_phase(self.hello.node, SessionPhase::Following);
+                self.core.partial_syncs.fetch_add(1, Relaxed);
                 let level = self.core.engine.log.last();
                 self.out.send(Message::Answer(Answer::Continue { level }).to_bytes()?).await?;
                 position
             }
             Err(None) => {
-                self.core.serves(self.hello.node, Serving::Copying);
-                let position = self.copy().await?;
-                self.core.serves(self.hello.node, Serving::Following);
+                self.core.set_session_phase(self.hello.node, SessionPhase::Copying);
+                let position = self.full_sync().await?;
+                self.core.set_session_phase(self.hello.node, SessionPhase::Following);
                 position
             }
         };
         loop {
             position = self.catch_up(position).await?;
-            if !self.follower.level_from(position)? {
+            if !self.follower.start_streaming(position)? {
                 continue;
             }
-            while self.follower.is_level() {
+            while self.follower.is_streaming() {
                 self.out.flush().await?;
                 self.follower.changed().await;
             }
@@ -248,7 +248,7 @@ impl Session<'_> {
         if log.continues(position) && log.read_after(position, 0).is_ok() {
             return Some(position);
         }
-        self.core.refused_positions.fetch_add(1, Relaxed);
+        self.core.partial_syncs_refused.fetch_add(1, Relaxed);
         tracing::info!(
             replica = %self.name(),
             theirs = %position,
@@ -264,7 +264,7 @@ impl Session<'_> {
             if self.follower.has_ended() {
                 return Err(SessionError::Ended);
             }
-            let frames = self.core.engine.log.read_after(position, PORTION)?;
+            let frames = self.core.engine.log.read_after(position, CATCH_UP_BYTES)?;
             if frames.is_empty() {
                 return Ok(position);
             }
@@ -277,10 +277,10 @@ impl Session<'_> {
 
     /// Sends periodic echoes. They keep the link alive and, while the lease is valid, return the replica's
     /// clock.
-    async fn show_life(&self) -> Endless {
+    async fn send_echoes(&self) -> Endless {
         let mut echoes = Echoes::default();
         loop {
-            self.pace.due().await;
+            self.echo_timer.due().await;
             let clock_ms = echoes.next(&self.core.engine, &self.follower);
             self.out.send(Message::Echo { clock_ms }.to_bytes()?).await?;
         }

@@ -5,9 +5,9 @@
 use crate::engine::Engine;
 use crate::engine::offload::Offload;
 use crate::store::slot_set::SlotSet;
-use crate::store::slot_stream::{self, Budget, Place, Taken};
+use crate::store::slot_stream::{self, Budget, StreamCursor, SlotPiece};
 use crate::store::{Lane, Lanes};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::level::Level;
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long a copy works before it pauses.
-const WORK: Duration = Duration::from_millis(1);
+const WORK_SLICE: Duration = Duration::from_millis(1);
 /// The longest pause, even if the work before it took long.
 const REST_MAX: Duration = Duration::from_millis(4);
 
@@ -25,16 +25,16 @@ type Mark = (u64, u64);
 
 /// The slots to copy.
 #[derive(Debug, Clone)]
-pub(crate) enum Which {
+pub(crate) enum SlotSelection {
     All,
     Some(Arc<SlotSet>),
 }
 
-impl Which {
+impl SlotSelection {
     const fn budget(&self) -> Budget {
         match self {
-            Self::All => Budget::OF_A_HOLD,
-            Self::Some(_) => Budget::OF_A_MOVE,
+            Self::All => Budget::STANDARD,
+            Self::Some(_) => Budget::MIGRATION,
         }
     }
 
@@ -47,45 +47,45 @@ impl Which {
 }
 
 /// Takes the pieces of one copy, and paces the work.
-pub(crate) struct Taking<'a> {
+pub(crate) struct PieceTaker<'a> {
     core: &'a Arc<Engine>,
     copy: u64,
-    which: Which,
+    slots: SlotSelection,
     /// When the current stretch of work began.
-    since: Boot,
+    since: BootInstant,
     /// The number of commands that the node had processed at `since`.
     processed: u64,
 }
 
-impl<'a> Taking<'a> {
+impl<'a> PieceTaker<'a> {
     #[must_use]
-    pub(crate) fn new(core: &'a Arc<Engine>, copy: u64, which: Which) -> Self {
-        Self { core, copy, which, since: core.env.clock.boot(), processed: 0 }
+    pub(crate) fn new(core: &'a Arc<Engine>, copy: u64, which: SlotSelection) -> Self {
+        Self { core, copy, slots: which, since: core.env.clock.boot(), processed: 0 }
     }
 
     /// Takes the next piece of `lane` and logs its marker, numbered `piece`, under the same lock hold.
     /// Returns `None` when the lane is finished.
-    pub(crate) async fn next(&self, lane: usize, place: &mut Place, piece: u64) -> Option<Taken> {
+    pub(crate) async fn next(&self, lane: usize, place: &mut StreamCursor, piece: u64) -> Option<SlotPiece> {
         let mark = (self.copy, piece);
         let under_hold = self.core.env.rules.on(Rule::MarkerBeginsCopy);
         let of_hold = under_hold.then_some(mark);
         let level = self.core.lanes.tagging().level();
-        let taken = hold(&self.core.lanes, lane, |lane| {
-            take_marked(lane, place, (self.which.budget(), level), &self.which, of_hold)
+        let taken = with_lane(&self.core.lanes, lane, |lane| {
+            take_marked(lane, place, (self.slots.budget(), level), &self.slots, of_hold)
         });
         let taken = taken.await?;
-        let taken = if taken.wants_long_hold() { self.next_long(lane, place, of_hold).await? } else { taken };
+        let taken = if taken.needs_long_budget() { self.next_long(lane, place, of_hold).await? } else { taken };
         if !under_hold {
             tokio::time::sleep(Duration::from_millis(1)).await;
-            hold(&self.core.lanes, lane, |lane| put_mark(lane, mark)).await;
+            with_lane(&self.core.lanes, lane, |lane| put_mark(lane, mark)).await;
         }
         Some(taken)
     }
 
     /// Like [`Self::next`], for a value that cannot be copied in parts. Runs off the I/O workers with a long
     /// hold of the lane.
-    async fn next_long(&self, number: usize, place: &mut Place, mark: Option<Mark>) -> Option<Taken> {
-        let (lanes, which, mut there) = (Arc::clone(&self.core.lanes), self.which.clone(), place.clone());
+    async fn next_long(&self, number: usize, place: &mut StreamCursor, mark: Option<Mark>) -> Option<SlotPiece> {
+        let (lanes, which, mut there) = (Arc::clone(&self.core.lanes), self.slots.clone(), place.clone());
         let taking = Offload::of(&self.core.env).run(move || {
             let mut lane = lanes.lock_long(number);
             let taken = take_marked(
@@ -108,7 +108,7 @@ impl<'a> Taking<'a> {
     pub(crate) async fn rest(&mut self) {
         let (clock, stats) = (&self.core.env.clock, &self.core.stats);
         let worked = clock.boot().since(self.since);
-        if worked < WORK {
+        if worked < WORK_SLICE {
             return;
         }
         if stats.processed.load(Relaxed) != self.processed {
@@ -119,7 +119,7 @@ impl<'a> Taking<'a> {
 }
 
 /// Runs `act` under the lock of lane `number`, after waiting for any long command that holds it.
-pub async fn hold<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut Lane) -> T) -> T {
+pub async fn with_lane<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut Lane) -> T) -> T {
     loop {
         let busy = match lanes.enter(number) {
             Ok(mut lane) => return act(&mut lane),
@@ -133,13 +133,13 @@ pub async fn hold<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut Lane) -
 /// taken.
 fn take_marked(
     lane: &mut Lane,
-    place: &mut Place,
+    place: &mut StreamCursor,
     budget: (Budget, Level),
-    which: &Which,
+    which: &SlotSelection,
     mark: Option<Mark>,
-) -> Option<Taken> {
-    let taken = slot_stream::take_of(lane, place, budget, |slot| which.has(slot))?;
-    if let Some(mark) = mark.filter(|_| !taken.wants_long_hold()) {
+) -> Option<SlotPiece> {
+    let taken = slot_stream::next_piece(lane, place, budget, |slot| which.has(slot))?;
+    if let Some(mark) = mark.filter(|_| !taken.needs_long_budget()) {
         put_mark(lane, mark);
     }
     Some(taken)

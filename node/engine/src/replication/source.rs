@@ -6,18 +6,18 @@
 //! until the copy ends. Unapplied pieces are limited to [`COPY_WINDOW_BYTES`], so memory use on both sides is
 //! independent of the data size. A replica that is too slow falls out of the backlog and starts over.
 
-use super::WINDOW;
+use super::COPY_WINDOW_BYTES;
 use super::session::{Session, SessionError};
-use super::snapshot::{Taking, Which};
+use super::snapshot::{PieceTaker, SlotSelection};
 use super::wire::{Answer, Message, Piece, Start};
-use crate::store::slot_stream::{Place, Taken};
-use capstan_proto::env::Boot;
+use crate::store::slot_stream::{StreamCursor, SlotPiece};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Position;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Interval between progress messages in the log.
-const SAY_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The progress of a full sync.
 struct Progress {
@@ -26,14 +26,14 @@ struct Progress {
     pieces: u64,
     keys: u64,
     bytes: u64,
-    keys_all: u64,
-    began: Boot,
-    said: Boot,
+    keys_total: u64,
+    began: BootInstant,
+    last_logged: BootInstant,
 }
 
 impl Session<'_> {
     /// Runs a full sync. Returns the position up to which the log was sent meanwhile.
-    pub(super) async fn copy(&self) -> Result<Position, SessionError> {
+    pub(super) async fn full_sync(&self) -> Result<Position, SessionError> {
         let (log, lanes) = (&self.core.engine.log, &self.core.engine.lanes);
         let now = self.core.engine.now();
         let (copy, from) = (self.core.engine.env.random.u64(), log.last());
@@ -48,13 +48,13 @@ impl Session<'_> {
             pieces: 0,
             keys: 0,
             bytes: 0,
-            keys_all: keys,
+            keys_total: keys,
             began: now,
-            said: now,
+            last_logged: now,
         };
-        let mut taking = Taking::new(&self.core.engine, copy, Which::All);
+        let mut taking = PieceTaker::new(&self.core.engine, copy, SlotSelection::All);
         for lane in 0..lanes.count() {
-            let mut place = Place::default();
+            let mut place = StreamCursor::default();
             while let Some(taken) = taking.next(lane, &mut place, progress.pieces).await {
                 self.send_piece(taken, &mut progress).await?;
                 self.keep_window(&mut progress).await?;
@@ -69,14 +69,14 @@ impl Session<'_> {
         Ok(progress.position)
     }
 
-    async fn send_piece(&self, taken: Taken, progress: &mut Progress) -> Result<(), SessionError> {
+    async fn send_piece(&self, taken: SlotPiece, progress: &mut Progress) -> Result<(), SessionError> {
         progress.bytes += (taken.effects.len() + 2 * taken.begins.len()) as u64;
         progress.keys += taken.keys;
         let (copy, number) = (progress.copy, progress.pieces);
         let piece = Piece { copy, number, begins: taken.begins, effects: taken.effects.into() };
         progress.pieces += 1;
         self.out.send(Message::Piece(piece).to_bytes()?).await?;
-        self.say(progress);
+        self.log_progress(progress);
         Ok(())
     }
 
@@ -84,7 +84,7 @@ impl Session<'_> {
     async fn keep_window(&self, progress: &mut Progress) -> Result<(), SessionError> {
         loop {
             progress.position = self.catch_up(progress.position).await?;
-            if progress.bytes - self.copied.load(Relaxed).min(progress.bytes) <= WINDOW {
+            if progress.bytes - self.copied.load(Relaxed).min(progress.bytes) <= COPY_WINDOW_BYTES {
                 // Let other tasks on this worker run between two pieces.
                 tokio::task::yield_now().await;
                 return Ok(());
@@ -92,24 +92,24 @@ impl Session<'_> {
             tokio::select! {
                 biased;
                 () = self.follower.changed() => {}
-                () = self.heard.notified() => {}
+                () = self.acked.notified() => {}
             }
         }
     }
 
-    fn say(&self, progress: &mut Progress) {
+    fn log_progress(&self, progress: &mut Progress) {
         let now = self.core.engine.now();
-        if now.since(progress.said) < SAY_EVERY {
+        if now.since(progress.last_logged) < PROGRESS_LOG_INTERVAL {
             return;
         }
-        progress.said = now;
+        progress.last_logged = now;
         let seconds = now.since(progress.began).as_secs_f64();
         let left =
-            progress.keys_all.saturating_sub(progress.keys) as f64 * seconds / progress.keys.max(1) as f64;
+            progress.keys_total.saturating_sub(progress.keys) as f64 * seconds / progress.keys.max(1) as f64;
         tracing::info!(
             replica = %self.name(),
             keys = progress.keys,
-            of = progress.keys_all,
+            of = progress.keys_total,
             mib_per_second = format!("{:.1}", progress.bytes as f64 / seconds / f64::from(1 << 20)),
             seconds_left = format!("{left:.0}"),
             "full sync in progress"

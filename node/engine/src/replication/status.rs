@@ -4,7 +4,7 @@ use super::receiver::LinkError;
 use crate::engine::Engine;
 use crate::persistence::Persistence;
 use capstan_proto::auth::Secret;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, Position, ShardEpoch};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -13,15 +13,15 @@ use std::sync::{Arc, OnceLock};
 
 /// The status of a replica's link to its primary.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Link {
+pub struct LinkStatus {
     /// The primary has accepted the link.
     pub up: bool,
     /// The progress of a running full sync.
     pub copying: Option<CopyProgress>,
     /// When data last arrived.
-    pub last_io: Option<Boot>,
+    pub last_io: Option<BootInstant>,
     /// When the link went down.
-    pub down_since: Option<Boot>,
+    pub down_since: Option<BootInstant>,
 }
 
 /// The progress of an incoming full sync.
@@ -37,7 +37,7 @@ pub struct CopyProgress {
 
 /// What a primary is sending to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Serving {
+pub enum SessionPhase {
     /// A full sync.
     Copying,
     /// The log.
@@ -51,8 +51,8 @@ pub struct Replication {
     pub engine: Arc<Engine>,
     pub(super) disk: Arc<Persistence>,
     secret: OnceLock<Secret>,
-    link: Mutex<Link>,
-    served: Mutex<BTreeMap<NodeId, Serving>>,
+    link: Mutex<LinkStatus>,
+    served: Mutex<BTreeMap<NodeId, SessionPhase>>,
     /// This node's log position at its last attempt to rewind.
     pub(super) tried_rewind: Mutex<Position>,
     /// This node's log position when it last handed over its shard, and the epoch of the successor, which had
@@ -64,11 +64,11 @@ pub struct Replication {
     /// (`lag.rs`).
     pub(super) echoed_ms: AtomicU64,
     /// The number of full syncs started as a primary.
-    pub copies: AtomicU64,
+    pub full_syncs: AtomicU64,
     /// The number of partial syncs and rewinds served as a primary.
-    pub continued: AtomicU64,
+    pub partial_syncs: AtomicU64,
     /// The number of replicas whose position did not allow a partial sync.
-    pub refused_positions: AtomicU64,
+    pub partial_syncs_refused: AtomicU64,
 }
 
 impl Replication {
@@ -83,9 +83,9 @@ impl Replication {
             handed_over: Default::default(),
             applying_since: Default::default(),
             echoed_ms: Default::default(),
-            copies: Default::default(),
-            continued: Default::default(),
-            refused_positions: Default::default(),
+            full_syncs: Default::default(),
+            partial_syncs: Default::default(),
+            partial_syncs_refused: Default::default(),
         }
     }
 
@@ -102,8 +102,8 @@ impl Replication {
     /// Returns when the replica began to apply the current frame or message, or `None` if it is idle.
     /// Applying takes long if a lane is held.
     #[must_use]
-    pub fn applying_since(&self) -> Option<Boot> {
-        Some(Boot(self.applying_since.load(Relaxed))).filter(|since| since.0 != 0)
+    pub fn applying_since(&self) -> Option<BootInstant> {
+        Some(BootInstant(self.applying_since.load(Relaxed))).filter(|since| since.0 != 0)
     }
 
     /// Returns the cluster secret.
@@ -114,36 +114,36 @@ impl Replication {
 
     /// Returns the status of the link to the primary.
     #[must_use]
-    pub fn link(&self) -> Link {
+    pub fn link(&self) -> LinkStatus {
         self.link.lock().clone()
     }
 
     /// Runs `change` on the link status, under its lock.
-    pub fn with_link<T>(&self, change: impl FnOnce(&mut Link) -> T) -> T {
+    pub fn with_link<T>(&self, change: impl FnOnce(&mut LinkStatus) -> T) -> T {
         change(&mut self.link.lock())
     }
 
-    pub(super) fn link_is_down(&self, now: Boot) {
+    pub(super) fn set_link_down(&self, now: BootInstant) {
         let mut link = self.link.lock();
         let since = if link.up { Some(now) } else { link.down_since.or(Some(now)) };
-        *link = Link { down_since: since, last_io: link.last_io, ..Link::default() };
+        *link = LinkStatus { down_since: since, last_io: link.last_io, ..LinkStatus::default() };
     }
 
     /// Returns the phase of each replica's session.
     #[must_use]
-    pub fn served(&self) -> BTreeMap<NodeId, Serving> {
+    pub fn served(&self) -> BTreeMap<NodeId, SessionPhase> {
         self.served.lock().clone()
     }
 
-    pub(super) fn serves(&self, who: NodeId, serving: Serving) {
+    pub(super) fn set_session_phase(&self, who: NodeId, serving: SessionPhase) {
         match serving {
-            Serving::Copying => self.copies.fetch_add(1, Relaxed),
-            Serving::Following => 0,
+            SessionPhase::Copying => self.full_syncs.fetch_add(1, Relaxed),
+            SessionPhase::Following => 0,
         };
         self.served.lock().insert(who, serving);
     }
 
-    pub(super) fn serves_no_more(&self, who: NodeId) {
+    pub(super) fn remove_session(&self, who: NodeId) {
         self.served.lock().remove(&who);
     }
 }
@@ -155,10 +155,10 @@ pub(crate) fn clock_ms(core: &Engine) -> u64 {
 }
 
 /// Logs why the link is down, unless the reason equals `last_error`.
-pub(super) fn say_once(said: &mut String, error: &LinkError, address: &str) {
+pub(super) fn log_link_error(last_error: &mut String, error: &LinkError, address: &str) {
     let reason = error.to_string();
-    if *said != reason {
+    if *last_error != reason {
         tracing::warn!(primary = address, %reason, "no link to the primary");
-        *said = reason;
+        *last_error = reason;
     }
 }

@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_told_each_change_once_and_in_order() {
+    fn peer_gets_each_change_once_and_in_order() {
         let cache = ScriptCache::default();
         let told = |cursor: &mut Cursor| -> Vec<_> {
             let described = |update| match update {

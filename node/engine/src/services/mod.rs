@@ -50,18 +50,18 @@ impl Services {
     /// Creates a node without the command and client layers.
     #[cfg(test)]
     pub(crate) fn bare(env: capstan_proto::env::Env, config: crate::config::Config) -> Arc<Self> {
-        enum Nobody {}
-        impl Frontend for Nobody {
+        enum NoFrontend {}
+        impl Frontend for NoFrontend {
             fn import(
                 &self,
                 _: &crate::persistence::import::sources::Source,
-            ) -> Result<(), crate::persistence::import::Refusal> {
+            ) -> Result<(), crate::persistence::import::ImportError> {
                 match *self {}
             }
             fn has_clients(&self) -> bool {
                 match *self {}
             }
         }
-        Self::new(Engine::new(env, config, crate::engine::stats::Stats::new([])), Weak::<Nobody>::new())
+        Self::new(Engine::new(env, config, crate::engine::stats::Stats::new([])), Weak::<NoFrontend>::new())
     }
 }

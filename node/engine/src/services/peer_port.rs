@@ -8,14 +8,14 @@ use crate::config::{Key, PEER_PORT_OFFSET};
 use crate::engine::addresses;
 use crate::log::FollowerOut;
 use crate::migration::source;
-use crate::replication::session::{self, HELLO_LIMIT, SessionError};
-use crate::replication::wire::migration::{self as moving, Moving, Wish};
+use crate::replication::session::{self, HELLO_TIMEOUT, SessionError};
+use crate::replication::wire::migration::{self as moving, MigrationMessage, MigrationRequest};
 use crate::replication::wire::{Hello, Inbox, Message, Received, Refusal, Side, WireError};
 use crate::services::Services;
 use crate::services::pubsub_link::OPENING;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Listener, Stream};
-use capstan_proto::rpc::door::Door;
+use capstan_proto::rpc::door::Authenticator;
 use std::error::Error;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -87,7 +87,7 @@ fn addresses(core: &Services, secret: &Secret) -> Vec<IpAddr> {
 
 /// Accepts and serves peers until the future is dropped.
 pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: Secret) {
-    let door = Arc::new(Door::new(&core.engine.env, &secret, Service::Peer));
+    let door = Arc::new(Authenticator::new(&core.engine.env, &secret, Service::Peer));
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
     let mut tasks = JoinSet::new();
@@ -105,16 +105,16 @@ pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: S
                 continue;
             }
         };
-        let Ok(place) = Arc::clone(&connections).try_acquire_owned() else { continue };
+        let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else { continue };
         let (core, door, sessions) = (core.clone(), door.clone(), sessions.clone());
         tasks.spawn(async move {
-            welcome(&core, &door, stream, from, &sessions).await;
-            drop(place);
+            authenticate_and_serve(&core, &door, stream, from, &sessions).await;
+            drop(permit);
         });
     }
 }
 
-async fn welcome(core: &Arc<Services>, door: &Door, stream: Stream, from: SocketAddr, sessions: &Semaphore) {
+async fn authenticate_and_serve(core: &Arc<Services>, door: &Authenticator, stream: Stream, from: SocketAddr, sessions: &Semaphore) {
     let Some(stream) = door.admit(stream, from).await else { return };
     let ended = serve(core, stream, from, sessions).await;
     tracing::debug!(%from, %ended, "a peer's connection has ended");
@@ -125,66 +125,66 @@ pub(crate) async fn serve(
     core: &Services,
     stream: Stream,
     from: SocketAddr,
-    places: &Semaphore,
+    sessions: &Semaphore,
 ) -> Box<dyn Error + Send + Sync> {
     let (mut read, write) = tokio::io::split(stream);
     let mut inbox = Inbox::new(Side::Primary);
-    let first = match tokio::time::timeout(HELLO_LIMIT, first_words(&mut read, &mut inbox)).await {
+    let first = match tokio::time::timeout(HELLO_TIMEOUT, read_first_message(&mut read, &mut inbox)).await {
         Ok(Ok(Some(first))) => first,
-        Ok(Ok(None)) if inbox.room().starts_with(&OPENING) => {
+        Ok(Ok(None)) if inbox.buffer_mut().starts_with(&OPENING) => {
             let Some(subscribers) = core.subscribers.get().and_then(std::sync::Weak::upgrade) else {
                 return WireError::Foreign.into();
             };
             return subscribers
-                .serve(read.unsplit(write), inbox.room().split_off(OPENING.len()))
+                .serve(read.unsplit(write), inbox.buffer_mut().split_off(OPENING.len()))
                 .await
                 .into();
         }
         Ok(Ok(None)) => {
-            let Ok(_place) = places.try_acquire() else { return Refusal::Full.into() };
+            let Ok(_place) = sessions.try_acquire() else { return Refusal::Full.into() };
             return Box::pin(crate::backup::session::serve(&core.backups, read.unsplit(write))).await.into();
         }
         Ok(Err(error)) => return error.into(),
         Err(_) => return SessionError::NoHello.into(),
     };
-    let out = match Message::Ask.to_bytes() {
-        Ok(ask) => FollowerOut::new(write).asking_with(ask),
+    let out = match Message::RequestAck.to_bytes() {
+        Ok(ask) => FollowerOut::new(write).with_ack_request(ask),
         Err(error) => return error.into(),
     };
-    let place = places.try_acquire().map_err(|_| Refusal::Full);
-    let hello = match (first, &place) {
-        (First::Replica(hello), _) => hello,
-        (First::Target(wish), Ok(_)) => {
+    let permit = sessions.try_acquire().map_err(|_| Refusal::Full);
+    let hello = match (first, &permit) {
+        (FirstMessage::Replica(hello), _) => hello,
+        (FirstMessage::Target(wish), Ok(_)) => {
             return source::serve(&core.migrations, read, out, inbox, wish).await.into();
         }
-        (First::Target(_), Err(_)) => return source::refuse(&out, moving::Refusal::Full).await.into(),
+        (FirstMessage::Target(_), Err(_)) => return source::refuse(&out, moving::Refusal::Full).await.into(),
     };
-    session::serve(&core.replication, (read, out, inbox), (hello, from), place).await.into()
+    session::serve(&core.replication, (read, out, inbox), (hello, from), permit).await.into()
 }
 
 /// The first message of a replica or a migration target.
-enum First {
+enum FirstMessage {
     Replica(Hello),
-    Target(Wish),
+    Target(MigrationRequest),
 }
 
 /// Reads the peer's first message. Returns `None` for an admin command, and for a pub/sub link, whose opening
 /// bytes stay in `inbox`.
-async fn first_words(read: &mut ReadHalf<Stream>, inbox: &mut Inbox) -> Result<Option<First>, SessionError> {
+async fn read_first_message(read: &mut ReadHalf<Stream>, inbox: &mut Inbox) -> Result<Option<FirstMessage>, SessionError> {
     loop {
-        if read.read_buf(inbox.room()).await? == 0 {
+        if read.read_buf(inbox.buffer_mut()).await? == 0 {
             return Err(SessionError::Closed);
         }
-        if inbox.room().starts_with(&OPENING) {
+        if inbox.buffer_mut().starts_with(&OPENING) {
             return Ok(None);
         }
         match inbox.pop()? {
             None => {}
-            Some(Received::Message(Message::Hello(hello))) => return Ok(Some(First::Replica(hello))),
-            Some(Received::Message(Message::Moving(Moving::Wish(wish)))) => {
-                return Ok(Some(First::Target(wish)));
+            Some(Received::Message(Message::Hello(hello))) => return Ok(Some(FirstMessage::Replica(hello))),
+            Some(Received::Message(Message::Migration(MigrationMessage::Request(wish)))) => {
+                return Ok(Some(FirstMessage::Target(wish)));
             }
-            Some(Received::Message(Message::Verb)) => return Ok(None),
+            Some(Received::Message(Message::Admin)) => return Ok(None),
             Some(Received::Message(_) | Received::Frame(_)) => return Err(WireError::Foreign.into()),
         }
     }

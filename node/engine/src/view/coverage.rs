@@ -20,9 +20,9 @@ pub struct Coverage {
 
 /// The shards that no node could serve.
 #[derive(Debug, Default)]
-pub(crate) struct Failed(BTreeSet<ShardId>);
+pub(crate) struct FailedShards(BTreeSet<ShardId>);
 
-impl Failed {
+impl FailedShards {
     /// Returns the failed shards of `now`, given that `self` has those of `before`. This relies on a shard's
     /// row changing whenever a node joins or leaves it.
     pub(super) fn after(&self, before: &Topology, now: &Topology) -> Self {
@@ -61,8 +61,8 @@ mod tests {
     use crate::view::samples::{cluster, node};
 
     #[test]
-    fn going_on_from_the_version_before_finds_what_a_look_at_every_shard_finds() {
-        let (mut before, mut now, mut failed) = (Topology::default(), cluster(), Failed::default());
+    fn incremental_update_matches_a_check_of_every_shard() {
+        let (mut before, mut now, mut failed) = (Topology::default(), cluster(), FailedShards::default());
         for (byte, count) in [(2, 1), (1, 1), (4, 2), (5, 2), (2, 1), (4, 0)] {
             now.nodes.get_mut(&node(byte)).expect("there").dead ^= true;
             failed = failed.after(&before, &now);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 impl View {
     /// Returns the view to use for redirecting clients.
     #[must_use]
-    pub fn guide(&self) -> &Self {
+    pub fn for_redirects(&self) -> &Self {
         self.cached.guide.as_deref().filter(|guide| guide.is_up()).unwrap_or(self)
     }
 
@@ -32,6 +32,6 @@ impl View {
         let (row, any) = (self.topology.nodes.get(&self.me)?, self.topology.shards.values().next()?);
         let mut topology = Topology::clone(&self.topology);
         topology.set(Row::Node(NodeRow { shard: Some(any.id), ..row.clone() }));
-        Some(self.next(Arc::new(topology), self.me, self.incarnation, self.standing, self.installed))
+        Some(self.next(Arc::new(topology), self.me, self.incarnation, self.source, self.installed))
     }
 }

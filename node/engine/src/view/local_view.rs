@@ -12,7 +12,7 @@ use capstan_proto::topology::{NodeRow, ShardRow, ShardVersions, SlotRun};
 use std::collections::BTreeMap;
 
 /// Settings that only control durations and rates, and do not affect which commands are admitted.
-const PACES: [&str; 3] = [HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE];
+const PACING_SETTINGS: [&str; 3] = [HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE];
 
 /// Two views with equal `LocalView`s admit the same commands.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl LocalView {
         }
         let (node, shard) = (view.node(view.me()).cloned(), view.shard().cloned());
         let mut settings = topology.settings.clone();
-        settings.retain(|name, _| !PACES.contains(&name.as_str()));
+        settings.retain(|name, _| !PACING_SETTINGS.contains(&name.as_str()));
         let versions = own.map(|shard| topology.slot_versions.of(shard));
         Some(Self { node, shard, settings, level: topology.level, is_up: view.is_up(), access, versions })
     }
@@ -64,7 +64,7 @@ mod tests {
     use crate::view::{ViewSource, access_table};
     use capstan_proto::env::UnixMs;
     use capstan_proto::ids::{AttemptId, ShardId};
-    use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
+    use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
     use capstan_proto::topology::Row;
     use std::sync::Arc;
 
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_elsewhere_leaves_the_terms_alone_and_nothing_else_does() {
+    fn only_changes_to_other_shards_leave_the_local_view_unchanged() {
         let topology = cluster();
         let [own, other] = [1, 2].map(|byte| topology.led_by(node(byte)).expect("it leads").clone());
         let promoted = |shard: &ShardRow| Row::Shard(ShardRow { epoch: shard.epoch.next(), ..shard.clone() });
@@ -95,7 +95,7 @@ mod tests {
 
         let moving = |source, target| {
             let id = MigrationId { source, attempt: AttemptId(1) };
-            Row::Migration(Migration { id, target: Some(target), slots: Vec::new(), way: Way::Copied })
+            Row::Migration(Migration { id, target: Some(target), slots: Vec::new(), way: MigrationKind::Copied })
         };
         for row in [
             promoted(&own),

@@ -7,7 +7,7 @@
 
 mod coverage;
 mod guide;
-pub mod hold;
+pub mod slot_pause;
 pub mod lease;
 pub mod local_view;
 pub mod moves;
@@ -24,19 +24,19 @@ pub mod saved;
 pub mod serving;
 
 pub use coverage::Coverage;
-pub use reached::Reached;
+pub use reached::LocalEndpoint;
 
 use crate::resp::{Reply, Resp};
 use crate::store::Access;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{ConfigEpoch, Incarnation, NodeId, ShardEpoch, ShardId};
-use capstan_proto::migration::{Mark, Staged, Way};
+use capstan_proto::migration::{Mark, Staged, MigrationKind};
 use capstan_proto::settings::{FULL_COVERAGE, READS_WHEN_DOWN};
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::{
     Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
 };
-use coverage::Failed;
+use coverage::FailedShards;
 use offsets::Offsets;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -58,9 +58,9 @@ pub struct View {
     topology: Arc<Topology>,
     me: NodeId,
     incarnation: Option<Incarnation>,
-    standing: ViewSource,
+    source: ViewSource,
     installed: UnixMs,
-    failed: Failed,
+    failed: FailedShards,
     coverage: Coverage,
     offsets: Offsets,
     cached: Cached,
@@ -84,10 +84,10 @@ impl View {
         topology: Arc<Topology>,
         me: NodeId,
         incarnation: Option<Incarnation>,
-        standing: ViewSource,
+        source: ViewSource,
         installed: UnixMs,
     ) -> Self {
-        Self::unknown(me, installed).next(topology, me, incarnation, standing, installed)
+        Self::unknown(me, installed).next(topology, me, incarnation, source, installed)
     }
 
     /// Like `new`, but reuses this view's results, so the cost depends only on what changed in the topology.
@@ -97,13 +97,13 @@ impl View {
         topology: Arc<Topology>,
         me: NodeId,
         incarnation: Option<Incarnation>,
-        standing: ViewSource,
+        source: ViewSource,
         installed: UnixMs,
     ) -> Self {
         let failed = self.failed.after(&self.topology, &topology);
         let coverage = failed.coverage(shown_runs(&topology, me));
         let (offsets, cached) = (Arc::clone(&self.offsets), Cached::default());
-        Self { topology, me, incarnation, standing, installed, failed, coverage, offsets, cached }
+        Self { topology, me, incarnation, source, installed, failed, coverage, offsets, cached }
     }
 
     /// Creates the view of a standalone node: one shard with one node that owns all slots.
@@ -152,7 +152,7 @@ impl View {
             topology,
             me,
             incarnation: None,
-            standing: ViewSource::Saved,
+            source: ViewSource::Saved,
             installed,
             failed,
             coverage,
@@ -181,8 +181,8 @@ impl View {
 
     /// Returns where the topology came from.
     #[must_use]
-    pub const fn standing(&self) -> ViewSource {
-        self.standing
+    pub const fn source(&self) -> ViewSource {
+        self.source
     }
 
     /// Returns when this view was installed.
@@ -307,13 +307,13 @@ impl View {
     /// except that the lease is ignored.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        match self.standing {
+        match self.source {
             ViewSource::Alone => true,
             ViewSource::Saved => false,
             ViewSource::Live if self.shard().is_none() => false,
             ViewSource::Live => {
-                let whole = self.coverage.assigned == SLOTS && self.coverage.failed == 0;
-                whole || (self.coverage.assigned > 0 && !self.topology.setting_on(FULL_COVERAGE))
+                let is_covered = self.coverage.assigned == SLOTS && self.coverage.failed == 0;
+                is_covered || (self.coverage.assigned > 0 && !self.topology.setting_on(FULL_COVERAGE))
             }
         }
     }
@@ -322,7 +322,7 @@ impl View {
     /// strict mode.
     #[must_use]
     pub fn reads_when_down(&self) -> bool {
-        self.standing == ViewSource::Live
+        self.source == ViewSource::Live
             && self.topology.setting_on(READS_WHEN_DOWN)
             && !self.shard().is_some_and(|shard| self.topology.is_strict(shard))
     }
@@ -358,7 +358,7 @@ impl View {
             None => Access::Unassigned,
             Some(shard) if self.leads(shard) && self.is_up() => match shard.phase {
                 ShardPhase::Steady => Access::Mine,
-                ShardPhase::Planned { .. } | ShardPhase::Forced { .. } => Access::Held,
+                ShardPhase::Planned { .. } | ShardPhase::Forced { .. } => Access::Paused,
             },
             Some(shard) if shard.replicas.contains(&self.me) => Access::Replica,
             Some(_) => Access::Elsewhere,
@@ -367,7 +367,7 @@ impl View {
 
     /// Returns whether this incarnation is recorded as a replica that is in sync.
     #[must_use]
-    pub fn is_whole_replica(&self) -> bool {
+    pub fn is_synced_replica(&self) -> bool {
         let row = self.topology.nodes.get(&self.me);
         row.is_some_and(|row| row.whole && !row.dead && Some(row.incarnation) == self.incarnation)
     }
@@ -401,14 +401,14 @@ impl View {
     }
 
     /// Returns whether replies depend on the address that the client connected to.
-    fn is_told_by_connection(&self) -> bool {
+    fn depends_on_connection(&self) -> bool {
         self.topology.nodes.get(&self.me).is_none_or(|row| row.addresses.ip.is_empty())
     }
 
     /// Writes the reply to `CLUSTER SLOTS`.
-    pub fn slots_reply<'a>(&self, reached: impl Into<Reached<'a>>, out: &mut Reply) {
+    pub fn slots_reply<'a>(&self, reached: impl Into<LocalEndpoint<'a>>, out: &mut Reply) {
         let reached = &reached.into();
-        if self.is_told_by_connection() {
+        if self.depends_on_connection() {
             return render::topology::slots(self, reached, out);
         }
         let resp = out.resp();
@@ -430,9 +430,9 @@ impl View {
 
     /// Returns the text of `CLUSTER NODES`.
     #[must_use]
-    pub fn nodes_text<'a>(&self, reached: impl Into<Reached<'a>>) -> std::borrow::Cow<'_, str> {
+    pub fn nodes_text<'a>(&self, reached: impl Into<LocalEndpoint<'a>>) -> std::borrow::Cow<'_, str> {
         let reached = &reached.into();
-        if self.is_told_by_connection() {
+        if self.depends_on_connection() {
             return render::nodes::text(self, reached).into();
         }
         let text = self.cached.nodes[usize::from(reached.is_tls)]
@@ -465,7 +465,7 @@ pub(super) fn access_table(view: &View) -> Vec<Access> {
             *access = view.access_if_open(*access, mark);
         }
     }
-    let arriving = view.topology().migrations.values().filter(|it| it.way == Way::Copied && it.target == own);
+    let arriving = view.topology().migrations.values().filter(|it| it.way == MigrationKind::Copied && it.target == own);
     for slot in arriving.flat_map(|migration| migration.slots.iter().flat_map(SlotRange::slots)) {
         if let Some(access) = table.get_mut(slot.index()).filter(|access| **access == Access::Elsewhere) {
             *access = Access::Staged;

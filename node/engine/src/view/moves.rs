@@ -7,7 +7,7 @@
 use super::View;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::v1;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,18 +18,18 @@ const ENDED_MAX: usize = 128;
 /// The role of this node's shard in a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    Gives,
-    Takes,
+    Source,
+    Target,
 }
 
 /// The state of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    UnderWay,
+pub enum MoveState {
+    Running,
     /// The target owns the slots.
-    Arrived,
+    Completed,
     /// The slots stayed with the source.
-    Undone,
+    Aborted,
 }
 
 /// One recorded migration.
@@ -40,13 +40,13 @@ pub struct Move {
     pub side: Side,
     /// The primaries of the source and the target when the migration was last seen running.
     pub primaries: [NodeId; 2],
-    pub fate: Fate,
+    pub state: MoveState,
     /// When this node first saw the migration.
     pub begun: UnixMs,
     /// When this node saw the migration end.
     pub ended: Option<UnixMs>,
     /// How long this node paused clients for the migration.
-    pub hold: Duration,
+    pub paused_for: Duration,
     /// Why the migration was aborted, once that has been looked up in the history.
     pub cause: Option<Cause>,
 }
@@ -90,14 +90,14 @@ impl Moves {
             // again since.
             let owner = over.migration.slots.first().and_then(|run| topology.owner(run.first));
             let has_arrived = match over.side {
-                Side::Gives => owner != Some(over.migration.id.source),
-                Side::Takes => owner == over.migration.target,
+                Side::Source => owner != Some(over.migration.id.source),
+                Side::Target => owner == over.migration.target,
             };
-            let fate = if has_arrived { Fate::Arrived } else { Fate::Undone };
-            self.ended.push_front(Move { fate, ended: Some(now), ..over });
+            let fate = if has_arrived { MoveState::Completed } else { MoveState::Aborted };
+            self.ended.push_front(Move { state: fate, ended: Some(now), ..over });
         }
         self.ended.truncate(ENDED_MAX);
-        for migration in topology.migrations.values().filter(|migration| migration.way == Way::Copied) {
+        for migration in topology.migrations.values().filter(|migration| migration.way == MigrationKind::Copied) {
             let shards = [Some(migration.id.source), migration.target];
             let primaries = shards.map(|shard| Some(topology.shards.get(&shard?)?.primary));
             let ([Some(from), Some(to)], true) = (primaries, shards.contains(&own)) else { continue };
@@ -105,12 +105,12 @@ impl Moves {
                 Some(known) => known.primaries = [from, to],
                 None => self.under_way.push(Move {
                     migration: migration.clone(),
-                    side: if migration.target == own { Side::Takes } else { Side::Gives },
+                    side: if migration.target == own { Side::Target } else { Side::Source },
                     primaries: [from, to],
-                    fate: Fate::UnderWay,
+                    state: MoveState::Running,
                     begun: now,
                     ended: None,
-                    hold: Duration::ZERO,
+                    paused_for: Duration::ZERO,
                     cause: None,
                 }),
             }
@@ -118,14 +118,14 @@ impl Moves {
     }
 
     /// Records how long clients were paused for a migration that is about to end.
-    pub(crate) fn held(&mut self, id: MigrationId, hold: Duration) {
+    pub(crate) fn record_pause(&mut self, id: MigrationId, hold: Duration) {
         if let Some(known) = self.find(id) {
-            known.hold = hold;
+            known.paused_for = hold;
         }
     }
 
     /// Records why a migration was aborted.
-    pub fn explain(&mut self, id: MigrationId, cause: Cause) {
+    pub fn set_cause(&mut self, id: MigrationId, cause: Cause) {
         if let Some(known) = self.ended.iter_mut().find(|known| known.migration.id == id) {
             known.cause = Some(cause);
         }
@@ -137,7 +137,7 @@ impl Moves {
 
     /// Returns the migrations that match `wanted`: the running ones and then the ended ones, each newest
     /// first.
-    pub fn such(&self, wanted: impl Fn(&Move) -> bool) -> Vec<Move> {
+    pub fn matching(&self, wanted: impl Fn(&Move) -> bool) -> Vec<Move> {
         self.under_way.iter().rev().chain(&self.ended).filter(|known| wanted(known)).cloned().collect()
     }
 }
@@ -149,17 +149,17 @@ mod tests {
     use crate::view::samples::{arrived, moving};
     use capstan_proto::topology::Topology;
 
-    fn seen(byte: u8, states: impl IntoIterator<Item = Topology>) -> Vec<(u64, Side, Fate)> {
+    fn seen(byte: u8, states: impl IntoIterator<Item = Topology>) -> Vec<(u64, Side, MoveState)> {
         let mut moves = Moves::default();
         states.into_iter().for_each(|state| moves.follow(&seen_by(byte, state)));
-        moves.such(|_| true).iter().map(|it| (it.migration.id.attempt.0, it.side, it.fate)).collect()
+        moves.matching(|_| true).iter().map(|it| (it.migration.id.attempt.0, it.side, it.state)).collect()
     }
 
     #[test]
     fn both_shards_remember_how_their_moves_have_ended_and_nobody_else_does() {
         let states = || [moving(1), moving(2), moving(2), arrived()];
-        for (byte, side) in [(1, Side::Gives), (4, Side::Gives), (2, Side::Takes)] {
-            assert_eq!(seen(byte, states()), [(2, side, Fate::Arrived), (1, side, Fate::Undone)]);
+        for (byte, side) in [(1, Side::Source), (4, Side::Source), (2, Side::Target)] {
+            assert_eq!(seen(byte, states()), [(2, side, MoveState::Completed), (1, side, MoveState::Aborted)]);
         }
         assert_eq!(seen(5, states()), []);
     }
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn the_oldest_are_forgotten() {
         let seen = seen(1, (1..=140).map(moving));
-        assert_eq!((seen.len(), seen[0]), (ENDED_MAX + 1, (140, Side::Gives, Fate::UnderWay)));
+        assert_eq!((seen.len(), seen[0]), (ENDED_MAX + 1, (140, Side::Source, MoveState::Running)));
     }
 
     #[test]

@@ -8,14 +8,14 @@
 
 use super::{View, ViewSource};
 use crate::resp::Reply;
-use capstan_proto::migration::{Migration, Way};
+use capstan_proto::migration::{Migration, MigrationKind};
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{ShardPhase, ShardRow};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum number of owner changes to remember. A client that has missed more learns the rest through MOVED.
-const KEPT: usize = 32;
+const OWNER_CHANGES_MAX: usize = 32;
 
 /// Moved slots, keyed by their old and new address.
 type Moved = BTreeMap<[Address; 2], Vec<SlotRange>>;
@@ -42,7 +42,7 @@ pub struct Board {
 
 /// What one client has been sent from the board.
 #[derive(Debug)]
-pub struct Heard {
+pub struct NoticeCursor {
     /// The client uses TLS, and is sent the TLS ports.
     pub is_tls: bool,
     posted: usize,
@@ -53,7 +53,7 @@ pub struct Heard {
 impl Board {
     /// Updates the board with the changes from `before` to `after`. Returns whether it changed.
     pub fn follow(&mut self, before: &View, after: &View) -> bool {
-        if after.standing() != ViewSource::Live {
+        if after.source() != ViewSource::Live {
             return false;
         }
         let leaving: Vec<SlotRange> = exports(after).flat_map(|export| export.slots.clone()).collect();
@@ -67,7 +67,7 @@ impl Board {
             (after.topology().version.index, leaving, failing_over);
         self.shard = after.shard().map_or(self.shard, |shard| shard.number);
         if !moved.is_empty() {
-            self.moved.drain(..self.moved.len().saturating_sub(KEPT - 1));
+            self.moved.drain(..self.moved.len().saturating_sub(OWNER_CHANGES_MAX - 1));
             self.moved.push_back((self.index, moved));
             self.posted += 1;
         }
@@ -75,38 +75,38 @@ impl Board {
     }
 
     /// Returns the cursor for a client that subscribes now.
-    pub const fn newcomer(&self) -> Heard {
-        Heard { is_tls: false, posted: self.posted, migrating: false, failing_over: false }
+    pub const fn new_cursor(&self) -> NoticeCursor {
+        NoticeCursor { is_tls: false, posted: self.posted, migrating: false, failing_over: false }
     }
 
     /// Writes FAILED_OVER if it is due, and one SMIGRATED for all owner changes that the client has not seen.
-    pub fn tell_ends(&self, heard: &mut Heard, out: &mut Reply) {
-        if heard.failing_over && self.failing_over.is_none() {
-            heard.failing_over = false;
+    pub fn write_ends(&self, cursor: &mut NoticeCursor, out: &mut Reply) {
+        if cursor.failing_over && self.failing_over.is_none() {
+            cursor.failing_over = false;
             head(out, "FAILED_OVER", self.index, 1);
             self.name_shard(out);
         }
-        let unheard = self.moved.range(self.moved.len().saturating_sub(self.posted - heard.posted)..);
-        let Some((index, _)) = unheard.clone().next_back() else { return };
-        (heard.posted, heard.migrating) = (self.posted, false);
+        let unseen = self.moved.range(self.moved.len().saturating_sub(self.posted - cursor.posted)..);
+        let Some((index, _)) = unseen.clone().next_back() else { return };
+        (cursor.posted, cursor.migrating) = (self.posted, false);
         head(out, "SMIGRATED", *index, 1);
-        out.array(unheard.clone().map(|(_, moved)| moved.len()).sum());
-        for ([from, to], slots) in unheard.flat_map(|(_, moved)| moved) {
+        out.array(unseen.clone().map(|(_, moved)| moved.len()).sum());
+        for ([from, to], slots) in unseen.flat_map(|(_, moved)| moved) {
             out.array(3);
-            let kind = usize::from(heard.is_tls);
+            let kind = usize::from(cursor.is_tls);
             [&from[kind], &to[kind], &listed(slots)].iter().for_each(|text| out.bulk(text.as_bytes()));
         }
     }
 
     /// Writes SMIGRATING and FAILING_OVER if they are due.
-    pub fn tell_beginnings(&self, heard: &mut Heard, out: &mut Reply) {
-        if !self.leaving.is_empty() && !heard.migrating {
-            heard.migrating = true;
+    pub fn write_starts(&self, cursor: &mut NoticeCursor, out: &mut Reply) {
+        if !self.leaving.is_empty() && !cursor.migrating {
+            cursor.migrating = true;
             head(out, "SMIGRATING", self.index, 1);
             out.bulk(listed(&self.leaving).as_bytes());
         }
-        if let Some(seconds) = self.failing_over.filter(|_| !heard.failing_over) {
-            heard.failing_over = true;
+        if let Some(seconds) = self.failing_over.filter(|_| !cursor.failing_over) {
+            cursor.failing_over = true;
             head(out, "FAILING_OVER", self.index, 2);
             out.int(seconds as i64);
             self.name_shard(out);
@@ -131,7 +131,7 @@ fn listed(slots: &[SlotRange]) -> String {
 
 fn exports(view: &View) -> impl Iterator<Item = &Migration> {
     let own = view.shard().map(|shard| shard.id);
-    view.topology().migrations.values().filter(move |it| it.way == Way::Copied && Some(it.id.source) == own)
+    view.topology().migrations.values().filter(move |it| it.way == MigrationKind::Copied && Some(it.id.source) == own)
 }
 
 /// Returns the address to which MOVED would redirect a client.
@@ -204,16 +204,16 @@ mod tests {
     }
 
     /// Returns the notifications sent to a client of node `byte` that is updated after each `every` states.
-    fn told(byte: u8, states: &[Topology], every: usize) -> String {
+    fn notifications(byte: u8, states: &[Topology], every: usize) -> String {
         let (mut board, mut out) = (Board::default(), Reply::over(Vec::new(), Resp::Three));
-        let (mut heard, mut view) = (board.newcomer(), seen_by(byte, cluster()));
+        let (mut heard, mut view) = (board.new_cursor(), seen_by(byte, cluster()));
         for some in states.chunks(every) {
             for state in some {
                 let before = std::mem::replace(&mut view, seen_by(byte, state.clone()));
                 board.follow(&before, &view);
             }
-            board.tell_ends(&mut heard, &mut out);
-            board.tell_beginnings(&mut heard, &mut out);
+            board.write_ends(&mut heard, &mut out);
+            board.write_starts(&mut heard, &mut out);
         }
         let text = String::from_utf8_lossy(out.bytes()).replace("10.0.0.1:", "");
         text.lines().filter(|line| !line.starts_with('$')).collect::<Vec<_>>().join(" ")
@@ -224,37 +224,37 @@ mod tests {
     #[test]
     fn clients_of_the_owner_hear_that_a_move_begins_and_all_that_it_has_ended() {
         let (states, ended) = ([moving(1), moving(1), arrived()], ">3 SMIGRATED :9 *1 *3 7001 7002 200");
-        assert_eq!(told(1, &states, 1), format!("{BEGUN} {ended}"));
-        assert_eq!(told(2, &states, 1), ended);
+        assert_eq!(notifications(1, &states, 1), format!("{BEGUN} {ended}"));
+        assert_eq!(notifications(2, &states, 1), ended);
     }
 
     #[test]
     fn a_move_that_is_undone_ends_where_it_began_before_the_next_begins() {
         let states = [moving(1), moving(2)];
-        assert_eq!(told(1, &states, 1), format!("{BEGUN} >3 SMIGRATED :9 *1 *3 7001 7001 200 {BEGUN}"));
-        assert_eq!(told(2, &states, 1), "");
+        assert_eq!(notifications(1, &states, 1), format!("{BEGUN} >3 SMIGRATED :9 *1 *3 7001 7001 200 {BEGUN}"));
+        assert_eq!(notifications(2, &states, 1), "");
     }
 
     #[test]
-    fn who_has_not_listened_for_long_is_told_the_last_moves_in_one_push() {
-        let states: Vec<Topology> = (0..KEPT).flat_map(|_| [arrived(), cluster()]).collect();
-        let all = " *3 7001 7002 200 *3 7002 7001 200".repeat(KEPT / 2);
-        assert_eq!(told(1, &states, states.len()), format!(">3 SMIGRATED :9 *{KEPT}{all}"));
+    fn lagging_client_gets_the_recent_moves_in_one_push() {
+        let states: Vec<Topology> = (0..OWNER_CHANGES_MAX).flat_map(|_| [arrived(), cluster()]).collect();
+        let all = " *3 7001 7002 200 *3 7002 7001 200".repeat(OWNER_CHANGES_MAX / 2);
+        assert_eq!(notifications(1, &states, states.len()), format!(">3 SMIGRATED :9 *{OWNER_CHANGES_MAX}{all}"));
     }
 
     #[test]
-    fn a_planned_failover_moves_its_slots_and_neither_a_loss_nor_an_open_slot_is_told() {
+    fn planned_failover_is_notified_but_a_lost_primary_or_an_open_slot_is_not() {
         let phase = ShardPhase::Planned { attempt: AttemptId(1), candidate: node(4) };
         let planned = with(Row::Shard(ShardRow { phase, ..shard(1) }));
         let promoted = with(Row::Shard(ShardRow { primary: node(4), replicas: vec![node(1)], ..shard(1) }));
         let both = r#">4 FAILING_OVER :9 :2 ["1"] >3 FAILED_OVER :9 ["1"]"#;
-        assert_eq!(told(1, &[planned.clone(), cluster()], 1), both);
+        assert_eq!(notifications(1, &[planned.clone(), cluster()], 1), both);
         let moved = format!("{both} >3 SMIGRATED :9 *1 *3 7001 7004 100-8191");
-        assert_eq!(told(1, &[planned, promoted.clone()], 1), moved);
-        assert_eq!(told(2, &[promoted], 1), "");
+        assert_eq!(notifications(1, &[planned, promoted.clone()], 1), moved);
+        assert_eq!(notifications(2, &[promoted], 1), "");
         let mark = Some(Mark::Migrating { to: shard(2).id });
         assert_eq!(
-            told(1, &[with(Row::Open { slot: slot(200), shard: shard(1).id, mark }), arrived()], 1),
+            notifications(1, &[with(Row::Open { slot: slot(200), shard: shard(1).id, mark }), arrived()], 1),
             ""
         );
     }

@@ -15,10 +15,10 @@ pub(super) type Offsets = Arc<Mutex<BTreeMap<NodeId, u64>>>;
 impl View {
     /// Records the offsets in a heartbeat reply. When the table outgrows the topology, unknown nodes are
     /// removed.
-    pub fn note_offsets(&self, heard: &[v1::Offset]) {
+    pub fn note_offsets(&self, received: &[v1::Offset]) {
         let nodes = &self.topology.nodes;
         let mut offsets = self.offsets.lock();
-        offsets.extend(heard.iter().filter_map(|it| Some((NodeId::from_slice(&it.node).ok()?, it.offset))));
+        offsets.extend(received.iter().filter_map(|it| Some((NodeId::from_slice(&it.node).ok()?, it.offset))));
         if offsets.len() > nodes.len() {
             offsets.retain(|node, _| nodes.contains_key(node));
         }

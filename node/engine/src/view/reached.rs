@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 /// The local end of a client's connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reached<'a> {
+pub struct LocalEndpoint<'a> {
     /// The address that the client connected to. It is used if the node has announced no address of its own.
     pub ip: Cow<'a, str>,
     /// The connection uses TLS, so replies give the TLS ports.
@@ -12,14 +12,14 @@ pub struct Reached<'a> {
 }
 
 /// A plain connection to this address.
-impl<'a> From<&'a str> for Reached<'a> {
+impl<'a> From<&'a str> for LocalEndpoint<'a> {
     fn from(ip: &'a str) -> Self {
         Self { ip: ip.into(), is_tls: false }
     }
 }
 
-impl<'a> From<&'a Reached<'_>> for Reached<'a> {
-    fn from(other: &'a Reached<'_>) -> Self {
+impl<'a> From<&'a LocalEndpoint<'_>> for LocalEndpoint<'a> {
+    fn from(other: &'a LocalEndpoint<'_>) -> Self {
         Self { ip: Cow::Borrowed(&other.ip), is_tls: other.is_tls }
     }
 }

@@ -5,7 +5,7 @@
 //! decision made here is which changes trigger an immediate heartbeat. No lock is held across an await.
 
 use super::lease::Lead;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Position, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1;
@@ -26,27 +26,27 @@ pub struct HandedOver {
 
 /// This node has a complete copy of `shard`, taken from the primary of `epoch` (rule `validate-promotion`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WholeOf {
+pub struct SyncedWith {
     pub shard: ShardId,
     pub epoch: ShardEpoch,
 }
 
 /// How long a planned failover paused this node's clients. It is reported once they are released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Held {
+pub struct FailoverPause {
     pub shard: ShardId,
     pub attempt: AttemptId,
     /// The time from the first paused command to the release.
-    pub hold: Duration,
+    pub duration: Duration,
 }
 
 /// The migrations whose slots this primary has stopped serving, each with its number of remaining keys (rule
 /// `owner-stops-first`).
-pub type LetGo = (Lead, Vec<(MigrationId, u64)>);
+pub type StoppedServing = (Lead, Vec<(MigrationId, u64)>);
 
 /// The progress of a migration on the target's primary (rule `target-has-all-data`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct TakenIn {
+pub struct ImportProgress {
     /// The epoch of the source shard that the data comes from.
     pub source: ShardEpoch,
     /// Keys received so far.
@@ -62,9 +62,9 @@ pub struct TakenIn {
     /// The time spent so far.
     pub took: Duration,
     /// The copy is queued, because one of the two nodes is at its limit of concurrent migrations.
-    pub waits: bool,
+    pub is_queued: bool,
     /// The position from which this node, and every replica that may be promoted, has all the data.
-    pub whole_at: Option<Position>,
+    pub complete_at: Option<Position>,
     /// Why the copy makes no progress, or empty if it does.
     pub trouble: String,
 }
@@ -75,22 +75,22 @@ pub struct Reported {
     /// Set from the hand-over until the node sees the attempt end.
     pub handed_over: Option<HandedOver>,
     /// Set while this node has a complete copy.
-    pub whole_of: Option<WholeOf>,
+    pub synced_with: Option<SyncedWith>,
     /// The most recent pause for a planned failover.
-    pub held: Option<Held>,
+    pub last_pause: Option<FailoverPause>,
     /// The current epoch, and when this primary executed its first command in it.
-    pub first_served: Option<(ShardEpoch, Boot)>,
+    pub first_served: Option<(ShardEpoch, BootInstant)>,
 }
 
 /// The node's status for heartbeats. There is one per node, and it outlasts role changes.
 #[derive(Debug, Default)]
 pub struct Report {
-    told: Mutex<Reported>,
-    let_go: Mutex<Option<LetGo>>,
+    reported: Mutex<Reported>,
+    stopped_serving: Mutex<Option<StoppedServing>>,
     /// The migration whose link has broken. One is enough, because a source stops serving copied slots for
     /// one migration at a time.
     broken: Mutex<Option<(MigrationId, Lead)>>,
-    taken_in: Mutex<BTreeMap<MigrationId, (Lead, TakenIn)>>,
+    imports: Mutex<BTreeMap<MigrationId, (Lead, ImportProgress)>>,
     unexplained: Mutex<Option<(Lead, v1::Unexplained)>>,
     wants_handover: AtomicBool,
     /// The epoch whose first command has not run yet, or 0.
@@ -98,13 +98,13 @@ pub struct Report {
     /// The number of completed full syncs, and the number of those after which this node's cluster state was
     /// confirmed as current.
     copies: [AtomicU64; 2],
-    urge: Notify,
+    urgent: Notify,
 }
 
 impl Report {
     /// Records that the data of a full sync is about to be swapped in. It lacks any slots that have left the
     /// shard, even if this node's cluster state does not show that yet.
-    pub fn copy_has_come(&self) {
+    pub fn record_full_sync(&self) {
         self.copies[0].fetch_add(1, Ordering::SeqCst);
     }
 
@@ -126,37 +126,37 @@ impl Report {
 
     /// Records a hand-over, or `None` once the attempt has ended. Reported immediately.
     pub fn set_handed_over(&self, handed_over: Option<HandedOver>) {
-        self.told.lock().handed_over = handed_over;
-        self.urge.notify_one();
+        self.reported.lock().handed_over = handed_over;
+        self.urgent.notify_one();
     }
 
     /// Records that this node has a complete copy, or with `None` that it no longer has one. Reported
     /// immediately.
-    pub fn set_whole_of(&self, whole_of: Option<WholeOf>) {
-        self.told.lock().whole_of = whole_of;
-        self.urge.notify_one();
+    pub fn set_synced_with(&self, synced_with: Option<SyncedWith>) {
+        self.reported.lock().synced_with = synced_with;
+        self.urgent.notify_one();
     }
 
     /// Records a pause that has ended. Reported immediately, because the requester of the failover waits for
     /// it.
-    pub fn set_held(&self, held: Held) {
-        self.told.lock().held = Some(held);
-        self.urge.notify_one();
+    pub fn set_last_pause(&self, held: FailoverPause) {
+        self.reported.lock().last_pause = Some(held);
+        self.urgent.notify_one();
     }
 
     /// Replaces the list of migrations whose slots this primary has stopped serving. A change is reported
     /// immediately.
-    pub fn set_let_go(&self, let_go: Option<LetGo>) {
-        let before = std::mem::replace(&mut *self.let_go.lock(), let_go.clone());
+    pub fn set_stopped_serving(&self, let_go: Option<StoppedServing>) {
+        let before = std::mem::replace(&mut *self.stopped_serving.lock(), let_go.clone());
         if before != let_go {
-            self.urge.notify_one();
+            self.urgent.notify_one();
         }
     }
 
     /// Returns the migrations whose slots this node has stopped serving under the leadership `claim`.
     #[must_use]
-    pub fn let_go(&self, claim: Option<Lead>) -> Vec<(MigrationId, u64)> {
-        let let_go = self.let_go.lock();
+    pub fn stopped_serving(&self, claim: Option<Lead>) -> Vec<(MigrationId, u64)> {
+        let let_go = self.stopped_serving.lock();
         let ours = let_go.as_ref().filter(|(lead, _)| Some(*lead) == claim);
         ours.map(|(_, let_go)| let_go.clone()).unwrap_or_default()
     }
@@ -165,7 +165,7 @@ impl Report {
     /// immediately, because clients are paused.
     pub fn set_broken(&self, id: MigrationId, lead: Lead) {
         *self.broken.lock() = Some((id, lead));
-        self.urge.notify_one();
+        self.urgent.notify_one();
     }
 
     /// Returns whether the link of migration `id` broke under the leadership `claim`.
@@ -175,23 +175,23 @@ impl Report {
     }
 
     /// Records the progress of an incoming migration. Completion is reported immediately.
-    pub fn set_taken_in(&self, lead: Lead, id: MigrationId, taken: TakenIn) {
-        let is_whole = taken.whole_at.is_some();
-        self.taken_in.lock().insert(id, (lead, taken));
-        if is_whole {
-            self.urge.notify_one();
+    pub fn set_import_progress(&self, lead: Lead, id: MigrationId, taken: ImportProgress) {
+        let is_complete = taken.complete_at.is_some();
+        self.imports.lock().insert(id, (lead, taken));
+        if is_complete {
+            self.urgent.notify_one();
         }
     }
 
     /// Removes the progress of all migrations for which `kept` returns `false`.
-    pub fn keep_taken_in(&self, kept: impl Fn(&MigrationId) -> bool) {
-        self.taken_in.lock().retain(|id, _| kept(id));
+    pub fn retain_imports(&self, kept: impl Fn(&MigrationId) -> bool) {
+        self.imports.lock().retain(|id, _| kept(id));
     }
 
     /// Returns the progress of the incoming migrations under the leadership `claim`.
     #[must_use]
-    pub fn taken_in(&self, claim: Option<Lead>) -> Vec<(MigrationId, TakenIn)> {
-        let taken_in = self.taken_in.lock();
+    pub fn imports(&self, claim: Option<Lead>) -> Vec<(MigrationId, ImportProgress)> {
+        let taken_in = self.imports.lock();
         let ours = taken_in.iter().filter(|(_, (lead, _))| Some(*lead) == claim);
         ours.map(|(id, (_, taken))| (*id, taken.clone())).collect()
     }
@@ -202,7 +202,7 @@ impl Report {
         let keys = counted.keys;
         let before = self.unexplained.lock().replace((lead, counted));
         if before.map_or(0, |(_, before)| before.keys) != keys {
-            self.urge.notify_one();
+            self.urgent.notify_one();
         }
     }
 
@@ -215,7 +215,7 @@ impl Report {
     /// immediately.
     pub fn set_wants_handover(&self, wants: bool) {
         self.wants_handover.store(wants, Ordering::Release);
-        self.urge.notify_one();
+        self.urgent.notify_one();
     }
 
     /// Returns whether this primary requests a planned failover.
@@ -227,36 +227,36 @@ impl Report {
     /// Records that this node has become the primary of `epoch`, so that the time of its first command is
     /// reported.
     pub fn epoch_begins(&self, epoch: ShardEpoch) {
-        self.told.lock().first_served = None;
+        self.reported.lock().first_served = None;
         self.unserved.store(epoch.0, Ordering::Release);
     }
 
     /// Records that a command was executed under a lease. Costs one load of a value that rarely changes.
     #[inline]
-    pub fn served(&self, now: Boot) {
+    pub fn served(&self, now: BootInstant) {
         if self.unserved.load(Ordering::Relaxed) != 0 {
             self.first_served(now);
         }
     }
 
     #[cold]
-    fn first_served(&self, now: Boot) {
+    fn first_served(&self, now: BootInstant) {
         let epoch = self.unserved.swap(0, Ordering::AcqRel);
         if epoch != 0 {
-            self.told.lock().first_served = Some((ShardEpoch(epoch), now));
-            self.urge.notify_one();
+            self.reported.lock().first_served = Some((ShardEpoch(epoch), now));
+            self.urgent.notify_one();
         }
     }
 
     /// Returns the current values to report.
     #[must_use]
-    pub fn told(&self) -> Reported {
-        *self.told.lock()
+    pub fn snapshot(&self) -> Reported {
+        *self.reported.lock()
     }
 
     /// Waits until something must be reported immediately.
-    pub async fn urged(&self) {
-        self.urge.notified().await;
+    pub async fn until_urgent(&self) {
+        self.urgent.notified().await;
     }
 }
 
@@ -267,21 +267,21 @@ mod tests {
     #[test]
     fn only_the_first_command_of_an_epoch_is_noted_and_only_once_it_has_begun() {
         let report = Report::default();
-        report.served(Boot(1));
-        assert_eq!(report.told().first_served, None);
+        report.served(BootInstant(1));
+        assert_eq!(report.snapshot().first_served, None);
         report.epoch_begins(ShardEpoch(4));
-        report.served(Boot(2));
-        report.served(Boot(3));
-        assert_eq!(report.told().first_served, Some((ShardEpoch(4), Boot(2))));
+        report.served(BootInstant(2));
+        report.served(BootInstant(3));
+        assert_eq!(report.snapshot().first_served, Some((ShardEpoch(4), BootInstant(2))));
         report.epoch_begins(ShardEpoch(5));
-        assert_eq!(report.told().first_served, None);
+        assert_eq!(report.snapshot().first_served, None);
     }
 
     #[tokio::test]
-    async fn a_hand_over_is_told_at_once() {
+    async fn hand_over_is_reported_immediately() {
         let report = Report::default();
-        assert!(tokio::time::timeout(Duration::ZERO, report.urged()).await.is_err());
+        assert!(tokio::time::timeout(Duration::ZERO, report.until_urgent()).await.is_err());
         report.set_handed_over(Some(HandedOver { attempt: AttemptId(1), position: Position::default() }));
-        assert!(tokio::time::timeout(Duration::ZERO, report.urged()).await.is_ok());
+        assert!(tokio::time::timeout(Duration::ZERO, report.until_urgent()).await.is_ok());
     }
 }

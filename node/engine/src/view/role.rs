@@ -8,9 +8,9 @@
 //! it executed. Its pending replies are never sent (rule `reply-under-lease`).
 
 use super::lease::Lead;
-use crate::log::{Heirs, Wanted};
+use crate::log::{Successors, LogWanted};
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId};
-use capstan_proto::migration::{Migration, Way};
+use capstan_proto::migration::{Migration, MigrationKind};
 use capstan_proto::topology::{ShardPhase, ShardRow, Topology};
 
 /// A planned failover in progress (rule `commit-ends-attempt`).
@@ -26,7 +26,7 @@ pub struct Attempt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CatchUp {
     /// The candidate must have the whole log first.
-    Whole,
+    Required,
     /// An operator has accepted the loss of the writes that the candidate lacks.
     Skipped,
 }
@@ -42,7 +42,7 @@ pub struct Source {
 
 /// The role that the cluster state gives an incarnation in its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Duty {
+pub enum ShardRole {
     /// No role: the node has no shard, this incarnation is dead or superseded, or an earlier incarnation is
     /// still recorded as the primary.
     #[default]
@@ -51,14 +51,14 @@ pub enum Duty {
         /// The shard and epoch that this node leads.
         lead: Lead,
         /// Whether a replica or a migration reads the log.
-        wanted: Wanted,
+        wanted: LogWanted,
         /// The planned failover to another node, if one is in progress.
         attempt: Option<Attempt>,
     },
     Replica(Source),
 }
 
-impl Duty {
+impl ShardRole {
     /// Returns the role of `incarnation` of `node` in `topology`.
     #[must_use]
     pub fn of(topology: &Topology, node: NodeId, incarnation: Incarnation) -> Self {
@@ -108,7 +108,7 @@ impl Duty {
         }
     }
 
-    const fn wanted(&self) -> Option<Wanted> {
+    const fn wanted(&self) -> Option<LogWanted> {
         match self {
             Self::Primary { wanted, .. } => Some(*wanted),
             Self::Nothing | Self::Replica(_) => None,
@@ -117,11 +117,11 @@ impl Duty {
 }
 
 /// Returns whether the shard's log has readers: replicas, or other shards that copy slots from it.
-fn wanted(topology: &Topology, shard: &ShardRow) -> Wanted {
-    let copied = |migration: &Migration| migration.id.source == shard.id && migration.way == Way::Copied;
+fn wanted(topology: &Topology, shard: &ShardRow) -> LogWanted {
+    let copied = |migration: &Migration| migration.id.source == shard.id && migration.way == MigrationKind::Copied;
     match shard.replicas.is_empty() && !topology.migrations.values().any(copied) {
-        true => Wanted::No,
-        false => Wanted::Yes,
+        true => LogWanted::No,
+        false => LogWanted::Yes,
     }
 }
 
@@ -129,7 +129,7 @@ fn attempt(shard: &ShardRow) -> Option<Attempt> {
     match shard.phase {
         ShardPhase::Steady => None,
         ShardPhase::Planned { attempt, candidate } => {
-            Some(Attempt { id: attempt, candidate, catch_up: CatchUp::Whole })
+            Some(Attempt { id: attempt, candidate, catch_up: CatchUp::Required })
         }
         ShardPhase::Forced { attempt, candidate, .. } => {
             Some(Attempt { id: attempt, candidate, catch_up: CatchUp::Skipped })
@@ -142,11 +142,11 @@ fn attempt(shard: &ShardRow) -> Option<Attempt> {
 /// A replica that is recorded as dead cannot take over until its next incarnation has been synced, and this
 /// node syncs only incarnations that it knows of. So its own copy of the cluster state is enough to decide.
 #[must_use]
-pub fn heirs(topology: &Topology, node: NodeId) -> Heirs {
+pub fn successors(topology: &Topology, node: NodeId) -> Successors {
     let replicas = topology.led_by(node).map(|shard| &shard.replicas[..]).unwrap_or_default();
     match replicas.iter().filter_map(|id| topology.nodes.get(id)).all(|replica| replica.dead) {
-        true => Heirs::AllEnded,
-        false => Heirs::Living,
+        true => Successors::AllStopped,
+        false => Successors::Available,
     }
 }
 
@@ -158,28 +158,28 @@ pub enum Step {
     /// Open the epoch in the log (rule `batch-opens-epoch`).
     OpenEpoch(ShardEpoch),
     /// Start or stop recording effects.
-    Want(Wanted),
+    SetRecording(LogWanted),
     /// Like `SetRecording`, for a primary that keeps serving. It runs in the background, because it must wait
     /// for every lane.
-    WantMeanwhile(Wanted),
+    SetRecordingInBackground(LogWanted),
     /// Pause commands on the shard until this attempt ends (rule `commit-ends-attempt`).
-    Hold(AttemptId),
+    Pause(AttemptId),
     /// Pause commands until the first lease of the new epoch arrives.
     AwaitLease,
     /// Put the new state in force for the next holder of any lane (rule `check-under-lane-lock`).
-    Lanes,
+    UpdateLanes,
     /// Close the log after the last executed command. Replies that wait for it are dropped, and their
     /// connections closed (rule `reply-under-lease`).
     StepDown,
     /// Follow a primary.
     Receive(Source),
     /// Detach the log from its shard, and keep or drop the data.
-    Leave(Data),
+    Leave(DataOnLeave),
 }
 
 /// What happens to a shard's data when the node leaves the shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Data {
+pub enum DataOnLeave {
     /// The node was the primary and may have the only copy, so the data stays until it is deleted.
     Kept,
     /// The node was a replica. The data is dropped, so that it cannot appear in another shard that this node
@@ -189,29 +189,29 @@ pub enum Data {
 
 /// Returns the steps from one role to the next, in a safe order.
 #[must_use]
-pub fn steps(before: &Duty, after: &Duty) -> Vec<Step> {
+pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
     let left = before.shard().filter(|shard| after.shard() != Some(*shard));
     match (left, after) {
         (None, _) => steps_within(before, after),
         // Data that only the former primary has is set aside by the full sync from its new primary.
-        (Some(_), Duty::Replica(_)) if before.lead().is_some() => steps_within(before, after),
-        (Some(_), Duty::Nothing) => steps_out(before),
+        (Some(_), ShardRole::Replica(_)) if before.lead().is_some() => steps_within(before, after),
+        (Some(_), ShardRole::Nothing) => steps_out(before),
         // Leave the old shard first, as if the intermediate state had been seen. The new shard might promote
         // this node without ever syncing it.
-        (Some(_), Duty::Primary { .. } | Duty::Replica(_)) => {
-            steps_out(before).into_iter().chain(steps_within(&Duty::Nothing, after)).collect()
+        (Some(_), ShardRole::Primary { .. } | ShardRole::Replica(_)) => {
+            steps_out(before).into_iter().chain(steps_within(&ShardRole::Nothing, after)).collect()
         }
     }
 }
 
 /// Returns the steps to leave a shard. Clients are redirected first, so that none sees dropped keys as
 /// missing.
-fn steps_out(before: &Duty) -> Vec<Step> {
-    let data = if before.lead().is_some() { Data::Kept } else { Data::Dropped };
-    steps_within(before, &Duty::Nothing).into_iter().chain([Step::Leave(data)]).collect()
+fn steps_out(before: &ShardRole) -> Vec<Step> {
+    let data = if before.lead().is_some() { DataOnLeave::Kept } else { DataOnLeave::Dropped };
+    steps_within(before, &ShardRole::Nothing).into_iter().chain([Step::Leave(data)]).collect()
 }
 
-fn steps_within(before: &Duty, after: &Duty) -> Vec<Step> {
+fn steps_within(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
     let mut steps = Vec::new();
     let (left, taken) = (before.lead(), after.lead());
     if before.source().is_some() && before.source() != after.source() {
@@ -231,19 +231,19 @@ fn steps_within(before: &Duty, after: &Duty) -> Vec<Step> {
     }
     if let Some(wanted) = after.wanted() {
         if left != taken {
-            steps.push(Step::Want(wanted));
+            steps.push(Step::SetRecording(wanted));
         } else if before.wanted() != Some(wanted) {
             // A log that starts late has a gap, and records that. Replicas then get a full sync, so this is
             // safe.
-            steps.push(Step::WantMeanwhile(wanted));
+            steps.push(Step::SetRecordingInBackground(wanted));
         }
     }
     if let Some(attempt) = after.attempt()
         && before.attempt() != Some(attempt)
     {
-        steps.push(Step::Hold(attempt.id));
+        steps.push(Step::Pause(attempt.id));
     }
-    steps.push(Step::Lanes);
+    steps.push(Step::UpdateLanes);
     if left.is_some() && taken.is_none() {
         steps.push(Step::StepDown);
     }
@@ -281,7 +281,7 @@ impl Role {
 
     /// Returns the role's name in INFO and ROLE: `master` or `slave`.
     #[must_use]
-    pub const fn word_of_old(&self) -> &'static str {
+    pub const fn legacy_name(&self) -> &'static str {
         match self {
             Self::Primary => "master",
             Self::Replica { .. } => "slave",
@@ -304,8 +304,8 @@ mod tests {
         Lead { shard: ShardId([1; 20]), epoch: ShardEpoch(epoch) }
     }
 
-    fn primary(epoch: u64, wanted: Wanted) -> Duty {
-        Duty::Primary { lead: lead(epoch), wanted, attempt: None }
+    fn primary(epoch: u64, wanted: LogWanted) -> ShardRole {
+        ShardRole::Primary { lead: lead(epoch), wanted, attempt: None }
     }
 
     fn source(epoch: u64) -> Source {
@@ -313,130 +313,130 @@ mod tests {
     }
 
     #[test]
-    fn a_duty_is_read_off_the_cluster_state() {
+    fn role_is_derived_from_the_cluster_state() {
         let mut topology = cluster();
         let led = |byte| Lead::of(&cluster(), node(byte), life(byte)).expect("leads");
-        let of = |topology: &Topology, byte| Duty::of(topology, node(byte), life(byte));
+        let of = |topology: &Topology, byte| ShardRole::of(topology, node(byte), life(byte));
         assert_eq!(
             of(&topology, 1),
-            Duty::Primary { lead: led(1), wanted: Wanted::Yes, attempt: None },
+            ShardRole::Primary { lead: led(1), wanted: LogWanted::Yes, attempt: None },
             "with a replica"
         );
         assert_eq!(
             of(&topology, 2),
-            Duty::Primary { lead: led(2), wanted: Wanted::No, attempt: None },
+            ShardRole::Primary { lead: led(2), wanted: LogWanted::No, attempt: None },
             "without"
         );
         let follows = Source { shard: led(1).shard, primary: node(1), epoch: led(1).epoch };
-        assert_eq!(of(&topology, 4), Duty::Replica(follows));
-        assert_eq!(of(&topology, 5), Duty::Nothing, "no shard");
-        assert_eq!(Duty::of(&topology, node(1), life(7)), Duty::Nothing, "an earlier life leads");
+        assert_eq!(of(&topology, 4), ShardRole::Replica(follows));
+        assert_eq!(of(&topology, 5), ShardRole::Nothing, "no shard");
+        assert_eq!(ShardRole::of(&topology, node(1), life(7)), ShardRole::Nothing, "an earlier life leads");
 
         let mut shard = topology.shards[&led(1).shard].clone();
         shard.phase = ShardPhase::Planned { attempt: AttemptId(6), candidate: node(4) };
         topology.set(Row::Shard(shard));
-        let attempt = Attempt { id: AttemptId(6), candidate: node(4), catch_up: CatchUp::Whole };
+        let attempt = Attempt { id: AttemptId(6), candidate: node(4), catch_up: CatchUp::Required };
         assert_eq!(of(&topology, 1).attempt(), Some(attempt));
-        assert_eq!(of(&topology, 4), Duty::Replica(follows), "the candidate follows until it is promoted");
+        assert_eq!(of(&topology, 4), ShardRole::Replica(follows), "the candidate follows until it is promoted");
     }
 
     #[test]
-    fn only_replicas_that_are_on_record_as_ended_are_no_heirs() {
+    fn only_replicas_recorded_as_dead_cannot_take_over() {
         let mut topology = cluster();
-        assert_eq!(heirs(&topology, node(1)), Heirs::Living);
+        assert_eq!(successors(&topology, node(1)), Successors::Available);
         let replica = topology.nodes[&node(4)].clone();
         topology.set(Row::Node(NodeRow { whole: false, ..replica.clone() }));
-        assert_eq!(heirs(&topology, node(1)), Heirs::Living, "it may be whole by now");
+        assert_eq!(successors(&topology, node(1)), Successors::Available, "it may be whole by now");
         topology.set(Row::Node(NodeRow { dead: true, ..replica }));
-        assert_eq!(heirs(&topology, node(1)), Heirs::AllEnded);
+        assert_eq!(successors(&topology, node(1)), Successors::AllStopped);
     }
 
     #[test]
-    fn a_promotion_ends_with_the_lanes_once_everything_received_is_in_and_the_epoch_is_open() {
+    fn promotion_stops_the_receiver_and_opens_the_epoch_before_updating_lanes() {
         assert_eq!(
-            steps(&Duty::Replica(source(3)), &primary(4, Wanted::Yes)),
+            steps(&ShardRole::Replica(source(3)), &primary(4, LogWanted::Yes)),
             [
                 Step::StopReceiver,
                 Step::OpenEpoch(ShardEpoch(4)),
                 Step::AwaitLease,
-                Step::Want(Wanted::Yes),
-                Step::Lanes
+                Step::SetRecording(LogWanted::Yes),
+                Step::UpdateLanes
             ]
         );
         assert_eq!(
-            steps(&Duty::Nothing, &primary(1, Wanted::No)),
-            [Step::OpenEpoch(ShardEpoch(1)), Step::AwaitLease, Step::Want(Wanted::No), Step::Lanes]
+            steps(&ShardRole::Nothing, &primary(1, LogWanted::No)),
+            [Step::OpenEpoch(ShardEpoch(1)), Step::AwaitLease, Step::SetRecording(LogWanted::No), Step::UpdateLanes]
         );
     }
 
     #[test]
-    fn a_demotion_begins_with_the_lanes_and_follows_once_the_log_is_closed() {
+    fn demotion_updates_lanes_and_closes_the_log_before_following() {
         assert_eq!(
-            steps(&primary(3, Wanted::Yes), &Duty::Replica(source(4))),
-            [Step::Lanes, Step::StepDown, Step::Receive(source(4))]
+            steps(&primary(3, LogWanted::Yes), &ShardRole::Replica(source(4))),
+            [Step::UpdateLanes, Step::StepDown, Step::Receive(source(4))]
         );
         assert_eq!(
-            steps(&primary(3, Wanted::Yes), &Duty::Nothing),
-            [Step::Lanes, Step::StepDown, Step::Leave(Data::Kept)]
+            steps(&primary(3, LogWanted::Yes), &ShardRole::Nothing),
+            [Step::UpdateLanes, Step::StepDown, Step::Leave(DataOnLeave::Kept)]
         );
     }
 
     #[test]
     fn a_replica_that_leaves_its_shard_is_emptied_before_it_can_lead_another() {
-        let out = [Step::StopReceiver, Step::Lanes, Step::Leave(Data::Dropped)];
-        assert_eq!(steps(&Duty::Replica(source(3)), &Duty::Nothing), out);
+        let out = [Step::StopReceiver, Step::UpdateLanes, Step::Leave(DataOnLeave::Dropped)];
+        assert_eq!(steps(&ShardRole::Replica(source(3)), &ShardRole::Nothing), out);
         let lead = Lead { shard: ShardId([2; 20]), epoch: ShardEpoch(1) };
-        let other = Duty::Primary { lead, wanted: Wanted::No, attempt: None };
-        let at_once = steps(&Duty::Replica(source(3)), &other);
+        let other = ShardRole::Primary { lead, wanted: LogWanted::No, attempt: None };
+        let at_once = steps(&ShardRole::Replica(source(3)), &other);
         assert_eq!(at_once[..3], out, "it has not seen what was in between");
-        assert_eq!(at_once[3..], steps(&Duty::Nothing, &other));
+        assert_eq!(at_once[3..], steps(&ShardRole::Nothing, &other));
         let of_another = Source { shard: lead.shard, ..source(3) };
         assert_eq!(
-            steps(&Duty::Replica(source(3)), &Duty::Replica(of_another)),
-            [&out[..], &[Step::Lanes, Step::Receive(of_another)]].concat(),
+            steps(&ShardRole::Replica(source(3)), &ShardRole::Replica(of_another)),
+            [&out[..], &[Step::UpdateLanes, Step::Receive(of_another)]].concat(),
             "promoted before its first copy, it must not have the keys of its old shard"
         );
     }
 
     #[test]
-    fn a_primary_that_missed_its_own_demotion_closes_the_old_epoch_before_it_opens_the_new_one() {
+    fn primary_that_missed_its_demotion_closes_the_old_epoch_first() {
         assert_eq!(
-            steps(&primary(3, Wanted::Yes), &primary(5, Wanted::Yes)),
+            steps(&primary(3, LogWanted::Yes), &primary(5, LogWanted::Yes)),
             [
                 Step::StepDown,
                 Step::OpenEpoch(ShardEpoch(5)),
                 Step::AwaitLease,
-                Step::Want(Wanted::Yes),
-                Step::Lanes
+                Step::SetRecording(LogWanted::Yes),
+                Step::UpdateLanes
             ]
         );
     }
 
     #[test]
     fn a_replica_follows_another_primary_or_epoch_and_stays_with_the_same() {
-        let (old, new) = (Duty::Replica(source(3)), Duty::Replica(source(4)));
-        assert_eq!(steps(&old, &new), [Step::StopReceiver, Step::Lanes, Step::Receive(source(4))]);
-        assert_eq!(steps(&old, &old), [Step::Lanes]);
+        let (old, new) = (ShardRole::Replica(source(3)), ShardRole::Replica(source(4)));
+        assert_eq!(steps(&old, &new), [Step::StopReceiver, Step::UpdateLanes, Step::Receive(source(4))]);
+        assert_eq!(steps(&old, &old), [Step::UpdateLanes]);
     }
 
     #[test]
-    fn a_planned_failover_holds_before_the_lanes_know_and_its_end_touches_nothing_but_them() {
-        let attempt = |id| Duty::Primary {
+    fn planned_failover_pauses_before_updating_lanes_and_its_end_only_updates_them() {
+        let attempt = |id| ShardRole::Primary {
             lead: lead(3),
-            wanted: Wanted::Yes,
-            attempt: Some(Attempt { id: AttemptId(id), candidate: node(4), catch_up: CatchUp::Whole }),
+            wanted: LogWanted::Yes,
+            attempt: Some(Attempt { id: AttemptId(id), candidate: node(4), catch_up: CatchUp::Required }),
         };
-        let steady = primary(3, Wanted::Yes);
-        assert_eq!(steps(&steady, &attempt(1)), [Step::Hold(AttemptId(1)), Step::Lanes]);
-        assert_eq!(steps(&attempt(1), &attempt(1)), [Step::Lanes]);
-        assert_eq!(steps(&attempt(1), &attempt(2)), [Step::Hold(AttemptId(2)), Step::Lanes]);
-        assert_eq!(steps(&attempt(1), &steady), [Step::Lanes]);
+        let steady = primary(3, LogWanted::Yes);
+        assert_eq!(steps(&steady, &attempt(1)), [Step::Pause(AttemptId(1)), Step::UpdateLanes]);
+        assert_eq!(steps(&attempt(1), &attempt(1)), [Step::UpdateLanes]);
+        assert_eq!(steps(&attempt(1), &attempt(2)), [Step::Pause(AttemptId(2)), Step::UpdateLanes]);
+        assert_eq!(steps(&attempt(1), &steady), [Step::UpdateLanes]);
     }
 
     #[test]
     fn a_first_replica_starts_the_log_and_the_last_one_to_go_ends_it() {
-        let (without, with) = (primary(3, Wanted::No), primary(3, Wanted::Yes));
-        assert_eq!(steps(&without, &with), [Step::WantMeanwhile(Wanted::Yes), Step::Lanes]);
-        assert_eq!(steps(&with, &without), [Step::WantMeanwhile(Wanted::No), Step::Lanes]);
+        let (without, with) = (primary(3, LogWanted::No), primary(3, LogWanted::Yes));
+        assert_eq!(steps(&without, &with), [Step::SetRecordingInBackground(LogWanted::Yes), Step::UpdateLanes]);
+        assert_eq!(steps(&with, &without), [Step::SetRecordingInBackground(LogWanted::No), Step::UpdateLanes]);
     }
 }

@@ -5,7 +5,7 @@ use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
     AttemptId, ConfigEpoch, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version,
 };
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{
     Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
@@ -107,7 +107,7 @@ pub fn moving(attempt: u64) -> Topology {
     let id = MigrationId { source: shard(1), attempt: AttemptId(attempt) };
     let slots = vec![SlotRange { first: slot(200), last: slot(200) }];
     let mut topology = cluster();
-    topology.set(Row::Migration(Migration { id, target: Some(shard(2)), slots, way: Way::Copied }));
+    topology.set(Row::Migration(Migration { id, target: Some(shard(2)), slots, way: MigrationKind::Copied }));
     topology
 }
 

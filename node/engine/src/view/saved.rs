@@ -12,8 +12,8 @@ use capstan_proto::rpc::v1;
 use capstan_proto::topology::{Row, Topology};
 use prost::Message;
 
-const FIRST: u8 = 1;
-const SECOND: u8 = 2;
+const FORMAT_1: u8 = 1;
+const FORMAT_2: u8 = 2;
 
 /// A decoded copy of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Saved {
 
 /// Why a saved cluster state could not be decoded.
 #[derive(Debug, thiserror::Error)]
-pub enum BadSaved {
+pub enum SavedStateError {
     /// The format byte is unknown, or the data does not match it.
     #[error(transparent)]
     Codec(#[from] CodecError),
@@ -38,27 +38,27 @@ pub enum BadSaved {
 /// Encodes `topology` as a format byte followed by the state.
 pub fn write(topology: &Topology) -> Result<Vec<u8>, CodecError> {
     if topology.level < Level::SECOND {
-        return codec::encode(FIRST, &(topology.version, topology.rows()));
+        return codec::encode(FORMAT_1, &(topology.version, topology.rows()));
     }
     let saved = v1::SavedTopology {
         writer: Level::NEWEST.0,
         version: Some((&topology.version).into()),
         rows: topology.rows().iter().map(Into::into).collect(),
     };
-    let mut bytes = vec![SECOND];
+    let mut bytes = vec![FORMAT_2];
     bytes.extend(saved.encode_to_vec());
     Ok(bytes)
 }
 
 /// Decodes the output of [`write()`] from this or an earlier release.
-pub fn read(bytes: &[u8]) -> Result<Saved, BadSaved> {
+pub fn read(bytes: &[u8]) -> Result<Saved, SavedStateError> {
     let (version, rows, complete) = match bytes {
         // Format 1 does not record its writer, so it is unknown which rows were left out.
-        [FIRST, ..] => {
-            let (version, rows): (Version, Vec<Row>) = codec::decode(FIRST, bytes)?;
+        [FORMAT_1, ..] => {
+            let (version, rows): (Version, Vec<Row>) = codec::decode(FORMAT_1, bytes)?;
             (version, rows, Level::NEWEST == Level::FIRST)
         }
-        [SECOND, message @ ..] => {
+        [FORMAT_2, message @ ..] => {
             let garbled =
                 |why: prost::DecodeError| BadMessage::Field { field: "state", why: why.to_string() };
             let saved = v1::SavedTopology::decode(message).map_err(garbled)?;
@@ -71,7 +71,7 @@ pub fn read(bytes: &[u8]) -> Result<Saved, BadSaved> {
             (version, rows, saved.writer == Level::NEWEST.0)
         }
         [] => return Err(CodecError::Empty.into()),
-        [found, ..] => return Err(CodecError::Version { found: *found, known: SECOND }.into()),
+        [found, ..] => return Err(CodecError::Version { found: *found, known: FORMAT_2 }.into()),
     };
     let mut topology = Topology::default();
     rows.into_iter().for_each(|row| topology.set(row));
@@ -96,16 +96,16 @@ mod tests {
         let bytes = write(&state(Level::FIRST)).expect("plain data");
         assert_eq!(bytes, b"\x01\x01\x09\x01\x05\x0ehistory-length\x017", "the bytes of the first release");
         assert_eq!(read(&bytes).expect("whole"), Saved { topology: state(Level::FIRST), complete: false });
-        assert_eq!(write(&state(Level::SECOND)).expect("plain data")[0], SECOND);
+        assert_eq!(write(&state(Level::SECOND)).expect("plain data")[0], FORMAT_2);
     }
 
     #[test]
-    fn a_copy_is_gone_on_from_only_if_its_writer_read_what_this_program_reads() {
+    fn copy_is_complete_only_if_its_writer_had_the_same_newest_level() {
         let ours = write(&state(Level::SECOND)).expect("plain data");
         assert_eq!(read(&ours).expect("whole"), Saved { topology: state(Level::SECOND), complete: true });
         let mut theirs = v1::SavedTopology::decode(&ours[1..]).expect("a message");
         theirs.writer += 1;
-        let bytes = [&[SECOND][..], &theirs.encode_to_vec()].concat();
+        let bytes = [&[FORMAT_2][..], &theirs.encode_to_vec()].concat();
         assert!(!read(&bytes).expect("whole").complete);
     }
 }

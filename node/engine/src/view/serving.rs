@@ -3,7 +3,7 @@
 //! This module makes no decisions. The control layer stores the end of the lease that `view/lease/` computes,
 //! and connections check it. A standalone node has a lease that never ends.
 
-use capstan_proto::env::{Boot, Clock};
+use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::ids::ShardEpoch;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -42,7 +42,7 @@ impl Serving {
     }
 
     /// Sets the end of the lease.
-    pub fn set_until(&self, until: Boot) {
+    pub fn set_until(&self, until: BootInstant) {
         self.lease_until.store(until.0, Ordering::Release);
     }
 
@@ -53,11 +53,11 @@ impl Serving {
 
     /// Sets the lease. A new tenure begins if the epoch has changed, or if an expired lease becomes valid
     /// again. Calls must not be concurrent.
-    pub fn hold(&self, epoch: ShardEpoch, until: Boot, now: Boot) {
+    pub fn set_lease(&self, epoch: ShardEpoch, until: BootInstant, now: BootInstant) {
         let same = self.newest().epoch == epoch;
         if !same || (until > now && !self.covers(now)) {
             // End the old lease first, so that no reader mistakes one tenure for the other.
-            self.set_until(Boot(0));
+            self.set_until(BootInstant(0));
             self.set_epoch(epoch);
             self.number.fetch_add(1, Ordering::AcqRel);
         }
@@ -76,7 +76,7 @@ impl Serving {
     /// valid lease. Replies produced under an earlier tenure are never sent (rule `reply-under-lease`).
     #[inline]
     #[must_use]
-    pub fn tenure(&self, now: Boot) -> Tenure {
+    pub fn tenure(&self, now: BootInstant) -> Tenure {
         loop {
             let newest = self.newest();
             let number = newest.number + u64::from(!self.covers(now));
@@ -90,30 +90,30 @@ impl Serving {
     /// Returns whether `tenure` has continued without a gap and covers `now`.
     #[inline]
     #[must_use]
-    pub fn still_covers(&self, tenure: Tenure, now: Boot) -> bool {
+    pub fn still_covers(&self, tenure: Tenure, now: BootInstant) -> bool {
         // Read the end first: if that already belongs to the next tenure, the new number is visible too.
         self.covers(now) && self.newest() == tenure
     }
 
     /// Returns when the lease ends. [`u64::MAX`] means never.
     #[must_use]
-    pub fn until(&self) -> Boot {
-        Boot(self.lease_until.load(Ordering::Acquire))
+    pub fn until(&self) -> BootInstant {
+        BootInstant(self.lease_until.load(Ordering::Acquire))
     }
 
     /// Returns whether the lease covers `now`. Each command checks this under its lane lock (rule
     /// `check-under-lane-lock`).
     #[inline]
     #[must_use]
-    pub fn covers(&self, now: Boot) -> bool {
+    pub fn covers(&self, now: BootInstant) -> bool {
         now.0 < self.lease_until.load(Ordering::Acquire)
     }
 
     /// Returns the time for lease checks. If the lease never ends, returns 0 without reading the clock.
     #[inline]
     #[must_use]
-    pub fn now(&self, clock: &dyn Clock) -> Boot {
-        if self.lease_until.load(Ordering::Relaxed) == u64::MAX { Boot(0) } else { clock.boot() }
+    pub fn now(&self, clock: &dyn Clock) -> BootInstant {
+        if self.lease_until.load(Ordering::Relaxed) == u64::MAX { BootInstant(0) } else { clock.boot() }
     }
 }
 
@@ -122,39 +122,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_that_is_extended_in_time_goes_on_and_one_that_comes_back_is_another() {
+    fn timely_renewal_continues_a_tenure_and_a_gap_starts_a_new_one() {
         let (serving, epoch) = (Serving::without_lease(), ShardEpoch(4));
-        serving.hold(epoch, Boot(0), Boot(0));
-        let first = serving.tenure(Boot(0));
-        serving.hold(epoch, Boot(10), Boot(1));
+        serving.set_lease(epoch, BootInstant(0), BootInstant(0));
+        let first = serving.tenure(BootInstant(0));
+        serving.set_lease(epoch, BootInstant(10), BootInstant(1));
         assert!(
-            serving.still_covers(first, Boot(9)),
+            serving.still_covers(first, BootInstant(9)),
             "who begins without a lease executes under the next one"
         );
-        serving.hold(epoch, Boot(20), Boot(9));
-        assert_eq!(serving.tenure(Boot(9)), first);
-        assert!(serving.still_covers(first, Boot(19)) && !serving.still_covers(first, Boot(20)));
+        serving.set_lease(epoch, BootInstant(20), BootInstant(9));
+        assert_eq!(serving.tenure(BootInstant(9)), first);
+        assert!(serving.still_covers(first, BootInstant(19)) && !serving.still_covers(first, BootInstant(20)));
         // The lease is checked after it has expired, first without a new lease and then with one.
-        serving.hold(epoch, Boot(20), Boot(21));
-        serving.hold(epoch, Boot(40), Boot(30));
-        let second = serving.tenure(Boot(31));
-        assert!(!serving.still_covers(first, Boot(31)) && serving.still_covers(second, Boot(31)));
+        serving.set_lease(epoch, BootInstant(20), BootInstant(21));
+        serving.set_lease(epoch, BootInstant(40), BootInstant(30));
+        let second = serving.tenure(BootInstant(31));
+        assert!(!serving.still_covers(first, BootInstant(31)) && serving.still_covers(second, BootInstant(31)));
         // The lease is given up and immediately granted again.
-        serving.hold(epoch, Boot(0), Boot(32));
-        serving.hold(epoch, Boot(50), Boot(32));
-        assert!(!serving.still_covers(second, Boot(33)));
-        let third = serving.tenure(Boot(33));
-        serving.hold(ShardEpoch(6), Boot(60), Boot(33));
-        assert!(!serving.still_covers(third, Boot(34)));
-        assert!(serving.still_covers(serving.tenure(Boot(34)), Boot(34)));
+        serving.set_lease(epoch, BootInstant(0), BootInstant(32));
+        serving.set_lease(epoch, BootInstant(50), BootInstant(32));
+        assert!(!serving.still_covers(second, BootInstant(33)));
+        let third = serving.tenure(BootInstant(33));
+        serving.set_lease(ShardEpoch(6), BootInstant(60), BootInstant(33));
+        assert!(!serving.still_covers(third, BootInstant(34)));
+        assert!(serving.still_covers(serving.tenure(BootInstant(34)), BootInstant(34)));
     }
 
     #[test]
     fn a_lease_covers_the_time_before_its_end_and_not_the_end() {
         let serving = Serving::without_lease();
-        assert!(!serving.covers(Boot(0)));
-        serving.set_until(Boot(5));
-        assert!(serving.covers(Boot(4)) && !serving.covers(Boot(5)));
-        assert!(Serving::forever().covers(Boot(u64::MAX - 1)));
+        assert!(!serving.covers(BootInstant(0)));
+        serving.set_until(BootInstant(5));
+        assert!(serving.covers(BootInstant(4)) && !serving.covers(BootInstant(5)));
+        assert!(Serving::forever().covers(BootInstant(u64::MAX - 1)));
     }
 }

@@ -70,7 +70,7 @@ fn every_node_shows_the_same_ids_and_ranges() {
 }
 
 #[test]
-fn cluster_slots_is_sorted_by_start_with_whole_replicas_behind_their_primary() {
+fn cluster_slots_is_sorted_by_start_with_synced_replicas_after_their_primary() {
     let (n1, n2, n4) = (hex(1), hex(2), hex(4));
     let entry = |id: &str, port: u16| format!("*4\r\n$8\r\n10.0.0.1\r\n:{port}\r\n$40\r\n{id}\r\n*0\r\n");
     let expected = format!(
@@ -187,13 +187,13 @@ fn cluster_info_has_the_fields_of_redis() {
          cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:3\r\ncluster_size:2\r\n\
          cluster_current_epoch:2\r\ncluster_my_epoch:2\r\ncluster_stats_messages_sent:0\r\n\
          cluster_stats_messages_received:0\r\ntotal_cluster_links_buffer_limit_exceeded:0\r\n";
-    assert_eq!(text(&view, Lease::Covers), expected);
-    assert_eq!(text(&view, Lease::Over), expected.replace("state:ok", "state:fail"));
-    assert_eq!(text(&seen_by(4, cluster()), Lease::Over).lines().next(), Some("cluster_state:ok"));
+    assert_eq!(text(&view, Lease::Valid), expected);
+    assert_eq!(text(&view, Lease::Expired), expected.replace("state:ok", "state:fail"));
+    assert_eq!(text(&seen_by(4, cluster()), Lease::Expired).lines().next(), Some("cluster_state:ok"));
 }
 
 #[test]
-fn a_node_that_no_shard_has_taken_in_sees_itself_alone_and_serves_nothing() {
+fn node_without_a_shard_shows_only_itself_and_serves_nothing() {
     let view = seen_by(5, cluster());
     assert_eq!(
         view.nodes_text(""),
@@ -204,14 +204,14 @@ fn a_node_that_no_shard_has_taken_in_sees_itself_alone_and_serves_nothing() {
         written(Resp::Two, |out| view.shards_reply("", 0, out))
             .starts_with("*1\r\n*4\r\n$5\r\nslots\r\n*0\r\n")
     );
-    let info = super::render::info::text(&view, super::render::info::Lease::Over);
+    let info = super::render::info::text(&view, super::render::info::Lease::Expired);
     assert!(info.starts_with("cluster_state:fail\r\ncluster_slots_assigned:0\r\n"), "{info}");
     assert!(info.contains("cluster_known_nodes:1\r\n") && info.contains("cluster_current_epoch:0\r\n"));
     assert_eq!(view.access(slot(0)), Access::Unassigned);
 }
 
 #[test]
-fn a_node_that_is_to_join_shows_what_it_will_bring_along() {
+fn node_that_is_about_to_join_shows_its_staged_slots() {
     let mut topology = cluster();
     let slots =
         vec![SlotRange { first: slot(7), last: slot(9) }, SlotRange { first: slot(12), last: slot(12) }];
@@ -220,7 +220,7 @@ fn a_node_that_is_to_join_shows_what_it_will_bring_along() {
     let own = format!("{} 10.0.0.1:7005@17005 myself,master - 0 0 4 connected 7-9 12\n", hex(5));
     assert_eq!(view.nodes_text(""), own);
     assert_eq!(view.access(slot(7)), Access::Unassigned);
-    let info = super::render::info::text(&view, super::render::info::Lease::Over);
+    let info = super::render::info::text(&view, super::render::info::Lease::Expired);
     for field in ["slots_assigned:4", "known_nodes:1", "size:1", "current_epoch:4", "my_epoch:4"] {
         assert!(info.contains(&format!("cluster_{field}\r\n")), "{info}");
     }
@@ -228,7 +228,7 @@ fn a_node_that_is_to_join_shows_what_it_will_bring_along() {
 }
 
 #[test]
-fn a_node_alone_owns_every_slot_and_tells_the_address_that_the_client_reached() {
+fn standalone_node_owns_every_slot_and_reports_the_address_the_client_used() {
     let addresses = Addresses { port: 6379, peer_port: 16379, ..Addresses::default() };
     let view = View::alone(node(9), addresses, UnixMs(1));
     let id = hex(9);
@@ -293,7 +293,7 @@ fn an_open_slot_is_served_on_both_sides_and_shown_by_each_primary_for_itself() {
 }
 
 #[test]
-fn a_slot_without_an_owner_or_a_shard_without_a_candidate_stops_all_or_itself_alone() {
+fn uncovered_slots_stop_the_cluster_only_if_full_coverage_is_required() {
     let mut holed = cluster();
     unassign(&mut holed, 500);
     let mut failed = cluster();

@@ -89,7 +89,7 @@ impl<'a> Matcher<'a> {
                 [b'$'] => return Ok((at == self.subject.len()).then_some(at)),
                 [b'%', b'b', ..] => self.balanced(at, p + 2)?,
                 [b'%', b'f', ..] => self.frontier(at, p + 2)?,
-                [b'%', digit @ b'0'..=b'9', ..] => self.repeated(at, digit)?.map(|end| (end, p + 2)),
+                [b'%', digit @ b'0'..=b'9', ..] => self.back_reference(at, digit)?.map(|end| (end, p + 2)),
                 _ => {
                     let end = self.class_end(p)?;
                     let class = &self.pattern[p..end];
@@ -199,7 +199,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches `%1` to `%9`, which repeat the text of an earlier capture. Returns the next subject offset.
-    fn repeated(&self, at: usize, digit: u8) -> Result<Option<usize>> {
+    fn back_reference(&self, at: usize, digit: u8) -> Result<Option<usize>> {
         match digit.checked_sub(b'1').and_then(|index| self.captures.get(usize::from(index))) {
             None | Some(Capture::Open(_)) => Err(self.call.error("invalid capture index")),
             Some(Capture::Position(_)) => Ok(None),

@@ -156,7 +156,7 @@ struct Output<'a> {
 impl Output<'_> {
     fn push(&mut self, bytes: &[u8]) -> Result<()> {
         let run = self.call.run;
-        run.check_size(run.held.get() + self.bytes.len() + bytes.len())?;
+        run.check_size(run.buffered_bytes.get() + self.bytes.len() + bytes.len())?;
         self.bytes.extend_from_slice(bytes);
         run.work(1 + bytes.len() / 64)
     }
@@ -189,9 +189,9 @@ impl Output<'_> {
         if !run.has_stack() {
             return Err(self.call.error("C stack overflow"));
         }
-        let held = run.held.replace(run.held.get() + self.bytes.len());
+        let held = run.buffered_bytes.replace(run.buffered_bytes.get() + self.bytes.len());
         let value = produce();
-        run.held.set(held);
+        run.buffered_bytes.set(held);
         match value? {
             Value::Nil | Value::Boolean(false) => self.push(whole),
             value => {

@@ -1,7 +1,7 @@
 //! Tests of function libraries: loading, registration and calls.
 
-use super::{Bench, command, shown};
-use crate::threads::answered;
+use super::{Harness, command, shown};
+use crate::threads::reply_on_error;
 use crate::{Flags, FunctionInfo, Library};
 use capstan_node_resp::Reply;
 
@@ -26,12 +26,12 @@ fn a_library_registers_functions_that_keep_their_variables() {
         FunctionInfo { name: "fail".into(), description: Some(b"d".to_vec()), flags: Flags::NO_WRITES };
     assert_eq!(library.functions()[1], wanted);
 
-    let (mut bench, command) = (Bench::new(), command(&[b"k", b"a"]));
+    let (mut bench, command) = (Harness::new(), command(&[b"k", b"a"]));
     let mut call = |index| {
         let mut reply = Reply::default();
         let result =
             bench.interpreter.fcall(&library, index, (command.args(), 1), &mut bench.host, &mut reply);
-        answered(result, &mut reply);
+        reply_on_error(result, &mut reply);
         shown(reply.bytes())
     };
     assert_eq!(call(0), "*3 :1 *1 $1 k *1 $1 a");

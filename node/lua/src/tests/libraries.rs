@@ -1,6 +1,6 @@
 //! `cjson`, `cmsgpack`, `struct`, `bit` and patterns: recorded replies of Redis, limits and properties.
 
-use super::Bench;
+use super::Harness;
 use mlua::Lua;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 use std::cell::RefCell;
 
 thread_local! {
-    static BENCH: RefCell<Bench> = RefCell::new(Bench::new());
+    static BENCH: RefCell<Harness> = RefCell::new(Harness::new());
     /// An interpreter with Lua's own libraries, for comparison.
     static STOCK: Lua = Lua::new();
 }
@@ -29,7 +29,7 @@ fn the_libraries_answer_as_redis_does() {
     let replies = lines.iter().skip(1).step_by(2).map(|line| line.trim_start());
     let cases: Vec<(&str, &str)> = sources.iter().map(String::as_str).zip(replies).collect();
     assert!(cases.len() > 100);
-    Bench::new().check(&cases);
+    Harness::new().check(&cases);
 }
 
 /// Precedes each recorded script. `show` formats all values as text, with bytes other than graphic ASCII as
@@ -39,7 +39,7 @@ const SHOW: &str = "local function show(...) local t = {...} for i = 1, select('
 
 #[test]
 fn settings_of_cjson_end_with_the_run() {
-    Bench::new().check(&[
+    Harness::new().check(&[
         ("cjson.encode_number_precision(2) return cjson.encode(1.234)", "$3 1.2"),
         ("return cjson.encode(1.234)", "$5 1.234"),
     ]);
@@ -49,7 +49,7 @@ fn settings_of_cjson_end_with_the_run() {
 #[test]
 fn sizes_and_depths_are_limited() {
     let work = || {
-        let mut bench = Bench::new();
+        let mut bench = Harness::new();
         bench.check_errors(&[
             ("cjson.decode_max_depth(1e9) cjson.decode(('['):rep(1e6))", "too many nested data structures"),
             (

@@ -1,11 +1,11 @@
 //! Edge cases in which scripts must behave as in Redis 8.8: numbers as arguments, stack limits, table
 //! lengths, and the Lua patches.
 
-use super::{Bench, shown};
+use super::{Harness, shown};
 
 #[test]
 fn numbers_become_the_arguments_that_redis_makes_of_them() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     for (number, text) in [
         ("-tonumber('0')", "0"),
         ("math.ceil(-0.5)", "0"),
@@ -26,7 +26,7 @@ fn numbers_become_the_arguments_that_redis_makes_of_them() {
 
 #[test]
 fn functions_take_and_return_as_many_values_as_in_redis() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     for (code, most, error) in [
         ("unpack(t)", 7999, "too many results to unpack"),
         ("unpack(t, 1, n)", 7997, "too many results to unpack"),
@@ -54,7 +54,7 @@ fn a_native_function_refuses_more_arguments_than_its_stack_can_address() {
             "v, ".repeat(100)
         )
     };
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.check(&[(&script("'1'", 19), "$1 1")]);
     bench.check_errors(&[
         (&script("'1'", 20), "too many arguments"),
@@ -66,7 +66,7 @@ fn a_native_function_refuses_more_arguments_than_its_stack_can_address() {
 
 #[test]
 fn tables_with_a_nil_have_the_length_that_they_have_in_redis() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.check(&[
         (r"return #cmsgpack.unpack('\147\161a\192\161c')", ":1"),
         (r"local t = cmsgpack.unpack('\149\1\2\3\4\5') t[4] = nil return #t", ":3"),
@@ -90,13 +90,13 @@ fn every_byte_of_a_long_string_is_hashed() {
           previous = i
         end
         return adjacent < 100";
-    Bench::new().check(&[(script, ":1")]);
+    Harness::new().check(&[(script, ":1")]);
 }
 
 /// CVE-2025-46817.
 #[test]
 fn the_extreme_integers_are_ordinary_keys() {
-    Bench::new().check(&[
+    Harness::new().check(&[
         ("local t = {1, 2, [-2^31] = 3} return {t[-2^31], unpack(t, -2^31, -2^31)}", "*2 :3 :3"),
         ("return {unpack({[2^31 - 1] = 3}, 2^31 - 1, 2^31 - 1)}", "*1 :3"),
         ("return ({1, 2})[-2^31] == nil", ":1"),

@@ -1,7 +1,7 @@
 //! Fixtures that run scripts against a mock host. Each submodule tests one subject.
 
 use crate::interpreter::Interpreter;
-use crate::threads::answered;
+use crate::threads::reply_on_error;
 use crate::{Command, Host, LogLevel, Outcome, Script, Tick};
 use capstan_node_resp::{Reply, Resp};
 
@@ -47,7 +47,7 @@ impl Host for Recorder {
 }
 
 /// One interpreter and its host.
-struct Bench {
+struct Harness {
     interpreter: Interpreter,
     host: Recorder,
     resp: Resp,
@@ -60,7 +60,7 @@ fn command(arguments: &[&[u8]]) -> Command {
     command
 }
 
-impl Bench {
+impl Harness {
     fn new() -> Self {
         Self {
             interpreter: Interpreter::new(MEMORY_MAX).unwrap(),
@@ -73,10 +73,10 @@ impl Bench {
         let (script, command) = (Script::new(source.as_bytes()).unwrap(), command(arguments));
         let mut reply = Reply::over(Vec::new(), self.resp);
         let result = self.interpreter.eval(&script, (command.args(), keys), &mut self.host, &mut reply);
-        if self.interpreter.settle().is_none() {
+        if self.interpreter.collect_after_run().is_none() {
             self.interpreter = Interpreter::new(MEMORY_MAX).unwrap();
         }
-        (answered(result, &mut reply), reply.into_bytes())
+        (reply_on_error(result, &mut reply), reply.into_bytes())
     }
 
     /// Runs `source` and returns the reply on one line, with `SHA` in place of the script's digest.

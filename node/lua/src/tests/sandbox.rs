@@ -1,11 +1,11 @@
 //! Tests that scripts cannot escape the sandbox, including through the known flaws of Lua 5.1.
 
-use super::Bench;
+use super::Harness;
 use crate::{Outcome, SOURCE_MAX, Script};
 
 #[test]
 fn no_script_changes_what_the_next_one_sees() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     for attack in [
         "x = 1",
         "redis = nil",
@@ -39,7 +39,7 @@ fn no_script_changes_what_the_next_one_sees() {
 
 #[test]
 fn nothing_reaches_files_environments_or_finalisers() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     for name in "os io debug package require module dofile loadfile print getfenv setfenv newproxy".split(' ')
     {
         bench.check_errors(&[(&format!("return {name}"), "nonexistent global variable")]);
@@ -52,18 +52,18 @@ fn nothing_reaches_files_environments_or_finalisers() {
 
 #[test]
 fn bytecode_is_not_loaded() {
-    Bench::new().check(&[
+    Harness::new().check(&[
         ("return loadstring(string.dump(function() end)) == nil", ":1"),
         ("local code = string.dump(function() end) return load(function() local c = code code = nil return c end) == nil", ":1"),
         ("return loadstring('return 7')()", ":7"),
     ]);
-    Bench::new().check_errors(&[("\x1bLuaQ\0\x01\x04\x08\x04\x08\0", "Error compiling script")]);
+    Harness::new().check_errors(&[("\x1bLuaQ\0\x01\x04\x08\x04\x08\0", "Error compiling script")]);
 }
 
 /// CVE-2025-49844: a collection during parsing freed the chunk's name.
 #[test]
 fn the_collector_does_not_run_inside_the_parser() {
-    Bench::new().check(&[(
+    Harness::new().check(&[(
         "local pieces, n = {'error(', '\"x\"', ')'}, 0
          local chunk = load(function() collectgarbage() local junk = ('y'):rep(7) n = n + 1 return pieces[n] end)
          collectgarbage()
@@ -75,7 +75,7 @@ fn the_collector_does_not_run_inside_the_parser() {
 /// CVE-2025-46817.
 #[test]
 fn unpack_is_bounded() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     for range in ["0, 2147483647", "-2147483648, 2147483647", "-2147483648", "'-2', '2147483647'", "1, 1e5"] {
         bench.check_errors(&[(
             &format!("return {{unpack({{1, 2, 3}}, {range})}}"),
@@ -91,7 +91,7 @@ fn unpack_is_bounded() {
 #[test]
 fn a_protected_call_returns_many_values() {
     let many = "function() return string.byte(string.rep('a', 50), 1, 50) end";
-    Bench::new().check(&[
+    Harness::new().check(&[
         (&format!("return select('#', pcall({many}))"), ":51"),
         (&format!("return select('#', xpcall({many}, tostring))"), ":51"),
     ]);
@@ -101,7 +101,7 @@ fn a_protected_call_returns_many_values() {
 #[test]
 fn source_length_is_limited() {
     assert!(Script::new(&vec![b' '; SOURCE_MAX + 1]).unwrap_err().0.contains("exceeds the limit"));
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.interpreter = crate::interpreter::Interpreter::new(crate::MEMORY_MAX).unwrap();
     let source = format!("return select(2, loadstring('return [' .. ('='):rep({SOURCE_MAX})))");
     bench.check(&[(&source, "$17 chunk is too long")]);
@@ -109,7 +109,7 @@ fn source_length_is_limited() {
 
 #[test]
 fn memory_is_limited_and_comes_back() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     for greedy in [
         "local s = 'x' while true do s = s .. s end",
         "local t = {} while true do t = {t} end",
@@ -127,7 +127,7 @@ fn memory_is_limited_and_comes_back() {
 #[test]
 fn deep_recursion_is_an_error_on_a_default_thread() {
     let work = || {
-        let mut bench = Bench::new();
+        let mut bench = Harness::new();
         bench.check_errors(&[
             ("local function f() return 1 + f() end f()", "stack overflow"),
             ("local function f() assert(pcall(f)) end f()", "stack overflow"),
@@ -146,7 +146,7 @@ fn deep_recursion_is_an_error_on_a_default_thread() {
 
 #[test]
 fn a_kill_ends_any_script_and_no_command_follows() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     for endless in [
         "spin()",
         "while true do pcall(spin) end",
@@ -175,8 +175,8 @@ fn a_kill_ends_any_script_and_no_command_follows() {
 }
 
 #[test]
-fn a_script_cannot_hide_from_the_host_at_the_end_of_the_stack() {
-    let mut bench = Bench::new();
+fn endless_script_is_stopped_even_at_the_stack_limit() {
+    let mut bench = Harness::new();
     bench.host.ticks_left = Some(1000);
     let reply = bench.eval("local function f() pcall(f) while true do end end f()");
     assert!(reply.starts_with("-ERR stack overflow") || reply.starts_with("-ERR Script killed"), "{reply}");

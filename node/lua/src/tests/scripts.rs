@@ -1,6 +1,6 @@
 //! Conversions, the `redis` table and error texts. The expected replies are those of Redis.
 
-use super::{Bench, command, shown};
+use super::{Harness, command, shown};
 use crate::{Flags, LogLevel, Outcome, Script, Sha};
 use capstan_node_resp::{Reply, Resp};
 
@@ -21,7 +21,7 @@ fn results_become_replies() {
         ("redis.setresp(3) return {true, false}", "*2 :1 :0", "*2 #t #f"),
         ("return setmetatable({}, {__index = function() return 'x' end})", "*0", ""),
     ];
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     for (source, two, three) in cases {
         bench.resp = Resp::Two;
         bench.check(&[(source, two)]);
@@ -32,7 +32,7 @@ fn results_become_replies() {
 
 #[test]
 fn replies_come_back_as_they_were() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.resp = Resp::Three;
     for reply in [
         "+OK\r\n",
@@ -60,7 +60,7 @@ fn replies_come_back_as_they_were() {
 
 #[test]
 fn keys_and_arguments_arrive_and_numbers_keep_their_digits() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let (_, reply) = bench.run("return {KEYS, ARGV}", 1, &[b"k", b"a", b"b"]);
     assert_eq!(shown(&reply), "*2 *1 $1 k *2 $1 a $1 b");
     bench.eval("server.call('echo', 1e15, 0.1, 1e20, -5, 101.0)");
@@ -75,7 +75,7 @@ fn keys_and_arguments_arrive_and_numbers_keep_their_digits() {
 fn errors_name_the_script_and_the_line() {
     let at = |text: &str, line: u32| format!("-{text} script: SHA, on @user_script:{line}.");
     let unknown = "ERR Unknown Redis command called from script";
-    Bench::new().check(&[
+    Harness::new().check(&[
         ("\nerror('boom')", &at("ERR user_script:2: boom", 2)),
         ("#!lua\n\nreturn redis.call('nope')", &at(unknown, 3)),
         ("error({err = 'X y'})", &at("X y", 1)),
@@ -102,7 +102,7 @@ fn errors_name_the_script_and_the_line() {
 
 #[test]
 fn the_redis_table_is_complete() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.check(&[
         ("return redis.error_reply('foo')", "-ERR foo"),
         ("return redis.error_reply('-MY text')", "-MY text"),

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_know_infinity_but_no_nan_and_no_blanks() {
+    fn floats_accept_infinity_but_not_nan_or_whitespace() {
         for (text, value) in [("3.0", 3.0), ("-1e3", -1000.0), ("inf", f64::INFINITY), ("0x10", 16.0)] {
             assert_eq!(parse_float(text.as_bytes()), Some(value), "{text}");
         }

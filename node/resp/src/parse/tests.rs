@@ -63,7 +63,7 @@ fn arrays_inline_commands_and_empty_commands_are_told_apart() {
 }
 
 #[test]
-fn what_is_no_request_is_named_as_redis_names_it() {
+fn protocol_errors_have_the_texts_of_redis() {
     let long = |head: &str| format!("{head}{}", "1".repeat(LINE_MAX + 1));
     for (text, want) in [
         ("*abc\r\n", "Protocol error: invalid multibulk length"),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// The conditions that end a wait, other than the arrival of an element.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Terms {
+pub(super) struct EndConditions {
     pub(super) has_timeout: bool,
     /// The wait ends when its key is deleted, as that of XREADGROUP does.
     pub(super) ends_without_key: bool,

@@ -14,19 +14,19 @@
 pub mod counts;
 pub mod readers;
 
-use self::counts::Terms;
-use super::answer::{Answer, IfLeft, Later};
+use self::counts::EndConditions;
+use super::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::engine::Engine;
 use crate::engine::outbox::Stamp;
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
-use crate::store::deferred_cleanup::{Interest, Left};
+use crate::store::deferred_cleanup::{Interest, StaleInterest};
 use crate::store::log::{logged, take_logged};
 use crate::store::object::Kind;
 use crate::store::waiting::{self, Ready};
 use crate::store::{Access, Data, Entry, Lanes, Locked};
-use crate::view::Reached;
-use crate::view::route::{self, Intent, Wish};
+use crate::view::LocalEndpoint;
+use crate::view::route::{self, Intent, ReadPreference};
 use crate::view::serving::Tenure;
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
@@ -53,7 +53,7 @@ pub struct Wanted {
 
 /// An owned copy of a waiter's key, which outlives the command's arguments.
 #[derive(Debug, Clone)]
-struct OwnKey {
+struct OwnedKey {
     slot: Slot,
     key: Box<[u8]>,
 }
@@ -63,17 +63,17 @@ pub struct Waiter {
     client: u64,
     db: u8,
     resp: Resp,
-    own_ip: Reached<'static>,
-    keys: Vec<OwnKey>,
+    own_ip: LocalEndpoint<'static>,
+    keys: Vec<OwnedKey>,
     wanted: Wanted,
-    terms: Terms,
-    right: Mutex<Right>,
+    terms: EndConditions,
+    reply_slot: Mutex<ReplySlot>,
     /// Asks a stream reader to check its keys again.
     nudged: Notify,
 }
 
 /// The exclusive right to answer a waiter.
-struct Right {
+struct ReplySlot {
     /// The channel to the client. A task takes it out while it tries to serve the waiter.
     sender: Option<oneshot::Sender<Answer>>,
     /// A timeout (`Ok`) or an error that arrived while `sender` was taken out.
@@ -95,7 +95,7 @@ impl waiting::Waiter for Waiter {
     }
 
     fn is_waiting(&self) -> bool {
-        self.right.lock().sender.is_some()
+        self.reply_slot.lock().sender.is_some()
     }
 
     fn nudge(&self) {
@@ -106,13 +106,13 @@ impl waiting::Waiter for Waiter {
 impl Waiter {
     /// Takes the sender, and with it the right to answer. Returns `None` if another task has taken it.
     fn claim(&self) -> Option<oneshot::Sender<Answer>> {
-        self.right.lock().sender.take()
+        self.reply_slot.lock().sender.take()
     }
 
     /// Puts back the sender after a failed attempt, and returns `true`. If the wait was dismissed meanwhile,
     /// sends that result instead and returns `false`.
     fn give_back(&self, sender: oneshot::Sender<Answer>) -> bool {
-        let mut right = self.right.lock();
+        let mut right = self.reply_slot.lock();
         match right.end.take() {
             Some(end) => {
                 let _ = sender.send(ended(end));
@@ -128,7 +128,7 @@ impl Waiter {
     /// Ends the wait as a timeout (`Ok`) or with an error. If another task has the sender, leaves the result
     /// for `give_back`. Returns whether this call answered the client.
     fn dismiss(&self, end: Result<(), Error>) -> bool {
-        let mut right = self.right.lock();
+        let mut right = self.reply_slot.lock();
         match right.sender.take() {
             // Sending fails only if the client has disconnected.
             Some(sender) => sender.send(ended(end)).is_ok(),
@@ -174,8 +174,8 @@ impl Blocking {
     }
 
     /// Returns whether any client has been served, but its connection has not yet taken the answer.
-    pub(crate) fn owes_an_answer(&self) -> bool {
-        self.waiting.lock().values().any(|waiter| waiter.right.lock().sender.is_none())
+    pub(crate) fn has_undelivered_answer(&self) -> bool {
+        self.waiting.lock().values().any(|waiter| waiter.reply_slot.lock().sender.is_none())
     }
 
     /// Ends the wait of `client`. Returns whether it was waiting.
@@ -191,7 +191,7 @@ impl Blocking {
 
 /// Why `release_all` ends waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
+pub enum ReleaseReason {
     /// The role of this node has changed: all waits end.
     RoleChanged,
     /// Slots have moved away: waits for their keys end with a redirection to the new owner.
@@ -207,12 +207,12 @@ pub fn role_changed() -> Error {
 
 /// Ends the waits that this node can no longer serve. May block briefly on a lane, so do not call this on an
 /// I/O worker.
-pub fn release_all(core: &Engine, blocking: &Blocking, why: Why) {
+pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
     let waiting: Vec<_> = blocking.waiting.lock().values().cloned().collect();
     for waiter in waiting {
         let error = match why {
-            Why::RoleChanged => Some(role_changed()),
-            Why::SlotsLeft => waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter.own_ip)),
+            ReleaseReason::RoleChanged => Some(role_changed()),
+            ReleaseReason::SlotsLeft => waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter.own_ip)),
         };
         if let Some(error) = error {
             waiter.dismiss(Err(error));
@@ -222,45 +222,45 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: Why) {
 
 /// Returns the error that redirects a client for `slot`, or `None` if the client can keep waiting on this
 /// node.
-fn redirect(core: &Engine, slot: Slot, own_ip: &Reached<'_>) -> Option<Error> {
+fn redirect(core: &Engine, slot: Slot, own_ip: &LocalEndpoint<'_>) -> Option<Error> {
     let access = core.lanes.lock(core.lanes.of(slot)).slot(slot).access();
     // A slot that is paused for a hand-over still belongs to this node, and may stay here. An open slot still
     // serves its waiters.
-    if access.is_served() || access == Access::Held {
+    if access.is_served() || access == Access::Paused {
         return None;
     }
     let view = core.view();
-    let refusal = route::decide(view.guide(), slot, access, Intent::Write, Wish::PrimariesOnly).err()?;
+    let refusal = route::decide(view.for_redirects(), slot, access, Intent::Write, ReadPreference::PrimariesOnly).err()?;
     Some(refusal.error(&view, slot, own_ip))
 }
 
 /// Blocks a client on `keys`, whose lanes must be locked. Must not be called inside a transaction.
 pub fn wait<'k>(
     node: (&Arc<Lanes>, &Arc<Blocking>),
-    client: (u64, Resp, Reached<'static>),
+    client: (u64, Resp, LocalEndpoint<'static>),
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     wanted: Wanted,
     timeout: Option<Duration>,
-) -> Later {
-    let terms = Terms { has_timeout: timeout.is_some(), ends_without_key: false };
+) -> DeferredReply {
+    let terms = EndConditions { has_timeout: timeout.is_some(), ends_without_key: false };
     let (place, receiver) = enqueue(node, client, data, keys, wanted, terms);
-    Later::new(IfLeft::GivenUp, until_served(place, receiver, timeout))
+    DeferredReply::new(OnDisconnect::Cancel, until_served(place, receiver, timeout))
 }
 
 fn enqueue<'k>(
     (lanes, blocking): (&Arc<Lanes>, &Arc<Blocking>),
-    (client, resp, own_ip): (u64, Resp, Reached<'static>),
+    (client, resp, own_ip): (u64, Resp, LocalEndpoint<'static>),
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     wanted: Wanted,
-    terms: Terms,
-) -> (Place, oneshot::Receiver<Answer>) {
+    terms: EndConditions,
+) -> (WaiterGuard, oneshot::Receiver<Answer>) {
     let (sender, receiver) = oneshot::channel();
     let mut seen = BTreeSet::new();
-    let keys: Vec<OwnKey> = keys
+    let keys: Vec<OwnedKey> = keys
         .filter(|key| seen.insert(key.bytes))
-        .map(|key| OwnKey { slot: key.slot, key: key.bytes.into() })
+        .map(|key| OwnedKey { slot: key.slot, key: key.bytes.into() })
         .collect();
     let waiter = Arc::new(Waiter {
         client,
@@ -270,32 +270,32 @@ fn enqueue<'k>(
         keys,
         wanted,
         terms,
-        right: Mutex::new(Right { sender: Some(sender), end: None }),
+        reply_slot: Mutex::new(ReplySlot { sender: Some(sender), end: None }),
         nudged: Notify::new(),
     });
     for key in &waiter.keys {
         data.lane(key.slot).waiting.add(waiter.db, &key.key, waiter.clone());
     }
     blocking.waiting.lock().insert(waiter.client, waiter.clone());
-    (Place { lanes: lanes.clone(), blocking: blocking.clone(), waiter }, receiver)
+    (WaiterGuard { lanes: lanes.clone(), blocking: blocking.clone(), waiter }, receiver)
 }
 
 /// Removes a waiter from all queues on drop: after it was served or timed out, or when its client
 /// disconnects.
-struct Place {
+struct WaiterGuard {
     lanes: Arc<Lanes>,
     blocking: Arc<Blocking>,
     waiter: Arc<Waiter>,
 }
 
-impl Drop for Place {
+impl Drop for WaiterGuard {
     fn drop(&mut self) {
         let waiter = &self.waiter;
         // Prevent any further attempt to serve the waiter.
         waiter.dismiss(Ok(()));
-        for OwnKey { slot, key } in &waiter.keys {
+        for OwnedKey { slot, key } in &waiter.keys {
             let what = Interest::Waited(waiter.clone());
-            self.lanes.leave(self.lanes.of(*slot), Left { db: waiter.db, key: key.clone(), what });
+            self.lanes.leave(self.lanes.of(*slot), StaleInterest { db: waiter.db, key: key.clone(), interest: what });
         }
         let mut waiting = self.blocking.waiting.lock();
         if waiting.get(&waiter.client).is_some_and(|there| Arc::ptr_eq(there, waiter)) {
@@ -305,7 +305,7 @@ impl Drop for Place {
 }
 
 async fn until_served(
-    place: Place,
+    place: WaiterGuard,
     mut receiver: oneshot::Receiver<Answer>,
     timeout: Option<Duration>,
 ) -> Answer {
@@ -350,11 +350,11 @@ pub fn serve(lanes: &Arc<Lanes>, tenure: Tenure, mut data: Data<'_>) {
 }
 
 /// An answer to send once the lanes are released.
-type Due = (oneshot::Sender<Answer>, Result<Vec<u8>, Error>);
+type PendingAnswer = (oneshot::Sender<Answer>, Result<Vec<u8>, Error>);
 
 /// Serves the waiters of one key. If the next waiter needs a destination slot whose lane is not locked, stops
 /// and returns that slot.
-fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due>) -> Option<Slot> {
+fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>) -> Option<Slot> {
     let key = ready.key();
     loop {
         let kind = data.peek(key).map(Entry::kind)?;
@@ -404,17 +404,17 @@ mod tests {
 
     /// An attempt to read a stream fails if there is nothing new for that reader.
     #[tokio::test]
-    async fn a_wait_that_was_to_end_while_somebody_tried_in_vain_to_serve_it_ends_then() {
+    async fn wait_dismissed_during_a_failed_attempt_ends_afterwards() {
         let (sender, receiver) = oneshot::channel();
         let waiter = Waiter {
             client: 1,
             db: 0,
             resp: Resp::Two,
-            own_ip: Reached::default(),
+            own_ip: LocalEndpoint::default(),
             keys: Vec::new(),
             wanted: Wanted { kind: Kind::List, target: None, attempt: Box::new(|_, _, _| Ok(false)) },
-            terms: Terms { has_timeout: false, ends_without_key: false },
-            right: Mutex::new(Right { sender: Some(sender), end: None }),
+            terms: EndConditions { has_timeout: false, ends_without_key: false },
+            reply_slot: Mutex::new(ReplySlot { sender: Some(sender), end: None }),
             nudged: Notify::new(),
         };
         let served = waiter.claim().expect("nobody has answered");

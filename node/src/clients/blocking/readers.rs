@@ -5,8 +5,8 @@
 //! receives an entry, the stream expires or is evicted, or a pending entry has been idle for long enough. The
 //! reader is then nudged, and checks its keys itself.
 
-use super::{Blocking, Due, Waiter, Wanted, enqueue, until_served};
-use crate::clients::answer::{Answer, IfLeft, Later};
+use super::{Blocking, PendingAnswer, Waiter, Wanted, enqueue, until_served};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::engine::Engine;
 use crate::engine::outbox::Stamp;
 use crate::key::Key;
@@ -16,16 +16,16 @@ use crate::store::log::{logged, take_logged};
 use crate::store::object::Kind;
 use crate::store::waiting::{self, Ready};
 use crate::store::{Access, Data, Locked};
-use crate::view::Reached;
-use crate::view::hold::Patience;
-use crate::view::route::{self, Found, Refusal};
-use capstan_proto::env::Boot;
+use crate::view::LocalEndpoint;
+use crate::view::slot_pause::PauseAction;
+use crate::view::route::{self, KeyPresence, Refusal};
+use capstan_proto::env::BootInstant;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The delay before a reader retries a key that it could not check.
-const RETRY: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The parameters of a blocking stream read.
 #[allow(missing_debug_implementations)]
@@ -37,7 +37,7 @@ pub struct Reader {
     /// If set, the reader checks its keys at this interval even without a nudge.
     pub every: Option<Duration>,
     /// Returns whether writes are paused at the given time.
-    pub is_paused: Box<dyn Fn(Boot) -> bool + Send + Sync>,
+    pub is_paused: Box<dyn Fn(BootInstant) -> bool + Send + Sync>,
     /// The maximum time to wait, or `None` for no limit.
     pub timeout: Option<Duration>,
 }
@@ -46,16 +46,16 @@ pub struct Reader {
 /// transaction.
 pub fn wait<'k>(
     (engine, blocking): (&Arc<Engine>, &Arc<Blocking>),
-    client: (u64, Resp, Reached<'static>),
+    client: (u64, Resp, LocalEndpoint<'static>),
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     Reader { wanted, writes, every, is_paused, timeout }: Reader,
-) -> Later {
-    let terms = super::Terms { has_timeout: timeout.is_some(), ends_without_key: writes };
+) -> DeferredReply {
+    let terms = super::EndConditions { has_timeout: timeout.is_some(), ends_without_key: writes };
     let (place, receiver) = enqueue((&engine.lanes, blocking), client, data, keys, wanted, terms);
     let looking =
-        Looking { engine: Arc::clone(engine), waiter: Arc::clone(&place.waiter), writes, is_paused };
-    Later::new(IfLeft::GivenUp, async move {
+        KeyPoller { engine: Arc::clone(engine), waiter: Arc::clone(&place.waiter), writes, is_paused };
+    DeferredReply::new(OnDisconnect::Cancel, async move {
         tokio::select! {
             biased;
             answer = until_served(place, receiver, timeout) => answer,
@@ -65,7 +65,7 @@ pub fn wait<'k>(
 }
 
 /// Offers a stream to all its readers, in arrival order.
-pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due>) {
+pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>) {
     let key = ready.key();
     let readers = data.lane(key.slot).waiting.all(ready.db, key.bytes).filter(|it| it.kind() == Kind::Stream);
     let readers: Vec<Arc<Waiter>> = readers.cloned().filter_map(|it| Arc::downcast(it).ok()).collect();
@@ -75,7 +75,7 @@ pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Due
 }
 
 /// Tries to serve a reader from one key.
-fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<Due> {
+fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<PendingAnswer> {
     let Some(sender) = waiter.claim() else {
         // Another task may be trying a different key and fail, so make the reader check again.
         waiting::Waiter::nudge(waiter);
@@ -95,14 +95,14 @@ fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<Due> {
 }
 
 /// Checks a reader's keys when it is nudged.
-struct Looking {
+struct KeyPoller {
     engine: Arc<Engine>,
     waiter: Arc<Waiter>,
     writes: bool,
-    is_paused: Box<dyn Fn(Boot) -> bool + Send + Sync>,
+    is_paused: Box<dyn Fn(BootInstant) -> bool + Send + Sync>,
 }
 
-impl Looking {
+impl KeyPoller {
     async fn run(self, every: Option<Duration>) -> Infallible {
         loop {
             let nudged = self.waiter.nudged.notified();
@@ -112,8 +112,8 @@ impl Looking {
             }
             for own in &self.waiter.keys {
                 let key = Key { bytes: &own.key, slot: own.slot, hash: self.engine.lanes.hash(&own.key) };
-                while self.look(key).is_none() {
-                    tokio::time::sleep(RETRY).await;
+                while self.poll_key(key).is_none() {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
             tokio::task::yield_now().await;
@@ -122,7 +122,7 @@ impl Looking {
 
     /// Checks one key, under the same conditions as a command (rule `check-under-lane-lock`). Returns `None`
     /// if they do not hold at present.
-    fn look(&self, key: Key<'_>) -> Option<()> {
+    fn poll_key(&self, key: Key<'_>) -> Option<()> {
         let (engine, lanes) = (&*self.engine, &*self.engine.lanes);
         waiting::Waiter::is_waiting(&*self.waiter).then_some(())?;
         let lane = lanes.enter(lanes.of(key.slot)).ok()?;
@@ -130,7 +130,7 @@ impl Looking {
         let access = lane.slot(key.slot).access();
         let under_lease = access.is_served() && engine.serving.covers(now) && !lane.is_stale();
         let may_look = match self.writes {
-            true => under_lease && !(self.is_paused)(now) && lane.moving.way_of(key.hash, now).is_none(),
+            true => under_lease && !(self.is_paused)(now) && lane.moving.transfer_of(key.hash, now).is_none(),
             false => under_lease || access == Access::Replica,
         };
         may_look.then_some(())?;
@@ -141,7 +141,7 @@ impl Looking {
             let redirection = self.redirection(&mut data, key);
             // The slot is changing its owner or state, so the redirection may be outdated.
             let is_stale = data.locked().all().any(|lane| lane.is_stale());
-            if is_stale || engine.hold.patience_at(now, Some(key.slot)) == Patience::Wait {
+            if is_stale || engine.hold.action_for_slot(now, Some(key.slot)) == PauseAction::Wait {
                 return None;
             }
             match redirection {
@@ -170,7 +170,7 @@ impl Looking {
             data.peek(Key { bytes: &own.key, slot: own.slot, hash: self.engine.lanes.hash(&own.key) })
                 .is_some()
         });
-        let found = Found { some_here, some_missing: true, are_several: keys.len() > 1 };
+        let found = KeyPresence { some_here, some_missing: true, are_several: keys.len() > 1 };
         let view = self.engine.view();
         let refusal = route::decide_open(&view, slot, Access::Migrating, found, false).err()?;
         (self.writes || !matches!(refusal, Refusal::Split))

@@ -4,16 +4,16 @@
 //! while. It is reused only for the same database and credentials. The command's timeout applies to each step
 //! separately.
 
-mod names;
+mod resolver;
 
 use super::Clients;
 use crate::engine::Engine;
 use crate::resp::{Error, Reply, Resp};
 use capstan_io::tls::{ClusterMode, Connector};
-use capstan_proto::env::{Boot, Stream};
+use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::level::Level;
 use capstan_proto::topology::Addresses;
-use names::Names;
+use resolver::Resolver;
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
@@ -25,14 +25,14 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The maximum number of cached connections, and how long each may stay idle.
-const KEPT_MAX: usize = 64;
-const KEPT_FOR: Duration = Duration::from_secs(10);
+const CACHED_MAX: usize = 64;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length of a reply line, in bytes.
 const LINE_MAX: u64 = 4096;
 /// Maximum length of an INFO reply, in bytes.
 const INFO_MAX: usize = 64 * 1024;
 /// An INFO field that only a Capstan node with a WAL reports. Such a node fsyncs at once for WAITAOF.
-const SYNCS_AT_ONCE: &[u8] = b"\ncapstan_synced_offset:";
+const WAL_INFO_FIELD: &[u8] = b"\ncapstan_synced_offset:";
 /// The bytes written in one step, to which the timeout applies.
 const STEP_BYTES: usize = 64 * 1024;
 
@@ -48,7 +48,7 @@ pub(crate) struct Address {
 
 /// An I/O failure on the connection to the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Trouble {
+pub(crate) struct TargetIoError {
     step: Step,
     /// `true` for a timeout; `false` if the connection failed or was closed.
     timed_out: bool,
@@ -61,9 +61,9 @@ enum Step {
     Reading,
 }
 
-impl From<Trouble> for Error {
-    fn from(trouble: Trouble) -> Self {
-        let text = match trouble.step {
+impl From<TargetIoError> for Error {
+    fn from(error: TargetIoError) -> Self {
+        let text = match error.step {
             Step::Connecting => "IOERR error or timeout connecting to the client",
             Step::Writing => "IOERR error or timeout writing to target instance",
             Step::Reading => "IOERR error or timeout reading to target instance",
@@ -85,9 +85,9 @@ pub(crate) fn refusal(line: &[u8]) -> Option<Error> {
 /// A connection to the target on which AUTH and SELECT have succeeded.
 pub(crate) struct Target {
     stream: BufReader<Stream>,
-    patience: Duration,
+    step_timeout: Duration,
     /// The connection came from the cache and has received nothing since, so the target may have closed it.
-    doubtful: bool,
+    maybe_closed: bool,
 }
 
 impl Target {
@@ -95,14 +95,14 @@ impl Target {
     pub(crate) async fn connect(
         (engine, targets, clients): (&Engine, &Targets, &Clients),
         to: &Address,
-        patience: Duration,
+        step_timeout: Duration,
     ) -> Result<Self, Error> {
         let connecting = async {
-            let addresses = targets.names.addresses(&to.host, to.port).await?;
+            let addresses = targets.resolver.addresses(&to.host, to.port).await?;
             TcpStream::connect(&addresses[..]).await
         };
-        let connected = timeout(patience, connecting).await;
-        let step = |step| Trouble { step, timed_out: false };
+        let connected = timeout(step_timeout, connecting).await;
+        let step = |step| TargetIoError { step, timed_out: false };
         let stream = match connected {
             Ok(Ok(stream)) => stream,
             // Redis notices a refused connection only when it writes, so report the same error.
@@ -117,7 +117,7 @@ impl Target {
         let stream: Stream = match connector_for(engine, to) {
             None => Box::new(stream),
             Some(tls) => {
-                match timeout(patience, tls.secure(&format!("{}:{}", to.host, to.port), stream)).await {
+                match timeout(step_timeout, tls.secure(&format!("{}:{}", to.host, to.port), stream)).await {
                     Ok(Ok(stream)) => stream,
                     Ok(Err(why)) => {
                         return Err(Error::Custom(
@@ -128,7 +128,7 @@ impl Target {
                 }
             }
         };
-        let mut target = Self { stream: BufReader::new(stream), patience, doubtful: false };
+        let mut target = Self { stream: BufReader::new(stream), step_timeout, maybe_closed: false };
         let db = to.db.to_string();
         let login =
             to.login.as_ref().map(|login| [&b"AUTH"[..]].into_iter().chain(login.iter().map(|word| &**word)));
@@ -139,14 +139,14 @@ impl Target {
             }
         }
         // The target has replied, so if it is this node, the connection is in the client list by now.
-        if ends.is_some_and(|ends| is_here(clients, ends)) {
+        if ends.is_some_and(|ends| is_self_connection(clients, ends)) {
             return Err(step(Step::Reading).into());
         }
         Ok(target)
     }
 
     /// Sends a command, and returns the first line of its reply.
-    async fn ask(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Trouble> {
+    async fn ask(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, TargetIoError> {
         let mut out = Reply::over(Vec::new(), Resp::Two);
         out.array(words.len());
         words.iter().for_each(|word| out.bulk(word));
@@ -157,7 +157,7 @@ impl Target {
     /// Makes the target fsync everything that was sent, if it is a Capstan node with a WAL. Other targets are
     /// skipped, because Redis would wait for its next periodic fsync.
     pub(crate) async fn sync(&mut self) -> Result<(), Error> {
-        if memchr::memmem::find(&self.persistence().await?, SYNCS_AT_ONCE).is_none() {
+        if memchr::memmem::find(&self.persistence().await?, WAL_INFO_FIELD).is_none() {
             return Ok(());
         }
         let first = self.ask(&[b"WAITAOF", b"1", b"0", b"0"]).await?;
@@ -173,37 +173,37 @@ impl Target {
     }
 
     /// Returns the target's `INFO persistence`, or an empty text if the target refuses the command.
-    async fn persistence(&mut self) -> Result<Vec<u8>, Trouble> {
+    async fn persistence(&mut self) -> Result<Vec<u8>, TargetIoError> {
         let first = self.ask(&[b"INFO", b"persistence"]).await?;
         let Some(len) = first.strip_prefix(b"$") else { return Ok(Vec::new()) };
-        let trouble = Trouble { step: Step::Reading, timed_out: false };
+        let trouble = TargetIoError { step: Step::Reading, timed_out: false };
         let len: usize =
             String::from_utf8_lossy(len).parse().ok().filter(|len| *len <= INFO_MAX).ok_or(trouble)?;
         let mut text = vec![0; len + 2];
-        let read = timeout(self.patience, self.stream.read_exact(&mut text)).await;
+        let read = timeout(self.step_timeout, self.stream.read_exact(&mut text)).await;
         if matches!(read, Ok(Ok(_))) { Ok(text) } else { Err(trouble) }
     }
 
-    pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), Trouble> {
+    pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), TargetIoError> {
         for step in bytes.chunks(STEP_BYTES) {
-            let written = timeout(self.patience, self.stream.write_all(step)).await;
+            let written = timeout(self.step_timeout, self.stream.write_all(step)).await;
             if !matches!(written, Ok(Ok(()))) {
-                return Err(Trouble { step: Step::Writing, timed_out: written.is_err() });
+                return Err(TargetIoError { step: Step::Writing, timed_out: written.is_err() });
             }
         }
         Ok(())
     }
 
     /// Reads the next line, without its line ending.
-    pub(crate) async fn line(&mut self) -> Result<Vec<u8>, Trouble> {
+    pub(crate) async fn line(&mut self) -> Result<Vec<u8>, TargetIoError> {
         let mut line = Vec::new();
         let mut limited = (&mut self.stream).take(LINE_MAX);
-        let read = timeout(self.patience, limited.read_until(b'\n', &mut line)).await;
+        let read = timeout(self.step_timeout, limited.read_until(b'\n', &mut line)).await;
         // Even a partial line proves that the connection was open.
-        self.doubtful &= line.is_empty();
+        self.maybe_closed &= line.is_empty();
         let is_whole = matches!(read, Ok(Ok(_))) && line.ends_with(b"\n");
         if !is_whole {
-            return Err(Trouble { step: Step::Reading, timed_out: read.is_err() });
+            return Err(TargetIoError { step: Step::Reading, timed_out: read.is_err() });
         }
         line.truncate(line.trim_ascii_end().len());
         Ok(line)
@@ -218,8 +218,8 @@ impl Target {
     }
 
     /// Returns whether `error` may only mean that the target closed the connection while it was cached.
-    pub(crate) const fn was_closed_before(&self, trouble: Trouble) -> bool {
-        self.doubtful && !trouble.timed_out
+    pub(crate) const fn was_closed_before(&self, error: TargetIoError) -> bool {
+        self.maybe_closed && !error.timed_out
     }
 }
 
@@ -242,53 +242,53 @@ fn connector_for(engine: &Engine, to: &Address) -> Option<Connector> {
 
 /// Returns whether the connection from `from` to `to` leads back to this node. Both ends are compared,
 /// because the kernel can give one source port to several connections with different destinations.
-fn is_here(clients: &Clients, (from, to): (SocketAddr, SocketAddr)) -> bool {
+fn is_self_connection(clients: &Clients, (from, to): (SocketAddr, SocketAddr)) -> bool {
     let place = |address: SocketAddr| (address.ip().to_canonical(), address.port());
     clients.list().iter().any(|client| place(client.from) == place(from) && place(client.to) == place(to))
 }
 
-struct Kept {
+struct IdleConnection {
     to: Arc<Address>,
-    since: Boot,
+    since: BootInstant,
     target: Target,
 }
 
 /// The cache of idle connections to MIGRATE targets.
 #[derive(Default)]
 pub(crate) struct Targets {
-    kept: Mutex<Vec<Kept>>,
-    names: Names,
+    idle: Mutex<Vec<IdleConnection>>,
+    resolver: Resolver,
 }
 
 impl Targets {
     /// Takes a cached connection to `to`, if there is a usable one.
-    pub(crate) fn take(&self, to: &Address, patience: Duration) -> Option<Target> {
-        let mut kept = self.kept.lock();
+    pub(crate) fn take(&self, to: &Address, step_timeout: Duration) -> Option<Target> {
+        let mut kept = self.idle.lock();
         loop {
             let at = kept.iter().rposition(|kept| *kept.to == *to)?;
             let mut target = kept.swap_remove(at).target;
             if target.is_quiet() {
-                return Some(Target { patience, doubtful: true, ..target });
+                return Some(Target { step_timeout, maybe_closed: true, ..target });
             }
         }
     }
 
     /// Caches a connection for reuse, unless the cache is full.
-    pub(crate) fn keep(&self, to: Arc<Address>, target: Target, now: Boot) {
-        let mut kept = self.kept.lock();
-        if kept.len() < KEPT_MAX {
-            kept.push(Kept { to, since: now, target });
+    pub(crate) fn keep(&self, to: Arc<Address>, target: Target, now: BootInstant) {
+        let mut kept = self.idle.lock();
+        if kept.len() < CACHED_MAX {
+            kept.push(IdleConnection { to, since: now, target });
         }
     }
 
     /// Closes the connections that have been idle for `IDLE_TIMEOUT`.
-    pub(crate) fn sweep(&self, now: Boot) {
-        self.kept.lock().retain(|kept| now.since(kept.since) < KEPT_FOR);
+    pub(crate) fn sweep(&self, now: BootInstant) {
+        self.idle.lock().retain(|kept| now.since(kept.since) < IDLE_TIMEOUT);
     }
 
     /// Returns the number of cached connections.
     pub(crate) fn count(&self) -> usize {
-        self.kept.lock().len()
+        self.idle.lock().len()
     }
 }
 
@@ -299,14 +299,14 @@ mod tests {
     #[test]
     fn a_client_with_the_same_source_port_is_another_connection() {
         let clients = Arc::new(Clients::default());
-        let place = crate::clients::tests::enter(&clients, 1, Boot(0)).expect("room");
+        let place = crate::clients::tests::enter(&clients, 1, BootInstant(0)).expect("room");
         let (from, to) = (place.client().from, place.client().to);
-        assert!(is_here(&clients, (from, to)));
-        assert!(!is_here(&clients, (from, SocketAddr::new(to.ip(), to.port() + 1))));
+        assert!(is_self_connection(&clients, (from, to)));
+        assert!(!is_self_connection(&clients, (from, SocketAddr::new(to.ip(), to.port() + 1))));
     }
 
     #[test]
-    fn a_server_that_speaks_something_else_has_taken_nothing() {
+    fn any_reply_but_ok_is_a_refusal() {
         assert!(refusal(b"+OK").is_none());
         let told = |line| refusal(line).map(|error| format!("{error:?}")).unwrap_or_default();
         assert!(told(b"-BUSYKEY is there").contains("error: BUSYKEY is there"));

@@ -10,10 +10,10 @@
 
 use super::super::{Args, Ctx, Outcome};
 use super::{epochs, members, slots};
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::commands::framework::lookup::Command;
 use crate::config::Mode;
-use crate::control::admin::{Done, Verb};
+use crate::control::admin::{Done, MetaRequest};
 use crate::control::propose::Proposer;
 use crate::core::NodeCore;
 use crate::engine::gathering::Gathering;
@@ -26,11 +26,11 @@ use std::time::Duration;
 
 /// How long a change waits for this node to register with the meta group. A new node answers PING before it
 /// has registered.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The arguments of a subcommand, and the node state to validate them against.
-pub(super) struct Asked<'a> {
+pub(super) struct ChangeRequest<'a> {
     pub(super) core: &'a NodeCore,
     pub(super) view: &'a View,
     pub(super) args: Args<'a>,
@@ -38,22 +38,22 @@ pub(super) struct Asked<'a> {
 
 /// The result of validating a subcommand.
 #[derive(Debug, PartialEq)]
-pub(super) enum Deed {
+pub(super) enum ChangeAction {
     /// No change is needed; reply at once.
     Done(Done),
     /// Propose these admin commands to the meta group in order, and reply with the result of the last.
-    Ask(Vec<Verb>),
+    Propose(Vec<MetaRequest>),
 }
 
-type Judge = fn(&Asked<'_>) -> Result<Deed, Error>;
+type Validator = fn(&ChangeRequest<'_>) -> Result<ChangeAction, Error>;
 
 /// The subcommands that change the cluster, by the name used in errors and logs.
-const VERBS: &[(&str, Judge)] = &[
+const VALIDATORS: &[(&str, Validator)] = &[
     ("ADDSLOTS", slots::add),
     ("ADDSLOTSRANGE", slots::add),
     ("BUMPEPOCH", epochs::bump),
-    ("DELSLOTS", slots::give_up),
-    ("DELSLOTSRANGE", slots::give_up),
+    ("DELSLOTS", slots::delete),
+    ("DELSLOTSRANGE", slots::delete),
     ("FLUSHSLOTS", slots::flush),
     ("FORGET", members::forget),
     ("MEET", members::meet),
@@ -63,49 +63,49 @@ const VERBS: &[(&str, Judge)] = &[
     ("SETSLOT", slots::set),
 ];
 
-fn verb(args: Args<'_>) -> Option<(&'static str, Judge)> {
-    VERBS.iter().copied().find(|(name, _)| args.is(1, name))
+fn find_validator(args: Args<'_>) -> Option<(&'static str, Validator)> {
+    VALIDATORS.iter().copied().find(|(name, _)| args.is(1, name))
 }
 
-impl Asked<'_> {
+impl ChangeRequest<'_> {
     /// Builds the admin command that applies `ask` to this node.
-    pub(super) fn of_me(&self, ask: Ask) -> Verb {
-        Verb::Ask { node: self.view.me(), ask }
+    pub(super) fn for_this_node(&self, ask: Ask) -> MetaRequest {
+        MetaRequest::Ask { node: self.view.me(), ask }
     }
 }
 
 /// Runs any subcommand in `VALIDATORS` for a client.
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let Some((name, judge)) = verb(args) else { return Err(Error::Syntax) };
+    let Some((name, judge)) = find_validator(args) else { return Err(Error::Syntax) };
     if is_registering(ctx.core)
         && let Some(core) = ctx.core.me.upgrade()
     {
         let answer = once_registered(core, (name, judge), args.to_owned());
-        ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move { answered(answer.await) }));
+        ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, async move { to_answer(answer.await) }));
         return Ok(());
     }
     may_gather(ctx, args);
-    let verbs = match judge(&Asked { core: ctx.core, view: &ctx.core.engine.view_now(), args })? {
-        Deed::Done(done) => {
+    let verbs = match judge(&ChangeRequest { core: ctx.core, view: &ctx.core.engine.view_now(), args })? {
+        ChangeAction::Done(done) => {
             ctx.out.simple(&done.text());
             return Ok(());
         }
-        Deed::Ask(verbs) => verbs,
+        ChangeAction::Propose(verbs) => verbs,
     };
-    let admin = way_to_meta(ctx.core, name)?;
+    let admin = meta_proposer(ctx.core, name)?;
     ctx.session.later =
-        Some(Later::new(IfLeft::GoesOn, async move { answered(ask_all(&admin, name, verbs).await) }));
+        Some(DeferredReply::new(OnDisconnect::Continue, async move { to_answer(propose_all(&admin, name, verbs).await) }));
     Ok(())
 }
 
-fn answered(done: Result<Done, Error>) -> Answer {
+fn to_answer(done: Result<Done, Error>) -> Answer {
     Answer::without_data(done.map(|done| Some(format!("+{}\r\n", done.text()).into_bytes())))
 }
 
 /// Returns whether this node is in no shard and has not yet received the cluster state from the meta group.
 fn is_registering(core: &NodeCore) -> bool {
     let view = core.engine.view_now();
-    view.standing() == ViewSource::Saved && view.shard().is_none()
+    view.source() == ViewSource::Saved && view.shard().is_none()
 }
 
 /// Waits up to `REGISTRATION_TIMEOUT` for the node to register, then runs the subcommand. Failing at once
@@ -113,24 +113,24 @@ fn is_registering(core: &NodeCore) -> bool {
 /// ADDSLOTS.
 async fn once_registered(
     core: Arc<NodeCore>,
-    (name, judge): (&str, Judge),
+    (name, judge): (&str, Validator),
     args: OwnedArgs,
 ) -> Result<Done, Error> {
     let began = core.now();
-    while is_registering(&core) && core.now().since(began) < REGISTERED_WITHIN {
-        tokio::time::sleep(LOOK_EVERY).await;
+    while is_registering(&core) && core.now().since(began) < REGISTRATION_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let deed = judge(&Asked { core: &core, view: &core.engine.view_now(), args: args.args() })?;
+    let deed = judge(&ChangeRequest { core: &core, view: &core.engine.view_now(), args: args.args() })?;
     match deed {
-        Deed::Done(done) => Ok(done),
-        Deed::Ask(verbs) => {
-            let admin = way_to_meta(&core, name)?;
-            ask_all(&admin, name, verbs).await
+        ChangeAction::Done(done) => Ok(done),
+        ChangeAction::Propose(verbs) => {
+            let admin = meta_proposer(&core, name)?;
+            propose_all(&admin, name, verbs).await
         }
     }
 }
 
-pub(super) fn way_to_meta(core: &NodeCore, name: &str) -> Result<Arc<Proposer>, Error> {
+pub(super) fn meta_proposer(core: &NodeCore, name: &str) -> Result<Arc<Proposer>, Error> {
     let why = match core.engine.mode {
         Mode::Emulated => "this node belongs to no cluster",
         Mode::Cluster => "the node has not joined its cluster yet",
@@ -139,8 +139,8 @@ pub(super) fn way_to_meta(core: &NodeCore, name: &str) -> Result<Arc<Proposer>, 
     admin.ok_or_else(|| Error::err(format!("CLUSTER {name} failed: {why}")))
 }
 
-async fn ask_all(admin: &Proposer, name: &str, verbs: Vec<Verb>) -> Result<Done, Error> {
-    let mut done = Done::AsAsked;
+async fn propose_all(admin: &Proposer, name: &str, verbs: Vec<MetaRequest>) -> Result<Done, Error> {
+    let mut done = Done::Applied;
     for verb in verbs {
         done = admin.change(verb).await.map_err(|error| {
             tracing::info!(verb = name, %error, "a client asked for a change of the cluster");
@@ -162,15 +162,15 @@ pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
 
 /// Runs a transaction that consists only of cluster changes, and returns its deferred reply. Returns `None`
 /// for any other transaction, or if the node has not joined a cluster.
-pub(crate) fn all_queued(core: &NodeCore, resp: Resp, queue: &[(Command, OwnedArgs)]) -> Option<Later> {
+pub(crate) fn exec_cluster_changes(core: &NodeCore, resp: Resp, queue: &[(Command, OwnedArgs)]) -> Option<DeferredReply> {
     let is_change = |(command, args): &(Command, OwnedArgs)| {
-        command.spec.container == "cluster" && verb(args.args()).is_some()
+        command.spec.container == "cluster" && find_validator(args.args()).is_some()
     };
     let admin =
         core.control.admin.get().filter(|_| !queue.is_empty() && queue.iter().all(is_change)).cloned()?;
     let core = core.me.upgrade()?;
     let queue: Vec<OwnedArgs> = queue.iter().map(|(_, args)| args.clone()).collect();
-    Some(Later::new(IfLeft::GoesOn, async move {
+    Some(DeferredReply::new(OnDisconnect::Continue, async move {
         let answered = match admin.core() {
             Ok(_) => Ok(Some(one_by_one(&core, &admin, resp, &queue).await)),
             Err(error) => Err(error.reply("EXEC")),
@@ -200,17 +200,17 @@ async fn one_by_one(core: &NodeCore, admin: &Proposer, resp: Resp, queue: &[Owne
             left = behind;
             continue;
         }
-        let Some((name, judge)) = verb(one.args()) else { continue };
-        let judged = judge(&Asked { core, view: &core.engine.view_now(), args: one.args() });
+        let Some((name, judge)) = find_validator(one.args()) else { continue };
+        let judged = judge(&ChangeRequest { core, view: &core.engine.view_now(), args: one.args() });
         answer(carry_out(admin, name, judged).await);
     }
     out.into_bytes()
 }
 
-async fn carry_out(admin: &Proposer, name: &str, judged: Result<Deed, Error>) -> Result<Done, Error> {
+async fn carry_out(admin: &Proposer, name: &str, judged: Result<ChangeAction, Error>) -> Result<Done, Error> {
     match judged? {
-        Deed::Done(done) => Ok(done),
-        Deed::Ask(verbs) => ask_all(admin, name, verbs).await,
+        ChangeAction::Done(done) => Ok(done),
+        ChangeAction::Propose(verbs) => propose_all(admin, name, verbs).await,
     }
 }
 
@@ -220,15 +220,15 @@ fn swap(
     core: &NodeCore,
     one: Args<'_>,
     next: Args<'_>,
-) -> Option<(Result<Done, Error>, Result<Deed, Error>)> {
+) -> Option<(Result<Done, Error>, Result<ChangeAction, Error>)> {
     let is = |args: Args<'_>, names: [&str; 2]| names.iter().any(|name| args.is(1, name));
     if !is(one, ["DELSLOTS", "DELSLOTSRANGE"]) || !is(next, ["ADDSLOTS", "ADDSLOTSRANGE"]) {
         return None;
     }
     let view = core.engine.view_now();
-    let (one, next) = (Asked { core, view: &view, args: one }, Asked { core, view: &view, args: next });
+    let (one, next) = (ChangeRequest { core, view: &view, args: one }, ChangeRequest { core, view: &view, args: next });
     let taken = slots::take(&one, &next)?;
-    Some((slots::give_up(&one).map(|_| Done::AsAsked), Ok(taken)))
+    Some((slots::delete(&one).map(|_| Done::Applied), Ok(taken)))
 }
 
 #[cfg(test)]
@@ -243,17 +243,17 @@ pub(super) mod tests {
 
     /// Validates `line` on an empty node. Returns the admin commands to propose, or as `Err` the immediate
     /// reply (an error or a `+` status).
-    pub(in crate::commands::cluster) fn judged(
+    pub(in crate::commands::cluster) fn validated(
         byte: u8,
         topology: &Topology,
         line: &str,
-    ) -> Result<Vec<Verb>, String> {
+    ) -> Result<Vec<MetaRequest>, String> {
         let core = NodeCore::new(Env::real(), Config::default());
         on(&core, &seen_by(byte, topology.clone()), line, |asked| {
-            let (_, judge) = verb(asked.args).expect("a verb that changes something");
+            let (_, judge) = find_validator(asked.args).expect("a verb that changes something");
             match judge(asked).map_err(|error| error.to_string())? {
-                Deed::Done(done) => Err(format!("+{}", done.text())),
-                Deed::Ask(verbs) => Ok(verbs),
+                ChangeAction::Done(done) => Err(format!("+{}", done.text())),
+                ChangeAction::Propose(verbs) => Ok(verbs),
             }
         })
     }
@@ -263,7 +263,7 @@ pub(super) mod tests {
         core: &NodeCore,
         view: &View,
         line: &str,
-        judge: impl FnOnce(&Asked<'_>) -> T,
+        judge: impl FnOnce(&ChangeRequest<'_>) -> T,
     ) -> T {
         let line = format!("CLUSTER {line}");
         let mut spans = Vec::new();
@@ -272,13 +272,13 @@ pub(super) mod tests {
             spans.push(Span { at, len: word.len() as u32 });
             at += word.len() as u32 + 1;
         }
-        judge(&Asked { core, view, args: Args::new(line.as_bytes(), &spans, &[]) })
+        judge(&ChangeRequest { core, view, args: Args::new(line.as_bytes(), &spans, &[]) })
     }
 
     #[test]
-    fn every_verb_has_a_row_that_runs_it() {
+    fn every_validator_has_a_subcommand_row() {
         let cluster = table().command(b"cluster").expect("there");
-        for (name, _) in VERBS {
+        for (name, _) in VALIDATORS {
             assert!(table().subcommand(cluster, name.as_bytes()).is_some(), "{name}");
         }
     }

@@ -6,7 +6,7 @@
 
 use super::super::{Args, Ctx, Outcome};
 use crate::config::Mode;
-use crate::control::admin::{FailoverKind, Verb};
+use crate::control::admin::{FailoverKind, MetaRequest};
 use crate::resp::Error;
 use crate::view::View;
 use capstan_proto::ids::ShardId;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Maximum time to delay a planned failover while this replica is still writing its copy to disk. The request
 /// would be refused during that time.
-const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
+const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let kind = match args.len() {
@@ -23,7 +23,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         _ => return Err(Error::Syntax),
     };
     let view = ctx.core.engine.view_now();
-    let shard = judge(&view, kind)?;
+    let shard = validate(&view, kind)?;
     let refused = |why: &dyn std::fmt::Display| Error::err(format!("CLUSTER FAILOVER failed: {why}"));
     if ctx.core.engine.mode == Mode::Emulated {
         return Err(refused(&"this node belongs to no cluster"));
@@ -35,14 +35,14 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (log, epoch) = (ctx.core.engine.log.clone(), view.shard().map(|shard| shard.epoch));
     let (name, forced) = (view.topology().shard_name(shard), kind == FailoverKind::Forced);
     runtime.spawn(async move {
-        let is_ready = log.journal().until(|it| {
-            (kind == FailoverKind::Forced || it.gate() > 0 || it.sickness().is_some()).then_some(())
+        let is_ready = log.wal().until(|it| {
+            (kind == FailoverKind::Forced || it.gate() > 0 || it.disk_failure().is_some()).then_some(())
         });
-        let _ = tokio::time::timeout(CHECKPOINT_LIMIT, is_ready).await;
+        let _ = tokio::time::timeout(CHECKPOINT_WAIT_MAX, is_ready).await;
         if admin.core().is_ok_and(|core| core.engine.view_now().shard().map(|shard| shard.epoch) != epoch) {
             return tracing::warn!(shard = %name, "CLUSTER FAILOVER is dropped: another failover came first");
         }
-        match admin.change(Verb::Failover { shard, kind }).await {
+        match admin.change(MetaRequest::Failover { shard, kind }).await {
             Ok(_) => {
                 tracing::info!(shard = %name, forced, "CLUSTER FAILOVER has begun")
             }
@@ -54,7 +54,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// Returns the shard that this replica may take over, or the error that Redis would reply with.
-fn judge(view: &View, kind: FailoverKind) -> Result<ShardId, Error> {
+fn validate(view: &View, kind: FailoverKind) -> Result<ShardId, Error> {
     let shard = view.shard().filter(|shard| shard.primary != view.me());
     let shard = shard.ok_or_else(|| Error::err("You should send CLUSTER FAILOVER to a replica"))?;
     let primary =
@@ -71,7 +71,7 @@ fn judge(view: &View, kind: FailoverKind) -> Result<ShardId, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::test_harness::Desk;
+    use crate::commands::test_harness::TestNode;
     use crate::view::ViewSource;
     use capstan_proto::env::UnixMs;
     use capstan_proto::ids::NodeId;
@@ -100,30 +100,30 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_may_take_over_a_primary_is_told_to_ask_one() {
+    fn failover_is_accepted_on_a_replica_and_refused_on_a_primary() {
         let planned = FailoverKind::Planned;
-        assert!(judge(&seen_by(REPLICA, false), planned).is_ok());
-        let told = text(judge(&seen_by(PRIMARY, false), planned));
+        assert!(validate(&seen_by(REPLICA, false), planned).is_ok());
+        let told = text(validate(&seen_by(PRIMARY, false), planned));
         assert_eq!(told, "ERR You should send CLUSTER FAILOVER to a replica");
     }
 
     #[test]
-    fn a_primary_that_has_ended_can_only_be_taken_over_by_force() {
-        let told = text(judge(&seen_by(REPLICA, true), FailoverKind::Planned));
+    fn failover_from_a_dead_primary_needs_force() {
+        let told = text(validate(&seen_by(REPLICA, true), FailoverKind::Planned));
         assert_eq!(told, "ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
-        assert!(judge(&seen_by(REPLICA, true), FailoverKind::Forced).is_ok());
+        assert!(validate(&seen_by(REPLICA, true), FailoverKind::Forced).is_ok());
     }
 
     #[test]
-    fn a_node_alone_has_nobody_to_take_over_from_and_other_words_are_a_syntax_error() {
-        let mut desk = Desk::new();
+    fn standalone_node_refuses_failover_and_unknown_options() {
+        let mut desk = TestNode::new();
         for (words, told) in [
             ("cluster failover", "-ERR You should send CLUSTER FAILOVER to a replica"),
             ("cluster failover force", "-ERR You should send CLUSTER FAILOVER to a replica"),
             ("cluster failover now", "-ERR syntax error"),
             ("cluster failover force takeover", "-ERR syntax error"),
         ] {
-            assert_eq!(desk.say(words), format!("{told}\\r\\n"), "{words}");
+            assert_eq!(desk.run_line(words), format!("{told}\\r\\n"), "{words}");
         }
     }
 }

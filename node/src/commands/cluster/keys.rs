@@ -18,7 +18,7 @@ fn slot_argument(text: &[u8]) -> Result<Option<Slot>, Error> {
     Ok(u16::try_from(number).ok().and_then(Slot::new))
 }
 
-fn there(table: &SlotTable, db: u8, now: UnixMs) -> impl Iterator<Item = &Entry> {
+fn live_entries(table: &SlotTable, db: u8, now: UnixMs) -> impl Iterator<Item = &Entry> {
     table.entries().filter(move |entry| entry.db() == db && !Lane::has_expired(entry, now))
 }
 
@@ -30,7 +30,7 @@ pub(super) fn count(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let others = lane.databases().iter().enumerate().any(|(n, count)| n != usize::from(db) && count.keys > 0);
     let table = lane.slot(slot);
     // Scan the entries only if some may have expired, or may belong to another database of a standalone node.
-    let keys = if others || table.expiring() > 0 { there(table, db, now).count() } else { table.len() };
+    let keys = if others || table.expiring() > 0 { live_entries(table, db, now).count() } else { table.len() };
     ctx.out.count(keys);
     Ok(())
 }
@@ -44,7 +44,7 @@ pub(super) fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     let (db, now) = (ctx.session.db, ctx.now);
     let Some(lane) = ctx.data.visit(ctx.core.lanes().of(slot)) else { return Ok(()) };
-    let keys: Vec<&[u8]> = there(lane.slot(slot), db, now).take(most).map(Entry::key).collect();
+    let keys: Vec<&[u8]> = live_entries(lane.slot(slot), db, now).take(most).map(Entry::key).collect();
     ctx.out.array(keys.len());
     keys.into_iter().for_each(|key| ctx.out.bulk(key));
     Ok(())
@@ -83,14 +83,14 @@ struct Stats {
 type Metric = fn(&Stats) -> u64;
 
 /// The slots that SLOT-STATS reports on.
-enum Wanted {
+enum SlotSelection {
     /// The slots of an inclusive range, in slot order.
     Range(Slot, Slot),
     /// The first `limit` slots when sorted by `metric`.
-    Top { of: Metric, most: usize, least_first: bool },
+    Top { metric: Metric, limit: usize, least_first: bool },
 }
 
-impl Wanted {
+impl SlotSelection {
     fn read(args: Args<'_>) -> Result<Self, Error> {
         if args.is(2, "SLOTSRANGE") && args.len() == 5 {
             let slot = |i: usize| {
@@ -129,14 +129,14 @@ impl Wanted {
             }
             at += 1;
         }
-        Ok(Self::Top { of, most, least_first })
+        Ok(Self::Top { metric: of, limit: most, least_first })
     }
 }
 
 /// `CLUSTER SLOT-STATS SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]`. Reports
 /// only the slots that this node's shard owns.
 pub(super) fn stats(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let wanted = Wanted::read(args)?;
+    let wanted = SlotSelection::read(args)?;
     let view = ctx.core.engine.view_now();
     let own = view.shard().map(|shard| shard.id);
     let mut all = Vec::new();
@@ -151,8 +151,8 @@ pub(super) fn stats(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     all.sort_unstable_by_key(|stats| stats.slot);
     match wanted {
-        Wanted::Range(first, last) => all.retain(|stats| first <= stats.slot && stats.slot <= last),
-        Wanted::Top { of, most, least_first } => {
+        SlotSelection::Range(first, last) => all.retain(|stats| first <= stats.slot && stats.slot <= last),
+        SlotSelection::Top { metric: of, limit: most, least_first } => {
             // The sort is stable, so ties stay in slot order.
             match least_first {
                 true => all.sort_by_key(of),

@@ -2,9 +2,9 @@
 //!
 //! A shard is removed when its primary leaves it, so its replicas are first assigned to other shards.
 
-use super::change::{Asked, Deed};
-use super::{named, slots};
-use crate::control::admin::{Done, Verb};
+use super::change::{ChangeRequest, ChangeAction};
+use super::{node_by_id, slots};
+use crate::control::admin::{Done, MetaRequest};
 use crate::resp::Error;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
@@ -16,8 +16,8 @@ use std::net::IpAddr;
 
 /// `CLUSTER MEET ip port [cluster-bus-port]`. Does not connect to the other node, because both nodes are
 /// registered with the meta group.
-pub(super) fn meet(asked: &Asked<'_>) -> Result<Deed, Error> {
-    let args = asked.args;
+pub(super) fn meet(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
+    let args = request.args;
     let shown = |i: usize| String::from_utf8_lossy(&args.at(i)[..args.at(i).len().min(128)]).into_owned();
     let port =
         args.int(3).map_err(|_| Error::err(format!("Invalid TCP base port specified: {}", shown(3))))?;
@@ -26,15 +26,15 @@ pub(super) fn meet(asked: &Asked<'_>) -> Result<Deed, Error> {
     }
     let ip = std::str::from_utf8(args.at(2)).ok().and_then(|text| text.parse::<IpAddr>().ok());
     match (ip, u16::try_from(port)) {
-        (Some(ip), Ok(port @ 1..)) => Ok(Deed::Ask(vec![Verb::Meet { ip, port }])),
+        (Some(ip), Ok(port @ 1..)) => Ok(ChangeAction::Propose(vec![MetaRequest::Meet { ip, port }])),
         _ => Err(Error::err(format!("Invalid node address specified: {}:{}", shown(2), shown(3)))),
     }
 }
 
 /// `CLUSTER REPLICATE node-id`
-pub(super) fn replicate(asked: &Asked<'_>) -> Result<Deed, Error> {
-    let view = asked.view;
-    let row = named(view, asked.args.at(2))?;
+pub(super) fn replicate(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
+    let view = request.view;
+    let row = node_by_id(view, request.args.at(2))?;
     if row.id == view.me() {
         return Err(Error::err("Can't replicate myself"));
     }
@@ -42,32 +42,32 @@ pub(super) fn replicate(asked: &Asked<'_>) -> Result<Deed, Error> {
         return Err(Error::err("I can only replicate a master, not a replica."));
     };
     let leads = view.shard().is_some_and(|own| own.primary == view.me());
-    if has_own_keys(asked) || leads && !slots::own(view).is_empty() {
+    if has_own_keys(request) || leads && !slots::own(view).is_empty() {
         return Err(Error::err("To set a master the node must be empty and without assigned slots."));
     }
-    Ok(Deed::Ask(vec![Verb::Replicate { node: view.me(), shard: shard.id }]))
+    Ok(ChangeAction::Propose(vec![MetaRequest::Replicate { node: view.me(), shard: shard.id }]))
 }
 
 /// Returns whether this node has keys that are not a copy of a primary's. A replica that was just forgotten
 /// is about to drop its copy, so those keys do not count.
-fn has_own_keys(asked: &Asked<'_>) -> bool {
-    let is_copy = match asked.view.shard() {
-        Some(shard) => shard.primary != asked.view.me(),
-        None => asked.core.engine.report.told().whole_of.is_some(),
+fn has_own_keys(request: &ChangeRequest<'_>) -> bool {
+    let is_copy = match request.view.shard() {
+        Some(shard) => shard.primary != request.view.me(),
+        None => request.core.engine.report.snapshot().synced_with.is_some(),
     };
-    !is_copy && asked.core.engine.has_keys()
+    !is_copy && request.core.engine.has_keys()
 }
 
 /// `CLUSTER FORGET node-id`
-pub(super) fn forget(asked: &Asked<'_>) -> Result<Deed, Error> {
-    let (view, topology) = (asked.view, asked.view.topology());
-    let text = String::from_utf8_lossy(asked.args.at(2)).to_ascii_lowercase();
+pub(super) fn forget(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
+    let (view, topology) = (request.view, request.view.topology());
+    let text = String::from_utf8_lossy(request.args.at(2)).to_ascii_lowercase();
     let registered = text.parse::<NodeId>().ok().and_then(|id| topology.nodes.get(&id));
     if registered.is_some_and(|row| row.shard.is_none() && row.id != view.me()) {
         // The node is in no shard, so it has already been forgotten.
-        return Ok(Deed::Done(Done::AsAsked));
+        return Ok(ChangeAction::Done(Done::Applied));
     }
-    let row = named(view, asked.args.at(2))?;
+    let row = node_by_id(view, request.args.at(2))?;
     if row.id == view.me() {
         return Err(Error::err("I tried hard but I can't forget myself..."));
     }
@@ -75,15 +75,15 @@ pub(super) fn forget(asked: &Asked<'_>) -> Result<Deed, Error> {
         return Err(Error::err("Can't forget my master!"));
     }
     let led = topology.led_by(row.id).filter(|shard| topology.runs_of(shard.id).is_empty());
-    let mut verbs = led.map(|shard| followers_leave(topology, shard)).unwrap_or_default();
-    verbs.push(asked.of_me(Ask::Forget(row.id.0.to_vec().into())));
-    Ok(Deed::Ask(verbs))
+    let mut verbs = led.map(|shard| reassign_replicas(topology, shard)).unwrap_or_default();
+    verbs.push(request.for_this_node(Ask::Forget(row.id.0.to_vec().into())));
+    Ok(ChangeAction::Propose(verbs))
 }
 
 /// `CLUSTER RESET [HARD | SOFT]`. Both forms keep the node id, which identifies the node to the meta group
 /// permanently.
-pub(super) fn reset(asked: &Asked<'_>) -> Result<Deed, Error> {
-    let args = asked.args;
+pub(super) fn reset(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
+    let args = request.args;
     if args.len() > 3 {
         let text = "unknown subcommand or wrong number of arguments for 'reset'. Try CLUSTER HELP.";
         return Err(Error::err(text));
@@ -91,50 +91,50 @@ pub(super) fn reset(asked: &Asked<'_>) -> Result<Deed, Error> {
     if args.len() == 3 && !args.is(2, "HARD") && !args.is(2, "SOFT") {
         return Err(Error::Syntax);
     }
-    let (view, mut verbs) = (asked.view, Vec::new());
+    let (view, mut verbs) = (request.view, Vec::new());
     let led = view.shard().filter(|shard| shard.primary == view.me());
     let refusal = "CLUSTER RESET can't be called with master nodes containing keys";
-    if has_own_keys(asked) {
+    if has_own_keys(request) {
         return Err(Error::err(refusal));
     }
     if let Some(shard) = led {
         let slots = slots::own(view);
         if !slots.is_empty() {
-            verbs.push(Verb::Vacate { slots: SlotRange::of(&slots), from: shard.id, refusal });
+            verbs.push(MetaRequest::Vacate { slots: SlotRange::of(&slots), from: shard.id, refusal });
         }
-        verbs.extend(followers_leave(view.topology(), shard));
+        verbs.extend(reassign_replicas(view.topology(), shard));
     }
-    verbs.push(asked.of_me(Ask::Reset(v1::Nothing {})));
-    Ok(Deed::Ask(verbs))
+    verbs.push(request.for_this_node(Ask::Reset(v1::Nothing {})));
+    Ok(ChangeAction::Propose(verbs))
 }
 
 /// Returns the admin commands that move each replica of `shard`, which is being removed, to the shard with
 /// the fewest replicas. If there is no other shard, the replicas are reset and leave the cluster too.
-fn followers_leave(topology: &Topology, shard: &ShardRow) -> Vec<Verb> {
+fn reassign_replicas(topology: &Topology, shard: &ShardRow) -> Vec<MetaRequest> {
     let others = topology.shards.values().filter(|other| other.id != shard.id);
     let mut replicas: BTreeMap<_, _> =
         others.map(|other| ((other.number, other.id), other.replicas.len())).collect();
     let leave = |node: &NodeId| match replicas.iter_mut().min_by_key(|(_, count)| **count) {
         Some(((_, next), count)) => {
             *count += 1;
-            Verb::Replicate { node: *node, shard: *next }
+            MetaRequest::Replicate { node: *node, shard: *next }
         }
-        None => Verb::Ask { node: *node, ask: Ask::Reset(v1::Nothing {}) },
+        None => MetaRequest::Ask { node: *node, ask: Ask::Reset(v1::Nothing {}) },
     };
     shard.replicas.iter().map(leave).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::change::tests::{judged, on};
+    use super::super::change::tests::{validated, on};
     use super::*;
-    use crate::commands::test_harness::Desk;
-    use crate::view::report::WholeOf;
+    use crate::commands::test_harness::TestNode;
+    use crate::view::report::SyncedWith;
     use crate::view::samples::{cluster, node, seen_by, slot};
     use capstan_proto::topology::{Row, SlotRun};
 
-    fn told(byte: u8, line: &str) -> String {
-        judged(byte, &cluster(), line).expect_err("refused")
+    fn immediate_reply(byte: u8, line: &str) -> String {
+        validated(byte, &cluster(), line).expect_err("refused")
     }
 
     /// Returns the test cluster, changed so that the first shard owns no slots.
@@ -146,11 +146,11 @@ mod tests {
 
     #[test]
     fn a_node_with_keys_does_not_replicate_with_or_without_a_shard() {
-        let (mut desk, mut topology, line) = (Desk::new(), cluster(), format!("REPLICATE {}", node(1)));
+        let (mut desk, mut topology, line) = (TestNode::new(), cluster(), format!("REPLICATE {}", node(1)));
         let owner = topology.led_by(node(1)).map(|shard| shard.id);
         topology.set(Row::Slots(SlotRun { first: slot(0), last: slot(16383), owner }));
         assert!(on(&desk.core, &seen_by(2, topology.clone()), &line, replicate).is_ok());
-        desk.say("SET k v");
+        desk.run_line("SET k v");
         let refusal =
             on(&desk.core, &seen_by(2, topology.clone()), &line, replicate).expect_err("it has a key");
         assert!(refusal.to_string().contains("the node must be empty"), "{refusal}");
@@ -158,18 +158,18 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_was_just_forgotten_is_reset_though_its_copy_is_still_there() {
-        let (mut desk, topology) = (Desk::new(), cluster());
-        desk.say("SET k v");
+    fn just_forgotten_replica_can_be_reset_while_it_still_has_its_copy() {
+        let (mut desk, topology) = (TestNode::new(), cluster());
+        desk.run_line("SET k v");
         let reset = || on(&desk.core, &seen_by(5, topology.clone()), "RESET", reset);
         assert!(reset().is_err_and(|why| why.to_string().contains("containing keys")));
         let shard = topology.led_by(node(1)).expect("it leads");
-        desk.core.engine.report.set_whole_of(Some(WholeOf { shard: shard.id, epoch: shard.epoch }));
+        desk.core.engine.report.set_synced_with(Some(SyncedWith { shard: shard.id, epoch: shard.epoch }));
         assert!(reset().is_ok());
     }
 
     #[test]
-    fn a_node_is_met_by_its_numeric_address() {
+    fn meet_requires_a_numeric_address() {
         for (line, text) in [
             ("MEET x 1", "ERR Invalid node address specified: x:1"),
             ("MEET localhost 7001", "ERR Invalid node address specified: localhost:7001"),
@@ -178,20 +178,20 @@ mod tests {
             ("MEET 127.0.0.1 x", "ERR Invalid TCP base port specified: x"),
             ("MEET 127.0.0.1 7001 x", "ERR Invalid TCP bus port specified: x"),
         ] {
-            assert_eq!(told(5, line), text, "{line}");
+            assert_eq!(immediate_reply(5, line), text, "{line}");
         }
-        let met = Verb::Meet { ip: IpAddr::from([127, 0, 0, 1]), port: 7001 };
-        assert_eq!(judged(5, &cluster(), "MEET 127.0.0.1 7001 17001"), Ok(vec![met]));
+        let met = MetaRequest::Meet { ip: IpAddr::from([127, 0, 0, 1]), port: 7001 };
+        assert_eq!(validated(5, &cluster(), "MEET 127.0.0.1 7001 17001"), Ok(vec![met]));
     }
 
     #[test]
     fn only_another_node_that_is_a_primary_can_be_replicated() {
-        assert!(judged(4, &cluster(), &format!("REPLICATE {}", node(2))).is_ok());
-        assert_eq!(told(4, &format!("REPLICATE {}", node(4))), "ERR Can't replicate myself");
-        assert!(told(4, &format!("REPLICATE {}", node(9))).starts_with("ERR Unknown node "));
-        assert!(told(5, &format!("REPLICATE {}", node(1))).starts_with("ERR Unknown node "));
+        assert!(validated(4, &cluster(), &format!("REPLICATE {}", node(2))).is_ok());
+        assert_eq!(immediate_reply(4, &format!("REPLICATE {}", node(4))), "ERR Can't replicate myself");
+        assert!(immediate_reply(4, &format!("REPLICATE {}", node(9))).starts_with("ERR Unknown node "));
+        assert!(immediate_reply(5, &format!("REPLICATE {}", node(1))).starts_with("ERR Unknown node "));
         assert_eq!(
-            told(1, &format!("REPLICATE {}", node(4))),
+            immediate_reply(1, &format!("REPLICATE {}", node(4))),
             "ERR I can only replicate a master, not a replica."
         );
     }
@@ -199,33 +199,33 @@ mod tests {
     #[test]
     fn a_primary_replicates_another_once_it_has_no_slots() {
         let line = format!("REPLICATE {}", node(2));
-        assert_eq!(told(1, &line), "ERR To set a master the node must be empty and without assigned slots.");
-        assert!(judged(1, &without_slots(), &line).is_ok());
+        assert_eq!(immediate_reply(1, &line), "ERR To set a master the node must be empty and without assigned slots.");
+        assert!(validated(1, &without_slots(), &line).is_ok());
     }
 
     #[test]
-    fn a_node_is_forgotten_once_and_nobody_forgets_itself_or_its_primary() {
-        assert_eq!(told(1, &format!("FORGET {}", node(1))), "ERR I tried hard but I can't forget myself...");
-        assert_eq!(told(4, &format!("FORGET {}", node(1))), "ERR Can't forget my master!");
-        assert!(told(1, &format!("FORGET {}", node(9))).starts_with("ERR Unknown node "));
-        assert_eq!(told(1, &format!("FORGET {}", node(5))), "+OK", "it has no shard");
-        let forgotten = judged(2, &without_slots(), &format!("FORGET {}", node(1))).expect("allowed");
-        let [Verb::Replicate { node: replica, .. }, Verb::Ask { node: asked, .. }] = &forgotten[..] else {
+    fn forget_is_idempotent_and_refuses_self_and_own_primary() {
+        assert_eq!(immediate_reply(1, &format!("FORGET {}", node(1))), "ERR I tried hard but I can't forget myself...");
+        assert_eq!(immediate_reply(4, &format!("FORGET {}", node(1))), "ERR Can't forget my master!");
+        assert!(immediate_reply(1, &format!("FORGET {}", node(9))).starts_with("ERR Unknown node "));
+        assert_eq!(immediate_reply(1, &format!("FORGET {}", node(5))), "+OK", "it has no shard");
+        let forgotten = validated(2, &without_slots(), &format!("FORGET {}", node(1))).expect("allowed");
+        let [MetaRequest::Replicate { node: replica, .. }, MetaRequest::Ask { node: asked, .. }] = &forgotten[..] else {
             panic!("{forgotten:?}")
         };
         assert_eq!((*replica, *asked), (node(4), node(2)));
     }
 
     #[test]
-    fn a_reset_gives_up_slots_then_followers_then_the_shard() {
-        assert_eq!(told(1, "RESET NOW"), "ERR syntax error");
-        assert!(told(1, "RESET SOFT NOW").starts_with("ERR unknown subcommand or wrong number"));
-        assert_eq!(judged(1, &cluster(), "RESET").map(|verbs| verbs.len()), Ok(3));
-        assert_eq!(judged(4, &cluster(), "RESET HARD").map(|verbs| verbs.len()), Ok(1));
+    fn reset_releases_slots_then_replicas_then_the_shard() {
+        assert_eq!(immediate_reply(1, "RESET NOW"), "ERR syntax error");
+        assert!(immediate_reply(1, "RESET SOFT NOW").starts_with("ERR unknown subcommand or wrong number"));
+        assert_eq!(validated(1, &cluster(), "RESET").map(|verbs| verbs.len()), Ok(3));
+        assert_eq!(validated(4, &cluster(), "RESET HARD").map(|verbs| verbs.len()), Ok(1));
         let mut alone = cluster();
         let second = alone.led_by(node(2)).expect("leads").id;
         alone.set(Row::ShardGone(second));
-        let verbs = judged(1, &alone, "RESET SOFT").expect("allowed");
-        assert!(matches!(&verbs[1], Verb::Ask { node: replica, ask: Ask::Reset(_) } if *replica == node(4)));
+        let verbs = validated(1, &alone, "RESET SOFT").expect("allowed");
+        assert!(matches!(&verbs[1], MetaRequest::Ask { node: replica, ask: Ask::Reset(_) } if *replica == node(4)));
     }
 }

@@ -9,11 +9,11 @@ mod epochs;
 mod failover;
 mod keys;
 mod members;
-mod moving;
+mod migration;
 mod rows;
 mod slots;
 
-pub(crate) use change::{all_queued, may_gather};
+pub(crate) use change::{exec_cluster_changes, may_gather};
 pub(crate) use rows::ROWS;
 
 use super::{Args, Ctx, Outcome};
@@ -28,7 +28,7 @@ use capstan_proto::topology::NodeRow;
 
 fn info(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let now = ctx.core.engine.serving.now(&*ctx.core.engine.env.clock);
-    let lease = if ctx.core.engine.serving.covers(now) { Lease::Covers } else { Lease::Over };
+    let lease = if ctx.core.engine.serving.covers(now) { Lease::Valid } else { Lease::Expired };
     let text = info::text(&ctx.core.engine.view_now(), lease);
     ctx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
@@ -56,12 +56,12 @@ fn nodes(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn owners(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.engine.view_now().guide().slots_reply(own_ip(ctx.session), ctx.out);
+    ctx.core.engine.view_now().for_redirects().slots_reply(own_ip(ctx.session), ctx.out);
     Ok(())
 }
 
 fn shards(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.core.engine.view_now().guide().shards_reply(
+    ctx.core.engine.view_now().for_redirects().shards_reply(
         &own_ip(ctx.session).ip,
         ctx.core.engine.log.last().batch.0,
         ctx.out,
@@ -81,7 +81,7 @@ fn keyslot(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// Looks up a node by its textual `id`. Fails with "Unknown node" if it is not in the view.
-fn named<'v>(view: &'v View, id: &[u8]) -> Result<&'v NodeRow, Error> {
+fn node_by_id<'v>(view: &'v View, id: &[u8]) -> Result<&'v NodeRow, Error> {
     let text = String::from_utf8_lossy(&id[..id.len().min(128)]);
     let row = text.to_ascii_lowercase().parse::<NodeId>().ok().and_then(|id| view.node(id));
     row.ok_or_else(|| Error::err(format!("Unknown node {text}")))
@@ -89,7 +89,7 @@ fn named<'v>(view: &'v View, id: &[u8]) -> Result<&'v NodeRow, Error> {
 
 fn replicas(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let view = ctx.core.engine.view_now();
-    let primary = named(&view, args.at(2))?;
+    let primary = node_by_id(&view, args.at(2))?;
     if view.shown_primary_of(primary).is_some() {
         return Err(Error::err("The specified node is not a master"));
     }
@@ -109,7 +109,7 @@ fn replicas(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `CLUSTER COUNT-FAILURE-REPORTS`. Only the meta group reports failures, so the count is 0 or 1.
 fn count_failure_reports(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let view = ctx.core.engine.view_now();
-    ctx.out.int(view.shows_failed(named(&view, args.at(2))?).into());
+    ctx.out.int(view.shows_failed(node_by_id(&view, args.at(2))?).into());
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Command table rows for CLUSTER, its subcommands, READONLY, READWRITE and ASKING.
 
 use super::super::{Arg, Flags, Group, Spec};
-use super::moving::{redis, valkey};
+use super::migration::{redis, valkey};
 use crate::commands::Handler;
 use crate::commands::framework::help;
 use crate::commands::framework::table::{ArgKind, Categories};
@@ -29,7 +29,7 @@ const BASE: Spec = Spec {
 /// Defaults for a subcommand that changes the cluster.
 const CHANGE: Spec = Spec { flags: ADMIN, run: Handler::Node(super::change::run), ..BASE };
 
-const WORD: Spec = Spec {
+const CONNECTION_COMMAND: Spec = Spec {
     container: "",
     arity: 1,
     flags: Flags::FAST,
@@ -44,7 +44,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "asking",
         summary: "Allows the next command to access a slot that this node is importing",
         run: Handler::Node(super::asking),
-        ..WORD
+        ..CONNECTION_COMMAND
     },
     Spec {
         name: "cluster",
@@ -61,14 +61,14 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::FAST.union(Flags::LOADING).union(Flags::STALE),
         summary: "Lets this connection read from a replica",
         run: Handler::Node(super::readonly),
-        ..WORD
+        ..CONNECTION_COMMAND
     },
     Spec {
         name: "readwrite",
         flags: Flags::FAST.union(Flags::LOADING).union(Flags::STALE),
         summary: "Turns off READONLY mode for this connection",
         run: Handler::Node(super::readwrite),
-        ..WORD
+        ..CONNECTION_COMMAND
     },
 ];
 
@@ -359,7 +359,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "slaves",
-        instead: Some(("5.0.0", "`CLUSTER REPLICAS`")),
+        deprecated: Some(("5.0.0", "`CLUSTER REPLICAS`")),
         arity: 3,
         flags: ADMIN,
         complexity: "O(n), n = replicas",
@@ -400,7 +400,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "slots",
-        instead: Some(("7.0.0", "`CLUSTER SHARDS`")),
+        deprecated: Some(("7.0.0", "`CLUSTER SHARDS`")),
         complexity: "O(n), n = nodes",
         summary: "Lists slot ranges and the nodes that serve them",
         tips: VARIES,

@@ -1,38 +1,38 @@
 //! Tests of CLUSTER on a standalone node.
 
 use crate::commands::table;
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 
 #[test]
 fn readonly_readwrite_and_asking_answer_ok_and_are_remembered() {
-    let mut desk = Desk::new();
-    assert_eq!(desk.say("readonly"), "+OK\\r\\n");
+    let mut desk = TestNode::new();
+    assert_eq!(desk.run_line("readonly"), "+OK\\r\\n");
     assert!(desk.session.readonly);
-    assert_eq!(desk.say("readwrite"), "+OK\\r\\n");
+    assert_eq!(desk.run_line("readwrite"), "+OK\\r\\n");
     assert!(!desk.session.readonly);
-    assert_eq!(desk.say("asking"), "+OK\\r\\n");
+    assert_eq!(desk.run_line("asking"), "+OK\\r\\n");
     assert!(desk.session.asking);
 }
 
 #[test]
 fn keys_are_counted_and_listed_by_slot_and_database() {
-    let mut desk = Desk::new();
+    let mut desk = TestNode::new();
     for key in ["{t}1", "{t}2", "{t}3", "other"] {
-        desk.say(&format!("set {key} v"));
+        desk.run_line(&format!("set {key} v"));
     }
-    assert_eq!(desk.say("cluster keyslot {t}1"), ":15891\\r\\n");
-    assert_eq!(desk.say("cluster countkeysinslot 15891"), ":3\\r\\n");
-    assert_eq!(desk.say("cluster countkeysinslot 0"), ":0\\r\\n");
-    assert!(desk.say("cluster getkeysinslot 15891 2").starts_with("*2\\r\\n$4\\r\\n{t}"));
-    assert_eq!(desk.say("cluster getkeysinslot 15891 0"), "*0\\r\\n");
+    assert_eq!(desk.run_line("cluster keyslot {t}1"), ":15891\\r\\n");
+    assert_eq!(desk.run_line("cluster countkeysinslot 15891"), ":3\\r\\n");
+    assert_eq!(desk.run_line("cluster countkeysinslot 0"), ":0\\r\\n");
+    assert!(desk.run_line("cluster getkeysinslot 15891 2").starts_with("*2\\r\\n$4\\r\\n{t}"));
+    assert_eq!(desk.run_line("cluster getkeysinslot 15891 0"), "*0\\r\\n");
     desk.session.db = 1;
-    assert_eq!(desk.say("cluster countkeysinslot 15891"), ":0\\r\\n");
-    assert_eq!(desk.say("cluster getkeysinslot 15891 9"), "*0\\r\\n");
+    assert_eq!(desk.run_line("cluster countkeysinslot 15891"), ":0\\r\\n");
+    assert_eq!(desk.run_line("cluster getkeysinslot 15891 9"), "*0\\r\\n");
 }
 
 #[test]
-fn what_is_no_slot_no_number_or_no_node_is_refused_as_redis_does() {
-    let mut desk = Desk::new();
+fn invalid_slots_numbers_and_nodes_are_refused_as_in_redis() {
+    let mut desk = TestNode::new();
     for (words, text) in [
         ("cluster countkeysinslot 16384", "-ERR Invalid slot"),
         ("cluster countkeysinslot -1", "-ERR Invalid slot"),
@@ -43,24 +43,24 @@ fn what_is_no_slot_no_number_or_no_node_is_refused_as_redis_does() {
         ("cluster replicas abc", "-ERR Unknown node abc"),
         ("cluster count-failure-reports abc", "-ERR Unknown node abc"),
     ] {
-        assert_eq!(desk.say(words), format!("{text}\\r\\n"), "{words}");
+        assert_eq!(desk.run_line(words), format!("{text}\\r\\n"), "{words}");
     }
 }
 
 #[test]
-fn a_node_alone_answers_as_a_cluster_of_one() {
-    let mut desk = Desk::new();
+fn standalone_node_answers_as_a_cluster_of_one() {
+    let mut desk = TestNode::new();
     let me = desk.core.engine.view_now().me().to_string();
-    assert_eq!(desk.say("cluster myid"), format!("$40\\r\\n{me}\\r\\n"));
-    assert_eq!(desk.say("cluster myshardid"), format!("$40\\r\\n{me}\\r\\n"));
-    assert_eq!(desk.say(&format!("cluster replicas {me}")), "*0\\r\\n");
-    assert_eq!(desk.say(&format!("cluster slaves {}", me.to_uppercase())), "*0\\r\\n");
-    assert_eq!(desk.say(&format!("cluster count-failure-reports {me}")), ":0\\r\\n");
-    assert_eq!(desk.say("cluster links"), "*0\\r\\n");
-    assert_eq!(desk.say("cluster saveconfig"), "+OK\\r\\n");
-    assert!(desk.say("cluster info").contains("cluster_state:ok\\r\\ncluster_slots_assigned:16384\\r\\n"));
-    assert!(desk.say("cluster nodes").ends_with("myself,master - 0 0 1 connected 0-16383\\n\\r\\n"));
-    assert!(desk.say("cluster slots").starts_with("*1\\r\\n*3\\r\\n:0\\r\\n:16383\\r\\n"));
+    assert_eq!(desk.run_line("cluster myid"), format!("$40\\r\\n{me}\\r\\n"));
+    assert_eq!(desk.run_line("cluster myshardid"), format!("$40\\r\\n{me}\\r\\n"));
+    assert_eq!(desk.run_line(&format!("cluster replicas {me}")), "*0\\r\\n");
+    assert_eq!(desk.run_line(&format!("cluster slaves {}", me.to_uppercase())), "*0\\r\\n");
+    assert_eq!(desk.run_line(&format!("cluster count-failure-reports {me}")), ":0\\r\\n");
+    assert_eq!(desk.run_line("cluster links"), "*0\\r\\n");
+    assert_eq!(desk.run_line("cluster saveconfig"), "+OK\\r\\n");
+    assert!(desk.run_line("cluster info").contains("cluster_state:ok\\r\\ncluster_slots_assigned:16384\\r\\n"));
+    assert!(desk.run_line("cluster nodes").ends_with("myself,master - 0 0 1 connected 0-16383\\n\\r\\n"));
+    assert!(desk.run_line("cluster slots").starts_with("*1\\r\\n*3\\r\\n:0\\r\\n:16383\\r\\n"));
 }
 
 #[test]
@@ -75,44 +75,44 @@ fn all_subcommands_of_redis_7_2_are_there() {
 }
 
 #[test]
-fn a_node_alone_has_no_cluster_to_change() {
-    let mut desk = Desk::new();
+fn standalone_node_refuses_cluster_changes() {
+    let mut desk = TestNode::new();
     for (words, told) in [
         ("cluster addslots 1 2", "-ERR Slot 1 is already busy"),
         ("cluster setslot 1 stable", "+OK"),
         ("cluster meet 127.0.0.1 7001", "-ERR CLUSTER MEET failed: this node belongs to no cluster"),
         ("cluster delslots 1", "-ERR CLUSTER DELSLOTS failed: this node belongs to no cluster"),
     ] {
-        assert_eq!(desk.say(words), format!("{told}\\r\\n"), "{words}");
+        assert_eq!(desk.run_line(words), format!("{told}\\r\\n"), "{words}");
     }
 }
 
 #[test]
 fn a_key_that_has_expired_is_in_no_slot() {
-    let mut desk = Desk::new();
-    desk.say("set {t}1 v px 5");
-    desk.say("set {t}2 v");
-    assert_eq!(desk.say("cluster countkeysinslot 15891"), ":2\\r\\n");
+    let mut desk = TestNode::new();
+    desk.run_line("set {t}1 v px 5");
+    desk.run_line("set {t}2 v");
+    assert_eq!(desk.run_line("cluster countkeysinslot 15891"), ":2\\r\\n");
     desk.now.0 += 5;
-    assert_eq!(desk.say("cluster countkeysinslot 15891"), ":1\\r\\n");
-    assert_eq!(desk.say("cluster getkeysinslot 15891 9"), "*1\\r\\n$4\\r\\n{t}2\\r\\n");
+    assert_eq!(desk.run_line("cluster countkeysinslot 15891"), ":1\\r\\n");
+    assert_eq!(desk.run_line("cluster getkeysinslot 15891 9"), "*1\\r\\n$4\\r\\n{t}2\\r\\n");
 }
 
 #[test]
-fn slot_stats_are_told_by_range_or_by_size() {
-    let mut desk = Desk::new();
+fn slot_stats_selects_by_range_or_by_size() {
+    let mut desk = TestNode::new();
     for key in ["{t}1", "{t}2", "other"] {
-        desk.say(&format!("set {key} v"));
+        desk.run_line(&format!("set {key} v"));
     }
     let slots = |reply: String| -> Vec<String> {
         let parts = reply.split("*2\\r\\n:").skip(1);
         parts.map(|part| part.split("\\r").next().unwrap_or_default().to_owned()).collect()
     };
-    assert_eq!(slots(desk.say("cluster slot-stats slotsrange 15890 15892")), ["15890", "15891", "15892"]);
-    assert_eq!(slots(desk.say("cluster slot-stats orderby key-count limit 1")), ["15891"]);
-    assert_eq!(slots(desk.say("cluster slot-stats orderby key-count asc limit 2")), ["0", "1"]);
+    assert_eq!(slots(desk.run_line("cluster slot-stats slotsrange 15890 15892")), ["15890", "15891", "15892"]);
+    assert_eq!(slots(desk.run_line("cluster slot-stats orderby key-count limit 1")), ["15891"]);
+    assert_eq!(slots(desk.run_line("cluster slot-stats orderby key-count asc limit 2")), ["0", "1"]);
     assert!(
-        desk.say("cluster slot-stats slotsrange 15891 15891").contains("$9\\r\\nkey-count\\r\\n:2\\r\\n")
+        desk.run_line("cluster slot-stats slotsrange 15891 15891").contains("$9\\r\\nkey-count\\r\\n:2\\r\\n")
     );
     for (words, told) in [
         ("cluster slot-stats slotsrange 2 1", "-ERR Start slot number 2 is greater than end slot number 1"),
@@ -120,6 +120,6 @@ fn slot_stats_are_told_by_range_or_by_size() {
         ("cluster slot-stats orderby size", "-ERR Unrecognized sort metric for ORDERBY."),
         ("cluster slot-stats orderby key-count limit", "-ERR syntax error"),
     ] {
-        assert_eq!(desk.say(words), format!("{told}\\r\\n"), "{words}");
+        assert_eq!(desk.run_line(words), format!("{told}\\r\\n"), "{words}");
     }
 }

@@ -48,7 +48,7 @@ impl<'a> Ctx<'a> {
             }
         }
         self.session.resp = resp;
-        self.session.listening.take_if(|_| resp == Resp::Two);
+        self.session.notices.take_if(|_| resp == Resp::Two);
         self.out.set_resp(resp);
     }
 }

@@ -56,14 +56,14 @@ fn syntax(arg: &Arg) -> String {
 mod tests {
     use super::*;
     use crate::commands::table;
-    use crate::commands::test_harness::Desk;
+    use crate::commands::test_harness::TestNode;
 
     #[test]
     fn help_shows_every_subcommand_with_its_arguments_and_what_it_does() {
-        let mut desk = Desk::new();
+        let mut desk = TestNode::new();
         desk.allow_debug();
         for container in table().all().iter().filter(|row| !row.spec.subcommands.is_empty()) {
-            let told = desk.say(&format!("{} HELP", container.spec.name));
+            let told = desk.run_line(&format!("{} HELP", container.spec.name));
             for row in container.spec.subcommands {
                 let shown = format!("+{}\\r\\n+    {}\\r\\n", usage(row), row.summary.replace('\'', "\\'"));
                 assert!(told.contains(&shown), "{shown} in {told}");

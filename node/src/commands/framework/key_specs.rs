@@ -35,7 +35,7 @@ bitflags::bitflags! {
 
 impl KeyUse {
     /// Reads metadata of the key or its value, but no stored data: EXISTS, LLEN.
-    pub const LOOKS: Self = Self::RO;
+    pub const INSPECTS: Self = Self::RO;
     /// Returns stored data: GET.
     pub const READS: Self = Self::RO.union(Self::ACCESS);
     /// Adds to the value: RPUSH.
@@ -47,7 +47,7 @@ impl KeyUse {
     /// Changes the value or its expiry without returning stored data: HSET, EXPIRE.
     pub const CHANGES: Self = Self::RW.union(Self::UPDATE);
     /// Changes the value and returns data from it: INCR.
-    pub const TELLS_AND_CHANGES: Self = Self::RW.union(Self::ACCESS).union(Self::UPDATE);
+    pub const READS_AND_CHANGES: Self = Self::RW.union(Self::ACCESS).union(Self::UPDATE);
     /// Removes parts of the value: HDEL.
     pub const DROPS: Self = Self::RW.union(Self::DELETE);
     /// Changes the value and removes parts of it: XACKDEL.
@@ -57,7 +57,7 @@ impl KeyUse {
     /// Overwrites any existing value: SETEX.
     pub const REPLACES: Self = Self::OW.union(Self::UPDATE);
     /// Stores a value only if the key does not exist: SETNX.
-    pub const MAKES: Self = Self::OW.union(Self::INSERT);
+    pub const CREATES: Self = Self::OW.union(Self::INSERT);
     /// Removes the key without reading its value: DEL.
     pub const REMOVES: Self = Self::RM.union(Self::DELETE);
     /// A shard channel, which is not a key but maps to a slot like one: SPUBLISH.
@@ -117,7 +117,7 @@ pub enum Place {
     /// The positions of the keys, if there are any, depend on other arguments.
     Chosen {
         /// The approximation that COMMAND INFO reports.
-        shown: Shown,
+        advertised: Advertised,
         /// Returns the actual positions of the keys.
         find: fn(Args<'_>) -> Range<usize>,
     },
@@ -129,14 +129,14 @@ pub enum Place {
 /// The key positions that COMMAND INFO reports for `Place::Chosen`, for clients that do not call COMMAND
 /// GETKEYS.
 #[derive(Debug, Clone, Copy)]
-pub enum Shown {
+pub enum Advertised {
     /// The argument after the given keyword, which is searched for from the given position.
     After(&'static str, u16),
     /// The argument at the given position.
     At(u16),
     /// All arguments after the given keyword, which is searched for from the end. The match may be a value
     /// rather than the keyword, so a client may find too many keys.
-    Behind(&'static str),
+    AllAfter(&'static str),
     /// The first half of the arguments after the given keyword, which is searched for from the given
     /// position.
     FirstHalf(&'static str, u16),
@@ -238,7 +238,7 @@ impl Keys {
     /// No keys.
     pub const NONE: Self = Self::of(&[]);
     /// A single key at argument 1, used as [`KeyUse::INSPECTS`].
-    pub const LOOKS: Self = Self::of(&[KeySpec::at(1, KeyUse::LOOKS)]);
+    pub const INSPECTS: Self = Self::of(&[KeySpec::at(1, KeyUse::INSPECTS)]);
     /// A single key at argument 1, used as [`KeyUse::READS`].
     pub const READS: Self = Self::of(&[KeySpec::at(1, KeyUse::READS)]);
     /// A single key at argument 1, used as [`KeyUse::ADDS`].
@@ -246,7 +246,7 @@ impl Keys {
     /// A single key at argument 1, used as [`KeyUse::CHANGES`].
     pub const CHANGES: Self = Self::of(&[KeySpec::at(1, KeyUse::CHANGES)]);
     /// A single key at argument 1, used as [`KeyUse::READS_AND_CHANGES`].
-    pub const TELLS_AND_CHANGES: Self = Self::of(&[KeySpec::at(1, KeyUse::TELLS_AND_CHANGES)]);
+    pub const READS_AND_CHANGES: Self = Self::of(&[KeySpec::at(1, KeyUse::READS_AND_CHANGES)]);
     /// A single key at argument 1, used as [`KeyUse::DROPS`].
     pub const DROPS: Self = Self::of(&[KeySpec::at(1, KeyUse::DROPS)]);
     /// A single key at argument 1, used as [`KeyUse::TAKES`].
@@ -254,7 +254,7 @@ impl Keys {
     /// A single key at argument 1, used as [`KeyUse::REPLACES`].
     pub const REPLACES: Self = Self::of(&[KeySpec::at(1, KeyUse::REPLACES)]);
     /// A single key at argument 1, used as [`KeyUse::CREATES`].
-    pub const MAKES: Self = Self::of(&[KeySpec::at(1, KeyUse::MAKES)]);
+    pub const CREATES: Self = Self::of(&[KeySpec::at(1, KeyUse::CREATES)]);
 
     /// Builds the keys of a command from `specs`.
     #[must_use]
@@ -342,7 +342,7 @@ impl Keys {
     pub fn one_run(self) -> (u16, i16, u16) {
         let runs = self.specs.iter().map_while(|spec| match spec.place {
             Place::Run { first, last, step } => Some((first, last, step)),
-            Place::Chosen { shown: Shown::At(at), .. } => Some((at, at as i16, 1)),
+            Place::Chosen { advertised: Advertised::At(at), .. } => Some((at, at as i16, 1)),
             Place::Counted { .. }
             | Place::Pairs { .. }
             | Place::Searched(_)
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_is_told_with_what_happens_to_it() {
+    fn each_key_is_reported_with_its_flags() {
         assert_eq!(uses("copy a b"), "a:RO,access b:OW,update");
         assert_eq!(uses("mset a 1 b 2"), "a:OW,update b:OW,update");
         assert_eq!(uses("blpop a b 0"), "a:RW,access,delete b:RW,access,delete");
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_says_that_it_writes_if_and_only_if_it_changes_a_key() {
+    fn row_has_the_write_flag_if_and_only_if_it_changes_a_key() {
         for row in table().all().iter().filter(|row| row.spec.keys.any()) {
             let reads = |spec: &KeySpec| spec.usage.words().any(|word| word == "RO");
             let only_reads = row.spec.keys.specs().iter().all(reads);
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn what_migrate_moves_stands_alone_or_behind_the_word_that_is_no_password() {
+    fn migrate_keys_are_found_even_if_a_password_is_named_keys() {
         let taken = |keys: &str| {
             keys.split_whitespace().map(|key| format!("{key}:RW,access,delete")).collect::<Vec<_>>().join(" ")
         };
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_of_keys_that_cannot_be_leaves_none() {
+    fn invalid_numkeys_yields_no_keys() {
         for count in ["0", "-1", "3", "x", "99999999999999999999"] {
             assert_eq!(uses(&format!("zunionstore to {count} a b")), "", "{count}");
         }

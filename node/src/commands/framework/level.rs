@@ -5,7 +5,7 @@ use super::invoke::call::Within;
 use super::{DataCtx, Outcome};
 use crate::CAPSTAN_VERSION;
 use crate::core::NodeCore;
-use crate::persistence::import::Refusal;
+use crate::persistence::import::ImportError;
 use crate::persistence::import::sources::Source;
 use crate::resp::Error;
 use crate::store::rebuild;
@@ -51,7 +51,7 @@ impl DataCtx<'_, '_> {
 /// cluster has. Blocking.
 ///
 /// A node that is in no shard is not checked, because its keys can join a cluster only at level 6 or higher.
-pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), Refusal> {
+pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), ImportError> {
     let topology = core.engine.topology();
     let shard = core.engine.id().and_then(|id| topology.nodes.get(id)?.shard);
     if shard.is_none() || topology.level >= Level::NEWEST || matches!(source, Source::OurDump(_)) {
@@ -65,7 +65,7 @@ pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), Ref
             let why = format!(
                 "'{key}' needs feature level {needed}, but the cluster is at level {level}. Finish its upgrade first"
             );
-            return Err(Refusal::Unknown(source.path().to_owned(), why));
+            return Err(ImportError::Unknown(source.path().to_owned(), why));
         }
     }
     Ok(())

@@ -9,12 +9,12 @@ use crate::acl::Trust;
 use crate::acl::log::{Reason, Refusal};
 use crate::acl::table::Table;
 use crate::acl::user::{PasswordHash, User};
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::resp::Error;
 use capstan_io::tls;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::users::{DEFAULT_USER, Stage};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -65,14 +65,14 @@ impl Login {
 /// Updates a connection's cached user. This runs after the commands were read, so it sees every change that
 /// had been acknowledged when they were sent.
 #[inline]
-pub(crate) fn refresh(core: &NodeCore, session: &mut Session, now: Boot) {
+pub(crate) fn refresh(core: &NodeCore, session: &mut Session, now: BootInstant) {
     if !core.acl.is_current(session.login.seen, now) {
         renew(core, session, now);
     }
 }
 
 #[cold]
-fn renew(core: &NodeCore, session: &mut Session, now: Boot) {
+fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
     let (trust, generation, table) = (core.acl.trust(now), core.acl.generation(), core.acl.table());
     let login = &mut session.login;
     let is_same = |user: &&Arc<User>| login.user.as_ref().is_none_or(|old| old.is_same(user));
@@ -85,7 +85,7 @@ fn renew(core: &NodeCore, session: &mut Session, now: Boot) {
         && table.cluster.stage() == Stage::InUse
         && !credential.is_valid_for(&user)
     {
-        return greet(core, session);
+        return reset_to_default_user(core, session);
     }
     let may_run = matches!(trust, Trust::Confirmed | Trust::Assumed);
     login.is_checked = !may_run || !user.is_unrestricted();
@@ -95,11 +95,11 @@ fn renew(core: &NodeCore, session: &mut Session, now: Boot) {
 
 /// Resets a connection to the default user, logged in if that needs no password. Called for a new connection
 /// and for RESET.
-pub(crate) fn greet(core: &NodeCore, session: &mut Session) {
+pub(crate) fn reset_to_default_user(core: &NodeCore, session: &mut Session) {
     let now = core.now();
     let (trust, table) = (core.acl.trust(now), core.acl.table());
     session.authenticated = core.acl.admits(&table.default, None, session.client.as_deref());
-    take_on(core, session, &table.default, (trust, Credential::Password(None)), now);
+    switch_user(core, session, &table.default, (trust, Credential::Password(None)), now);
 }
 
 /// Logs a new connection in as the user that its certificate names, if `tls-auth-clients-user` is `CN`.
@@ -118,14 +118,14 @@ pub(crate) fn log_in_by_certificate(core: &NodeCore, session: &mut Session, tls:
     };
     if let Some(user) = table.get(name.as_bytes()).filter(is_admitted) {
         session.authenticated = true;
-        take_on(core, session, user, (trust, Credential::Certificate), now);
+        switch_user(core, session, user, (trust, Credential::Certificate), now);
     } else {
         let refusal = Refusal::new(Reason::Certificate, "toplevel", b"", name.as_bytes());
         permit::record(core, client.as_deref(), None, refusal);
     }
 }
 
-fn take_on(core: &NodeCore, session: &mut Session, user: &Arc<User>, how: (Trust, Credential), now: Boot) {
+fn switch_user(core: &NodeCore, session: &mut Session, user: &Arc<User>, how: (Trust, Credential), now: BootInstant) {
     let unconfirmed = (session.authenticated && how.0 != Trust::Confirmed).then_some(how.1);
     session.login = Login { user: Some(Arc::clone(user)), unconfirmed, ..Login::default() };
     if let Some(client) = &session.client {
@@ -160,7 +160,7 @@ pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &
     let (trust, table, hash) = (core.acl.trust(now), core.acl.table(), Some(PasswordHash::of(password)));
     if let Some(user) = table.get(name).filter(|user| core.acl.admits(user, hash, client.as_deref())) {
         ctx.session.authenticated = true;
-        take_on(core, ctx.session, user, (trust, Credential::Password(hash)), now);
+        switch_user(core, ctx.session, user, (trust, Credential::Password(hash)), now);
         return Ok(true);
     }
     let error = match trust {
@@ -197,7 +197,7 @@ fn fail(
     if let Some(command) = command {
         core.engine.stats.command(command.id).failed.fetch_add(1, Relaxed);
     }
-    ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move {
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, async move {
         tokio::time::sleep(delay).await;
         Answer::without_data(Err(error))
     }));

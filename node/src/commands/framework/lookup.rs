@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_says_in_one_short_line_each_what_it_does_and_what_it_costs() {
+    fn every_command_has_a_short_summary_and_complexity() {
         for Command { spec, .. } in table().all() {
             let name = spec.full_name();
             assert!(is_short_line(spec.summary), "{name}: {}", spec.summary);

@@ -124,7 +124,7 @@ fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: A
     match trust {
         Trust::Confirmed | Trust::Assumed => {}
         _ if flags.contains(Flags::NO_AUTH) => {}
-        Trust::CutOff if only_looks(command.spec) => {}
+        Trust::CutOff if is_diagnostic(command.spec) => {}
         Trust::Lapsed | Trust::CutOff | Trust::Unknown => return Err(untrusted(trust)),
     }
     match denied(session, command, args) {
@@ -132,7 +132,7 @@ fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: A
         Some(_) if flags.contains(Flags::NO_MULTI) && session.multi.is_some() => Err(Error::NotInMulti),
         Some((user, denial)) => {
             let context = context(session, Within::Connection);
-            note(core, session.client.as_deref(), (user, denial), (command, args), context);
+            record_denial(core, session.client.as_deref(), (user, denial), (command, args), context);
             Err(noperm(&denial.text(user, command.spec)))
         }
     }
@@ -140,7 +140,7 @@ fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: A
 
 /// Returns whether a command changes nothing outside its connection, and reveals no keys, arguments or
 /// passwords.
-fn only_looks(spec: &Spec) -> bool {
+fn is_diagnostic(spec: &Spec) -> bool {
     matches!(
         (spec.container, spec.name),
         ("", "ping" | "echo" | "info" | "role" | "time" | "lastsave" | "dbsize" | "command" | "select")
@@ -173,7 +173,7 @@ fn noperm(text: &str) -> Error {
 #[inline]
 pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
     let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
-    note(ctx.core, ctx.session.client.as_deref(), (user, denial), (command, args), "multi");
+    record_denial(ctx.core, ctx.session.client.as_deref(), (user, denial), (command, args), "multi");
     let why = match denial.reason {
         Reason::Command | Reason::Auth | Reason::Certificate => "execute the command or subcommand",
         Reason::Key => "touch the specified keys",
@@ -189,7 +189,7 @@ pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> 
 #[inline]
 pub(crate) fn permit_scripted(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
     let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
-    note(ctx.core, ctx.session.client.as_deref(), (user, denial), (command, args), "lua");
+    record_denial(ctx.core, ctx.session.client.as_deref(), (user, denial), (command, args), "lua");
     Err(Error::err(format!("ACL failure in script: {}", denial.text(user, command.spec))))
 }
 
@@ -242,7 +242,7 @@ fn permit_blocked(
     };
     let (user, command) = user.zip(command).ok_or_else(|| noperm("The user was deleted"))?;
     check(user, command, args).map_err(|denial| {
-        note(core, client, (user, denial), (command, args), "toplevel");
+        record_denial(core, client, (user, denial), (command, args), "toplevel");
         noperm(&denial.text(user, command.spec))
     })
 }
@@ -262,7 +262,7 @@ pub(crate) fn context(session: &Session, within: Within) -> &'static str {
 }
 
 #[cold]
-fn note(
+fn record_denial(
     core: &NodeCore,
     client: Option<&Client>,
     (user, denial): (&User, Denial),

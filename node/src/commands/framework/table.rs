@@ -7,7 +7,7 @@ use super::work::Work;
 use super::{Args, Ctx, DataCtx, Outcome};
 
 pub(crate) use super::categories::Categories;
-pub(crate) use super::key_specs::{KeySpec, KeyUse, Keys, Place, Shown};
+pub(crate) use super::key_specs::{KeySpec, KeyUse, Keys, Place, Advertised};
 
 /// Returns the positions of the arguments that logs must hide, in ascending order.
 pub(crate) type FindSecrets = fn(Args<'_>) -> Vec<usize>;
@@ -43,7 +43,7 @@ pub struct Spec {
     /// Changes in later Redis versions, as `(version, change)`.
     pub history: &'static [(&'static str, &'static str)],
     /// For a deprecated command, the version that deprecated it and its replacement.
-    pub instead: Option<(&'static str, &'static str)>,
+    pub deprecated: Option<(&'static str, &'static str)>,
     /// The rows of a container's subcommands.
     pub subcommands: &'static [Spec],
     /// Estimates the work for one key, if that depends on the value. A call with much work runs like a
@@ -91,7 +91,7 @@ impl Spec {
         args: &[],
         tips: &[],
         history: &[],
-        instead: None,
+        deprecated: None,
         subcommands: &[],
         work: None,
         secrets: None,
@@ -107,7 +107,7 @@ impl Spec {
     /// Returns whether `argc` arguments, including the name, satisfy the arity.
     #[inline]
     #[must_use]
-    pub const fn fits(&self, argc: usize) -> bool {
+    pub const fn accepts_argc(&self, argc: usize) -> bool {
         if self.arity >= 0 { argc == self.arity as usize } else { argc >= self.arity.unsigned_abs() as usize }
     }
 }

@@ -18,7 +18,7 @@ pub(crate) const LARGE: usize = 8192;
 
 /// The number of bytes that cost as much to copy or scan as finding one element. A longer element counts as
 /// several.
-const BYTES_AN_ELEMENT: usize = 128;
+const BYTES_PER_ELEMENT: usize = 128;
 
 /// Access to the current value of a key.
 #[allow(missing_debug_implementations)]
@@ -41,7 +41,7 @@ impl Value<'_> {
     pub fn part(&self, part: impl FnOnce(usize) -> usize) -> usize {
         let Some(entry) = self.entry() else { return 0 };
         let len = entry.object().map_or(1, |object| object.len());
-        let weight = entry.allocated() / len.max(1) / BYTES_AN_ELEMENT;
+        let weight = entry.allocated() / len.max(1) / BYTES_PER_ELEMENT;
         part(len).saturating_mul(weight.max(1))
     }
 }
@@ -93,7 +93,7 @@ pub(crate) fn counted_last(args: Args<'_>, value: &Value<'_>) -> usize {
 /// or zeroed.
 fn up_to(end: usize, value: &Value<'_>) -> usize {
     let there = value.entry().map_or(0, Entry::allocated);
-    if end > there { end / BYTES_AN_ELEMENT } else { 0 }
+    if end > there { end / BYTES_PER_ELEMENT } else { 0 }
 }
 
 /// Parses an offset. An invalid one counts as 0, because the command will reject it.

@@ -1,7 +1,7 @@
 //! Imports expiring hash fields from the files of other servers. No field expires while commands are being
 //! replayed.
 
-use super::Filling;
+use super::Importer;
 use super::newer::Expiry;
 use crate::commands::{Args, Outcome};
 use crate::resp::Error;
@@ -11,7 +11,7 @@ use crate::store::{Lane, field_expiry};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 
-impl Filling<'_> {
+impl Importer<'_> {
     /// Deletes the fields whose deadlines have passed.
     pub(super) fn expire_fields(&mut self, slot: Slot, now: UnixMs) {
         let mut hashes = Vec::new();
@@ -22,7 +22,7 @@ impl Filling<'_> {
             {
                 let expired = hash.fields().filter(|field| field.has_expired(now));
                 let names: Vec<Vec<u8>> = expired.map(|field| field.name.to_vec()).collect();
-                self.filled.expired += usize::from(names.len() == hash.len());
+                self.result.expired += usize::from(names.len() == hash.len());
                 hashes.push((entry.db(), entry.key().to_vec(), names));
             }
         }
@@ -40,14 +40,14 @@ impl Filling<'_> {
 /// Replays `HSETEX key [options] FIELDS numfields field value [field value ...] [options]`. Conditions are
 /// ignored, because a logged command has met them. The normal handler cannot be used, since Valkey has
 /// conditions that Capstan's HSETEX lacks.
-pub(super) fn hsetex(filling: &mut Filling<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hsetex(filling: &mut Importer<'_>, args: Args<'_>) -> Outcome {
     let word = (2..args.len()).find(|at| args.is(*at, "FIELDS")).ok_or(Error::Syntax)?;
     let end = args.count(word + 1)?.saturating_mul(2).saturating_add(word + 2);
     if end > args.len() {
         return Err(Error::Syntax);
     }
     let expiry = filling.expiry(args, (2..word).chain(end..args.len()))?;
-    if filling.stands_in(args.at(1)) {
+    if filling.is_placeholder(args.at(1)) {
         return Ok(());
     }
     let key = filling.key(args.at(1));

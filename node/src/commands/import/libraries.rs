@@ -1,7 +1,7 @@
 //! Imports function libraries from Redis' files: the libraries in a dump, and the FUNCTION commands in an
 //! append-only file.
 
-use super::Filling;
+use super::Importer;
 use crate::commands::Args;
 use crate::commands::server::function::parse::{self, Compiler};
 use crate::resp::Error;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// machine may be much busier.
 const LOAD_LIMIT: Duration = Duration::from_secs(10);
 
-impl Filling<'_> {
+impl Importer<'_> {
     /// Imports a library from a dump.
     pub(super) fn put_library(&mut self, code: &[u8]) {
         let library = Compiler::new(self.ctx.core, LOAD_LIMIT).compile(code);
@@ -30,7 +30,7 @@ impl Filling<'_> {
     /// Applies `change`. A failure is reported along with the unsupported keys, identified by the first line
     /// of `about`.
     fn change_libraries(&mut self, change: Result<LibraryChange, Error>, about: &[u8]) {
-        let libraries = &mut self.filled.libraries;
+        let libraries = &mut self.result.libraries;
         let changed = change.map_err(|error| error.to_string()).and_then(|change| {
             match &change {
                 // The library may be missing because it failed to import.
@@ -44,7 +44,7 @@ impl Filling<'_> {
         });
         if let Err(why) = changed {
             let line = about.split(|byte| *byte == b'\n').next().unwrap_or_default();
-            self.filled.unknown.note(line, format_args!("a function library: {why}"));
+            self.result.unknown.note(line, format_args!("a function library: {why}"));
         }
     }
 }

@@ -24,14 +24,14 @@ use crate::commands::framework::session::Session;
 use crate::commands::{Args, Ctx, Flags, Group, Outcome, Spec, table};
 use crate::core::NodeCore;
 use crate::key::{Key, KeyAt};
-use crate::persistence::import::Refusal as StartError;
-use crate::persistence::import::reading::{Item, Show};
+use crate::persistence::import::ImportError as StartError;
+use crate::persistence::import::reading::{Item, Visitor};
 use crate::persistence::import::sources::Source;
 use crate::persistence::versions;
-use crate::rdb::decode::Place;
-use crate::rdb::file::Found;
-use crate::rdb::payload::{self, Refusal};
-use crate::rdb::{Fault, Foreign};
+use crate::rdb::decode::TargetKey;
+use crate::rdb::file::RdbItem;
+use crate::rdb::payload::{self, PayloadError};
+use crate::rdb::{FormatError, Foreign};
 use crate::resp::{Error, Reply, Resp};
 use crate::store::hash::Hasher;
 use crate::store::object::Kind;
@@ -42,16 +42,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Maximum number of unsupported keys that a report lists. Each name is truncated to `NAME_BYTES_MAX`.
-const NAMED_MAX: usize = 100;
+const LISTED_KEYS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 200;
 /// Commands that Redis logs although they change no key.
-const IDLE: [&str; 5] = ["SCRIPT", "PUBLISH", "SPUBLISH", "PING", "REPLCONF"];
+const IGNORED_COMMANDS: [&str; 5] = ["SCRIPT", "PUBLISH", "SPUBLISH", "PING", "REPLCONF"];
 /// The suffix of a placeholder's description if the last command may have removed the key's last element, and
 /// thus the key.
 const MAYBE_GONE: &str = ", unless it was emptied";
 
 /// Replays, in the selected database, a command that the normal handlers cannot run.
-type Replay = fn(&mut Filling<'_>, Args<'_>) -> Outcome;
+type Replay = fn(&mut Importer<'_>, Args<'_>) -> Outcome;
 
 /// A way to avoid losing the keys that `--leave-out-unknown` would drop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,13 +62,13 @@ enum Remedy {
 
 /// A report of the keys that this node cannot import.
 #[derive(Debug, Default)]
-pub(crate) struct Unknown {
+pub(crate) struct UnsupportedKeys {
     named: BTreeSet<String>,
     are_more: bool,
     remedies: BTreeSet<Remedy>,
 }
 
-impl Unknown {
+impl UnsupportedKeys {
     pub(super) fn is_empty(&self) -> bool {
         self.named.is_empty()
     }
@@ -89,11 +89,11 @@ impl Unknown {
 
     fn note(&mut self, key: &[u8], what: impl fmt::Display) {
         self.named.insert(format!("'{}' ({what})", key[..key.len().min(NAME_BYTES_MAX)].escape_ascii()));
-        self.are_more |= self.named.len() > NAMED_MAX && self.named.pop_last().is_some();
+        self.are_more |= self.named.len() > LISTED_KEYS_MAX && self.named.pop_last().is_some();
     }
 }
 
-impl fmt::Display for Unknown {
+impl fmt::Display for UnsupportedKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.named.iter().map(String::as_str).chain(self.are_more.then_some("and more"));
         f.write_str(&names.collect::<Vec<_>>().join(", "))
@@ -102,82 +102,82 @@ impl fmt::Display for Unknown {
 
 /// The result of an import.
 #[derive(Debug, Default)]
-pub(super) struct Filled {
+pub(super) struct ImportResult {
     pub(super) keys: usize,
     pub(super) expired: usize,
-    pub(super) unknown: Unknown,
+    pub(super) unknown: UnsupportedKeys,
     pub(super) libraries: capstan_proto::library::Libraries,
 }
 
 /// The state of an import in progress.
-struct Filling<'a> {
+struct Importer<'a> {
     ctx: Ctx<'a>,
     /// The database that the file has selected, which may not exist on this node.
     db: i64,
     /// A random prefix that distinguishes placeholders from real values.
-    sign: [u8; 16],
+    placeholder_prefix: [u8; 16],
     /// Whether any placeholder has been marked [`MAYBE_GONE`].
-    has_emptied: bool,
+    has_maybe_gone: bool,
     /// The slots of each Valkey slot import that has started but not finished, by job name.
     imports: BTreeMap<Vec<u8>, Vec<SlotRange>>,
-    filled: Filled,
+    result: ImportResult,
 }
 
 /// Imports the items produced by `read` into an empty node. Returns the import's result and the return value
 /// of `read`. Blocking.
 pub(super) fn fill<T, E>(
     core: &NodeCore,
-    read: impl FnOnce(&Hasher, Show<'_>) -> Result<T, E>,
-) -> Result<(Filled, T), E> {
+    read: impl FnOnce(&Hasher, Visitor<'_>) -> Result<T, E>,
+) -> Result<(ImportResult, T), E> {
     let hasher = core.lanes().lock(0).hasher().clone();
     let (session, out, now) = (&mut Session::default(), &mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
     let data = Data::new(core.lanes(), Locked::Many(core.lanes().lock_several(|_| true)), 0, now);
     let ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Exec };
-    let mut filling = Filling {
+    let mut filling = Importer {
         ctx,
         db: 0,
-        sign: [0; 16],
-        has_emptied: false,
+        placeholder_prefix: [0; 16],
+        has_maybe_gone: false,
         imports: BTreeMap::new(),
-        filled: Filled::default(),
+        result: ImportResult::default(),
     };
-    core.engine.env.random.fill(&mut filling.sign);
-    let said = read(&hasher, &mut |item| filling.take(item))?;
+    core.engine.env.random.fill(&mut filling.placeholder_prefix);
+    let read_result = read(&hasher, &mut |item| filling.take(item))?;
     let now = core.engine.wall_time();
     filling.drop_unfinished_imports();
     for slot in Slot::all() {
         filling.expire_fields(slot, now);
         filling.sweep(slot, now);
     }
-    Ok((filling.filled, said))
+    Ok((filling.result, read_result))
 }
 
-impl Filling<'_> {
+impl Importer<'_> {
     fn take(&mut self, item: Item<'_>) -> Result<(), String> {
         match item {
             Item::Found(found) => self.put(found),
             Item::Commands => self.db = 0,
-            Item::Command(args) => self.repeat(args)?,
+            Item::Command(args) => self.replay_command(args)?,
             Item::Bytes(bytes) => self.ctx.core.disk.loaded(bytes as u64),
         }
         Ok(())
     }
 
     /// Imports one item of an RDB dump.
-    fn put(&mut self, found: Found<'_>) {
+    fn put(&mut self, found: RdbItem<'_>) {
         match found {
-            Found::Key(entry) => self.put_entry(entry),
-            Found::Foreign { db, expires, .. } if self.is_idle(db, expires) => self.filled.expired += 1,
-            Found::Foreign { db, key, what, expires } => self.stand_in(db.into(), key, what, expires),
-            Found::Import { name, slots } => _ = self.imports.insert(name.to_vec(), slots),
-            Found::Functions(code) => self.put_library(code),
+            RdbItem::Key(entry) => self.put_entry(entry),
+            RdbItem::Foreign { db, expires, .. } if self.is_expired_in_missing_db(db, expires) => self.result.expired += 1,
+            RdbItem::Foreign { db, key, what, expires } => self.put_placeholder(db.into(), key, what, expires),
+            RdbItem::Import { name, slots } => _ = self.imports.insert(name.to_vec(), slots),
+            RdbItem::Functions(code) => self.put_library(code),
         }
     }
 
     fn put_entry(&mut self, entry: Entry) {
-        if self.is_idle(entry.db(), entry.expires()) {
-            self.filled.expired += 1;
-        } else if self.enter(entry.db().into(), entry.key()) {
+        if self.is_expired_in_missing_db(entry.db(), entry.expires()) {
+            self.result.expired += 1;
+        } else if self.select_for_key(entry.db().into(), entry.key()) {
             let name = entry.key().to_vec();
             self.ctx.data.put(self.key(&name), entry);
         }
@@ -185,16 +185,16 @@ impl Filling<'_> {
 
     /// Returns whether a key has expired and is in a database that this node lacks. Such a key is dropped
     /// silently; a later command that uses it gets it reported.
-    fn is_idle(&self, db: u8, expires: Option<UnixMs>) -> bool {
+    fn is_expired_in_missing_db(&self, db: u8, expires: Option<UnixMs>) -> bool {
         let core = self.ctx.core;
         usize::from(db) >= core.lanes().databases() && expires.is_some_and(|at| at < core.engine.wall_time())
     }
 
     /// Replays one command of an append-only file.
-    fn repeat(&mut self, args: Args<'_>) -> Result<(), String> {
+    fn replay_command(&mut self, args: Args<'_>) -> Result<(), String> {
         let name = || args.at(0)[..args.at(0).len().min(NAME_BYTES_MAX)].escape_ascii();
         let writes = |spec: &&Spec| {
-            spec.flags.contains(Flags::WRITE) && spec.fits(args.len()) && spec.name != "migrate"
+            spec.flags.contains(Flags::WRITE) && spec.accepts_argc(args.len()) && spec.name != "migrate"
         };
         if let Some((at, replay)) = replay_of(args) {
             return self.replay(args, at, replay).map_err(|why| format!("{} fails here: {why}", name()));
@@ -213,10 +213,10 @@ impl Filling<'_> {
             outcome.map_err(|why| format!("{} fails here: {why}", name()))?;
         } else if args.is(0, "FUNCTION") {
             self.replay_function(args);
-        } else if !IDLE.iter().any(|idle| args.is(0, idle)) {
+        } else if !IGNORED_COMMANDS.iter().any(|idle| args.is(0, idle)) {
             let (key, what) = foreign(args).ok_or_else(|| format!("{} cannot be repeated here", name()))?;
-            self.has_emptied |= what.ends_with(MAYBE_GONE);
-            self.stand_in(self.db, key, what, None);
+            self.has_maybe_gone |= what.ends_with(MAYBE_GONE);
+            self.put_placeholder(self.db, key, what, None);
         }
         Ok(())
     }
@@ -224,7 +224,7 @@ impl Filling<'_> {
     /// Runs a [`Replay`] whose first key is argument `at`.
     fn replay(&mut self, args: Args<'_>, at: usize, replay: Replay) -> Outcome {
         let key = args.get(at).ok_or(Error::Syntax)?;
-        if !self.enter(self.db, key) {
+        if !self.select_for_key(self.db, key) {
             return Ok(());
         }
         self.drop_if_emptied(key);
@@ -235,7 +235,7 @@ impl Filling<'_> {
     /// placeholder.
     fn source(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
         self.drop_if_emptied(key);
-        if self.stands_in(key) {
+        if self.is_placeholder(key) {
             return Err(Error::WrongType);
         }
         Ok(self.ctx.data.peek(self.key(key)))
@@ -244,11 +244,11 @@ impl Filling<'_> {
     /// Deletes `key` if it is a placeholder marked `MAYBE_GONE`. A command for another type has succeeded on
     /// the key, so the original value must have been emptied.
     fn drop_if_emptied(&mut self, key: &[u8]) {
-        if !self.has_emptied {
+        if !self.has_maybe_gone {
             return;
         }
         let key = self.key(key);
-        let what = self.ctx.data.peek(key).and_then(|entry| stands_for(entry, &self.sign));
+        let what = self.ctx.data.peek(key).and_then(|entry| placeholder_text(entry, &self.placeholder_prefix));
         if what.is_some_and(|what| what.ends_with(MAYBE_GONE.as_bytes())) {
             self.ctx.data.apply(key, Change::DELETE);
         }
@@ -265,10 +265,10 @@ impl Filling<'_> {
         let args = args.with_keys(&keys);
         let first = args.keys().next().map(|key| key.bytes);
         match (spec.name, first) {
-            ("flushall", _) => self.filled.unknown = Unknown::default(),
+            ("flushall", _) => self.result.unknown = UnsupportedKeys::default(),
             ("flushdb", _) if !self.select(self.db) => return Ok(()),
             ("move" | "copy", _) if !self.select(self.db) => return Err(Error::DbIndexOutOfRange),
-            (_, Some(key)) if !self.enter(self.db, key) => return Ok(()),
+            (_, Some(key)) if !self.select_for_key(self.db, key) => return Ok(()),
             (_, Some(_) | None) => {}
         }
         match spec.name {
@@ -287,21 +287,21 @@ impl Filling<'_> {
                 // RESTORE replaces both the previous value and its expiry.
                 self.ctx.data.apply(self.key(key), Change::DELETE);
                 let hasher = self.ctx.data.lane(Slot::of_key(key)).hasher().clone();
-                let place = Place { db: self.ctx.data.db(), key, hasher: &hasher };
+                let place = TargetKey { db: self.ctx.data.db(), key, hasher: &hasher };
                 match payload::read(args.at(3), place) {
                     Ok(mut entry) => {
                         entry.set_expires(expires);
                         self.put_entry(entry);
                     }
-                    Err(Refusal::Value(Fault::Foreign(what))) => self.stand_in(self.db, key, what, expires),
-                    Err(Refusal::Frame | Refusal::Value(_)) => {
-                        self.filled.unknown.remedies.insert(Remedy::Rewrite);
-                        self.stand_in(self.db, key, why, expires);
+                    Err(PayloadError::Value(FormatError::Foreign(what))) => self.put_placeholder(self.db, key, what, expires),
+                    Err(PayloadError::Frame | PayloadError::Value(_)) => {
+                        self.result.unknown.remedies.insert(Remedy::Rewrite);
+                        self.put_placeholder(self.db, key, why, expires);
                     }
                 }
             }
             // Ignore the failure of a write to a placeholder, such as a key whose payload could not be read.
-            (Err(_), Some(key)) if keys.len() == 1 && self.stands_in(key) => {}
+            (Err(_), Some(key)) if keys.len() == 1 && self.is_placeholder(key) => {}
             (outcome, _) => outcome?,
         }
         Ok(())
@@ -320,25 +320,25 @@ impl Filling<'_> {
     }
 
     /// Like `select`, but reports `key` as unsupported if this node lacks the database.
-    fn enter(&mut self, db: i64, key: &[u8]) -> bool {
+    fn select_for_key(&mut self, db: i64, key: &[u8]) -> bool {
         let is_here = self.select(db);
         if !is_here {
-            self.filled.unknown.remedies.insert(Remedy::Databases);
-            self.filled.unknown.note(key, format_args!("in database {db}"));
+            self.result.unknown.remedies.insert(Remedy::Databases);
+            self.result.unknown.note(key, format_args!("in database {db}"));
         }
         is_here
     }
 
-    fn stand_in(&mut self, db: i64, key: &[u8], what: impl fmt::Display, expires: Option<UnixMs>) {
-        if self.enter(db, key) {
-            let value = [&self.sign, what.to_string().as_bytes()].concat();
+    fn put_placeholder(&mut self, db: i64, key: &[u8], what: impl fmt::Display, expires: Option<UnixMs>) {
+        if self.select_for_key(db, key) {
+            let value = [&self.placeholder_prefix, what.to_string().as_bytes()].concat();
             let expires = expires.or(self.ctx.data.peek(self.key(key)).and_then(Entry::expires));
             self.ctx.data.apply(self.key(key), Change::set(&value, expires));
         }
     }
 
-    fn stands_in(&mut self, key: &[u8]) -> bool {
-        self.ctx.data.peek(self.key(key)).is_some_and(|entry| stands_for(entry, &self.sign).is_some())
+    fn is_placeholder(&mut self, key: &[u8]) -> bool {
+        self.ctx.data.peek(self.key(key)).is_some_and(|entry| placeholder_text(entry, &self.placeholder_prefix).is_some())
     }
 
     /// Removes the expired keys and the placeholders from `slot`, reports the placeholders as unsupported,
@@ -346,10 +346,10 @@ impl Filling<'_> {
     fn sweep(&mut self, slot: Slot, now: UnixMs) {
         let (lane, mut gone) = (self.ctx.data.lane(slot), Vec::new());
         for entry in lane.slot(slot).entries() {
-            match stands_for(entry, &self.sign) {
-                _ if Lane::has_expired(entry, now) => self.filled.expired += 1,
+            match placeholder_text(entry, &self.placeholder_prefix) {
+                _ if Lane::has_expired(entry, now) => self.result.expired += 1,
                 Some(what) => {
-                    let unknown = &mut self.filled.unknown;
+                    let unknown = &mut self.result.unknown;
                     unknown.remedies.extend(what.ends_with(MAYBE_GONE.as_bytes()).then_some(Remedy::Rewrite));
                     unknown.note(entry.key(), what[..what.len().min(NAME_BYTES_MAX)].escape_ascii());
                 }
@@ -358,12 +358,12 @@ impl Filling<'_> {
             gone.push((entry.db(), entry.key().to_vec()));
         }
         gone.iter().for_each(|(db, key)| lane.apply(&Effect { slot, db: *db, key, change: Change::DELETE }));
-        self.filled.keys += lane.slot(slot).len();
+        self.result.keys += lane.slot(slot).len();
     }
 }
 
-fn stands_for<'e>(entry: &'e Entry, sign: &[u8]) -> Option<&'e [u8]> {
-    (entry.kind() == Kind::Text).then(|| entry.value().strip_prefix(sign))?
+fn placeholder_text<'e>(entry: &'e Entry, prefix: &[u8]) -> Option<&'e [u8]> {
+    (entry.kind() == Kind::Text).then(|| entry.value().strip_prefix(prefix))?
 }
 
 /// Returns the position of the first key and the replay function for a command that needs special handling,

@@ -1,7 +1,7 @@
 //! Replays PFCOUNT, which Capstan treats as a read, and options newer than Redis 7.2 that are not available
 //! to clients.
 
-use super::Filling;
+use super::Importer;
 use crate::commands::types::hyperloglog;
 use crate::commands::{Args, Outcome};
 use crate::resp::Error;
@@ -10,7 +10,7 @@ use capstan_proto::env::UnixMs;
 use std::collections::BTreeMap;
 
 /// Conditions that can be ignored, because a logged command has already met them.
-const SETTLED: [&str; 4] = ["NX", "XX", "FNX", "FXX"];
+const IGNORED_CONDITIONS: [&str; 4] = ["NX", "XX", "FNX", "FXX"];
 
 /// What a write does to the expiry of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) enum Expiry {
     Set(Option<UnixMs>),
 }
 
-impl Filling<'_> {
+impl Importer<'_> {
     /// Parses the options of HSETEX at the argument positions `places`.
     pub(super) fn expiry(
         &self,
@@ -30,7 +30,7 @@ impl Filling<'_> {
         while let Some(at) = places.next() {
             if args.is(at, "KEEPTTL") {
                 expiry = Expiry::Keep;
-            } else if !SETTLED.iter().any(|word| args.is(at, word)) {
+            } else if !IGNORED_CONDITIONS.iter().any(|word| args.is(at, word)) {
                 let now = self.ctx.core.engine.wall_time().0;
                 let units = [("EX", 1000, now), ("PX", 1, now), ("EXAT", 1000, 0), ("PXAT", 1, 0)];
                 let (_, unit_ms, from) =
@@ -51,7 +51,7 @@ impl Filling<'_> {
 }
 
 /// Replays `PFCOUNT key`, which Redis logs when it has cached the count in the string.
-pub(super) fn pfcount(filling: &mut Filling<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn pfcount(filling: &mut Importer<'_>, args: Args<'_>) -> Outcome {
     let key = filling.key(args.at(1));
     hyperloglog::cache_count(&mut filling.ctx.data, key)
 }
@@ -70,7 +70,7 @@ pub(super) fn counts_members(args: Args<'_>) -> bool {
 
 /// Replays `ZUNIONSTORE | ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] AGGREGATE
 /// COUNT`. A member's score is the sum of the weights of the sets that contain it.
-pub(super) fn store_counts(filling: &mut Filling<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn store_counts(filling: &mut Importer<'_>, args: Args<'_>) -> Outcome {
     let keys = 3..options_at(args);
     let weights = (keys.end..args.len()).rfind(|at| args.is(*at, "WEIGHTS"));
     let mut sums: BTreeMap<Vec<u8>, (usize, Score)> = BTreeMap::new();

@@ -1,11 +1,11 @@
 //! Replays the commands that an atomic slot migration logs in the files of its source and its target.
 
-use super::Filling;
+use super::Importer;
 use crate::commands::{Args, Outcome};
 use crate::resp::Error;
 use capstan_proto::slot::{Slot, SlotRange};
 
-impl Filling<'_> {
+impl Importer<'_> {
     /// Replays a command that affects whole slots. Returns `None` for any other command.
     pub(super) fn replay_for_slots(&mut self, args: Args<'_>) -> Option<Outcome> {
         if args.is(0, "TRIMSLOTS") && args.is(1, "RANGES") {

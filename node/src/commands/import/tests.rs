@@ -1,20 +1,20 @@
 //! Tests with commands and opcodes of newer servers, in situations that are hard to produce with a real
 //! server.
 
-use super::{Filled, fill};
-use crate::commands::test_harness::Desk;
+use super::{ImportResult, fill};
+use crate::commands::test_harness::TestNode;
 use crate::persistence::import::reading::{Unreadable, Window};
 
 /// Loads `dump`, unless it is empty, followed by the commands in `lines`, which are separated by `;`.
-fn load(dump: &[u8], lines: &str) -> Result<(Desk, Filled), Unreadable> {
+fn load(dump: &[u8], lines: &str) -> Result<(TestNode, ImportResult), Unreadable> {
     let mut bytes = if dump.is_empty() { Vec::new() } else { [dump, b"\xff", &[0; 8]].concat() };
     for line in lines.split_terminator(';') {
         let words: Vec<String> =
             line.split_whitespace().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
         bytes.extend(format!("*{}\r\n{}", words.len(), words.concat()).bytes());
     }
-    let desk = Desk::new();
-    let (filled, _) = fill(&desk.core, |hasher, show| Window::open(&bytes[..], show)?.appended(hasher))?;
+    let desk = TestNode::new();
+    let (filled, _) = fill(&desk.core, |hasher, show| Window::open(&bytes[..], show)?.append_only_file(hasher))?;
     Ok((desk, filled))
 }
 
@@ -32,9 +32,9 @@ fn keys_of_an_import_are_kept_only_if_it_has_finished() {
 }
 
 #[test]
-fn the_same_opcode_of_redis_is_the_metadata_of_a_key() {
+fn opcode_f3_is_key_metadata_in_a_redis_dump() {
     let (mut desk, _) = load(b"REDIS0014\xf3\x01name\x05\x02xy\x00\0\x01b\x011", "").unwrap();
-    assert_eq!(desk.say("INCR b"), ":2\\r\\n");
+    assert_eq!(desk.run_line("INCR b"), ":2\\r\\n");
 }
 
 #[test]
@@ -51,17 +51,17 @@ fn fields_keep_their_deadlines_and_expired_ones_are_dropped() {
     ] {
         let (mut desk, filled) = load(b"", &format!("{begin}; {end}")).unwrap();
         assert!(filled.unknown.is_empty(), "{end}");
-        assert_eq!(desk.say("HLEN k"), format!(":{fields}\\r\\n"), "{end}");
+        assert_eq!(desk.run_line("HLEN k"), format!(":{fields}\\r\\n"), "{end}");
     }
     for end in ["HINCRBY k f 1", "HSETEX k KEEPTTL FIELDS 1 f 1", "HPEXPIREAT k 5 NX FIELDS 2 f g"] {
         let (mut desk, filled) = load(b"", &format!("{begin}; {end}")).unwrap();
         assert!(filled.unknown.is_empty(), "{end}");
-        assert_eq!(desk.say("HPEXPIRETIME k FIELDS 1 f"), "*1\\r\\n:99999999999999\\r\\n", "{end}");
+        assert_eq!(desk.run_line("HPEXPIRETIME k FIELDS 1 f"), "*1\\r\\n:99999999999999\\r\\n", "{end}");
     }
 }
 
 #[test]
-fn what_keeps_keys_is_advised_before_what_loses_them() {
+fn advice_lists_lossless_remedies_first() {
     for (lines, first) in [
         ("RESTORE r 0 unreadable", "First run BGREWRITEAOF"),
         ("VADD a VALUES 1 1 x; VREM a x", "First run BGREWRITEAOF"),

@@ -1,6 +1,6 @@
 //! Tests of scans by clients that keep the cursor in a double, and of scans that started on release 0.2.0.
 
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -15,13 +15,13 @@ const FAMILIES: [Family; 4] = [
     ["ZADD key 1 #", "ZREM key #", "ZSCAN key #"],
 ];
 
-fn run(desk: &mut Desk, command: &str, word: &str) -> String {
-    let reply = desk.say(&command.replace('#', word));
+fn run(desk: &mut TestNode, command: &str, word: &str) -> String {
+    let reply = desk.run_line(&command.replace('#', word));
     assert!(!reply.starts_with('-'), "{command}: {reply}");
     reply
 }
 
-fn fill(desk: &mut Desk, [add, ..]: Family, prefix: &str, count: usize) -> BTreeSet<String> {
+fn fill(desk: &mut TestNode, [add, ..]: Family, prefix: &str, count: usize) -> BTreeSet<String> {
     let names: BTreeSet<String> = (0..count).map(|n| format!("{prefix}{n}")).collect();
     names.iter().for_each(|name| drop(run(desk, add, name)));
     names
@@ -29,7 +29,7 @@ fn fill(desk: &mut Desk, [add, ..]: Family, prefix: &str, count: usize) -> BTree
 
 /// Makes one scan call. Returns the next cursor, rounded as Lua's `tostring` would round it, and the strings
 /// of the reply.
-fn page(desk: &mut Desk, scan: &str, cursor: u64) -> (u64, Vec<String>) {
+fn page(desk: &mut TestNode, scan: &str, cursor: u64) -> (u64, Vec<String>) {
     let reply = run(desk, scan, &cursor.to_string());
     let mut bulks = reply.split_terminator("\\r\\n").filter(|line| !line.starts_with(['*', '$']));
     let double: f64 = bulks.next().unwrap().parse().unwrap();
@@ -39,10 +39,10 @@ fn page(desk: &mut Desk, scan: &str, cursor: u64) -> (u64, Vec<String>) {
 
 /// Scans from `cursor` to the end. After each call but the last, calls `between` with the call's number.
 fn pages(
-    desk: &mut Desk,
+    desk: &mut TestNode,
     scan: &str,
     mut cursor: u64,
-    mut between: impl FnMut(&mut Desk, usize),
+    mut between: impl FnMut(&mut TestNode, usize),
 ) -> Vec<Vec<String>> {
     let mut pages = Vec::new();
     loop {
@@ -73,7 +73,7 @@ proptest! {
         count in 1..40,
         sizes in prop::collection::vec(prop_oneof![Just(0), 0..6000usize], 0..6),
     ) {
-        let (mut desk, [add, remove, scan]) = (Desk::new(), family);
+        let (mut desk, [add, remove, scan]) = (TestNode::new(), family);
         run(&mut desk, "SELECT #", &db.to_string());
         let names = fill(&mut desk, family, prefix, lasting);
         let mut size = 0;
@@ -101,7 +101,7 @@ fn a_script_that_keeps_the_cursor_as_a_number_deletes_by_pattern_and_ends() {
             return 'the iteration does not end'"
         );
         for (prefix, count) in [("key:", 3000), ("{t}:", 300), ("{queue}:", 5000)] {
-            let mut desk = Desk::new();
+            let mut desk = TestNode::new();
             fill(&mut desk, KEYS, prefix, count);
             fill(&mut desk, KEYS, "cache:", 100);
             let reply = desk.run(&[b"EVAL", script.as_bytes(), b"0"]);
@@ -111,9 +111,9 @@ fn a_script_that_keeps_the_cursor_as_a_number_deletes_by_pattern_and_ends() {
 }
 
 #[test]
-fn a_table_with_more_buckets_than_a_slot_has_steps_is_returned_once_and_in_small_pages() {
+fn huge_table_is_returned_once_in_small_pages() {
     for family in [KEYS, FAMILIES[2]] {
-        let mut desk = Desk::new();
+        let mut desk = TestNode::new();
         let names = fill(&mut desk, family, "{t}", 60_000);
         let found = pages(&mut desk, family[2], 0, |_, _| {});
         assert!(found.iter().all(|page| page.len() < 20));
@@ -125,7 +125,7 @@ fn a_table_with_more_buckets_than_a_slot_has_steps_is_returned_once_and_in_small
 #[test]
 fn a_cursor_of_release_0_2_misses_nothing_in_its_table() {
     for family in FAMILIES {
-        let mut desk = Desk::new();
+        let mut desk = TestNode::new();
         // This hash tag maps to slot 0, where cursors of both formats have the same magnitude.
         let names = fill(&mut desk, family, "{afps}", 1000);
         for old in [500, 500 | 0x1234 << 31, 500 | 0xffff << 31] {

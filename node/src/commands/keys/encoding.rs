@@ -13,7 +13,7 @@ use crate::store::{Entry, SHORT_MAX};
 
 /// A collection with more elements than this is reported as unpacked regardless of the thresholds, which
 /// bounds the time spent inspecting it.
-const LOOKED_AT_MAX: usize = 8192;
+const INSPECTED_ELEMENTS_MAX: usize = 8192;
 /// The overhead of a listpack in bytes: its header, and (next constant) each element.
 const LISTPACK_HEAD: usize = 7;
 const LISTPACK_ELEMENT: usize = 2;
@@ -77,15 +77,15 @@ fn of_set(set: set::View<'_>, config: &Config) -> &'static str {
 
 /// Returns the encoding of a list. `size_setting` is `list-max-listpack-size`: a number of elements, or if
 /// negative a size in bytes (-1 is 4 KiB, -2 is 8 KiB, and so on).
-fn of_list(list: list::View<'_>, most: i64) -> &'static str {
-    if most == LIST_SIZE_DEFAULT {
+fn of_list(list: list::View<'_>, size_setting: i64) -> &'static str {
+    if size_setting == LIST_SIZE_DEFAULT {
         // Capstan's own packed list has the same limits, and a shrinking list converts back at the same point
         // as in Redis.
         return list.encoding();
     }
-    let (elements, bytes) = match most {
-        0.. => (usize::try_from(most).unwrap_or(usize::MAX).max(1), LIST_BYTES_MAX),
-        _ => (usize::MAX, 4096 << (most.unsigned_abs().min(5) - 1)),
+    let (elements, bytes) = match size_setting {
+        0.. => (usize::try_from(size_setting).unwrap_or(usize::MAX).max(1), LIST_BYTES_MAX),
+        _ => (usize::MAX, 4096 << (size_setting.unsigned_abs().min(5) - 1)),
     };
     let size = |element: &[u8]| element.len() + LISTPACK_ELEMENT;
     let fits = list.len() <= elements.min(bytes / LISTPACK_ELEMENT)
@@ -102,7 +102,7 @@ struct Bounds {
 impl Bounds {
     fn of(config: &Config, elements: Key, text: Key) -> Self {
         let bound = |key| usize::try_from(config.size(key)).unwrap_or(usize::MAX);
-        Self { elements: bound(elements).min(LOOKED_AT_MAX), text: bound(text) }
+        Self { elements: bound(elements).min(INSPECTED_ELEMENTS_MAX), text: bound(text) }
     }
 
     /// Returns whether Redis would keep `len` elements with the lengths `texts` packed. `outgrew` is true if
@@ -119,17 +119,17 @@ impl Bounds {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test_harness::Desk;
+    use crate::commands::test_harness::TestNode;
 
     /// Runs `commands`, and returns the encoding of `key`.
-    fn encoding(desk: &mut Desk, commands: &[&str], key: &str) -> String {
-        commands.iter().for_each(|command| drop(desk.say(command)));
-        desk.say(&format!("OBJECT ENCODING {key}")).split("\\r\\n").nth(1).unwrap_or_default().to_owned()
+    fn encoding(desk: &mut TestNode, commands: &[&str], key: &str) -> String {
+        commands.iter().for_each(|command| drop(desk.run_line(command)));
+        desk.run_line(&format!("OBJECT ENCODING {key}")).split("\\r\\n").nth(1).unwrap_or_default().to_owned()
     }
 
     #[test]
-    fn the_thresholds_decide_what_a_collection_is_called() {
-        let mut desk = Desk::new();
+    fn thresholds_determine_the_reported_encoding() {
+        let mut desk = TestNode::new();
         let mut check = |commands: &[&str], key: &str, want: &str| {
             assert_eq!(encoding(&mut desk, commands, key), want, "{commands:?} {key}");
         };
@@ -148,8 +148,8 @@ mod tests {
     }
 
     #[test]
-    fn a_string_is_raw_once_it_was_written_into_until_it_is_set_anew() {
-        let mut desk = Desk::new();
+    fn string_modified_in_place_is_raw_until_replaced() {
+        let mut desk = TestNode::new();
         let mut check = |commands: &[&str], key: &str, want: &str| {
             assert_eq!(encoding(&mut desk, commands, key), want, "{commands:?} {key}");
         };
@@ -170,8 +170,8 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_is_packed_up_to_512_fields_and_one_that_has_outgrown_everything_stays_a_table() {
-        let mut desk = Desk::new();
+    fn hash_is_packed_up_to_512_fields_and_never_converts_back() {
+        let mut desk = TestNode::new();
         let fill = |fields: usize| (0..fields).fold("HSET h".to_owned(), |line, i| format!("{line} f{i} v"));
         assert_eq!(encoding(&mut desk, &[&fill(512)], "h"), "listpack");
         assert_eq!(encoding(&mut desk, &[&fill(513)], "h"), "hashtable");

@@ -1,7 +1,7 @@
 //! Key expiry: the EXPIRE and TTL families, and PERSIST. The effect is the deadline in Unix milliseconds, or
 //! a deletion if the deadline has already passed.
 
-use crate::commands::types::deadline::{From, Stated, Unit};
+use crate::commands::types::deadline::{TimeBase, ExpiryFormat, Unit};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::Error;
 use crate::store::Change;
@@ -10,30 +10,30 @@ use capstan_proto::env::UnixMs;
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
 pub(super) fn expire(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    set(ctx, args, Stated { unit: Unit::Seconds, from: From::Now, command: "expire" })
+    set(ctx, args, ExpiryFormat { unit: Unit::Seconds, from: TimeBase::Now, command: "expire" })
 }
 
 /// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
 pub(super) fn pexpire(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    set(ctx, args, Stated { unit: Unit::Milliseconds, from: From::Now, command: "pexpire" })
+    set(ctx, args, ExpiryFormat { unit: Unit::Milliseconds, from: TimeBase::Now, command: "pexpire" })
 }
 
 /// `EXPIREAT key unix-time-seconds [NX | XX | GT | LT]`
 pub(super) fn expireat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    set(ctx, args, Stated { unit: Unit::Seconds, from: From::Epoch, command: "expireat" })
+    set(ctx, args, ExpiryFormat { unit: Unit::Seconds, from: TimeBase::Epoch, command: "expireat" })
 }
 
 /// `PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]`
 pub(super) fn pexpireat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    set(ctx, args, Stated { unit: Unit::Milliseconds, from: From::Epoch, command: "pexpireat" })
+    set(ctx, args, ExpiryFormat { unit: Unit::Milliseconds, from: TimeBase::Epoch, command: "pexpireat" })
 }
 
-fn set(ctx: &mut Ctx<'_>, args: Args<'_>, stated: Stated) -> Outcome {
+fn set(ctx: &mut Ctx<'_>, args: Args<'_>, format: ExpiryFormat) -> Outcome {
     let conditions = Conditions::read(args)?;
-    let at = stated.moment(args.int(2)?, ctx.now)?;
+    let at = format.deadline_ms(args.int(2)?, ctx.now)?;
     let key = args.key(0);
     let wanted = match ctx.data.peek(key) {
-        Some(entry) => conditions.hold(entry.expires(), at),
+        Some(entry) => conditions.are_met(entry.expires(), at),
         None => false,
     };
     if wanted {
@@ -60,32 +60,32 @@ struct Conditions {
 
 impl Conditions {
     fn read(args: Args<'_>) -> Result<Self, Error> {
-        let mut said = Self::default();
+        let mut conditions = Self::default();
         for i in 3..args.len() {
             if args.is(i, "NX") {
-                said.nx = true;
+                conditions.nx = true;
             } else if args.is(i, "XX") {
-                said.xx = true;
+                conditions.xx = true;
             } else if args.is(i, "GT") {
-                said.gt = true;
+                conditions.gt = true;
             } else if args.is(i, "LT") {
-                said.lt = true;
+                conditions.lt = true;
             } else {
                 return Err(Error::UnsupportedOption(args.at(i).into()));
             }
         }
-        if said.nx && (said.xx || said.gt || said.lt) {
+        if conditions.nx && (conditions.xx || conditions.gt || conditions.lt) {
             return Err(Error::err("NX and XX, GT or LT options at the same time are not compatible"));
         }
-        if said.gt && said.lt {
+        if conditions.gt && conditions.lt {
             return Err(Error::err("GT and LT options at the same time are not compatible"));
         }
-        Ok(said)
+        Ok(conditions)
     }
 
     /// Returns whether the deadline `at` may replace `current`. A key without an expiry counts as expiring
     /// infinitely late.
-    fn hold(self, current: Option<UnixMs>, at: i64) -> bool {
+    fn are_met(self, current: Option<UnixMs>, at: i64) -> bool {
         let current = current.map(|current| i64::try_from(current.0).unwrap_or(i64::MAX));
         !(self.nx && current.is_some()
             || self.xx && current.is_none()
@@ -108,34 +108,34 @@ pub(super) fn persist(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `TTL key`
 pub(super) fn ttl(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    show(ctx, args, Unit::Seconds, From::Now)
+    show(ctx, args, Unit::Seconds, TimeBase::Now)
 }
 
 /// `PTTL key`
 pub(super) fn pttl(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    show(ctx, args, Unit::Milliseconds, From::Now)
+    show(ctx, args, Unit::Milliseconds, TimeBase::Now)
 }
 
 /// `EXPIRETIME key`
 pub(super) fn expiretime(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    show(ctx, args, Unit::Seconds, From::Epoch)
+    show(ctx, args, Unit::Seconds, TimeBase::Epoch)
 }
 
 /// `PEXPIRETIME key`
 pub(super) fn pexpiretime(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    show(ctx, args, Unit::Milliseconds, From::Epoch)
+    show(ctx, args, Unit::Milliseconds, TimeBase::Epoch)
 }
 
 /// Replies with the key's expiry: -2 if the key is missing, -1 if it has no expiry. Seconds are rounded to
 /// the nearest.
-fn show(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit, from: From) -> Outcome {
+fn show(ctx: &mut Ctx<'_>, args: Args<'_>, unit: Unit, from: TimeBase) -> Outcome {
     let answer = match ctx.data.inspect(args.key(0)).map(|entry| entry.expires()) {
         None => -2,
         Some(None) => -1,
         Some(Some(at)) => {
             let milliseconds = match from {
-                From::Now => at.0.saturating_sub(ctx.now.0),
-                From::Epoch => at.0,
+                TimeBase::Now => at.0.saturating_sub(ctx.now.0),
+                TimeBase::Epoch => at.0,
             };
             let value = match unit {
                 Unit::Seconds => milliseconds.saturating_add(500) / 1000,

@@ -7,7 +7,7 @@ mod encoding;
 mod expire;
 mod expiry_rows;
 mod object;
-mod place;
+mod rename;
 mod rows;
 mod scan;
 #[cfg(test)]
@@ -18,7 +18,7 @@ mod sort_rows;
 #[cfg(test)]
 mod sort_tests;
 pub(crate) mod transfer;
-mod whole;
+mod database;
 
 pub(crate) use expiry_rows::ROWS as EXPIRY_ROWS;
 pub(crate) use rows::ROWS;

@@ -1,6 +1,6 @@
 //! Command table rows for the commands that work on keys of any type or on whole databases.
 
-use super::{object, place, scan, single, whole};
+use super::{object, rename, scan, single, database};
 use crate::commands::framework::table::{
     Arg, ArgKind, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec,
 };
@@ -22,7 +22,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("replace", "REPLACE").optional(),
         ],
         work: Some(work::all),
-        run: Handler::Node(place::copy),
+        run: Handler::Node(rename::copy),
         ..Spec::DEFAULT
     },
     Spec {
@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "exists",
         arity: -2,
         flags: Flags::READONLY.union(Flags::FAST),
-        keys: Keys::of(&[KeySpec::from(1, KeyUse::LOOKS)]),
+        keys: Keys::of(&[KeySpec::from(1, KeyUse::INSPECTS)]),
         complexity: "O(n), n = keys given",
         summary: "Counts how many of the given keys exist",
         args: &[Arg::key("key").multiple()],
@@ -66,12 +66,12 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "move",
         arity: 3,
         flags: Flags::WRITE.union(Flags::FAST),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         complexity: "O(n), n = elements of the value",
         summary: "Moves a key to the database with the given number",
         args: &[Arg::key("key"), Arg::integer("db")],
         work: Some(work::all),
-        run: Handler::Node(place::move_key),
+        run: Handler::Node(rename::move_key),
         ..Spec::DEFAULT
     },
     Spec {
@@ -86,7 +86,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 container: "object",
                 arity: 3,
                 flags: Flags::READONLY,
-                keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
+                keys: Keys::of(&[KeySpec::at(2, KeyUse::INSPECTS)]),
                 since: "2.2.3",
                 summary: "Returns the encoding of a key's value",
                 args: &[Arg::key("key")],
@@ -99,7 +99,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 container: "object",
                 arity: 3,
                 flags: Flags::READONLY,
-                keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
+                keys: Keys::of(&[KeySpec::at(2, KeyUse::INSPECTS)]),
                 since: "4.0.0",
                 summary: "Returns a key's access frequency counter; requires an LFU eviction policy",
                 args: &[Arg::key("key")],
@@ -122,7 +122,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 container: "object",
                 arity: 3,
                 flags: Flags::READONLY,
-                keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
+                keys: Keys::of(&[KeySpec::at(2, KeyUse::INSPECTS)]),
                 since: "2.2.3",
                 summary: "Returns the number of seconds since a key was last accessed",
                 args: &[Arg::key("key")],
@@ -135,7 +135,7 @@ pub(crate) static ROWS: &[Spec] = &[
                 container: "object",
                 arity: 3,
                 flags: Flags::READONLY,
-                keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
+                keys: Keys::of(&[KeySpec::at(2, KeyUse::INSPECTS)]),
                 since: "2.2.3",
                 summary: "Returns 1 for an existing key, because values are never shared",
                 args: &[Arg::key("key")],
@@ -164,20 +164,20 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Renames a key, replacing any existing key with the new name",
         args: &[Arg::key("key"), Arg::key("newkey")],
         work: Some(work::all),
-        run: Handler::Node(place::rename),
+        run: Handler::Node(rename::rename),
         ..Spec::DEFAULT
     },
     Spec {
         name: "renamenx",
         arity: 3,
         flags: Flags::WRITE.union(Flags::FAST),
-        keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::MAKES)]),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::CREATES)]),
         complexity: "O(n), n = elements of the value",
         summary: "Renames a key unless the new name already exists",
         args: &[Arg::key("key"), Arg::key("newkey")],
         history: &[("3.2.0", "the same name twice is no error")],
         work: Some(work::all),
-        run: Handler::Node(place::renamenx),
+        run: Handler::Node(rename::renamenx),
         ..Spec::DEFAULT
     },
     Spec {
@@ -202,7 +202,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "touch",
         arity: -2,
         flags: Flags::READONLY.union(Flags::FAST),
-        keys: Keys::of(&[KeySpec::from(1, KeyUse::LOOKS)]),
+        keys: Keys::of(&[KeySpec::from(1, KeyUse::INSPECTS)]),
         since: "3.2.1",
         complexity: "O(n), n = keys given",
         summary: "Marks keys as recently accessed and counts those that exist",
@@ -215,7 +215,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "type",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
-        keys: Keys::LOOKS,
+        keys: Keys::INSPECTS,
         summary: "Returns the data type of a key",
         args: &[Arg::key("key")],
         run: Handler::Node(single::kind),
@@ -242,7 +242,7 @@ pub(crate) static ROWS: &[Spec] = &[
         categories: Some(Categories::KEYSPACE),
         summary: "Counts the keys in the current database",
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
-        run: Handler::Node(whole::dbsize),
+        run: Handler::Node(database::dbsize),
         ..Spec::DEFAULT
     },
     Spec {
@@ -260,7 +260,7 @@ pub(crate) static ROWS: &[Spec] = &[
         .optional()],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         history: &[("4.0.0", "ASYNC"), ("6.2.0", "SYNC")],
-        run: Handler::Node(whole::flushall),
+        run: Handler::Node(database::flushall),
         ..Spec::DEFAULT
     },
     Spec {
@@ -278,7 +278,7 @@ pub(crate) static ROWS: &[Spec] = &[
         .optional()],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         history: &[("4.0.0", "ASYNC"), ("6.2.0", "SYNC")],
-        run: Handler::Node(whole::flushdb),
+        run: Handler::Node(database::flushdb),
         ..Spec::DEFAULT
     },
     Spec {
@@ -291,7 +291,7 @@ pub(crate) static ROWS: &[Spec] = &[
         categories: Some(Categories::KEYSPACE.union(Categories::DANGEROUS)),
         summary: "Swaps the contents of two databases for all clients",
         args: &[Arg::integer("index1"), Arg::integer("index2")],
-        run: Handler::Node(whole::swapdb),
+        run: Handler::Node(database::swapdb),
         ..Spec::DEFAULT
     },
 ];

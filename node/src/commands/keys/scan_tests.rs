@@ -1,12 +1,12 @@
 //! Tests of SCAN's guarantee: a key that exists from the first call to the last is returned, whatever happens
 //! in between.
 
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 use std::collections::BTreeSet;
 
 /// Makes one SCAN call, and returns the next cursor and the keys.
-fn call(desk: &mut Desk, cursor: &str, options: &str) -> (String, Vec<String>) {
-    let reply = desk.say(&format!("SCAN {cursor} {options}"));
+fn call(desk: &mut TestNode, cursor: &str, options: &str) -> (String, Vec<String>) {
+    let reply = desk.run_line(&format!("SCAN {cursor} {options}"));
     let lines: Vec<&str> = reply.split("\\r\\n").collect();
     // The reply's lines are `*2`, `$n`, the cursor, `*m`, and then `$n` and the key for each key.
     let keys = lines[4..].chunks(2).filter_map(|pair| pair.get(1)).map(|key| (*key).to_owned());
@@ -14,7 +14,7 @@ fn call(desk: &mut Desk, cursor: &str, options: &str) -> (String, Vec<String>) {
 }
 
 /// Runs a complete iteration, and returns the keys of each call. `between` runs between calls.
-fn iterate(desk: &mut Desk, options: &str, mut between: impl FnMut(&mut Desk, usize)) -> Vec<Vec<String>> {
+fn iterate(desk: &mut TestNode, options: &str, mut between: impl FnMut(&mut TestNode, usize)) -> Vec<Vec<String>> {
     let (mut cursor, mut calls) = ("0".to_owned(), Vec::new());
     loop {
         let (next, keys) = call(desk, &cursor, options);
@@ -28,11 +28,11 @@ fn iterate(desk: &mut Desk, options: &str, mut between: impl FnMut(&mut Desk, us
     }
 }
 
-fn filled(keys: impl Iterator<Item = String>) -> (Desk, BTreeSet<String>) {
-    let mut desk = Desk::new();
+fn filled(keys: impl Iterator<Item = String>) -> (TestNode, BTreeSet<String>) {
+    let mut desk = TestNode::new();
     let keys: BTreeSet<String> = keys.collect();
     for key in &keys {
-        desk.say(&format!("SET {key} v"));
+        desk.run_line(&format!("SET {key} v"));
     }
     (desk, keys)
 }
@@ -42,7 +42,7 @@ fn all(calls: Vec<Vec<String>>) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_scan_of_a_still_keyspace_shows_every_key_once_and_about_as_many_a_call_as_asked_for() {
+fn unchanged_keyspace_is_returned_once_in_pages_of_about_count() {
     for tag in ["{one slot}", ""] {
         let tag = tag.replace(' ', "-");
         let (mut desk, keys) = filled((0..3000).map(|i| format!("{tag}{i}")));
@@ -54,15 +54,15 @@ fn a_scan_of_a_still_keyspace_shows_every_key_once_and_about_as_many_a_call_as_a
 }
 
 #[test]
-fn a_key_that_is_there_throughout_is_shown_while_the_table_grows_and_shrinks() {
+fn lasting_key_is_returned_while_the_table_grows_and_shrinks() {
     let (mut desk, keys) = filled((0..600).map(|i| format!("{{t}}{i}")));
     let calls = iterate(&mut desk, "COUNT 20", |desk, n| {
         for i in 0..40 {
-            desk.say(&format!("SET {{t}}new{n}-{i} v"));
+            desk.run_line(&format!("SET {{t}}new{n}-{i} v"));
         }
         if n % 7 == 0 {
             for m in 0..n {
-                (0..40).for_each(|i| drop(desk.say(&format!("DEL {{t}}new{m}-{i}"))));
+                (0..40).for_each(|i| drop(desk.run_line(&format!("DEL {{t}}new{m}-{i}"))));
             }
         }
     });
@@ -70,22 +70,22 @@ fn a_key_that_is_there_throughout_is_shown_while_the_table_grows_and_shrinks() {
 }
 
 #[test]
-fn a_key_that_outlives_nearly_all_others_is_shown_although_their_table_shrinks() {
+fn surviving_key_is_returned_after_mass_deletion_shrinks_the_table() {
     let (mut desk, keys) = filled((0..4000).map(|i| format!("{{t}}{i}")));
     let (stays, goes): (BTreeSet<_>, BTreeSet<_>) = keys.into_iter().partition(|key| key.ends_with("00"));
     let calls = iterate(&mut desk, "COUNT 2000", |desk, _| {
-        goes.iter().for_each(|key| drop(desk.say(&format!("DEL {key}"))));
+        goes.iter().for_each(|key| drop(desk.run_line(&format!("DEL {key}"))));
     });
     assert!(all(calls).is_superset(&stays));
 }
 
 #[test]
-fn tombstones_being_cleaned_up_hide_nothing() {
+fn tombstone_cleanup_hides_no_key() {
     let (mut desk, keys) = filled((0..500).map(|i| format!("{{t}}{i}")));
     let calls = iterate(&mut desk, "COUNT 5", |desk, n| {
         for i in 0..200 {
-            desk.say(&format!("SET {{t}}brief{n}-{i} v"));
-            desk.say(&format!("DEL {{t}}brief{n}-{i}"));
+            desk.run_line(&format!("SET {{t}}brief{n}-{i} v"));
+            desk.run_line(&format!("DEL {{t}}brief{n}-{i}"));
         }
     });
     assert!(all(calls).is_superset(&keys));
@@ -103,8 +103,8 @@ fn filters_hold_back_what_does_not_match() {
 #[test]
 fn other_databases_and_expired_keys_are_not_shown() {
     let (mut desk, _) = filled((0..10).map(|i| format!("key{i}")));
-    desk.say("SET brief v EX 5");
-    desk.say("COPY key1 elsewhere DB 2");
+    desk.run_line("SET brief v EX 5");
+    desk.run_line("COPY key1 elsewhere DB 2");
     assert_eq!(all(iterate(&mut desk, "", |_, _| {})).len(), 11);
     desk.now.0 += 6000;
     assert_eq!(all(iterate(&mut desk, "", |_, _| {})).len(), 10);
@@ -112,19 +112,19 @@ fn other_databases_and_expired_keys_are_not_shown() {
 
 #[test]
 fn an_empty_keyspace_is_scanned_in_one_call() {
-    assert_eq!(call(&mut Desk::new(), "0", ""), ("0".to_owned(), vec![]));
-    assert_eq!(call(&mut Desk::new(), "18446744073709551615", "").1, Vec::<String>::new());
+    assert_eq!(call(&mut TestNode::new(), "0", ""), ("0".to_owned(), vec![]));
+    assert_eq!(call(&mut TestNode::new(), "18446744073709551615", "").1, Vec::<String>::new());
 }
 
 #[test]
-fn a_random_key_is_one_of_those_that_are_there() {
+fn randomkey_returns_an_existing_key() {
     let (mut desk, keys) = filled((0..50).map(|i| format!("key{i}")));
     let drawn: BTreeSet<String> = (0..400)
-        .map(|_| desk.say("RANDOMKEY").split("\\r\\n").nth(1).unwrap_or_default().to_owned())
+        .map(|_| desk.run_line("RANDOMKEY").split("\\r\\n").nth(1).unwrap_or_default().to_owned())
         .collect();
     assert!(drawn.is_subset(&keys) && drawn.len() > 25, "{} of 50 drawn", drawn.len());
-    desk.say("FLUSHALL");
-    assert_eq!(desk.say("RANDOMKEY"), "$-1\\r\\n");
+    desk.run_line("FLUSHALL");
+    assert_eq!(desk.run_line("RANDOMKEY"), "$-1\\r\\n");
 }
 
 #[test]
@@ -145,16 +145,16 @@ fn a_key_whose_whole_value_is_replaced_meanwhile_is_shown() {
     ];
     for write in writes {
         let (mut desk, keys) = filled((0..600).map(|i| format!("{{t}}{i}")));
-        keys.iter().for_each(|key| drop(desk.say(&format!("DEL {key}"))));
+        keys.iter().for_each(|key| drop(desk.run_line(&format!("DEL {key}"))));
         // Leave holes throughout the table, which a key that is removed and reinserted could move into.
         let all_keys = (0..885).map(|i| format!("{{t}}{}", i * 337 % 885));
-        all_keys.for_each(|key| drop(desk.say(&format!("SADD {key} member"))));
-        (600..885).for_each(|i| drop(desk.say(&format!("DEL {{t}}{i}"))));
-        desk.say("SADD {t}other member");
+        all_keys.for_each(|key| drop(desk.run_line(&format!("SADD {key} member"))));
+        (600..885).for_each(|i| drop(desk.run_line(&format!("DEL {{t}}{i}"))));
+        desk.run_line("SADD {t}other member");
         let calls = iterate(&mut desk, "COUNT 10", |desk, n| {
             for i in 0..60 {
                 let key = (n * 61 + i * 7) % 600;
-                let reply = desk.say(&write.replace("{}", &key.to_string()));
+                let reply = desk.run_line(&write.replace("{}", &key.to_string()));
                 assert!(!reply.starts_with('-'), "{reply}");
             }
         });
@@ -165,10 +165,10 @@ fn a_key_whose_whole_value_is_replaced_meanwhile_is_shown() {
 }
 
 /// Returns all strings that a complete HSCAN, SSCAN or ZSCAN of `key` yields. `between` runs between calls.
-fn elements(desk: &mut Desk, scan: &str, mut between: impl FnMut(&mut Desk, usize)) -> BTreeSet<String> {
+fn elements(desk: &mut TestNode, scan: &str, mut between: impl FnMut(&mut TestNode, usize)) -> BTreeSet<String> {
     let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
     for calls in 0.. {
-        let reply = desk.say(&format!("{scan} key {cursor} COUNT 10"));
+        let reply = desk.run_line(&format!("{scan} key {cursor} COUNT 10"));
         let lines: Vec<&str> = reply.split("\\r\\n").collect();
         seen.extend(lines[4..].chunks(2).filter_map(|pair| pair.get(1)).map(|text| (*text).to_owned()));
         assert!(calls < 10_000, "the iteration does not end");
@@ -182,7 +182,7 @@ fn elements(desk: &mut Desk, scan: &str, mut between: impl FnMut(&mut Desk, usiz
 }
 
 #[test]
-fn an_element_that_is_there_throughout_is_shown_whatever_is_written() {
+fn lasting_element_is_returned_despite_concurrent_writes() {
     let rows = [
         ("ZADD key 1 {}", "ZREM key {}", "ZSCAN", "ZINCRBY key 1 {}"),
         ("ZADD key 1 {}", "ZREM key {}", "ZSCAN", "ZUNIONSTORE key 1 key WEIGHTS 2"),
@@ -190,13 +190,13 @@ fn an_element_that_is_there_throughout_is_shown_whatever_is_written() {
         ("HSET key {} v", "HDEL key {}", "HSCAN", "HSET key {} another-value"),
     ];
     for (add, remove, scan, write) in rows {
-        let mut desk = Desk::new();
+        let mut desk = TestNode::new();
         let member = |i: usize| format!("m{i}");
-        (0..885).for_each(|i| drop(desk.say(&add.replace("{}", &member(i * 337 % 885)))));
-        (600..885).for_each(|i| drop(desk.say(&remove.replace("{}", &member(i)))));
+        (0..885).for_each(|i| drop(desk.run_line(&add.replace("{}", &member(i * 337 % 885)))));
+        (600..885).for_each(|i| drop(desk.run_line(&remove.replace("{}", &member(i)))));
         let seen = elements(&mut desk, scan, |desk, n| {
             for i in 0..if write.contains("{}") { 60 } else { usize::from(n % 9 == 5) } {
-                let reply = desk.say(&write.replace("{}", &member((n * 61 + i * 7) % 600)));
+                let reply = desk.run_line(&write.replace("{}", &member((n * 61 + i * 7) % 600)));
                 assert!(!reply.starts_with('-'), "{reply}");
             }
         });
@@ -206,9 +206,9 @@ fn an_element_that_is_there_throughout_is_shown_whatever_is_written() {
 }
 
 #[test]
-fn who_goes_through_all_keys_is_shown_those_that_a_planned_failover_holds() {
+fn scan_and_keys_include_slots_paused_by_a_planned_failover() {
     let (mut desk, keys) = filled((0..100).map(|i| i.to_string()));
-    desk.core.lanes().set_access(|_| crate::store::Access::Held);
+    desk.core.lanes().set_access(|_| crate::store::Access::Paused);
     assert_eq!(all(iterate(&mut desk, "COUNT 10", |_, _| {})), keys);
-    assert!(desk.say("KEYS *").starts_with("*100"));
+    assert!(desk.run_line("KEYS *").starts_with("*100"));
 }

@@ -1,6 +1,6 @@
 //! Generates docs/reference/configuration.md from the table of settings, and keeps generated pages current.
 
-use crate::config::{ROWS, Row, Scope, When};
+use crate::config::{ROWS, Row, Scope, Mutability};
 use std::path::Path;
 
 const UPDATE: &str = "CAPSTAN_UPDATE_DOCS";
@@ -33,8 +33,8 @@ fn table(wanted: impl Fn(&Row) -> bool) -> String {
 #[test]
 fn the_reference_of_settings_is_current() {
     let page = include_str!("reference.md.in")
-        .replace("{startup}\n", &table(|row| row.when == When::Start))
-        .replace("{node}\n", &table(|row| row.when == When::Running && row.scope == Scope::Node))
-        .replace("{cluster}\n", &table(|row| row.when == When::Running && row.scope == Scope::Cluster));
+        .replace("{startup}\n", &table(|row| row.when == Mutability::Start))
+        .replace("{node}\n", &table(|row| row.when == Mutability::Running && row.scope == Scope::Node))
+        .replace("{cluster}\n", &table(|row| row.when == Mutability::Running && row.scope == Scope::Cluster));
     assert_current("configuration.md", &page);
 }

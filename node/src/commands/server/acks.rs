@@ -4,7 +4,7 @@
 //! reply is deferred, so they hold no lane meanwhile. Inside a transaction, where no command may wait, they
 //! report the current counts.
 
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::clients::blocking::role_changed;
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
@@ -76,7 +76,7 @@ async fn acknowledged(
     let count = |log: &Log| {
         let count = log.count_acked(batch);
         // The epoch is checked after counting, so every counted replica has followed this epoch.
-        if log.leads() == epoch { Ok(count) } else { Err(role_changed()) }
+        if log.primary_epoch() == epoch { Ok(count) } else { Err(role_changed()) }
     };
     let enough = log.until_acked(batch, |log| match count(log) {
         Ok(count) if count < replicas => None,
@@ -111,7 +111,7 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let limit = timeout(args, 2)?;
     // A negative number of replicas is satisfied at once.
     let replicas = usize::try_from(replicas.max(0)).unwrap_or(usize::MAX);
-    let epoch = ctx.core.engine.log.leads();
+    let epoch = ctx.core.engine.log.primary_epoch();
     let batch = last_written(ctx);
     let count = batch.map_or(0, |batch| ctx.core.engine.log.count_acked(batch));
     let Some(batch) = batch.filter(|_| count < replicas && ctx.within.may_wait()) else {
@@ -120,7 +120,7 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     let log = Arc::clone(&ctx.core.engine.log);
     let mut out = Reply::over(Vec::new(), ctx.session.resp);
-    ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, async move {
         let count = acknowledged(&log, (epoch, batch), replicas, limit).await;
         Answer::without_data(count.map(|count| {
             out.int(count as i64);
@@ -152,32 +152,32 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::err("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
     let (log, epoch, batch) =
-        (Arc::clone(&ctx.core.engine.log), ctx.core.engine.log.leads(), last_written(ctx));
+        (Arc::clone(&ctx.core.engine.log), ctx.core.engine.log.primary_epoch(), last_written(ctx));
     let counts = batch.map_or([0, 0], |batch| synced(&log, batch));
     let Some(batch) = batch.filter(|_| (counts[0] < local || counts[1] < replicas) && ctx.within.may_wait())
     else {
-        say_synced(ctx.out, counts);
+        write_synced_counts(ctx.out, counts);
         return Ok(());
     };
     let request = crate::replication::fsync_request(&ctx.core.engine);
     let replicas = usize::try_from(replicas).unwrap_or(usize::MAX);
     let mut out = Reply::over(Vec::new(), ctx.session.resp);
-    ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, async move {
         let here = async {
             if local > 0 {
                 // The WAL may have been enabled only a moment ago.
-                log.journal().until(|journal| journal.is_on().then_some(())).await;
-                log.journal().until_durable(batch).await;
+                log.wal().until(|journal| journal.is_on().then_some(())).await;
+                log.wal().until_durable(batch).await;
             }
         };
         let enough = async { tokio::join!(here, log.until_synced(batch, replicas, request.as_ref())) };
         tokio::select! {
             biased;
-            () = log.until(|log| (log.leads() != epoch).then_some(())) => {}
+            () = log.until(|log| (log.primary_epoch() != epoch).then_some(())) => {}
             _ = tokio::time::timeout(limit.unwrap_or(Duration::MAX), enough) => {}
         }
-        say_synced(&mut out, synced(&log, batch));
-        Answer::without_data(if log.leads() == epoch {
+        write_synced_counts(&mut out, synced(&log, batch));
+        Answer::without_data(if log.primary_epoch() == epoch {
             Ok(Some(out.into_bytes()))
         } else {
             Err(role_changed())
@@ -188,10 +188,10 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// Returns whether this node has fsynced `batch` (0 or 1), and how many replicas have.
 fn synced(log: &Log, batch: u64) -> [i64; 2] {
-    [i64::from(log.journal().durable() >= Some(batch)), log.count_synced(batch) as i64]
+    [i64::from(log.wal().durable() >= Some(batch)), log.count_synced(batch) as i64]
 }
 
-fn say_synced(out: &mut Reply, counts: [i64; 2]) {
+fn write_synced_counts(out: &mut Reply, counts: [i64; 2]) {
     out.array(2);
     counts.into_iter().for_each(|count| out.int(count));
 }
@@ -206,15 +206,15 @@ fn bgrewriteaof(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 #[cfg(test)]
 mod tests {
     use crate::commands::framework::invoke::call::Within;
-    use crate::commands::test_harness::Desk;
-    use crate::log::{EpochStart, Follower, FollowerOut, Log, Wanted};
+    use crate::commands::test_harness::TestNode;
+    use crate::log::{EpochStart, Follower, FollowerOut, Log, LogWanted};
     use crate::store::log::take_logged;
     use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position, ShardEpoch, SpawnToken};
     use std::sync::Arc;
 
     #[test]
-    fn what_is_wrong_is_said_in_redis_words() {
-        let mut desk = Desk::new();
+    fn errors_have_the_texts_of_redis() {
+        let mut desk = TestNode::new();
         for (text, want) in [
             ("WAIT x 0", "-ERR value is not an integer or out of range"),
             ("WAIT 0 x", "-ERR timeout is not an integer or out of range"),
@@ -224,22 +224,22 @@ mod tests {
             ("WAITAOF 0 0 -1", "-ERR timeout is negative"),
             ("WAITAOF 1 0 0", "-ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."),
         ] {
-            assert_eq!(desk.say(text), format!("{want}\\r\\n"), "{text}");
+            assert_eq!(desk.run_line(text), format!("{want}\\r\\n"), "{text}");
         }
     }
 
     #[test]
-    fn nobody_is_waited_for_when_nobody_is_asked_for_and_nothing_waits_in_a_transaction() {
-        let mut desk = Desk::new();
-        assert_eq!(desk.say("WAIT 0 0"), ":0\\r\\n");
-        assert_eq!(desk.say("WAIT -1 0"), ":0\\r\\n");
-        assert_eq!(desk.say("WAITAOF 0 0 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
+    fn wait_returns_at_once_for_zero_replicas_and_in_a_transaction() {
+        let mut desk = TestNode::new();
+        assert_eq!(desk.run_line("WAIT 0 0"), ":0\\r\\n");
+        assert_eq!(desk.run_line("WAIT -1 0"), ":0\\r\\n");
+        assert_eq!(desk.run_line("WAITAOF 0 0 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
         desk.within = Within::Exec;
-        assert_eq!(desk.say("WAIT 5 0"), ":0\\r\\n");
-        assert_eq!(desk.say("WAITAOF 0 5 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
+        assert_eq!(desk.run_line("WAIT 5 0"), ":0\\r\\n");
+        assert_eq!(desk.run_line("WAITAOF 0 5 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
     }
 
-    async fn answer(desk: &mut Desk) -> String {
+    async fn answer(desk: &mut TestNode) -> String {
         let later = desk.session.later.take().expect("it waits");
         let reply = later.answer.await.reply.expect("no error").expect("a reply");
         reply.escape_ascii().to_string()
@@ -248,44 +248,44 @@ mod tests {
     /// Makes the node the primary in `epoch`, and returns a follower.
     fn lead(log: &Arc<Log>, epoch: u64) -> Follower {
         log.open_epoch(ShardEpoch(epoch));
-        log.set_wanted(Wanted::Yes);
+        log.set_wanted(LogWanted::Yes);
         take_logged();
         let life = Incarnation { counter: 1, token: SpawnToken([0; 16]) };
         log.follow(NodeId([1; 20]), life, FollowerOut::new(tokio::io::sink()))
     }
 
     #[tokio::test]
-    async fn wait_answers_when_enough_replicas_have_the_last_write_of_this_connection_or_the_time_is_up() {
-        let mut desk = Desk::new();
+    async fn wait_returns_when_enough_replicas_acknowledge_or_on_timeout() {
+        let mut desk = TestNode::new();
         let log = desk.core.engine.log.clone();
         let follower = lead(&log, 1);
-        assert_eq!(desk.say("SET a 1"), "+OK\\r\\n");
+        assert_eq!(desk.run_line("SET a 1"), "+OK\\r\\n");
         log.drain();
-        assert_eq!(desk.say("WAIT 1 5"), "");
+        assert_eq!(desk.run_line("WAIT 1 5"), "");
         assert_eq!(answer(&mut desk).await, ":0\\r\\n", "the time is up");
-        assert_eq!(desk.say("WAIT 1 0"), "");
+        assert_eq!(desk.run_line("WAIT 1 0"), "");
         follower.acked(log.last().batch.0, 0);
         assert_eq!(answer(&mut desk).await, ":1\\r\\n");
-        assert_eq!(desk.say("WAIT 1 0"), ":1\\r\\n", "at once");
-        assert_eq!(desk.say("WAITAOF 0 1 5"), "");
+        assert_eq!(desk.run_line("WAIT 1 0"), ":1\\r\\n", "at once");
+        assert_eq!(desk.run_line("WAITAOF 0 1 5"), "");
         assert_eq!(answer(&mut desk).await, "*2\\r\\n:0\\r\\n:0\\r\\n");
-        assert_eq!(desk.say("WAITAOF 0 1 0"), "");
+        assert_eq!(desk.run_line("WAITAOF 0 1 0"), "");
         follower.synced(log.last().batch.0);
         assert_eq!(answer(&mut desk).await, "*2\\r\\n:0\\r\\n:1\\r\\n");
     }
 
     /// Writes a key, and records the position in the session as a connection does.
-    fn write(desk: &mut Desk, epoch: u64) -> Position {
-        assert_eq!(desk.say("SET a 1"), "+OK\\r\\n");
+    fn write(desk: &mut TestNode, epoch: u64) -> Position {
+        assert_eq!(desk.run_line("SET a 1"), "+OK\\r\\n");
         desk.core.engine.log.drain();
         desk.session.note_written(ShardEpoch(epoch), take_logged());
         desk.session.written
     }
 
     #[test]
-    fn after_a_failover_and_back_nobody_has_acknowledged_what_was_lost_on_the_way() {
+    fn write_lost_in_a_failover_and_back_is_never_acknowledged() {
         for (newest, says) in [(0, ":1\\r\\n"), (1, ":0\\r\\n")] {
-            let mut desk = Desk::new();
+            let mut desk = TestNode::new();
             let log = desk.core.engine.log.clone();
             drop(lead(&log, 1));
             let written = write(&mut desk, 1);
@@ -299,20 +299,20 @@ mod tests {
             log.start_over(Position { epoch: two, batch: BatchNumber(99) }, epochs);
             let follower = lead(&log, 3);
             follower.acked(log.last().batch.0, 0);
-            assert_eq!(desk.say("WAIT 1 0"), says);
+            assert_eq!(desk.run_line("WAIT 1 0"), says);
             let again = write(&mut desk, 3);
             follower.acked(again.batch.0, 0);
-            assert_eq!(desk.say("WAIT 1 0"), ":1\\r\\n");
+            assert_eq!(desk.run_line("WAIT 1 0"), ":1\\r\\n");
         }
     }
 
     #[tokio::test]
-    async fn whoever_waits_for_acknowledgements_is_told_when_the_primary_is_none_any_more() {
-        let mut desk = Desk::new();
+    async fn waiting_client_gets_an_error_when_the_primary_steps_down() {
+        let mut desk = TestNode::new();
         let log = desk.core.engine.log.clone();
         let _follower = lead(&log, 1);
         write(&mut desk, 1);
-        assert_eq!(desk.say("WAIT 1 0"), "");
+        assert_eq!(desk.run_line("WAIT 1 0"), "");
         let later = desk.session.later.take().expect("it waits");
         let waiting = tokio::spawn(later.answer);
         log.step_down();

@@ -4,11 +4,11 @@
 //! and no lane is locked in the meantime. On a standalone node such settings are local. REWRITE may block on
 //! disk I/O, so it runs off the I/O workers.
 
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::{Change, Key, Mode, Scope, Value};
-use crate::control::admin::Verb;
+use crate::control::admin::MetaRequest;
 use crate::resp::Error;
 
 const FLAGS: Flags = Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE);
@@ -119,7 +119,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             crate::notifications::follow_settings(&ctx.core.engine);
             crate::eviction::follow_settings(&ctx.core.engine);
             ctx.core.eviction.wake.notify_one();
-            crate::persistence::obey(&ctx.core.disk);
+            crate::persistence::apply_settings(&ctx.core.disk);
             ctx.out.ok();
         }
     }
@@ -163,8 +163,8 @@ fn propose(ctx: &mut Ctx<'_>, change: &Change) -> Outcome {
     }
     let value = row.kind.show(&change.value);
     ctx.core.config().warn_if_unused(row, &value);
-    ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move {
-        let answered = admin.change(Verb::SetSetting { name: row.name, value }).await;
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, async move {
+        let answered = admin.change(MetaRequest::SetSetting { name: row.name, value }).await;
         Answer::without_data(answered.map(|_| Some(b"+OK\r\n".to_vec())).map_err(|error| refused(&error)))
     }));
     Ok(())
@@ -193,7 +193,7 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     if new != old {
         disk.rewrite(&path, &new).map_err(|error| failed(&error))?;
     }
-    config.saved(&unsaved);
+    config.mark_saved(&unsaved);
     tracing::info!(file = %path.display(), settings = unsaved.len(), "settings written");
     ctx.out.ok();
     Ok(())

@@ -65,7 +65,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "quit",
-        instead: Some(("7.2.0", "closing the connection")),
+        deprecated: Some(("7.2.0", "closing the connection")),
         arity: -1,
         flags: ANYTIME.union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY).union(Flags::UNQUEUED),
         summary: "Closes the connection after sending all pending replies",
@@ -135,7 +135,7 @@ fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.session.asking = false;
     ctx.session.no_touch = false;
     ctx.session.reply = ReplyMode::On;
-    login::greet(ctx.core, ctx.session);
+    login::reset_to_default_user(ctx.core, ctx.session);
     ctx.set_resp(Resp::Two);
     if let Some(client) = &ctx.session.client {
         client.set_no_evict(false);

@@ -3,11 +3,11 @@
 use super::info::facts::Facts;
 use super::info::{self, text};
 use super::script::long;
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::engine::stopping::Hurry;
-use crate::persistence::saving::AtTheEnd;
+use crate::engine::stopping::ShutdownMode;
+use crate::persistence::saving::ShutdownSave;
 use crate::replication::facts::ReplicationFacts;
 use crate::resp::Error;
 use crate::view::role::Role;
@@ -131,7 +131,7 @@ fn role(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     match &facts.role {
         Role::Primary => {
             ctx.out.array(3);
-            ctx.out.bulk(facts.role.word_of_old().as_bytes());
+            ctx.out.bulk(facts.role.legacy_name().as_bytes());
             ctx.out.int(offset(facts.offset));
             ctx.out.array(facts.followers.len());
             for follower in &facts.followers {
@@ -143,7 +143,7 @@ fn role(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         }
         Role::Replica { host, port } => {
             ctx.out.array(5);
-            ctx.out.bulk(facts.role.word_of_old().as_bytes());
+            ctx.out.bulk(facts.role.legacy_name().as_bytes());
             ctx.out.bulk(host.as_bytes());
             ctx.out.int((*port).into());
             ctx.out.bulk(facts.link_state().as_bytes());
@@ -176,11 +176,11 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     tracing::info!(client = ctx.session.client.as_ref().map(|client| client.id), "SHUTDOWN");
     let dump = match (save, nosave) {
-        (true, _) => AtTheEnd::Save,
-        (_, true) => AtTheEnd::NoSave,
-        (false, false) => AtTheEnd::AsSet,
+        (true, _) => ShutdownSave::Save,
+        (_, true) => ShutdownSave::NoSave,
+        (false, false) => ShutdownSave::AsConfigured,
     };
-    let hurry = if now { Hurry::Yes } else { Hurry::No };
+    let hurry = if now { ShutdownMode::Immediate } else { ShutdownMode::Graceful };
     if let Some(core) = ctx.core.me.upgrade().filter(|core| dump.saves(&core.disk) && !force) {
         // The dump waits for the lanes of a script, which may become overdue meanwhile.
         let answer = async move {
@@ -190,7 +190,7 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
                 busy = long::until_overdue(&core) => Answer::without_data(Err(busy)),
             }
         };
-        ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+        ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, answer));
         return Ok(());
     }
     dump.choose(&ctx.core.disk);
@@ -207,7 +207,7 @@ fn monitor(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     }
     // As in Redis, a second MONITOR has no reply.
     if ctx.session.monitoring.is_none() {
-        let client = super::client::own(ctx)?;
+        let client = super::client::own_client(ctx)?;
         ctx.session.receives_pushes = true;
         ctx.session.monitoring = Some(ctx.core.monitors.add(client));
         ctx.out.ok();

@@ -3,7 +3,7 @@
 //! Redis' protocol starts with, for backups. REPLICAOF works on the admin port.
 
 use crate::commands::cluster::dragonfly::replicaof;
-use crate::commands::session::sync::{Contents, Pouring};
+use crate::commands::session::sync::{Contents, RdbTransfer};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::Error;
 
@@ -77,7 +77,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "slaveof",
-        instead: Some(("5.0.0", "`REPLICAOF`")),
+        deprecated: Some(("5.0.0", "`REPLICAOF`")),
         since: "1.0.0",
         summary: "Older name of REPLICAOF",
         ..FOLLOW
@@ -145,31 +145,31 @@ fn psync(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `SYNC`
 fn sync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let file = Pouring::begin(ctx.core, ctx.session.sync_contents, ctx.now, ctx.out);
-    ctx.session.pouring = Some(Box::new(file));
+    let file = RdbTransfer::begin(ctx.core, ctx.session.sync_contents, ctx.now, ctx.out);
+    ctx.session.rdb_transfer = Some(Box::new(file));
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test_harness::Desk;
+    use crate::commands::test_harness::TestNode;
 
     #[test]
-    fn the_words_of_another_replication_are_known_and_refused() {
-        let mut desk = Desk::new();
+    fn redis_replication_commands_are_known_and_refused() {
+        let mut desk = TestNode::new();
         for words in ["psync ? -1", "replconf listening-port 1"] {
-            let told = desk.say(words);
+            let told = desk.run_line(words);
             assert!(
                 told.starts_with("-ERR this node does not speak Redis\\' replication"),
                 "{words}: {told}"
             );
         }
         assert!(desk.session.closing, "a Redis that wants to follow does not go on with SYNC");
-        assert_eq!(desk.say("replconf capa eof rdb-only 1"), "+OK\\r\\n");
+        assert_eq!(desk.run_line("replconf capa eof rdb-only 1"), "+OK\\r\\n");
         for (words, name) in
             [("replicaof no one", "REPLICAOF"), ("slaveof h 1", "SLAVEOF"), ("failover", "FAILOVER")]
         {
-            assert_eq!(desk.say(words), format!("-ERR {name} not allowed in cluster mode.\\r\\n"));
+            assert_eq!(desk.run_line(words), format!("-ERR {name} not allowed in cluster mode.\\r\\n"));
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Commands for RDB dumps: SAVE, BGSAVE, LASTSAVE, and the dump that SHUTDOWN writes.
 
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::engine::stopping::Hurry;
-use crate::persistence::dump::Moment;
-use crate::persistence::saving::{self, AtTheEnd, Turn};
+use crate::engine::stopping::ShutdownMode;
+use crate::persistence::dump::DumpConsistency;
+use crate::persistence::saving::{self, ShutdownSave, SavePermit};
 use crate::resp::Error;
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ fn bgsave(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if args.len() > 2 || args.len() == 2 && !args.is(1, "SCHEDULE") {
         return Err(Error::Syntax);
     }
-    Turn::now(&ctx.core.disk)?.in_background();
+    SavePermit::try_acquire(&ctx.core.disk)?.in_background();
     ctx.out.simple(if ctx.within.may_wait() {
         "Background saving started"
     } else {
@@ -67,22 +67,22 @@ fn lastsave(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 /// several slots.
 fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let moment = match ctx.core.engine.mode {
-        Mode::Emulated => Moment::One,
-        Mode::Cluster => Moment::EachItsOwn,
+        Mode::Emulated => DumpConsistency::PointInTime,
+        Mode::Cluster => DumpConsistency::PerSlot,
     };
-    let saved = Turn::now(&ctx.core.disk)?.save(moment);
+    let saved = SavePermit::try_acquire(&ctx.core.disk)?.save(moment);
     let answer =
         async { Answer::without_data(saved.await.map(|()| Some(b"+OK\r\n".into())).map_err(Into::into)) };
-    ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, answer));
     Ok(())
 }
 
 /// Writes a dump and then shuts down. If the dump fails, the node keeps running. Writes that follow the dump
 /// are saved just before the exit.
-pub(super) async fn then_shut_down(core: Arc<NodeCore>, hurry: Hurry) -> Answer {
-    let saved = async { Turn::next(&core.disk).await?.save(Moment::EachItsOwn).await }.await;
+pub(super) async fn then_shut_down(core: Arc<NodeCore>, hurry: ShutdownMode) -> Answer {
+    let saved = async { SavePermit::acquire(&core.disk).await?.save(DumpConsistency::PerSlot).await }.await;
     if saved.is_ok() {
-        AtTheEnd::IfChanged.choose(&core.disk);
+        ShutdownSave::IfChanged.choose(&core.disk);
         core.engine.stopping.shut_down(hurry);
     }
     // As in Redis, there is no reply on success: the connection closes when the node exits.

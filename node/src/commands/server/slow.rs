@@ -11,7 +11,7 @@ use crate::resp::Error;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The number of entries that SLOWLOG GET returns by default.
-const SHOWN: i64 = 10;
+const COUNT_DEFAULT: i64 = 10;
 
 /// Defaults for the SLOWLOG rows.
 const LOG: Spec = Spec {
@@ -145,7 +145,7 @@ static LATENCY_ROWS: &[Spec] = &[
         summary: "Discards the latency samples of the given events, or of all",
         args: &[Arg::string("event").optional().multiple()],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        run: Handler::Node(forget),
+        run: Handler::Node(latency_reset),
         ..LATENCY
     },
 ];
@@ -153,7 +153,7 @@ static LATENCY_ROWS: &[Spec] = &[
 /// `SLOWLOG GET [count]`. A count of -1 returns all entries.
 fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let count = match args.len() {
-        2 => SHOWN,
+        2 => COUNT_DEFAULT,
         3 => args.int_from(2, -1, "count should be greater than or equal to -1")?,
         _ => return Err(Error::Syntax),
     };
@@ -218,7 +218,7 @@ fn history(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 /// `LATENCY RESET [event ...]`
-fn forget(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+fn latency_reset(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let named = |name: &str| args.len() == 2 || (2..args.len()).any(|at| args.is(at, name));
     ctx.out.count(ctx.core.slow.forget(named));
     Ok(())

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_beginning_and_the_end_are_0_and_nothing_else_is() {
+    fn only_the_start_and_the_end_encode_as_0() {
         assert_eq!(Cursor::default().encode(), 0);
         assert_eq!(Cursor::at(SLOTS).encode(), 0);
         assert_ne!(Cursor::at(1).encode(), 0);

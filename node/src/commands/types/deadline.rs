@@ -16,7 +16,7 @@ pub(crate) enum Unit {
 
 /// The point in time that an expiry argument counts from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum From {
+pub(crate) enum TimeBase {
     /// The time of the command.
     Now,
     /// The Unix epoch.
@@ -25,33 +25,33 @@ pub(crate) enum From {
 
 /// The format of a command's expiry argument.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stated {
+pub(crate) struct ExpiryFormat {
     pub unit: Unit,
-    pub from: From,
+    pub from: TimeBase,
     /// The command's name, for error messages.
     pub command: &'static str,
 }
 
-impl Stated {
+impl ExpiryFormat {
     /// Converts `value` to a deadline for a command that requires it to be positive (SET EX, GETEX, SETEX).
-    pub(crate) fn positive(self, value: i64, now: UnixMs) -> Result<UnixMs, Error> {
+    pub(crate) fn positive_deadline(self, value: i64, now: UnixMs) -> Result<UnixMs, Error> {
         if value <= 0 {
             return Err(Error::InvalidExpire(self.command));
         }
-        let at = self.moment(value, now)?;
+        let at = self.deadline_ms(value, now)?;
         u64::try_from(at).map(UnixMs).map_err(|_| Error::InvalidExpire(self.command))
     }
 
     /// Converts `value` to a deadline in Unix milliseconds, for the EXPIRE family. The result may be in the
     /// past, or even negative.
-    pub(crate) fn moment(self, value: i64, now: UnixMs) -> Result<i64, Error> {
+    pub(crate) fn deadline_ms(self, value: i64, now: UnixMs) -> Result<i64, Error> {
         let milliseconds = match self.unit {
             Unit::Seconds => value.checked_mul(1000),
             Unit::Milliseconds => Some(value),
         };
         let base = match self.from {
-            From::Now => i64::try_from(now.0).ok(),
-            From::Epoch => Some(0),
+            TimeBase::Now => i64::try_from(now.0).ok(),
+            TimeBase::Epoch => Some(0),
         };
         let at = milliseconds.zip(base).and_then(|(milliseconds, base)| milliseconds.checked_add(base));
         at.ok_or(Error::InvalidExpire(self.command))
@@ -64,28 +64,28 @@ mod tests {
 
     const NOW: UnixMs = UnixMs(1_000_000);
 
-    fn stated(unit: Unit, from: From) -> Stated {
-        Stated { unit, from, command: "set" }
+    fn expiry_format(unit: Unit, from: TimeBase) -> ExpiryFormat {
+        ExpiryFormat { unit, from, command: "set" }
     }
 
     #[test]
-    fn a_moment_counts_from_now_or_from_1970() {
-        assert_eq!(stated(Unit::Seconds, From::Now).positive(5, NOW), Ok(UnixMs(1_005_000)));
-        assert_eq!(stated(Unit::Milliseconds, From::Now).positive(5, NOW), Ok(UnixMs(1_000_005)));
-        assert_eq!(stated(Unit::Seconds, From::Epoch).positive(5, NOW), Ok(UnixMs(5000)));
-        assert_eq!(stated(Unit::Milliseconds, From::Epoch).moment(-5, NOW), Ok(-5));
+    fn deadline_is_relative_to_now_or_to_the_epoch() {
+        assert_eq!(expiry_format(Unit::Seconds, TimeBase::Now).positive_deadline(5, NOW), Ok(UnixMs(1_005_000)));
+        assert_eq!(expiry_format(Unit::Milliseconds, TimeBase::Now).positive_deadline(5, NOW), Ok(UnixMs(1_000_005)));
+        assert_eq!(expiry_format(Unit::Seconds, TimeBase::Epoch).positive_deadline(5, NOW), Ok(UnixMs(5000)));
+        assert_eq!(expiry_format(Unit::Milliseconds, TimeBase::Epoch).deadline_ms(-5, NOW), Ok(-5));
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn out_of_range_expiry_is_refused() {
         let refused = Err(Error::InvalidExpire("set"));
         for value in [0, -1, i64::MIN, i64::MAX, i64::MAX / 1000, i64::MAX / 1000 + 1] {
-            assert_eq!(stated(Unit::Seconds, From::Now).positive(value, NOW), refused, "{value}");
+            assert_eq!(expiry_format(Unit::Seconds, TimeBase::Now).positive_deadline(value, NOW), refused, "{value}");
         }
         assert_eq!(
-            stated(Unit::Milliseconds, From::Now).moment(i64::MAX, NOW),
+            expiry_format(Unit::Milliseconds, TimeBase::Now).deadline_ms(i64::MAX, NOW),
             Err(Error::InvalidExpire("set"))
         );
-        assert!(stated(Unit::Milliseconds, From::Epoch).positive(i64::MAX, NOW).is_ok());
+        assert!(expiry_format(Unit::Milliseconds, TimeBase::Epoch).positive_deadline(i64::MAX, NOW).is_ok());
     }
 }

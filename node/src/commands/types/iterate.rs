@@ -15,7 +15,7 @@ const COUNT_DEFAULT: u64 = 10;
 /// The cap on COUNT, which bounds the work of one call.
 const COUNT_MAX: u64 = 8192;
 /// The number of positions that one call may examine per unit of COUNT. Tables may be sparse.
-const LOOKS: u64 = 10;
+const PROBES_PER_COUNT: u64 = 10;
 
 /// The parsed arguments of a scan.
 pub(super) struct Options<'a> {
@@ -62,7 +62,7 @@ pub(super) fn cursor(args: Args<'_>) -> Result<Cursor, Error> {
 }
 
 /// Writes the reply for a missing key.
-pub(super) fn nothing(out: &mut Reply) {
+pub(super) fn write_empty(out: &mut Reply) {
     out.array(2);
     out.bulk(b"0");
     out.array(0);
@@ -70,7 +70,7 @@ pub(super) fn nothing(out: &mut Reply) {
 
 /// Writes one page of the scan. `name` supplies the text that MATCH is applied to. `show` writes an element
 /// and returns the number of bulk strings written.
-pub(super) fn portion<P: Places>(
+pub(super) fn write_page<P: Places>(
     out: &mut Reply,
     places: P,
     options: &Options<'_>,
@@ -105,7 +105,7 @@ fn walk<P: Places>(places: P, cursor: Cursor, count: u64, mut visit: impl FnMut(
     let (mut seen, mut looks) = (0, 0);
     let (end, length) = (places.places(), step_length(places.places(), COLLECTION_STEPS));
     for step in begin..end.div_ceil(length) {
-        if !whole && (seen >= count || looks >= count * LOOKS) {
+        if !whole && (seen >= count || looks >= count * PROBES_PER_COUNT) {
             return Some(Cursor::at_position(step, restarts, tag.unwrap_or(0)));
         }
         looks += length as u64;
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_there_all_the_time_is_shown_though_the_set_grows_and_shrinks() {
+    fn lasting_members_are_returned_while_the_set_grows_and_shrinks() {
         let hasher = Hasher::seeded(5);
         let mut set = empty();
         (0..3000).for_each(|i| add(&mut set, &hasher, format!("stays{i}").as_bytes()));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_collection_is_shown_whole_whatever_the_cursor() {
+    fn small_collection_is_returned_in_one_call_for_any_cursor() {
         let (hasher, mut set) = (Hasher::seeded(5), empty());
         (0..100).for_each(|i| add(&mut set, &hasher, i.to_string().as_bytes()));
         let mut seen = 0;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 /// Maximum number of elements for a negative count, which allows repeats and so is not bounded by the
 /// collection's size (I12).
-const SHOWN_MAX: u64 = 1 << 24;
+const REPEATED_COUNT_MAX: u64 = 1 << 24;
 
 /// How many random elements a command asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl Count {
         let magnitude = number.unsigned_abs();
         match usize::try_from(magnitude) {
             Ok(count) if number >= 0 => Ok(Self::Distinct(count)),
-            Ok(count) if magnitude <= SHOWN_MAX => Ok(Self::Repeated(count)),
+            Ok(count) if magnitude <= REPEATED_COUNT_MAX => Ok(Self::Repeated(count)),
             Ok(_) | Err(_) => Err(Error::err("value is out of range")),
         }
     }
@@ -50,9 +50,9 @@ pub(super) fn places<P: Places>(places: P, count: Count, random: &dyn Random) ->
     }
     match count {
         Count::Repeated(count) => (0..count).map(|_| place(places, random)).collect(),
-        Count::Distinct(count) if count >= len => taken(places).collect(),
+        Count::Distinct(count) if count >= len => occupied(places).collect(),
         Count::Distinct(count) if count > len / 4 => {
-            let mut all: Vec<usize> = taken(places).collect();
+            let mut all: Vec<usize> = occupied(places).collect();
             for i in 0..count {
                 let other = i + (random.u64() % (len - i) as u64) as usize;
                 all.swap(i, other);
@@ -73,7 +73,7 @@ pub(super) fn places<P: Places>(places: P, count: Count, random: &dyn Random) ->
     }
 }
 
-fn taken<P: Places>(places: P) -> impl Iterator<Item = usize> {
+fn occupied<P: Places>(places: P) -> impl Iterator<Item = usize> {
     // Accessing a place in a small collection needs a linear scan, so skip the check if all places are
     // occupied. In a small collection they are, unless fields have expired.
     let is_full = places.count() == places.places();
@@ -90,7 +90,7 @@ mod tests {
     use capstan_proto::env::RealRandom;
 
     #[test]
-    fn a_sample_has_the_size_that_was_asked_for_and_repeats_only_if_it_may() {
+    fn sample_has_the_requested_size_and_repeats_only_if_allowed() {
         for len in [1usize, 5, 100, 600, 5000] {
             let (hasher, mut set) = (Hasher::seeded(3), Entry::packed(0, b"key", Kind::Set, b"", None));
             for i in 0..len {

@@ -24,7 +24,7 @@ pub(super) fn read(args: Args<'_>, i: usize) -> Result<Option<Duration>, Error> 
 const MILLISECONDS_MAX: f64 = 9_223_370_000_000_000_000.0;
 
 #[test]
-fn times_to_wait_are_rounded_up_to_milliseconds() {
+fn timeouts_are_rounded_up_to_milliseconds() {
     use crate::key::Span;
     let read = |text: &str| {
         let spans = [Span { at: 0, len: text.len() as u32 }];

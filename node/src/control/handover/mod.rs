@@ -18,11 +18,11 @@
 
 pub mod outcome;
 
-use super::life::Life;
+use super::life::IncarnationContext;
 use crate::log::Log;
-use crate::view::hold::{Patience, Until};
-use crate::view::report::{HandedOver, Held};
-use crate::view::role::{Attempt, CatchUp, Duty};
+use crate::view::slot_pause::{PauseAction, PauseUntil};
+use crate::view::report::{HandedOver, FailoverPause};
+use crate::view::role::{Attempt, CatchUp, ShardRole};
 use capstan_proto::ids::Position;
 use capstan_proto::settings::HOLD_LIMIT;
 use outcome::AttemptOutcome;
@@ -32,15 +32,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How often to check whether clients can resume, or replies have arrived.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum wait for the new primary to accept this node as its replica. After that it may have failed, and
 /// clients resume anyway.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const NEW_PRIMARY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Replies get `hold-limit` divided by this number to reach their outboxes.
-const REPLIES_SHARE: u32 = 4;
+const REPLY_WAIT_DIVISOR: u32 = 4;
 
 /// Runs a hand-over for each planned failover attempt, until the incarnation ends.
-pub async fn run(life: Arc<Life>) {
+pub async fn run(life: Arc<IncarnationContext>) {
     let mut duty = life.duty.subscribe();
     loop {
         let Some(attempt) = duty.borrow_and_update().attempt() else {
@@ -54,16 +54,16 @@ pub async fn run(life: Arc<Life>) {
 }
 
 /// Runs one attempt, from the pause until clients resume or the next attempt begins.
-async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receiver<Duty>) {
+async fn hand_over(life: &Arc<IncarnationContext>, attempt: Attempt, duty: &mut watch::Receiver<ShardRole>) {
     life.handing_over.store(attempt.id.0, SeqCst);
     let lead = duty.borrow().lead();
     tracing::info!(attempt = %attempt.id, candidate = %life.core.engine.topology().node_name(attempt.candidate), "clients are paused for a planned failover");
-    let over = |duty: &Duty| outcome::of(attempt, lead, duty) != AttemptOutcome::Stands;
+    let over = |duty: &ShardRole| outcome::of(attempt, lead, duty) != AttemptOutcome::InProgress;
     let gave_up = tokio::select! {
         biased;
         // This cannot fail, because the sender lasts as long as the incarnation.
         _ = duty.wait_for(over) => None,
-        position = give_up(life, attempt) => position,
+        position = release_lease(life, attempt) => position,
     };
     if let Some(position) = gave_up {
         let forced = attempt.catch_up == CatchUp::Skipped;
@@ -75,31 +75,31 @@ async fn hand_over(life: &Arc<Life>, attempt: Attempt, duty: &mut watch::Receive
     }
     let end = outcome::of(attempt, lead, &duty.borrow_and_update());
     match end {
-        AttemptOutcome::Stands | AttemptOutcome::Followed => return,
-        AttemptOutcome::Kept => {
-            life.urge.notify_one();
-            let back = |life: &Life| life.core.engine.serving.covers(life.core.engine.now());
-            wait_while_held(life, |life| back(life) || life.duty.borrow().attempt().is_some()).await;
+        AttemptOutcome::InProgress | AttemptOutcome::Superseded => return,
+        AttemptOutcome::Aborted => {
+            life.heartbeat_now.notify_one();
+            let back = |life: &IncarnationContext| life.core.engine.serving.covers(life.core.engine.now());
+            wait_while_paused(life, |life| back(life) || life.duty.borrow().attempt().is_some()).await;
         }
-        AttemptOutcome::LeadsAnew => {}
-        AttemptOutcome::Left => {
-            let answered = wait_while_held(life, |life| life.core.services.replication.link().up);
-            let _ = tokio::time::timeout(ANSWER_LIMIT, answered).await;
+        AttemptOutcome::PrimaryAgain => {}
+        AttemptOutcome::Demoted => {
+            let answered = wait_while_paused(life, |life| life.core.services.replication.link().up);
+            let _ = tokio::time::timeout(NEW_PRIMARY_TIMEOUT, answered).await;
         }
     }
-    let Some(since) = life.core.engine.hold.end(Until::HandedOver(attempt.id)) else { return };
+    let Some(since) = life.core.engine.hold.end(PauseUntil::HandedOver(attempt.id)) else { return };
     let hold = life.core.engine.now().since(since);
-    let promoted = end != AttemptOutcome::Kept;
+    let promoted = end != AttemptOutcome::Aborted;
     tracing::info!(attempt = %attempt.id, promoted, hold_us = hold.as_micros() as u64, "clients are resumed");
     if let Some(lead) = lead {
-        life.core.engine.report.set_held(Held { shard: lead.shard, attempt: attempt.id, hold });
+        life.core.engine.report.set_last_pause(FailoverPause { shard: lead.shard, attempt: attempt.id, duration: hold });
     }
 }
 
 /// Seals the log, waits for the candidate, and releases the lease. Returns the log's final position. Returns
 /// `None` if the log could not be sealed, or if the lease already shows that the attempt has ended, which the
 /// lanes will see shortly.
-async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
+async fn release_lease(life: &Arc<IncarnationContext>, attempt: Attempt) -> Option<Position> {
     let core = Arc::clone(&life.core);
     let sealed = life.offload.run(move || {
         core.engine.lanes.settle_access();
@@ -107,56 +107,56 @@ async fn give_up(life: &Arc<Life>, attempt: Attempt) -> Option<Position> {
     });
     let position = sealed.await?;
     let log = &life.core.engine.log;
-    log.until_acked(position.batch.0, |log| may_give_up(log, attempt, position).then_some(())).await;
-    if attempt.catch_up == CatchUp::Whole {
+    log.until_acked(position.batch.0, |log| may_release_lease(log, attempt, position).then_some(())).await;
+    if attempt.catch_up == CatchUp::Required {
         log.until(|log| (log.in_sync().gate() >= position.batch.0).then_some(())).await;
     }
-    log.journal().until_passed(position.batch.0).await;
+    log.wal().until_passed(position.batch.0).await;
     // All batches that replies wait for have been sent. Send those replies while the lease is still held.
     release_replies(life).await;
     life.with_lease(|lease, _| lease.hand_over(attempt.id)).then_some(())?;
     life.core.engine.report.set_handed_over(Some(HandedOver { attempt: attempt.id, position }));
-    life.urge.notify_one();
+    life.heartbeat_now.notify_one();
     Some(position)
 }
 
 /// Sends the replies of all executed commands. A worker may not have produced a reply yet, or may buffer it
 /// until it parks. A reply that misses the lease closes its connection (rule `reply-under-lease`), and most
 /// clients would then send the command again.
-async fn release_replies(life: &Life) {
+async fn release_replies(life: &IncarnationContext) {
     let core = &life.core;
     let clients = core.clients.list();
     let outboxes = || clients.iter().filter_map(|client| client.outbox());
     let arrived = async {
-        while core.blocking.owes_an_answer() {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while core.blocking.has_undelivered_answer() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Later turns are paused, so it is enough to observe each client once between two turns.
         for outbox in outboxes() {
             while outbox.awaits_replies() {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     };
-    let limit = Duration::from_millis(core.engine.topology().setting_number(HOLD_LIMIT)) / REPLIES_SHARE;
+    let limit = Duration::from_millis(core.engine.topology().setting_number(HOLD_LIMIT)) / REPLY_WAIT_DIVISOR;
     let _ = tokio::time::timeout(limit, arrived).await;
-    outboxes().for_each(|outbox| outbox.release(&core.engine, core.engine.log.leaves_up_to()));
+    outboxes().for_each(|outbox| outbox.release(&core.engine, core.engine.log.reply_gate()));
     core.engine.releases.release_all(&core.engine).await;
 }
 
 /// Returns whether the candidate has caught up far enough for the lease to be released.
-fn may_give_up(log: &Log, attempt: Attempt, position: Position) -> bool {
+fn may_release_lease(log: &Log, attempt: Attempt, position: Position) -> bool {
     let followers = log.followers();
     let acked =
-        followers.iter().filter(|follower| follower.who == attempt.candidate).map(|follower| follower.acked);
-    outcome::may_give_up(attempt, acked.max(), position.batch.0)
+        followers.iter().filter(|follower| follower.node == attempt.candidate).map(|follower| follower.acked);
+    outcome::may_release_lease(attempt, acked.max(), position.batch.0)
 }
 
 /// Waits until `can_resume` is true, but no longer than paused clients wait.
-async fn wait_while_held(life: &Life, can_go_on: impl Fn(&Life) -> bool) {
+async fn wait_while_paused(life: &IncarnationContext, can_resume: impl Fn(&IncarnationContext) -> bool) {
     let core = &life.core;
-    while !can_go_on(life) && core.engine.hold.patience(core.engine.now()) == Patience::Wait {
-        tokio::time::sleep(LOOK_EVERY).await;
+    while !can_resume(life) && core.engine.hold.action(core.engine.now()) == PauseAction::Wait {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

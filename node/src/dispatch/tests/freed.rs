@@ -5,7 +5,7 @@ use crate::store::effect::KeyChange;
 use crate::view::samples::{cluster, seen_by};
 
 #[test]
-fn a_replica_sends_readers_of_a_freed_slot_on_instead_of_saying_that_their_keys_are_missing() {
+fn replica_redirects_reads_of_a_freed_slot() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET bar a\n"), "+OK\r\n");
     let (view, lanes) = (Arc::new(seen_by(4, cluster())), bench.core.lanes().clone());
@@ -23,7 +23,7 @@ fn a_replica_sends_readers_of_a_freed_slot_on_instead_of_saying_that_their_keys_
     lanes.set_access(|_| Access::Elsewhere);
     follow();
     assert_eq!(bench.say("GET bar\n"), "$-1\r\n", "the slot is back, and empty");
-    bench.core.engine.report.copy_has_come();
+    bench.core.engine.report.record_full_sync();
     assert_eq!(bench.say("GET bar\n"), moved, "a whole copy does not say which slots were freed");
     bench.core.engine.report.set_current_after(0);
     assert_eq!(bench.say("GET bar\n"), moved, "the answer to an earlier heartbeat");

@@ -4,7 +4,7 @@ use super::*;
 use crate::commands::table;
 use crate::config::Config;
 use crate::store::{Access, Change, Effect};
-use crate::view::hold::Until;
+use crate::view::slot_pause::PauseUntil;
 use capstan_proto::env::UnixMs;
 use capstan_proto::env::{Clock, Env};
 use capstan_proto::ids::{AttemptId, ShardEpoch};
@@ -20,12 +20,12 @@ mod stopped;
 /// A manually advanced clock. The fields are the time in nanoseconds, the number of reads, and the amount by
 /// which each read advances the time.
 #[derive(Default)]
-struct Still(AtomicU64, AtomicU64, AtomicU64);
+struct ManualClock(AtomicU64, AtomicU64, AtomicU64);
 
-impl Clock for Still {
-    fn boot(&self) -> Boot {
+impl Clock for ManualClock {
+    fn boot(&self) -> BootInstant {
         self.1.fetch_add(1, Ordering::SeqCst);
-        Boot(self.0.fetch_add(self.2.load(Ordering::Relaxed), Ordering::Relaxed))
+        BootInstant(self.0.fetch_add(self.2.load(Ordering::Relaxed), Ordering::Relaxed))
     }
 
     fn wall(&self) -> UnixMs {
@@ -35,14 +35,14 @@ impl Clock for Still {
 
 struct Bench {
     core: Arc<NodeCore>,
-    clock: Arc<Still>,
+    clock: Arc<ManualClock>,
     session: Session,
     input: Input,
 }
 
 impl Bench {
     fn new() -> Self {
-        let clock = Arc::new(Still::default());
+        let clock = Arc::new(ManualClock::default());
         let env = Env { clock: clock.clone(), ..Env::real() };
         let core = NodeCore::new(env, Config::default());
         Self {
@@ -56,7 +56,7 @@ impl Bench {
     /// Feeds `bytes` to the input buffer, in as many reads as its free space requires.
     fn arrive(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let room = self.input.room();
+            let room = self.input.free_space();
             let len = room.len().min(bytes.len());
             room[..len].copy_from_slice(&bytes[..len]);
             self.input.filled(len);
@@ -64,9 +64,9 @@ impl Bench {
         }
     }
 
-    fn run(&mut self) -> (String, Step, Ran) {
+    fn run(&mut self) -> (String, Step, RunSummary) {
         let mut out = Reply::over(Vec::new(), self.session.resp);
-        let mut ran = Ran::default();
+        let mut ran = RunSummary::default();
         let step = Scratch::with(|scratch| {
             run(&self.core, &mut self.session, &mut self.input, &mut out, scratch, &mut ran)
         });
@@ -93,7 +93,7 @@ fn a_pipeline_of_many_chunks_is_answered_in_order() {
 }
 
 #[test]
-fn a_pipeline_without_end_gives_way_each_millisecond_and_goes_on_where_it_was() {
+fn long_pipeline_yields_every_millisecond_and_resumes() {
     const COMMANDS: usize = 6400;
     let mut bench = Bench::new();
     bench.clock.2.store(100_000, Ordering::Relaxed);
@@ -105,9 +105,9 @@ fn a_pipeline_without_end_gives_way_each_millisecond_and_goes_on_where_it_was() 
         replies += &some;
         // A chunk that starts within the millisecond may end after it.
         let took = Duration::from_nanos(bench.clock.0.load(Ordering::Relaxed) - began);
-        assert!(took < 2 * STRETCH, "{took:?} at a stretch");
+        assert!(took < 2 * TIME_SLICE, "{took:?} at a stretch");
         match step {
-            Step::GiveWay => stretches += 1,
+            Step::Yield => stretches += 1,
             step => break assert!(matches!(step, Step::Drained), "{step:?}"),
         }
     }
@@ -123,7 +123,7 @@ fn a_command_in_two_reads_is_executed_when_it_is_complete() {
 }
 
 #[test]
-fn what_came_before_bytes_of_no_meaning_is_executed_and_what_follows_is_not() {
+fn only_commands_before_a_protocol_error_are_executed() {
     let mut bench = Bench::new();
     bench.arrive(b"SET a 1\n*x\r\nSET a 2\n");
     let (replies, step, _) = bench.run();
@@ -133,9 +133,9 @@ fn what_came_before_bytes_of_no_meaning_is_executed_and_what_follows_is_not() {
 }
 
 #[test]
-fn nothing_executes_when_the_lease_has_ended_and_every_keyed_command_says_so() {
+fn keyed_commands_are_refused_after_the_lease_expires() {
     let mut bench = Bench::new();
-    bench.core.engine.serving.set_until(Boot(1000));
+    bench.core.engine.serving.set_until(BootInstant(1000));
     assert_eq!(bench.say("SET a 1\n"), "+OK\r\n");
     bench.clock.0.store(1000, Ordering::Relaxed);
     // By rule `reply-under-lease`, the reply is CLUSTERDOWN and nothing is executed. PING needs no lease.
@@ -144,12 +144,12 @@ fn nothing_executes_when_the_lease_has_ended_and_every_keyed_command_says_so() {
     let down = "-CLUSTERDOWN The cluster is down\r\n";
     assert!(replies.starts_with(&format!("{down}{down}+PONG\r\n")), "{replies}");
     assert!(!ran.under_lease);
-    bench.core.engine.serving.set_until(Boot(5000));
+    bench.core.engine.serving.set_until(BootInstant(5000));
     assert!(bench.say("GET a\n").contains("$1\r\n1\r\n"));
 }
 
 #[test]
-fn a_slot_of_somebody_else_is_not_touched() {
+fn slot_not_owned_by_the_node_is_not_accessed() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET foo 1\n"), "+OK\r\n");
     let foo = capstan_proto::slot::Slot::of_key(b"foo");
@@ -186,7 +186,7 @@ fn a_pipeline_over_all_lanes_with_a_large_reply_stops_to_flush() {
 }
 
 #[test]
-fn several_slots_in_one_command_work_on_a_node_that_is_alone() {
+fn cross_slot_commands_work_on_a_standalone_node() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET a 1\nSET b 2\nSET c 3\nDEL a b c d\n"), "+OK\r\n+OK\r\n+OK\r\n:3\r\n");
 }
@@ -202,7 +202,7 @@ fn unknown_commands_and_wrong_arities_are_worded_as_in_redis() {
 }
 
 #[test]
-fn without_a_password_that_was_asked_for_nothing_but_auth_is_answered() {
+fn unauthenticated_client_gets_noauth() {
     let mut bench = Bench::new();
     let changes = bench.core.config().plan(&[(b"requirepass", b"secret")]).expect("allowed");
     bench.core.config().apply(changes);
@@ -214,7 +214,7 @@ fn without_a_password_that_was_asked_for_nothing_but_auth_is_answered() {
 fn logged() -> Bench {
     let bench = Bench::new();
     bench.core.engine.log.open_epoch(ShardEpoch(1));
-    bench.core.engine.log.set_wanted(crate::log::Wanted::Yes);
+    bench.core.engine.log.set_wanted(crate::log::LogWanted::Yes);
     bench
 }
 
@@ -224,7 +224,7 @@ fn batch_of(bench: &mut Bench, lines: &str) -> u64 {
 }
 
 #[test]
-fn replies_wait_for_the_batch_of_what_was_written_and_those_of_reads_for_none() {
+fn write_replies_wait_for_their_batch_and_read_replies_do_not() {
     let mut bench = logged();
     assert_eq!(batch_of(&mut bench, "GET a\nPING\n"), 0);
     let first = batch_of(&mut bench, "SET a 1\nGET a\n");
@@ -249,60 +249,60 @@ fn a_read_that_finds_a_key_expired_waits_for_the_deletion_that_it_logged() {
 }
 
 #[test]
-fn a_held_slot_stops_the_connection_and_nothing_executes_before_the_hold_ends() {
+fn paused_slot_blocks_the_connection_until_the_pause_ends() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET foo 1\nMULTI\nINCR foo\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
     bench.core.engine.hold.begin(
-        Boot(0),
+        BootInstant(0),
         std::time::Duration::from_nanos(1000),
-        Until::HandedOver(AttemptId(1)),
+        PauseUntil::HandedOver(AttemptId(1)),
     );
-    bench.core.lanes().set_access(|_| Access::Held);
+    bench.core.lanes().set_access(|_| Access::Paused);
     bench.arrive(b"EXEC\nFLUSHALL\nPING\n");
     let (replies, step, _) = bench.run();
-    assert!(matches!(step, Step::Held) && replies.is_empty(), "{step:?} {replies}");
+    assert!(matches!(step, Step::Paused) && replies.is_empty(), "{step:?} {replies}");
     assert!(bench.session.multi.is_some(), "the transaction waits as a whole");
-    bench.core.engine.hold.end(Until::HandedOver(AttemptId(1)));
+    bench.core.engine.hold.end(PauseUntil::HandedOver(AttemptId(1)));
     bench.core.lanes().set_access(|_| Access::Mine);
     assert_eq!(bench.run().0, "*1\r\n:2\r\n+OK\r\n+PONG\r\n", "what was held is executed, once");
 }
 
 #[test]
-fn a_command_that_is_held_beyond_the_limit_is_told_to_try_again_and_has_changed_nothing() {
+fn command_paused_past_the_limit_gets_tryagain_and_has_no_effect() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET foo 1\n"), "+OK\r\n");
     bench.core.engine.hold.begin(
-        Boot(0),
+        BootInstant(0),
         std::time::Duration::from_nanos(1000),
-        Until::HandedOver(AttemptId(1)),
+        PauseUntil::HandedOver(AttemptId(1)),
     );
-    bench.core.lanes().set_access(|_| Access::Held);
+    bench.core.lanes().set_access(|_| Access::Paused);
     bench.clock.0.store(1000, Ordering::Relaxed);
     let again = "-TRYAGAIN Multiple keys request during rehashing of slot\r\n";
     assert_eq!(bench.say("SET foo 2\nGET foo\nFLUSHALL\n"), again.repeat(3));
     // The attempt has ended (rule `commit-ends-attempt`), but the lease is not back yet: clients keep
     // waiting, up to the limit.
     bench.core.lanes().set_access(|_| Access::Mine);
-    bench.core.engine.serving.set_until(Boot(0));
+    bench.core.engine.serving.set_until(BootInstant(0));
     bench.core.engine.hold.begin(
-        Boot(1000),
+        BootInstant(1000),
         std::time::Duration::from_nanos(1000),
-        Until::HandedOver(AttemptId(1)),
+        PauseUntil::HandedOver(AttemptId(1)),
     );
     bench.arrive(b"GET foo\n");
-    assert!(matches!(bench.run().1, Step::Held));
+    assert!(matches!(bench.run().1, Step::Paused));
     // The first lease of a new epoch never arrives.
-    bench.core.engine.hold.begin(Boot(1000), std::time::Duration::ZERO, Until::FirstLease);
+    bench.core.engine.hold.begin(BootInstant(1000), std::time::Duration::ZERO, PauseUntil::FirstLease);
     assert_eq!(bench.run().0, "-CLUSTERDOWN The cluster is down\r\n");
-    bench.core.engine.serving.set_until(Boot(u64::MAX));
-    bench.core.engine.hold.end(Until::FirstLease);
+    bench.core.engine.serving.set_until(BootInstant(u64::MAX));
+    bench.core.engine.hold.end(PauseUntil::FirstLease);
     assert_eq!(bench.say("GET foo\n"), "$1\r\n1\r\n");
 }
 
 #[test]
 fn writes_are_refused_while_too_few_replicas_are_there_and_reads_are_not() {
     let mut bench = logged();
-    let required = |replicas| crate::log::Required { replicas, lag_max: std::time::Duration::from_secs(10) };
+    let required = |replicas| crate::log::MinReplicas { replicas, lag_max: std::time::Duration::from_secs(10) };
     bench.core.engine.log.set_required(required(1));
     let refused = "-NOREPLICAS Not enough good replicas to write.\r\n";
     assert_eq!(bench.say("SET a 1\nGET a\n"), format!("{refused}$-1\r\n"));
@@ -318,7 +318,7 @@ fn a_transaction_that_writes_is_refused_while_too_few_replicas_are_there() {
         .core
         .engine
         .log
-        .set_required(crate::log::Required { replicas: 1, lag_max: std::time::Duration::from_secs(10) });
+        .set_required(crate::log::MinReplicas { replicas: 1, lag_max: std::time::Duration::from_secs(10) });
     let refused = "-EXECABORT Transaction discarded because of: \
                    NOREPLICAS Not enough good replicas to write.\r\n";
     assert_eq!(bench.say("EXEC\nGET a\n"), format!("{refused}$-1\r\n"));
@@ -327,7 +327,7 @@ fn a_transaction_that_writes_is_refused_while_too_few_replicas_are_there() {
 }
 
 #[test]
-fn a_command_counts_as_a_call_when_it_runs_and_not_when_it_is_queued_or_refused() {
+fn queued_and_refused_commands_do_not_count_as_calls() {
     let mut bench = Bench::new();
     bench.say("MULTI\nINCR a\nLPUSH a 1\nEXEC\nMULTI\nINCR a\nDISCARD\nGET\nnosuch\nGET a\nLPUSH a 1\n");
     let counted = |name: &str| {
@@ -340,7 +340,7 @@ fn a_command_counts_as_a_call_when_it_runs_and_not_when_it_is_queued_or_refused(
 }
 
 #[test]
-fn a_command_that_goes_through_a_collection_is_long_only_while_the_collection_is_large() {
+fn collection_scan_is_long_only_for_a_large_collection() {
     let mut bench = Bench::new();
     let fill = |members: usize| (0..members).map(|i| format!("SADD set m{i}\n")).collect::<String>();
     bench.say(&fill(100));
@@ -356,9 +356,9 @@ fn a_command_that_goes_through_a_collection_is_long_only_while_the_collection_is
 }
 
 #[test]
-fn what_a_node_without_a_lease_may_answer_does_not_depend_on_one() {
+fn replies_allowed_without_a_lease_do_not_depend_on_it() {
     let mut bench = Bench::new();
-    bench.core.engine.serving.set_until(Boot(1000));
+    bench.core.engine.serving.set_until(BootInstant(1000));
     bench.clock.0.store(1000, Ordering::Relaxed);
     bench.arrive(b"INFO\nDBSIZE\n");
     let (replies, _, ran) = bench.run();
@@ -367,7 +367,7 @@ fn what_a_node_without_a_lease_may_answer_does_not_depend_on_one() {
 }
 
 #[test]
-fn work_is_long_by_what_is_asked_for_and_by_what_is_there() {
+fn work_estimate_depends_on_arguments_and_stored_data() {
     let mut bench = Bench::new();
     let numbers: String = (0..9000).map(|i| format!(" {i}")).collect();
     let pairs: String = (0..9000).map(|i| format!(" {i} {i}")).collect();
@@ -429,9 +429,9 @@ fn work_is_long_by_what_is_asked_for_and_by_what_is_there() {
 }
 
 #[test]
-fn a_long_command_that_waited_for_its_lane_is_judged_by_the_time_at_which_it_begins() {
+fn long_command_checks_the_lease_after_it_gets_its_lane() {
     let mut bench = Bench::new();
-    bench.core.engine.serving.set_until(Boot(1000));
+    bench.core.engine.serving.set_until(BootInstant(1000));
     bench.say("RPUSH list a\n");
     bench.arrive(b"SORT list STORE list2\n");
     let Step::Long(call) = bench.run().1 else { panic!("SORT is long") };
@@ -466,10 +466,10 @@ fn emptied(bench: &mut Bench, command: &str) -> String {
 }
 
 #[test]
-fn a_replica_says_that_it_takes_no_writes_when_it_is_to_be_emptied() {
+fn replica_refuses_flush_commands_with_readonly() {
     let mut bench = Bench::new();
     bench.core.lanes().set_access(|_| Access::Replica);
-    bench.core.engine.serving.set_until(Boot(0));
+    bench.core.engine.serving.set_until(BootInstant(0));
     let refused = "-READONLY You can't write against a read only replica.\r\n";
     for command in ["FLUSHALL", "FLUSHDB"] {
         assert_eq!(emptied(&mut bench, command), refused, "{command}");

@@ -1,7 +1,7 @@
 //! Tests that commands on open slots are served or redirected as in Redis.
 
 use super::*;
-use crate::log::in_sync::Orders;
+use crate::log::in_sync::StrictParams;
 use crate::view::samples::{cluster, life, node, seen_by, set, shard};
 use capstan_proto::migration::{Mark, MigrationId};
 use capstan_proto::slot::SlotRange;
@@ -28,7 +28,7 @@ const MOVED: &str = "-MOVED 12182 10.0.0.1:7002\r\n";
 const SPLIT: &str = "-TRYAGAIN Multiple keys request during rehashing of slot\r\n";
 
 #[test]
-fn the_owner_serves_what_it_has_and_sends_on_for_what_it_has_not() {
+fn source_serves_present_keys_and_redirects_missing_ones() {
     let mut bench = open();
     assert_eq!(bench.say("GET {bar}1\nAPPEND {bar}1 a\n"), "$1\r\na\r\n:2\r\n");
     assert_eq!(bench.say("GET {bar}2\nSET {bar}2 x\nMGET {bar}2 {bar}3\n"), ASK.repeat(3));
@@ -37,10 +37,10 @@ fn the_owner_serves_what_it_has_and_sends_on_for_what_it_has_not() {
 }
 
 #[tokio::test]
-async fn a_strict_refusal_rests_on_the_lease_only_if_it_tells_of_a_key() {
+async fn strict_refusal_depends_on_the_lease_only_if_it_reveals_a_key() {
     let (mut bench, mut topology) = (open(), cluster());
     set(&mut topology, "write-safety", "strict");
-    bench.core.engine.log.follow_in_sync(Orders::of(&topology, node(1), life(1)));
+    bench.core.engine.log.follow_in_sync(StrictParams::of(&topology, node(1), life(1)));
     let ask = |bench: &mut Bench, line: &str| {
         bench.arrive(line.as_bytes());
         let (reply, _, ran) = bench.run();
@@ -50,13 +50,13 @@ async fn a_strict_refusal_rests_on_the_lease_only_if_it_tells_of_a_key() {
     assert_eq!(ask(&mut bench, "MGET {bar}1 {bar}2\n"), (SPLIT.into(), true));
 
     // The node was partitioned during a pause and has lost its lease, so it must not count as serving.
-    bench.core.lanes().set_access(|_| Access::Held);
-    bench.core.engine.serving.set_until(Boot(0));
+    bench.core.lanes().set_access(|_| Access::Paused);
+    bench.core.engine.serving.set_until(BootInstant(0));
     let (slot, attempt) = (Slot::of_key(b"bar"), AttemptId(1));
     let migration = MigrationId { source: shard(1), attempt };
-    for until in [Until::Migrated(migration), Until::Gathered(1), Until::HandedOver(attempt)] {
+    for until in [PauseUntil::Migrated(migration), PauseUntil::Gathered(1), PauseUntil::HandedOver(attempt)] {
         bench.core.engine.hold.begin_slots(
-            Boot(0),
+            BootInstant(0),
             Duration::ZERO,
             until,
             [SlotRange { first: slot, last: slot }].into(),
@@ -67,7 +67,7 @@ async fn a_strict_refusal_rests_on_the_lease_only_if_it_tells_of_a_key() {
 }
 
 #[test]
-fn what_has_expired_is_not_there() {
+fn expired_key_counts_as_missing() {
     let mut bench = open();
     assert_eq!(bench.say("PEXPIRE {bar}1 5\nGET {bar}1\n"), ":1\r\n$1\r\na\r\n");
     bench.clock.0.store(6_000_000, Ordering::Relaxed);
@@ -75,7 +75,7 @@ fn what_has_expired_is_not_there() {
 }
 
 #[test]
-fn the_next_owner_serves_one_command_of_those_who_were_sent_on() {
+fn target_serves_one_command_after_asking() {
     let mut bench = open();
     assert_eq!(bench.say("GET {foo}1\nSET {foo}2 x\n"), MOVED.repeat(2));
     assert_eq!(bench.say("ASKING\nGET {foo}1\nGET {foo}1\n"), format!("+OK\r\n$1\r\nb\r\n{MOVED}"));
@@ -109,7 +109,7 @@ fn a_transaction_is_judged_by_all_its_keys() {
 #[test]
 fn a_primary_without_a_lease_serves_no_open_slot() {
     let mut bench = open();
-    bench.core.engine.serving.set_until(Boot(0));
+    bench.core.engine.serving.set_until(BootInstant(0));
     assert_eq!(bench.say("GET {bar}1\n"), "-CLUSTERDOWN The cluster is down\r\n");
     assert_eq!(bench.say("ASKING\nGET {foo}1\n"), format!("+OK\r\n{MOVED}"));
 }

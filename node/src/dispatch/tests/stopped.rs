@@ -6,17 +6,17 @@ use crate::commands::framework::invoke::locks::{self, Refused};
 use crate::commands::table;
 use crate::key::KeyAt;
 use crate::store::slot_set::SlotSet;
-use crate::store::{Held, Locked};
+use crate::store::{LaneGuard, Locked};
 use capstan_proto::ids::ShardId;
 use capstan_proto::migration::MigrationId;
 
 /// Holds the lane of a key as a long command does.
-fn occupy<'c>(core: &'c NodeCore, key: &str) -> Held<'c> {
+fn occupy<'c>(core: &'c NodeCore, key: &str) -> LaneGuard<'c> {
     core.lanes().lock_long(core.lanes().of(Slot::of_key(key.as_bytes())))
 }
 
 #[test]
-fn an_unfinished_command_behind_one_that_waits_for_its_lane_is_read_once_it_is_whole() {
+fn partial_command_behind_a_waiting_one_is_parsed_when_complete() {
     let mut bench = Bench::new();
     let core = bench.core.clone();
     let held = occupy(&core, "foo");
@@ -28,7 +28,7 @@ fn an_unfinished_command_behind_one_that_waits_for_its_lane_is_read_once_it_is_w
 }
 
 #[test]
-fn a_reply_that_is_to_be_skipped_is_skipped_although_its_command_had_to_wait() {
+fn reply_skip_applies_to_a_command_that_had_to_wait() {
     let mut bench = Bench::new();
     let core = bench.core.clone();
     let held = occupy(&core, "foo");
@@ -39,7 +39,7 @@ fn a_reply_that_is_to_be_skipped_is_skipped_although_its_command_had_to_wait() {
 }
 
 #[test]
-fn asking_holds_for_one_command_though_that_had_to_wait() {
+fn asking_applies_to_a_command_that_had_to_wait() {
     let mut bench = Bench::new();
     let core = bench.core.clone();
     let held = occupy(&core, "foo");
@@ -63,11 +63,11 @@ fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
     let locked = Locked::Many(all);
     let lane = locked.lane(core.lanes().of(slot)).expect("held");
     assert!(locks::may_touch(core, &bench.session, get, lane, &key, now).is_ok());
-    assert!(locks::may_write_whole(core, &locked, now).is_ok());
+    assert!(locks::may_write_node_wide(core, &locked, now).is_ok());
     core.lanes().put_access_in_force(|_| Access::Elsewhere);
-    let again = |judged: Result<(), Refused>| matches!(judged, Err(Refused::Stop(Stop::Busy(_))));
+    let again = |judged: Result<(), Refused>| matches!(judged, Err(Refused::Wait(WaitReason::Busy(_))));
     assert!(again(locks::may_touch(core, &bench.session, get, lane, &key, now).map(drop)));
-    assert!(again(locks::may_write_whole(core, &locked, now)));
+    assert!(again(locks::may_write_node_wide(core, &locked, now)));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_transaction_longer_than_a_request_may_be_is_refused() {
 }
 
 #[test]
-fn an_exec_that_is_refused_ends_the_transaction_and_what_was_watched_for_it() {
+fn refused_exec_discards_the_transaction_and_its_watches() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("WATCH a\nMULTI\nSET a 1\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
     assert!(bench.say("EXEC now\n").starts_with("-EXECABORT"));
@@ -93,7 +93,7 @@ fn an_exec_that_is_refused_ends_the_transaction_and_what_was_watched_for_it() {
 }
 
 #[test]
-fn what_follows_a_password_is_read_as_that_of_a_known_client() {
+fn command_pipelined_after_auth_gets_authenticated_limits() {
     let mut bench = Bench::new();
     let changes = bench.core.config().plan(&[(b"requirepass", b"secret")]).expect("allowed");
     bench.core.config().apply(changes);
@@ -103,18 +103,18 @@ fn what_follows_a_password_is_read_as_that_of_a_known_client() {
 }
 
 #[test]
-fn clients_that_are_held_go_on_when_the_slot_comes_back() {
+fn paused_clients_resume_when_the_slot_returns() {
     let mut bench = Bench::new();
-    bench.core.engine.hold.begin(Boot(0), Duration::from_secs(1), Until::HandedOver(AttemptId(1)));
+    bench.core.engine.hold.begin(BootInstant(0), Duration::from_secs(1), PauseUntil::HandedOver(AttemptId(1)));
     bench.core.lanes().set_access(|_| Access::Replica);
     bench.arrive(b"SET foo 1\n");
-    assert!(matches!(bench.run().1, Step::Held), "where it went is not ready for clients yet");
+    assert!(matches!(bench.run().1, Step::Paused), "where it went is not ready for clients yet");
     bench.core.lanes().set_access(|_| Access::Mine);
     assert_eq!(bench.run().0, "+OK\r\n");
 }
 
 #[test]
-fn writes_to_slots_under_pressure_wait_also_in_a_transaction_and_nothing_else_does() {
+fn migration_pressure_delays_only_writes_to_migrating_slots() {
     let (mut bench, mut slots) = (Bench::new(), SlotSet::default());
     slots.add(Slot::of_key(b"moves"));
     let id = MigrationId { source: ShardId([1; 20]), attempt: AttemptId(1) };
@@ -122,7 +122,7 @@ fn writes_to_slots_under_pressure_wait_also_in_a_transaction_and_nothing_else_do
     let lines = ["GET moves\nSET stays 1\n", "SET moves 1\n", "MULTI\nINCR moves\nINCR moves\nEXEC\n"];
     let pauses = lines.map(|lines| {
         bench.arrive(lines.as_bytes());
-        bench.run().2.pause.as_millis()
+        bench.run().2.reply_delay.as_millis()
     });
     assert_eq!(pauses, [0, 1, 3], "the clock stands still, so it adds up");
 }

@@ -13,7 +13,7 @@ use super::Traffic;
 use super::wire::{self, Record, Records, Scope};
 use crate::services::{Services, pubsub_link};
 use arc_swap::ArcSwap;
-use capstan_proto::env::{Boot, Stream};
+use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::topology::{NodeRow, Topology};
@@ -30,11 +30,11 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 /// A connection is closed when the other node accepts no bytes, or does not answer a ping, for this long.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two attempts to connect to a node.
-const REDIAL: Duration = Duration::from_millis(250);
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// How long messages wait for feature level 6, which a new cluster reaches in its first seconds.
-const LEVEL_PATIENCE: Duration = Duration::from_secs(5);
+const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(5);
 const LEVEL_POLL: Duration = Duration::from_millis(20);
 
 /// The links of one scope.
@@ -82,7 +82,7 @@ struct Link {
     has_warned: AtomicBool,
 }
 
-fn encode((channel, hash): (&[u8], u64), message: &[u8], published: Boot) -> Option<Message> {
+fn encode((channel, hash): (&[u8], u64), message: &[u8], published: BootInstant) -> Option<Message> {
     let bytes = wire::message(channel, message)?;
     let end = bytes.len() - message.len();
     Some(Message { bytes, channel: end - channel.len()..end, hash, published })
@@ -152,7 +152,7 @@ impl Outgoing {
 }
 
 impl Link {
-    fn now(&self) -> Boot {
+    fn now(&self) -> BootInstant {
         self.core.engine.now()
     }
 
@@ -178,13 +178,13 @@ impl Link {
             } else {
                 let dropped = self.queue.lock().drop_held(began);
                 self.note_dropped(dropped, &error);
-                tokio::time::sleep(REDIAL).await;
+                tokio::time::sleep(RECONNECT_DELAY).await;
             }
         }
     }
 
     async fn connect(&self) -> io::Result<Infallible> {
-        let deadline = self.now().after(LEVEL_PATIENCE);
+        let deadline = self.now().after(FEATURE_LEVEL_WAIT);
         while self.core.engine.topology().level < Level::SIXTH {
             if self.now() >= deadline {
                 return Err(io::Error::other(
@@ -203,10 +203,10 @@ impl Link {
 
     async fn listen(&self, mut read: ReadHalf<Stream>) -> io::Result<Infallible> {
         let mut records = Records::default();
-        while read.read_buf(records.room()).await? > 0 {
+        while read.read_buf(records.read_buffer()).await? > 0 {
             let mut queue = self.queue.lock();
             while let Some(record) = records.pop()? {
-                if !queue.hear(record) {
+                if !queue.handle_record(record) {
                     return Err(wire::malformed());
                 }
             }
@@ -220,8 +220,8 @@ impl Link {
         Record::Hello { from: self.from, to: self.to, scope: self.scope }.put(&mut bytes);
         loop {
             let (long, count) = self.queue.lock().take(self.now(), &mut bytes);
-            super::write_patiently(&mut write, &bytes).await?;
-            super::write_patiently(&mut write, &long.unwrap_or_default()).await?;
+            super::write_with_timeout(&mut write, &bytes).await?;
+            super::write_with_timeout(&mut write, &long.unwrap_or_default()).await?;
             self.traffic.sent.fetch_add(count, Relaxed);
             bytes.clear();
             self.wait_for_output().await?;
@@ -240,7 +240,7 @@ impl Link {
             match pinged {
                 None => self.has_output.notified().await,
                 Some(pinged) => {
-                    let left = pinged.after(PATIENCE).since(self.now());
+                    let left = pinged.after(PEER_TIMEOUT).since(self.now());
                     tokio::time::timeout(left, self.has_output.notified()).await?;
                 }
             }

@@ -8,7 +8,7 @@
 use crate::pubsub::wire::{Interest, Record};
 use crate::resp::glob::{self, Case};
 use bytes::Bytes;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
@@ -18,13 +18,13 @@ pub(in crate::pubsub) const LEASE: Duration = Duration::from_secs(1);
 /// A node that publishes renews the lease when this much of it is left.
 const RENEW_AT: Duration = Duration::from_millis(500);
 /// While this many bytes are queued for a node, further messages for it are dropped.
-pub(super) const QUEUE_MAX: usize = 64 << 20;
+pub(super) const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The approximate memory that a queued message occupies in addition to its record, in bytes.
 const OVERHEAD: usize = 128;
 /// Messages are coalesced into writes of about this size. A longer message is written without being copied.
-const WRITE: usize = 64 * 1024;
+const WRITE_BYTES: usize = 64 * 1024;
 /// The capacity, in messages, that an empty queue keeps.
-const ROOM_KEPT: usize = 256;
+const RETAINED_CAPACITY: usize = 256;
 
 /// A published message, shared by the queues that it waits in.
 #[derive(Debug, Clone)]
@@ -34,7 +34,7 @@ pub(super) struct Message {
     /// The range of the channel name in `bytes`.
     pub(super) channel: Range<usize>,
     pub(super) hash: u64,
-    pub(super) published: Boot,
+    pub(super) published: BootInstant,
 }
 
 impl Message {
@@ -95,9 +95,9 @@ pub(super) enum Offered {
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     interests: Interests,
-    lease_end: Boot,
+    lease_end: BootInstant,
     /// When the unanswered ping was sent, if there is one.
-    pinged: Option<Boot>,
+    pinged: Option<BootInstant>,
     wants_lease: bool,
     unacknowledged: Option<u64>,
     /// Messages that match the node's interests. They are older than all messages in `held`.
@@ -112,17 +112,17 @@ impl Queue {
     pub(super) fn offer(
         &mut self,
         (channel, hash): (&[u8], u64),
-        now: Boot,
+        now: BootInstant,
         encode: impl FnOnce() -> Option<Message>,
     ) -> Offered {
         self.wants_lease |= now.after(RENEW_AT) >= self.lease_end;
-        let can_judge = now < self.lease_end && self.held.is_empty();
-        if can_judge && !self.interests.matches(channel, hash) {
+        let can_match = now < self.lease_end && self.held.is_empty();
+        if can_match && !self.interests.matches(channel, hash) {
             return Offered::Unwanted;
         }
-        let Some(message) = (self.size < QUEUE_MAX).then(encode).flatten() else { return Offered::Dropped };
+        let Some(message) = (self.size < QUEUE_BYTES_MAX).then(encode).flatten() else { return Offered::Dropped };
         self.size += message.size();
-        (if can_judge { &mut self.ready } else { &mut self.held }).push_back(message);
+        (if can_match { &mut self.ready } else { &mut self.held }).push_back(message);
         Offered::Queued
     }
 
@@ -136,13 +136,13 @@ impl Queue {
     }
 
     /// Returns when the unanswered ping was sent, if there is one.
-    pub(super) const fn pinged(&self) -> Option<Boot> {
+    pub(super) const fn pinged(&self) -> Option<BootInstant> {
         self.pinged
     }
 
     /// Appends the next records to `out`. Returns a long message to write after them, if any, and the total
     /// number of messages taken.
-    pub(super) fn take(&mut self, now: Boot, out: &mut Vec<u8>) -> (Option<Bytes>, u64) {
+    pub(super) fn take(&mut self, now: BootInstant, out: &mut Vec<u8>) -> (Option<Bytes>, u64) {
         if let Some(number) = self.unacknowledged.take() {
             Record::Ack(number).put(out);
         }
@@ -151,14 +151,14 @@ impl Queue {
             Record::Ping.put(out);
         }
         let mut count = 0;
-        while out.len() < WRITE {
+        while out.len() < WRITE_BYTES {
             let Some(message) = self.ready.pop_front() else {
-                self.ready.shrink_to(ROOM_KEPT);
+                self.ready.shrink_to(RETAINED_CAPACITY);
                 break;
             };
             self.size -= message.size();
             count += 1;
-            if message.bytes.len() >= WRITE {
+            if message.bytes.len() >= WRITE_BYTES {
                 return (Some(message.bytes), count);
             }
             out.extend_from_slice(&message.bytes);
@@ -167,7 +167,7 @@ impl Queue {
     }
 
     /// Handles a record from the other node. Returns `false` if the record is unexpected.
-    pub(super) fn hear(&mut self, record: Record<'_>) -> bool {
+    pub(super) fn handle_record(&mut self, record: Record<'_>) -> bool {
         match record {
             Record::Add(number, interest) => {
                 self.interests.add(interest);
@@ -177,14 +177,14 @@ impl Queue {
             Record::Pong => {
                 let Some(pinged) = self.pinged.take() else { return false };
                 (self.lease_end, self.wants_lease) = (pinged.after(LEASE), false);
-                self.judge_held();
+                self.match_held();
             }
             Record::Hello { .. } | Record::Message { .. } | Record::Ping | Record::Ack(_) => return false,
         }
         true
     }
 
-    fn judge_held(&mut self) {
+    fn match_held(&mut self) {
         while let Some(message) = self.held.pop_front_if(|message| message.published < self.lease_end) {
             if self.interests.matches(&message.bytes[message.channel.clone()], message.hash) {
                 self.ready.push_back(message);
@@ -192,7 +192,7 @@ impl Queue {
                 self.size -= message.size();
             }
         }
-        self.held.shrink_to(ROOM_KEPT);
+        self.held.shrink_to(RETAINED_CAPACITY);
     }
 
     /// Resets the queue after its connection has ended: discards the interests, and holds all unwritten
@@ -201,17 +201,17 @@ impl Queue {
         let Self { mut ready, mut held, size, lease_end, .. } = std::mem::take(self);
         ready.append(&mut held);
         (self.held, self.size) = (ready, size);
-        lease_end != Boot::default()
+        lease_end != BootInstant::default()
     }
 
     /// Drops the held messages that were published up to `until`, and returns their number.
-    pub(super) fn drop_held(&mut self, until: Boot) -> u64 {
+    pub(super) fn drop_held(&mut self, until: BootInstant) -> u64 {
         let mut count = 0;
         while let Some(message) = self.held.pop_front_if(|message| message.published <= until) {
             self.size -= message.size();
             count += 1;
         }
-        self.held.shrink_to(ROOM_KEPT);
+        self.held.shrink_to(RETAINED_CAPACITY);
         count
     }
 }
@@ -221,8 +221,8 @@ mod tests {
     use super::*;
     use crate::pubsub::wire::{Records, hash};
 
-    fn at(ms: u64) -> Boot {
-        Boot(ms * 1_000_000)
+    fn at(ms: u64) -> BootInstant {
+        BootInstant(ms * 1_000_000)
     }
 
     fn offer(queue: &mut Queue, channel: &str, ms: u64) -> Offered {
@@ -245,35 +245,35 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_held_until_the_interests_are_known_and_then_judged_in_order() {
+    fn messages_are_held_until_interests_are_known_and_keep_their_order() {
         let mut queue = Queue::default();
         for channel in ["p1", "other", "a"] {
             assert_eq!(offer(&mut queue, channel, 10), Offered::Queued);
         }
         assert_eq!(written(&mut queue, 11), ["Ping"]);
-        queue.hear(Record::Add(1, Interest::Channel(hash(b"a"))));
-        queue.hear(Record::Add(2, Interest::Pattern(b"p*")));
-        queue.hear(Record::Pong);
+        queue.handle_record(Record::Add(1, Interest::Channel(hash(b"a"))));
+        queue.handle_record(Record::Add(2, Interest::Pattern(b"p*")));
+        queue.handle_record(Record::Pong);
         assert_eq!(
             [offer(&mut queue, "other", 20), offer(&mut queue, "p2", 20)],
             [Offered::Unwanted, Offered::Queued]
         );
         assert_eq!(written(&mut queue, 21), ["Ack(2)", "p1", "a", "p2"]);
-        queue.hear(Record::Remove(Interest::Pattern(b"p*")));
+        queue.handle_record(Record::Remove(Interest::Pattern(b"p*")));
         assert_eq!(offer(&mut queue, "p3", 30), Offered::Unwanted);
         assert!(queue.size == 0 && !queue.has_output());
     }
 
     #[test]
-    fn a_late_pong_does_not_judge_messages_from_after_its_lease() {
+    fn late_pong_does_not_release_messages_published_after_its_lease() {
         let mut queue = Queue::default();
         offer(&mut queue, "early", 10);
         assert_eq!(written(&mut queue, 10), ["Ping"]);
         offer(&mut queue, "late", 1010);
-        queue.hear(Record::Pong);
+        queue.handle_record(Record::Pong);
         assert_eq!(written(&mut queue, 1020), ["Ping"]);
-        queue.hear(Record::Add(1, Interest::Channel(hash(b"late"))));
-        queue.hear(Record::Pong);
+        queue.handle_record(Record::Add(1, Interest::Channel(hash(b"late"))));
+        queue.handle_record(Record::Pong);
         assert_eq!(written(&mut queue, 1021), ["Ack(1)", "late"]);
         assert_eq!(offer(&mut queue, "other", 1600), Offered::Unwanted);
         assert_eq!(written(&mut queue, 1600), ["Ping"], "the lease is renewed before it ends");
@@ -284,7 +284,7 @@ mod tests {
         let mut queue = Queue::default();
         let subscribe = |queue: &mut Queue| {
             written(queue, 10);
-            assert!(queue.hear(Record::Add(1, Interest::Pattern(b"*"))) && queue.hear(Record::Pong));
+            assert!(queue.handle_record(Record::Add(1, Interest::Pattern(b"*"))) && queue.handle_record(Record::Pong));
         };
         offer(&mut queue, "first", 10);
         subscribe(&mut queue);
@@ -292,7 +292,7 @@ mod tests {
         assert!(queue.disconnect() && !queue.disconnect());
         subscribe(&mut queue);
         assert_eq!(written(&mut queue, 2000), ["Ack(1)", "Ping", "first"]);
-        let long = "x".repeat(QUEUE_MAX / 2);
+        let long = "x".repeat(QUEUE_BYTES_MAX / 2);
         let offers = [0; 3].map(|_| offer(&mut queue, &long, 2001));
         assert_eq!(offers, [Offered::Queued, Offered::Queued, Offered::Dropped]);
         assert_eq!((queue.drop_held(at(2000)), queue.drop_held(at(2001)), queue.size), (1, 2, 0));

@@ -3,7 +3,7 @@
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::replication::facts::{FollowerFacts, ReplicationFacts};
-use crate::view::moves::{Fate, Side};
+use crate::view::moves::{MoveState, Side};
 use crate::view::render::info::{self, Lease};
 use crate::view::role::Role;
 use capstan_io::metrics::Page;
@@ -35,7 +35,7 @@ pub(super) fn identity(page: &mut Page, core: &NodeCore) {
 
 /// Takes the figures from the text of CLUSTER INFO, so that the two cannot differ.
 pub(super) fn state(page: &mut Page, core: &NodeCore) {
-    let lease = if core.engine.serving.covers(core.now()) { Lease::Covers } else { Lease::Over };
+    let lease = if core.engine.serving.covers(core.now()) { Lease::Valid } else { Lease::Expired };
     let text = info::text(&core.engine.view(), lease);
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let help = "1 if CLUSTER INFO says cluster_state:ok";
@@ -61,13 +61,13 @@ pub(super) fn shard(page: &mut Page, core: &NodeCore) {
     }
     let ttl = Duration::from_millis(view.topology().lease_ttl_ms());
     page.gauge("capstan_lease_ttl_seconds", "The length of a new lease", ttl);
-    let moves = core.engine.moves().such(|it| it.fate == Fate::UnderWay);
+    let moves = core.engine.moves().matching(|it| it.state == MoveState::Running);
     let count = |side| moves.iter().filter(|it| it.side == side).count();
     page.gauges(
         "capstan_shard_migrations",
         "Running slot migrations into and out of this node's shard",
         ["direction"],
-        [(["in".to_owned()], count(Side::Takes)), (["out".to_owned()], count(Side::Gives))],
+        [(["in".to_owned()], count(Side::Target)), (["out".to_owned()], count(Side::Source))],
     );
 }
 
@@ -98,7 +98,7 @@ pub(super) fn replicas(page: &mut Page, facts: &ReplicationFacts, lag: impl Fn(u
         ["replica"],
         following().map(|it| (label(it), lag(it.offset))),
     );
-    let (full, partial, _) = facts.resumptions;
+    let (full, partial, _) = facts.sync_counts;
     page.counters(
         "capstan_replication_syncs_total",
         "Full and partial syncs that this node has served",

@@ -9,9 +9,9 @@ use capstan_io::metrics::Reason;
 
 pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
     let stopping =
-        core.engine.stopping.is_wanted().then(|| Reason::new("stopping", "the node is shutting down"));
+        core.engine.stopping.is_requested().then(|| Reason::new("stopping", "the node is shutting down"));
     let failed = |why| Reason::new("disk-failed", format!("the WAL cannot be written: {why}"));
-    let disk = core.engine.log.journal().sickness().map(failed);
+    let disk = core.engine.log.wal().disk_failure().map(failed);
     let users = || {
         let refuses = !matches!(core.acl.trust(core.now()), Trust::Confirmed | Trust::Assumed);
         refuses.then(|| {
@@ -31,7 +31,7 @@ fn loading(core: &NodeCore) -> Option<Reason> {
     if core.disk.is_open() {
         return None;
     }
-    let facts = crate::persistence::facts(&core.disk);
+    let facts = crate::persistence::info_fields(&core.disk);
     let percent = facts.iter().find(|(name, _)| *name == "loading_loaded_perc");
     let progress = percent.map(|(_, percent)| format!(" ({percent}%)")).unwrap_or_default();
     Some(Reason::new("loading", format!("the node is loading its data{progress}")))
@@ -61,7 +61,7 @@ fn in_cluster(core: &NodeCore) -> Option<Reason> {
             .then(|| Reason::new("no-lease", "this primary holds no lease: see `capstan check`"));
     }
     let link = ReplicationFacts::collect(&core.replication);
-    match (link.link_up, link.copying.is_some() || !view.is_whole_replica()) {
+    match (link.link_up, link.copying.is_some() || !view.is_synced_replica()) {
         (true, _) => None,
         (false, true) => because("syncing", "this replica has no complete copy of its shard yet"),
         (false, false) => because("link-down", "this replica has no link to its primary"),

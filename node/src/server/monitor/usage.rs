@@ -54,7 +54,7 @@ pub(super) fn commands(page: &mut Page, core: &NodeCore, facts: &Facts) {
 pub(super) fn clients(page: &mut Page, facts: &Facts) {
     let (clients, totals, pubsub) = (&facts.clients, &facts.totals, &facts.pubsub);
     page.gauge("capstan_connected_clients", "Open client connections", clients.count);
-    page.gauge("capstan_max_clients", "The setting maxclients", clients.most);
+    page.gauge("capstan_max_clients", "The setting maxclients", clients.max_clients);
     page.gauge("capstan_blocked_clients", "Clients in a blocking command or CLIENT PAUSE", clients.blocked);
     page.gauge("capstan_pubsub_clients", "Clients with a subscription", pubsub.clients);
     page.counter("capstan_connections_total", "Client connections that were accepted", totals.connections);
@@ -65,8 +65,8 @@ pub(super) fn clients(page: &mut Page, facts: &Facts) {
         "Client connections that were closed at a buffer limit",
         ["limit"],
         by([
-            ("query", totals.cut_for_query),
-            ("output", totals.cut_for_output),
+            ("query", totals.query_limit_disconnects),
+            ("output", totals.output_limit_disconnects),
             ("memory", totals.evicted_clients),
         ]),
     );

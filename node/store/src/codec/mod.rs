@@ -26,7 +26,7 @@
 //! checked against what is there before anything is allocated (I12).
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
-use super::object::{End, Kind, Room, Score, Whole, array, hash, list, set, stream, zset};
+use super::object::{End, Kind, Room, Score, EncodedCollection, array, hash, list, set, stream, zset};
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
 use capstan_base::time::UnixMs;
@@ -71,7 +71,7 @@ const HEAD: usize = 12;
 /// The length of a marker's value: the copy id and the piece number.
 const MARKER: usize = 16;
 /// The most bytes between the head and the key: database, expiry, and number or score.
-const BETWEEN_MAX: usize = 1 + 8 + 8;
+const OPTIONAL_FIELDS_BYTES_MAX: usize = 1 + 8 + 8;
 
 /// Why an effect could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -217,7 +217,7 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     head[2..4].copy_from_slice(&effect.slot.number().to_le_bytes());
     head[4..8].copy_from_slice(&(effect.key.len() as u32).to_le_bytes());
     head[8..12].copy_from_slice(&(value_len as u32).to_le_bytes());
-    out.reserve(HEAD + BETWEEN_MAX + effect.key.len() + value_len);
+    out.reserve(HEAD + OPTIONAL_FIELDS_BYTES_MAX + effect.key.len() + value_len);
     let start = out.len();
     out.extend_from_slice(&head);
     if flags.contains(Flags::DB) {
@@ -281,20 +281,20 @@ pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     let (score, rest) = if op == OP_ZSET_SET { take::<8>(rest)? } else { ([0; 8], rest) };
     let (key, rest) = rest.split_at_checked(key_len).ok_or(DecodeError::Short)?;
     let (value, rest) = rest.split_at_checked(value_len).ok_or(DecodeError::Short)?;
-    let between = Between { expires, number: u32::from_le_bytes(number), score: f64::from_le_bytes(score) };
+    let between = OptionalFields { expires, number: u32::from_le_bytes(number), score: f64::from_le_bytes(score) };
     let change = change(op, &between, value)?;
     Ok((Effect { slot, db, key, change }, rest))
 }
 
 /// The optional fields between the head and the key.
-struct Between {
+struct OptionalFields {
     expires: Option<UnixMs>,
     number: u32,
     score: f64,
 }
 
-fn change<'a>(op: u8, between: &Between, value: &'a [u8]) -> Result<Change<'a>, DecodeError> {
-    let &Between { expires, number, score } = between;
+fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Change<'a>, DecodeError> {
+    let &OptionalFields { expires, number, score } = between;
     let empty = matches!(op, OP_EXPIRE | OP_DELETE | OP_CLEAR | OP_LIST_POP_LEFT | OP_LIST_POP_RIGHT);
     if empty && !value.is_empty() {
         return Err(DecodeError::Value(op));
@@ -307,7 +307,7 @@ fn change<'a>(op: u8, between: &Between, value: &'a [u8]) -> Result<Change<'a>, 
         OP_DELETE => Change::DELETE,
         OP_PUT => {
             let kind = Kind::ALL.into_iter().find(|kind| *kind as u32 == number).ok_or(refused)?;
-            Change::Key(KeyChange::Put { value: Whole::new(kind, value).ok_or(refused)?, expires })
+            Change::Key(KeyChange::Put { value: EncodedCollection::new(kind, value).ok_or(refused)?, expires })
         }
         OP_ROOM => {
             let kind = *Kind::ALL.get(number as usize).ok_or(refused)?;

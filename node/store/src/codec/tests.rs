@@ -52,7 +52,7 @@ fn built<'a>(kind: u8, value: &'a [u8], at: Option<u64>, offset: u32) -> Change<
                 (Kind::Zset, b"\x09\0\0\0\0\0\0\0\0m"),
             ];
             let (kind, bytes) = WHOLE[usize::from(kind) % 4];
-            let value = Whole::new(kind, bytes).expect("a whole collection");
+            let value = EncodedCollection::new(kind, bytes).expect("a whole collection");
             Change::Key(KeyChange::Put { value, expires: at })
         }
     }
@@ -87,7 +87,7 @@ fn a_value_that_does_not_fit_its_operation_is_refused() {
 
 proptest! {
     #[test]
-    fn what_was_written_reads_back_one_after_the_other(
+    fn sequence_of_effects_round_trips(
         effects in proptest::collection::vec(
             (0..capstan_base::slot::SLOTS, any::<u8>(), proptest::collection::vec(any::<u8>(), 0..40), change()),
             0..8)

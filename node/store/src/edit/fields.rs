@@ -1,7 +1,7 @@
 //! Lazy expiry of hash fields: a command removes the expired fields among those that it names.
 
 use super::{Edit, WrongType};
-use crate::effect::places::Share;
+use crate::effect::places::Footprint;
 use crate::events::Class;
 use crate::field_expiry::earliest;
 use crate::key::Key;
@@ -19,13 +19,13 @@ impl<'l> Data<'l> {
     ) -> Result<Edit<'d, 'l, Hash>, WrongType> {
         let (db, now) = (self.db, self.now);
         let mut edit = self.edit::<Hash>(key)?;
-        if let Some((at, share)) = edit.there
+        if let Some((at, share)) = edit.bucket
             && share.field_deadline.is_some_and(|at| at <= now)
         {
             let lane = edit.data.lane(key.slot);
             let is_left = lane.expire_named(db, key, at, now, named);
             let entry = lane.slot(key.slot).table().get_bucket(at).filter(|_| is_left);
-            edit.there = entry.map(|entry| (at, Share::of(entry)));
+            edit.bucket = entry.map(|entry| (at, Footprint::of(entry)));
         }
         Ok(edit)
     }

@@ -7,7 +7,7 @@
 
 mod fields;
 
-use super::effect::places::{self, Share, Spot};
+use super::effect::places::{self, Footprint, KeyLocation};
 use super::effect::{Change, Effect, KeyChange};
 use super::object::{Collection, Done, Value, hash};
 use super::raw::Entry;
@@ -19,7 +19,7 @@ use std::marker::PhantomData;
 
 /// A value smaller than this is logged in full when it is renamed, so that a running copy of its slot need
 /// not restart.
-const MOVED_MIN: usize = 16 * 1024;
+const RENAME_EFFECT_BYTES_MIN: usize = 16 * 1024;
 
 /// The key holds a value of another type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -33,12 +33,12 @@ pub struct Edit<'d, 'l, T: Collection> {
     key: Key<'d>,
     /// If the key exists: the bucket of its entry, and the entry's share of the counters when it was last
     /// counted.
-    there: Option<(usize, Share)>,
+    bucket: Option<(usize, Footprint)>,
     changed: bool,
     /// The key was created or deleted.
-    counts: bool,
+    key_count_changed: bool,
     /// A change added something that blocked clients may be waiting for.
-    brings: bool,
+    may_unblock: bool,
     of: PhantomData<T>,
 }
 
@@ -48,14 +48,14 @@ pub struct Place<'d, 'l> {
     data: &'d mut Data<'l>,
     key: Key<'d>,
     /// The bucket of the key's entry, if it exists.
-    there: Option<usize>,
+    bucket: Option<usize>,
 }
 
 impl Place<'_, '_> {
     /// Returns the key's current entry, if it exists.
     #[inline(always)]
     pub fn entry(&mut self) -> Option<&Entry> {
-        let (at, slot) = (self.there?, self.key.slot);
+        let (at, slot) = (self.bucket?, self.key.slot);
         self.data.lane(slot).slot(slot).table().get_bucket(at)
     }
 
@@ -65,14 +65,14 @@ impl Place<'_, '_> {
         let counts_as_before = self.entry().is_some_and(|old| old.expires().is_some() == expires.is_some());
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
-        places::set_at(lane, spot(db, key), (self.there, false), value, expires);
+        places::set_at(lane, spot(db, key), (self.bucket, false), value, expires);
         lane.stamp_change(spot(db, key));
         if !counts_as_before {
-            lane.tell_count(db.into());
+            lane.publish_count(db.into());
         }
         let change = Change::set(value, expires);
         lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
-        self.data.tell(key, false);
+        self.data.signal_change(key, false);
     }
 }
 
@@ -83,7 +83,7 @@ impl<'l> Data<'l> {
         let (db, now, touches) = (self.db, self.now, self.touches);
         let lane = self.lane(key.slot);
         let there = lane.live(db, key, now).filter(|at| lane.use_entry(key.slot, *at, touches).is_some());
-        Place { data: self, key, there }
+        Place { data: self, key, bucket: there }
     }
 
     /// Starts an edit of the collection at `key`.
@@ -98,9 +98,9 @@ impl<'l> Data<'l> {
             if entry.kind() != T::KIND {
                 return Err(WrongType);
             }
-            there = Some((at, Share::of(entry)));
+            there = Some((at, Footprint::of(entry)));
         }
-        Ok(Edit { data: self, key, there, changed: false, counts: false, brings: false, of: PhantomData })
+        Ok(Edit { data: self, key, bucket: there, changed: false, key_count_changed: false, may_unblock: false, of: PhantomData })
     }
 
     /// Replaces the value of `key` with the collection that `changes` build. Deletes the key if that is
@@ -124,8 +124,8 @@ impl<'l> Data<'l> {
         self.peek(key);
         let (db, level) = (self.db, self.lanes.tagging().level());
         let lane = self.lane(key.slot);
-        if lane.log.is_wanted() {
-            rebuild::instead(&entry, level, |change| {
+        if lane.log.is_enabled() {
+            rebuild::replace(&entry, level, |change| {
                 lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
             });
         }
@@ -137,62 +137,62 @@ impl<'l> Data<'l> {
         let db = self.db;
         let lane = self.lane(key.slot);
         places::put(lane, spot(db, key), entry);
-        lane.tell_count(db.into());
-        self.tell(key, true);
+        lane.publish_count(db.into());
+        self.signal_change(key, true);
     }
 
     /// Moves the value of `from` to the key `to` in database `to_db`.
-    pub fn rename(&mut self, from: Key<'_>, (there, to): (u8, Key<'_>)) {
-        let (home, level) = (self.db, self.lanes.tagging().level());
-        self.db = there;
+    pub fn rename(&mut self, from: Key<'_>, (to_db, to): (u8, Key<'_>)) {
+        let (from_db, level) = (self.db, self.lanes.tagging().level());
+        self.db = to_db;
         // Expire the old value first if it is due, so that it counts as expired and not as overwritten.
         self.peek(to);
-        self.db = home;
-        let Some(entry) = places::take(self.lane(from.slot), spot(home, from)) else { return };
+        self.db = from_db;
+        let Some(entry) = places::take(self.lane(from.slot), spot(from_db, from)) else { return };
         self.lane(to.slot).is_renaming = true;
         let lane = self.lane(from.slot);
-        let entry = entry.renamed(there, to.bytes);
+        let entry = entry.renamed(to_db, to.bytes);
         let note = |lane: &mut Lane, change| {
-            lane.log.record(&Effect { slot: from.slot, db: home, key: from.bytes, change });
+            lane.log.record(&Effect { slot: from.slot, db: from_db, key: from.bytes, change });
         };
-        let moves = entry.allocated() >= MOVED_MIN && level >= Level::SECOND;
-        if moves && (home, from.slot) == (there, to.slot) {
+        let moves = entry.allocated() >= RENAME_EFFECT_BYTES_MIN && level >= Level::SECOND;
+        if moves && (from_db, from.slot) == (to_db, to.slot) {
             note(lane, Change::Key(KeyChange::Rename { to: to.bytes }));
             places::note_rename(lane, from.slot);
             self.place(to, entry);
         } else {
-            self.db = there;
+            self.db = to_db;
             self.put(to, entry);
-            self.db = home;
+            self.db = from_db;
             note(self.lane(from.slot), Change::DELETE);
         }
         self.lane(to.slot).is_renaming = false;
-        self.lane(to.slot).stamp_change(spot(there, to));
-        self.lane(from.slot).tell_count(home.into());
-        self.tell(from, false);
+        self.lane(to.slot).stamp_change(spot(to_db, to));
+        self.lane(from.slot).publish_count(from_db.into());
+        self.signal_change(from, false);
     }
 
     /// Marks `key` as changed for its watchers and, if `may_unblock`, as ready for blocked clients.
     #[inline(always)]
-    fn tell(&mut self, key: Key<'_>, brings: bool) {
+    fn signal_change(&mut self, key: Key<'_>, may_unblock: bool) {
         let db = self.db;
         let lane = self.lane(key.slot);
         lane.watchers.touch(db, key.bytes);
-        if brings && lane.waiting.is_wanted(db, key.bytes) {
+        if may_unblock && lane.waiting.has_waiters(db, key.bytes) {
             self.note_ready(key);
         }
     }
 }
 
-const fn spot(db: u8, key: Key<'_>) -> Spot<'_> {
-    Spot { slot: key.slot, hash: key.hash, db, key: key.bytes }
+const fn spot(db: u8, key: Key<'_>) -> KeyLocation<'_> {
+    KeyLocation { slot: key.slot, hash: key.hash, db, key: key.bytes }
 }
 
 impl<T: Collection> Edit<'_, '_, T> {
     /// Returns the current collection, if the key exists.
     #[inline(always)]
     pub fn view(&mut self) -> Option<T::View<'_>> {
-        let (at, _) = self.there?;
+        let (at, _) = self.bucket?;
         let slot = self.key.slot;
         let entry = self.data.lane(slot).slot(slot).table().get_bucket(at)?;
         T::of(Value::of(entry))
@@ -203,45 +203,45 @@ impl<T: Collection> Edit<'_, '_, T> {
     pub fn apply(&mut self, change: T::Change<'_>) -> Done {
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
-        if self.there.is_none() && T::makes(change) {
+        if self.bucket.is_none() && T::creates(change) {
             let entry = Entry::packed(db, key.bytes, T::KIND, b"", None);
-            let share = Share::of(&entry);
-            self.there = Some((places::insert(lane, spot(db, key), entry), share));
-            self.counts = true;
+            let share = Footprint::of(&entry);
+            self.bucket = Some((places::insert(lane, spot(db, key), entry), share));
+            self.key_count_changed = true;
         }
-        let Some((at, _)) = self.there else { return Done::Nothing };
+        let Some((at, _)) = self.bucket else { return Done::Nothing };
         let hasher = lane.hasher.clone();
         let Some(entry) = places::entry_mut(lane, key.slot, at) else { return Done::Nothing };
         let done = T::change(entry, &hasher, change);
         if done != Done::Nothing {
             self.changed |= T::is_watched(change);
-            let change = T::named(change);
+            let change = T::wrap(change);
             lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
             if let Change::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) = change {
                 lane.owe_deadlines(1);
             }
-            self.brings |= change.brings_an_element();
+            self.may_unblock |= change.may_unblock();
         }
         done
     }
 
     /// Deletes the whole collection in one step.
     pub fn clear(&mut self) {
-        let Some((at, before)) = self.there.take() else { return };
+        let Some((at, before)) = self.bucket.take() else { return };
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
         if let Some(entry) = places::entry_mut(lane, key.slot, at) {
-            let now = Share::of(entry);
+            let now = Footprint::of(entry);
             places::recount(lane, spot(db, key), before, now);
         }
         places::delete(lane, spot(db, key));
         lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });
-        (self.changed, self.counts) = (true, true);
+        (self.changed, self.key_count_changed) = (true, true);
     }
 
     /// Marks an existing key as changed for its watchers, even if nothing changed.
     pub const fn touch(&mut self) {
-        self.changed |= self.there.is_some();
+        self.changed |= self.bucket.is_some();
     }
 }
 
@@ -250,26 +250,26 @@ impl<T: Collection> Drop for Edit<'_, '_, T> {
     fn drop(&mut self) {
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
-        if let Some((at, before)) = self.there
+        if let Some((at, before)) = self.bucket
             && let Some(entry) = places::entry_mut(lane, key.slot, at)
         {
-            let (is_empty, now) = (Value::of(entry).is_empty(), Share::of(entry));
+            let (is_empty, now) = (Value::of(entry).is_empty(), Footprint::of(entry));
             places::recount(lane, spot(db, key), before, now);
             if is_empty {
-                self.counts = true;
+                self.key_count_changed = true;
                 places::delete(lane, spot(db, key));
                 if self.changed {
                     lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });
                 }
             }
         }
-        if self.counts {
-            lane.tell_count(db.into());
+        if self.key_count_changed {
+            lane.publish_count(db.into());
         }
         if self.changed {
             lane.stamp_change(spot(db, key));
-            self.data.tell(key, self.brings);
-        } else if self.brings && lane.waiting.is_wanted(db, key.bytes) {
+            self.data.signal_change(key, self.may_unblock);
+        } else if self.may_unblock && lane.waiting.has_waiters(db, key.bytes) {
             self.data.note_ready(key);
         }
     }

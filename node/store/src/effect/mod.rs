@@ -6,7 +6,7 @@
 
 use super::lane::{Access, DatabaseCount, Lane, SlotTable};
 use super::object::{
-    Array, Hash, Kind, List, Room, Set, Stream, Whole, Zset, array, hash, list, set, stream, zset,
+    Array, Hash, Kind, List, Room, Set, Stream, EncodedCollection, Zset, array, hash, list, set, stream, zset,
 };
 use super::raw::Entry;
 use super::reclaim::Garbage;
@@ -17,7 +17,7 @@ use capstan_base::time::UnixMs;
 
 pub(super) mod places;
 
-use places::Spot;
+use places::KeyLocation;
 
 /// A change to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub enum Change<'a> {
 pub enum KeyChange<'a> {
     /// Replaces the key's value with a collection, and sets its expiry.
     Put {
-        value: Whole<'a>,
+        value: EncodedCollection<'a>,
         /// When the key expires, if ever.
         expires: Option<UnixMs>,
     },
@@ -145,7 +145,7 @@ impl<'a> Change<'a> {
     /// Returns whether this change may unblock a waiting client (BLPOP and similar commands).
     #[inline]
     #[must_use]
-    pub const fn brings_an_element(&self) -> bool {
+    pub const fn may_unblock(&self) -> bool {
         match self {
             Self::Stream(change) => change.wakes_readers(),
             Self::List(list::Change::Push { .. } | list::Change::Insert { .. })
@@ -204,7 +204,7 @@ pub enum NodeWide {
 /// Applies an effect; `hash` is the key's hash in its slot's table.
 #[inline]
 pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
-    let spot = Spot { slot: effect.slot, hash, db: effect.db, key: effect.key };
+    let spot = KeyLocation { slot: effect.slot, hash, db: effect.db, key: effect.key };
     match effect.change {
         Change::Text(TextChange::Set { value, expires }) => places::set(lane, spot, value, expires),
         Change::Text(TextChange::Write { offset, bytes }) => {
@@ -220,7 +220,7 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         }
         Change::Key(KeyChange::Rename { to }) => {
             let hash = lane.hasher.hash(to);
-            places::rename(lane, spot, Spot { hash, key: to, ..spot });
+            places::rename(lane, spot, KeyLocation { hash, key: to, ..spot });
         }
         Change::Key(KeyChange::Expire { at }) => places::expire(lane, spot, at),
         Change::Key(KeyChange::Delete) => places::delete(lane, spot),
@@ -244,10 +244,10 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
 
 /// Applies and logs a [`KeyChange::Room`] effect whose `entry` was allocated beforehand, outside the lane
 /// lock.
-pub fn apply_made(lane: &mut Lane, effect: &Effect<'_>, entry: Entry) {
+pub fn apply_preallocated(lane: &mut Lane, effect: &Effect<'_>, entry: Entry) {
     let hash = lane.hasher.hash(effect.key);
-    places::put(lane, Spot { slot: effect.slot, hash, db: effect.db, key: effect.key }, entry);
-    lane.tell_count(effect.db.into());
+    places::put(lane, KeyLocation { slot: effect.slot, hash, db: effect.db, key: effect.key }, entry);
+    lane.publish_count(effect.db.into());
     lane.log.record(effect);
 }
 
@@ -262,7 +262,7 @@ pub(super) fn apply_node_wide(lane: &mut Lane, record: NodeWide) {
     }
 }
 
-fn is_there(lane: &Lane, db: u8, key: &[u8]) -> bool {
+fn key_exists(lane: &Lane, db: u8, key: &[u8]) -> bool {
     let hash = lane.hasher.hash(key);
     lane.slot(Slot::of_key(key)).entries.find(hash, |entry| entry.is(db, key)).is_some()
 }
@@ -270,7 +270,7 @@ fn is_there(lane: &Lane, db: u8, key: &[u8]) -> bool {
 /// Swaps the lane's tables for empty ones; the old ones are freed in the background.
 fn flush_all(lane: &mut Lane) {
     // As in Redis, a watched key counts as changed only if it existed before the flush.
-    lane.watchers.touch_where(|db, key| is_there(lane, db, key));
+    lane.watchers.touch_where(|db, key| key_exists(lane, db, key));
     lane.leave_accounts();
     let mut gone = Vec::new();
     let mut bytes = 0;
@@ -293,7 +293,7 @@ fn flush_all(lane: &mut Lane) {
 /// Empties one slot, and frees its entries in the background. With a single database, the time does not
 /// depend on the number of keys.
 pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
-    lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && is_there(lane, db, key));
+    lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && key_exists(lane, db, key));
     lane.invalidate_cleared(slot);
     lane.waiting.nudge_all();
     let whole_slot = lane.slot_count(slot);
@@ -319,7 +319,7 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
         true => count_out(0, whole_slot),
         false => entries.iter().for_each(|entry| count_out(entry.db(), count_of(entry))),
     }
-    lane.tell_counts();
+    lane.publish_counts();
     lane.account(slot, -(gone as i64));
     if entries.num_buckets() > 0 {
         lane.reclaimer.free(Garbage::Tables { tables: vec![entries], bytes: gone });
@@ -333,7 +333,7 @@ fn flush_db(lane: &mut Lane, db: u8) {
     if !others {
         return flush_all(lane);
     }
-    lane.watchers.touch_where(|there, key| there == db && is_there(lane, db, key));
+    lane.watchers.touch_where(|there, key| there == db && key_exists(lane, db, key));
     lane.leave_accounts();
     let (mut gone, hasher) = (Vec::new(), lane.hasher.clone());
     let slots: Vec<Slot> = lane.slots().map(|(slot, _)| slot).collect();
@@ -361,7 +361,7 @@ fn flush_db(lane: &mut Lane, db: u8) {
 fn swap_db(lane: &mut Lane, a: u8, b: u8) {
     // A watched key that is missing in both databases is unchanged.
     lane.watchers
-        .touch_where(|db, key| (db == a || db == b) && (is_there(lane, a, key) || is_there(lane, b, key)));
+        .touch_where(|db, key| (db == a || db == b) && (key_exists(lane, a, key) || key_exists(lane, b, key)));
     for entry in lane.slots.iter_mut().flat_map(|slot| slot.entries.iter_mut()) {
         let db = entry.db();
         if db == a {

@@ -12,7 +12,7 @@ use capstan_base::time::UnixMs;
 
 /// The location of a key: its slot, hash and database.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Spot<'a> {
+pub(crate) struct KeyLocation<'a> {
     pub(crate) slot: Slot,
     /// The key's hash in the slot's table.
     pub(crate) hash: u64,
@@ -22,14 +22,14 @@ pub(crate) struct Spot<'a> {
 
 /// An entry's contribution to its slot's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Share {
+pub(crate) struct Footprint {
     pub(crate) bytes: usize,
     pub(crate) expires: Option<UnixMs>,
     /// The earliest deadline of a hash's fields.
     pub(crate) field_deadline: Option<UnixMs>,
 }
 
-impl Share {
+impl Footprint {
     const NONE: Self = Self { bytes: 0, expires: None, field_deadline: None };
 
     /// Returns the current contribution of `entry`.
@@ -47,7 +47,7 @@ impl Share {
 
 /// Updates the slot, database and lane counters for an entry that changed from `old` to `new`.
 #[inline]
-pub(crate) fn recount(lane: &mut Lane, spot: Spot<'_>, old: Share, new: Share) {
+pub(crate) fn recount(lane: &mut Lane, spot: KeyLocation<'_>, old: Footprint, new: Footprint) {
     let slot = lane.slot_mut(spot.slot);
     slot.bytes = slot.bytes + new.bytes - old.bytes;
     if old.has_deadline() || new.has_deadline() {
@@ -60,7 +60,7 @@ pub(crate) fn recount(lane: &mut Lane, spot: Spot<'_>, old: Share, new: Share) {
 
 /// Returns the bucket of a key's entry.
 #[inline]
-pub(crate) fn find(lane: &Lane, spot: Spot<'_>) -> Option<usize> {
+pub(crate) fn find(lane: &Lane, spot: KeyLocation<'_>) -> Option<usize> {
     lane.slot(spot.slot).entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn entry_mut(lane: &mut Lane, slot: Slot, at: usize) -> Option<&mut E
 }
 
 #[inline]
-pub(super) fn set(lane: &mut Lane, spot: Spot<'_>, value: &[u8], expires: Option<UnixMs>) {
+pub(super) fn set(lane: &mut Lane, spot: KeyLocation<'_>, value: &[u8], expires: Option<UnixMs>) {
     let found = find(lane, spot);
     set_at(lane, spot, (found, true), value, expires);
     lane.stamp_change(spot);
@@ -82,20 +82,20 @@ pub(super) fn set(lane: &mut Lane, spot: Spot<'_>, value: &[u8], expires: Option
 #[inline(always)]
 pub(crate) fn set_at(
     lane: &mut Lane,
-    spot: Spot<'_>,
+    spot: KeyLocation<'_>,
     (found, touches): (Option<usize>, bool),
     value: &[u8],
     expires: Option<UnixMs>,
 ) {
     if let Some(entry) = found.and_then(|at| lane.use_entry(spot.slot, at, touches)) {
-        let old = Share::of(entry);
-        if old.bytes >= Garbage::WORTH_BYTES || entry.kind() == Kind::Stream {
+        let old = Footprint::of(entry);
+        if old.bytes >= Garbage::BACKGROUND_BYTES_MIN || entry.kind() == Kind::Stream {
             let mut new = Entry::new(spot.db, spot.key, value, expires);
             new.set_access(entry.access());
             return put(lane, spot, new);
         }
         entry.replace(spot.key, value, expires);
-        let new = Share::of(entry);
+        let new = Footprint::of(entry);
         recount(lane, spot, old, new);
     } else {
         insert(lane, spot, Entry::new(spot.db, spot.key, value, expires));
@@ -103,9 +103,9 @@ pub(crate) fn set_at(
 }
 
 /// Inserts an entry for a key that does not exist, and returns its bucket.
-pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize {
+pub(crate) fn insert(lane: &mut Lane, spot: KeyLocation<'_>, mut entry: Entry) -> usize {
     lane.stamper.create(&mut entry);
-    let share = Share::of(&entry);
+    let share = Footprint::of(&entry);
     let hasher = lane.hasher.clone();
     let slot = lane.slot_mut(spot.slot);
     let before = slot.entries.allocation_size();
@@ -123,15 +123,15 @@ pub(crate) fn insert(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) -> usize
     if let Some(database) = lane.count_mut(spot.slot, spot.db) {
         database.keys += 1;
     }
-    recount(lane, spot, Share::NONE, share);
+    recount(lane, spot, Footprint::NONE, share);
     lane.notify_new(spot.slot, spot.db, spot.key);
     at
 }
 
 /// Stores `entry` under the key, in the bucket of the previous entry if there is one.
-pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
+pub(crate) fn put(lane: &mut Lane, spot: KeyLocation<'_>, mut entry: Entry) {
     if let Some(Object::List(list)) = entry.object_mut() {
-        list.wear = ChangeCounters::default();
+        list.changes = ChangeCounters::default();
     }
     if field_expiry::earliest(&entry).is_some() && !lane.is_renaming {
         lane.owe_deadlines(Hash::of(Value::of(&entry)).map_or(0, |hash| hash.len()));
@@ -144,12 +144,12 @@ pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
     if let (Some(new), Some(old)) = (entry.object_mut(), there.object()) {
         new.follow(old);
     }
-    let new = Share::of(&entry);
+    let new = Footprint::of(&entry);
     let gone = std::mem::replace(there, entry);
-    let old = Share::of(&gone);
+    let old = Footprint::of(&gone);
     nudge_readers(lane, spot, &gone);
     recount(lane, spot, old, new);
-    if old.bytes >= Garbage::WORTH_BYTES {
+    if old.bytes >= Garbage::BACKGROUND_BYTES_MIN {
         // `recount` has seen only the growth, but the whole new value was allocated beside the old one.
         lane.note_allocated(new.bytes.min(old.bytes));
         lane.reclaimer.free(Garbage::Entry(gone));
@@ -159,14 +159,14 @@ pub(crate) fn put(lane: &mut Lane, spot: Spot<'_>, mut entry: Entry) {
 /// If `entry` is a stream, wakes the clients blocked on the key in XREAD or XREADGROUP. A stream can appear
 /// or disappear without a command.
 #[inline]
-fn nudge_readers(lane: &Lane, spot: Spot<'_>, entry: &Entry) {
+fn nudge_readers(lane: &Lane, spot: KeyLocation<'_>, entry: &Entry) {
     if entry.kind() == Kind::Stream {
         lane.waiting.nudge(spot.db, spot.key);
     }
 }
 
 /// Moves the value to another key of the same slot. Does nothing if `from` does not exist.
-pub(super) fn rename(lane: &mut Lane, from: Spot<'_>, to: Spot<'_>) {
+pub(super) fn rename(lane: &mut Lane, from: KeyLocation<'_>, to: KeyLocation<'_>) {
     let same = (from.db, from.key) == (to.db, to.key);
     if !same && let Some(entry) = take(lane, from) {
         nudge_readers(lane, to, &entry);
@@ -184,12 +184,12 @@ pub(crate) fn note_rename(lane: &mut Lane, slot: Slot) {
     slot.renames = slot.renames.wrapping_add(1);
 }
 
-pub(super) fn write(lane: &mut Lane, spot: Spot<'_>, offset: usize, bytes: &[u8]) {
+pub(super) fn write(lane: &mut Lane, spot: KeyLocation<'_>, offset: usize, bytes: &[u8]) {
     let found = lane.use_key(spot);
     if let Some(entry) = found {
-        let old = Share::of(entry);
+        let old = Footprint::of(entry);
         entry.write(offset, bytes);
-        let new = Share::of(entry);
+        let new = Footprint::of(entry);
         recount(lane, spot, old, new);
     } else {
         let mut entry = Entry::new(spot.db, spot.key, b"", None);
@@ -198,30 +198,30 @@ pub(super) fn write(lane: &mut Lane, spot: Spot<'_>, offset: usize, bytes: &[u8]
     }
 }
 
-pub(super) fn expire(lane: &mut Lane, spot: Spot<'_>, at: Option<UnixMs>) {
+pub(super) fn expire(lane: &mut Lane, spot: KeyLocation<'_>, at: Option<UnixMs>) {
     let found = lane.use_key(spot);
     if let Some(entry) = found {
-        let old = Share::of(entry);
+        let old = Footprint::of(entry);
         entry.set_expires(at);
-        let new = Share::of(entry);
+        let new = Footprint::of(entry);
         recount(lane, spot, old, new);
     }
 }
 
 /// Applies a change to a collection. Like every effect, it cannot fail: adding to a value of another type
 /// replaces that value, and removing from a missing one does nothing.
-pub(super) fn change<T: Collection>(lane: &mut Lane, spot: Spot<'_>, change: T::Change<'_>) {
+pub(super) fn change<T: Collection>(lane: &mut Lane, spot: KeyLocation<'_>, change: T::Change<'_>) {
     let hasher = lane.hasher.clone();
     let found = lane.use_key(spot);
     match found {
         Some(entry) if entry.kind() == T::KIND => {
-            let old = Share::of(entry);
+            let old = Footprint::of(entry);
             // The encoding, and so the size, may change even if the elements do not.
             T::change(entry, &hasher, change);
-            let new = Share::of(entry);
+            let new = Footprint::of(entry);
             recount(lane, spot, old, new);
         }
-        Some(_) | None if T::makes(change) => {
+        Some(_) | None if T::creates(change) => {
             let mut entry = Entry::packed(spot.db, spot.key, T::KIND, b"", None);
             T::change(&mut entry, &hasher, change);
             put(lane, spot, entry);
@@ -230,16 +230,16 @@ pub(super) fn change<T: Collection>(lane: &mut Lane, spot: Spot<'_>, change: T::
     }
 }
 
-pub(crate) fn delete(lane: &mut Lane, spot: Spot<'_>) {
+pub(crate) fn delete(lane: &mut Lane, spot: KeyLocation<'_>) {
     if let Some(entry) = take(lane, spot)
-        && entry.allocated() >= Garbage::WORTH_BYTES
+        && entry.allocated() >= Garbage::BACKGROUND_BYTES_MIN
     {
         lane.reclaimer.free(Garbage::Entry(entry));
     }
 }
 
 /// Removes and returns a key's entry, and updates the counters.
-pub(crate) fn take(lane: &mut Lane, spot: Spot<'_>) -> Option<Entry> {
+pub(crate) fn take(lane: &mut Lane, spot: KeyLocation<'_>) -> Option<Entry> {
     let slot = lane.slot_mut(spot.slot);
     let found = slot.entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))?;
     let entry = slot.entries.remove(spot.hash, found)?;
@@ -248,7 +248,7 @@ pub(crate) fn take(lane: &mut Lane, spot: Spot<'_>) -> Option<Entry> {
     if let Some(database) = lane.count_mut(spot.slot, spot.db) {
         database.keys -= 1;
     }
-    recount(lane, spot, Share::of(&entry), Share::NONE);
+    recount(lane, spot, Footprint::of(&entry), Footprint::NONE);
     Some(entry)
 }
 

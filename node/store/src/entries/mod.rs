@@ -12,20 +12,20 @@
 
 use super::raw::{Entry, Lines, class};
 
-const PLACES: usize = 7;
+const GROUP_BUCKETS: usize = 7;
 /// Buckets are numbered as if a group had this many. The last number of each group is unused.
 const STRIDE: usize = 8;
 /// The number of groups whose entries are prefetched ahead during a resize.
-const AHEAD: usize = 4;
+const RESIZE_PREFETCH_GROUPS: usize = 4;
 /// How many groups past the home group a prefetch follows. About one entry in twelve overflows its home
 /// group.
-const FOLLOWED_MAX: u8 = 6;
+const PREFETCH_OVERFLOW_MAX: u8 = 6;
 
 /// The lowest bit of each bucket's tag byte. `TOPS` has the highest bits.
 const ONES: u64 = 0x0001_0101_0101_0101;
 const TOPS: u64 = ONES << 7;
-const PASSED_SHIFT: u32 = 56;
-const PASSED_MAX: u64 = 0xff;
+const OVERFLOW_SHIFT: u32 = 56;
+const OVERFLOW_MAX: u64 = 0xff;
 
 #[derive(Debug, Default)]
 struct Group {
@@ -33,7 +33,7 @@ struct Group {
     /// The last byte counts the entries that overflowed to a later group; once it saturates, it never
     /// decreases.
     tags: u64,
-    entries: [Option<Entry>; PLACES],
+    entries: [Option<Entry>; GROUP_BUCKETS],
 }
 
 const _: () = assert!(size_of::<Group>() == 64);
@@ -48,8 +48,8 @@ impl Group {
     }
 
     #[inline]
-    const fn passed(&self) -> u64 {
-        self.tags >> PASSED_SHIFT
+    const fn overflow_count(&self) -> u64 {
+        self.tags >> OVERFLOW_SHIFT
     }
 
     /// Returns the first entry whose tag matches `hash`. It is the wrong entry in less than 5% of cases.
@@ -77,7 +77,7 @@ pub enum Step {
 
 /// How much of an entry to prefetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub enum PrefetchDepth {
     /// Only the first cache line, which holds most strings. This saves one stage.
     Entry,
     /// The whole value, if it is a small collection.
@@ -108,8 +108,8 @@ const fn after(at: usize, count: usize) -> usize {
 }
 
 /// Returns the capacity of `count` groups: seven eighths of the buckets, which keeps probe sequences short.
-const fn room(count: usize) -> usize {
-    count * PLACES - count * PLACES / 8
+const fn capacity_of(count: usize) -> usize {
+    count * GROUP_BUCKETS - count * GROUP_BUCKETS / 8
 }
 
 /// Returns the number of groups after the next growth. An iteration over a slot restarts when its table
@@ -137,7 +137,7 @@ impl Entries {
     /// Returns the number of entries that fit before the table grows.
     #[must_use]
     pub const fn capacity(&self) -> usize {
-        room(self.groups.len())
+        capacity_of(self.groups.len())
     }
 
     /// Returns the exclusive upper bound of the bucket numbers.
@@ -187,7 +187,7 @@ impl Entries {
     /// there is nothing to prefetch.
     #[inline(always)]
     #[must_use]
-    pub fn step(&self, step: Step, reach: Reach, hash: u64) -> Option<(Lines, Option<Step>)> {
+    pub fn step(&self, step: Step, reach: PrefetchDepth, hash: u64) -> Option<(Lines, Option<Step>)> {
         let count = self.groups.len();
         let group =
             |behind: u8| self.groups.get((0..behind).fold(home(hash, count), |at, _| after(at, count)));
@@ -196,9 +196,9 @@ impl Entries {
             Step::Group => ask_for(0),
             Step::Entry(behind) => match group(behind)?.probable(hash) {
                 Some(entry) => {
-                    Some((entry.first_line(), (reach == Reach::Value).then_some(Step::Rest(behind))))
+                    Some((entry.first_line(), (reach == PrefetchDepth::Value).then_some(Step::Rest(behind))))
                 }
-                None if behind < FOLLOWED_MAX && group(behind)?.passed() > 0 => ask_for(behind + 1),
+                None if behind < PREFETCH_OVERFLOW_MAX && group(behind)?.overflow_count() > 0 => ask_for(behind + 1),
                 None => None,
             },
             Step::Rest(behind) => Some((group(behind)?.probable(hash)?.further_lines(), None)),
@@ -220,7 +220,7 @@ impl Entries {
                 }
                 matching &= matching - 1;
             }
-            if group.passed() == 0 {
+            if group.overflow_count() == 0 {
                 return None;
             }
             at = after(at, count);
@@ -277,8 +277,8 @@ impl Entries {
                 self.len += 1;
                 return at * STRIDE + place;
             }
-            if group.passed() < PASSED_MAX {
-                group.tags += 1 << PASSED_SHIFT;
+            if group.overflow_count() < OVERFLOW_MAX {
+                group.tags += 1 << OVERFLOW_SHIFT;
             }
             at = after(at, count);
         }
@@ -291,8 +291,8 @@ impl Entries {
         let mut at = home(hash, count);
         while at != last {
             let group = &mut self.groups[at];
-            if group.passed() < PASSED_MAX {
-                group.tags -= 1 << PASSED_SHIFT;
+            if group.overflow_count() < OVERFLOW_MAX {
+                group.tags -= 1 << OVERFLOW_SHIFT;
             }
             at = after(at, count);
         }
@@ -321,7 +321,7 @@ impl Entries {
     /// Shrinks the table as far as possible while keeping space for `capacity` entries.
     pub fn shrink_to(&mut self, capacity: usize, hash_of: impl Fn(&Entry) -> u64) {
         let mut count = 0;
-        while room(count) < capacity.max(self.len) {
+        while capacity_of(count) < capacity.max(self.len) {
             count = grown(count);
         }
         if count < self.groups.len() {
@@ -335,8 +335,8 @@ impl Entries {
         self.groups = (0..count).map(|_| Box::default()).collect();
         for at in 0..old.groups.len() {
             // Prefetch the entries, because hashing reads each of them.
-            if at % AHEAD == 0 {
-                let soon = at..(at + 2 * AHEAD).min(old.groups.len());
+            if at % RESIZE_PREFETCH_GROUPS == 0 {
+                let soon = at..(at + 2 * RESIZE_PREFETCH_GROUPS).min(old.groups.len());
                 soon.for_each(|at| {
                     old.groups[at].entries.iter().flatten().for_each(|entry| entry.first_line().fetch())
                 });

@@ -57,7 +57,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 96 }, ..Default::default() })]
     #[test]
-    fn a_table_holds_what_a_map_would_hold_and_moves_nothing_unless_it_grows_or_shrinks(
+    fn table_matches_a_map_and_moves_entries_only_on_resize(
         steps in proptest::collection::vec(step(), 0..900), bits in 0u32..=64
     ) {
         let (bits, mut table, mut there) = (Bits(bits), Entries::default(), BTreeMap::new());
@@ -95,7 +95,7 @@ proptest! {
                 }
                 Step::Shrink => {
                     table.shrink_to(0, hash_of);
-                    prop_assert!(table.capacity() <= 2 * table.len() + PLACES);
+                    prop_assert!(table.capacity() <= 2 * table.len() + GROUP_BUCKETS);
                 }
             }
             if i % 64 == 0 {

@@ -14,19 +14,19 @@ use super::entries::Entries;
 use super::lane::{Lane, SlotTable};
 use super::lanes::Lanes;
 use super::raw::Entry;
-use super::usage::{Dice, Reading};
+use super::usage::{SplitMix64, UsageSnapshot};
 use crate::key::Key;
 use capstan_base::slot::Slot;
-use capstan_base::time::{Boot, UnixMs};
+use capstan_base::time::{BootInstant, UnixMs};
 use std::time::Duration;
 use weights::{Probe, Weights};
 
 /// The approximate number of keys that a round selects, and the most that a step evicts.
 const ROUND_KEYS: usize = 32;
 /// The number of keys that one probe finds in a table with a typical load.
-const KEYS_A_PROBE: usize = 5;
+const KEYS_PER_PROBE: usize = 5;
 /// The number of probes that are prefetched together.
-const PROBES_TOGETHER: usize = 32;
+const PROBE_BATCH: usize = 32;
 /// After this long without a round, the pool and the weights are out of date.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 /// The rank of an expired key. All other keys rank lower.
@@ -78,7 +78,7 @@ pub struct Request {
     /// The wall-clock time, for expiry.
     pub wall: UnixMs,
     /// The monotonic time, for everything else.
-    pub boot: Boot,
+    pub boot: BootInstant,
 }
 
 /// The result of an eviction step.
@@ -106,13 +106,13 @@ struct Candidate {
 /// The state of a node's eviction between steps.
 #[derive(Debug)]
 pub struct Evictor {
-    dice: Dice,
+    dice: SplitMix64,
     weights: Weights,
     probes: Vec<Probe>,
     /// The selected candidates. The last is evicted next.
     pool: Vec<Candidate>,
     /// The policy and the time of the last round.
-    last: Option<(Policy, Boot)>,
+    last: Option<(Policy, BootInstant)>,
     /// A copy of the key that is being deleted.
     key: Vec<u8>,
 }
@@ -121,7 +121,7 @@ impl Evictor {
     /// Creates an evictor whose random choices derive from the seed of `lanes`.
     #[must_use]
     pub fn new(lanes: &Lanes) -> Self {
-        let (dice, weights) = (Dice(lanes.hash(b"eviction")), Weights::new(lanes.count()));
+        let (dice, weights) = (SplitMix64(lanes.hash(b"eviction")), Weights::new(lanes.count()));
         Self { dice, weights, probes: Vec::new(), pool: Vec::new(), last: None, key: Vec::new() }
     }
 
@@ -133,7 +133,7 @@ impl Evictor {
             return Progress::Done;
         }
         let is_current =
-            |(policy, at): (Policy, Boot)| policy == request.policy && request.boot.since(at) < STALE_AFTER;
+            |(policy, at): (Policy, BootInstant)| policy == request.policy && request.boot.since(at) < STALE_AFTER;
         if !self.last.is_some_and(is_current) {
             self.pool.clear();
             self.weights.invalidate();
@@ -165,14 +165,14 @@ impl Evictor {
     }
 
     /// Fills the pool, or returns the reason why it stays empty.
-    fn round(&mut self, lanes: &Lanes, request: &Request, usage: Reading) -> Result<(), Progress> {
+    fn round(&mut self, lanes: &Lanes, request: &Request, usage: UsageSnapshot) -> Result<(), Progress> {
         self.last = Some((request.policy, request.boot));
         self.weights.refresh(lanes, request.policy.scope)?;
         let samples = if request.policy.order == Order::Random { 1 } else { request.samples.max(1) };
-        let count = (ROUND_KEYS * samples).div_ceil(KEYS_A_PROBE).max(PROBES_TOGETHER);
+        let count = (ROUND_KEYS * samples).div_ceil(KEYS_PER_PROBE).max(PROBE_BATCH);
         self.weights.choose(count, &mut self.dice, &mut self.probes);
         let (mut outdated, mut blocked) = (0, 0);
-        for probes in self.probes.chunks(PROBES_TOGETHER) {
+        for probes in self.probes.chunks(PROBE_BATCH) {
             prefetch(lanes, probes);
             for probe in probes {
                 let Some(lane) = lanes.enter_briefly(lanes.of(probe.slot)) else {
@@ -210,7 +210,7 @@ impl Evictor {
 
     /// Deletes the key that is now in the candidate's bucket if it ranks at least as high as the sampled key
     /// did. Returns whether it did.
-    fn evict(&mut self, lane: &mut Lane, candidate: Candidate, request: &Request, usage: Reading) -> bool {
+    fn evict(&mut self, lane: &mut Lane, candidate: Candidate, request: &Request, usage: UsageSnapshot) -> bool {
         let (slot, table) = (candidate.slot, lane.slot(candidate.slot));
         let entry = table.table().get_bucket(candidate.bucket).filter(|_| table.access().is_served());
         let Some(entry) = entry.filter(|entry| !is_moving(lane, entry, request)) else { return false };
@@ -238,7 +238,7 @@ impl Evictor {
 
 /// Returns the rank of `entry`, or `None` if the policy does not evict it. Higher ranks are evicted first.
 #[inline]
-fn rank(entry: &Entry, request: &Request, usage: Reading) -> Option<u64> {
+fn rank(entry: &Entry, request: &Request, usage: UsageSnapshot) -> Option<u64> {
     let expires = entry.expires();
     match expires {
         None if request.policy.scope == Scope::Volatile => return None,
@@ -257,14 +257,14 @@ fn rank(entry: &Entry, request: &Request, usage: Reading) -> Option<u64> {
 /// Whether MIGRATE is sending the key to another server.
 #[inline]
 fn is_moving(lane: &Lane, entry: &Entry, request: &Request) -> bool {
-    !lane.moving.is_empty() && lane.moving.way_of(lane.hasher().hash(entry.key()), request.boot).is_some()
+    !lane.moving.is_empty() && lane.moving.transfer_of(lane.hasher().hash(entry.key()), request.boot).is_some()
 }
 
 /// Prefetches the group pointers, then the groups, then their entries, each stage for all probes at once.
 fn prefetch(lanes: &Lanes, probes: &[Probe]) {
     fn each(lanes: &Lanes, probes: &[Probe], step: impl Fn(&Entries, u64)) {
         for probe in probes {
-            lanes.glance(None, probe.slot, |entries| {
+            lanes.peek_table(None, probe.slot, |entries| {
                 step(entries, probe.position);
                 Some(())
             });

@@ -1,7 +1,7 @@
 //! Tests eviction with a manual clock, and compares it with a model of Redis' algorithm.
 
 use super::*;
-use crate::moving::Way;
+use crate::moving::KeyTransfer;
 use crate::usage::Measure;
 use crate::{Access, Data, Locked, codec};
 use std::collections::HashMap;
@@ -60,7 +60,7 @@ impl Cache {
     }
 
     fn step(&mut self, target: usize, may_write: bool) -> Progress {
-        let request = Request { policy: self.policy, samples: 5, target, wall: WALL, boot: Boot(0) };
+        let request = Request { policy: self.policy, samples: 5, target, wall: WALL, boot: BootInstant(0) };
         self.evictor.step(&self.lanes, &request, || may_write)
     }
 
@@ -129,7 +129,7 @@ fn evicting_everything_leaves_no_memory_and_logs_each_deletion() {
     let mut cache = Cache::new(1, LRU);
     cache.fill(0, "key", 500, None);
     cache.with(0, "key0", |data, key| data.apply(key, Change::DELETE));
-    cache.lanes.put_wanted_in_force(true);
+    cache.lanes.set_logging(true);
     cache.evict_to(0);
     assert_eq!(cache.lanes.memory(), 0);
     let log = cache.lanes.recorded(0).take_all();
@@ -157,12 +157,12 @@ fn nothing_is_evicted_that_the_node_may_not_write() {
         cache.lanes.settle_memory(1);
         assert_eq!(cache.evict_to(0), progress, "{access:?}");
     }
-    cache.lanes.set_access(|_| Access::Held);
+    cache.lanes.set_access(|_| Access::Paused);
     assert_eq!(cache.evict_to(0), Progress::Blocked, "a paused slot");
     assert_eq!(cache.lanes.stats().evicted, 0);
 
     cache.lanes.set_access(|_| Access::Mine);
-    cache.with(0, "key7", |data, key| data.lane(key.slot).moving.add(key.hash, &Way::new(Boot(1))));
+    cache.with(0, "key7", |data, key| data.lane(key.slot).moving.add(key.hash, &KeyTransfer::new(BootInstant(1))));
     assert_eq!(cache.evict_to(0), Progress::Blocked, "a key under MIGRATE");
     assert!(cache.get("key7") && cache.lanes.stats().evicted == 99);
 }
@@ -172,7 +172,7 @@ fn a_lane_that_a_long_command_holds_is_not_waited_for() {
     let Cache { lanes, mut evictor, policy } = Cache::new(1, LRU);
     let mut held = lanes.lock_long(0);
     held.apply(&Effect { slot: Slot::of_key(b"k"), db: 0, key: b"k", change: Change::set(b"v", None) });
-    let request = Request { policy, samples: 5, target: 0, wall: WALL, boot: Boot(0) };
+    let request = Request { policy, samples: 5, target: 0, wall: WALL, boot: BootInstant(0) };
     assert_eq!(evictor.step(&lanes, &request, || true), Progress::Blocked);
 }
 
@@ -184,7 +184,7 @@ struct RedisModel {
     stamps: HashMap<usize, (u64, u64)>,
     keys: Vec<usize>,
     pool: Vec<(u64, usize)>,
-    dice: Dice,
+    dice: SplitMix64,
 }
 
 impl RedisModel {
@@ -224,9 +224,9 @@ fn the_hit_rate_on_a_zipf_load_is_within_a_point_of_that_of_redis() {
         })
         .collect();
     for policy in [LRU, LFU] {
-        let (mut cache, mut dice, mut hits) = (Cache::new(64, policy), Dice(1), [0u32; 2]);
+        let (mut cache, mut dice, mut hits) = (Cache::new(64, policy), SplitMix64(1), [0u32; 2]);
         let (stamps, keys, pool) = Default::default();
-        let mut redis = RedisModel { order: policy.order, stamps, keys, pool, dice: Dice(2) };
+        let mut redis = RedisModel { order: policy.order, stamps, keys, pool, dice: SplitMix64(2) };
         for millis in 0..ACCESSES {
             cache.set_clock(millis);
             let point = sum * dice.below(1 << 40) as f64 / (1u64 << 40) as f64;

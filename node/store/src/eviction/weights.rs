@@ -3,10 +3,10 @@
 //! The weights are a cache, so writes maintain no index for eviction. Each round refreshes some of them, and
 //! more when the node holds fewer keys: all are refreshed before an eighth of the keys have been evicted.
 
-use super::{KEYS_A_PROBE, Progress, ROUND_KEYS, Scope};
+use super::{KEYS_PER_PROBE, Progress, ROUND_KEYS, Scope};
 use crate::lane::{Access, SlotTable};
 use crate::lanes::Lanes;
-use crate::usage::Dice;
+use crate::usage::SplitMix64;
 use capstan_base::slot::{SLOTS, Slot};
 
 /// The maximum number of slots in a block: slots of one lane whose weights are refreshed together.
@@ -74,7 +74,7 @@ impl Weights {
     /// Refreshes some weights, or returns the reason why there is nothing to sample.
     pub(super) fn refresh(&mut self, lanes: &Lanes, scope: Scope) -> Result<(), Progress> {
         let blocks = self.sums.len();
-        let keys = self.total as usize * KEYS_A_PROBE;
+        let keys = self.total as usize * KEYS_PER_PROBE;
         let due = (blocks * ROUND_KEYS * REFRESHES).div_ceil(keys.max(1));
         if self.is_valid && due < blocks {
             for _ in 0..due {
@@ -119,7 +119,7 @@ impl Weights {
                     Some(1) => sum = sum.saturating_add(table.table().groups() as u32),
                     Some(span) => sum = sum.saturating_add(table.table().groups().div_ceil(span) as u32),
                     None if table.is_empty() => lane.free_empty_table(slot),
-                    None => is_paused |= table.access() == Access::Held && evictable(table, scope) > 0,
+                    None => is_paused |= table.access() == Access::Paused && evictable(table, scope) > 0,
                 }
             }
             *running = sum;
@@ -142,7 +142,7 @@ impl Weights {
 
     /// Splits the total weight into `count` equal parts and places one probe in each. Uses fewer probes if
     /// fewer cover everything.
-    pub(super) fn choose(&self, count: usize, dice: &mut Dice, probes: &mut Vec<Probe>) {
+    pub(super) fn choose(&self, count: usize, dice: &mut SplitMix64, probes: &mut Vec<Probe>) {
         probes.clear();
         let count = self.total.min(count as u64);
         let (mut block, mut before, mut from) = (0, 0, 0);

@@ -12,7 +12,7 @@
 
 use super::Deadline;
 use super::min_tree::MinTree;
-use crate::effect::places::{self, Spot};
+use crate::effect::places::{self, KeyLocation};
 use crate::entries::Entries;
 use crate::{Entry, Lane};
 use capstan_base::slot::Slot;
@@ -62,7 +62,7 @@ impl Lane {
     }
 
     /// Lowers the block, slot and lane bounds that cover the entry at `spot` to `deadline`.
-    pub(super) fn note_deadline(&mut self, spot: Spot<'_>, deadline: Deadline) {
+    pub(super) fn note_deadline(&mut self, spot: KeyLocation<'_>, deadline: Deadline) {
         let blocks = block_count(self.slot(spot.slot).table());
         if blocks > 1
             && let Some(bucket) = places::find(self, spot)

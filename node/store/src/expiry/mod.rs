@@ -12,9 +12,9 @@ mod min_tree;
 pub(crate) use index::DeadlineIndex;
 
 use crate::accounts::Account;
-use crate::effect::places::{self, Share, Spot};
+use crate::effect::places::{self, Footprint, KeyLocation};
 use crate::key::Key;
-use crate::{Data, Entry, Held, Lane, Lanes, Locked, field_expiry};
+use crate::{Data, Entry, LaneGuard, Lane, Lanes, Locked, field_expiry};
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 
@@ -101,14 +101,14 @@ impl Lane {
         self.set_block_bound(slot, block, bound);
         let mut removed = 0;
         for (db, key) in &due {
-            let spot = Spot { slot, hash: self.hasher.hash(key), db: *db, key };
+            let spot = KeyLocation { slot, hash: self.hasher.hash(key), db: *db, key };
             removed += self.expire_entry(spot, now, steps.saturating_sub(removed).max(FIELD_BATCH_MIN));
         }
         removed
     }
 
     /// Removes an expired key, or up to `fields_max` expired fields of a hash. Returns how many keys and fields it has removed.
-    fn expire_entry(&mut self, spot: Spot<'_>, now: UnixMs, fields_max: usize) -> usize {
+    fn expire_entry(&mut self, spot: KeyLocation<'_>, now: UnixMs, fields_max: usize) -> usize {
         let key = Key { bytes: spot.key, slot: spot.slot, hash: spot.hash };
         let Some(bucket) = places::find(self, spot) else { return 0 };
         if self.slot(spot.slot).table().get_bucket(bucket).is_some_and(|entry| Self::has_expired(entry, now))
@@ -124,7 +124,7 @@ impl Lane {
     }
 
     /// Updates the counters, the index and the debt for a changed entry that has or had a deadline.
-    pub(crate) fn recount_deadlines(&mut self, spot: Spot<'_>, old: Share, new: Share) {
+    pub(crate) fn recount_deadlines(&mut self, spot: KeyLocation<'_>, old: Footprint, new: Footprint) {
         if old.expires != new.expires {
             self.recount_expiry(spot.slot, spot.db, old.expires, new.expires);
         }
@@ -150,7 +150,7 @@ impl Lane {
             database.expiring = database.expiring + u64::from(new_count) - u64::from(old_count);
             database.expiry_sum = database.expiry_sum + new_ms - old_ms;
         }
-        self.tell_mean_expiry(db.into());
+        self.publish_mean_expiry(db.into());
     }
 
     /// Adds the debt for `count` newly set deadlines.
@@ -167,7 +167,7 @@ impl Data<'_> {
     #[inline]
     pub fn pay_expiry_debt(&mut self, may_write: impl Fn() -> bool) {
         let now = self.now;
-        let pay_if_owed = |lane: &mut Held<'_>| {
+        let pay_if_owed = |lane: &mut LaneGuard<'_>| {
             if lane.expiry_debt > 0 {
                 pay(lane, now, &may_write);
             }
@@ -181,7 +181,7 @@ impl Data<'_> {
 }
 
 #[inline(never)]
-fn pay(lane: &mut Held<'_>, now: UnixMs, may_write: &dyn Fn() -> bool) {
+fn pay(lane: &mut LaneGuard<'_>, now: UnixMs, may_write: &dyn Fn() -> bool) {
     let steps = std::mem::take(&mut lane.expiry_debt);
     // Check `is_stale` after the lease (`may_write`): the lease may reflect a change of owner that the lane has not applied.
     if lane.may_have_expired(now) && may_write() && !lane.is_stale() {

@@ -1,13 +1,13 @@
 //! Prefetches the data that commands will look up. This code never waits for a lane or changes one.
 
 use super::Lanes;
-use crate::entries::{Entries, Reach, Step};
+use crate::entries::{Entries, PrefetchDepth, Step};
 use crate::raw::prefetch;
 use crate::{Lane, SlotTable};
 use capstan_base::slot::Slot;
 
 /// The number of keys prefetched together: enough for the first to arrive by the time the last is requested.
-const TOGETHER: usize = 32;
+const PREFETCH_BATCH: usize = 32;
 
 impl Lanes {
     /// Prefetches the lane lock and the table header of `slot`.
@@ -26,15 +26,15 @@ impl Lanes {
     pub fn prefetch<K>(
         &self,
         held: Option<&Lane>,
-        reach: Reach,
+        reach: PrefetchDepth,
         keys: &[K],
         place: impl Fn(&K) -> (Slot, u64),
     ) {
-        for keys in keys.chunks(TOGETHER) {
+        for keys in keys.chunks(PREFETCH_BATCH) {
             // For each lookup in progress: the index of its key, and its next stage.
-            let mut walks = [(0, Step::Group); TOGETHER];
+            let mut walks = [(0, Step::Group); PREFETCH_BATCH];
             for (at, (slot, hash)) in keys.iter().map(&place).enumerate() {
-                if let Some(lines) = self.glance(held, slot, |entries| Some(entries.first_line(hash))) {
+                if let Some(lines) = self.peek_table(held, slot, |entries| Some(entries.first_line(hash))) {
                     lines.fetch();
                 }
                 walks[at].0 = at;
@@ -44,7 +44,7 @@ impl Lanes {
                 for walk in 0..std::mem::take(&mut left) {
                     let (at, step) = walks[walk];
                     let (slot, hash) = place(&keys[at]);
-                    let ahead = self.glance(held, slot, |entries| entries.step(step, reach, hash));
+                    let ahead = self.peek_table(held, slot, |entries| entries.step(step, reach, hash));
                     let Some((lines, next)) = ahead else { continue };
                     lines.fetch();
                     if let Some(next) = next {
@@ -59,7 +59,7 @@ impl Lanes {
     /// Calls `look` on a slot's table, unless another thread holds its lane. Skips the work that is left for
     /// the lane's next holder.
     #[inline(always)]
-    pub(crate) fn glance<T>(
+    pub(crate) fn peek_table<T>(
         &self,
         held: Option<&Lane>,
         slot: Slot,

@@ -1,6 +1,6 @@
 //! Memory accounting of the lanes, and the lane access that eviction needs.
 
-use super::{Held, Lanes, PARKED_MAX};
+use super::{LaneGuard, Lanes, PARKED_MAX};
 use crate::accounts::Account;
 use crate::lane::DatabaseCount;
 use crate::usage::Usage;
@@ -131,7 +131,7 @@ impl Lanes {
 
     /// Locks a lane, unless a long command holds it or it stays locked for more than a moment.
     #[inline]
-    pub(crate) fn enter_briefly(&self, lane: usize) -> Option<Held<'_>> {
+    pub(crate) fn enter_briefly(&self, lane: usize) -> Option<LaneGuard<'_>> {
         let padded = &self.lanes[lane];
         let wait = || if padded.long.load(Acquire) { None } else { padded.lane.try_lock_for(PARKED_MAX) };
         padded.lane.try_lock().or_else(wait).map(|lane| padded.held(lane))

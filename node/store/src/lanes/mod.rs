@@ -20,7 +20,7 @@ use super::access_table::AccessTable;
 use super::counters::Counters;
 use super::deferred_cleanup::DeferredCleanup;
 use super::effect::NodeWide;
-use super::fairness::Passing;
+use super::fairness::WaiterCount;
 use super::hash::Hasher;
 use super::lane::{Access, DatabaseCount, Lane, LaneStats};
 use super::log::{self, Order, Recorded, Tagging};
@@ -47,7 +47,7 @@ const PARKED_MAX: Duration = Duration::from_micros(100);
 
 /// Whether the caller may wait for a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
+pub enum WaitPolicy {
     /// An I/O worker, which does not wait for a lane that a long command holds.
     Worker,
     /// A thread for long commands, which may block.
@@ -56,7 +56,7 @@ pub enum Patience {
 
 /// A lane with its lock, on cache lines of its own.
 #[repr(C, align(64))]
-struct Lined<const PADDING: usize> {
+struct LaneCell<const PADDING: usize> {
     /// Set when the access to the lane's slots has changed since it was last locked. Shares a cache line with
     /// the lock.
     stale: AtomicBool,
@@ -65,23 +65,23 @@ struct Lined<const PADDING: usize> {
     /// Set while a script holds the lane for a long time, or while it waits for another lane.
     kept: AtomicBool,
     /// Cleanup for departed clients, left for the next holder.
-    leavings: DeferredCleanup,
+    cleanup: DeferredCleanup,
     lane: Mutex<Lane>,
     /// The effects that the batcher has not drained yet.
     recorded: Recorded,
     counters: Arc<Counters>,
     access_table: Arc<AccessTable>,
     /// The queue of long commands: its holder is the next to take the lane.
-    line: Mutex<()>,
+    long_queue: Mutex<()>,
     /// Notified when a long command releases the lane.
     turn: Notify,
-    passing: Passing,
+    waiters: WaiterCount,
     /// Makes the number of cache lines odd. With eight, all locks would map to an eighth of the cache and
     /// evict each other.
     _odd: [u8; PADDING],
 }
 
-type Padded = Lined<{ (size_of::<Lined<0>>() + 64) % 128 }>;
+type Padded = LaneCell<{ (size_of::<LaneCell<0>>() + 64) % 128 }>;
 
 impl Padded {
     fn new(lane: Lane, tagging: Arc<Tagging>, access_table: Arc<AccessTable>) -> Self {
@@ -91,11 +91,11 @@ impl Padded {
             long: AtomicBool::new(false),
             kept: AtomicBool::new(false),
             recorded: Recorded::new(lane.number(), tagging),
-            leavings: DeferredCleanup::default(),
+            cleanup: DeferredCleanup::default(),
             counters: lane.counters().clone(),
-            line: Mutex::default(),
+            long_queue: Mutex::default(),
             turn: Notify::new(),
-            passing: Passing::default(),
+            waiters: WaiterCount::default(),
             _odd: [0; _],
             lane: Mutex::new(lane),
         }
@@ -103,29 +103,29 @@ impl Padded {
 
     /// Wraps a newly acquired lock, after doing the work that was left for the next holder.
     #[inline]
-    fn held<'a>(&'a self, mut lane: MutexGuard<'a, Lane>) -> Held<'a> {
+    fn held<'a>(&'a self, mut lane: MutexGuard<'a, Lane>) -> LaneGuard<'a> {
         if self.stale.load(Ordering::Relaxed) {
-            self.access_table.freshen(&self.stale, &mut lane);
+            self.access_table.refresh(&self.stale, &mut lane);
         }
-        if self.leavings.has_some() {
-            self.leavings.clear_from(&mut lane);
+        if self.cleanup.has_some() {
+            self.cleanup.clear_from(&mut lane);
         }
-        Held { lane, padded: self, line: None, is_kept: false }
+        LaneGuard { lane, padded: self, long_queue: None, is_kept: false }
     }
 
     /// Waits for the head of the long-command queue, and then lets the waiters for the previous long command
     /// go first.
-    fn first_in_line(&self) -> MutexGuard<'_, ()> {
-        let line = self.line.lock();
-        self.passing.let_pass();
+    fn enter_long_queue(&self) -> MutexGuard<'_, ()> {
+        let line = self.long_queue.lock();
+        self.waiters.yield_to_waiters();
         line
     }
 
     /// Locks the lane for a long command. Sets `long` first, so that no worker parks behind it.
-    fn take_long<'a>(&'a self, line: MutexGuard<'a, ()>) -> Held<'a> {
+    fn take_long<'a>(&'a self, line: MutexGuard<'a, ()>) -> LaneGuard<'a> {
         self.long.store(true, Ordering::Release);
         let mut held = self.held(self.lane.lock());
-        held.line = Some(line);
+        held.long_queue = Some(line);
         held
     }
 }
@@ -134,16 +134,16 @@ const _: () = assert!(std::mem::offset_of!(Padded, lane) < 64 && size_of::<Padde
 
 /// A locked lane. Dropping it releases the lock.
 #[allow(missing_debug_implementations)]
-pub struct Held<'a> {
+pub struct LaneGuard<'a> {
     // Declared first, so that the lane is released before the queue.
     lane: MutexGuard<'a, Lane>,
     padded: &'a Padded,
     /// The head of the long-command queue, if this is a long command.
-    line: Option<MutexGuard<'a, ()>>,
+    long_queue: Option<MutexGuard<'a, ()>>,
     is_kept: bool,
 }
 
-impl Held<'_> {
+impl LaneGuard<'_> {
     /// Returns whether the access to the lane's slots has changed since it was locked. Call it after checking
     /// the lease, which may reflect a change that the lane has not applied (rule `check-under-lane-lock`).
     #[inline]
@@ -153,7 +153,7 @@ impl Held<'_> {
     }
 }
 
-impl Deref for Held<'_> {
+impl Deref for LaneGuard<'_> {
     type Target = Lane;
 
     #[inline]
@@ -162,21 +162,21 @@ impl Deref for Held<'_> {
     }
 }
 
-impl DerefMut for Held<'_> {
+impl DerefMut for LaneGuard<'_> {
     #[inline]
     fn deref_mut(&mut self) -> &mut Lane {
         &mut self.lane
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for LaneGuard<'_> {
     #[inline(always)]
     fn drop(&mut self) {
         self.lane.watchers.tracked.release();
         if !self.lane.log.is_empty() {
             self.padded.recorded.take_over(&mut self.lane.log);
         }
-        if self.line.is_some() | self.is_kept {
+        if self.long_queue.is_some() | self.is_kept {
             self.end_long();
         }
     }
@@ -250,16 +250,16 @@ impl Lanes {
 
     /// Creates empty lanes with the same hasher and memory accounts, so that their tables can be swapped with
     /// these.
-    pub(super) fn alike(&self) -> Vec<Lane> {
-        (0..self.count()).map(|number| self.one_alike(number, self.memory.clone())).collect()
+    pub(super) fn empty_copies(&self) -> Vec<Lane> {
+        (0..self.count()).map(|number| self.empty_lane(number, self.memory.clone())).collect()
     }
 
     /// Creates an empty placeholder lane whose memory is not accounted.
     pub(super) fn stand_in(&self) -> Lane {
-        self.one_alike(0, Arc::default())
+        self.empty_lane(0, Arc::default())
     }
 
-    fn one_alike(&self, number: usize, memory: Arc<MemorySum>) -> Lane {
+    fn empty_lane(&self, number: usize, memory: Arc<MemorySum>) -> Lane {
         let (hasher, reclaimer) = (self.hasher.clone(), self.reclaimer.clone());
         Lane::new(number, self.count(), self.databases, hasher, reclaimer, (memory, self.usage.clone()))
     }
@@ -330,33 +330,33 @@ impl Lanes {
 
     /// Starts returning free memory to the operating system in the background; see [`Reclaimer::give_back`].
     pub fn give_memory_back(&self) {
-        self.reclaimer.give_back();
+        self.reclaimer.release_memory();
     }
 
     /// Locks a lane, waiting as long as necessary. Blocking.
-    pub fn lock(&self, lane: usize) -> Held<'_> {
+    pub fn lock(&self, lane: usize) -> LaneGuard<'_> {
         let padded = &self.lanes[lane];
         padded.held(padded.lane.lock())
     }
 
     /// Locks a lane for a command that may hold it for more than a millisecond. Connections wait
     /// asynchronously meanwhile. Blocking: not for I/O workers.
-    pub fn lock_long(&self, lane: usize) -> Held<'_> {
+    pub fn lock_long(&self, lane: usize) -> LaneGuard<'_> {
         let padded = &self.lanes[lane];
-        padded.take_long(padded.first_in_line())
+        padded.take_long(padded.enter_long_queue())
     }
 
     /// Locks a lane if it is free.
     #[inline(always)]
     #[must_use]
-    pub fn try_lock(&self, lane: usize) -> Option<Held<'_>> {
+    pub fn try_lock(&self, lane: usize) -> Option<LaneGuard<'_>> {
         let padded = &self.lanes[lane];
         padded.lane.try_lock().map(|lane| padded.held(lane))
     }
 
     /// Locks a lane for an I/O worker. Returns `Busy` if a long command holds it.
     #[inline(always)]
-    pub fn enter(&self, lane: usize) -> Result<Held<'_>, Busy> {
+    pub fn enter(&self, lane: usize) -> Result<LaneGuard<'_>, Busy> {
         match self.try_lock(lane) {
             Some(held) => Ok(held),
             None => self.enter_contended(lane),
@@ -364,7 +364,7 @@ impl Lanes {
     }
 
     #[cold]
-    fn enter_contended(&self, lane: usize) -> Result<Held<'_>, Busy> {
+    fn enter_contended(&self, lane: usize) -> Result<LaneGuard<'_>, Busy> {
         let padded = &self.lanes[lane];
         for _ in 0..SPINS {
             std::hint::spin_loop();
@@ -389,17 +389,17 @@ impl Lanes {
 
     /// Locks a lane in the way that `patience` allows.
     #[inline(always)]
-    pub fn claim(&self, lane: usize, patience: Patience) -> Result<Held<'_>, Busy> {
+    pub fn claim(&self, lane: usize, patience: WaitPolicy) -> Result<LaneGuard<'_>, Busy> {
         match patience {
-            Patience::Worker => self.enter(lane),
-            Patience::Blocks => Ok(self.lock_long(lane)),
+            WaitPolicy::Worker => self.enter(lane),
+            WaitPolicy::Blocks => Ok(self.lock_long(lane)),
         }
     }
 
     /// Waits until the long command that holds the lane releases it. Cancel safe.
     pub async fn turn(&self, busy: Busy) {
         let padded = &self.lanes[busy.lane];
-        let _passer = padded.passing.enlist();
+        let _passer = padded.waiters.register();
         let turn = padded.turn.notified();
         tokio::pin!(turn);
         // Register before checking, so that a release in between is not missed.
@@ -426,13 +426,13 @@ impl Lanes {
     pub fn apply_node_wide_held<'h>(&self, all: impl Iterator<Item = &'h mut Lane>, record: NodeWide) {
         let mut lanes: Vec<&mut Lane> = all.collect();
         lanes.iter_mut().for_each(|lane| lane.apply_node_wide(record));
-        if lanes.iter().any(|lane| lane.log.is_wanted()) {
+        if lanes.iter().any(|lane| lane.log.is_enabled()) {
             self.close(lanes.into_iter(), Some(record));
         }
     }
 
     /// Closes the open batch, so that no more effects enter it. The caller holds every lane.
-    pub fn close_batch(&self, all: &mut [Held<'_>]) {
+    pub fn close_batch(&self, all: &mut [LaneGuard<'_>]) {
         self.close(all.iter_mut().map(|held| &mut **held), None);
     }
 
@@ -451,19 +451,19 @@ impl Lanes {
     /// Sets the access of every slot, without waiting for any lane. It applies to everyone who locks a lane
     /// from now on. A command that already holds its lane may still be running; see [`Self::settle_access`].
     pub fn put_access_in_force(&self, access: impl Fn(Slot) -> Access) {
-        self.put_standing_in_force(access, None);
+        self.put_access_and_versions_in_force(access, None);
     }
 
     /// Like `put_access_in_force`, but for a primary: the next holder of each lane also brings its slots to
     /// `versions` (rule `free-on-release`).
-    pub fn put_standing_in_force(&self, access: impl Fn(Slot) -> Access, versions: Option<ShardVersions>) {
+    pub fn put_access_and_versions_in_force(&self, access: impl Fn(Slot) -> Access, versions: Option<ShardVersions>) {
         self.access_table.put(access, versions);
         self.make_stale();
     }
 
     /// Sets whether effects are logged, without waiting for any lane. It applies to everyone who locks a lane
     /// from now on.
-    pub fn put_wanted_in_force(&self, wanted: bool) {
+    pub fn set_logging(&self, wanted: bool) {
         self.access_table.want(wanted);
         self.make_stale();
     }

@@ -1,23 +1,23 @@
 //! Lane operations for clients that watch, track or block on keys.
 
 use super::Lanes;
-use crate::deferred_cleanup::Left;
+use crate::deferred_cleanup::StaleInterest;
 use crate::observe::Observers;
 use crate::watch::Watched;
 
 impl Lanes {
     /// Cleans up after a client that has stopped blocking on a key or watching it. Never waits: if the lane
     /// is locked, its next holder does the cleanup.
-    pub fn leave(&self, lane: usize, left: Left) {
+    pub fn leave(&self, lane: usize, left: StaleInterest) {
         match self.try_lock(lane) {
             Some(mut held) => left.clear_from(&mut held),
-            None => self.lanes[lane].leavings.add(left),
+            None => self.lanes[lane].cleanup.add(left),
         }
     }
 
     /// Removes all watches of a connection.
     pub fn unwatch(&self, watched: &mut Watched) {
-        for (slot, left) in watched.leave() {
+        for (slot, left) in watched.unwatch_all() {
             self.leave(self.of(slot), left);
         }
     }

@@ -5,7 +5,7 @@
 //! releases all lanes that it has locked, and waits without any. The caller ensures that only one script at a
 //! time waits for a lane while holding another.
 
-use super::{Held, Lanes, PARKED_MAX, Padded};
+use super::{LaneGuard, Lanes, PARKED_MAX, Padded};
 use crate::log;
 use crate::{Data, Locked};
 use parking_lot::MutexGuard;
@@ -19,12 +19,12 @@ impl Padded {
     }
 
     /// Like `take_long`, for a caller that holds other lanes. Returns `None` if a script keeps this lane.
-    pub(super) fn take_unless_kept<'a>(&'a self, line: MutexGuard<'a, ()>) -> Option<Held<'a>> {
+    pub(super) fn take_unless_kept<'a>(&'a self, line: MutexGuard<'a, ()>) -> Option<LaneGuard<'a>> {
         self.long.store(true, Ordering::Release);
         loop {
             if let Some(lane) = self.lane.try_lock_for(PARKED_MAX) {
                 let mut held = self.held(lane);
-                held.line = Some(line);
+                held.long_queue = Some(line);
                 return Some(held);
             }
             if self.kept.load(Ordering::Acquire) {
@@ -36,12 +36,12 @@ impl Padded {
     }
 }
 
-impl Held<'_> {
+impl LaneGuard<'_> {
     /// Wakes the waiters for the end of a long hold. This happens just before the lock is released, so a
     /// waiter that retries at once may park briefly.
     #[cold]
     pub(super) fn end_long(&self) {
-        if self.line.is_some() {
+        if self.long_queue.is_some() {
             self.padded.long.store(false, Ordering::Release);
         }
         self.padded.kept.store(false, Ordering::Release);
@@ -52,7 +52,7 @@ impl Held<'_> {
 impl Lanes {
     /// Locks a lane, or returns `None` if it does not become free within `limit`. Blocking.
     #[must_use]
-    pub fn lock_within(&self, lane: usize, limit: Duration) -> Option<Held<'_>> {
+    pub fn lock_within(&self, lane: usize, limit: Duration) -> Option<LaneGuard<'_>> {
         let padded = &self.lanes[lane];
         padded.lane.try_lock_for(limit).map(|lane| padded.held(lane))
     }
@@ -67,7 +67,7 @@ impl<'a> Data<'a> {
     }
 
     /// Adds `held` to the lanes that the command holds.
-    pub fn add_lane(&mut self, held: Held<'a>) {
+    pub fn add_lane(&mut self, held: LaneGuard<'a>) {
         let number = held.number();
         match &mut self.locked {
             Locked::Many(all) => all[number] = Some(held),
@@ -93,7 +93,7 @@ impl<'a> Data<'a> {
     /// Marks the held lanes as kept until they are released. Workers, and threads that hold another lane, do
     /// not wait for a kept lane.
     pub fn keep_lanes(&mut self) {
-        let keep = |held: &mut Held<'_>| {
+        let keep = |held: &mut LaneGuard<'_>| {
             held.is_kept = true;
             held.padded.kept.store(true, Ordering::Release);
         };
@@ -116,7 +116,7 @@ impl<'a> Data<'a> {
 
 impl<'a> Locked<'a> {
     /// Iterates over the lanes that are held until the command ends, in ascending order.
-    pub fn all(&self) -> impl Iterator<Item = &Held<'a>> {
+    pub fn all(&self) -> impl Iterator<Item = &LaneGuard<'a>> {
         let (one, many) = match self {
             Self::One(held) => (Some(held), &[][..]),
             Self::Many(all) => (None, &all[..]),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_several_lanes_are_in_one_batch_though_it_closes_between_their_releases() {
+    fn effects_of_several_lanes_share_a_batch_that_closes_between_releases() {
         let lanes = Lanes::new(2, 1, 1);
         let mut data = Data::new(&lanes, Locked::One(lanes.lock(1)), 0, UnixMs(0));
         data.add_lane(lanes.lock(0));
@@ -161,7 +161,7 @@ mod tests {
         for key in keys {
             let slot = Slot::of_key(key);
             let lane = data.lane(slot);
-            lane.log.want(true);
+            lane.log.set_enabled(true);
             lane.log.record(&Effect { slot, db: 0, key, change: Change::DELETE });
         }
         data.log_together();

@@ -33,9 +33,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed, Ord
 use tokio::sync::Notify;
 
 /// The initial capacity of a lane's buffer.
-const ROOM: usize = 1024;
+const BUFFER_INITIAL_BYTES: usize = 1024;
 /// A buffer with more capacity than this is handed over instead of being copied and reused.
-const ROOM_KEPT_MAX: usize = 64 * 1024;
+const BUFFER_REUSE_BYTES_MAX: usize = 64 * 1024;
 
 thread_local! {
     /// The newest batch in which this thread has recorded an effect.
@@ -237,7 +237,7 @@ impl Tagging {
 
     /// Returns whether any lane has effects in a batch that is not closed.
     #[doc(hidden)]
-    pub fn has_something(&self) -> bool {
+    pub fn has_dirty_lanes(&self) -> bool {
         self.dirty.iter().any(DirtyLanes::any)
     }
 
@@ -352,7 +352,7 @@ impl Pending {
             self.bytes.append(&mut other.bytes);
         }
         self.entries += std::mem::take(&mut other.entries);
-        if other.bytes.capacity() > ROOM_KEPT_MAX {
+        if other.bytes.capacity() > BUFFER_REUSE_BYTES_MAX {
             other.bytes = Vec::new();
         }
     }
@@ -369,13 +369,13 @@ pub struct Gathered {
 impl Gathered {
     /// Sets whether effects are recorded. Effects that are already buffered stay, because they have been
     /// executed.
-    pub fn want(&mut self, wanted: bool) {
+    pub fn set_enabled(&mut self, wanted: bool) {
         self.wanted = wanted;
     }
 
     /// Returns whether effects are recorded.
     #[must_use]
-    pub const fn is_wanted(&self) -> bool {
+    pub const fn is_enabled(&self) -> bool {
         self.wanted
     }
 
@@ -389,7 +389,7 @@ impl Gathered {
 
     fn put(&mut self, effect: &Effect<'_>) {
         if self.pending.entries == 0 {
-            self.pending.bytes.reserve(ROOM);
+            self.pending.bytes.reserve(BUFFER_INITIAL_BYTES);
         }
         codec::encode(effect, &mut self.pending.bytes);
         self.pending.entries += 1;
@@ -467,7 +467,7 @@ impl Recorded {
         }
         debug_assert_eq!(*tag, number, "lane {}: an entry missed its batch", self.lane);
         let entries = std::mem::take(&mut pending.entries);
-        if pending.bytes.capacity() > ROOM_KEPT_MAX {
+        if pending.bytes.capacity() > BUFFER_REUSE_BYTES_MAX {
             return (entries, Some(std::mem::take(&mut pending.bytes)));
         }
         copy(&pending.bytes);

@@ -28,7 +28,7 @@ pub use reserve::Room;
 pub use score::Score;
 pub use set::{Member, Set};
 pub use stream::Stream;
-pub use whole::Whole;
+pub use whole::EncodedCollection;
 pub use zset::Zset;
 
 use super::effect::Change;
@@ -105,7 +105,7 @@ pub trait Collection {
     fn of(value: Value<'_>) -> Option<Self::View<'_>>;
 
     /// Returns whether `change` creates the collection if it does not exist.
-    fn makes(change: Self::Change<'_>) -> bool;
+    fn creates(change: Self::Change<'_>) -> bool;
 
     /// Returns whether this change, when a command makes it, invalidates watches on the key.
     #[inline]
@@ -117,7 +117,7 @@ pub trait Collection {
     fn change(entry: &mut Entry, hasher: &Hasher, change: Self::Change<'_>) -> Done;
 
     /// Wraps `change` in the enum of changes of all types.
-    fn named<'a>(change: Self::Change<'a>) -> Change<'a>;
+    fn wrap<'a>(change: Self::Change<'a>) -> Change<'a>;
 }
 
 /// The result of applying a change.
@@ -160,7 +160,7 @@ impl<'a> Value<'a> {
             Some(Object::Zset(large)) => Self::Zset(zset::View::Large(large)),
             Some(Object::Stream(stream)) => Self::Stream(stream),
             Some(Object::Array(array)) => Self::Array(array),
-            None => Self::inside(entry.kind(), entry.inside().unwrap_or_default()),
+            None => Self::inside(entry.kind(), entry.inline_value().unwrap_or_default()),
         }
     }
 

@@ -99,7 +99,7 @@ impl<'a> Packed<'a> {
 
     /// Returns whether the bytes consist entirely of well-formed elements.
     #[must_use]
-    pub fn is_whole(self) -> bool {
+    pub fn is_well_formed(self) -> bool {
         let mut all = self.iter();
         all.by_ref().for_each(drop);
         all.offset() == self.0.len()
@@ -220,7 +220,7 @@ mod tests {
             let mut bytes = Vec::new();
             texts.iter().for_each(|text| push(&mut bytes, &[&text[..text.len() / 2], &text[text.len() / 2..]]));
             let packed = Packed::new(&bytes);
-            prop_assert!(packed.is_whole() && packed.len() == texts.len());
+            prop_assert!(packed.is_well_formed() && packed.len() == texts.len());
             prop_assert!(packed.iter().eq(texts.iter().map(Vec::as_slice)));
             prop_assert!(packed.iter().rev().eq(texts.iter().rev().map(Vec::as_slice)));
             prop_assert!(texts.iter().enumerate().all(|(i, text)| packed.get(i) == Some(text)));
@@ -243,7 +243,7 @@ mod tests {
         fn any_bytes_are_walked_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60), at: usize) {
             let packed = Packed::new(&bytes);
             prop_assert!(packed.iter().count() == packed.iter().rev().count());
-            let _ = (packed.is_whole(), packed.read(at), packed.get(at % 70));
+            let _ = (packed.is_well_formed(), packed.read(at), packed.get(at % 70));
         }
     }
 }

@@ -11,7 +11,7 @@ const CODE_LONG: u8 = 240;
 /// The first byte of an encoded double.
 const CODE_DOUBLE: u8 = CODE_LONG + 8;
 /// 2^53. Above it, a double cannot represent every integer.
-const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
+const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// A score in its compact encoding.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +52,7 @@ impl Score {
     pub fn code(self) -> Code {
         let mut bytes = [0; 9];
         let whole = self.0 as i64;
-        if whole as f64 != self.0 || self.0.abs() > WHOLE_MAX {
+        if whole as f64 != self.0 || self.0.abs() > EXACT_INTEGER_MAX {
             bytes[0] = CODE_DOUBLE;
             bytes[1..].copy_from_slice(&self.0.to_le_bytes());
             return Code { bytes, len: 9 };

@@ -37,13 +37,13 @@ pub struct Table<T> {
     /// The number of times that elements have changed buckets.
     moves: u32,
     /// Set while a preallocated table waits for its elements. Prevents shrinking.
-    expects: bool,
+    is_preallocated: bool,
 }
 
 impl<T: Keyed> Table<T> {
     #[must_use]
     pub const fn new(hasher: Hasher) -> Self {
-        Self { entries: HashTable::new(), hasher, heap: 0, moves: 0, expects: false }
+        Self { entries: HashTable::new(), hasher, heap: 0, moves: 0, is_preallocated: false }
     }
 
     /// Creates an empty table with capacity for `count` elements, and faults in its pages by writing a blank
@@ -55,7 +55,7 @@ impl<T: Keyed> Table<T> {
             entries.insert_unique(bucket as u64, blank(), |_| 0);
         }
         entries.clear();
-        Self { entries, expects: true, ..Self::new(hasher.clone()) }
+        Self { entries, is_preallocated: true, ..Self::new(hasher.clone()) }
     }
 
     /// Takes all elements out, for a caller that frees them a few at a time.
@@ -139,8 +139,8 @@ impl<T: Keyed> Table<T> {
         let (element, _) = found.remove();
         self.heap -= element.heap();
         let (len, buckets) = (self.entries.len(), self.entries.num_buckets());
-        self.expects &= len < buckets / 8;
-        if buckets > 64 && len < buckets / 8 && !self.expects {
+        self.is_preallocated &= len < buckets / 8;
+        if buckets > 64 && len < buckets / 8 && !self.is_preallocated {
             let hasher = &self.hasher;
             self.entries.shrink_to(len * 2, |there| hasher.hash(there.key()));
             self.moves = self.moves.wrapping_add(1);

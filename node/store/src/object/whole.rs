@@ -17,18 +17,18 @@ use std::borrow::Cow;
 
 /// A validated, encoded collection with its type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Whole<'a> {
+pub struct EncodedCollection<'a> {
     kind: Kind,
     elements: Packed<'a>,
 }
 
-impl<'a> Whole<'a> {
+impl<'a> EncodedCollection<'a> {
     /// Validates `bytes` as a collection of type `kind`. Returns `None` if they are malformed or empty.
     #[must_use]
     pub fn new(kind: Kind, bytes: &'a [u8]) -> Option<Self> {
         let elements = Packed::new(bytes);
         let fits = !elements.is_empty()
-            && elements.is_whole()
+            && elements.is_well_formed()
             && match kind {
                 Kind::Text | Kind::Stream | Kind::Array => false,
                 Kind::Hash => elements.len().is_multiple_of(2),
@@ -155,7 +155,7 @@ mod tests {
     use proptest::test_runner::{RngAlgorithm, TestRng};
 
     #[test]
-    fn a_collection_that_is_made_in_one_pass_is_what_its_elements_would_make_one_by_one() {
+    fn building_in_one_pass_equals_adding_elements_one_by_one() {
         let (mut dice, hasher, mut quick) =
             (TestRng::deterministic_rng(RngAlgorithm::ChaCha), Hasher::seeded(1), [0; 4]);
         for round in 0..800 {
@@ -169,10 +169,10 @@ mod tests {
                 let name = format!("{:width$}", dice.random_range(0..names));
                 packed::push(&mut bytes, &[if kind == Kind::Zset { &score } else { &[] }, name.as_bytes()]);
             }
-            let Some(whole) = Whole::new(kind, &bytes) else { continue };
+            let Some(whole) = EncodedCollection::new(kind, &bytes) else { continue };
             if let Some(inside) = whole.inside(&hasher) {
                 assert_eq!(
-                    whole.one_by_one((0, b"k"), None, &hasher).inside(),
+                    whole.one_by_one((0, b"k"), None, &hasher).inline_value(),
                     Some(&*inside),
                     "round {round}"
                 );

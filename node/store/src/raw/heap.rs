@@ -79,7 +79,7 @@ const PAGE_MAX_RECLAIM: mi::mi_option_t = mi::mi_option_use_numa_nodes + 25;
 ///
 /// When other threads free blocks in a page, its owner has to walk them during some later allocation. That
 /// takes 30 ms after a million keys have been removed.
-pub(crate) fn spare_the_workers() {
+pub(crate) fn tune_for_latency() {
     for (option, value) in [(PURGE_DELAY, A_DAY_MS), (PAGE_MAX_RECLAIM, OWN_PAGES_MAX)] {
         // SAFETY: sets an integer that mimalloc reads and writes atomically.
         unsafe { mi::mi_option_set(option, value) };

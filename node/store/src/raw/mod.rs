@@ -47,7 +47,7 @@ use header::Header;
 #[cfg(not(miri))]
 pub use heap::Heap;
 #[cfg(not(miri))]
-pub(super) use heap::{give_back_free_memory, spare_the_workers};
+pub(super) use heap::{give_back_free_memory, tune_for_latency};
 pub use shape::LENGTH_MAX;
 pub(super) use shape::class;
 use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};
@@ -109,19 +109,19 @@ impl Entry {
 
     /// Replaces the value with a large collection.
     pub fn enlarge(&mut self, object: Object) {
-        self.succeed_with(Self::large(self.db(), self.key(), object, self.expires()));
+        self.replace_with(Self::large(self.db(), self.key(), object, self.expires()));
     }
 
     /// Replaces this entry with another one for the same key, keeping the access stamp.
     #[inline]
-    pub(crate) fn succeed_with(&mut self, mut successor: Self) {
+    pub(crate) fn replace_with(&mut self, mut successor: Self) {
         successor.set_access(self.access());
         *self = successor;
     }
 
     /// Copies the inline value into a new entry. For a large collection both entries then hold the pointer,
     /// so the caller must `disown` one.
-    fn twin(&self, db: u8, key: &[u8], expires: Option<UnixMs>) -> Self {
+    fn shallow_copy(&self, db: u8, key: &[u8], expires: Option<UnixMs>) -> Self {
         let shape = self.shape();
         let twin = Shape::new(key.len(), shape.vlen, shape.kind, expires.is_some());
         let mut twin = Self::allocate(twin, db, expires);
@@ -132,7 +132,7 @@ impl Entry {
     /// Moves the value to another key. A large collection is not copied.
     #[must_use]
     pub fn renamed(mut self, db: u8, key: &[u8]) -> Self {
-        let mut twin = self.twin(db, key, self.expires());
+        let mut twin = self.shallow_copy(db, key, self.expires());
         twin.set_access(self.access());
         self.disown();
         twin
@@ -143,7 +143,7 @@ impl Entry {
     pub fn copied(&self, db: u8, key: &[u8]) -> Self {
         match self.object() {
             Some(object) => Self::large(db, key, object.clone(), self.expires()),
-            None => self.twin(db, key, self.expires()),
+            None => self.shallow_copy(db, key, self.expires()),
         }
     }
 
@@ -182,15 +182,15 @@ impl Entry {
     /// Returns the inline value (a string or a small collection), or `None` for a large collection.
     #[inline]
     #[must_use]
-    pub fn inside(&self) -> Option<&[u8]> {
+    pub fn inline_value(&self) -> Option<&[u8]> {
         let shape = self.shape();
         (shape.kind & POINTS == 0).then(|| self.bytes(shape.value_at(), shape.vlen))
     }
 
     /// Like `inline_value`, but mutable.
     #[inline]
-    pub fn inside_mut(&mut self) -> Option<&mut [u8]> {
-        let (at, len) = (self.shape().value_at(), self.inside()?.len());
+    pub fn inline_value_mut(&mut self) -> Option<&mut [u8]> {
+        let (at, len) = (self.shape().value_at(), self.inline_value()?.len());
         // SAFETY: this is the range of `inline_value`, which is initialised and is not a pointer; `&mut self`
         // is the only access.
         Some(unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(at), len) })
@@ -347,7 +347,7 @@ impl Entry {
                 self.fill(key, value);
             }
         } else {
-            self.succeed_with(Self::new(header.db, key, value, expires));
+            self.replace_with(Self::new(header.db, key, value, expires));
         }
     }
 
@@ -360,9 +360,9 @@ impl Entry {
                 unsafe { self.0.as_ptr().add(HEADER).cast::<u64>().write(at.0) }
             }
             (None, Some(_)) | (Some(_), None) => {
-                let twin = self.twin(self.db(), self.key(), expires);
+                let twin = self.shallow_copy(self.db(), self.key(), expires);
                 self.disown();
-                self.succeed_with(twin);
+                self.replace_with(twin);
             }
         }
     }
@@ -379,7 +379,7 @@ impl Entry {
     pub fn write(&mut self, offset: usize, bytes: &[u8]) {
         if self.shape().kind & TYPE != 0 {
             // A value of another type is replaced by an empty string first.
-            self.succeed_with(Self::new(self.db(), self.key(), &[], None));
+            self.replace_with(Self::new(self.db(), self.key(), &[], None));
         }
         let (old, end) = (self.shape(), offset + bytes.len());
         if end > old.vlen {
@@ -436,7 +436,7 @@ impl Entry {
             let mut moved = Self::allocate(shape, header.db, expires);
             moved.fill(self.key(), self.bytes(old.value_at(), at));
             moved.write_value(at + room, self.bytes(old.value_at() + at + gone, rest));
-            self.succeed_with(moved);
+            self.replace_with(moved);
         }
     }
 

@@ -90,7 +90,7 @@ proptest! {
 }
 
 #[test]
-fn a_large_collection_keeps_its_object_through_expiries_and_names_and_gives_it_up_with_the_entry() {
+fn a_large_collection_survives_expiry_and_rename_and_is_freed_with_its_entry() {
     // The hasher's seed is never freed. Keeping it in a static stops it from being reported as a leak.
     static HASHER: std::sync::OnceLock<Hasher> = std::sync::OnceLock::new();
     let hasher = HASHER.get_or_init(|| Hasher::seeded(1));

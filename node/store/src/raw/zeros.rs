@@ -9,10 +9,10 @@ use rustix::mm::{Advice, madvise};
 use std::ops::Range;
 
 /// The block of zeros that is written in one step.
-static STEP: [u8; 4096] = [0; 4096];
+static ZERO_BLOCK: [u8; 4096] = [0; 4096];
 /// The thread yields the core each time it has written this many bytes.
-const AT_A_STRETCH: usize = 128 * 1024;
-const HUGE: usize = 2 << 20;
+const YIELD_INTERVAL_BYTES: usize = 128 * 1024;
+const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 impl Entry {
     /// Creates a string entry whose value is `len` zero bytes.
@@ -20,13 +20,13 @@ impl Entry {
         let mut entry = Self::allocate(Shape::new(key.len(), len, 0, expires.is_some()), db, expires);
         entry.fill(key, &[]);
         let first = entry.0.addr().get();
-        let within = first.next_multiple_of(HUGE)..(first + len) / HUGE * HUGE;
+        let within = first.next_multiple_of(HUGE_PAGE_BYTES)..(first + len) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
         prefer_huge_pages(&within, false);
         // The whole value is initialized before the entry is returned (the second invariant of the `raw`
         // module).
-        for at in (0..len).step_by(STEP.len()) {
-            entry.write_value(at, &STEP[..STEP.len().min(len - at)]);
-            if at > 0 && at.is_multiple_of(AT_A_STRETCH) {
+        for at in (0..len).step_by(ZERO_BLOCK.len()) {
+            entry.write_value(at, &ZERO_BLOCK[..ZERO_BLOCK.len().min(len - at)]);
+            if at > 0 && at.is_multiple_of(YIELD_INTERVAL_BYTES) {
                 std::thread::yield_now();
             }
         }

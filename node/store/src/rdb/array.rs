@@ -2,7 +2,7 @@
 //! the cursor (only if the flag is 1), and then each element's index, kind and value.
 
 use super::input::Input;
-use super::{Fault, output};
+use super::{FormatError, output};
 use crate::numbers::text::parse_int;
 use crate::object::Done;
 use crate::object::array::{Array, Change, INDEX_MAX, text_of_double};
@@ -16,20 +16,20 @@ const SHORT_TEXT_MAX: usize = 7;
 /// The range of Redis' integer elements, which have 62 bits.
 const INTEGERS: std::ops::Range<i64> = -(1 << 61)..1 << 61;
 
-fn index(input: &mut Input<'_>) -> Result<u64, Fault> {
+fn index(input: &mut Input<'_>) -> Result<u64, FormatError> {
     let index = input.number()?;
-    if index > INDEX_MAX { Err(Fault::Corrupt("array index out of range")) } else { Ok(index) }
+    if index > INDEX_MAX { Err(FormatError::Corrupt("array index out of range")) } else { Ok(index) }
 }
 
-pub(crate) fn read(input: &mut Input<'_>) -> Result<Array, Fault> {
+pub(crate) fn read(input: &mut Input<'_>) -> Result<Array, FormatError> {
     let (count, mut array) = (input.count()?, Array::default());
     if count == 0 {
-        return Err(Fault::Corrupt("empty collection"));
+        return Err(FormatError::Corrupt("empty collection"));
     }
     match input.number()? {
         0 => {}
         1 => _ = array.apply(Change::Seek(index(input)? + 1)),
-        _ => return Err(Fault::Corrupt("the cursor of an array has an unknown flag")),
+        _ => return Err(FormatError::Corrupt("the cursor of an array has an unknown flag")),
     }
     for _ in 0..count {
         let index = index(input)?;
@@ -38,10 +38,10 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<Array, Fault> {
             TEXT | SHORT_TEXT => set(&input.text()?),
             INTEGER => set(itoa::Buffer::new().format(i64::from_le_bytes(input.array()?)).as_bytes()),
             DOUBLE => set(&text_of_double(u64::from_le_bytes(input.array()?))),
-            _ => return Err(Fault::Corrupt("an element of an array is of an unknown kind")),
+            _ => return Err(FormatError::Corrupt("an element of an array is of an unknown kind")),
         };
         if done != Done::Added {
-            return Err(Fault::Corrupt("duplicate element"));
+            return Err(FormatError::Corrupt("duplicate element"));
         }
     }
     Ok(array)

@@ -14,7 +14,7 @@ pub fn update(sum: u64, bytes: &[u8]) -> u64 {
 }
 
 #[test]
-fn sums_are_those_of_the_standard_however_the_bytes_are_cut() {
+fn checksum_matches_the_standard_for_any_split() {
     assert_eq!(update(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
     let bytes: Vec<u8> = (0..100u8).map(|i| i.wrapping_mul(37)).collect();
     for cut in 0..=bytes.len() {

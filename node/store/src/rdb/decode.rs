@@ -6,7 +6,7 @@
 
 use super::input::Input;
 use super::listpack::Item;
-use super::{Fault, Foreign, Origin, array, form, integers, listpack, skip, stream, ziplist};
+use super::{FormatError, Foreign, Origin, array, form, intset, listpack, skip, stream, ziplist};
 use crate::Entry;
 use crate::hash::Hasher;
 use crate::numbers::double;
@@ -18,7 +18,7 @@ use std::marker::PhantomData;
 
 /// The key for which a value is decoded.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct TargetKey<'a> {
     pub db: u8,
     pub key: &'a [u8],
     /// The hasher for the tables of large collections.
@@ -31,24 +31,24 @@ pub(crate) fn value(
     form: u8,
     origin: Origin,
     input: &mut Input<'_>,
-    place: Place<'_>,
-) -> Result<Entry, Fault> {
+    place: TargetKey<'_>,
+) -> Result<Entry, FormatError> {
     match form {
-        _ if origin == Origin::Valkey && form > form::HASH_OF_TWO => Err(Fault::Unknown(form)),
+        _ if origin == Origin::Valkey && form > form::HASH_EXPIRING_AMBIGUOUS => Err(FormatError::UnknownType(form)),
         form::TEXT => Ok(Entry::new(place.db, place.key, &input.text()?, None)),
         form::LIST | form::LIST_ZIPLIST | form::LIST_ZIPLISTS | form::LIST_LISTPACKS => {
-            Making::new(place).list(form, input)
+            CollectionBuilder::new(place).list(form, input)
         }
-        form::SET | form::SET_INTEGERS | form::SET_LISTPACK => Making::new(place).set(form, input),
+        form::SET | form::SET_INTEGERS | form::SET_LISTPACK => CollectionBuilder::new(place).set(form, input),
         form::HASH | form::HASH_ZIPMAP | form::HASH_ZIPLIST | form::HASH_LISTPACK => {
-            Making::new(place).hash(form, input)
+            CollectionBuilder::new(place).hash(form, input)
         }
-        form::HASH_OF_TWO
+        form::HASH_EXPIRING_AMBIGUOUS
         | form::HASH_EXPIRING_LISTPACK_EARLY
         | form::HASH_EXPIRING
-        | form::HASH_EXPIRING_LISTPACK => Making::new(place).expiring_hash(form, origin, input),
+        | form::HASH_EXPIRING_LISTPACK => CollectionBuilder::new(place).expiring_hash(form, origin, input),
         form::ZSET_DIGITS | form::ZSET | form::ZSET_ZIPLIST | form::ZSET_LISTPACK => {
-            Making::new(place).zset(form, input)
+            CollectionBuilder::new(place).zset(form, input)
         }
         form::STREAM_1 | form::STREAM_2 | form::STREAM_3 | form::STREAM_4 | form::STREAM_5 => {
             let stream = Object::Stream(Box::new(stream::read(form, input)?));
@@ -56,46 +56,46 @@ pub(crate) fn value(
         }
         form::MODULE => {
             skip::module(input)?;
-            Err(Fault::Foreign(Foreign::Module))
+            Err(FormatError::Foreign(Foreign::Module))
         }
         form::ARRAY => {
             let array = Object::Array(array::read(input)?);
             Ok(Entry::large(place.db, place.key, array, None))
         }
-        unknown => Err(Fault::Unknown(unknown)),
+        unknown => Err(FormatError::UnknownType(unknown)),
     }
 }
 
 /// Builds a collection of type `T` element by element.
-struct Making<'a, T> {
+struct CollectionBuilder<'a, T> {
     entry: Entry,
     hasher: &'a Hasher,
     of: PhantomData<T>,
 }
 
-impl<'a, T: Collection> Making<'a, T> {
-    fn new(place: Place<'a>) -> Self {
+impl<'a, T: Collection> CollectionBuilder<'a, T> {
+    fn new(place: TargetKey<'a>) -> Self {
         let entry = Entry::packed(place.db, place.key, T::KIND, b"", None);
         Self { entry, hasher: place.hasher, of: PhantomData }
     }
 
-    fn add(&mut self, change: T::Change<'_>) -> Result<(), Fault> {
+    fn add(&mut self, change: T::Change<'_>) -> Result<(), FormatError> {
         match T::change(&mut self.entry, self.hasher, change) {
             Done::Added => Ok(()),
-            Done::Nothing | Done::Changed | Done::Removed => Err(Fault::Corrupt("duplicate element")),
+            Done::Nothing | Done::Changed | Done::Removed => Err(FormatError::Corrupt("duplicate element")),
         }
     }
 
-    fn finish(self) -> Result<Entry, Fault> {
+    fn finish(self) -> Result<Entry, FormatError> {
         if Value::of(&self.entry).is_empty() {
-            return Err(Fault::Corrupt("empty collection"));
+            return Err(FormatError::Corrupt("empty collection"));
         }
         Ok(self.entry)
     }
 }
 
-impl Making<'_, List> {
-    fn list(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, Fault> {
+impl CollectionBuilder<'_, List> {
+    fn list(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, FormatError> {
         if form == form::LIST_ZIPLIST {
             self.push_all(ziplist::open(&input.text()?)?)?;
             return self.finish();
@@ -107,21 +107,21 @@ impl Making<'_, List> {
                 _ => match input.number()? {
                     ONE_ELEMENT => self.push(&input.text()?)?,
                     PACKED => self.push_all(listpack::open(&input.text()?)?)?,
-                    _ => return Err(Fault::Corrupt("unknown kind of list node")),
+                    _ => return Err(FormatError::Corrupt("unknown kind of list node")),
                 },
             }
         }
         self.finish()
     }
 
-    fn push_all<'i>(&mut self, items: impl Iterator<Item = Result<Item<'i>, Fault>>) -> Result<(), Fault> {
+    fn push_all<'i>(&mut self, items: impl Iterator<Item = Result<Item<'i>, FormatError>>) -> Result<(), FormatError> {
         for item in items {
             self.push(item?.text(&mut itoa::Buffer::new()))?;
         }
         Ok(())
     }
 
-    fn push(&mut self, value: &[u8]) -> Result<(), Fault> {
+    fn push(&mut self, value: &[u8]) -> Result<(), FormatError> {
         self.add(list::Change::Push { end: End::Right, value })
     }
 }
@@ -130,15 +130,15 @@ impl Making<'_, List> {
 pub(super) const ONE_ELEMENT: u64 = 1;
 pub(super) const PACKED: u64 = 2;
 
-impl Making<'_, Set> {
-    fn set(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, Fault> {
+impl CollectionBuilder<'_, Set> {
+    fn set(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, FormatError> {
         match form {
             form::SET => {
                 for _ in 0..input.count()? {
                     self.add(set::Change::Add { member: &input.text()? })?;
                 }
             }
-            form::SET_INTEGERS => integers::each(&input.text()?, |value| {
+            form::SET_INTEGERS => intset::each(&input.text()?, |value| {
                 let mut digits = itoa::Buffer::new();
                 self.add(set::Change::Add { member: digits.format(value).as_bytes() })
             })?,
@@ -152,8 +152,8 @@ impl Making<'_, Set> {
     }
 }
 
-impl Making<'_, Hash> {
-    fn hash(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, Fault> {
+impl CollectionBuilder<'_, Hash> {
+    fn hash(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, FormatError> {
         match form {
             form::HASH => {
                 for _ in 0..input.count()? {
@@ -174,18 +174,18 @@ impl Making<'_, Hash> {
         self.finish()
     }
 
-    fn set(&mut self, field: &[u8], value: &[u8]) -> Result<(), Fault> {
+    fn set(&mut self, field: &[u8], value: &[u8]) -> Result<(), FormatError> {
         self.add(hash::Change::Set { field, value })
     }
 
     /// Decodes a hash whose fields may expire.
-    fn expiring_hash(mut self, form: u8, origin: Origin, input: &mut Input<'_>) -> Result<Entry, Fault> {
+    fn expiring_hash(mut self, form: u8, origin: Origin, input: &mut Input<'_>) -> Result<Entry, FormatError> {
         let has_earliest = matches!(form, form::HASH_EXPIRING | form::HASH_EXPIRING_LISTPACK);
         let earliest = if has_earliest { u64::from_le_bytes(input.array()?) } else { 1 };
         let mut set = |field: &[u8], value: &[u8], at: Option<u64>| {
             // Valkey has no limit on deadlines, so its deadlines are clamped instead of rejected.
             if origin == Origin::Redis && at.is_some_and(|at| at > hash::DEADLINE_MAX.0) {
-                return Err(NO_TIME);
+                return Err(INVALID_EXPIRY);
             }
             // The lowest deadline is 1: the clock is held at 0 during an import, when no field may count as
             // expired.
@@ -195,9 +195,9 @@ impl Making<'_, Hash> {
             let bytes = input.text()?;
             let mut items = listpack::open(&bytes)?;
             while let Some(field) = items.next() {
-                let (Some(value), Some(at)) = (items.next(), items.next()) else { return Err(ODD) };
+                let (Some(value), Some(at)) = (items.next(), items.next()) else { return Err(INCOMPLETE_TUPLE) };
                 let Item::Integer(at @ 0..) = at? else {
-                    return Err(NO_TIME);
+                    return Err(INVALID_EXPIRY);
                 };
                 let at = Some(at.unsigned_abs()).filter(|at| *at != 0);
                 set(field?.text(&mut itoa::Buffer::new()), value?.text(&mut itoa::Buffer::new()), at)?;
@@ -205,7 +205,7 @@ impl Making<'_, Hash> {
         } else if origin == Origin::Valkey {
             for _ in 0..input.count()? {
                 let (field, value, at) = (input.text()?, input.text()?, i64::from_le_bytes(input.array()?));
-                set(&field, &value, (at != -1).then(|| u64::try_from(at).map_err(|_| NO_TIME)).transpose()?)?;
+                set(&field, &value, (at != -1).then(|| u64::try_from(at).map_err(|_| INVALID_EXPIRY)).transpose()?)?;
             }
         } else {
             for _ in 0..input.count()? {
@@ -218,8 +218,8 @@ impl Making<'_, Hash> {
     }
 }
 
-impl Making<'_, Zset> {
-    fn zset(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, Fault> {
+impl CollectionBuilder<'_, Zset> {
+    fn zset(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, FormatError> {
         match form {
             form::ZSET_DIGITS | form::ZSET => {
                 for _ in 0..input.count()? {
@@ -227,7 +227,7 @@ impl Making<'_, Zset> {
                     let score = if form == form::ZSET {
                         f64::from_le_bytes(input.array()?)
                     } else {
-                        score_in_digits(input)?
+                        read_decimal_score(input)?
                     };
                     self.score(&member, score)?;
                 }
@@ -238,39 +238,39 @@ impl Making<'_, Zset> {
         self.finish()
     }
 
-    fn scored(&mut self, member: Item<'_>, score: Item<'_>) -> Result<(), Fault> {
-        let score = double::read(score.text(&mut itoa::Buffer::new())).ok_or(NO_SCORE)?;
+    fn scored(&mut self, member: Item<'_>, score: Item<'_>) -> Result<(), FormatError> {
+        let score = double::read(score.text(&mut itoa::Buffer::new())).ok_or(INVALID_SCORE)?;
         self.score(member.text(&mut itoa::Buffer::new()), score)
     }
 
-    fn score(&mut self, member: &[u8], score: f64) -> Result<(), Fault> {
-        let score = Score::new(score).ok_or(NO_SCORE)?;
+    fn score(&mut self, member: &[u8], score: f64) -> Result<(), FormatError> {
+        let score = Score::new(score).ok_or(INVALID_SCORE)?;
         self.add(zset::Change::Set { member, score })
     }
 }
 
-const NO_TIME: Fault = Fault::Corrupt("invalid expiry time of a hash field");
-const NO_SCORE: Fault = Fault::Corrupt("a score is not a number");
-const ODD: Fault = Fault::Corrupt("incomplete pair or triple of elements");
+const INVALID_EXPIRY: FormatError = FormatError::Corrupt("invalid expiry time of a hash field");
+const INVALID_SCORE: FormatError = FormatError::Corrupt("a score is not a number");
+const INCOMPLETE_TUPLE: FormatError = FormatError::Corrupt("incomplete pair or triple of elements");
 
 /// Reads a score stored as a length byte and decimal text. The lengths 253, 254 and 255 stand for NaN,
 /// infinity and negative infinity.
-fn score_in_digits(input: &mut Input<'_>) -> Result<f64, Fault> {
+fn read_decimal_score(input: &mut Input<'_>) -> Result<f64, FormatError> {
     match input.byte()? {
-        253 => Err(NO_SCORE),
+        253 => Err(INVALID_SCORE),
         254 => Ok(f64::INFINITY),
         255 => Ok(f64::NEG_INFINITY),
-        len => double::read(input.take(len.into())?).ok_or(NO_SCORE),
+        len => double::read(input.take(len.into())?).ok_or(INVALID_SCORE),
     }
 }
 
 /// Calls `visit` with each consecutive pair of `items`.
 fn each_pair<'i>(
-    mut items: impl Iterator<Item = Result<Item<'i>, Fault>>,
-    mut show: impl FnMut(Item<'i>, Item<'i>) -> Result<(), Fault>,
-) -> Result<(), Fault> {
+    mut items: impl Iterator<Item = Result<Item<'i>, FormatError>>,
+    mut visit: impl FnMut(Item<'i>, Item<'i>) -> Result<(), FormatError>,
+) -> Result<(), FormatError> {
     while let Some(first) = items.next() {
-        show(first?, items.next().ok_or(ODD)??)?;
+        visit(first?, items.next().ok_or(INCOMPLETE_TUPLE)??)?;
     }
     Ok(())
 }

@@ -4,22 +4,22 @@
 //! The encoding depends on the value's contents, not on its representation in Capstan's memory.
 
 use super::decode::{ONE_ELEMENT, PACKED};
-use super::listpack::Packing;
-use super::{array, form, integers, output, stream};
+use super::listpack::ListpackBuilder;
+use super::{array, form, intset, output, stream};
 use crate::Entry;
 use crate::numbers::double;
 use crate::numbers::text::parse_int;
 use crate::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset};
 
 /// Maximum size of a set that is written as an intset (Redis' `set-max-intset-entries`).
-const INTEGERS_MAX: usize = 512;
+const INTSET_ENTRIES_MAX: usize = 512;
 /// A list node is closed before the next element would take it above this size.
-const PART_BYTES: usize = 8192;
+const LIST_NODE_BYTES: usize = 8192;
 /// Maximum bytes that a listpack needs for an element in addition to its contents.
-const BESIDE_ELEMENT: usize = 10;
+const ELEMENT_OVERHEAD_BYTES: usize = 10;
 /// An element of this size or more gets a plain list node of its own, because lengths in a listpack have 32
 /// bits.
-const ELEMENT_MAX: usize = 1 << 30;
+const PLAIN_ELEMENT_BYTES_MIN: usize = 1 << 30;
 
 /// Appends the type byte, then `key` if there is one, then the value.
 pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
@@ -42,7 +42,7 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
             Some(all) => {
                 begin(form::SET_INTEGERS, out);
                 let mut bytes = Vec::new();
-                integers::write(all, &mut bytes);
+                intset::write(all, &mut bytes);
                 output::text(out, &bytes);
             }
             None => {
@@ -86,12 +86,12 @@ fn is_small<'t, I: Iterator<Item = &'t [u8]>>(len: usize, texts: impl FnOnce() -
 }
 
 fn integers_of(set: set::View<'_>) -> Option<Vec<i64>> {
-    if set.len() > INTEGERS_MAX { None } else { set.iter().map(|member| parse_int(&member)).collect() }
+    if set.len() > INTSET_ENTRIES_MAX { None } else { set.iter().map(|member| parse_int(&member)).collect() }
 }
 
 fn write_list(list: list::View<'_>, out: &mut Vec<u8>) {
-    let (mut parts, mut count, mut packing) = (Vec::new(), 0, Packing::default());
-    let mut end = |packing: &mut Packing, parts: &mut Vec<u8>| {
+    let (mut parts, mut count, mut packing) = (Vec::new(), 0, ListpackBuilder::default());
+    let mut end = |packing: &mut ListpackBuilder, parts: &mut Vec<u8>| {
         if packing.count() > 0 {
             output::number(parts, PACKED);
             output::text(parts, &std::mem::take(packing).finish());
@@ -100,11 +100,11 @@ fn write_list(list: list::View<'_>, out: &mut Vec<u8>) {
     };
     let mut single = 0;
     for element in list.iter_from(0) {
-        let size = packing.size() + element.len() + BESIDE_ELEMENT;
-        if size > PART_BYTES {
+        let size = packing.size() + element.len() + ELEMENT_OVERHEAD_BYTES;
+        if size > LIST_NODE_BYTES {
             end(&mut packing, &mut parts);
         }
-        if element.len() < ELEMENT_MAX {
+        if element.len() < PLAIN_ELEMENT_BYTES_MIN {
             packing.push(element);
         } else {
             output::number(&mut parts, ONE_ELEMENT);
@@ -119,7 +119,7 @@ fn write_list(list: list::View<'_>, out: &mut Vec<u8>) {
 
 fn write_hash(hash: hash::View<'_>, small: bool, out: &mut Vec<u8>) {
     if small {
-        let mut packing = Packing::default();
+        let mut packing = ListpackBuilder::default();
         hash.iter().flat_map(|(field, value)| [field, value]).for_each(|text| packing.push(text));
         return output::text(out, &packing.finish());
     }
@@ -140,7 +140,7 @@ fn write_expiring_hash(hash: hash::View<'_>, out: &mut Vec<u8>) {
 
 fn write_zset(zset: zset::View<'_>, small: bool, out: &mut Vec<u8>) {
     if small {
-        let mut packing = Packing::default();
+        let mut packing = ListpackBuilder::default();
         for (member, score) in zset.iter() {
             packing.push(member);
             packing.push(&double::text(score.value()));

@@ -1,6 +1,6 @@
 //! Tests of payloads for hashes with expiring fields.
 
-use super::decode::Place;
+use super::decode::TargetKey;
 use super::{form, payload};
 use crate::Entry;
 use crate::hash::Hasher;
@@ -20,7 +20,7 @@ fn fields(entry: &Entry) -> Fields {
 /// Decodes `value` after appending `version` and a zero checksum.
 fn read(value: &[u8], version: u16) -> Option<Entry> {
     let bytes = [value, &version.to_le_bytes(), &[0; 8]].concat();
-    payload::read(&bytes, Place { db: 0, key: b"key", hasher: &Hasher::seeded(7) }).ok()
+    payload::read(&bytes, TargetKey { db: 0, key: b"key", hasher: &Hasher::seeded(7) }).ok()
 }
 
 /// A hash with one field in each encoding: Redis 8.8 listpack, Redis 8.8 table, and Valkey 9.

@@ -43,7 +43,7 @@ pub(crate) const SET_LISTPACK: u8 = 20;
 pub(crate) const STREAM_3: u8 = 21;
 /// A hash with expiring fields. Valkey 9 writes each expiry after its field. A release candidate of Redis 7.4
 /// wrote the expiry first, with 0 for none.
-pub(crate) const HASH_OF_TWO: u8 = 22;
+pub(crate) const HASH_EXPIRING_AMBIGUOUS: u8 = 22;
 /// A listpack of fields, values and expiries, written by a release candidate of Redis 7.4.
 pub(crate) const HASH_EXPIRING_LISTPACK_EARLY: u8 = 23;
 /// A hash with the earliest expiry of any field, and each field's offset from that time.

@@ -4,7 +4,7 @@
 //! and 2 means that four or eight bytes follow, all big-endian. 3 introduces a specially encoded string: an
 //! integer of one, two or four bytes, or LZF data.
 
-use super::{Fault, lzf};
+use super::{FormatError, lzf};
 use crate::raw::LENGTH_MAX;
 use std::borrow::Cow;
 
@@ -32,45 +32,45 @@ impl<'a> Input<'a> {
     }
 
     /// Reads the next `len` bytes.
-    pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], Fault> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(Fault::Short)?;
+    pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], FormatError> {
+        let (taken, rest) = self.0.split_at_checked(len).ok_or(FormatError::Truncated)?;
         self.0 = rest;
         Ok(taken)
     }
 
     /// Reads the next `N` bytes.
-    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(Fault::Short)?;
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], FormatError> {
+        let (taken, rest) = self.0.split_first_chunk().ok_or(FormatError::Truncated)?;
         self.0 = rest;
         Ok(*taken)
     }
 
-    pub(crate) fn byte(&mut self) -> Result<u8, Fault> {
+    pub(crate) fn byte(&mut self) -> Result<u8, FormatError> {
         self.array().map(|[byte]| byte)
     }
 
     /// Reads a number in the length encoding.
-    pub(crate) fn number(&mut self) -> Result<u64, Fault> {
+    pub(crate) fn number(&mut self) -> Result<u64, FormatError> {
         let first = self.byte()?;
         match (first >> 6, first) {
             (0, _) => Ok(first.into()),
             (1, _) => Ok(u64::from(first & 0x3f) << 8 | u64::from(self.byte()?)),
             (_, FOUR_BYTES) => self.array().map(|bytes| u32::from_be_bytes(bytes).into()),
             (_, EIGHT_BYTES) => self.array().map(u64::from_be_bytes),
-            _ => Err(Fault::Corrupt("invalid length encoding")),
+            _ => Err(FormatError::Corrupt("invalid length encoding")),
         }
     }
 
     /// Reads a count of following items. Each item takes at least one byte, so a count above the remaining
     /// length is an error.
-    pub(crate) fn count(&mut self) -> Result<usize, Fault> {
+    pub(crate) fn count(&mut self) -> Result<usize, FormatError> {
         let count = self.number()?;
-        usize::try_from(count).ok().filter(|count| *count <= self.0.len()).ok_or(Fault::Short)
+        usize::try_from(count).ok().filter(|count| *count <= self.0.len()).ok_or(FormatError::Truncated)
     }
 
     /// Reads a string in any of its encodings.
-    pub(crate) fn text(&mut self) -> Result<Cow<'a, [u8]>, Fault> {
-        let form = *self.0.first().ok_or(Fault::Short)?;
+    pub(crate) fn text(&mut self) -> Result<Cow<'a, [u8]>, FormatError> {
+        let form = *self.0.first().ok_or(FormatError::Truncated)?;
         let integer = |value: i32| Cow::Owned(itoa::Buffer::new().format(value).as_bytes().to_vec());
         let [one, two, four] = INTEGERS;
         if form < INTEGERS[0] {
@@ -87,11 +87,11 @@ impl<'a> Input<'a> {
         } else if form == COMPRESSED {
             let (short, len) = (self.count()?, self.number()?);
             let len = usize::try_from(len).ok().filter(|len| *len <= LENGTH_MAX).ok_or(TOO_LONG)?;
-            lzf::expand(self.take(short)?, len).map(Cow::Owned)
+            lzf::decompress(self.take(short)?, len).map(Cow::Owned)
         } else {
-            Err(Fault::Corrupt("unknown string encoding"))
+            Err(FormatError::Corrupt("unknown string encoding"))
         }
     }
 }
 
-const TOO_LONG: Fault = Fault::Corrupt("a string exceeds the maximum length");
+const TOO_LONG: FormatError = FormatError::Corrupt("a string exceeds the maximum length");

@@ -8,17 +8,17 @@
 //! The high bits of an element's first byte give its encoding. All numbers are little-endian, except those
 //! that begin within that first byte.
 
-use super::Fault;
+use super::FormatError;
 use super::input::Input;
 use crate::numbers::text::parse_int;
 
-const HEADER: usize = 6;
+const HEADER_BYTES: usize = 6;
 /// The last byte of a listpack.
 const END: u8 = 255;
 /// The element count in the header of a listpack that has too many elements to count.
 const UNCOUNTED: u16 = u16::MAX;
 
-const TORN: Fault = Fault::Corrupt("corrupt listpack");
+const CORRUPT: FormatError = FormatError::Corrupt("corrupt listpack");
 
 /// An element of a listpack or a ziplist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,13 +42,13 @@ impl<'a> Item<'a> {
 }
 
 /// Checks a listpack's header and terminator, and returns an iterator over its elements.
-pub(super) fn open(bytes: &[u8]) -> Result<Items<'_>, Fault> {
-    let (header, rest) = bytes.split_first_chunk::<HEADER>().ok_or(TORN)?;
+pub(super) fn open(bytes: &[u8]) -> Result<Items<'_>, FormatError> {
+    let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(CORRUPT)?;
     let [a, b, c, d, counted @ ..] = *header;
     let (Some((&END, elements)), true) =
         (rest.split_last(), u32::from_le_bytes([a, b, c, d]) as usize == bytes.len())
     else {
-        return Err(TORN);
+        return Err(CORRUPT);
     };
     let counted = u16::from_le_bytes(counted);
     Ok(Items { input: Input::new(elements), left: (counted != UNCOUNTED).then_some(counted) })
@@ -62,7 +62,7 @@ pub(super) struct Items<'a> {
 }
 
 impl<'a> Iterator for Items<'a> {
-    type Item = Result<Item<'a>, Fault>;
+    type Item = Result<Item<'a>, FormatError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let ends = self.input.rest().is_empty();
@@ -75,8 +75,8 @@ impl<'a> Iterator for Items<'a> {
         }
         let before = self.input.rest().len();
         let item = read(&mut self.input).and_then(|item| {
-            let (back, len) = back(before - self.input.rest().len());
-            if self.input.take(len)? == &back[..len] { Ok(item) } else { Err(TORN) }
+            let (back, len) = encode_backlen(before - self.input.rest().len());
+            if self.input.take(len)? == &back[..len] { Ok(item) } else { Err(CORRUPT) }
         });
         if item.is_err() { self.fail() } else { Some(item) }
     }
@@ -84,13 +84,13 @@ impl<'a> Iterator for Items<'a> {
 
 impl<'a> Items<'a> {
     /// Returns an error and ends the iteration.
-    fn fail(&mut self) -> Option<Result<Item<'a>, Fault>> {
+    fn fail(&mut self) -> Option<Result<Item<'a>, FormatError>> {
         *self = Self { input: Input::new(&[]), left: None };
-        Some(Err(TORN))
+        Some(Err(CORRUPT))
     }
 }
 
-fn read<'a>(input: &mut Input<'a>) -> Result<Item<'a>, Fault> {
+fn read<'a>(input: &mut Input<'a>) -> Result<Item<'a>, FormatError> {
     let first = input.byte()?;
     let low = u64::from(first);
     Ok(match first {
@@ -110,15 +110,15 @@ fn read<'a>(input: &mut Input<'a>) -> Result<Item<'a>, Fault> {
             Item::Text(input.take(len)?)
         }
         0xf1 => Item::Integer(i16::from_le_bytes(input.array()?).into()),
-        0xf2 => Item::Integer(of_three_bytes(input.array()?)),
+        0xf2 => Item::Integer(i24_from_le_bytes(input.array()?)),
         0xf3 => Item::Integer(i32::from_le_bytes(input.array()?).into()),
         0xf4 => Item::Integer(i64::from_le_bytes(input.array()?)),
-        0xf5.. => return Err(TORN),
+        0xf5.. => return Err(CORRUPT),
     })
 }
 
 /// Decodes a signed 24-bit little-endian integer.
-pub(super) const fn of_three_bytes([a, b, c]: [u8; 3]) -> i64 {
+pub(super) const fn i24_from_le_bytes([a, b, c]: [u8; 3]) -> i64 {
     (i32::from_le_bytes([0, a, b, c]) >> 8) as i64
 }
 
@@ -127,7 +127,7 @@ pub(super) const fn of_three_bytes([a, b, c]: [u8; 3]) -> i64 {
 ///
 /// Each byte holds seven bits, most significant first, and all bytes but the first have the high bit set.
 /// Three of the four size thresholds are one lower than necessary, as in Redis and Valkey.
-const fn back(len: usize) -> ([u8; 5], usize) {
+const fn encode_backlen(len: usize) -> ([u8; 5], usize) {
     let bytes = match len {
         0..=127 => 1,
         128..16_383 => 2,
@@ -146,18 +146,18 @@ const fn back(len: usize) -> ([u8; 5], usize) {
 
 /// Builds a listpack.
 #[derive(Debug)]
-pub(super) struct Packing {
+pub(super) struct ListpackBuilder {
     bytes: Vec<u8>,
     count: usize,
 }
 
-impl Default for Packing {
+impl Default for ListpackBuilder {
     fn default() -> Self {
-        Self { bytes: vec![0; HEADER], count: 0 }
+        Self { bytes: vec![0; HEADER_BYTES], count: 0 }
     }
 }
 
-impl Packing {
+impl ListpackBuilder {
     /// Returns the current size in bytes.
     pub(super) const fn size(&self) -> usize {
         self.bytes.len()
@@ -185,7 +185,7 @@ impl Packing {
     }
 
     fn end_element(&mut self, begin: usize) {
-        let (back, len) = back(self.bytes.len() - begin);
+        let (back, len) = encode_backlen(self.bytes.len() - begin);
         self.bytes.extend_from_slice(&back[..len]);
         self.count += 1;
     }
@@ -223,7 +223,7 @@ impl Packing {
         let counted = u16::try_from(self.count).unwrap_or(UNCOUNTED);
         let all = (self.bytes.len() as u32).to_le_bytes();
         self.bytes[..4].copy_from_slice(&all);
-        self.bytes[4..HEADER].copy_from_slice(&counted.to_le_bytes());
+        self.bytes[4..HEADER_BYTES].copy_from_slice(&counted.to_le_bytes());
         self.bytes
     }
 }
@@ -232,12 +232,12 @@ impl Packing {
 mod tests {
     use super::*;
 
-    fn read_back(bytes: &[u8]) -> Result<Vec<Vec<u8>>, Fault> {
+    fn read_back(bytes: &[u8]) -> Result<Vec<Vec<u8>>, FormatError> {
         open(bytes)?.map(|item| item.map(|item| item.text(&mut itoa::Buffer::new()).to_vec())).collect()
     }
 
     #[test]
-    fn elements_of_every_size_come_back() {
+    fn elements_of_every_size_round_trip() {
         let mut texts: Vec<Vec<u8>> =
             [0, 1, 63, 64, 126, 127, 4095, 4096, 16_377, 16_378, 16_379, 2_097_145, 2_097_146]
                 .map(|len| vec![b'x'; len])
@@ -249,22 +249,22 @@ mod tests {
         }
         texts.extend([i64::MIN, i64::MAX].map(|value| value.to_string().into_bytes()));
         texts.extend([b"007".into(), b"-0".into(), b"+1".into(), b"9223372036854775808".into()]);
-        let mut packing = Packing::default();
+        let mut packing = ListpackBuilder::default();
         texts.iter().for_each(|text| packing.push(text));
         assert_eq!(packing.count(), texts.len());
         assert_eq!(read_back(&packing.finish()), Ok(texts));
     }
 
     #[test]
-    fn more_elements_than_can_be_counted_are_walked() {
-        let mut packing = Packing::default();
+    fn listpack_with_an_unknown_count_is_read() {
+        let mut packing = ListpackBuilder::default();
         (0..70_000).for_each(|_| packing.push(b"x"));
         assert_eq!(read_back(&packing.finish()).map(|all| all.len()), Ok(70_000));
     }
 
     #[test]
     fn the_bytes_are_those_of_redis() {
-        let mut packing = Packing::default();
+        let mut packing = ListpackBuilder::default();
         [b"a".as_slice(), b"1", b"-1", b"1000000"].into_iter().for_each(|text| packing.push(text));
         let want = [23, 0, 0, 0, 4, 0, 0x81, b'a', 2, 1, 1, 0xdf, 0xff, 2, 0xf2, 0x40, 0x42, 0x0f, 4, 0xff];
         let mut want = want.to_vec();
@@ -273,8 +273,8 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_count_length_or_way_back_is_refused() {
-        let mut packing = Packing::default();
+    fn wrong_count_length_or_backlen_is_rejected() {
+        let mut packing = ListpackBuilder::default();
         packing.push(b"element");
         let right = packing.finish();
         assert!(read_back(&right).is_ok());
@@ -282,7 +282,7 @@ mod tests {
             for more in [1, 0xff] {
                 let mut wrong = right.clone();
                 wrong[at] = wrong[at].wrapping_add(more);
-                assert_eq!(read_back(&wrong), Err(TORN), "{what}");
+                assert_eq!(read_back(&wrong), Err(CORRUPT), "{what}");
             }
         }
     }

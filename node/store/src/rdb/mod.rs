@@ -17,7 +17,7 @@ pub mod file;
 pub mod form;
 pub mod functions;
 pub(crate) mod input;
-mod integers;
+mod intset;
 mod listpack;
 mod lzf;
 mod output;
@@ -33,17 +33,17 @@ pub const VERSION: u16 = 10;
 
 /// Why a value cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum FormatError {
     /// The input ends too early.
     #[error("unexpected end of data within a value")]
-    Short,
+    Truncated,
     /// The input is malformed or inconsistent.
     #[error("{0}")]
     Corrupt(&'static str),
     /// The type byte is unknown, or names a type whose values cannot be skipped because their end cannot be
     /// found.
     #[error("unknown value type {0}")]
-    Unknown(u8),
+    UnknownType(u8),
     /// The value can be skipped, but Capstan cannot store it.
     #[error("{0} cannot be kept here")]
     Foreign(Foreign),

@@ -8,8 +8,8 @@ use crate::numbers::text::parse_int;
 const DIGITS_MAX: usize = 11;
 /// A string is compressed if it is longer than this, and if compression saves at least [`SAVED_BYTES_MIN`]
 /// bytes.
-const PLAIN_MAX: usize = 20;
-const SAVED_MIN: usize = 4;
+const UNCOMPRESSED_BYTES_MAX: usize = 20;
+const SAVED_BYTES_MIN: usize = 4;
 
 /// Appends a number in the length encoding.
 pub(super) fn number(out: &mut Vec<u8>, number: u64) {
@@ -37,9 +37,9 @@ pub(super) fn text(out: &mut Vec<u8>, text: &[u8]) {
     {
         return integer(out, value);
     }
-    if text.len() > PLAIN_MAX {
+    if text.len() > UNCOMPRESSED_BYTES_MAX {
         let mut short = Vec::new();
-        if lzf::compress(text, text.len() - SAVED_MIN, &mut short) {
+        if lzf::compress(text, text.len() - SAVED_BYTES_MIN, &mut short) {
             out.push(COMPRESSED);
             number(out, short.len() as u64);
             number(out, text.len() as u64);

@@ -1,27 +1,27 @@
 //! The payloads of DUMP and RESTORE: the type byte and the value, then the RDB version and a checksum of all
 //! preceding bytes, both little-endian.
 
-use super::decode::{self, Place};
+use super::decode::{self, TargetKey};
 use super::input::Input;
-use super::{Fault, Origin, VERSION, crc64, encode, form, output, skip, stream};
+use super::{FormatError, Origin, VERSION, crc64, encode, form, output, skip, stream};
 use crate::Entry;
 
 /// Why a payload is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum PayloadError {
     /// The payload was written by a newer server, or is damaged.
     #[error("the version or the checksum is wrong")]
     Frame,
     /// The value is malformed or unsupported.
     #[error(transparent)]
-    Value(#[from] Fault),
+    Value(#[from] FormatError),
 }
 
 /// A string of this size or more is sent uncompressed: compressing it takes longer than sending it, and needs
 /// memory for another copy.
-const PLAIN_MIN: usize = 1 << 20;
+const UNCOMPRESSED_BYTES_MIN: usize = 1 << 20;
 /// Bytes reserved around an uncompressed string for the type byte, length, version and checksum.
-const AROUND_TEXT: usize = 32;
+const FRAMING_BYTES: usize = 32;
 
 /// Returns the payload for the value of `entry`.
 #[must_use]
@@ -35,11 +35,11 @@ pub fn write(entry: &Entry) -> Vec<u8> {
 /// Encodes the value of `entry` for another server as quickly as possible. The caller must [`seal`] the
 /// result, after releasing its locks.
 #[must_use]
-pub fn draft(entry: &Entry) -> Vec<u8> {
+pub fn write_unsealed(entry: &Entry) -> Vec<u8> {
     let mut out = Vec::new();
-    match entry.text().filter(|text| text.len() >= PLAIN_MIN) {
+    match entry.text().filter(|text| text.len() >= UNCOMPRESSED_BYTES_MIN) {
         Some(text) => {
-            out.reserve_exact(text.len() + AROUND_TEXT);
+            out.reserve_exact(text.len() + FRAMING_BYTES);
             out.push(form::TEXT);
             output::plain(&mut out, text);
         }
@@ -57,13 +57,13 @@ pub fn seal(out: &mut Vec<u8>) {
 }
 
 /// Decodes `payload` into an entry.
-pub fn read(payload: &[u8], place: Place<'_>) -> Result<Entry, Refusal> {
-    let (summed, sum) = payload.split_last_chunk().ok_or(Refusal::Frame)?;
-    let (value, version) = summed.split_last_chunk().ok_or(Refusal::Frame)?;
-    let origin = Origin::of(u16::from_le_bytes(*version)).ok_or(Refusal::Frame)?;
+pub fn read(payload: &[u8], place: TargetKey<'_>) -> Result<Entry, PayloadError> {
+    let (summed, sum) = payload.split_last_chunk().ok_or(PayloadError::Frame)?;
+    let (value, version) = summed.split_last_chunk().ok_or(PayloadError::Frame)?;
+    let origin = Origin::of(u16::from_le_bytes(*version)).ok_or(PayloadError::Frame)?;
     // Redis 8 writes a zero checksum when it migrates slots.
     if *sum != [0; 8] && crc64::update(0, summed) != u64::from_le_bytes(*sum) {
-        return Err(Refusal::Frame);
+        return Err(PayloadError::Frame);
     }
     let mut input = Input::new(value);
     if origin == Origin::Redis && value.first() == Some(&form::KEY_METADATA) {
@@ -77,7 +77,7 @@ pub fn read(payload: &[u8], place: Place<'_>) -> Result<Entry, Refusal> {
         input = behind;
     }
     if !input.rest().is_empty() {
-        return Err(Fault::Corrupt("trailing bytes after the value").into());
+        return Err(FormatError::Corrupt("trailing bytes after the value").into());
     }
     Ok(decoded)
 }

@@ -3,28 +3,28 @@
 //! Only the lengths are checked. Every counted item takes at least one byte, so the input's size bounds the
 //! work.
 
-use super::Fault;
+use super::FormatError;
 use super::input::Input;
 
 /// Skips the metadata that modules have attached to a key. Each item is a four-byte identifier followed by
 /// parts, as in a module's value.
-pub(crate) fn key_metadata(input: &mut Input<'_>) -> Result<(), Fault> {
+pub(crate) fn key_metadata(input: &mut Input<'_>) -> Result<(), FormatError> {
     (0..input.count()?).try_for_each(|_| input.take(4).and_then(|_| module_parts(input)))
 }
 
 /// Skips a module's value: the module's id, then parts that each begin with a tag, until the tag 0.
-pub(crate) fn module(input: &mut Input<'_>) -> Result<(), Fault> {
+pub(crate) fn module(input: &mut Input<'_>) -> Result<(), FormatError> {
     numbers(input, 1)?;
     module_parts(input)
 }
 
 /// Skips a module's auxiliary data, which is like a module's value but also records when it was saved.
-pub(crate) fn module_aside(input: &mut Input<'_>) -> Result<(), Fault> {
+pub(crate) fn module_aux(input: &mut Input<'_>) -> Result<(), FormatError> {
     numbers(input, 3)?;
     module_parts(input)
 }
 
-fn module_parts(input: &mut Input<'_>) -> Result<(), Fault> {
+fn module_parts(input: &mut Input<'_>) -> Result<(), FormatError> {
     loop {
         match input.number()? {
             0 => return Ok(()),
@@ -32,15 +32,15 @@ fn module_parts(input: &mut Input<'_>) -> Result<(), Fault> {
             3 => input.take(size_of::<f32>()).map(drop)?,
             4 => input.take(size_of::<f64>()).map(drop)?,
             5 => texts(input, 1)?,
-            _ => return Err(Fault::Corrupt("unknown tag in a module's value")),
+            _ => return Err(FormatError::Corrupt("unknown tag in a module's value")),
         }
     }
 }
 
-fn numbers(input: &mut Input<'_>, count: usize) -> Result<(), Fault> {
+fn numbers(input: &mut Input<'_>, count: usize) -> Result<(), FormatError> {
     (0..count).try_for_each(|_| input.number().map(drop))
 }
 
-fn texts(input: &mut Input<'_>, count: usize) -> Result<(), Fault> {
+fn texts(input: &mut Input<'_>, count: usize) -> Result<(), FormatError> {
     (0..count).try_for_each(|_| input.text().map(drop))
 }

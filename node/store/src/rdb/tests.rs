@@ -1,10 +1,10 @@
 //! Tests of the RDB codec: round trips of every type and encoding, hand-written legacy encodings, and
 //! corrupted input.
 
-use super::decode::Place;
-use super::file::{self, Found, Trouble, Writing};
-use super::payload::{self, Refusal};
-use super::{Fault, Foreign, crc64, form, output};
+use super::decode::TargetKey;
+use super::file::{self, RdbItem, RdbFileError, RdbWriter};
+use super::payload::{self, PayloadError};
+use super::{FormatError, Foreign, crc64, form, output};
 use crate::hash::Hasher;
 use crate::object::{End, Hash, Kind, List, Score, Set, Zset, hash, list, set, zset};
 use crate::{Entry, rebuild};
@@ -26,7 +26,7 @@ fn content(entry: &Entry) -> (Kind, Vec<String>) {
 }
 
 /// Builds a value of type `kind` with `texts` as its elements.
-fn made(kind: Kind, texts: &[Vec<u8>]) -> Entry {
+fn build_entry(kind: Kind, texts: &[Vec<u8>]) -> Entry {
     use crate::object::Collection;
     let (hasher, first) = (hasher(), texts.first().cloned().unwrap_or_default());
     let mut entry = match kind {
@@ -75,12 +75,12 @@ fn made(kind: Kind, texts: &[Vec<u8>]) -> Entry {
     entry
 }
 
-fn read(payload: &[u8]) -> Result<Entry, Refusal> {
-    payload::read(payload, Place { db: 0, key: b"key", hasher: &hasher() })
+fn read(payload: &[u8]) -> Result<Entry, PayloadError> {
+    payload::read(payload, TargetKey { db: 0, key: b"key", hasher: &hasher() })
 }
 
 /// Reads `file` and returns only the result.
-fn outcome(file: &[u8]) -> Result<usize, Trouble> {
+fn outcome(file: &[u8]) -> Result<usize, RdbFileError> {
     file::read(file, &hasher(), |_| {})
 }
 
@@ -106,7 +106,7 @@ proptest! {
     #[test]
     fn a_value_of_each_type_comes_back(texts in texts()) {
         for kind in Kind::ALL {
-            let entry = made(kind, &texts);
+            let entry = build_entry(kind, &texts);
             let back = read(&payload::write(&entry)).expect("what was written can be read");
             prop_assert_eq!(content(&back), content(&entry));
         }
@@ -118,7 +118,7 @@ proptest! {
         cut in any::<prop::sample::Index>()
     ) {
         for kind in Kind::ALL {
-            let right = payload::write(&made(kind, &texts));
+            let right = payload::write(&build_entry(kind, &texts));
             let mut value = right[..right.len() - 10].to_vec();
             for (at, byte) in &changes {
                 let at = at.index(value.len());
@@ -148,28 +148,28 @@ fn fuzzing_finds_no_panic_and_no_empty_collection() {
 }
 
 #[test]
-fn large_collections_come_back_too() {
+fn large_collections_round_trip() {
     let texts: Vec<Vec<u8>> = (0..3000).map(|i| format!("element {i}").into_bytes()).collect();
     for kind in Kind::ALL {
-        let entry = made(kind, &texts);
+        let entry = build_entry(kind, &texts);
         assert_eq!(read(&payload::write(&entry)).map(|back| content(&back)), Ok(content(&entry)));
     }
 }
 
 #[test]
-fn a_damaged_frame_is_told_from_a_value_without_sense() {
-    let right = payload::write(&made(Kind::Text, &[b"text".into()]));
+fn checksum_errors_are_distinguished_from_malformed_values() {
+    let right = payload::write(&build_entry(Kind::Text, &[b"text".into()]));
     for at in 0..right.len() {
         let mut wrong = right.clone();
         wrong[at] ^= 1;
-        assert_eq!(read(&wrong).map(|entry| content(&entry)), Err(Refusal::Frame), "byte {at}");
+        assert_eq!(read(&wrong).map(|entry| content(&entry)), Err(PayloadError::Frame), "byte {at}");
     }
-    assert_eq!(read(b"").map(drop), Err(Refusal::Frame));
+    assert_eq!(read(b"").map(drop), Err(PayloadError::Frame));
     let version = |version| read(&framed(form::TEXT, b"\x01a", version)).map(drop);
-    assert_eq!((version(17), version(18)), (Ok(()), Err(Refusal::Frame)), "newer than all that is known");
-    assert_eq!((version(79), version(80)), (Err(Refusal::Frame), Ok(())));
+    assert_eq!((version(17), version(18)), (Ok(()), Err(PayloadError::Frame)), "newer than all that is known");
+    assert_eq!((version(79), version(80)), (Err(PayloadError::Frame), Ok(())));
     let behind = read(&framed(form::TEXT, b"\x01ab", 10)).map(drop);
-    assert_eq!(behind, Err(Fault::Corrupt("trailing bytes after the value").into()));
+    assert_eq!(behind, Err(FormatError::Corrupt("trailing bytes after the value").into()));
 }
 
 /// Encodes an RDB string.
@@ -232,7 +232,7 @@ fn ziplist(elements: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn values_that_old_servers_packed_are_read() {
+fn legacy_encodings_are_read() {
     let (medium, long) = (vec![b'm'; 300], vec![b'l'; 20_000]);
     let elements: [&[u8]; 12] = [
         b"0",
@@ -249,7 +249,7 @@ fn values_that_old_servers_packed_are_read() {
         b"last",
     ];
     let owned: Vec<Vec<u8>> = elements.iter().map(|element| element.to_vec()).collect();
-    let list = content(&made(Kind::List, &owned));
+    let list = content(&build_entry(Kind::List, &owned));
     let packed = text(&ziplist(&elements));
     let read = |form, value: &[u8]| read(&framed(form, value, 6)).map(|entry| content(&entry));
     assert_eq!(read(form::LIST_ZIPLIST, &packed), Ok(list.clone()));
@@ -258,12 +258,12 @@ fn values_that_old_servers_packed_are_read() {
     let plain: Vec<u8> = [12].into_iter().chain(elements.iter().flat_map(|element| text(element))).collect();
     assert_eq!(read(form::LIST, &plain), Ok(list));
 
-    let hash = Ok(content(&made(Kind::Hash, &[b"field".into()])));
+    let hash = Ok(content(&build_entry(Kind::Hash, &[b"field".into()])));
     assert_eq!(read(form::HASH_ZIPLIST, &text(&ziplist(&[b"field", b"field"]))), hash);
     let zipmap = b"\x01\x05field\x05\x02field--\xff";
     assert_eq!(read(form::HASH_ZIPMAP, &text(zipmap)), hash);
 
-    let zset = Ok(content(&made(Kind::Zset, &[b"a".into(), b"b".into(), b"c".into()])));
+    let zset = Ok(content(&build_entry(Kind::Zset, &[b"a".into(), b"b".into(), b"c".into()])));
     assert_eq!(read(form::ZSET_ZIPLIST, &text(&ziplist(&[b"b", b"-0.1", b"a", b"0", b"c", b"inf"]))), zset);
     assert_eq!(read(form::ZSET_DIGITS, b"\x03\x01a\x010\x01b\x04-0.1\x01c\xfe"), zset);
 }
@@ -271,7 +271,7 @@ fn values_that_old_servers_packed_are_read() {
 /// Random input rarely gets past the header of these encodings, and Capstan writes none of them, so they need
 /// their own test.
 #[test]
-fn no_changed_byte_of_an_old_form_does_worse_than_make_another_value() {
+fn corrupted_legacy_encodings_are_rejected_or_yield_another_value() {
     let packed = text(&ziplist(&[b"a", b"12", b"-100", b"30000", b"-8000000", b"9000000000"]));
     for (form, right) in [
         (form::LIST_ZIPLISTS, [&[1], &packed[..]].concat()),
@@ -292,16 +292,16 @@ fn no_changed_byte_of_an_old_form_does_worse_than_make_another_value() {
 }
 
 #[test]
-fn what_cannot_be_kept_is_named() {
+fn unsupported_values_are_identified() {
     let foreign =
         |form, value: &[u8], version| read(&framed(form, value, version)).map(|entry| content(&entry));
-    let says = |what| Err(Refusal::Value(Fault::Foreign(what)));
-    let hash = Ok(content(&made(Kind::Hash, &[b"f".into()])));
+    let says = |what| Err(PayloadError::Value(FormatError::Foreign(what)));
+    let hash = Ok(content(&build_entry(Kind::Hash, &[b"f".into()])));
     // Hashes with expiring fields: first Redis' encodings, then Valkey's.
     let head = [0u8; 8];
     assert_eq!(foreign(form::HASH_EXPIRING, &[&head[..], b"\x01\x00\x01f\x01f"].concat(), 12), hash);
-    assert_eq!(foreign(form::HASH_OF_TWO, b"\x01\x01f\x01f\xff\xff\xff\xff\xff\xff\xff\xff", 80), hash);
-    assert_eq!(foreign(form::HASH_OF_TWO, b"\x01\x00\x01f\x01f", 12), hash);
+    assert_eq!(foreign(form::HASH_EXPIRING_AMBIGUOUS, b"\x01\x01f\x01f\xff\xff\xff\xff\xff\xff\xff\xff", 80), hash);
+    assert_eq!(foreign(form::HASH_EXPIRING_AMBIGUOUS, b"\x01\x00\x01f\x01f", 12), hash);
     // A module's value: a number, a string and the end tag.
     assert_eq!(foreign(form::MODULE, b"\x05\x02\x07\x05\x01x\x00", 10), says(Foreign::Module));
     // An array with an insertion cursor, a string and an integer.
@@ -309,21 +309,21 @@ fn what_cannot_be_kept_is_named() {
     let changes =
         ["Array(Seek(1))", "Array(Set { index: 0, value: [113] })", "Array(Set { index: 1, value: [53] })"];
     assert_eq!(foreign(form::ARRAY, array, 14), Ok((Kind::Array, changes.map(String::from).into())));
-    assert_eq!(foreign(form::ARRAY, array, 80), Err(Refusal::Value(Fault::Unknown(28))));
-    assert_eq!(foreign(99, b"", 14), Err(Refusal::Value(Fault::Unknown(99))));
+    assert_eq!(foreign(form::ARRAY, array, 80), Err(PayloadError::Value(FormatError::UnknownType(28))));
+    assert_eq!(foreign(99, b"", 14), Err(PayloadError::Value(FormatError::UnknownType(99))));
     // A hash with module metadata attached.
     assert_eq!(foreign(form::KEY_METADATA, b"\x01name\x02\x05\x00\x04\x01\x01f\x01f", 14), hash);
 }
 
 #[test]
-fn what_is_there_twice_or_empty_is_refused() {
+fn duplicate_elements_and_empty_collections_are_rejected() {
     let fault = |form, value: &[u8]| read(&framed(form, value, 10)).map(drop);
-    let twice = Err(Fault::Corrupt("duplicate element").into());
+    let twice = Err(FormatError::Corrupt("duplicate element").into());
     assert_eq!(fault(form::SET, b"\x02\x01a\x01a"), twice);
     assert_eq!(fault(form::HASH, b"\x02\x01a\x01b\x01a\x01c"), twice);
     assert_eq!(fault(form::ZSET_DIGITS, b"\x02\x01a\x011\x01a\x011"), twice);
     assert_eq!(fault(form::SET_INTEGERS, &text(b"\x02\0\0\0\x02\0\0\0\x05\0\x05\0")), twice);
-    let empty = Err(Fault::Corrupt("empty collection").into());
+    let empty = Err(FormatError::Corrupt("empty collection").into());
     for form in [form::LIST, form::SET, form::HASH, form::ZSET, form::LIST_LISTPACKS] {
         assert_eq!(fault(form, b"\x00"), empty);
     }
@@ -332,10 +332,10 @@ fn what_is_there_twice_or_empty_is_refused() {
 #[test]
 fn a_file_holds_every_key_with_its_database_and_expiry() {
     let texts: Vec<Vec<u8>> = (0..5).map(|i| format!("element {i}").into_bytes()).collect();
-    let mut writing = Writing::new(&[("redis-ver", "7.2.4")]);
+    let mut writing = RdbWriter::new(&[("redis-ver", "7.2.4")]);
     let (mut bytes, mut wanted) = (Vec::new(), Vec::new());
     for (db, kind) in Kind::ALL.into_iter().chain(Kind::ALL).enumerate() {
-        let mut entry = made(kind, &texts).renamed(db as u8 / 3, format!("key {db}").as_bytes());
+        let mut entry = build_entry(kind, &texts).renamed(db as u8 / 3, format!("key {db}").as_bytes());
         if db % 2 == 0 {
             entry.set_expires(Some(UnixMs(1_700_000_000_000 + db as u64)));
         }
@@ -351,8 +351,8 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
     let mut found = Vec::new();
     let log_behind = [&bytes[..], b"*1\r\n"].concat();
     let read = file::read(&log_behind, &hasher(), |there| match there {
-        Found::Key(entry) => found.push(facts(&entry)),
-        Found::Foreign { .. } | Found::Import { .. } | Found::Functions(_) => {
+        RdbItem::Key(entry) => found.push(facts(&entry)),
+        RdbItem::Foreign { .. } | RdbItem::Import { .. } | RdbItem::Functions(_) => {
             panic!("{there:?}")
         }
     });
@@ -360,9 +360,9 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
 
     let mut wrong = bytes.clone();
     *wrong.last_mut().expect("a sum") ^= 1;
-    assert_eq!(outcome(&wrong), Err(Trouble::Sum));
-    assert_eq!(outcome(b"REDIS0018\xff"), Err(Trouble::Version(18)));
-    assert_eq!(outcome(b"VALKEY011\xff"), Err(Trouble::Version(11)));
+    assert_eq!(outcome(&wrong), Err(RdbFileError::Checksum));
+    assert_eq!(outcome(b"REDIS0018\xff"), Err(RdbFileError::Version(18)));
+    assert_eq!(outcome(b"VALKEY011\xff"), Err(RdbFileError::Version(11)));
     let unknown = outcome(b"REDIS0014\x63\x05later").expect_err("a type that is not known");
     assert_eq!(unknown.to_string(), "byte 9, key later: unknown value type 99");
 }

@@ -115,7 +115,7 @@ impl Backlog {
                 Piece::One(entry) => free_entry(entry),
                 Piece::Many(batch) => in_steps(batch.entries, free_entry),
             }
-            self.count_out(bytes, objects);
+            self.record_freed(bytes, objects);
         }
     }
 
@@ -124,7 +124,7 @@ impl Backlog {
         while budget > 0 {
             let Some(piece) = self.queue.lock().pop_within(&mut budget) else { return };
             match piece {
-                Piece::One(entry) => self.count_out(entry.allocated(), 1),
+                Piece::One(entry) => self.record_freed(entry.allocated(), 1),
                 Piece::Many(batch) => budget = budget.saturating_sub(self.free_part(batch, budget)),
             }
         }
@@ -136,23 +136,23 @@ impl Backlog {
         while bytes < budget {
             let Some(entry) = batch.entries.next() else {
                 // The bytes that remain in the batch were those of its tables.
-                self.count_out(bytes + batch.bytes, objects);
+                self.record_freed(bytes + batch.bytes, objects);
                 return bytes + batch.bytes;
             };
             let size = entry.allocated();
             (batch.bytes, batch.objects) = (batch.bytes - size, batch.objects - 1);
-            if size >= Garbage::WORTH_BYTES {
+            if size >= Garbage::BACKGROUND_BYTES_MIN {
                 self.queue.lock().pieces.push_back(Piece::One(entry));
             } else {
                 (bytes, objects) = (bytes + size, objects + 1);
             }
         }
-        self.count_out(bytes, objects);
+        self.record_freed(bytes, objects);
         self.queue.lock().pieces.push_front(Piece::Many(batch));
         bytes
     }
 
-    fn count_out(&self, bytes: usize, objects: u64) {
+    fn record_freed(&self, bytes: usize, objects: u64) {
         self.freed_objects.fetch_add(objects, Relaxed);
         self.objects.fetch_sub(objects, Relaxed);
         self.bytes.fetch_sub(bytes, Relaxed);

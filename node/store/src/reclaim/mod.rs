@@ -44,13 +44,13 @@ pub enum Garbage {
 impl Garbage {
     /// Entries of at least this size are freed in the background, because freeing one may return pages to the
     /// OS (tens of microseconds).
-    pub(crate) const WORTH_BYTES: usize = 256 * 1024;
+    pub(crate) const BACKGROUND_BYTES_MIN: usize = 256 * 1024;
 }
 
 enum Job {
     Free,
     Tick,
-    GiveBack,
+    ReleaseMemory,
 }
 
 /// The number of ticks for which free memory is kept after the last garbage. An emptied table is often
@@ -60,7 +60,7 @@ const KEPT_TICKS: u32 = 6;
 const KEPT_TICKS_MAX: u32 = 30;
 
 /// With more than this many bytes still to free, writers help the thread.
-const BEHIND_BYTES: usize = 4 << 20;
+const BACKLOG_THRESHOLD_BYTES: usize = 4 << 20;
 /// Bytes of garbage that a helping writer frees for each byte that it allocates. More than one, so that the backlog shrinks.
 const FREED_PER_ALLOCATED: usize = 2;
 
@@ -68,12 +68,12 @@ const FREED_PER_ALLOCATED: usize = 2;
 #[derive(Debug)]
 pub struct Reclaimer {
     queue: Sender<Job>,
-    left: Arc<Left>,
+    work: Arc<PendingWork>,
 }
 
 /// The reclaim thread's outstanding work.
 #[derive(Debug, Default)]
-struct Left {
+struct PendingWork {
     backlog: Backlog,
     /// Garbage has been queued since the thread last checked.
     free: AtomicBool,
@@ -91,58 +91,58 @@ impl Reclaimer {
     #[must_use]
     pub fn start() -> Self {
         let (queue, jobs) = channel();
-        let left = Arc::new(Left::default());
+        let left = Arc::new(PendingWork::default());
         let its = left.clone();
         let thread = std::thread::Builder::new().name("reclaim".into()).spawn(move || run(&jobs, &its));
         if let Err(error) = thread {
             tracing::warn!(%error, "no thread for freeing memory in the background");
         }
-        Self { queue, left }
+        Self { queue, work: left }
     }
 
     /// Frees `garbage`, normally in the background.
     pub fn free(&self, garbage: Garbage) {
         // A string is one block, so freeing it here is brief, and writers of large values cannot outrun the thread.
         if matches!(&garbage, Garbage::Entry(entry) if entry.object().is_none())
-            && self.pending() > BEHIND_BYTES
+            && self.pending() > BACKLOG_THRESHOLD_BYTES
         {
             return;
         }
-        self.left.backlog.push(garbage);
-        if !self.once(&self.left.free, Job::Free) {
-            self.left.backlog.free_queued();
+        self.work.backlog.push(garbage);
+        if !self.queue_once(&self.work.free, Job::Free) {
+            self.work.backlog.free_queued();
         }
     }
 
     /// Frees garbage on the calling thread, in proportion to the `bytes` that it has allocated, if the thread is behind.
     pub(crate) fn pay_for_allocation(&self, bytes: usize) {
-        if self.pending() > BEHIND_BYTES {
-            self.left.backlog.free_bytes(bytes.saturating_mul(FREED_PER_ALLOCATED));
+        if self.pending() > BACKLOG_THRESHOLD_BYTES {
+            self.work.backlog.free_bytes(bytes.saturating_mul(FREED_PER_ALLOCATED));
             // The thread may have checked the queue while this caller had a piece out of it, so wake it
             // again.
-            self.once(&self.left.free, Job::Free);
+            self.queue_once(&self.work.free, Job::Free);
         }
     }
 
     /// Must be called every [`Reclaimer::TICK`]. While the thread runs, the allocator does not return memory
     /// to the OS by itself.
     pub fn tick(&self) {
-        self.once(&self.left.tick, Job::Tick);
+        self.queue_once(&self.work.tick, Job::Tick);
     }
 
     /// Asks the thread to return free memory to the OS, after freeing the garbage that is already queued.
     /// Requests that arrive before the thread starts on it are merged. A worker that needs memory meanwhile
     /// is blocked for a few milliseconds per 100 MiB.
-    pub fn give_back(&self) {
-        self.once(&self.left.give_back, Job::GiveBack);
+    pub fn release_memory(&self) {
+        self.queue_once(&self.work.give_back, Job::ReleaseMemory);
     }
 
     /// Queues `job` unless `queued` shows that it is already in the queue. Returns `false` if there is no
     /// thread.
-    fn once(&self, waits: &AtomicBool, job: Job) -> bool {
-        let is_queued = waits.swap(true, Ordering::Relaxed) || self.queue.send(job).is_ok();
+    fn queue_once(&self, queued: &AtomicBool, job: Job) -> bool {
+        let is_queued = queued.swap(true, Ordering::Relaxed) || self.queue.send(job).is_ok();
         if !is_queued {
-            waits.store(false, Ordering::Relaxed);
+            queued.store(false, Ordering::Relaxed);
         }
         is_queued
     }
@@ -150,30 +150,30 @@ impl Reclaimer {
     /// Returns the bytes of garbage that have not been freed yet.
     #[must_use]
     pub fn pending(&self) -> usize {
-        self.left.backlog.bytes.load(Ordering::Relaxed)
+        self.work.backlog.bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn pending_objects(&self) -> u64 {
-        self.left.backlog.objects.load(Ordering::Relaxed)
+        self.work.backlog.objects.load(Ordering::Relaxed)
     }
 
     pub(crate) fn freed_objects(&self) -> u64 {
-        self.left.backlog.freed_objects.load(Ordering::Relaxed)
+        self.work.backlog.freed_objects.load(Ordering::Relaxed)
     }
 
     pub(crate) fn reset_stats(&self) {
-        self.left.backlog.freed_objects.store(0, Ordering::Relaxed);
+        self.work.backlog.freed_objects.store(0, Ordering::Relaxed);
     }
 }
 
 /// Counts the ticks for which free memory has been kept.
 #[derive(Debug, Default)]
-struct Kept {
+struct RetentionTimer {
     since_garbage: u32,
-    in_all: u32,
+    since_release: u32,
 }
 
-impl Kept {
+impl RetentionTimer {
     const fn freed(&mut self) {
         self.since_garbage = 0;
     }
@@ -181,22 +181,22 @@ impl Kept {
     /// Counts a tick, and returns whether free memory should be returned to the OS now.
     const fn tick(&mut self) -> bool {
         self.since_garbage += 1;
-        self.in_all += 1;
-        let now = self.since_garbage >= KEPT_TICKS || self.in_all >= KEPT_TICKS_MAX;
+        self.since_release += 1;
+        let now = self.since_garbage >= KEPT_TICKS || self.since_release >= KEPT_TICKS_MAX;
         if now {
-            *self = Self { since_garbage: 0, in_all: 0 };
+            *self = Self { since_garbage: 0, since_release: 0 };
         }
         now
     }
 }
 
-fn run(jobs: &Receiver<Job>, left: &Left) {
+fn run(jobs: &Receiver<Job>, left: &PendingWork) {
     // On Linux the nice value is per thread. If lowering the priority fails, the thread merely competes more
     // with others.
     let _ = rustix::process::setpriority_process(None, 10);
     #[cfg(not(miri))]
-    raw::spare_the_workers();
-    let mut kept = Kept::default();
+    raw::tune_for_latency();
+    let mut kept = RetentionTimer::default();
     while let Ok(job) = jobs.recv() {
         match job {
             Job::Free => {
@@ -207,18 +207,18 @@ fn run(jobs: &Receiver<Job>, left: &Left) {
             Job::Tick => {
                 left.tick.store(false, Ordering::Relaxed);
                 if kept.tick() {
-                    give_back();
+                    release_memory();
                 }
             }
-            Job::GiveBack => {
+            Job::ReleaseMemory => {
                 left.give_back.store(false, Ordering::Relaxed);
-                give_back();
+                release_memory();
             }
         }
     }
 }
 
-fn give_back() {
+fn release_memory() {
     #[cfg(not(miri))]
     raw::give_back_free_memory();
     prefault::forget();
@@ -232,8 +232,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn free_memory_goes_back_a_minute_after_the_last_garbage_and_after_five_minutes_of_it() {
-        let mut kept = Kept::default();
+    fn memory_is_released_after_one_idle_minute_or_five_busy_ones() {
+        let mut kept = RetentionTimer::default();
         assert_eq!((1..=12).filter(|_| kept.tick()).count(), 2, "twice in two quiet minutes");
         let gone_back = |tick: &u32| {
             if tick.is_multiple_of(3) {
@@ -246,12 +246,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_handed_over_is_freed_and_a_tick_comes_after_it() {
+    fn queued_garbage_is_freed_and_ticks_are_processed() {
         let reclaimer = Reclaimer::start();
         let entry = Entry::new(0, b"key", &[1; 1000], None);
         reclaimer.free(Garbage::Entry(entry));
         (0..KEPT_TICKS_MAX).for_each(|_| reclaimer.tick());
-        while reclaimer.pending() > 0 || reclaimer.left.tick.load(Ordering::Relaxed) {
+        while reclaimer.pending() > 0 || reclaimer.work.tick.load(Ordering::Relaxed) {
             std::thread::yield_now();
         }
     }

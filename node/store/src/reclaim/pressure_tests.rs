@@ -11,7 +11,7 @@ use capstan_base::slot::Slot;
 /// Returns a lane whose reclaimer has no thread. The receiver keeps the reclaimer from noticing that.
 fn starved_lane() -> (Lane, Receiver<Job>) {
     let (queue, jobs) = channel();
-    let reclaimer = Arc::new(Reclaimer { queue, left: Arc::default() });
+    let reclaimer = Arc::new(Reclaimer { queue, work: Arc::default() });
     (Lane::new(0, 1, 1, Hasher::seeded(1), reclaimer, Default::default()), jobs)
 }
 
@@ -50,7 +50,7 @@ fn writers_free_as_much_garbage_as_they_make() {
         for _ in 0..30 {
             fill(&mut lane, b"key", kind);
             remove(&mut lane);
-            assert!(lane.reclaimer.pending() < BEHIND_BYTES + (1 << 20), "{}", lane.reclaimer.pending());
+            assert!(lane.reclaimer.pending() < BACKLOG_THRESHOLD_BYTES + (1 << 20), "{}", lane.reclaimer.pending());
         }
         assert!(lane.reclaimer.freed_objects() > 10);
     }
@@ -58,7 +58,7 @@ fn writers_free_as_much_garbage_as_they_make() {
 
 #[test]
 #[cfg_attr(miri, ignore = "too much data")]
-fn a_flush_is_not_freed_by_deletions_and_in_small_parts_by_writers() {
+fn writers_free_flushed_data_gradually_and_deletions_free_none() {
     let (mut lane, _jobs) = starved_lane();
     let reclaimer = lane.reclaimer.clone();
     let write = |lane: &mut Lane, i: u32| apply(lane, &i.to_le_bytes(), Change::set(&[0; 4000], None));
@@ -67,6 +67,6 @@ fn a_flush_is_not_freed_by_deletions_and_in_small_parts_by_writers() {
     assert_eq!((reclaimer.pending_objects(), reclaimer.freed_objects()), (3000, 0));
     (0..100).for_each(|i| write(&mut lane, i));
     assert!((150..250).contains(&reclaimer.freed_objects()), "{}", reclaimer.freed_objects());
-    reclaimer.left.backlog.free_queued();
+    reclaimer.work.backlog.free_queued();
     assert_eq!((reclaimer.pending(), reclaimer.pending_objects(), reclaimer.freed_objects()), (0, 0, 3000));
 }

@@ -26,7 +26,7 @@ use super::rebuild;
 use capstan_base::level::Level;
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
-use parts::{Parts, Went};
+use parts::{Parts, PartOutcome};
 use std::collections::BTreeSet;
 
 /// Limits the work for one piece, during which the lane is locked: about 100 to 200 µs of cache misses, or 20
@@ -46,10 +46,10 @@ pub struct Budget {
 
 impl Budget {
     /// The budget for a copy within the same shard.
-    pub const OF_A_HOLD: Self = Self { bytes: 128 * 1024, steps: 1024, long: false, versions: true };
+    pub const STANDARD: Self = Self { bytes: 128 * 1024, steps: 1024, long: false, versions: true };
     /// The smaller budget for a copy to another shard, whose primary has its own clients to serve between
     /// pieces.
-    pub const OF_A_MOVE: Self = Self { bytes: 64 * 1024, steps: 256, long: false, versions: false };
+    pub const MIGRATION: Self = Self { bytes: 64 * 1024, steps: 256, long: false, versions: false };
 
     fn is_large(self, entry: &Entry) -> bool {
         entry.object().map_or(entry.value().len(), |object| object.memory()) > self.bytes
@@ -58,23 +58,23 @@ impl Budget {
 
 /// After this many attempts, a slot is copied in one piece. A table doubles ten times on its way to a million
 /// keys.
-const BEGINNINGS_MAX: u32 = 32;
+const ATTEMPTS_MAX: u32 = 32;
 /// Maximum number of long strings whose capacity is reserved when their slot begins. The others get theirs
 /// when the scan reaches them.
 const SURVEYED_MAX: usize = 256;
 /// How many buckets ahead of the scan entries are prefetched.
-const AHEAD: usize = 16;
+const PREFETCH_DISTANCE: usize = 16;
 
 /// A database and a key.
 type Name = (u8, Box<[u8]>);
 
 /// The position of a slot stream within a lane.
 #[derive(Debug, Clone, Default)]
-pub struct Place {
+pub struct StreamCursor {
     /// The index of the current slot among the lane's slots.
     slot: usize,
     /// How many times the copy of this slot has begun.
-    beginnings: u32,
+    attempts: u32,
     /// The table's `moves` and `renames` counters when the current attempt began.
     moves: u32,
     renames: u32,
@@ -101,7 +101,7 @@ enum Stage {
 
 /// The piece produced under one lane lock. It is empty if the budget was spent on scanning.
 #[derive(Debug, Default)]
-pub struct Taken {
+pub struct SlotPiece {
     /// Slots that begin with this piece.
     pub begins: Vec<Slot>,
     /// The effects that build the piece's keys, encoded by [`codec`].
@@ -109,10 +109,10 @@ pub struct Taken {
     /// The number of keys that this piece completes.
     pub keys: u64,
     /// The piece stopped before a slot or value that keeps restarting.
-    meets_restless: bool,
+    stopped_at_restarts: bool,
 }
 
-impl Taken {
+impl SlotPiece {
     fn is_empty(&self) -> bool {
         self.begins.is_empty() && self.effects.is_empty()
     }
@@ -120,27 +120,27 @@ impl Taken {
     /// Returns whether the piece is empty because the next slot or value needs a budget with [`Budget::long`]
     /// set.
     #[must_use]
-    pub fn wants_long_hold(&self) -> bool {
-        self.meets_restless && self.is_empty()
+    pub fn needs_long_budget(&self) -> bool {
+        self.stopped_at_restarts && self.is_empty()
     }
 }
 
 /// Returns the next piece of the `wanted` slots, in a format that feature level `level` allows. Returns
 /// `None` when all of them in this lane are done.
-pub fn take_of(
+pub fn next_piece(
     lane: &Lane,
-    place: &mut Place,
+    place: &mut StreamCursor,
     (mut left, level): (Budget, Level),
     wanted: impl Fn(Slot) -> bool,
-) -> Option<Taken> {
-    let mut taken = Taken::default();
+) -> Option<SlotPiece> {
+    let mut taken = SlotPiece::default();
     while let Some((slot, table)) = lane.slot_at(place.slot) {
         let mut visit =
             Visit { slot, table, hasher: lane.hasher(), level, left: &mut left, taken: &mut taken };
-        if wanted(slot) && visit.go_on(place).is_none() {
+        if wanted(slot) && visit.resume(place).is_none() {
             return Some(taken);
         }
-        *place = Place { slot: place.slot + 1, ..Place::default() };
+        *place = StreamCursor { slot: place.slot + 1, ..StreamCursor::default() };
     }
     (!taken.is_empty()).then_some(taken)
 }
@@ -153,18 +153,18 @@ struct Visit<'a> {
     hasher: &'a Hasher,
     level: Level,
     left: &'a mut Budget,
-    taken: &'a mut Taken,
+    taken: &'a mut SlotPiece,
 }
 
 impl<'a> Visit<'a> {
-    fn go_on(&mut self, place: &mut Place) -> Option<()> {
+    fn resume(&mut self, place: &mut StreamCursor) -> Option<()> {
         self.step()?;
         let is_valid = match place.stage {
             Stage::Survey => self.survey(place).map(|()| false)?,
             Stage::Walk => (place.moves, place.renames) == (self.table.moves, self.table.renames),
             Stage::Large => place.renames == self.table.renames,
         };
-        if !is_valid && place.beginnings >= BEGINNINGS_MAX {
+        if !is_valid && place.attempts >= ATTEMPTS_MAX {
             return self.all_at_once();
         }
         if !is_valid {
@@ -174,7 +174,7 @@ impl<'a> Visit<'a> {
             self.walk(place)?;
             place.stage = Stage::Large;
         }
-        self.large_ones(place)
+        self.copy_large_values(place)
     }
 
     fn step(&mut self) -> Option<()> {
@@ -187,7 +187,7 @@ impl<'a> Visit<'a> {
         let table = self.table.table();
         while *bucket < table.num_buckets() {
             self.step()?;
-            table.get_bucket(*bucket + AHEAD).into_iter().for_each(|entry| entry.first_line().fetch());
+            table.get_bucket(*bucket + PREFETCH_DISTANCE).into_iter().for_each(|entry| entry.first_line().fetch());
             table.get_bucket(*bucket).into_iter().for_each(|entry| each(self, entry));
             *bucket += 1;
         }
@@ -195,7 +195,7 @@ impl<'a> Visit<'a> {
     }
 
     /// Collects the names of long strings. The `Walk` stage finds any that this misses.
-    fn survey(&mut self, Place { bucket, large, .. }: &mut Place) -> Option<()> {
+    fn survey(&mut self, StreamCursor { bucket, large, .. }: &mut StreamCursor) -> Option<()> {
         if self.table.bytes() < Room::LONG_BYTES {
             return Some(());
         }
@@ -206,22 +206,22 @@ impl<'a> Visit<'a> {
         })
     }
 
-    fn begin(&mut self, place: &mut Place) {
+    fn begin(&mut self, place: &mut StreamCursor) {
         self.taken.begins.push(self.slot);
         self.put_version();
         let (slot, beginnings, SlotTable { moves, renames, .. }) =
-            (place.slot, place.beginnings + 1, self.table);
-        let fresh = Place {
+            (place.slot, place.attempts + 1, self.table);
+        let fresh = StreamCursor {
             slot,
-            beginnings,
+            attempts: beginnings,
             moves: *moves,
             renames: *renames,
             stage: Stage::Walk,
-            ..Place::default()
+            ..StreamCursor::default()
         };
         for name in std::mem::replace(place, fresh).large.iter().take(SURVEYED_MAX) {
             if let Some(entry) = self.find(name).filter(|entry| self.left.is_large(entry)) {
-                self.note(entry, &mut place.large);
+                self.defer_large(entry, &mut place.large);
             }
         }
     }
@@ -237,26 +237,26 @@ impl<'a> Visit<'a> {
         }
     }
 
-    fn walk(&mut self, Place { bucket, large, .. }: &mut Place) -> Option<()> {
+    fn walk(&mut self, StreamCursor { bucket, large, .. }: &mut StreamCursor) -> Option<()> {
         self.buckets(bucket, |visit, entry| match visit.left.is_large(entry) {
-            true => visit.note(entry, large),
-            false => visit.whole(entry),
+            true => visit.defer_large(entry, large),
+            false => visit.copy_entry(entry),
         })
     }
 
     /// Records a large value for the `Large` stage. For a string, also appends the change that begins it.
-    fn note(&mut self, entry: &Entry, large: &mut BTreeSet<Name>) {
+    fn defer_large(&mut self, entry: &Entry, large: &mut BTreeSet<Name>) {
         if large.insert((entry.db(), entry.key().into())) && entry.kind() == Kind::Text {
             self.put(entry, parts::blank(entry, self.level));
         }
     }
 
-    fn large_ones(&mut self, place: &mut Place) -> Option<()> {
+    fn copy_large_values(&mut self, place: &mut StreamCursor) -> Option<()> {
         while let Some(name) = place.large.first() {
             self.step()?;
             match self.find(name) {
                 Some(entry) if self.left.is_large(entry) => self.part(entry, &mut place.parts)?,
-                Some(entry) => self.whole(entry),
+                Some(entry) => self.copy_entry(entry),
                 None => {}
             }
             place.large.pop_first();
@@ -268,32 +268,32 @@ impl<'a> Visit<'a> {
     fn part(&mut self, entry: &Entry, parts: &mut Parts) -> Option<()> {
         let (bytes, level) = (self.left.bytes, self.level);
         match parts.next(entry, bytes, level, |change| self.put(entry, change)) {
-            Went::On => return None,
-            Went::ToTheEnd => self.taken.keys += 1,
-            Went::Nowhere => {
-                self.may_take_long()?;
-                self.whole(entry);
+            PartOutcome::More => return None,
+            PartOutcome::Last => self.taken.keys += 1,
+            PartOutcome::TooManyRestarts => {
+                self.require_long_budget()?;
+                self.copy_entry(entry);
             }
         }
         Some(())
     }
 
     fn all_at_once(&mut self) -> Option<()> {
-        self.may_take_long()?;
+        self.require_long_budget()?;
         self.taken.begins.push(self.slot);
-        self.table.entries().for_each(|entry| self.whole(entry));
+        self.table.entries().for_each(|entry| self.copy_entry(entry));
         Some(())
     }
 
-    fn may_take_long(&mut self) -> Option<()> {
-        self.taken.meets_restless = !self.left.long;
+    fn require_long_budget(&mut self) -> Option<()> {
+        self.taken.stopped_at_restarts = !self.left.long;
         self.left.long.then_some(())
     }
 
-    fn whole(&mut self, entry: &Entry) {
+    fn copy_entry(&mut self, entry: &Entry) {
         self.taken.keys += 1;
         if self.level >= Level::FIFTH {
-            return rebuild::instead(entry, self.level, |change| self.put(entry, change));
+            return rebuild::replace(entry, self.level, |change| self.put(entry, change));
         }
         if entry.kind() != Kind::Text {
             // Logged effects may have built a partial value at the receiver, which must be replaced, not

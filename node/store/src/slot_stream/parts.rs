@@ -9,15 +9,15 @@
 //! copy ([`ChangeCounters`]). A stream is traversed by IDs and names ([`Walk`]), and an array by index.
 
 use crate::effect::{Change, Indices, KeyChange};
-use crate::object::list::{self, ChangeCounters, Spoilt};
+use crate::object::list::{self, ChangeCounters, InvalidTail};
 use crate::object::stream::Walk;
 use crate::object::{Array, End, Kind, Object, Room};
 use crate::raw::Entry;
-use crate::rebuild::{self, Place};
+use crate::rebuild::{self, EntryCursor};
 use capstan_base::level::Level;
 
 /// After this many attempts, a value is copied in one piece. A growing table has grown 128-fold by then.
-const BEGINNINGS_MAX: u32 = 8;
+const ATTEMPTS_MAX: u32 = 8;
 /// A part of a collection is smaller than the budget by this factor, because elements cost more than their
 /// bytes, for both sender and receiver.
 const ELEMENTS_COST: usize = 2;
@@ -29,11 +29,11 @@ pub(super) struct Parts {
     at: usize,
     /// The value's change counters at the previous part, which show whether `at` is still valid.
     seen: Option<Seen>,
-    beginnings: u32,
+    attempts: u32,
     /// The number of list elements that remained before the previous part.
     left: usize,
     /// How many times `left` has failed to shrink. Each time makes the parts larger.
-    haste: usize,
+    boost: usize,
     /// The length of a string at its first part. Bytes appended later are in the log.
     length: Option<usize>,
     /// The position within a stream.
@@ -49,13 +49,13 @@ enum Seen {
 }
 
 /// The result of copying one part.
-pub(super) enum Went {
+pub(super) enum PartOutcome {
     /// More parts follow.
-    On,
+    More,
     /// This was the last part.
-    ToTheEnd,
+    Last,
     /// No part was produced, because changes to the value have restarted its copy too often.
-    Nowhere,
+    TooManyRestarts,
 }
 
 /// Returns the change that begins the copy of a large value, in a format that feature level `level` allows.
@@ -78,7 +78,7 @@ impl Parts {
         bytes: usize,
         level: Level,
         mut put: impl FnMut(Change<'_>),
-    ) -> Went {
+    ) -> PartOutcome {
         let seen = match entry.object() {
             None => return self.of_text(entry.value(), bytes, put),
             Some(Object::Stream(stream)) => {
@@ -89,7 +89,7 @@ impl Parts {
                 // Each effect repeats the key, so a long key shrinks the part.
                 let most = bytes / (1 + entry.key().len() / 32);
                 let goes_on = walk.part(stream, most, &mut |change| put(Change::Stream(change)));
-                return if goes_on { Went::On } else { Went::ToTheEnd };
+                return if goes_on { PartOutcome::More } else { PartOutcome::Last };
             }
             Some(Object::Array(array)) => {
                 if self.indexes.is_none() {
@@ -97,12 +97,12 @@ impl Parts {
                 }
                 return self.of_array(array, bytes / (1 + entry.key().len() / 32), put);
             }
-            Some(Object::List(list)) => Seen::List(list.wear),
+            Some(Object::List(list)) => Seen::List(list.changes),
             Some(table @ (Object::Hash(_) | Object::Set(_) | Object::Zset(_))) => Seen::Moves(table.moves()),
         };
         let from = match (self.seen, seen) {
             (Some(Seen::Moves(then)), Seen::Moves(now)) => {
-                (then == now).then_some((self.at, Spoilt::Exactly(0)))
+                (then == now).then_some((self.at, InvalidTail::Exactly(0)))
             }
             (Some(Seen::List(then)), Seen::List(now)) => now.since(then, self.at),
             (None | Some(Seen::Moves(_) | Seen::List(_)), _) => None,
@@ -110,49 +110,49 @@ impl Parts {
         let left = entry.object().map_or(0, Object::len).saturating_sub(from.map_or(0, |(at, _)| at));
         // A list that changes faster than it is copied gets larger parts, so that the copy ends.
         let is_outrun = entry.kind() == Kind::List && self.seen.is_some() && left >= self.left;
-        (self.left, self.haste) = (left, if is_outrun { self.haste + 1 } else { self.haste });
+        (self.left, self.boost) = (left, if is_outrun { self.boost + 1 } else { self.boost });
         match from {
-            Some((_, Spoilt::Exactly(0))) => {}
-            Some((_, Spoilt::Exactly(count))) => {
+            Some((_, InvalidTail::Exactly(0))) => {}
+            Some((_, InvalidTail::Exactly(count))) => {
                 put(Change::List(list::Change::Pop { end: End::Right, count }))
             }
-            Some((good, Spoilt::AtMost(count))) => {
+            Some((good, InvalidTail::AtMost(count))) => {
                 // An index beyond the end removes nothing.
                 let behind: Vec<u8> = (good..good + count).flat_map(|at| (at as u32).to_le_bytes()).collect();
                 Indices::new(&behind)
                     .into_iter()
                     .for_each(|indices| put(Change::List(list::Change::Remove { indices })));
             }
-            None if self.beginnings >= BEGINNINGS_MAX => return Went::Nowhere,
+            None if self.attempts >= ATTEMPTS_MAX => return PartOutcome::TooManyRestarts,
             None => {
-                self.beginnings += 1;
+                self.attempts += 1;
                 put(blank(entry, level));
             }
         }
         // Each effect repeats the key, so a long key shrinks the part.
-        let most = bytes * (1 + self.haste) / (ELEMENTS_COST + entry.key().len() / 32);
-        let from = Place(from.map_or(0, |(at, _)| at));
-        let Some(Place(at)) = rebuild::part(entry, from, most.max(1), &mut put) else {
-            return Went::ToTheEnd;
+        let most = bytes * (1 + self.boost) / (ELEMENTS_COST + entry.key().len() / 32);
+        let from = EntryCursor(from.map_or(0, |(at, _)| at));
+        let Some(EntryCursor(at)) = rebuild::part(entry, from, most.max(1), &mut put) else {
+            return PartOutcome::Last;
         };
         (self.at, self.seen) = (at, Some(seen));
-        Went::On
+        PartOutcome::More
     }
 
-    fn of_array(&mut self, array: &Array, bytes: usize, mut put: impl FnMut(Change<'_>)) -> Went {
+    fn of_array(&mut self, array: &Array, bytes: usize, mut put: impl FnMut(Change<'_>)) -> PartOutcome {
         let indexes = self.indexes.get_or_insert((0, array.length()));
         let Some(next) = array.describe(*indexes, bytes, |change| put(Change::Array(change))) else {
-            return Went::ToTheEnd;
+            return PartOutcome::Last;
         };
         indexes.0 = next;
-        Went::On
+        PartOutcome::More
     }
 
-    fn of_text(&mut self, text: &[u8], bytes: usize, mut put: impl FnMut(Change<'_>)) -> Went {
+    fn of_text(&mut self, text: &[u8], bytes: usize, mut put: impl FnMut(Change<'_>)) -> PartOutcome {
         let length = text.len().min(*self.length.get_or_insert(text.len()));
         let end = length.min(self.at + bytes);
         text.get(self.at..end).into_iter().for_each(|part| put(Change::write(self.at as u32, part)));
         (self.at, self.seen) = (end, None);
-        if end < length { Went::On } else { Went::ToTheEnd }
+        if end < length { PartOutcome::More } else { PartOutcome::Last }
     }
 }

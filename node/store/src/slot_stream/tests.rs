@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 /// Returns the next piece, with all slots wanted.
-fn take(lanes: &Lanes, lane: &Lane, place: &mut Place, budget: Budget) -> Option<Taken> {
-    take_of(lane, place, (budget, lanes.tagging().level()), |_| true)
+fn take(lanes: &Lanes, lane: &Lane, place: &mut StreamCursor, budget: Budget) -> Option<SlotPiece> {
+    next_piece(lane, place, (budget, lanes.tagging().level()), |_| true)
 }
 
 /// The contents and expiry of each key, by database and key.
@@ -79,7 +79,7 @@ fn write(lanes: &Lanes, key: u16, what: u8, len: usize) {
 /// When the marker is written.
 #[derive(Clone, Copy, PartialEq)]
 enum Marking {
-    UnderTheHold,
+    UnderTheLock,
     /// Violates rule `marker-begins-copy`.
     Later,
 }
@@ -101,10 +101,10 @@ fn one_by_one(mut writes: impl Iterator<Item = Write>) -> impl FnMut(&Lanes) {
 fn copy(source: &Lanes, target: &Lanes, mut meanwhile: impl FnMut(&Lanes), marking: Marking) -> usize {
     let mut begun = 0;
     let mut shadow = Shadow::of(target);
-    let mut waiting: VecDeque<Taken> = VecDeque::new();
-    let budget = Budget { bytes: 300, steps: 20, ..Budget::OF_A_HOLD };
+    let mut waiting: VecDeque<SlotPiece> = VecDeque::new();
+    let budget = Budget { bytes: 300, steps: 20, ..Budget::STANDARD };
     let mut piece = 0;
-    let mut follow = |number: usize, waiting: &mut VecDeque<Taken>| {
+    let mut follow = |number: usize, waiting: &mut VecDeque<SlotPiece>| {
         let log = source.recorded(number).take_all();
         let mut rest = &log[..];
         while !rest.is_empty() {
@@ -113,25 +113,25 @@ fn copy(source: &Lanes, target: &Lanes, mut meanwhile: impl FnMut(&Lanes), marki
             match effect.change {
                 Change::Key(KeyChange::Marker { .. }) => {
                     let taken = waiting.pop_front().expect("a piece waits for each marker");
-                    shadow.take_in(&taken.begins, &taken.effects).expect("effects");
+                    shadow.apply_piece(&taken.begins, &taken.effects).expect("effects");
                 }
                 _ => shadow.apply(&effect),
             }
         }
     };
     for number in 0..source.count() {
-        let mut place = Place::default();
+        let mut place = StreamCursor::default();
         loop {
             let mut lane = source.lock(number);
             let Some(mut taken) = take(source, &lane, &mut place, budget) else { break };
-            if taken.wants_long_hold() {
+            if taken.needs_long_budget() {
                 let Some(large) = take(source, &lane, &mut place, Budget { long: true, ..budget }) else {
                     break;
                 };
                 taken = large;
             }
             let slot = Slot::new(number as u16).expect("a lane's first slot");
-            if marking == Marking::UnderTheHold {
+            if marking == Marking::UnderTheLock {
                 lane.mark(slot, 1, piece);
             }
             begun += taken.begins.len();
@@ -156,7 +156,7 @@ fn copy(source: &Lanes, target: &Lanes, mut meanwhile: impl FnMut(&Lanes), marki
 fn filled(keys: u16) -> Lanes {
     let lanes = Lanes::new(2, 1, 7);
     for number in 0..lanes.count() {
-        lanes.lock(number).gathered().want(true);
+        lanes.lock(number).gathered().set_enabled(true);
     }
     for key in 0..keys {
         write(&lanes, key, 3, usize::from(key) * 10);
@@ -178,7 +178,7 @@ proptest! {
         let (source, target) = (filled(150), Lanes::new(8, 1, 9));
         source.tagging().raise_level(Level(3 + writes.len() as u32 % 3));
         apply(&target, b"of old", Change::set(b"gone afterwards", None));
-        copy(&source, &target, one_by_one(writes.into_iter().cycle()), Marking::UnderTheHold);
+        copy(&source, &target, one_by_one(writes.into_iter().cycle()), Marking::UnderTheLock);
         prop_assert_eq!(contents(&source), contents(&target));
     }
 }
@@ -207,12 +207,12 @@ fn rename(lanes: &Lanes, from: &str, to: &str) {
 }
 
 #[test]
-fn a_value_that_goes_from_name_to_name_during_a_copy_is_not_lost_and_does_not_hold_the_copy_up() {
+fn repeatedly_renamed_value_is_not_lost_and_does_not_stall_the_copy() {
     for (len, level, again_most) in [
         (1000, Level::SECOND, 3),
         (20_000, Level::FIRST, 3),
         // The rename moves the value itself, so its slot restarts each time, until it is copied in one piece.
-        (20_000, Level::SECOND, BEGINNINGS_MAX as usize),
+        (20_000, Level::SECOND, ATTEMPTS_MAX as usize),
     ] {
         let (source, target) = (filled(150), Lanes::new(8, 1, 9));
         source.tagging().raise_level(level);
@@ -226,7 +226,7 @@ fn a_value_that_goes_from_name_to_name_during_a_copy_is_not_lost_and_does_not_ho
                 rename(lanes, &name(n), &name(n + 1));
                 n += 1;
             },
-            Marking::UnderTheHold,
+            Marking::UnderTheLock,
         );
         let again = begun - usize::from(SLOTS);
         assert!(again <= again_most, "{len} {level:?}: slots began {again} times again");
@@ -235,10 +235,10 @@ fn a_value_that_goes_from_name_to_name_during_a_copy_is_not_lost_and_does_not_ho
 }
 
 #[test]
-fn a_copy_misses_no_key_of_a_table_that_grows_or_shrinks_between_two_holds() {
+fn copy_misses_no_key_when_a_table_resizes_between_pieces() {
     for at in 1..24 {
         let (source, target) = (Lanes::new(1, 1, at), Lanes::new(1, 1, 9));
-        source.lock(0).gathered().want(true);
+        source.lock(0).gathered().set_enabled(true);
         // This hash tag maps to the first slot, which the first pieces copy.
         let name = |key: u16| format!("{{afps}}{key}");
         let each = |keys: Range<u16>, change| {
@@ -266,23 +266,23 @@ fn a_copy_misses_no_key_of_a_table_that_grows_or_shrinks_between_two_holds() {
                 each(20..full, Change::DELETE);
             }
         };
-        copy(&source, &target, between, Marking::UnderTheHold);
+        copy(&source, &target, between, Marking::UnderTheLock);
         assert!(contents(&source) == contents(&target), "changed after hold {at}");
     }
 }
 
 #[test]
-fn a_slot_that_never_rests_is_taken_in_one_hold() {
+fn slot_that_keeps_restarting_is_copied_in_one_piece() {
     let source = filled(200);
-    let mut place = Place::default();
+    let mut place = StreamCursor::default();
     let number = source.of(Slot::of_key(b"{1}"));
     let mut holds = 0;
-    let budget = Budget { bytes: 300, steps: 20, ..Budget::OF_A_HOLD };
+    let budget = Budget { bytes: 300, steps: 20, ..Budget::STANDARD };
     let mut piece = |budget| take(&source, &source.lock(number), &mut place, budget);
     while let Some(taken) = piece(budget) {
         holds += 1;
         assert!(taken.effects.len() < 3000, "too much for who may hold a lane for a moment only");
-        if taken.meets_restless {
+        if taken.stopped_at_restarts {
             // With a long budget, the whole slot is copied at once.
             let long = Budget { long: true, ..budget };
             assert!(piece(long).is_some());
@@ -334,12 +334,12 @@ fn with_large(kind: Kind, level: Level, elements: u64) -> Lanes {
     lanes.tagging().raise_level(level);
     (0..elements).for_each(|n| change_large(&lanes, kind, n, true));
     apply(&lanes, LARGE, Change::expire(Some(UnixMs(u64::MAX))));
-    lanes.lock(0).gathered().want(true);
+    lanes.lock(0).gathered().set_enabled(true);
     lanes
 }
 
 #[test]
-fn a_large_value_of_each_type_is_copied_right_while_it_is_changed_replaced_and_renamed() {
+fn large_values_are_copied_while_changed_replaced_and_renamed() {
     for (kind, seed) in Kind::ALL.into_iter().flat_map(|kind| (0..24u64).map(move |seed| (kind, seed))) {
         let (source, target) = (with_large(kind, Level(3 + seed as u32 % 2), 220), Lanes::new(1, 1, 9));
         let mut draws =
@@ -367,20 +367,20 @@ fn a_large_value_of_each_type_is_copied_right_while_it_is_changed_replaced_and_r
                 }
             }
         };
-        copy(&source, &target, between, Marking::UnderTheHold);
+        copy(&source, &target, between, Marking::UnderTheLock);
         assert!(contents(&source) == contents(&target), "{kind:?} differs with seed {seed}");
     }
 }
 
 #[test]
-fn a_large_value_goes_in_short_holds_and_once_while_it_is_written_to_and_its_slot_grows() {
+fn large_value_is_copied_once_in_small_pieces_while_its_slot_grows() {
     for kind in Kind::ALL {
-        let (source, mut place) = (with_large(kind, Level::FOURTH, 5000), Place::default());
-        let (budget, slot) = (Budget { bytes: 2000, steps: 20, ..Budget::OF_A_HOLD }, Slot::of_key(LARGE));
-        let mut piece = || take_of(&source.lock(0), &mut place, (budget, Level::FOURTH), |it| it == slot);
+        let (source, mut place) = (with_large(kind, Level::FOURTH, 5000), StreamCursor::default());
+        let (budget, slot) = (Budget { bytes: 2000, steps: 20, ..Budget::STANDARD }, Slot::of_key(LARGE));
+        let mut piece = || next_piece(&source.lock(0), &mut place, (budget, Level::FOURTH), |it| it == slot);
         let mut holds = 0;
         while let Some(taken) = piece() {
-            assert!(!taken.meets_restless && taken.effects.len() < 2 * budget.bytes, "{kind:?}");
+            assert!(!taken.stopped_at_restarts && taken.effects.len() < 2 * budget.bytes, "{kind:?}");
             assert_eq!(taken.begins.is_empty(), holds > 0, "{kind:?}");
             holds += 1;
             apply(&source, LARGE, Change::List(list::Change::Set { index: 9, value: b"set" }));
@@ -397,11 +397,11 @@ fn a_large_value_goes_in_short_holds_and_once_while_it_is_written_to_and_its_slo
 }
 
 #[test]
-fn a_long_string_has_its_room_before_the_log_can_write_into_it() {
-    let (source, mut place) = (with_large(Kind::Text, Level::FOURTH, 1), Place::default());
+fn long_string_is_reserved_before_the_log_can_write_into_it() {
+    let (source, mut place) = (with_large(Kind::Text, Level::FOURTH, 1), StreamCursor::default());
     apply(&source, LARGE, Change::write(2 << 20, b""));
     (0..500).for_each(|n| apply(&source, format!("{{afps}}{n}").as_bytes(), Change::set(b"v", None)));
-    let budget = Budget { bytes: 300, steps: 20, ..Budget::OF_A_HOLD };
+    let budget = Budget { bytes: 300, steps: 20, ..Budget::STANDARD };
     let mut pieces = std::iter::from_fn(|| take(&source, &source.lock(0), &mut place, budget));
     let first = pieces.find(|taken| taken.begins.contains(&Slot::of_key(LARGE))).expect("it begins");
     let room = Room { kind: Kind::Text, size: 2 << 20, expires: Some(UnixMs(u64::MAX)) };
@@ -416,11 +416,11 @@ fn a_large_value_whose_database_is_swapped_between_two_parts_is_copied_whole() {
     for kind in Kind::ALL {
         let (source, target) = (Lanes::new(1, 2, 7), Lanes::new(1, 2, 9));
         (0..220).for_each(|n| change_large(&source, kind, n, true));
-        let (mut shadow, mut place, mut holds) = (Shadow::of(&target), Place::default(), 0);
-        let budget = Budget { bytes: 300, steps: 20, ..Budget::OF_A_HOLD };
+        let (mut shadow, mut place, mut holds) = (Shadow::of(&target), StreamCursor::default(), 0);
+        let budget = Budget { bytes: 300, steps: 20, ..Budget::STANDARD };
         let mut piece = || take(&source, &source.lock(0), &mut place, budget);
         while let Some(taken) = piece() {
-            shadow.take_in(&taken.begins, &taken.effects).expect("effects");
+            shadow.apply_piece(&taken.begins, &taken.effects).expect("effects");
             holds += 1;
             if holds == 2 {
                 source.lock(0).apply_node_wide(NodeWide::SwapDb(0, 1));
@@ -456,13 +456,13 @@ fn a_large_list_is_copied_right_wherever_elements_come_and_go() {
                 }
             }
         };
-        copy(&source, &target, between, Marking::UnderTheHold);
+        copy(&source, &target, between, Marking::UnderTheLock);
         assert!(contents(&source) == contents(&target), "it differs with seed {seed}");
     }
 }
 
 #[test]
-fn a_string_that_grows_faster_than_it_is_copied_has_a_last_part() {
+fn copy_of_a_fast_growing_string_ends() {
     let (source, target) = (with_large(Kind::Text, Level::FOURTH, 220), Lanes::new(1, 1, 9));
     let mut holds = 0;
     let append = |lanes: &Lanes| {
@@ -470,6 +470,6 @@ fn a_string_that_grows_faster_than_it_is_copied_has_a_last_part() {
         assert!(holds < 2000, "the other slots take some 820 holds");
         apply(lanes, LARGE, Change::write(2000 + holds * 400, &[holds as u8; 400]));
     };
-    copy(&source, &target, append, Marking::UnderTheHold);
+    copy(&source, &target, append, Marking::UnderTheLock);
     assert!(contents(&source) == contents(&target));
 }

@@ -3,16 +3,16 @@
 //! Leases are measured on `CLOCK_BOOTTIME`, which keeps running while the machine is suspended
 //! (docs/internals/leases.md). Waiting uses `tokio::time::sleep`, which a simulation runs in virtual time.
 
-use capstan_base::time::{Boot, Clock, UnixMs};
+use capstan_base::time::{BootInstant, Clock, UnixMs};
 
 /// The system clocks.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealClock;
 
 impl Clock for RealClock {
-    fn boot(&self) -> Boot {
+    fn boot(&self) -> BootInstant {
         let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Boot(t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64)
+        BootInstant(t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64)
     }
 
     fn wall(&self) -> UnixMs {

@@ -189,10 +189,10 @@ impl Disk for RealDisk {
         loop {
             let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
             rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
-            let locked = place(&file.metadata()?);
+            let locked = lock_file_id(&file.metadata()?);
             // Retry if the file was removed meanwhile: the next process would create a new file and lock that
             // one.
-            if std::fs::metadata(&path).is_ok_and(|there| place(&there) == locked) {
+            if std::fs::metadata(&path).is_ok_and(|there| lock_file_id(&there) == locked) {
                 return Ok(Arc::new(RealLock { file, inode: locked }));
             }
         }
@@ -206,10 +206,10 @@ pub(super) fn directory_of(path: &Path) -> &Path {
 
 /// Returns the device and inode of a lock file. The first release reported those of the directory instead, so
 /// a flag in an unused bit of the device number keeps the two kinds apart.
-fn place(meta: &std::fs::Metadata) -> (u64, u64) {
+fn lock_file_id(meta: &std::fs::Metadata) -> (u64, u64) {
     use std::os::unix::fs::MetadataExt;
-    const OF_THE_FILE: u64 = 1 << 63;
-    (meta.dev() | OF_THE_FILE, meta.ino())
+    const LOCK_FILE_FLAG: u64 = 1 << 63;
+    (meta.dev() | LOCK_FILE_FLAG, meta.ino())
 }
 
 #[cfg(test)]
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_exchanged_takes_turns_with_its_spare() {
+    fn exchange_alternates_between_the_file_and_its_spare() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let path = dir.path().join("file");
         for text in ["the longest", "longer", "short"] {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lock_of_a_folder_is_known_again_and_a_fresh_file_in_its_place_is_another() {
+    fn lock_id_is_stable_until_the_lock_file_is_recreated() {
         use std::os::unix::fs::MetadataExt;
         let dir = tempfile::tempdir().expect("a temporary folder");
         let first = RealDisk.lock_folder(dir.path()).expect("free");

@@ -39,7 +39,7 @@ impl FaultyStore {
     }
 }
 
-fn dead() -> io::Error {
+fn injected_error() -> io::Error {
     io::Error::other("injected fault: the drive answers no more")
 }
 
@@ -63,7 +63,7 @@ impl Store for FaultyStore {
     fn write(&self, ops: Vec<Op>) -> io::Result<()> {
         let n = self.writes.fetch_add(1, Ordering::Relaxed) + 1;
         match self.fault {
-            Fault::Write(at) if n >= at => Err(dead()),
+            Fault::Write(at) if n >= at => Err(injected_error()),
             Fault::Write(_) | Fault::Flush(_) => self.inner.write(ops),
         }
     }
@@ -71,7 +71,7 @@ impl Store for FaultyStore {
     fn flush(&self) -> io::Result<()> {
         let n = self.flushes.fetch_add(1, Ordering::Relaxed) + 1;
         match self.fault {
-            Fault::Flush(at) if n >= at => Err(dead()),
+            Fault::Flush(at) if n >= at => Err(injected_error()),
             Fault::Write(_) | Fault::Flush(_) => self.inner.flush(),
         }
     }
@@ -79,7 +79,7 @@ impl Store for FaultyStore {
 
 /// A switch that makes a [`HangingDisk`] hang or resume. Clones control the same disk.
 #[derive(Debug, Clone, Default)]
-pub struct Answers(Arc<(Mutex<Hangs>, Condvar)>);
+pub struct HangSwitch(Arc<(Mutex<Hangs>, Condvar)>);
 
 #[derive(Debug, Default)]
 enum Hangs {
@@ -91,7 +91,7 @@ enum Hangs {
 }
 
 impl Hangs {
-    fn now(&self) -> bool {
+    fn is_hanging(&self) -> bool {
         match self {
             Self::No => false,
             Self::Yes => true,
@@ -101,9 +101,9 @@ impl Hangs {
 }
 
 /// How often a blocked call checks whether the disk has resumed.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Answers {
+impl HangSwitch {
     /// Creates a switch that makes the disk hang while `file` exists.
     #[must_use]
     pub fn unless_there_is(file: PathBuf) -> Self {
@@ -123,19 +123,19 @@ impl Answers {
 
     fn wait(&self) {
         let mut hangs = self.0.0.lock();
-        while hangs.now() {
-            self.0.1.wait_for(&mut hangs, LOOK_EVERY);
+        while hangs.is_hanging() {
+            self.0.1.wait_for(&mut hangs, POLL_INTERVAL);
         }
     }
 }
 
 /// The real file system, except that store flushes and file replacements can be made to hang.
 #[derive(Debug, Clone, Default)]
-pub struct HangingDisk(pub Answers);
+pub struct HangingDisk(pub HangSwitch);
 
 struct HangingStore {
     inner: Arc<dyn Store>,
-    answers: Answers,
+    switch: HangSwitch,
 }
 
 impl Store for HangingStore {
@@ -160,7 +160,7 @@ impl Store for HangingStore {
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.answers.wait();
+        self.switch.wait();
         self.inner.flush()
     }
 }
@@ -171,7 +171,7 @@ impl Disk for HangingDisk {
     }
 
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
-        Ok(Arc::new(HangingStore { inner: RealDisk.open_store(dir)?, answers: self.0.clone() }))
+        Ok(Arc::new(HangingStore { inner: RealDisk.open_store(dir)?, switch: self.0.clone() }))
     }
 
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {

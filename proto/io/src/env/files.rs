@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Requests the mount id from `statx`. Since Linux 6.8 the id is never reused (`STATX_MNT_ID_UNIQUE`).
-const MOUNT: StatxFlags = StatxFlags::MNT_ID.union(StatxFlags::from_bits_retain(0x4000));
+const MOUNT_ID: StatxFlags = StatxFlags::MNT_ID.union(StatxFlags::from_bits_retain(0x4000));
 
 /// An open file.
 pub trait File: Send + Sync + 'static {
@@ -83,7 +83,7 @@ impl File for RealFile {
     }
 }
 
-fn unless<T>(kind: io::ErrorKind, result: io::Result<T>) -> io::Result<Option<T>> {
+fn ignoring<T>(kind: io::ErrorKind, result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == kind => Ok(None),
         other => other.map(Some),
@@ -96,16 +96,16 @@ impl Files for RealFiles {
     }
 
     fn write(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        unless(io::ErrorKind::AlreadyExists, path.parent().map_or(Ok(()), fs::create_dir))?;
+        ignoring(io::ErrorKind::AlreadyExists, path.parent().map_or(Ok(()), fs::create_dir))?;
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o640).open(path)?;
         Ok(Arc::new(RealFile(file)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<(String, u64)>> {
         let mut found = Vec::new();
-        for entry in unless(io::ErrorKind::NotFound, fs::read_dir(dir))?.into_iter().flatten() {
+        for entry in ignoring(io::ErrorKind::NotFound, fs::read_dir(dir))?.into_iter().flatten() {
             let entry = entry?;
-            if let Some(there) = unless(io::ErrorKind::NotFound, fs::metadata(entry.path()))? {
+            if let Some(there) = ignoring(io::ErrorKind::NotFound, fs::metadata(entry.path()))? {
                 found.push((entry.file_name().to_string_lossy().into_owned(), there.len()));
             }
         }
@@ -121,7 +121,7 @@ impl Files for RealFiles {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        unless(io::ErrorKind::NotFound, fs::remove_file(path)).map(drop)
+        ignoring(io::ErrorKind::NotFound, fs::remove_file(path)).map(drop)
     }
 
     fn sync_folder(&self, dir: &Path) -> io::Result<()> {
@@ -131,7 +131,7 @@ impl Files for RealFiles {
     fn boot(&self, dir: &Path) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         // Include the mount id, because a detached volume loses its dirty pages.
-        let mount = rustix::fs::statx(CWD, dir, AtFlags::empty(), MOUNT).map_or(0, |facts| facts.stx_mnt_id);
+        let mount = rustix::fs::statx(CWD, dir, AtFlags::empty(), MOUNT_ID).map_or(0, |facts| facts.stx_mnt_id);
         Some(format!("{} {mount:x}", boot.trim()))
     }
 }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_mount_is_another_boot() {
+    fn boot_id_differs_between_mounts() {
         let boot = |dir| RealFiles.boot(Path::new(dir)).expect("Linux");
         assert_eq!(boot("/proc"), boot("/proc/self"));
         assert!(boot("/proc") != boot("/") || boot("/").ends_with(" 0"), "unless the kernel does not tell");

@@ -106,12 +106,12 @@ impl Store for MemStore {
 }
 
 #[derive(Default)]
-struct Folders {
+struct DiskContents {
     files: BTreeMap<PathBuf, Vec<u8>>,
     stores: BTreeMap<PathBuf, MemStore>,
     /// The locked directories, each with the serial number of its current lock.
     locked: BTreeMap<PathBuf, u64>,
-    takings: u64,
+    last_lock_serial: u64,
     inodes: BTreeMap<PathBuf, u64>,
 }
 
@@ -119,7 +119,7 @@ struct Folders {
 /// disk or cut its power.
 #[derive(Clone, Default)]
 pub struct MemDisk {
-    folders: Arc<Mutex<Folders>>,
+    contents: Arc<Mutex<DiskContents>>,
     flush_takes: Duration,
 }
 
@@ -127,19 +127,19 @@ impl MemDisk {
     /// Creates an empty disk whose stores take `flush_takes` of (virtual) time per flush.
     #[must_use]
     pub fn new(flush_takes: Duration) -> Self {
-        Self { folders: Arc::default(), flush_takes }
+        Self { contents: Arc::default(), flush_takes }
     }
 
     /// Simulates a power failure: every store loses its unflushed writes, and all locks are released.
     pub fn lose_power(&self) {
-        let mut folders = self.folders.lock();
+        let mut folders = self.contents.lock();
         folders.stores.values().for_each(MemStore::lose_unflushed);
         folders.locked.clear();
     }
 
     /// Deletes `dir` and everything in it.
     pub fn lose_folder(&self, dir: &Path) {
-        let mut folders = self.folders.lock();
+        let mut folders = self.contents.lock();
         folders.files.retain(|path, _| !path.starts_with(dir));
         folders.stores.retain(|path, _| !path.starts_with(dir));
         folders.locked.retain(|path, _| !path.starts_with(dir));
@@ -148,9 +148,9 @@ impl MemDisk {
 }
 
 struct MemLock {
-    folders: Arc<Mutex<Folders>>,
+    contents: Arc<Mutex<DiskContents>>,
     dir: PathBuf,
-    taking: u64,
+    serial: u64,
     inode: (u64, u64),
 }
 
@@ -162,9 +162,9 @@ impl FolderLock for MemLock {
 
 impl Drop for MemLock {
     fn drop(&mut self) {
-        let mut folders = self.folders.lock();
+        let mut folders = self.contents.lock();
         // After a power failure, another server may already hold the lock.
-        if folders.locked.get(&self.dir) == Some(&self.taking) {
+        if folders.locked.get(&self.dir) == Some(&self.serial) {
             folders.locked.remove(&self.dir);
         }
     }
@@ -177,32 +177,32 @@ impl Disk for MemDisk {
 
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
         let flush_takes = self.flush_takes;
-        let mut folders = self.folders.lock();
+        let mut folders = self.contents.lock();
         let store = folders.stores.entry(dir.to_owned()).or_insert_with(|| MemStore::with_flush(flush_takes));
         Ok(Arc::new(store.clone()))
     }
 
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.folders.lock().files.get(path).cloned())
+        Ok(self.contents.lock().files.get(path).cloned())
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        self.folders.lock().files.insert(path.to_owned(), bytes.to_owned());
+        self.contents.lock().files.insert(path.to_owned(), bytes.to_owned());
         Ok(())
     }
 
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
-        let mut folders = self.folders.lock();
+        let mut folders = self.contents.lock();
         if folders.locked.contains_key(dir) {
             return Err(io::Error::new(io::ErrorKind::WouldBlock, "another server holds this directory"));
         }
-        folders.takings += 1;
-        let taking = folders.takings;
+        folders.last_lock_serial += 1;
+        let taking = folders.last_lock_serial;
         folders.locked.insert(dir.to_owned(), taking);
         let next = folders.inodes.len() as u64 + 1;
         let inode = (0, *folders.inodes.entry(dir.to_owned()).or_insert(next));
         drop(folders);
-        Ok(Arc::new(MemLock { folders: Arc::clone(&self.folders), dir: dir.to_owned(), taking, inode }))
+        Ok(Arc::new(MemLock { contents: Arc::clone(&self.contents), dir: dir.to_owned(), serial: taking, inode }))
     }
 }
 
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_locked_once_until_its_holder_lets_go() {
+    fn dir_lock_is_exclusive_until_dropped() {
         let disk = MemDisk::default();
         let dir = Path::new("/meta-1");
         let lock = disk.lock_folder(dir).expect("free");

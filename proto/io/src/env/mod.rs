@@ -9,7 +9,7 @@
 //! `select!` is such a source unless it is `biased`, so every `select!` on the control path is `biased`
 //! (`tests/sim` checks this).
 
-mod ailing;
+mod faulty_disk;
 mod clock;
 mod disk;
 mod faulty_store;
@@ -23,11 +23,11 @@ mod sled_store;
 #[cfg(test)]
 mod sled_store_tests;
 
-pub use ailing::{AilingDisk, cut_power};
-pub use capstan_base::time::{Boot, Clock, UnixMs};
+pub use faulty_disk::{FaultInjectingDisk, cut_power};
+pub use capstan_base::time::{BootInstant, Clock, UnixMs};
 pub use clock::RealClock;
 pub use disk::{Disk, FolderLock, Op, Pace, Pair, RealDisk, Store};
-pub use faulty_store::{Answers, Fault, FaultyStore, HangingDisk};
+pub use faulty_store::{HangSwitch, Fault, FaultyStore, HangingDisk};
 pub use files::{File, Files, RealFiles};
 pub use mem_files::MemFiles;
 pub use mem_store::{MemDisk, MemStore};

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The length of the accept queue. All nodes connect to a new meta leader at once, and a connection that the
 /// kernel drops is only retried after a second.
-const BACKLOG: i32 = 4096;
+const LISTEN_BACKLOG: i32 = 4096;
 
 /// A connected byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -109,7 +109,7 @@ impl Net for RealNet {
     fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = tokio::net::TcpListener::bind(at).await?;
-            rustix::net::listen(&listener, BACKLOG)?;
+            rustix::net::listen(&listener, LISTEN_BACKLOG)?;
             Ok(Box::new(listener) as Box<dyn Listener>)
         })
     }

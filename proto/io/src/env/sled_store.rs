@@ -27,15 +27,15 @@ use std::time::Duration;
 const LOG_TARGET: &str = "capstan_proto::env::sled_store";
 
 /// Small enough that a page of 20 entries, including their keys, stays below sled's limit of 128 KiB.
-const PART: usize = 4 << 10;
+const PART_BYTES_MAX: usize = 4 << 10;
 const FORMAT: u8 = 1;
 const FORMAT_KEY: &[u8] = b"f";
 const INLINE: u8 = 0;
 const PARTED: u8 = 1;
 const CACHE_BYTES: u64 = 32 << 20;
 /// The interval between attempts to open a store that is still locked. All retries together take two seconds.
-const LET_GO_LOOK_EVERY: Duration = Duration::from_millis(10);
-const LET_GO_LOOKS: u32 = 200;
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+const LOCK_RETRIES_MAX: u32 = 200;
 
 /// Syncs the ancestors of `dir`, any of which may have just been created. Stops at a mount point or at a
 /// directory that this process cannot write to, because it cannot have created anything above those.
@@ -62,17 +62,17 @@ pub(super) struct SledStore {
 impl SledStore {
     /// Opens or creates the store. Fails if any of its entries cannot be read.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        let db = match open_when_let_go(dir) {
+        let db = match open_with_retries(dir) {
             Ok(db) => db,
-            Err(Refusal::Io(error)) => return Err(error),
-            Err(Refusal::Damaged(first)) => {
+            Err(OpenError::Io(error)) => return Err(error),
+            Err(OpenError::Damaged(first)) => {
                 if !set_index_aside(dir)? {
-                    return Err(refuse(dir, &first));
+                    return Err(unreadable_store(dir, &first));
                 }
                 tracing::warn!(target: LOG_TARGET, dir = %dir.display(), cause = %first, "rebuilding the store's index files");
                 open_once(dir).map_err(|again| match again {
-                    Refusal::Io(error) => error,
-                    Refusal::Damaged(why) => refuse(dir, &why),
+                    OpenError::Io(error) => error,
+                    OpenError::Damaged(why) => unreadable_store(dir, &why),
                 })?
             }
         };
@@ -87,7 +87,7 @@ impl SledStore {
     /// Returns the number of separately stored parts of the key's current value: 0 if the value is inline or
     /// absent.
     fn parts(&self, key: &[u8]) -> io::Result<u32> {
-        match self.db.get(main_key(key)).map_err(broken)? {
+        match self.db.get(main_key(key)).map_err(to_io_error)? {
             Some(head) => Ok(read_head(&head)?.err().unwrap_or(0)),
             None => Ok(0),
         }
@@ -100,39 +100,39 @@ impl SledStore {
         };
         let mut value = Vec::new();
         for part in 0..parts {
-            let bytes = self.db.get(part_key(key, part)).map_err(broken)?;
+            let bytes = self.db.get(part_key(key, part)).map_err(to_io_error)?;
             value.extend_from_slice(&bytes.ok_or_else(|| damaged("a part of a value is missing"))?);
         }
         Ok(value)
     }
 
     fn pair(&self, entry: sled::Result<(sled::IVec, sled::IVec)>) -> io::Result<Pair> {
-        let (key, head) = entry.map_err(broken)?;
+        let (key, head) = entry.map_err(to_io_error)?;
         let key = key.get(1..).unwrap_or_default().to_vec();
         let value = self.value(&key, &head)?;
         Ok((key, value))
     }
 }
 
-enum Refusal {
+enum OpenError {
     Io(io::Error),
     Damaged(String),
 }
 
 /// Opens the store, retrying while it is locked. sled releases its file lock on a background thread shortly
 /// after the last handle is dropped, so reopening a store immediately can find it locked.
-fn open_when_let_go(dir: &Path) -> Result<sled::Db, Refusal> {
+fn open_with_retries(dir: &Path) -> Result<sled::Db, OpenError> {
     let held = |error: &io::Error| error.to_string().contains("could not acquire lock");
-    for _ in 0..LET_GO_LOOKS {
+    for _ in 0..LOCK_RETRIES_MAX {
         match open_once(dir) {
-            Err(Refusal::Io(error)) if held(&error) => std::thread::park_timeout(LET_GO_LOOK_EVERY),
+            Err(OpenError::Io(error)) if held(&error) => std::thread::park_timeout(LOCK_RETRY_INTERVAL),
             opened => return opened,
         }
     }
     open_once(dir)
 }
 
-fn open_once(dir: &Path) -> Result<sled::Db, Refusal> {
+fn open_once(dir: &Path) -> Result<sled::Db, OpenError> {
     let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
     // Read every entry once to detect damage, because sled loads most pages lazily.
     let open_and_read = || {
@@ -143,10 +143,10 @@ fn open_once(dir: &Path) -> Result<sled::Db, Refusal> {
     match crate::panics::contain(open_and_read) {
         Ok(Ok(db)) => Ok(db),
         Ok(Err(sled::Error::Io(error))) if error.kind() != io::ErrorKind::UnexpectedEof => {
-            Err(Refusal::Io(error))
+            Err(OpenError::Io(error))
         }
-        Ok(Err(error)) => Err(Refusal::Damaged(error.to_string())),
-        Err(_) => Err(Refusal::Damaged("sled panicked on invalid data".to_owned())),
+        Ok(Err(error)) => Err(OpenError::Damaged(error.to_string())),
+        Err(_) => Err(OpenError::Damaged("sled panicked on invalid data".to_owned())),
     }
 }
 
@@ -156,7 +156,7 @@ fn set_index_aside(dir: &Path) -> io::Result<bool> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let is_index = entry.file_name().to_string_lossy().starts_with("snap.");
-        if is_index && !index_is_whole(&std::fs::read(entry.path())?) {
+        if is_index && !index_is_intact(&std::fs::read(entry.path())?) {
             damaged.push(entry.path());
         }
     }
@@ -175,7 +175,7 @@ fn set_index_aside(dir: &Path) -> io::Result<bool> {
 
 /// Verifies the checksum of an index file, which consists of the contents, their length (8 bytes) and their
 /// CRC-32 (4 bytes, little endian).
-fn index_is_whole(file: &[u8]) -> bool {
+fn index_is_intact(file: &[u8]) -> bool {
     let Some(end) = file.len().checked_sub(12).filter(|end| *end > 0) else { return false };
     let (contents, tail) = file.split_at(end);
     tail.get(8..) == Some(&crc32(contents).to_le_bytes()[..])
@@ -188,7 +188,7 @@ fn crc32(bytes: &[u8]) -> u32 {
     })
 }
 
-fn refuse(dir: &Path, why: &str) -> io::Error {
+fn unreadable_store(dir: &Path, why: &str) -> io::Error {
     damaged(&format!(
         "the store in {} cannot be read: {why}. Nothing was changed in it. The other servers of the group hold all \
          of it: remove this server, rejoin with a new id (an empty --dir, then `capstan meta members replace`)",
@@ -197,14 +197,14 @@ fn refuse(dir: &Path, why: &str) -> io::Error {
 }
 
 fn check_format(dir: &Path, db: &sled::Db) -> io::Result<()> {
-    match db.get(FORMAT_KEY).map_err(broken)?.as_deref() {
+    match db.get(FORMAT_KEY).map_err(to_io_error)?.as_deref() {
         Some([FORMAT]) => Ok(()),
         Some(other) => {
             let found = other.iter().map(u8::to_string).collect::<Vec<_>>().join(".");
-            Err(refuse(dir, &format!("it has format {found}, but this version reads {FORMAT}")))
+            Err(unreadable_store(dir, &format!("it has format {found}, but this version reads {FORMAT}")))
         }
-        None if db.is_empty() => db.insert(FORMAT_KEY, &[FORMAT]).map(drop).map_err(broken),
-        None => Err(refuse(dir, "it has entries but no format number")),
+        None if db.is_empty() => db.insert(FORMAT_KEY, &[FORMAT]).map(drop).map_err(to_io_error),
+        None => Err(unreadable_store(dir, "it has entries but no format number")),
     }
 }
 
@@ -212,7 +212,7 @@ fn damaged(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_owned())
 }
 
-fn broken(error: sled::Error) -> io::Error {
+fn to_io_error(error: sled::Error) -> io::Error {
     match error {
         sled::Error::Io(error) => error,
         other => damaged(&other.to_string()),
@@ -245,7 +245,7 @@ impl Store for SledStore {
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let head = self.db.get(main_key(key)).map_err(broken)?;
+        let head = self.db.get(main_key(key)).map_err(to_io_error)?;
         head.map(|head| self.value(key, &head)).transpose()
     }
 
@@ -269,22 +269,22 @@ impl Store for SledStore {
             }
             match value {
                 None => batch.remove(main_key(&key)),
-                Some(value) if value.len() <= PART => {
+                Some(value) if value.len() <= PART_BYTES_MAX => {
                     batch.insert(main_key(&key), [&[INLINE], &value[..]].concat())
                 }
                 Some(value) => {
-                    let parts = value.chunks(PART);
+                    let parts = value.chunks(PART_BYTES_MAX);
                     let count = (parts.len() as u32).to_be_bytes();
                     batch.insert(main_key(&key), [&[PARTED], &count[..]].concat());
                     (0..).zip(parts).for_each(|(n, part)| batch.insert(part_key(&key, n), part));
                 }
             }
         }
-        self.db.apply_batch(batch).map_err(broken)
+        self.db.apply_batch(batch).map_err(to_io_error)
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.db.flush().map_err(broken)?;
+        self.db.flush().map_err(to_io_error)?;
         self.file.sync_data()
     }
 }

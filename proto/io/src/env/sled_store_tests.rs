@@ -13,7 +13,7 @@ fn value(seed: usize, length: usize) -> Vec<u8> {
 }
 
 #[test]
-fn values_of_every_size_read_back_and_leave_no_file_that_the_flush_does_not_cover() {
+fn values_of_any_size_round_trip_without_unsynced_blob_files() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let sizes = [0, 1, 4095, 4096, 4097, 300_000, 3_000_000];
     {
@@ -64,7 +64,7 @@ fn damaged_index_files_are_moved_aside_and_the_store_opens_complete() {
 }
 
 #[test]
-fn a_store_cut_short_is_refused_with_the_way_out_or_opens_with_a_prefix_but_never_panics() {
+fn truncated_store_is_refused_or_opens_with_a_prefix() {
     let whole = tempfile::tempdir().expect("a temporary folder");
     {
         let store = open(whole.path());

@@ -25,15 +25,15 @@ const LOG_TARGET: &str = "capstan_proto::metrics::http";
 /// connections cannot lock out a probe.
 const CONNECTIONS_MAX: usize = 32;
 /// The maximum size of a request line and its headers.
-const HEAD_MAX: usize = 16 << 10;
+const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The maximum lifetime of a connection.
-const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for producing the response to `/metrics` or `/readyz`.
-const ANSWER_LIMIT: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The pause after a failed accept, which usually means that no descriptor is left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-const _: () = assert!(ANSWER_LIMIT.as_secs() < CONNECTION_LIMIT.as_secs());
+const _: () = assert!(RESPONSE_TIMEOUT.as_secs() < CONNECTION_TIMEOUT.as_secs());
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 const EXPOSITION: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -148,7 +148,7 @@ async fn accept(mut listener: Box<dyn Listener>, routes: Arc<Routes>) {
             // Wait until its socket is closed before accepting another connection.
             let _ = oldest.await;
         }
-        let served = tokio::time::timeout(CONNECTION_LIMIT, connection(stream, Arc::clone(&routes)));
+        let served = tokio::time::timeout(CONNECTION_TIMEOUT, connection(stream, Arc::clone(&routes)));
         open.push_back(tokio::spawn(async move {
             if let Err(error) = served.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 tracing::debug!(target: LOG_TARGET, %from, %error, "a connection to the metrics port failed");
@@ -170,8 +170,8 @@ async fn connection(stream: Stream, routes: Arc<Routes>) -> io::Result<()> {
     let served = http1::Builder::new()
         .keep_alive(false)
         .half_close(true)
-        .max_buf_size(HEAD_MAX)
-        .max_header_size(HEAD_MAX)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .max_header_size(HEAD_BYTES_MAX)
         .header_read_timeout(None)
         .serve_connection(TokioIo::new(stream), service);
     served.await.map_err(io::Error::other)
@@ -212,7 +212,7 @@ impl Routes {
             });
             task.await.ok()
         };
-        let made = tokio::time::timeout(ANSWER_LIMIT, made).await.ok().flatten();
+        let made = tokio::time::timeout(RESPONSE_TIMEOUT, made).await.ok().flatten();
         made.unwrap_or_else(|| {
             verdict(&[Reason::new("stalled", "the server's state could not be read in time")])
         })

@@ -9,7 +9,7 @@ mod process;
 
 pub use page::{Buckets, Page, Value};
 
-use crate::env::{Boot, Env, UnixMs};
+use crate::env::{BootInstant, Env, UnixMs};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -112,7 +112,7 @@ struct Reporter {
 impl Reporter {
     /// Returns how long the ticker has been overdue.
     fn stall(&self) -> Duration {
-        self.env.clock.boot().since(Boot(self.ticked.load(Relaxed))).saturating_sub(TICK)
+        self.env.clock.boot().since(BootInstant(self.ticked.load(Relaxed))).saturating_sub(TICK)
     }
 
     fn unhealthy(&self) -> Vec<Reason> {

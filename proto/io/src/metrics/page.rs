@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The maximum length of a label value, in characters.
-const LABEL_MAX: usize = 128;
+const LABEL_CHARS_MAX: usize = 128;
 
 /// A type that can be exported as the value of a sample.
 pub trait Value {
@@ -177,7 +177,7 @@ fn labelled(labels: &[&str], values: Vec<String>) -> Metric {
 /// Clips a label's value, and replaces the control characters that the format cannot escape.
 fn clean(value: &str) -> String {
     let printable = |c: char| if c.is_control() && c != '\n' { char::REPLACEMENT_CHARACTER } else { c };
-    value.chars().take(LABEL_MAX).map(printable).collect()
+    value.chars().take(LABEL_CHARS_MAX).map(printable).collect()
 }
 
 #[cfg(test)]
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_label_is_escaped_and_clipped_and_no_series_appears_twice() {
-        let long = "é".repeat(LABEL_MAX);
+        let long = "é".repeat(LABEL_CHARS_MAX);
         let values = ["a\"} 1\nb{c=\"\\\0".to_owned(), format!("{long}1"), format!("{long}2")];
         let mut page = Page::default();
         page.counters("x_total", "Help", ["code"], values.map(|value| ([value], 2u64)));

@@ -42,14 +42,14 @@ pub struct ClientOptions {
 
 /// The protocol that follows the TLS handshake on a meta port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Spoken {
+pub enum MetaProtocol {
     /// The handshake of the cluster secret. Only a client without a secret offers it explicitly in ALPN.
     Handshake,
     /// Standard gRPC.
     Grpc,
 }
 
-impl Spoken {
+impl MetaProtocol {
     /// Returns the ALPN protocol name.
     pub(super) const fn alpn(self) -> &'static [u8] {
         match self {
@@ -130,15 +130,15 @@ impl Connector {
         &self,
         address: &str,
         stream: Stream,
-        offered: &[Spoken],
-    ) -> io::Result<(Stream, Spoken)> {
+        offered: &[MetaProtocol],
+    ) -> io::Result<(Stream, MetaProtocol)> {
         let mut config = ClientConfig::clone(&self.config);
         config.alpn_protocols = offered.iter().map(|it| it.alpn().to_vec()).collect();
         let offering = Self { config: Arc::new(config), server_name: self.server_name.clone() };
         let mut stream = offering.handshake(address, stream).await?;
         stream.until_greeted().await?;
         let spoken =
-            if stream.protocol() == Some(Spoken::Grpc.alpn()) { Spoken::Grpc } else { Spoken::Handshake };
+            if stream.protocol() == Some(MetaProtocol::Grpc.alpn()) { MetaProtocol::Grpc } else { MetaProtocol::Handshake };
         Ok((Box::new(stream), spoken))
     }
 

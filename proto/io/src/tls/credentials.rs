@@ -2,7 +2,7 @@
 
 use super::authorities::Authorities;
 use super::certificate::Certificate;
-use super::client::{Connector, Spoken, server_name};
+use super::client::{Connector, MetaProtocol, server_name};
 use super::errors::{TlsError, UNSUPPORTED_SIGNATURE, explained};
 use super::files::{self, Stamp};
 use super::protocols;
@@ -28,7 +28,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 const LOG_TARGET: &str = "capstan_proto::tls::credentials";
 
 /// How often the files are checked for changes.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether a client must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -193,7 +193,7 @@ impl Loaded {
             for_clients.send_tls13_tickets = 1;
         }
         let mut for_guests = for_auth(ClientAuth::Optional)?;
-        for_guests.alpn_protocols = vec![Spoken::Grpc.alpn().to_vec()];
+        for_guests.alpn_protocols = vec![MetaProtocol::Grpc.alpn().to_vec()];
         let of_peers = match settings.peer_name.as_str() {
             "" => verifier(Name::Any, true),
             name => verifier(Name::Fixed(server_name(name)?), true),
@@ -315,7 +315,7 @@ impl Tls {
         secret: &Secret,
     ) -> io::Result<Secured> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(explained)?;
-        let [grpc, handshake] = [Spoken::Grpc, Spoken::Handshake]
+        let [grpc, handshake] = [MetaProtocol::Grpc, MetaProtocol::Handshake]
             .map(|spoken| begun.client_hello().alpn().into_iter().flatten().any(|it| it == spoken.alpn()));
         let is_guest = grpc && (secret.is_set() || !handshake);
         let loaded = self.loaded.lock().clone();
@@ -336,7 +336,7 @@ async fn accept(config: Arc<ServerConfig>, stream: BufReader<Stream>) -> io::Res
 /// Polls the files and reloads them on change, until the credentials are dropped.
 fn follow_files(tls: &Weak<Tls>) {
     loop {
-        std::thread::park_timeout(CHECK_EVERY);
+        std::thread::park_timeout(RELOAD_CHECK_INTERVAL);
         let Some(tls) = tls.upgrade() else { return };
         tls.reload_if_changed();
     }

@@ -68,9 +68,9 @@ pub(super) fn failure(error: &Error) -> io::Error {
                 "TLS: the other side answered in plain text: check the port, and that it has TLS turned on";
             return io::Error::new(io::ErrorKind::InvalidData, why);
         }
-        Error::InvalidCertificate(error) => format!("the other side's certificate {}", flaw(error)),
+        Error::InvalidCertificate(error) => format!("the other side's certificate {}", describe_certificate_error(error)),
         Error::NoCertificatesPresented => "the other side sent no certificate, and one is required".into(),
-        Error::AlertReceived(alert) => complaint(*alert),
+        Error::AlertReceived(alert) => describe_alert(*alert),
         Error::InvalidMessage(InvalidMessage::InvalidServerName)
         | Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
             "the other side sent a server name (SNI) that is not a host name: configure it without a port"
@@ -84,7 +84,7 @@ pub(super) fn failure(error: &Error) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, format!("TLS: {why}"))
 }
 
-fn flaw(error: &CertificateError) -> String {
+fn describe_certificate_error(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is not signed by a trusted CA: check the CA file here, and that the other side sends its whole chain"
@@ -108,7 +108,7 @@ fn flaw(error: &CertificateError) -> String {
     }
 }
 
-fn complaint(alert: AlertDescription) -> String {
+fn describe_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "the other side does not trust the CA that signed this side's certificate: check its CA file"

@@ -16,7 +16,7 @@ use x509_cert::der::{self, AnyRef, Decode, Encode, Reader, SliceReader, Tag, Tag
 const LOG_TARGET: &str = "capstan_proto::tls::files";
 
 /// The maximum size of a PEM file. A system's CA bundle is about 200 KB.
-const FILE_MAX: u64 = 4 << 20;
+const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The extensions of the files that are read in a CA directory without hashed names.
 const CA_EXTENSIONS: [&str; 4] = ["crt", "pem", "cer", "cert"];
 
@@ -68,8 +68,8 @@ fn split_block(block: &[u8]) -> der::Result<(CertificateDer<'static>, TrustSetti
 /// Reads a text file. Byte order marks are dropped everywhere, because PEM files are often concatenated.
 fn read(path: &Path) -> Result<String, TlsError> {
     let about = std::fs::metadata(path).map_err(|why| TlsError::file(path, why))?;
-    if !about.is_file() || about.len() > FILE_MAX {
-        return Err(TlsError::file(path, format!("not a regular file of at most {FILE_MAX} bytes")));
+    if !about.is_file() || about.len() > FILE_BYTES_MAX {
+        return Err(TlsError::file(path, format!("not a regular file of at most {FILE_BYTES_MAX} bytes")));
     }
     let bytes = std::fs::read(path).map_err(|why| TlsError::file(path, why))?;
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))

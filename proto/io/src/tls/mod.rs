@@ -21,7 +21,7 @@ mod tests;
 mod trust;
 
 pub use certificate::common_name;
-pub use client::{ClientOptions, Connector, Spoken};
+pub use client::{ClientOptions, Connector, MetaProtocol};
 pub use credentials::{ClientAuth, Settings, Tls};
 pub use errors::TlsError;
 pub use net::{ClusterMode, TlsNet};

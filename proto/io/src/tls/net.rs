@@ -76,7 +76,7 @@ impl TlsNet {
 
     /// Secures an accepted connection. `meta` is the cluster secret if this is a meta port, which also
     /// accepts standard gRPC clients.
-    async fn take(&self, stream: Stream, meta: Option<&Secret>) -> io::Result<Secured> {
+    async fn secure_accepted(&self, stream: Stream, meta: Option<&Secret>) -> io::Result<Secured> {
         let mut stream = Encrypted::buffered(stream);
         let first = stream.fill_buf().await?.first().copied().ok_or(io::ErrorKind::UnexpectedEof)?;
         if first == FIRST_BYTE {
@@ -119,7 +119,7 @@ impl Net for TlsNet {
             ClusterMode::No => self.plain.secure(accepted),
             ClusterMode::Optional | ClusterMode::Yes => Box::pin(async move {
                 let (Secured::Plain(stream) | Secured::Peer(stream) | Secured::Guest(stream, _)) =
-                    self.take(accepted, None).await?;
+                    self.secure_accepted(accepted, None).await?;
                 Ok(stream)
             }),
         }
@@ -128,7 +128,7 @@ impl Net for TlsNet {
     fn secure_meta<'a>(&'a self, accepted: Stream, secret: &'a Secret) -> BoxFuture<'a, io::Result<Secured>> {
         match self.mode {
             ClusterMode::No => self.plain.secure_meta(accepted, secret),
-            ClusterMode::Optional | ClusterMode::Yes => Box::pin(self.take(accepted, Some(secret))),
+            ClusterMode::Optional | ClusterMode::Yes => Box::pin(self.secure_accepted(accepted, Some(secret))),
         }
     }
 

@@ -8,12 +8,12 @@ use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 type Named = (&'static str, CipherSuite);
 
 /// In order of preference: AES-128 is the cheapest.
-const OF_TLS13: &[Named] = &[
+const TLS13_SUITES: &[Named] = &[
     ("TLS_AES_128_GCM_SHA256", CipherSuite::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", CipherSuite::TLS13_AES_256_GCM_SHA384),
     ("TLS_CHACHA20_POLY1305_SHA256", CipherSuite::TLS13_CHACHA20_POLY1305_SHA256),
 ];
-const OF_TLS12: &[Named] = &[
+const TLS12_SUITES: &[Named] = &[
     ("ECDHE-ECDSA-AES128-GCM-SHA256", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
     ("ECDHE-RSA-AES128-GCM-SHA256", CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
     ("ECDHE-ECDSA-AES256-GCM-SHA384", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
@@ -52,7 +52,7 @@ pub(super) fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvid
     #[allow(deprecated)]
     let all = ring::default_provider();
     let chosen =
-        [select("tls-ciphersuites", ciphersuites, OF_TLS13)?, select("tls-ciphers", ciphers, OF_TLS12)?]
+        [select("tls-ciphersuites", ciphersuites, TLS13_SUITES)?, select("tls-ciphers", ciphers, TLS12_SUITES)?]
             .concat();
     let find = |(_, id): &Named| all.cipher_suites.iter().copied().find(|suite| suite.suite() == *id);
     let cipher_suites: Vec<SupportedCipherSuite> = chosen.iter().filter_map(find).collect();
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn cipher_lists_select_by_name_and_by_group() {
-        let count = |list| select("tls-ciphers", list, OF_TLS12).map(|chosen| chosen.len()).ok();
+        let count = |list| select("tls-ciphers", list, TLS12_SUITES).map(|chosen| chosen.len()).ok();
         assert_eq!(count("DEFAULT:!MEDIUM"), Some(6));
         assert_eq!(count("HIGH:!aNULL:!CHACHA20"), Some(4));
         assert_eq!(count("ECDHE+AES256:DHE-RSA-AES256-SHA"), Some(2));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn old_versions_are_never_spoken() {
+    fn versions_before_tls_1_2_are_never_enabled() {
         let count = |list| versions(list).map(|chosen| chosen.len()).ok();
         assert_eq!(["", "TLSv1.1 tlsv1.2", "TLSv1", "SSLv3"].map(count), [Some(2), Some(1), None, None]);
     }

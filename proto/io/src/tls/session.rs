@@ -23,7 +23,7 @@ const NOT_TLS: &[u8] =
 
 /// Limits handshake computation to half of the cores. It runs off the I/O workers, because a signature can
 /// take milliseconds.
-static COMPUTING: LazyLock<Semaphore> = LazyLock::new(|| {
+static HANDSHAKE_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
 });
 
@@ -77,7 +77,7 @@ impl Session {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             socket.readable().await?;
-            let (permit, shared) = (COMPUTING.acquire().await, socket.clone());
+            let (permit, shared) = (HANDSHAKE_PERMITS.acquire().await, socket.clone());
             let step = tokio::task::spawn_blocking(move || {
                 let received = state.receive(&shared, &mut []);
                 drop(permit);
@@ -104,15 +104,15 @@ impl Session {
     /// complete.
     ///
     /// tokio keeps treating the socket as readable while this has more to return.
-    pub fn read(&self, socket: &TcpStream, room: &mut [u8]) -> io::Result<usize> {
+    pub fn read(&self, socket: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.0.lock();
         if !state.surplus.is_empty() {
-            let len = room.len().min(state.surplus.len());
-            room[..len].copy_from_slice(&state.surplus[..len]);
+            let len = buffer.len().min(state.surplus.len());
+            buffer[..len].copy_from_slice(&state.surplus[..len]);
             state.surplus = state.surplus[len..].to_vec();
             return Ok(len);
         }
-        match if state.has_ended { 0 } else { state.receive(socket, room)? } {
+        match if state.has_ended { 0 } else { state.receive(socket, buffer)? } {
             0 if !state.has_ended => Err(io::ErrorKind::WouldBlock.into()),
             len => Ok(len),
         }
@@ -146,7 +146,7 @@ impl Session {
 
 impl State {
     /// Calls `recv` once. Returns the number of bytes decrypted into `buffer`, which may be 0.
-    fn receive(&mut self, socket: &TcpStream, room: &mut [u8]) -> io::Result<usize> {
+    fn receive(&mut self, socket: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         let outcome = socket.try_io(Interest::READABLE, || {
             RECEIVED.with_borrow_mut(|received| {
@@ -154,7 +154,7 @@ impl State {
                     rustix::net::recv(socket, &mut received[..], RecvFlags::empty())
                 })?;
                 self.has_ended = len == 0;
-                filled = self.decrypt(&received[..len], room)?;
+                filled = self.decrypt(&received[..len], buffer)?;
                 // A short read means that the socket is drained. Reporting `WouldBlock` to tokio now saves
                 // another read.
                 let is_drained = len < received.len() && self.surplus.is_empty() && !self.has_ended;
@@ -171,15 +171,15 @@ impl State {
         }
     }
 
-    fn decrypt(&mut self, mut received: &[u8], room: &mut [u8]) -> io::Result<usize> {
+    fn decrypt(&mut self, mut received: &[u8], buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while !received.is_empty() && !self.has_ended {
             self.connection.read_tls(&mut received)?;
             let progress = self.connection.process_new_packets().map_err(|error| failure(&error))?;
             self.has_ended = progress.peer_has_closed();
             let ready = progress.plaintext_bytes_to_read();
-            let fits = ready.min(room.len() - filled);
-            self.connection.reader().read_exact(&mut room[filled..filled + fits])?;
+            let fits = ready.min(buffer.len() - filled);
+            self.connection.reader().read_exact(&mut buffer[filled..filled + fits])?;
             filled += fits;
             if fits < ready {
                 let before = self.surplus.len();
@@ -192,16 +192,16 @@ impl State {
 
     fn send(&mut self, socket: &TcpStream) -> io::Result<()> {
         while self.connection.wants_write() {
-            self.connection.write_tls(&mut Unwaiting(socket))?;
+            self.connection.write_tls(&mut NonBlockingWriter(socket))?;
         }
         Ok(())
     }
 }
 
 /// Adapts a socket to `Write` for rustls, without blocking.
-struct Unwaiting<'a>(&'a TcpStream);
+struct NonBlockingWriter<'a>(&'a TcpStream);
 
-impl Write for Unwaiting<'_> {
+impl Write for NonBlockingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }

@@ -10,7 +10,7 @@ use crate::admin::{in_sync, prompt};
 use crate::args::maintenance::RestartArgs;
 use crate::output::{self, Ended};
 use crate::progress::StatusLines;
-use capstan_proto::env::{Boot, Clock, Env};
+use capstan_proto::env::{BootInstant, Clock, Env};
 use capstan_proto::ids::{Incarnation, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::renew_request::Process;
@@ -20,9 +20,9 @@ use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to wait before repeating a request that has had no effect, in case it was lost.
-const TELL_AGAIN: Duration = Duration::from_secs(5);
+const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A process that is to be restarted.
 #[derive(Serialize)]
@@ -42,16 +42,16 @@ struct Restarted {
 }
 
 /// The step in progress: the restart of a process, or the failover of a shard.
-struct Current {
+struct CurrentTurn {
     turn: Turn,
     name: String,
     /// The software version before the restart.
     before: String,
     /// For a data node, the incarnation that must exit.
     life: Option<Incarnation>,
-    began: Boot,
+    began: BootInstant,
     /// When the request was last sent.
-    told: Option<Boot>,
+    requested_at: Option<BootInstant>,
 }
 
 pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
@@ -60,7 +60,7 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
     let since = args.since.unwrap_or(wall);
     let before = Duration::from_millis(wall.0.saturating_sub(since.0));
     let mut client = connect(&args.ask)?;
-    let (view, members) = look(&mut client, &*env.clock).await?;
+    let (view, members) = poll_cluster(&mut client, &*env.clock).await?;
     let elapsed = env.clock.boot().since(begun) + before;
     order::next(&view, &members, elapsed).map_err(Ended::refused)?;
     let planned = planned(&view, &members, elapsed);
@@ -68,7 +68,7 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
         if let Some(why) = in_sync::refusal_without_one(&view, shard) {
             let note =
                 format!("shard {} refuses writes while one of its nodes restarts: {why}", shard.number);
-            StatusLines::new(args.ask.json).say(&note);
+            StatusLines::new(args.ask.json).print(&note);
         }
     }
     if args.steps.dry_run {
@@ -79,7 +79,7 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
                 output::line("nothing was done");
             }
         }
-        return Ok(Ended::Well);
+        return Ok(Ended::Success);
     }
     let count = planned.len();
     if !args.steps.yes && !args.ask.json {
@@ -87,45 +87,45 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
     }
     prompt::confirm(args.steps, &format!("Restart {count} processes, one after the other?")).await?;
     let restart = Restart {
-        run: env.random.u64().max(1),
+        run_id: env.random.u64().max(1),
         clock: env.clock,
         client,
         begun,
-        before,
+        prior_elapsed: before,
         wait: Duration::from_secs(args.wait),
         progress: StatusLines::new(args.ask.json),
         current: None,
         done: Vec::new(),
     };
-    let go_on = format!("resume with `capstan rolling-restart --since {}`", output::time(since.0));
-    let done = restart.finish().await.map_err(|why| Ended::refused(format!("{why}; {go_on}")))?;
+    let resume_hint = format!("resume with `capstan rolling-restart --since {}`", output::time(since.0));
+    let done = restart.finish().await.map_err(|why| Ended::refused(format!("{why}; {resume_hint}")))?;
     match args.ask.json {
         true => output::json(&done),
         false => output::line(format!("{} processes were restarted", done.len())),
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 struct Restart {
     /// A random id of this run. The meta leader lets only one run at a time hold the restart lock.
-    run: u64,
+    run_id: u64,
     clock: Arc<dyn Clock>,
     client: Client,
-    begun: Boot,
+    begun: BootInstant,
     /// For a restart resumed with `--since`, the time that had elapsed before this process started.
-    before: Duration,
+    prior_elapsed: Duration,
     wait: Duration,
     progress: StatusLines,
-    current: Option<Current>,
+    current: Option<CurrentTurn>,
     done: Vec<Restarted>,
 }
 
 impl Restart {
     async fn finish(mut self) -> Result<Vec<Restarted>, String> {
-        let mut moved = self.clock.boot();
+        let mut last_progress = self.clock.boot();
         loop {
             let now = self.clock.boot();
-            if now.since(moved) > self.wait {
+            if now.since(last_progress) > self.wait {
                 let waits =
                     self.current.map_or_else(|| self.progress.last().to_owned(), |current| current.name);
                 return Err(format!(
@@ -134,13 +134,13 @@ impl Restart {
                 ));
             }
             // Errors are ignored: the meta group is briefly unavailable while its leader restarts.
-            if self.has_the_floor().await
-                && let Ok((view, members)) = look(&mut self.client, &*self.clock).await
+            if self.acquire_lock().await
+                && let Ok((view, members)) = poll_cluster(&mut self.client, &*self.clock).await
             {
                 // Read the clock after the replies, which may have been slow, so that a restarted process
                 // never seems older than the rolling restart.
                 let now = self.clock.boot();
-                let elapsed = now.since(self.begun) + self.before;
+                let elapsed = now.since(self.begun) + self.prior_elapsed;
                 let turn = match order::next(&view, &members, elapsed) {
                     // A restarting process is briefly missing, so wait instead of failing.
                     Err(why) if self.current.is_some() => Turn::Wait(why),
@@ -148,22 +148,22 @@ impl Restart {
                 };
                 self.current.take_if(|current| current.has_crashed(&view, elapsed));
                 if self.current.as_ref().is_some_and(|current| current.is_over(&turn, &view)) {
-                    moved = now;
+                    last_progress = now;
                     self.end_of_turn(&view, &members, now);
                 }
                 match turn {
                     Turn::Done if self.current.is_none() => return Ok(self.done),
-                    Turn::Wait(what) => self.progress.say(&what),
-                    turn => self.take(turn, (&view, &members), now).await?,
+                    Turn::Wait(what) => self.progress.print(&what),
+                    turn => self.request_turn(turn, (&view, &members), now).await?,
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Acquires or renews the restart lock. Called before each poll, so that no other run acts on the state
     /// seen by that poll.
-    async fn has_the_floor(&mut self) -> bool {
+    async fn acquire_lock(&mut self) -> bool {
         match self.renew(None).await {
             Ok(has) => has,
             // A meta leader of an earlier release has no restart lock. It is restarted before any data node.
@@ -174,35 +174,35 @@ impl Restart {
     /// Renews the restart lock and requests the restart of `process`, if given. If the meta leader declines,
     /// prints its reason and returns `false`.
     async fn renew(&mut self, process: Option<Process>) -> Result<bool, AskError> {
-        let reply = self.client.renew(v1::RenewRequest { author: author(), run: self.run, process }).await?;
+        let reply = self.client.renew(v1::RenewRequest { author: author(), run: self.run_id, process }).await?;
         if !reply.not_now.is_empty() {
-            self.progress.say(&reply.not_now);
+            self.progress.print(&reply.not_now);
         }
         Ok(reply.not_now.is_empty())
     }
 
-    fn end_of_turn(&mut self, view: &View, members: &v1::MembersReply, now: Boot) {
-        let Some(restarted) = self.current.take().and_then(|current| current.ended(view, members, now))
+    fn end_of_turn(&mut self, view: &View, members: &v1::MembersReply, now: BootInstant) {
+        let Some(restarted) = self.current.take().and_then(|current| current.into_report(view, members, now))
         else {
             return;
         };
-        self.progress.say(&restarted.line());
+        self.progress.print(&restarted.line());
         self.done.push(restarted);
     }
 
     /// Sends the request for the current turn, and repeats it every `RESEND_INTERVAL`. `turn` becomes the
     /// current turn if there is none.
-    async fn take(
+    async fn request_turn(
         &mut self,
         turn: Turn,
         (view, members): (&View, &v1::MembersReply),
-        now: Boot,
+        now: BootInstant,
     ) -> Result<(), String> {
-        let current = self.current.get_or_insert_with(|| Current::new(turn, view, members, now));
-        if current.told.is_some_and(|told| now.since(told) < TELL_AGAIN) {
+        let current = self.current.get_or_insert_with(|| CurrentTurn::new(turn, view, members, now));
+        if current.requested_at.is_some_and(|told| now.since(told) < RESEND_INTERVAL) {
             return Ok(());
         }
-        current.told = Some(now);
+        current.requested_at = Some(now);
         let process = match current.turn {
             Turn::Server(id) => Process::Server(id),
             Turn::Node(_) => match current.life {
@@ -211,7 +211,7 @@ impl Restart {
             },
             Turn::HandOver(shard) => {
                 if let Err(why) = hand_over(&mut self.client, shard).await {
-                    self.progress.say(&format!("{}: {}", current.name, why.why()));
+                    self.progress.print(&format!("{}: {}", current.name, why.why()));
                 }
                 return Ok(());
             }
@@ -230,10 +230,10 @@ impl Restart {
 
 /// Fetches the cluster state and the meta group's members, adding the time this took to each meta server's
 /// uptime.
-async fn look(client: &mut Client, clock: &dyn Clock) -> Result<(View, v1::MembersReply), Ended> {
+async fn poll_cluster(client: &mut Client, clock: &dyn Clock) -> Result<(View, v1::MembersReply), Ended> {
     let (mut members, answered) = (client.members().await?, clock.boot());
     client.confirm_lag(&mut members).await;
-    let view = View::newest(client, members.quorum).await?;
+    let view = View::fetch_or_stale(client, members.quorum).await?;
     let since_ms = clock.boot().since(answered).as_millis() as u64;
     for member in members.members.iter_mut().filter(|member| member.lives_ms > 0) {
         member.lives_ms = member.lives_ms.saturating_add(since_ms);
@@ -270,14 +270,14 @@ fn version(view: &View, members: &v1::MembersReply, turn: &Turn) -> String {
     found.unwrap_or_default()
 }
 
-impl Current {
-    fn new(turn: Turn, view: &View, members: &v1::MembersReply, now: Boot) -> Self {
+impl CurrentTurn {
+    fn new(turn: Turn, view: &View, members: &v1::MembersReply, now: BootInstant) -> Self {
         let (name, before) = (name(view, &turn), version(view, members, &turn));
         let life = match turn {
             Turn::Node(node) => view.topology.nodes.get(&node).map(|row| row.incarnation),
             Turn::Server(_) | Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => None,
         };
-        Self { turn, name, before, life, began: now, told: None }
+        Self { turn, name, before, life, began: now, requested_at: None }
     }
 
     /// Returns whether the data node has a new incarnation that still runs the old binary, and so needs
@@ -290,7 +290,7 @@ impl Current {
     /// Returns whether this turn is over: `next` is a different step, and a restarted data node is running
     /// again.
     fn is_over(&self, next: &Turn, view: &View) -> bool {
-        let lives = match self.turn {
+        let is_back = match self.turn {
             Turn::Node(node) => view
                 .topology
                 .nodes
@@ -298,11 +298,11 @@ impl Current {
                 .is_none_or(|row| !row.dead && Some(row.incarnation) != self.life),
             Turn::Server(_) | Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => true,
         };
-        lives && self.turn != *next && !matches!(next, Turn::Wait(_))
+        is_back && self.turn != *next && !matches!(next, Turn::Wait(_))
     }
 
     /// Returns the report for this turn, or `None` if it was a failover.
-    fn ended(self, view: &View, members: &v1::MembersReply, now: Boot) -> Option<Restarted> {
+    fn into_report(self, view: &View, members: &v1::MembersReply, now: BootInstant) -> Option<Restarted> {
         let after = version(view, members, &self.turn);
         let took_ms = u64::try_from(now.since(self.began).as_millis()).unwrap_or(u64::MAX);
         let restarts = !matches!(self.turn, Turn::HandOver(_));
@@ -343,14 +343,14 @@ mod tests {
     use crate::admin::fixtures::{REPLICA, life, node, well};
 
     #[test]
-    fn a_worker_that_crashes_in_its_turn_is_not_taken_for_restarted() {
+    fn worker_crash_does_not_count_as_a_restart() {
         let (mut view, elapsed) = (well(), Duration::from_secs(10));
-        let current = Current::new(Turn::Node(REPLICA), &view, &v1::MembersReply::default(), Boot(0));
+        let current = CurrentTurn::new(Turn::Node(REPLICA), &view, &v1::MembersReply::default(), BootInstant(0));
         assert!(!current.has_crashed(&view, elapsed));
         node(&mut view, REPLICA).incarnation = life(2);
-        for (supervisor_lives_ms, crashed) in [(60_000, true), (1000, false)] {
+        for (supervisor_uptime_ms, crashed) in [(60_000, true), (1000, false)] {
             let report = view.reports.entry(REPLICA).or_default();
-            (report.life, report.health.lives_ms) = (Some(life(2)), supervisor_lives_ms);
+            (report.life, report.health.lives_ms) = (Some(life(2)), supervisor_uptime_ms);
             assert_eq!(current.has_crashed(&view, elapsed), crashed);
         }
     }

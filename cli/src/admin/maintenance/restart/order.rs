@@ -26,14 +26,14 @@ pub(super) enum Turn {
 /// Returns the next step, `elapsed` after the rolling restart began. Fails if continuing would leave a shard
 /// unserved.
 pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Result<Turn, String> {
-    if let Some(shard) = view.shards().into_iter().find(|shard| has_no_heir(view, shard, elapsed)) {
+    if let Some(shard) = view.shards().into_iter().find(|shard| lacks_successor(view, shard, elapsed)) {
         return Err(format!(
             "shard {} has no replica that could take over: a restart would leave its slots unserved. Give it one first: \
              `capstan add-node HOST:PORT --shard {0}`",
             shard.number
         ));
     }
-    if let Some(why) = of_meta(members) {
+    if let Some(why) = meta_wait_reason(members) {
         return Ok(Turn::Wait(why));
     }
     if let Some(server) = servers(members, elapsed).first() {
@@ -42,7 +42,7 @@ pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -
     if view.leader_is_new {
         return Ok(Turn::Wait("the meta leader is new, and not all nodes have found it yet".to_owned()));
     }
-    if let Some(why) = view.shards().into_iter().find_map(|shard| of_shard(view, shard)) {
+    if let Some(why) = view.shards().into_iter().find_map(|shard| shard_wait_reason(view, shard)) {
         return Ok(Turn::Wait(why));
     }
     if let Some(node) = view.topology.nodes.values().find(|node| is_between_lives(view, node)) {
@@ -67,7 +67,7 @@ pub(super) fn servers(members: &v1::MembersReply, elapsed: Duration) -> Vec<&v1:
 /// a crashed worker is replaced by the same binary.
 pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
     let mut nodes: Vec<_> =
-        view.topology.nodes.values().filter(|node| turn_comes(view, node, elapsed)).collect();
+        view.topology.nodes.values().filter(|node| needs_restart(view, node, elapsed)).collect();
     nodes.sort_by_key(|node| {
         (view.role(node) == Role::Primary, view.shard_number(node).unwrap_or(u32::MAX), node.id)
     });
@@ -77,41 +77,41 @@ pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
 /// Returns whether the node's incarnation has just exited, and the next one has not yet reported whether it
 /// runs the new binary.
 fn is_between_lives(view: &View, node: &NodeRow) -> bool {
-    let lately = view.reports.get(&node.id).filter(|report| report.heartbeat_age_ms < SILENT_MS);
+    let lately = view.reports.get(&node.id).filter(|report| report.heartbeat_age_ms < UNREACHABLE_AFTER_MS);
     lately.is_some_and(|report| node.dead || report.life != Some(node.incarnation))
 }
 
 /// Returns whether a process started before the rolling restart. An uptime of 0 comes from an older release
 /// that does not report it.
-fn is_old(lives_ms: u64, elapsed: Duration) -> bool {
-    lives_ms == 0 || Duration::from_millis(lives_ms) > elapsed
+fn is_old(uptime_ms: u64, elapsed: Duration) -> bool {
+    uptime_ms == 0 || Duration::from_millis(uptime_ms) > elapsed
 }
 
-fn turn_comes(view: &View, node: &NodeRow, elapsed: Duration) -> bool {
+fn needs_restart(view: &View, node: &NodeRow, elapsed: Duration) -> bool {
     let of_this_life = |report: &&Report| !node.dead && report.life == Some(node.incarnation);
     let report = view.reports.get(&node.id).filter(of_this_life);
     report.is_some_and(|report| {
-        let said = report.health.lives_ms;
-        is_old(if said == 0 { 0 } else { said + report.heartbeat_age_ms }, elapsed)
+        let uptime_ms = report.health.lives_ms;
+        is_old(if uptime_ms == 0 { 0 } else { uptime_ms + report.heartbeat_age_ms }, elapsed)
     })
 }
 
 /// How long after its last heartbeat a dead replica is still expected back. It may have crashed, or been
 /// restarted by another run.
-const BACK_WITHIN_MS: u64 = 30_000;
+const REPLICA_RETURN_TIMEOUT_MS: u64 = 30_000;
 
 /// Returns whether the shard has slots and its primary still needs a restart, but no replica could take over.
-fn has_no_heir(view: &View, shard: &ShardRow, elapsed: Duration) -> bool {
+fn lacks_successor(view: &View, shard: &ShardRow, elapsed: Duration) -> bool {
     let expected = |node: &NodeRow| {
         !view.is_lost(node)
-            && view.reports.get(&node.id).is_some_and(|it| it.heartbeat_age_ms < BACK_WITHIN_MS)
+            && view.reports.get(&node.id).is_some_and(|it| it.heartbeat_age_ms < REPLICA_RETURN_TIMEOUT_MS)
     };
-    let lives = |id: &NodeId| view.topology.nodes.get(id).is_some_and(|node| !node.dead || expected(node));
-    let to_come = view.topology.nodes.get(&shard.primary).is_some_and(|node| turn_comes(view, node, elapsed));
-    to_come && !view.topology.runs_of(shard.id).is_empty() && !shard.replicas.iter().any(lives)
+    let is_available = |id: &NodeId| view.topology.nodes.get(id).is_some_and(|node| !node.dead || expected(node));
+    let to_come = view.topology.nodes.get(&shard.primary).is_some_and(|node| needs_restart(view, node, elapsed));
+    to_come && !view.topology.runs_of(shard.id).is_empty() && !shard.replicas.iter().any(is_available)
 }
 
-fn of_meta(members: &v1::MembersReply) -> Option<String> {
+fn meta_wait_reason(members: &v1::MembersReply) -> Option<String> {
     if !members.quorum {
         return Some("the meta group has no quorum".to_owned());
     }
@@ -122,10 +122,10 @@ fn of_meta(members: &v1::MembersReply) -> Option<String> {
 }
 
 /// A node without a heartbeat for this long counts as unreachable. It spans several heartbeat intervals.
-const SILENT_MS: u64 = 1500;
+const UNREACHABLE_AFTER_MS: u64 = 1500;
 
 /// Returns why the shard is not ready for another restart, or `None` if it is ready.
-fn of_shard(view: &View, shard: &ShardRow) -> Option<String> {
+fn shard_wait_reason(view: &View, shard: &ShardRow) -> Option<String> {
     let (number, slots) = (shard.number, view.topology.runs_of(shard.id));
     if !slots.is_empty() && !view.holds_lease(shard.primary) {
         return Some(format!("shard {number}: {} is not served yet", view.address(shard.primary)));
@@ -133,15 +133,15 @@ fn of_shard(view: &View, shard: &ShardRow) -> Option<String> {
     let replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
     let counted: Vec<&NodeRow> = replicas.filter(|node| !view.is_lost(node)).collect();
     let primary = view.topology.nodes.get(&shard.primary).filter(|_| !slots.is_empty());
-    let is_silent = |node: &&&NodeRow| {
-        view.reports.get(&node.id).is_none_or(|report| report.heartbeat_age_ms >= SILENT_MS)
+    let is_unreachable = |node: &&&NodeRow| {
+        view.reports.get(&node.id).is_none_or(|report| report.heartbeat_age_ms >= UNREACHABLE_AFTER_MS)
     };
-    if let Some(silent) = primary.iter().chain(&counted).find(is_silent) {
+    if let Some(silent) = primary.iter().chain(&counted).find(is_unreachable) {
         return Some(format!("shard {number}: {} is unreachable", view.address(silent.id)));
     }
-    let is_basing =
+    let awaits_first_checkpoint =
         |id| view.reports.get(&id).and_then(|it| it.disk.as_ref()).is_some_and(|disk| disk.basing);
-    let behind = counted.into_iter().find(|node| node.dead || !view.is_whole(node) || is_basing(node.id))?;
+    let behind = counted.into_iter().find(|node| node.dead || !view.is_synced(node) || awaits_first_checkpoint(node.id))?;
     Some(format!("shard {number}: {} is not in sync yet", view.address(behind.id)))
 }
 
@@ -152,7 +152,7 @@ mod tests {
 
     const ELAPSED: Duration = Duration::from_secs(10);
 
-    fn meta(lives_ms: [u64; 3]) -> v1::MembersReply {
+    fn meta(uptimes_ms: [u64; 3]) -> v1::MembersReply {
         let member = |(at, lives_ms)| v1::Member {
             id: at as u64 + 1,
             leader: at == 0,
@@ -160,7 +160,7 @@ mod tests {
             lives_ms,
             ..v1::Member::default()
         };
-        let members = lives_ms.into_iter().enumerate().map(member).collect();
+        let members = uptimes_ms.into_iter().enumerate().map(member).collect();
         v1::MembersReply { quorum: true, members, ..v1::MembersReply::default() }
     }
 
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn meta_servers_come_first_and_their_leader_last() {
-        let turn = |lives| next(&old(), &meta(lives), ELAPSED);
+        let turn = |uptimes_ms| next(&old(), &meta(uptimes_ms), ELAPSED);
         assert_eq!(turn([60_000, 60_000, 0]), Ok(Turn::Server(2)));
         assert_eq!(turn([60_000, 9000, 0]), Ok(Turn::Server(3)), "one that does not say is older");
         assert_eq!(turn([60_000, 9000, 9000]), Ok(Turn::Server(1)));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_hands_over_before_its_turn_and_nobody_goes_while_a_copy_is_made() {
+    fn primary_fails_over_first_and_restarts_wait_for_full_syncs() {
         let (mut view, fresh) = (old(), meta([1; 3]));
         assert_eq!(next(&view, &fresh, ELAPSED), Ok(Turn::Node(REPLICA)));
         view.reports.entry(REPLICA).or_default().health.lives_ms = 1000;
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_whose_only_copy_would_be_lost_stops_everything_before_it_begins() {
+    fn shard_without_a_replica_prevents_the_rolling_restart() {
         let mut view = old();
         view.topology.shards.get_mut(&SHARD).expect("there").replicas.clear();
         let why = next(&view, &meta([60_000; 3]), ELAPSED).expect_err("its data would be lost");

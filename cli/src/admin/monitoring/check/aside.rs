@@ -11,7 +11,7 @@ use capstan_proto::rpc::v1;
 pub(super) const TAIL: &str = "set-aside-tail";
 
 /// Returns the address and the report of each node that reports set-aside data.
-fn told(view: &View) -> impl Iterator<Item = (String, &v1::SetAside)> {
+fn reports(view: &View) -> impl Iterator<Item = (String, &v1::SetAside)> {
     view.topology
         .nodes
         .keys()
@@ -19,13 +19,13 @@ fn told(view: &View) -> impl Iterator<Item = (String, &v1::SetAside)> {
 }
 
 /// Returns an error for each node that is blocked until an operator acts.
-pub(super) fn wrong(view: &View) -> Vec<Finding> {
-    told(view).filter_map(|(at, aside)| blocked(&at, aside)).collect()
+pub(super) fn errors(view: &View) -> Vec<Finding> {
+    reports(view).filter_map(|(at, aside)| blocked(&at, aside)).collect()
 }
 
 /// Returns warnings for the set-aside entries of all nodes.
-pub(super) fn soon(view: &View) -> Vec<Finding> {
-    told(view).flat_map(|(at, aside)| entries(&at, aside)).collect()
+pub(super) fn warnings(view: &View) -> Vec<Finding> {
+    reports(view).flat_map(|(at, aside)| entries(&at, aside)).collect()
 }
 
 fn blocked(at: &str, aside: &v1::SetAside) -> Option<Finding> {
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_named_with_their_command_and_only_a_node_that_waits_is_wrong() {
+    fn entries_are_warnings_and_only_a_blocked_node_is_an_error() {
         let entry = |name: &str| v1::AsideEntry { name: name.into(), bytes: 5, ..v1::AsideEntry::default() };
         let told = vec![entry("7-left-000000ab.rdb"), entry("7-tail-000000ab.rdb")];
         let mut aside =

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// How long before its expiry a certificate is reported.
 const WARN_WITHIN_MS: u64 = 30 * 86_400_000;
 /// Maximum number of servers listed in one finding.
-const NAMED_MAX: usize = 5;
+const LISTED_SERVERS_MAX: usize = 5;
 
 /// Returns `(errors, warnings)` for expired and expiring certificates, with one finding per expiry time.
 pub(super) fn findings(view: &View, members: &v1::MembersReply, now: UnixMs) -> (Vec<Finding>, Vec<Finding>) {
@@ -25,9 +25,9 @@ pub(super) fn findings(view: &View, members: &v1::MembersReply, now: UnixMs) -> 
     }
     let (mut errors, mut warnings) = (Vec::new(), Vec::new());
     for (at, servers) in by_date {
-        let mut named = servers[..servers.len().min(NAMED_MAX)].join(", ");
-        if servers.len() > NAMED_MAX {
-            named.push_str(&format!(" and {} more", servers.len() - NAMED_MAX));
+        let mut named = servers[..servers.len().min(LISTED_SERVERS_MAX)].join(", ");
+        if servers.len() > LISTED_SERVERS_MAX {
+            named.push_str(&format!(" and {} more", servers.len() - LISTED_SERVERS_MAX));
         }
         let (list, kind, verb) = match at < now.0 {
             true => (&mut errors, "certificate-expired", "expired"),

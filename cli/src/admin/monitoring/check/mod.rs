@@ -33,13 +33,13 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
     let mut members = client.members().await?;
     client.confirm_lag(&mut members).await;
-    let view = View::newest(&mut client, members.quorum).await?;
-    let view = if members.quorum { unexplained::counted_in(&mut client, view).await? } else { view };
-    let of_keys = open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
-    let wrong = health::wrong(&view, &members).1.into_iter().chain(of_keys).collect();
-    let mut report = CheckReport { wrong, soon: soon(&view, &members) };
-    report.wrong.extend(aside::wrong(&view));
-    report.soon.extend(aside::soon(&view));
+    let view = View::fetch_or_stale(&mut client, members.quorum).await?;
+    let view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
+    let key_findings = open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
+    let wrong = health::assess(&view, &members).1.into_iter().chain(key_findings).collect();
+    let mut report = CheckReport { wrong, soon: warnings(&view, &members) };
+    report.wrong.extend(aside::errors(&view));
+    report.soon.extend(aside::warnings(&view));
     let (expired, expiring) = certificates::findings(&view, &members, Env::real().clock.wall());
     report.wrong.extend(expired);
     report.soon.extend(expiring);
@@ -55,7 +55,7 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
             counted(wrong as u64, "error"),
             counted(soon as u64, "warning")
         ))),
-        false => Ok(Ended::Well),
+        false => Ok(Ended::Success),
     }
 }
 
@@ -71,7 +71,7 @@ fn print(report: &CheckReport) {
     if all.is_empty() {
         output::line("0 errors, 0 warnings");
     }
-    output::lay_out_here(all).iter().for_each(output::line);
+    output::lay_out_pairs(all).iter().for_each(output::line);
 }
 
 /// Returns a finding if any slots are open. They are served, so `status` ignores them, but multi-key commands
@@ -86,20 +86,20 @@ fn open_slots(view: &View) -> Option<Finding> {
 }
 
 /// Returns the warnings: conditions that are harmless now but need attention, such as missing redundancy.
-fn soon(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
-    let mut findings = of_meta(members);
+fn warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
+    let mut findings = meta_warnings(members);
     let machines: BTreeSet<&str> = view.topology.nodes.values().map(machine).collect();
     for shard in view.shards() {
-        findings.extend(of_shard(view, shard, machines.len() > 1));
+        findings.extend(shard_warnings(view, shard, machines.len() > 1));
     }
-    findings.extend(view.topology.nodes.values().filter_map(|node| of_node(view, node)));
-    findings.extend(of_versions(view, members));
+    findings.extend(view.topology.nodes.values().filter_map(|node| node_warning(view, node)));
+    findings.extend(upgrade_warning(view, members));
     findings.extend(settings::conflicts(view));
     findings.extend(passwords::differing(view));
     findings
 }
 
-fn of_meta(members: &v1::MembersReply) -> Vec<Finding> {
+fn meta_warnings(members: &v1::MembersReply) -> Vec<Finding> {
     let mut findings = Vec::new();
     let voters: Vec<&v1::Member> = members.members.iter().filter(|member| member.voter).collect();
     let (all, alive) = (voters.len(), voters.iter().filter(|member| member.reachable).count());
@@ -137,7 +137,7 @@ fn host(member: &v1::Member) -> &str {
     member.address.rsplit_once(':').map_or("", |(host, _)| host)
 }
 
-fn of_shard(view: &View, shard: &ShardRow, many_machines: bool) -> Vec<Finding> {
+fn shard_warnings(view: &View, shard: &ShardRow, many_machines: bool) -> Vec<Finding> {
     let (number, mut findings) = (shard.number, Vec::new());
     let slots = view::count(&view.topology.runs_of(shard.id));
     if slots == 0 {
@@ -164,7 +164,7 @@ fn of_shard(view: &View, shard: &ShardRow, many_machines: bool) -> Vec<Finding> 
     findings
 }
 
-fn of_node(view: &View, node: &NodeRow) -> Option<Finding> {
+fn node_warning(view: &View, node: &NodeRow) -> Option<Finding> {
     let at = address(&node.addresses);
     let health = view.reports.get(&node.id).map(|report| &report.health);
     let free = view.role(node) == Role::Unassigned && !node.dead;
@@ -172,7 +172,7 @@ fn of_node(view: &View, node: &NodeRow) -> Option<Finding> {
         let found = Finding::new("drained", &at, format!("node {at} is drained: it will not be promoted"));
         return Some(found.advise(format!("run `capstan drain {at} --end` when the maintenance is done")));
     }
-    if free && view.silent_for(node.id).is_none() {
+    if free && view.unreachable_for(node.id).is_none() {
         let found = Finding::new("free", &at, format!("node {at} belongs to no shard"));
         let refusal = admission::must_be_empty(view, &[node.id]).err();
         return Some(
@@ -189,7 +189,7 @@ fn of_node(view: &View, node: &NodeRow) -> Option<Finding> {
 const BUSY_MS: u64 = 1000;
 
 /// Returns a warning if an upgrade is unfinished: versions differ, or the feature level is held back.
-fn of_versions(view: &View, members: &v1::MembersReply) -> Option<Finding> {
+fn upgrade_warning(view: &View, members: &v1::MembersReply) -> Option<Finding> {
     let nodes = view.topology.nodes.values().filter(|node| !node.dead).map(|node| node.software.as_str());
     let servers =
         members.members.iter().filter(|member| member.reachable).map(|member| member.software.as_str());
@@ -227,29 +227,29 @@ mod tests {
     }
 
     #[test]
-    fn what_the_next_failure_would_take_is_said_before_it_comes() {
+    fn missing_redundancy_is_a_warning() {
         let (a, b, c) = (("a", true), ("b", true), ("c", true));
-        assert!(kinds(of_meta(&meta(&[a, b, c]))).is_empty());
-        assert_eq!(kinds(of_meta(&meta(&[a]))), ["one-meta-server"]);
-        assert_eq!(kinds(of_meta(&meta(&[a, b, ("c", false)]))), ["last-quorum"]);
-        assert_eq!(kinds(of_meta(&meta(&[a, b]))), ["even-meta-servers"]);
-        assert_eq!(kinds(of_meta(&meta(&[a, a, b]))), ["meta-on-one-machine"]);
+        assert!(kinds(meta_warnings(&meta(&[a, b, c]))).is_empty());
+        assert_eq!(kinds(meta_warnings(&meta(&[a]))), ["one-meta-server"]);
+        assert_eq!(kinds(meta_warnings(&meta(&[a, b, ("c", false)]))), ["last-quorum"]);
+        assert_eq!(kinds(meta_warnings(&meta(&[a, b]))), ["even-meta-servers"]);
+        assert_eq!(kinds(meta_warnings(&meta(&[a, a, b]))), ["meta-on-one-machine"]);
         let mut view = well();
-        assert!(of_shard(&view, &view.topology.shards[&SHARD], false).is_empty());
-        assert_eq!(kinds(of_shard(&view, &view.topology.shards[&SHARD], true)), ["copies-on-one-machine"]);
+        assert!(shard_warnings(&view, &view.topology.shards[&SHARD], false).is_empty());
+        assert_eq!(kinds(shard_warnings(&view, &view.topology.shards[&SHARD], true)), ["copies-on-one-machine"]);
         node(&mut view, REPLICA).addresses.ip = "10.0.0.2".into();
-        assert!(of_shard(&view, &view.topology.shards[&SHARD], true).is_empty());
+        assert!(shard_warnings(&view, &view.topology.shards[&SHARD], true).is_empty());
         view.topology.shards.get_mut(&SHARD).expect("there").replicas.clear();
-        assert_eq!(kinds(of_shard(&view, &view.topology.shards[&SHARD], true)), ["no-replica"]);
+        assert_eq!(kinds(shard_warnings(&view, &view.topology.shards[&SHARD], true)), ["no-replica"]);
     }
 
     #[test]
-    fn an_upgrade_that_was_left_half_way_is_named() {
+    fn unfinished_upgrade_is_a_warning() {
         let mut view = well();
         node(&mut view, REPLICA).software = "0.2.0".into();
         let mut members = meta(&[("a", true)]);
         members.members[0].software = "0.1.0".into();
-        let found = of_versions(&view, &members).expect("two versions");
+        let found = upgrade_warning(&view, &members).expect("two versions");
         assert!(found.what.contains("0.1.0, 0.2.0"), "{found:?}");
     }
 }

@@ -6,7 +6,7 @@ use crate::admin::view::View;
 use std::collections::BTreeMap;
 
 /// Maximum number of distinct passwords in the finding, and of nodes listed for each.
-const NAMED_MAX: usize = 5;
+const LISTED_MAX: usize = 5;
 
 /// Returns a finding unless all nodes have the same password, or none has one.
 pub(super) fn differing(view: &View) -> Option<Finding> {
@@ -26,11 +26,11 @@ pub(super) fn differing(view: &View) -> Option<Finding> {
             _ if at == usize::from(has_none) => "one",
             _ => "another",
         };
-        let more = nodes.len().saturating_sub(NAMED_MAX);
+        let more = nodes.len().saturating_sub(LISTED_MAX);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        format!("{which} on {}{more}", nodes[..nodes.len().min(NAMED_MAX)].join(", "))
+        format!("{which} on {}{more}", nodes[..nodes.len().min(LISTED_MAX)].join(", "))
     };
-    let groups = Vec::from_iter(groups.iter().take(NAMED_MAX).enumerate().map(group)).join("; ");
+    let groups = Vec::from_iter(groups.iter().take(LISTED_MAX).enumerate().map(group)).join("; ");
     let finding = Finding::new(
         "password-differs",
         "requirepass",

@@ -5,7 +5,7 @@ use crate::admin::view::View;
 use std::collections::BTreeMap;
 
 /// Maximum number of nodes listed in one finding.
-const NAMED_MAX: usize = 5;
+const LISTED_NODES_MAX: usize = 5;
 
 /// Returns one finding for each configured value that is not in effect.
 pub(super) fn conflicts(view: &View) -> Vec<Finding> {
@@ -19,9 +19,9 @@ pub(super) fn conflicts(view: &View) -> Vec<Finding> {
     }
     let finding = |((name, own), nodes): ((&str, &str), Vec<String>)| {
         let value = view.topology.setting(name).unwrap_or_default();
-        let mut named = nodes[..nodes.len().min(NAMED_MAX)].join(", ");
-        if nodes.len() > NAMED_MAX {
-            named.push_str(&format!(" and {} more", nodes.len() - NAMED_MAX));
+        let mut named = nodes[..nodes.len().min(LISTED_NODES_MAX)].join(", ");
+        if nodes.len() > LISTED_NODES_MAX {
+            named.push_str(&format!(" and {} more", nodes.len() - LISTED_NODES_MAX));
         }
         let what = format!(
             "{name} is {own} in the configuration of {named}, but the cluster's value {value} applies"

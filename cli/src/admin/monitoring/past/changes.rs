@@ -25,8 +25,8 @@ pub(super) struct Difference {
 }
 
 pub(super) fn between(old: &View, new: &View) -> Vec<Difference> {
-    let (mut gone, mut changes) = (things(old), Vec::new());
-    for mut thing in things(new) {
+    let (mut gone, mut changes) = (all_as_added(old), Vec::new());
+    for mut thing in all_as_added(new) {
         let known = gone.iter().position(|was| (was.kind, &was.id) == (thing.kind, &thing.id));
         thing.from = known.and_then(|at| gone.remove(at).to);
         if let (Some(from), Some(to)) = (&mut thing.from, &mut thing.to) {
@@ -42,18 +42,18 @@ pub(super) fn between(old: &View, new: &View) -> Vec<Difference> {
 }
 
 /// Returns every object of a version as an addition.
-fn things(view: &View) -> Vec<Difference> {
+fn all_as_added(view: &View) -> Vec<Difference> {
     let Snapshot { level, shards, nodes, migrations, open_slots, settings, .. } = Snapshot::of(view);
     let mut all =
-        vec![came("cluster", "", "", json!({ "level": level })), came("settings", "", "", settings)];
-    all.extend(shards.iter().map(|shard| came("shard", &shard.id, &shard.number.to_string(), shard)));
-    all.extend(nodes.iter().map(|node| came("node", &node.id, &node.address, node)));
-    all.extend(migrations.iter().map(|moving| came("migration", &moving.id, &moving.id, moving)));
-    all.extend(open_slots.iter().map(|open| came("open slot", &open.name(), &open.name(), open)));
+        vec![added("cluster", "", "", json!({ "level": level })), added("settings", "", "", settings)];
+    all.extend(shards.iter().map(|shard| added("shard", &shard.id, &shard.number.to_string(), shard)));
+    all.extend(nodes.iter().map(|node| added("node", &node.id, &node.address, node)));
+    all.extend(migrations.iter().map(|moving| added("migration", &moving.id, &moving.id, moving)));
+    all.extend(open_slots.iter().map(|open| added("open slot", &open.name(), &open.name(), open)));
     all
 }
 
-fn came(kind: &'static str, id: &str, name: &str, what: impl Serialize) -> Difference {
+fn added(kind: &'static str, id: &str, name: &str, what: impl Serialize) -> Difference {
     Difference { kind, id: id.to_owned(), name: name.to_owned(), from: None, to: fields(what) }
 }
 
@@ -67,8 +67,8 @@ fn slots(old: &View, new: &View) -> Vec<Difference> {
     let all: Vec<_> = Slot::all().map(|slot| (slot.number(), owners(slot))).collect();
     let runs = all.chunk_by(|one, next| one.1 == next.1).filter_map(|run| {
         let ((first, [from, to]), (last, _)) = (run.first()?, run.last()?);
-        let name = snapshot::written(&[[*first, *last]]);
-        let moved = came("slots", &name, &name, json!({ "shard": to }));
+        let name = snapshot::format_ranges(&[[*first, *last]]);
+        let moved = added("slots", &name, &name, json!({ "shard": to }));
         (from != to).then(|| Difference { from: fields(json!({ "shard": from })), ..moved })
     });
     runs.collect()
@@ -77,7 +77,7 @@ fn slots(old: &View, new: &View) -> Vec<Difference> {
 impl Difference {
     /// Formats the difference as a table row. Each node gets the name that it had in the respective version.
     pub(super) fn cells(&self, old: &View, new: &View) -> Vec<String> {
-        let (sign, told): (char, Vec<String>) = match (&self.from, &self.to) {
+        let (sign, details): (char, Vec<String>) = match (&self.from, &self.to) {
             (Some(from), Some(to)) => {
                 let both = from.iter().zip(to.values());
                 (
@@ -88,13 +88,13 @@ impl Difference {
                     .collect(),
                 )
             }
-            (None, to) => ('+', to.iter().flatten().filter_map(|field| worth_telling(new, field)).collect()),
+            (None, to) => ('+', to.iter().flatten().filter_map(|field| notable_field(new, field)).collect()),
             (from, None) => {
-                ('-', from.iter().flatten().filter_map(|field| worth_telling(old, field)).collect())
+                ('-', from.iter().flatten().filter_map(|field| notable_field(old, field)).collect())
             }
         };
         let gap = if sign == '~' { "\n" } else { ", " };
-        vec![format!("{sign} {} {}", self.kind, self.name), told.join(gap)]
+        vec![format!("{sign} {} {}", self.kind, self.name), details.join(gap)]
     }
 }
 
@@ -103,7 +103,7 @@ fn label(field: &str) -> &str {
     if field == "whole" { "synced" } else { field }
 }
 
-fn worth_telling(view: &View, (field, value): (&String, &Value)) -> Option<String> {
+fn notable_field(view: &View, (field, value): (&String, &Value)) -> Option<String> {
     let text = text(view, value);
     let names_it = ["id", "number", "address"].contains(&field.as_str());
     (!names_it && text != "none" && text != "no").then(|| format!("{} {text}", label(field)))
@@ -113,7 +113,7 @@ fn text(view: &View, value: &Value) -> String {
     let said = match value {
         Value::Null => String::new(),
         Value::Bool(so) => if *so { "yes" } else { "no" }.to_owned(),
-        Value::String(text) => names::in_words(view, text),
+        Value::String(text) => names::replace_ids(view, text),
         Value::Array(all) => {
             // An array of numbers is a slot range.
             let gap = if all.iter().all(Value::is_number) { "-" } else { " " };
@@ -132,7 +132,7 @@ mod tests {
     use capstan_proto::topology::Row;
 
     #[test]
-    fn what_came_went_and_changed_is_told_by_the_names_of_its_time() {
+    fn differences_use_the_node_names_of_each_version() {
         let (old, mut new) = (well(), well());
         assert!(between(&old, &new).is_empty());
         new.topology.set(Row::NodeGone(REPLICA));

@@ -21,13 +21,13 @@ use snapshot::Snapshot;
 /// A version of the cluster state, with the time and description of the event that produced it, if the
 /// history still has that event.
 #[derive(Serialize)]
-struct Moment {
+struct VersionInfo {
     version: String,
     time: Option<String>,
     what: Option<String>,
 }
 
-impl Moment {
+impl VersionInfo {
     fn text(&self) -> String {
         self.time.as_ref().map_or_else(|| self.version.clone(), |time| format!("{} of {time}", self.version))
     }
@@ -36,47 +36,47 @@ impl Moment {
 #[derive(Serialize)]
 struct TopologyReport {
     #[serde(flatten)]
-    moment: Moment,
+    moment: VersionInfo,
     #[serde(flatten)]
     snapshot: Snapshot,
 }
 
 pub(super) async fn topology(args: TopologyArgs) -> Result<Ended, Ended> {
-    let (moment, view) = look(&mut connect(&args.ask)?, args.at).await?;
+    let (moment, view) = fetch_state(&mut connect(&args.ask)?, args.at).await?;
     let snapshot = Snapshot::of(&view);
     if args.ask.json {
         output::json(&TopologyReport { moment, snapshot });
-        return Ok(Ended::Well);
+        return Ok(Ended::Success);
     }
     let made = moment.what.iter().map(|what| ("after", what.clone()));
     let head = [("version", moment.text())].into_iter().chain(made).chain(snapshot.remarks());
-    let head = head.map(|(name, text)| (name, names::in_words(&view, &text)));
-    output::lay_out_here(head).iter().for_each(output::line);
+    let head = head.map(|(name, text)| (name, names::replace_ids(&view, &text)));
+    output::lay_out_pairs(head).iter().for_each(output::line);
     output::line("");
     output::table(&snapshot::Shard::HEADER, snapshot.shards.iter().map(|shard| shard.cells(&view)));
     output::line("");
     output::table(&snapshot::Node::HEADER, snapshot.nodes.iter().map(snapshot::Node::cells));
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-    let (to, new) = look(&mut client, args.to).await?;
+    let (to, new) = fetch_state(&mut client, args.to).await?;
     let (from, old) = match (args.from, new.topology.version.generation) {
         // The initial state is empty, so it need not be fetched and is available even if no server retains
         // it.
         (At::Index(index @ 0..=1), 0)
         | (At::Version(v1::Version { generation: 0, index: index @ 0..=1 }), _) => {
-            (Moment { version: format!("0.{index}"), time: None, what: None }, View::default())
+            (VersionInfo { version: format!("0.{index}"), time: None, what: None }, View::default())
         }
-        (at, _) => look(&mut client, Some(at)).await?,
+        (at, _) => fetch_state(&mut client, Some(at)).await?,
     };
     let changes = changes::between(&old, &new);
     if args.ask.json {
         output::json(&json!({ "from": from, "to": to, "changes": changes }));
-        return Ok(Ended::Well);
+        return Ok(Ended::Success);
     }
-    output::lay_out_here([("from", from.text()), ("to", to.text())]).iter().for_each(output::line);
+    output::lay_out_pairs([("from", from.text()), ("to", to.text())]).iter().for_each(output::line);
     output::line("");
     match changes.is_empty() {
         true => output::line("no differences"),
@@ -84,12 +84,12 @@ pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
             output::table(&["  WHAT", "DIFFERENCE"], changes.iter().map(|change| change.cells(&old, &new)))
         }
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 /// Fetches the cluster state at `at`, or the newest for `None`. This works without a quorum, because a past
 /// version is the same on every server that has reached it.
-async fn look(client: &mut Client, at: Option<At>) -> Result<(Moment, View), Ended> {
+async fn fetch_state(client: &mut Client, at: Option<At>) -> Result<(VersionInfo, View), Ended> {
     let linearizable = client.members().await?.quorum;
     if !linearizable && matches!(at, None | Some(At::TimeMs(_))) {
         crate::logging::error(
@@ -100,5 +100,5 @@ async fn look(client: &mut Client, at: Option<At>) -> Result<(Moment, View), End
     let view =
         View::read(v1::StateReply { version, rows, ..v1::StateReply::default() }).map_err(Ended::refused)?;
     let (time, what) = made_by.map(|event| (output::time(event.time_ms), event.what)).unzip();
-    Ok((Moment { version: view.topology.version.to_string(), time, what }, view))
+    Ok((VersionInfo { version: view.topology.version.to_string(), time, what }, view))
 }

@@ -16,8 +16,8 @@ pub(super) struct Snapshot {
     pub(super) level: u32,
     pub(super) shards: Vec<Shard>,
     pub(super) nodes: Vec<Node>,
-    pub(super) migrations: Vec<Moving>,
-    pub(super) open_slots: Vec<Open>,
+    pub(super) migrations: Vec<MigrationEntry>,
+    pub(super) open_slots: Vec<OpenSlot>,
     /// All settings, including those at their default.
     pub(super) settings: BTreeMap<&'static str, String>,
     #[serde(skip)]
@@ -54,7 +54,7 @@ pub(super) struct Node {
 }
 
 #[derive(Serialize)]
-pub(super) struct Moving {
+pub(super) struct MigrationEntry {
     /// `SHARD.ATTEMPT`.
     pub(super) id: String,
     source: Option<u32>,
@@ -63,7 +63,7 @@ pub(super) struct Moving {
 }
 
 #[derive(Serialize)]
-pub(super) struct Open {
+pub(super) struct OpenSlot {
     slot: u16,
     shard: Option<u32>,
     migrating_to: Option<u32>,
@@ -81,8 +81,8 @@ impl Snapshot {
             level: topology.level.0,
             shards: view.shards().into_iter().map(|row| Shard::of(row, &owned(Some(row.id)))).collect(),
             nodes,
-            migrations: topology.migrations.values().map(|row| Moving::of(view, row)).collect(),
-            open_slots: topology.open.iter().map(|(at, mark)| Open::of(view, *at, *mark)).collect(),
+            migrations: topology.migrations.values().map(|row| MigrationEntry::of(view, row)).collect(),
+            open_slots: topology.open.iter().map(|(at, mark)| OpenSlot::of(view, *at, *mark)).collect(),
             settings: CLUSTER_SETTINGS.iter().map(|row| setting(row.name)).collect(),
             unowned: owned(None),
         }
@@ -99,8 +99,8 @@ impl Snapshot {
         for Shard { number, failover_to, .. } in &self.shards {
             all.extend(failover_to.iter().map(|node| ("failover", format!("of shard {number} to {node}"))));
         }
-        for Moving { source, target, slots, .. } in &self.migrations {
-            all.push(("moving", format!("{} from {} to {}", written(slots), owner(*source), owner(*target))));
+        for MigrationEntry { source, target, slots, .. } in &self.migrations {
+            all.push(("moving", format!("{} from {} to {}", format_ranges(slots), owner(*source), owner(*target))));
         }
         for open in &self.open_slots {
             let way = if open.migrating_to.is_some() { "to" } else { "from" };
@@ -133,11 +133,11 @@ impl Shard {
     pub(super) fn cells(&self, view: &View) -> Vec<String> {
         vec![
             self.number.to_string(),
-            names::in_words(view, &self.primary),
+            names::replace_ids(view, &self.primary),
             self.replicas.len().to_string(),
             self.epoch.to_string(),
             self.slot_count.to_string(),
-            written(&self.slots),
+            format_ranges(&self.slots),
         ]
     }
 }
@@ -168,7 +168,7 @@ impl Node {
             (false, true) => "in sync".to_owned(),
             (false, false) if self.role == Role::Replica.name() => "syncing".to_owned(),
             (false, false) if self.brings.is_empty() => "empty".to_owned(),
-            (false, false) => format!("brings {}", written(&self.brings)),
+            (false, false) => format!("brings {}", format_ranges(&self.brings)),
         };
         vec![
             names::short(&self.id),
@@ -182,7 +182,7 @@ impl Node {
     }
 }
 
-impl Moving {
+impl MigrationEntry {
     fn of(view: &View, row: &Migration) -> Self {
         let (source, target) = (number(view, row.id.source), row.target.and_then(|id| number(view, id)));
         Self {
@@ -194,7 +194,7 @@ impl Moving {
     }
 }
 
-impl Open {
+impl OpenSlot {
     fn of(view: &View, (slot, shard): (Slot, ShardId), mark: Mark) -> Self {
         let (migrating_to, importing_from) = match mark {
             Mark::Migrating { to } => (number(view, to), None),
@@ -221,7 +221,7 @@ fn pairs(ranges: &[SlotRange]) -> Vec<[u16; 2]> {
 }
 
 /// Formats slot ranges, as in `0-5460 9000`.
-pub(super) fn written(runs: &[[u16; 2]]) -> String {
+pub(super) fn format_ranges(runs: &[[u16; 2]]) -> String {
     let one =
         |[first, last]: &[u16; 2]| if first == last { first.to_string() } else { format!("{first}-{last}") };
     runs.iter().map(one).collect::<Vec<_>>().join(" ")

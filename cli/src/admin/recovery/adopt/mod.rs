@@ -14,7 +14,7 @@ use crate::admin::change::{author, request_id};
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::prompt::confirm;
 use crate::admin::view::View;
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::args::recovery::AdoptArgs;
 use crate::output::{self, Code, Ended};
 use crate::progress::StatusLines;
@@ -29,27 +29,27 @@ use serde_json::json;
 use std::time::Duration;
 use survey::Survey;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     let (ask, mut client) = (&args.ask, connect_with_secret(&args.ask).await?);
-    let present = look(&mut client, ask, |view| view.topology.level >= Level::FIFTH).await?.topology;
+    let present = poll_until(&mut client, ask, |view| view.topology.level >= Level::FIFTH).await?.topology;
     let group = present.group.filter(|_| present.level >= Level::FIFTH).ok_or_else(|| {
         Ended::refused("some servers of this meta group are unreachable, or run an earlier release: see `capstan status`")
     })?;
     let level = present.level;
     let is_restored = present.version.generation > 0;
-    let known = if is_restored { present } else { beginning(&args, &present)? };
+    let known = if is_restored { present } else { initial_state(&args, &present)? };
     let mut survey = Survey::take(&args, group, known).await?;
     let mut recovered = RecoveredState::of(&survey).map_err(Ended::refused)?;
-    let strangers = survey.strangers();
-    let names = Vec::from_iter(strangers.iter().map(|node| survey.newest.address(*node)));
+    let unbound = survey.unbound_nodes();
+    let names = Vec::from_iter(unbound.iter().map(|node| survey.newest.address(*node)));
     if !ask.json {
         recovered.notes.iter().for_each(output::line);
         names.iter().for_each(|name| output::line(format!("{name} will join meta group {group}")));
     }
     if !args.steps.dry_run {
-        if !is_restored || !strangers.is_empty() {
+        if !is_restored || !unbound.is_empty() {
             confirm(args.steps, "Is their old meta group gone for good?").await?;
             if !args.steps.yes {
                 // The confirmation may have taken hours, and the old group may be back by now.
@@ -62,7 +62,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
             survey = Survey::take(&args, group, survey.newest.topology).await?;
             let shown =
                 std::mem::replace(&mut recovered, RecoveredState::of(&survey).map_err(Ended::refused)?);
-            if shown.last != recovered.last || !survey.strangers().is_empty() {
+            if shown.last != recovered.last || !survey.unbound_nodes().is_empty() {
                 return Err(Ended::refused("the nodes now report a newer state: run the same command again"));
             }
             if level < Level::SIXTH {
@@ -72,30 +72,30 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
             }
             restore(&mut client, ask, &survey, &recovered).await?;
         }
-        welcome(&mut client, ask, &survey, group).await?;
+        wait_for_nodes(&mut client, ask, &survey, group).await?;
     }
     if ask.json {
         let (done, group) = (!args.steps.dry_run, group.to_string());
         output::json(&json!({ "done": done, "group": group, "adopted": names, "notes": recovered.notes }));
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 /// Polls until `is_ready` holds or the timeout expires, and returns the last view in either case.
-async fn look(client: &mut Client, ask: &Ask, is_so: impl Fn(&View) -> bool) -> Result<View, Ended> {
+async fn poll_until(client: &mut Client, ask: &AdminOptions, is_ready: impl Fn(&View) -> bool) -> Result<View, Ended> {
     let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
     loop {
-        let view = View::now(client).await?;
-        if is_so(&view) || RealClock.boot() >= until {
+        let view = View::fetch(client).await?;
+        if is_ready(&view) || RealClock.boot() >= until {
             return Ok(view);
         }
-        tokio::time::sleep(view.pause(LOOK_EVERY)).await;
+        tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await;
     }
 }
 
 /// Returns the lost group's state as known before any node is queried: from `--backup`, or empty. Fails if
 /// the new group already has a cluster.
-fn beginning(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
+fn initial_state(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
     if present.config_epoch.0 > 0 {
         return Err(Ended::refused(
             "this meta group is not fresh, it has a cluster: start meta servers on empty directories, and name those with \
@@ -111,7 +111,7 @@ fn beginning(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
     }
 }
 
-async fn bind(client: &mut Client, ask: &Ask, survey: &Survey) -> Result<(), Ended> {
+async fn bind(client: &mut Client, ask: &AdminOptions, survey: &Survey) -> Result<(), Ended> {
     let servers = Vec::from_iter(client.members().await?.members.into_iter().map(|member| member.address));
     survey.bind(ask, &servers.join(",")).await.map_err(|ended| {
         Ended::refused(format!("{}. Other nodes may be adopted already: run the same command again, or exclude it with --without", ended.why()))
@@ -120,7 +120,7 @@ async fn bind(client: &mut Client, ask: &Ask, survey: &Survey) -> Result<(), End
 
 async fn restore(
     client: &mut Client,
-    ask: &Ask,
+    ask: &AdminOptions,
     survey: &Survey,
     recovered: &RecoveredState,
 ) -> Result<(), Ended> {
@@ -134,23 +134,23 @@ async fn restore(
             return reply.done.then_some(()).ok_or_else(|| Ended::refused(reply.rejected_why));
         }
         if progress.last().is_empty() {
-            progress.say(&reply.rejected_why);
+            progress.print(&reply.rejected_why);
         }
-        tokio::time::sleep(survey.newest.pause(LOOK_EVERY)).await;
+        tokio::time::sleep(survey.newest.poll_delay(POLL_INTERVAL)).await;
     }
 }
 
 /// Waits until every surveyed node follows the new group.
-async fn welcome(client: &mut Client, ask: &Ask, survey: &Survey, group: GroupId) -> Result<(), Ended> {
+async fn wait_for_nodes(client: &mut Client, ask: &AdminOptions, survey: &Survey, group: GroupId) -> Result<(), Ended> {
     let missed = |view: &View| {
         let generation = |node: &NodeId| view.reports.get(node).map(|report| report.version.generation);
         survey.accounts.keys().find(|node| generation(node) != Some(view.topology.version.generation))
     };
-    let view = look(client, ask, |view| missed(view).is_none()).await?;
+    let view = poll_until(client, ask, |view| missed(view).is_none()).await?;
     if let Some(name) = missed(&view).map(|node| view.address(*node)) {
         let message =
             format!("the cluster is restored, but {name} has not reached its new group yet: see its log");
-        return Err(Ended::Badly { code: Code::Unknown, message });
+        return Err(Ended::Failure { code: Code::Unknown, message });
     }
     if !ask.json {
         let nodes = output::counted(survey.accounts.len() as u64, "data node");

@@ -7,11 +7,11 @@
 //! acquires or releases before it accepts a write there (rule `free-on-release`), so no guessing is needed.
 
 use super::survey::Survey;
-use crate::admin::peer::Account;
+use crate::admin::peer::AdoptionReport;
 use crate::output;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Migration, Way};
+use capstan_proto::migration::{Migration, MigrationKind};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{Row, ShardRow, SlotRun, SlotVersion, SlotVersions, Topology};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ impl RecoveredState {
             found.migrations.values().for_each(|migration| recovered.end_migration(survey, migration));
             recovered.follow_acquisitions(survey);
         } else {
-            for node in survey.strangers() {
+            for node in survey.unbound_nodes() {
                 let serves = survey.accounts.get(&node).is_some_and(|account| account.has_lease);
                 let (name, how) = (
                     view.address(node),
@@ -63,7 +63,7 @@ impl RecoveredState {
     /// Applies a promotion that the state lacks but a member's log proves by its later epoch. That member has
     /// restarted, so the new group then chooses a primary among the members again.
     fn follow_epoch(&mut self, survey: &Survey, shard: &ShardRow) {
-        let ahead = furthest(survey, shard).filter(|(_, account)| account.position.epoch > shard.epoch);
+        let ahead = most_advanced(survey, shard).filter(|(_, account)| account.position.epoch > shard.epoch);
         let Some((node, account)) = ahead else { return };
         let Some(row) = survey.newest.topology.nodes.get(&node) else { return };
         let replicas =
@@ -83,22 +83,22 @@ impl RecoveredState {
         let found = &survey.newest.topology;
         let Some(source) = found.shards.get(&migration.id.source) else { return };
         let name = format!("migration {} of shard {}", migration.id.attempt, source.number);
-        let Some(target) = migration.target.filter(|_| migration.way == Way::Copied) else {
+        let Some(target) = migration.target.filter(|_| migration.way == MigrationKind::Copied) else {
             return self.notes.push(format!("{name} is rolled back"));
         };
         let (slots, number) = (&migration.slots, found.slot_versions.next(&migration.slots));
         // All slots of a migration move in one commit, so one logged slot proves the move of all.
         let has_logged = |shard, move_of: fn(SlotVersion) -> u32| {
-            logged(survey, shard).any(|(slot, version)| move_of(version) == number && migration.has(slot))
+            logged_versions(survey, shard).any(|(slot, version)| move_of(version) == number && migration.has(slot))
         };
         if has_logged(source.id, |it| it.released) || has_logged(target, |it| it.acquired) {
-            self.arrive(slots, (source.id, target), number);
+            self.apply_move(slots, (source.id, target), number);
             return self.notes.push(format!("{name} had ended, as the logs show"));
         }
         // If the logs have no slot versions, only nodes that have not restarted can prove that the migration
         // was not committed.
-        let has_log = |shard| found.shards.get(&shard).and_then(|row| furthest(survey, row)).is_some();
-        let knows = |shard| self.knows(survey, shard) || found.level >= Level::SIXTH && has_log(shard);
+        let has_log = |shard| found.shards.get(&shard).and_then(|row| most_advanced(survey, row)).is_some();
+        let knows = |shard| self.is_state_current(survey, shard) || found.level >= Level::SIXTH && has_log(shard);
         let doubt =
             if knows(source.id) && knows(target) { "" } else { ": possible loss, if it had ended unseen" };
         // A target whose log has the acquisition keeps its keys despite this release, even if it rejoins much
@@ -116,7 +116,7 @@ impl RecoveredState {
         for &shard in survey.newest.topology.shards.keys() {
             let known = self.last.slot_versions.of(shard);
             for (slot, version) in
-                logged(survey, shard).filter(|(slot, it)| it.acquired > known.of(*slot).number())
+                logged_versions(survey, shard).filter(|(slot, it)| it.acquired > known.of(*slot).number())
             {
                 moves.entry((version.acquired, shard)).or_default().insert(slot);
             }
@@ -124,7 +124,7 @@ impl RecoveredState {
         for ((number, shard), slots) in moves {
             for &slot in &slots {
                 let from = self.last.owner(slot).unwrap_or(shard);
-                self.arrive(&[SlotRange { first: slot, last: slot }], (from, shard), number);
+                self.apply_move(&[SlotRange { first: slot, last: slot }], (from, shard), number);
             }
             let (count, to) = (output::counted(slots.len() as u64, "slot"), self.last.shards.get(&shard));
             self.notes.extend(
@@ -134,7 +134,7 @@ impl RecoveredState {
     }
 
     /// Applies a slot move to the state, as the lost group did when it committed the move.
-    fn arrive(&mut self, slots: &[SlotRange], (from, to): (ShardId, ShardId), number: u32) {
+    fn apply_move(&mut self, slots: &[SlotRange], (from, to): (ShardId, ShardId), number: u32) {
         let mut rows = self.last.slot_versions.acquire(to, slots, number);
         if from != to {
             rows.extend(SlotVersions::release(from, slots, number));
@@ -150,9 +150,9 @@ impl RecoveredState {
 
     /// Returns whether the shard is known not to have acted on a newer state than the one found, because its
     /// primary has not restarted.
-    fn knows(&self, survey: &Survey, shard: ShardId) -> bool {
+    fn is_state_current(&self, survey: &Survey, shard: ShardId) -> bool {
         let primary = self.last.shards.get(&shard).and_then(|shard| survey.accounts.get(&shard.primary));
-        primary.is_some_and(|account| account.has_lived_on)
+        primary.is_some_and(|account| account.is_state_current)
     }
 }
 
@@ -163,13 +163,13 @@ fn objection(survey: &Survey) -> Option<String> {
         return Some("no node was found that knows of a shard: name another".to_owned());
     }
     // An adoption that has begun is finished, even if the old group is back.
-    let has_begun = survey.strangers().len() < survey.accounts.len();
+    let has_begun = survey.unbound_nodes().len() < survey.accounts.len();
     survey.accounts.iter().find_map(|(node, account)| {
         let name = survey.newest.address(*node);
         if account.has_lease && !has_begun {
             return Some(format!("{name} still has a lease: its meta group is running, or was until a moment ago"));
         }
-        let holds = account.shard.filter(|_| !account.has_lived_on && !account.filled.is_empty())?;
+        let holds = account.shard.filter(|_| !account.is_state_current && !account.filled.is_empty())?;
         let is_known = found.shards.get(&holds).is_some_and(|shard| {
             members(shard).any(|member| member == *node) || account.position.epoch <= shard.epoch
         });
@@ -185,16 +185,16 @@ fn members(shard: &ShardRow) -> impl Iterator<Item = NodeId> {
 }
 
 /// Returns the slot versions recorded in the shard's most advanced log.
-fn logged(survey: &Survey, shard: ShardId) -> impl Iterator<Item = (Slot, SlotVersion)> {
-    let account = survey.newest.topology.shards.get(&shard).and_then(|row| furthest(survey, row));
+fn logged_versions(survey: &Survey, shard: ShardId) -> impl Iterator<Item = (Slot, SlotVersion)> {
+    let account = survey.newest.topology.shards.get(&shard).and_then(|row| most_advanced(survey, row));
     let runs = account.into_iter().flat_map(|(_, account)| &account.versions);
     runs.flat_map(|(run, version)| run.slots().map(|slot| (slot, *version)))
 }
 
 /// Returns the member with the most advanced log of the shard, and its report.
-fn furthest<'a>(survey: &'a Survey, shard: &ShardRow) -> Option<(NodeId, &'a Account)> {
-    let heard = members(shard).filter_map(|node| Some((node, survey.accounts.get(&node)?)));
-    heard
+fn most_advanced<'a>(survey: &'a Survey, shard: &ShardRow) -> Option<(NodeId, &'a AdoptionReport)> {
+    let responded = members(shard).filter_map(|node| Some((node, survey.accounts.get(&node)?)));
+    responded
         .filter(|(_, it)| it.shard == Some(shard.id) && it.position.epoch.0 > 0)
         .max_by_key(|(_, it)| it.position)
 }
@@ -209,20 +209,20 @@ mod tests {
     const OTHER: ShardId = ShardId([8; 20]);
 
     /// Returns the report of a restarted node that has `keys`.
-    fn account(shard: ShardId, epoch: u64, keys: &[u8]) -> Account {
+    fn account(shard: ShardId, epoch: u64, keys: &[u8]) -> AdoptionReport {
         let filled = SlotRange::of(&keys.chunks(1).map(Slot::of_key).collect());
         let position = Position { epoch: ShardEpoch(epoch), batch: BatchNumber(9) };
-        Account { shard: Some(shard), position, filled, ..Account::default() }
+        AdoptionReport { shard: Some(shard), position, filled, ..AdoptionReport::default() }
     }
 
-    fn survey(second: Account) -> Survey {
+    fn survey(second: AdoptionReport) -> Survey {
         let mut survey = Survey::new(GroupId([2; 16]), fixtures::well().topology);
         survey.accounts.extend([(PRIMARY, account(SHARD, 1, b"a")), (REPLICA, second)]);
         survey
     }
 
     #[test]
-    fn a_log_of_a_later_epoch_is_not_made_to_follow_the_old_primary() {
+    fn node_with_a_later_epoch_in_its_log_becomes_the_primary() {
         let primary = |epoch| {
             RecoveredState::of(&survey(account(SHARD, epoch, b"a"))).map(|it| it.last.shards[&SHARD].primary)
         };
@@ -243,7 +243,7 @@ mod tests {
         let (id, slots) =
             (MigrationId { source: SHARD, attempt: AttemptId(1) }, survey.accounts[&REPLICA].filled.clone());
         if is_moving {
-            topology.set(Row::Migration(Migration { id, target: Some(OTHER), slots, way: Way::Copied }));
+            topology.set(Row::Migration(Migration { id, target: Some(OTHER), slots, way: MigrationKind::Copied }));
         }
         survey
     }
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_copy_is_kept_if_nobody_can_say_that_the_source_has_the_keys() {
+    fn partial_copy_is_kept_unless_the_source_provably_has_the_keys() {
         let mut left_out = two_shards(true);
         left_out.accounts.remove(&PRIMARY);
         assert_eq!(outcome(&left_out), [(SHARD, None); 2]);
@@ -291,8 +291,8 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_leases_are_taken_from_their_group_only_to_finish_what_has_begun() {
-        let mut survey = survey(Account { has_lease: true, ..Account::default() });
+    fn nodes_with_leases_are_adopted_only_to_finish_an_adoption() {
+        let mut survey = survey(AdoptionReport { has_lease: true, ..AdoptionReport::default() });
         assert!(RecoveredState::of(&survey).is_err_and(|why| why.contains("still has a lease")));
         survey.accounts.entry(PRIMARY).or_default().adopter = Some(survey.group);
         assert!(RecoveredState::of(&survey).is_ok());

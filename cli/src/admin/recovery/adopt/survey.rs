@@ -4,12 +4,12 @@
 //! A shard member that does not respond may have a newer state or more data than all others, so only the
 //! operator can exclude it.
 
-use crate::admin::peer::{Account, PEER_PORT_OFFSET, Peer, Request};
+use crate::admin::peer::{AdoptionReport, PEER_PORT_OFFSET, Peer, Request};
 use crate::admin::view::{View, address};
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::args::recovery::AdoptArgs;
 use crate::output::Ended;
-use capstan_meta::planner::disks::is_given_up;
+use capstan_meta::planner::disks::is_declared_lost;
 use capstan_proto::ids::{GroupId, NodeId};
 use capstan_proto::topology::{Addresses, NodeRow, Topology};
 use std::collections::BTreeMap;
@@ -20,15 +20,15 @@ pub(super) struct Survey {
     /// The newest cluster state found so far.
     pub(super) newest: View,
     /// The reports of the nodes in `newest` that have responded.
-    pub(super) accounts: BTreeMap<NodeId, Account>,
+    pub(super) accounts: BTreeMap<NodeId, AdoptionReport>,
     /// The addresses at which they responded.
-    places: BTreeMap<NodeId, Addresses>,
+    reached_at: BTreeMap<NodeId, Addresses>,
 }
 
 impl Survey {
     pub(super) fn new(group: GroupId, topology: Topology) -> Self {
         let newest = View { topology, ..View::default() };
-        Self { group, newest, accounts: BTreeMap::new(), places: BTreeMap::new() }
+        Self { group, newest, accounts: BTreeMap::new(), reached_at: BTreeMap::new() }
     }
 
     pub(super) async fn take(args: &AdoptArgs, group: GroupId, known: Topology) -> Result<Self, Ended> {
@@ -36,7 +36,7 @@ impl Survey {
         for name in args.nodes.iter().filter(|name| !args.without.contains(name)) {
             let at =
                 addresses(name).ok_or_else(|| Ended::usage(format!("'{name}' is not a node's HOST:PORT")))?;
-            named.push((name, survey.hear(&args.ask, &at, None).await?));
+            named.push((name, survey.query(&args.ask, &at, None).await?));
         }
         // Failures are keyed by address too, because a newer state may have another address for the node.
         let mut failed = BTreeMap::new();
@@ -45,7 +45,7 @@ impl Survey {
         loop {
             let next = survey.absent().filter(is_wanted).find(|row| !failed.contains_key(&key(row))).cloned();
             let Some(row) = next else { break };
-            if let Err(ended) = survey.hear(&args.ask, &row.addresses, Some(row.id)).await {
+            if let Err(ended) = survey.query(&args.ask, &row.addresses, Some(row.id)).await {
                 failed.insert(key(&row), ended);
             }
         }
@@ -69,11 +69,11 @@ impl Survey {
         }
     }
 
-    async fn hear(&mut self, ask: &Ask, at: &Addresses, expected: Option<NodeId>) -> Result<NodeId, Ended> {
+    async fn query(&mut self, ask: &AdminOptions, at: &Addresses, expected: Option<NodeId>) -> Result<NodeId, Ended> {
         let (mut peer, newest) = (reach(ask, at, expected).await?, &self.newest.topology);
         let reply = peer.call(&Request::Account(newest.version)).await?;
         let refused = |why| Ended::refused(format!("{} {why}", peer.name));
-        let (account, news) = Account::read(&reply).ok_or_else(|| refused("runs another release"))?;
+        let (account, news) = AdoptionReport::read(&reply).ok_or_else(|| refused("runs another release"))?;
         let (theirs, ours) = (account.version.generation, newest.version.generation);
         let is_foreign = account.group.zip(newest.group).is_some_and(|(theirs, ours)| theirs != ours);
         if is_foreign && (theirs == ours || theirs > ours && self.is_restored()) {
@@ -88,7 +88,7 @@ impl Survey {
             self.newest.topology = news;
         }
         self.accounts.insert(peer.greeting.node, account);
-        self.places.insert(peer.greeting.node, at.clone());
+        self.reached_at.insert(peer.greeting.node, at.clone());
         Ok(peer.greeting.node)
     }
 
@@ -102,26 +102,26 @@ impl Survey {
 
     /// Returns the nodes that have not responded and may hold data.
     pub(super) fn missed(&self) -> impl Iterator<Item = &NodeRow> {
-        self.absent().filter(|row| row.shard.is_some() && !is_given_up(&self.newest.topology, row))
+        self.absent().filter(|row| row.shard.is_some() && !is_declared_lost(&self.newest.topology, row))
     }
 
     /// Returns the nodes that have responded but are not bound to the adopting group yet.
-    pub(super) fn strangers(&self) -> Vec<NodeId> {
+    pub(super) fn unbound_nodes(&self) -> Vec<NodeId> {
         let others = self.accounts.iter().filter(|(_, it)| it.adopter.or(it.group) != Some(self.group));
         others.map(|(node, _)| *node).collect()
     }
 
     /// Binds the unbound nodes to the adopting group. `servers` is its comma-separated list of addresses.
-    pub(super) async fn bind(&self, ask: &Ask, servers: &str) -> Result<(), Ended> {
+    pub(super) async fn bind(&self, ask: &AdminOptions, servers: &str) -> Result<(), Ended> {
         let obey = Request::Obey(self.group, servers.to_owned());
-        for (node, at) in self.strangers().iter().filter_map(|node| self.places.get_key_value(node)) {
+        for (node, at) in self.unbound_nodes().iter().filter_map(|node| self.reached_at.get_key_value(node)) {
             reach(ask, at, Some(*node)).await?.call(&obey).await?;
         }
         Ok(())
     }
 }
 
-async fn reach(ask: &Ask, at: &Addresses, expected: Option<NodeId>) -> Result<Peer, Ended> {
+async fn reach(ask: &AdminOptions, at: &Addresses, expected: Option<NodeId>) -> Result<Peer, Ended> {
     let peer = Peer::at(ask, at).await?;
     match expected.is_none_or(|node| node == peer.greeting.node) {
         true => Ok(peer),

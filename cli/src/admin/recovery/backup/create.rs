@@ -6,14 +6,14 @@
 
 use super::directory::Draft;
 use super::manifest::{Data, Manifest};
-use super::summary::tell;
+use super::summary::print_summary;
 use crate::admin::client::connect_with_secret;
 use crate::admin::health::unfinished_restore;
-use crate::admin::peer::{self, Peer, Reply, Request, round};
+use crate::admin::peer::{self, Peer, Reply, Request, call_all};
 use crate::admin::unexplained::Unexplained;
 use crate::admin::view::View;
-use crate::args::options::Ask;
-use crate::args::recovery::TakeArgs;
+use crate::args::options::AdminOptions;
+use crate::args::recovery::BackupCreateArgs;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
 use capstan_proto::env::{Clock, RealClock};
@@ -23,11 +23,11 @@ use std::time::Duration;
 /// Maximum number of attempts at a backup.
 const TRIES_MAX: u32 = 5;
 /// The delay before a retry, long enough for the cause of the failure to appear in the cluster state.
-const NEWS_TAKE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest that primaries stay paused while waiting for each other, for each successive attempt at a cut.
-const HOLD_LIMITS_MS: [u64; 6] = [50, 100, 250, 500, 1000, 1000];
+const PAUSE_LIMITS_MS: [u64; 6] = [50, 100, 250, 500, 1000, 1000];
 
-pub(super) async fn run(args: &TakeArgs, ask: &Ask) -> Result<(), Ended> {
+pub(super) async fn run(args: &BackupCreateArgs, ask: &AdminOptions) -> Result<(), Ended> {
     let mut draft = Draft::begin(&args.dir)?;
     let taken = take(args, ask, &mut draft).await;
     let (manifest, held) =
@@ -36,7 +36,7 @@ pub(super) async fn run(args: &TakeArgs, ask: &Ask) -> Result<(), Ended> {
     let held_ms = held.map(|held| held.as_secs_f64() * 1000.0);
     let waited =
         held_ms.map(|ms| format!("; clients were paused for at most {ms:.1} ms")).unwrap_or_default();
-    tell(
+    print_summary(
         &manifest,
         &format!("is in {}{waited}", args.dir.display()),
         json!({ "held_ms": held_ms }),
@@ -48,19 +48,19 @@ pub(super) async fn run(args: &TakeArgs, ask: &Ask) -> Result<(), Ended> {
 /// A backup's manifest and the longest client pause, which is `None` for a topology-only backup.
 type Taken = (Manifest, Option<Duration>);
 
-async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, Ended> {
+async fn take(args: &BackupCreateArgs, ask: &AdminOptions, draft: &mut Draft) -> Result<Taken, Ended> {
     let (mut client, mut tries) = (connect_with_secret(ask).await?, 1);
     if args.topology_only {
-        return Ok((Manifest::of(&View::now(&mut client).await?, RealClock.wall()), None));
+        return Ok((Manifest::of(&View::fetch(&mut client).await?, RealClock.wall()), None));
     }
     loop {
-        let view = peer::at_rest(&mut client, ask).await?;
+        let view = peer::wait_until_stable(&mut client, ask).await?;
         if let Some(found) = unfinished_restore(&view).filter(|_| tries == 1) {
             StatusLines::new(ask.json)
-                .say(&format!("warning: this backup will hold a mixture, as {}", found.what));
+                .print(&format!("warning: this backup will hold a mixture, as {}", found.what));
         }
         for keys in Unexplained::all(&view).filter(|_| tries == 1) {
-            StatusLines::new(ask.json).say(&format!(
+            StatusLines::new(ask.json).print(&format!(
                 "warning: {}, and this backup will lack them. Run `capstan repair`, and take another one",
                 keys.finding().what
             ));
@@ -69,14 +69,14 @@ async fn take(args: &TakeArgs, ask: &Ask, draft: &mut Draft) -> Result<Taken, En
             Err(ended) if tries < TRIES_MAX => ended,
             taken => return taken,
         };
-        tokio::time::sleep(NEWS_TAKE).await;
-        StatusLines::new(ask.json).say(&format!("{}; retrying", ended.why()));
+        tokio::time::sleep(RETRY_DELAY).await;
+        StatusLines::new(ask.json).print(&format!("{}; retrying", ended.why()));
         tries += 1;
     }
 }
 
 /// Makes one attempt at a backup, from the primary of each shard that has slots.
-async fn copy(ask: &Ask, view: &View, draft: &mut Draft) -> Result<Taken, Ended> {
+async fn copy(ask: &AdminOptions, view: &View, draft: &mut Draft) -> Result<Taken, Ended> {
     let mut peers = peer::primaries(ask, view).await?;
     let mut manifest = Manifest::of(view, RealClock.wall());
     let shards: Vec<_> = manifest.shards.iter_mut().filter(|shard| !shard.slots.is_empty()).collect();
@@ -85,10 +85,10 @@ async fn copy(ask: &Ask, view: &View, draft: &mut Draft) -> Result<Taken, Ended>
         peer.call(&Request::Copy(shard.slots.clone())).await?;
     }
     let mut meter = Meter::new("copied", peers.iter().map(|peer| peer.greeting.keys).sum(), ask.json);
-    until_level(&mut peers, draft, &mut meter).await?;
+    copy_until_caught_up(&mut peers, draft, &mut meter).await?;
     let (cut, longest) = cut(&mut peers).await?;
     manifest.taken = output::time(RealClock.wall().0);
-    let mut data = until_level(&mut peers, draft, &mut meter).await?;
+    let mut data = copy_until_caught_up(&mut peers, draft, &mut meter).await?;
     data.iter_mut().zip(cut).for_each(|(data, cut)| data.keys = cut.keys);
     shards.into_iter().zip(data).for_each(|(shard, data)| shard.data = Some(data));
     Ok((manifest, Some(longest)))
@@ -96,19 +96,19 @@ async fn copy(ask: &Ask, view: &View, draft: &mut Draft) -> Result<Taken, Ended>
 
 /// Copies until all primaries have caught up with their logs. Those that catch up early keep streaming new
 /// writes. Only one reply is in memory at a time.
-async fn until_level(peers: &mut [Peer], draft: &mut Draft, meter: &mut Meter) -> Result<Vec<Data>, Ended> {
+async fn copy_until_caught_up(peers: &mut [Peer], draft: &mut Draft, meter: &mut Meter) -> Result<Vec<Data>, Ended> {
     loop {
         for peer in &mut *peers {
-            peer.ask(&Request::Next, &[]).await?;
+            peer.send(&Request::Next, &[]).await?;
         }
-        let (mut all, mut are_level) = (Vec::new(), true);
+        let (mut all, mut all_caught_up) = (Vec::new(), true);
         for (place, peer) in peers.iter_mut().enumerate() {
-            let Reply { done, keys, position, load, .. } = peer.reply().await?;
+            let Reply { done, keys, position, payload: load, .. } = peer.reply().await?;
             let file = draft.append(place, &load).await?;
             all.push(Data { from: peer.name.clone(), position: position.to_string(), keys, file });
-            are_level &= done;
+            all_caught_up &= done;
         }
-        if are_level {
+        if all_caught_up {
             return Ok(all);
         }
         meter.at(all.iter().map(|data| data.keys).sum());
@@ -119,10 +119,10 @@ async fn until_level(peers: &mut [Peer], draft: &mut Draft, meter: &mut Meter) -
 /// longest pause of all attempts.
 async fn cut(peers: &mut [Peer]) -> Result<(Vec<Reply>, Duration), Ended> {
     let mut longest = Duration::ZERO;
-    for limit in HOLD_LIMITS_MS.map(Duration::from_millis) {
+    for limit in PAUSE_LIMITS_MS.map(Duration::from_millis) {
         let began = RealClock.boot();
-        let cut = round(peers, &Request::Hold(limit)).await?;
-        let lasted = round(peers, &Request::Go).await?;
+        let cut = call_all(peers, &Request::Hold(limit)).await?;
+        let lasted = call_all(peers, &Request::Go).await?;
         longest = longest.max(RealClock.boot().since(began));
         if lasted.iter().all(|reply| reply.done) {
             return Ok((cut, longest));

@@ -21,17 +21,17 @@ fn file_of(dir: &Path, shard: u32) -> PathBuf {
     dir.join(format!("shard-{shard}"))
 }
 
-fn at<E: Display>(path: &Path) -> impl Fn(E) -> Ended {
+fn error_at<E: Display>(path: &Path) -> impl Fn(E) -> Ended {
     move |why| Ended::refused(format!("{}: {why}", path.display()))
 }
 
 fn create(path: &Path) -> Result<fs::File, Ended> {
-    fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
+    fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(error_at(path))
 }
 
 /// Returns the finished and unfinished backups among `dir` and its direct subdirectories.
 pub(super) fn all_in(dir: &Path) -> Result<Vec<PathBuf>, Ended> {
-    let inside = fs::read_dir(dir).map_err(at(dir))?.flatten().map(|entry| entry.path());
+    let inside = fs::read_dir(dir).map_err(error_at(dir))?.flatten().map(|entry| entry.path());
     let mut all: Vec<PathBuf> = inside.chain([dir.to_owned()]).collect();
     all.retain(|dir| dir.join(MANIFEST).exists() || dir.join(UNFINISHED).exists());
     all.sort();
@@ -41,15 +41,15 @@ pub(super) fn all_in(dir: &Path) -> Result<Vec<PathBuf>, Ended> {
 /// Reads a backup's manifest, and checks that every file exists with its recorded size.
 pub(crate) fn manifest(dir: &Path) -> Result<Manifest, Ended> {
     if dir.join(UNFINISHED).exists() {
-        return Err(at(dir)("unfinished: it is being written, or was abandoned and can be removed"));
+        return Err(error_at(dir)("unfinished: it is being written, or was abandoned and can be removed"));
     }
     let path = dir.join(MANIFEST);
-    let manifest = Manifest::read(&fs::read_to_string(&path).map_err(at(&path))?).map_err(at(&path))?;
+    let manifest = Manifest::read(&fs::read_to_string(&path).map_err(error_at(&path))?).map_err(error_at(&path))?;
     for (shard, data) in manifest.files() {
         let path = file_of(dir, shard);
-        let bytes = fs::metadata(&path).map_err(at(&path))?.len();
+        let bytes = fs::metadata(&path).map_err(error_at(&path))?.len();
         if bytes != data.file.bytes {
-            return Err(at(&path)(format!(
+            return Err(error_at(&path)(format!(
                 "it is damaged: it has {bytes} bytes, and had {}",
                 data.file.bytes
             )));
@@ -67,20 +67,20 @@ pub(super) struct Draft {
 
 impl Draft {
     pub(super) fn begin(dir: &Path) -> Result<Self, Ended> {
-        fs::create_dir_all(dir).map_err(at(dir))?;
+        fs::create_dir_all(dir).map_err(error_at(dir))?;
         // The root of a fresh volume holds `lost+found`.
         if fs::read_dir(dir)
-            .map_err(at(dir))?
+            .map_err(error_at(dir))?
             .any(|entry| !entry.is_ok_and(|it| it.file_name() == "lost+found"))
         {
-            return Err(at(dir)("it is not empty: give each backup its own directory"));
+            return Err(error_at(dir)("it is not empty: give each backup its own directory"));
         }
         Ok(Self { dir: dir.to_owned(), manifest: create(&dir.join(UNFINISHED))?, files: Vec::new() })
     }
 
     /// Creates an empty file for each of `shards`, and removes the files of an earlier call.
     pub(super) fn open(&mut self, shards: impl IntoIterator<Item = u32>) -> Result<(), Ended> {
-        self.files.drain(..).try_for_each(|(path, ..)| fs::remove_file(&path).map_err(at(&path)))?;
+        self.files.drain(..).try_for_each(|(path, ..)| fs::remove_file(&path).map_err(error_at(&path)))?;
         for path in shards.into_iter().map(|shard| file_of(&self.dir, shard)) {
             let file = BufWriter::new(create(&path)?.into());
             self.files.push((path, file, Tally::default()));
@@ -90,20 +90,20 @@ impl Draft {
 
     /// Appends `load` as one block to the file at `index`, in the order given to `open`. Returns the file's
     /// updated tally.
-    pub(super) async fn append(&mut self, place: usize, load: &[u8]) -> Result<Tally, Ended> {
-        let (path, file, tally) = &mut self.files[place];
+    pub(super) async fn append(&mut self, index: usize, load: &[u8]) -> Result<Tally, Ended> {
+        let (path, file, tally) = &mut self.files[index];
         if !load.is_empty() {
-            tally.add(load, wire::write_block(file, load).await.map_err(at(path))?);
+            tally.add(load, wire::write_block(file, load).await.map_err(error_at(path))?);
         }
         Ok(*tally)
     }
 
     pub(super) async fn finish(mut self, manifest: &Manifest) -> Result<(), Ended> {
         for (path, file, _) in &mut self.files {
-            file.flush().await.map_err(at(path))?;
-            file.get_ref().sync_all().await.map_err(at(path))?;
+            file.flush().await.map_err(error_at(path))?;
+            file.get_ref().sync_all().await.map_err(error_at(path))?;
         }
-        self.seal(manifest).map_err(at(&self.dir))
+        self.seal(manifest).map_err(error_at(&self.dir))
     }
 
     fn seal(&mut self, manifest: &Manifest) -> io::Result<()> {
@@ -133,7 +133,7 @@ pub(super) struct Reader {
     path: PathBuf,
     file: BufReader<File>,
     read: Tally,
-    whole: Tally,
+    expected: Tally,
 }
 
 impl Reader {
@@ -147,20 +147,20 @@ impl Reader {
 
     pub(super) async fn of(dir: &Path, shard: u32, data: &Data) -> Result<Self, Ended> {
         let path = file_of(dir, shard);
-        let file = BufReader::new(File::open(&path).await.map_err(at(&path))?);
-        Ok(Self { path, file, read: Tally::default(), whole: data.file })
+        let file = BufReader::new(File::open(&path).await.map_err(error_at(&path))?);
+        Ok(Self { path, file, read: Tally::default(), expected: data.file })
     }
 
     /// Calls `each` for every effect of the next block. Returns `false` at the end of the file, after
     /// checking the file against the manifest.
     pub(super) async fn next(&mut self, mut each: impl FnMut(Slot, &[u8])) -> Result<bool, Ended> {
         let offset = self.read.bytes;
-        if offset >= self.whole.bytes {
+        if offset >= self.expected.bytes {
             let foreign = "it is damaged, or belongs to another backup";
-            return (self.read == self.whole).then_some(false).ok_or(foreign).map_err(at(&self.path));
+            return (self.read == self.expected).then_some(false).ok_or(foreign).map_err(error_at(&self.path));
         }
-        let damaged = |why| at(&self.path)(format!("it is damaged in the block at offset {offset}: {why}"));
-        let (block, sum) = wire::read_block(&mut self.file, self.whole.longest).await.map_err(damaged)?;
+        let damaged = |why| error_at(&self.path)(format!("it is damaged in the block at offset {offset}: {why}"));
+        let (block, sum) = wire::read_block(&mut self.file, self.expected.longest).await.map_err(damaged)?;
         self.read.add(&block, sum);
         wire::each_effect(&block, &mut each).map(|()| true).map_err(damaged)
     }

@@ -11,7 +11,7 @@ use capstan_proto::topology::{ShardRow, Topology};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-const BEGINNING: &str = "capstan backup 1 ";
+const HEADER_PREFIX: &str = "capstan backup 1 ";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -106,11 +106,11 @@ impl Manifest {
 
     pub(super) fn write(&self) -> serde_json::Result<String> {
         let body = serde_json::to_string_pretty(self)? + "\n";
-        Ok(format!("{BEGINNING}{:08x}\n{body}", crc32c::crc32c(body.as_bytes())))
+        Ok(format!("{HEADER_PREFIX}{:08x}\n{body}", crc32c::crc32c(body.as_bytes())))
     }
 
     pub(super) fn read(text: &str) -> Result<Self, String> {
-        let parts = text.strip_prefix(BEGINNING).and_then(|rest| rest.split_once('\n'));
+        let parts = text.strip_prefix(HEADER_PREFIX).and_then(|rest| rest.split_once('\n'));
         let (sum, body) = parts.ok_or("it is damaged, or was written by a later capstan")?;
         if sum != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
             return Err("it is damaged: its checksum does not match".to_owned());

@@ -21,7 +21,7 @@ use crate::output::{self, Ended};
 
 use serde_json::json;
 use std::path::Path;
-use summary::{check, tell};
+use summary::{check, print_summary};
 
 pub(super) async fn run(BackupArgs { command, ask }: BackupArgs) -> Result<Ended, Ended> {
     match command {
@@ -31,7 +31,7 @@ pub(super) async fn run(BackupArgs { command, ask }: BackupArgs) -> Result<Ended
         BackupCommand::Restore(args) => restore::run(&args, &ask).await?,
         BackupCommand::AcceptPartial(steps) => unfinished::accept(steps, &ask).await?,
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
 fn list(dir: &Path, json: bool) -> Result<(), Ended> {
@@ -55,6 +55,6 @@ fn list(dir: &Path, json: bool) -> Result<(), Ended> {
 async fn verify(dir: &Path, json: bool) -> Result<(), Ended> {
     let manifest = directory::manifest(dir)?;
     check(dir, &manifest, json).await?;
-    tell(&manifest, "is intact", json!({}), json);
+    print_summary(&manifest, "is intact", json!({}), json);
     Ok(())
 }

@@ -7,14 +7,14 @@
 use super::directory::{self, Reader};
 use super::manifest::Manifest;
 use super::safety::Safety;
-use super::summary::{check, tell};
+use super::summary::{check, print_summary};
 use super::{libraries, replicas, shape, unfinished, until, users};
 use crate::admin::client::{Client, connect_with_secret};
-use crate::admin::peer::{self, Peer, Present, Request, owners, round, slots_of};
+use crate::admin::peer::{self, Peer, ExistingKeys, Request, owners, call_all, slots_of};
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::{Role, View};
 use crate::admin::{admission, change, prompt};
-use crate::args::options::{Ask, WithKeys};
+use crate::args::options::{AdminOptions, WithKeys};
 use crate::args::recovery::RestoreArgs;
 use crate::output::{self, Code, Ended};
 use crate::progress::{Meter, StatusLines};
@@ -30,47 +30,47 @@ use std::time::Duration;
 /// The number of bytes of effects to read before sending them to the primaries.
 const ROUND_BYTES: u64 = 16 << 20;
 
-pub(super) async fn run(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
+pub(super) async fn run(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
     let Some(time) = args.until else { return restore(args, ask).await };
-    let dir = until::backup(args, time, &View::now(&mut connect_with_secret(ask).await?).await?, ask).await?;
+    let dir = until::backup(args, time, &View::fetch(&mut connect_with_secret(ask).await?).await?, ask).await?;
     restore(&RestoreArgs { dir, keep_settings: true, ..args.clone() }, ask).await
 }
 
-async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
+async fn restore(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
     let (manifest, mut client) = (directory::manifest(&args.dir)?, connect_with_secret(ask).await?);
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let joining = shape::joining(&manifest, &view);
-    let view = admission::known(&mut client, view, &joining, ask).await?;
-    let (requests, mut said) = plan(&manifest, &view, args)?;
+    let view = admission::wait_for_key_counts(&mut client, view, &joining, ask).await?;
+    let (requests, mut descriptions) = plan(&manifest, &view, args)?;
     let keys = manifest.keys().filter(|_| !args.topology_only);
     if let Some(keys) = keys {
-        let there = consent(&peer::primaries(ask, &view).await?, args)?;
-        all_keys_are_explained(&mut client, &view).await?;
-        said.extend(
+        let existing = check_replace_allowed(&peer::primaries(ask, &view).await?, args)?;
+        check_no_unexplained_keys(&mut client, &view).await?;
+        descriptions.extend(
             args.replace
-                .then(|| format!("all existing keys will be deleted: {}", output::counted(there, "key"))),
+                .then(|| format!("all existing keys will be deleted: {}", output::counted(existing, "key"))),
         );
-        said.push(format!(
+        descriptions.push(format!(
             "the cluster gets the {} of the backup of {}",
             output::counted(keys, "key"),
             manifest.taken
         ));
-        said.extend(
+        descriptions.extend(
             manifest
                 .until
                 .iter()
                 .map(|it| format!("including every write acknowledged before {}", it.complete)),
         );
     }
-    said.iter().for_each(|line| StatusLines::new(ask.json).say(line));
+    descriptions.iter().for_each(|line| StatusLines::new(ask.json).print(line));
     if args.steps.dry_run {
         if keys.is_some() {
             check(&args.dir, &manifest, ask.json).await?;
         }
-        tell(
+        print_summary(
             &manifest,
             "would be restored; nothing was done",
-            json!({ "done": false, "steps": said }),
+            json!({ "done": false, "steps": descriptions }),
             ask.json,
         );
         return Ok(());
@@ -92,7 +92,7 @@ async fn restore(args: &RestoreArgs, ask: &Ask) -> Result<(), Ended> {
         None => Vec::new(),
     };
     let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
-    tell(&manifest, what, json!({ "done": true, "steps": said, "warnings": warnings }), ask.json);
+    print_summary(&manifest, what, json!({ "done": true, "steps": descriptions, "warnings": warnings }), ask.json);
     Ok(())
 }
 
@@ -102,7 +102,7 @@ async fn restore_keys(
     client: &mut Client,
     (manifest, keys): (&Manifest, u64),
     args: &RestoreArgs,
-    ask: &Ask,
+    ask: &AdminOptions,
     changed: &str,
 ) -> Result<Vec<String>, Ended> {
     let began = RealClock.boot();
@@ -111,7 +111,7 @@ async fn restore_keys(
     let mut peers = sent.map_err(unchanged)?;
     unfinished::begin(client, manifest).await.map_err(unchanged)?;
     let (ends, warnings) = put(&mut peers, args, Meter::new("in place", keys, ask.json)).await.map_err(
-        |ended| Ended::Badly {
+        |ended| Ended::Failure {
             code: Code::Unknown,
             message: format!(
                 "{}. The backup may be partly restored; run the same command with --replace to complete it",
@@ -119,10 +119,10 @@ async fn restore_keys(
             ),
         },
     )?;
-    warnings.iter().for_each(|warning| StatusLines::new(ask.json).say(&format!("warning: {warning}")));
+    warnings.iter().for_each(|warning| StatusLines::new(ask.json).print(&format!("warning: {warning}")));
     // Clear the marker before closing the connections. While they are open no other restore can start, so
     // this cannot clear another restore's marker.
-    unfinished::end(client).await.map_err(|ended| Ended::Badly {
+    unfinished::end(client).await.map_err(|ended| Ended::Failure {
             code: Code::Unknown,
             message: format!(
                 "the backup is restored on the primaries, but that could not be recorded: {}. If `capstan check` reports \
@@ -133,16 +133,16 @@ async fn restore_keys(
     drop(peers);
     // Allow twice the time spent so far: a replica's full sync is less work than the restore was.
     let limit = 2 * RealClock.boot().since(began) + Duration::from_secs(ask.timeout);
-    replicas::have(client, ask, &ends, RealClock.boot().after(limit)).await?;
+    replicas::wait_until_caught_up(client, ask, &ends, RealClock.boot().after(limit)).await?;
     Ok(warnings)
 }
 
 /// Returns the requests to send to the meta group, and the lines that describe them to the operator.
 fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Verb>, Vec<String>), Ended> {
-    let (mut requests, mut said) = (Vec::new(), Vec::new());
+    let (mut requests, mut descriptions) = (Vec::new(), Vec::new());
     for (name, value) in manifest.settings.clone() {
         if !args.keep_settings && view.topology.settings.get(&name) != Some(&value) {
-            said.push(format!("{name} = {value}"));
+            descriptions.push(format!("{name} = {value}"));
             requests.push(Verb::SetSetting(v1::Setting { name, value }));
         }
     }
@@ -153,36 +153,36 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         && let Some((request, words)) = libraries::request(manifest, view, policy)?
     {
         requests.push(request);
-        said.push(words);
+        descriptions.push(words);
     }
-    users::plan(manifest, view, args, (&mut requests, &mut said));
+    users::plan(manifest, view, args, (&mut requests, &mut descriptions));
     let safety = Safety::of(manifest, view, args);
     if shape::is_formed(manifest, view) {
-        said.extend(safety.of_formed(manifest, view)?);
-        said.push(format!(
+        descriptions.extend(safety.check_formed(manifest, view)?);
+        descriptions.push(format!(
             "the cluster keeps its {}, and each slot stays where it is",
             output::counted(owners(view).len() as u64, "shard")
         ));
-        return Ok((requests, said));
+        return Ok((requests, descriptions));
     }
     let members = shape::members(manifest, view).map_err(Ended::refused)?;
-    said.extend(safety.of_new(manifest, &members)?);
-    let forming = shape::requests(manifest, view, (&members[..], &safety.owns), change::new_shard_id);
+    descriptions.extend(safety.check_new(manifest, &members)?);
+    let forming = shape::requests(manifest, view, (&members[..], &safety.overrides), change::new_shard_id);
     requests.extend(forming.map_err(Ended::refused)?);
     let flag = WithKeys { with_keys: args.keys.with_keys || args.replace };
     for (shard, nodes) in manifest.shards.iter().zip(members) {
-        for node in admission::free(view, nodes.iter().copied()) {
+        for node in admission::unassigned(view, nodes.iter().copied()) {
             let role = if nodes.first() == Some(&node) { Role::Primary } else { Role::Replica };
-            said.extend(admission::judge(view, node, role, flag).map_err(Ended::refused)?);
+            descriptions.extend(admission::check_join(view, node, role, flag).map_err(Ended::refused)?);
         }
         let nodes = Vec::from_iter(nodes.into_iter().map(|node| view.address(node)));
-        said.push(format!("the backup's shard {} is formed of {}", shard.number, nodes.join(" ")));
+        descriptions.push(format!("the backup's shard {} is formed of {}", shard.number, nodes.join(" ")));
     }
-    Ok((requests, said))
+    Ok((requests, descriptions))
 }
 
 /// Returns the number of existing keys. Fails if there are any and `--replace` was not given.
-fn consent(primaries: &[Peer], args: &RestoreArgs) -> Result<u64, Ended> {
+fn check_replace_allowed(primaries: &[Peer], args: &RestoreArgs) -> Result<u64, Ended> {
     match primaries.iter().map(|peer| peer.greeting.keys).sum() {
         there if there == 0 || args.replace => Ok(there),
         there => Err(Ended::refused(format!(
@@ -194,8 +194,8 @@ fn consent(primaries: &[Peer], args: &RestoreArgs) -> Result<u64, Ended> {
 
 /// Fails if a shard has keys in slots that it does not own. A restore would leave those keys, and `repair`
 /// would later merge them into the restored data.
-async fn all_keys_are_explained(client: &mut Client, view: &View) -> Result<(), Ended> {
-    let view = unexplained::counted_in(client, view.clone()).await?;
+async fn check_no_unexplained_keys(client: &mut Client, view: &View) -> Result<(), Ended> {
+    let view = unexplained::wait_for_counts(client, view.clone()).await?;
     let found = Unexplained::all(&view).next().map(|keys| keys.finding().what);
     found.map_or(Ok(()), |what| Err(Ended::refused(format!("{what}: run `capstan repair` first"))))
 }
@@ -205,19 +205,19 @@ async fn send(
     client: &mut Client,
     manifest: &Manifest,
     args: &RestoreArgs,
-    ask: &Ask,
+    ask: &AdminOptions,
 ) -> Result<Vec<Peer>, Ended> {
-    let view = peer::at_rest(client, ask).await?;
+    let view = peer::wait_until_stable(client, ask).await?;
     let mut peers = peer::primaries(ask, &view).await?;
-    consent(&peers, args)?;
-    all_keys_are_explained(client, &view).await?;
-    replicas::are_there(ask, &view).await?;
+    check_replace_allowed(&peers, args)?;
+    check_no_unexplained_keys(client, &view).await?;
+    replicas::check_reachable(ask, &view).await?;
     // Maps each slot to an index into `peers`. A slot that has just lost its owner goes to the first primary,
     // which rejects it.
-    let mut places = vec![0; usize::from(SLOTS)];
+    let mut peer_of_slot = vec![0; usize::from(SLOTS)];
     for (place, (peer, shard)) in peers.iter_mut().zip(owners(&view)).enumerate() {
         let slots = slots_of(&view, shard.id);
-        slots.iter().flat_map(SlotRange::slots).for_each(|slot| places[slot.index()] = place);
+        slots.iter().flat_map(SlotRange::slots).for_each(|slot| peer_of_slot[slot.index()] = place);
         peer.call(&Request::Restore(slots)).await?;
     }
     let mut readers = std::collections::VecDeque::from(Reader::all(&args.dir, manifest).await?);
@@ -229,7 +229,7 @@ async fn send(
             && let Some(mut reader) = readers.pop_front()
         {
             let more = reader.next(|slot, effect| {
-                loads[places[slot.index()]].extend_from_slice(effect);
+                loads[peer_of_slot[slot.index()]].extend_from_slice(effect);
                 read += effect.len() as u64;
             });
             if more.await? {
@@ -237,7 +237,7 @@ async fn send(
             }
         }
         for (peer, load) in peers.iter_mut().zip(loads) {
-            peer.ask(&Request::Take, &load).await?;
+            peer.send(&Request::Take, &load).await?;
         }
         keys = 0;
         for peer in &mut peers {
@@ -261,15 +261,15 @@ async fn put(
     args: &RestoreArgs,
     mut meter: Meter,
 ) -> Result<(Vec<(ShardId, Position)>, Vec<String>), Ended> {
-    let request = Request::Put(if args.replace { Present::Replaced } else { Present::Kept });
+    let request = Request::Put(if args.replace { ExistingKeys::Replaced } else { ExistingKeys::Kept });
     loop {
-        let replies = round(peers, &request).await?;
+        let replies = call_all(peers, &request).await?;
         if replies.iter().all(|reply| reply.done) {
             let answers = || peers.iter().zip(&replies);
             let ends = answers().filter_map(|(peer, reply)| Some((peer.greeting.shard?, reply.position)));
             let warnings = answers()
-                .filter(|(_, reply)| !reply.load.is_empty())
-                .map(|(peer, reply)| format!("{}: {}", peer.name, String::from_utf8_lossy(&reply.load)));
+                .filter(|(_, reply)| !reply.payload.is_empty())
+                .map(|(peer, reply)| format!("{}: {}", peer.name, String::from_utf8_lossy(&reply.payload)));
             return Ok((ends.collect(), warnings.collect()));
         }
         meter.at(replies.iter().map(|reply| reply.keys).sum());

@@ -21,7 +21,7 @@ pub(super) struct Safety {
     /// The cluster state with the backup's settings applied.
     after: Topology,
     /// The `write-safety` overrides of the backup's shards, by shard number.
-    pub(super) owns: BTreeMap<u32, WriteSafety>,
+    pub(super) overrides: BTreeMap<u32, WriteSafety>,
     has_keys: bool,
 }
 
@@ -36,22 +36,22 @@ impl Safety {
                 owns.extend(state.shards.values().filter_map(|row| Some((row.number, row.safety.own?))));
             }
         }
-        Self { after, owns, has_keys: manifest.keys().is_some() && !args.topology_only }
+        Self { after, overrides: owns, has_keys: manifest.keys().is_some() && !args.topology_only }
     }
 
     /// Checks that a formed cluster, whose shards keep their modes, would accept the keys. Returns a note for
     /// each strict shard of the backup whose slots now belong to an asynchronous shard.
-    pub(super) fn of_formed(&self, manifest: &Manifest, view: &View) -> Result<Vec<String>, Ended> {
+    pub(super) fn check_formed(&self, manifest: &Manifest, view: &View) -> Result<Vec<String>, Ended> {
         for shard in owners(view) {
             let name = format!("shard {}", shard.number);
-            self.must_take_writes(&name, shard.safety.own, in_sync::living_replicas(view, shard))?;
+            self.must_take_writes(&name, shard.safety.own, in_sync::running_replicas(view, shard))?;
         }
         let is_weak = |slot| {
             let owner = self.after.owner(slot).and_then(|id| self.after.shards.get(&id));
             owner.is_some_and(|row| !self.after.is_strict(row))
         };
         let strict =
-            manifest.shards.iter().filter(|it| self.owns.get(&it.number) == Some(&WriteSafety::Strict));
+            manifest.shards.iter().filter(|it| self.overrides.get(&it.number) == Some(&WriteSafety::Strict));
         let weakened = strict.filter(|shard| shard.slots.iter().flat_map(SlotRange::slots).any(is_weak));
         let note = "was strict, but asynchronous shards have slots of it here: see `capstan shards`";
         Ok(weakened.map(|shard| format!("the backup's shard {} {note}", shard.number)).collect())
@@ -59,13 +59,13 @@ impl Safety {
 
     /// Checks that the backup's shards, formed from `members`, would accept the keys. Returns a line for each
     /// `write-safety` override.
-    pub(super) fn of_new(&self, manifest: &Manifest, members: &[Vec<NodeId>]) -> Result<Vec<String>, Ended> {
+    pub(super) fn check_new(&self, manifest: &Manifest, members: &[Vec<NodeId>]) -> Result<Vec<String>, Ended> {
         for (shard, nodes) in manifest.shards.iter().zip(members).filter(|(it, _)| !it.slots.is_empty()) {
-            let (name, own) = (format!("the backup's shard {}", shard.number), self.owns.get(&shard.number));
+            let (name, own) = (format!("the backup's shard {}", shard.number), self.overrides.get(&shard.number));
             self.must_take_writes(&name, own.copied(), nodes.len().saturating_sub(1))?;
         }
         let words = self
-            .owns
+            .overrides
             .iter()
             .map(|(number, own)| format!("write-safety of the backup's shard {number} = {}", own.name()));
         Ok(words.collect())

@@ -15,7 +15,7 @@ use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, SlotRun};
 use std::collections::BTreeMap;
 
-const OTHERWISE: &str =
+const LAYOUT_CONFLICT: &str =
     "the cluster is partly formed, with another layout than the backup's: assign every slot first";
 
 /// Returns whether every slot of the backup has an owner in the cluster.
@@ -48,28 +48,28 @@ pub(super) fn members(manifest: &Manifest, view: &View) -> Result<Vec<Vec<NodeId
 /// Returns the unassigned nodes that a restore would put into shards.
 pub(super) fn joining(manifest: &Manifest, view: &View) -> Vec<NodeId> {
     let members = members(manifest, view).ok().filter(|_| !is_formed(manifest, view));
-    admission::free(view, members.into_iter().flatten().flatten())
+    admission::unassigned(view, members.into_iter().flatten().flatten())
 }
 
 /// Returns the requests that are still needed to form the shards, in order.
 pub(super) fn requests(
     manifest: &Manifest,
     view: &View,
-    (members, owns): (&[Vec<NodeId>], &BTreeMap<u32, WriteSafety>),
+    (members, overrides): (&[Vec<NodeId>], &BTreeMap<u32, WriteSafety>),
     fresh: impl Fn() -> ShardId,
 ) -> Result<Vec<Verb>, &'static str> {
     let shard_of = |node: &NodeId| view.topology.nodes.get(node).and_then(|row| row.shard);
     // Reuse the backup's shard ids only in a different meta group. Within one group, a reused id would make
     // log positions ambiguous.
-    let keeps_names = view.topology.group.map(|group| group.to_string()) != manifest.group;
+    let keeps_ids = view.topology.group.map(|group| group.to_string()) != manifest.group;
     let (mut joins, mut slots) = (Vec::new(), Vec::new());
     for (shard, nodes) in manifest.shards.iter().zip(members) {
-        let named = shard.id.parse().ok().filter(|_| keeps_names);
+        let named = shard.id.parse().ok().filter(|_| keeps_ids);
         let id = nodes.first().and_then(shard_of).or(named).unwrap_or_else(&fresh);
         let wanted = || shard.slots.iter().flat_map(SlotRange::slots);
         let owners = wanted().filter_map(|slot| view.topology.owner(slot));
         if nodes.iter().filter_map(shard_of).chain(owners).any(|other| other != id) {
-            return Err(OTHERWISE);
+            return Err(LAYOUT_CONFLICT);
         }
         for (place, node) in nodes.iter().enumerate().filter(|(_, node)| shard_of(node).is_none()) {
             let (node, id) = (node.0.to_vec().into(), id.0.to_vec().into());
@@ -78,7 +78,7 @@ pub(super) fn requests(
                 _ => v1::JoinVerb { node, shard: Some(id), new_shard: Default::default() },
             }));
         }
-        joins.extend(owns.get(&shard.number).map(|own| in_sync::set_own(id, Some(*own))));
+        joins.extend(overrides.get(&shard.number).map(|own| in_sync::set_override(id, Some(*own))));
         let free = SlotRange::of(&wanted().filter(|slot| view.topology.owner(*slot).is_none()).collect());
         let runs = free.iter().map(|run| (&SlotRun { first: run.first, last: run.last, owner: None }).into());
         if !free.is_empty() {

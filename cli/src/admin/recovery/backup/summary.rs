@@ -19,7 +19,7 @@ pub(super) async fn check(dir: &Path, manifest: &Manifest, json: bool) -> Result
 }
 
 /// Prints the final line about a backup, ending in `what`. JSON output has the fields of `more` instead.
-pub(super) fn tell(manifest: &Manifest, what: &str, mut more: serde_json::Value, json: bool) {
+pub(super) fn print_summary(manifest: &Manifest, what: &str, mut more: serde_json::Value, json: bool) {
     if json {
         (more["keys"], more["backup"]) = (json!(manifest.keys()), json!(manifest));
         output::json(&more);

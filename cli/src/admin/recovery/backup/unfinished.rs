@@ -10,7 +10,7 @@ use crate::admin::client::{Client, connect};
 use crate::admin::health::unfinished_restore;
 use crate::admin::prompt;
 use crate::admin::view::View;
-use crate::args::options::{Ask, Steps};
+use crate::args::options::{AdminOptions, ConfirmOptions};
 use crate::output::{self, Ended};
 use crate::time;
 use capstan_proto::level::Level;
@@ -25,7 +25,7 @@ fn request(taken_ms: u64) -> Verb {
 
 /// Commits the marker. Does nothing if the cluster's feature level is too low to store it.
 pub(super) async fn begin(client: &mut Client, manifest: &Manifest) -> Result<(), Ended> {
-    if View::now(client).await?.topology.level >= Level::SIXTH {
+    if View::fetch(client).await?.topology.level >= Level::SIXTH {
         let taken_ms = time::parse(&manifest.taken).map_or(0, |taken| taken.0);
         change::ask(client, None, request(taken_ms.max(1))).await?;
     }
@@ -34,16 +34,16 @@ pub(super) async fn begin(client: &mut Client, manifest: &Manifest) -> Result<()
 
 /// Clears the marker.
 pub(super) async fn end(client: &mut Client) -> Result<(), Ended> {
-    if unfinished_restore(&View::now(client).await?).is_some() {
+    if unfinished_restore(&View::fetch(client).await?).is_some() {
         change::ask(client, None, request(0)).await?;
     }
     Ok(())
 }
 
 /// Runs `capstan backup accept-partial`.
-pub(super) async fn accept(steps: Steps, ask: &Ask) -> Result<(), Ended> {
+pub(super) async fn accept(steps: ConfirmOptions, ask: &AdminOptions) -> Result<(), Ended> {
     let mut client = connect(ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let Some(found) = unfinished_restore(&view) else {
         let said = "nothing to do: no restore is unfinished";
         match ask.json {
@@ -54,11 +54,11 @@ pub(super) async fn accept(steps: Steps, ask: &Ask) -> Result<(), Ended> {
     };
     let said = "the partly restored data is accepted as it is".to_owned();
     if steps.dry_run {
-        change::would(&said, ask.json);
+        change::print_dry_run(&said, ask.json);
         return Ok(());
     }
     prompt::confirm_on(&mut client, &view, steps, &format!("{}. Keep the data as it is?", found.what))
         .await?;
-    let change = Change { verb: request(0), request_id: None, said, json: ask.json };
+    let change = Change { verb: request(0), request_id: None, description: said, json: ask.json };
     change::propose(&mut client, change).await.map(drop)
 }

@@ -15,7 +15,7 @@ pub(super) fn plan(
     manifest: &Manifest,
     view: &View,
     args: &RestoreArgs,
-    (requests, said): (&mut Vec<Verb>, &mut Vec<String>),
+    (requests, descriptions): (&mut Vec<Verb>, &mut Vec<String>),
 ) {
     let (stored, present) = (manifest.state().unwrap_or_default().users, &view.topology.users);
     let differing =
@@ -27,11 +27,11 @@ pub(super) fn plan(
     let names = Vec::from_iter(edits.iter().map(|edit| edit.name.escape_debug().to_string())).join(", ");
     let is_first = present.stage() != Stage::InUse;
     if args.keep_settings {
-        said.push(format!("the backup's ACL users {names} are not restored, because of --keep-settings"));
+        descriptions.push(format!("the backup's ACL users {names} are not restored, because of --keep-settings"));
     } else if is_first || args.replace {
         requests.push(Verb::Users((&UserChange { edits, is_first }).into()));
-        said.push(format!("the cluster gets the ACL users {names}"));
+        descriptions.push(format!("the cluster gets the ACL users {names}"));
     } else {
-        said.push(format!("the cluster keeps its ACL users: --replace would restore {names}"));
+        descriptions.push(format!("the cluster keeps its ACL users: --replace would restore {names}"));
     }
 }

@@ -8,7 +8,7 @@
 use super::declared::{self, Declared, Safety, Shard};
 use super::keys::Primaries;
 use super::plan::{Plan, members};
-use super::step::{Step, lives};
+use super::step::{Step, is_running};
 use super::{dragonfly, execute, remove};
 use crate::admin::client::connect;
 use crate::admin::plan::machine;
@@ -24,13 +24,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.reshape.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let Some(file) = args.file else {
         output::verbatim(match args.format.unwrap_or(Format::Toml) {
             Format::Toml => declared::write(&view),
             Format::Dragonfly => json::write(&view.topology),
         });
-        return Ok(Ended::Well);
+        return Ok(Ended::Success);
     };
     let (file, text) = if file.as_os_str() == "-" {
         let read = tokio::task::spawn_blocking(|| std::io::read_to_string(std::io::stdin()));
@@ -43,8 +43,8 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
         false => declared::read(&text, &view),
     });
     let declared = declared.map_err(|why| Ended::usage(format!("{file}: {why}")))?;
-    let free = admission::free(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
-    let view = admission::known(&mut client, view, &free, &args.reshape.ask).await?;
+    let free = admission::unassigned(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
+    let view = admission::wait_for_key_counts(&mut client, view, &free, &args.reshape.ask).await?;
     admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
     let idle = format!("the cluster is as {file} says");
@@ -58,39 +58,39 @@ pub(super) fn plan<'v>(
 ) -> Result<Plan<'v>, String> {
     let mut plan = Plan::new(view);
     plan.notes.clone_from(&declared.notes);
-    plan.notes.extend(declared.shards.iter().filter_map(|shard| crowded(view, shard)));
+    plan.notes.extend(declared.shards.iter().filter_map(|shard| colocation_note(view, shard)));
     for (name, value) in &declared.settings {
         if view.topology.setting(name) != Some(value) {
-            plan.then(Step::Set { name, value: value.clone() });
+            plan.push(Step::Set { name, value: value.clone() });
         }
     }
     if declared.shards.is_empty() {
         return Ok(plan);
     }
-    let ids = matched(view, &declared.shards).into_iter().map(|id| id.unwrap_or_else(&mut fresh));
+    let ids = match_shards(view, &declared.shards).into_iter().map(|id| id.unwrap_or_else(&mut fresh));
     let shards: Vec<(ShardId, &Shard)> = ids.zip(&declared.shards).collect();
     let places = view.topology.nodes.values().filter_map(|row| Some((row.id, row.shard?))).collect();
-    let mut shaping = Shaping { plan, shards: &shards, places, leaders: BTreeSet::new() };
+    let mut planner = LayoutPlanner { plan, shards: &shards, shard_of: places, primaries: BTreeSet::new() };
     let stays = |shard: ShardId| shards.iter().any(|(id, _)| *id == shard);
-    shaping.follow(|from, to| from.is_none() && view.topology.shards.contains_key(&to))?;
-    shaping.hand_over()?;
-    shaping.found()?;
-    shaping.follow(|from, _| from.is_none_or(stays))?;
-    shaping.set_safety();
-    shaping.share()?;
+    planner.add_replicas(|from, to| from.is_none() && view.topology.shards.contains_key(&to))?;
+    planner.hand_over()?;
+    planner.create_shards()?;
+    planner.add_replicas(|from, _| from.is_none_or(stays))?;
+    planner.set_safety();
+    planner.assign_slots()?;
     for shard in view.shards().into_iter().filter(|shard| !stays(shard.id)) {
         if !view.topology.runs_of(shard.id).is_empty() {
-            remove::must_be_led(view, shard)?;
+            remove::require_primary(view, shard)?;
         }
-        shaping.plan.then(Step::Dissolve { shard: shard.id });
+        planner.plan.push(Step::Dissolve { shard: shard.id });
     }
-    shaping.follow(|_, _| true)?;
-    shaping.finish(stays);
-    Ok(shaping.plan)
+    planner.add_replicas(|_, _| true)?;
+    planner.finish(stays);
+    Ok(planner.plan)
 }
 
 /// Returns a note if all nodes of `shard` are on one machine although the cluster has others.
-fn crowded(view: &View, shard: &Shard) -> Option<String> {
+fn colocation_note(view: &View, shard: &Shard) -> Option<String> {
     let nodes = &view.topology.nodes;
     let host = machine(nodes.get(shard.nodes.get(1)?)?);
     let mut elsewhere = nodes.values().filter(|row| machine(row) != host).peekable();
@@ -102,7 +102,7 @@ fn crowded(view: &View, shard: &Shard) -> Option<String> {
 
 /// Matches each declared shard to the existing shard with the most nodes in common, or to `None` if it is
 /// new. In a tie, a match that includes the existing primary wins.
-fn matched(view: &View, declared: &[Shard]) -> Vec<Option<ShardId>> {
+fn match_shards(view: &View, declared: &[Shard]) -> Vec<Option<ShardId>> {
     let mut pairs = BTreeSet::new();
     for (at, shard) in declared.iter().enumerate() {
         let of = |node: &NodeId| view.topology.shards.get(&view.topology.nodes.get(node)?.shard?);
@@ -121,25 +121,25 @@ fn matched(view: &View, declared: &[Shard]) -> Vec<Option<ShardId>> {
 }
 
 /// Builds the plan that leads to the declared layout.
-struct Shaping<'v, 'd> {
+struct LayoutPlanner<'v, 'd> {
     plan: Plan<'v>,
     shards: &'d [(ShardId, &'d Shard)],
     /// The shard to which each node was last assigned.
-    places: BTreeMap<NodeId, ShardId>,
+    shard_of: BTreeMap<NodeId, ShardId>,
     /// The primaries of the declared shards after the steps so far.
-    leaders: BTreeSet<NodeId>,
+    primaries: BTreeSet<NodeId>,
 }
 
-impl Shaping<'_, '_> {
+impl LayoutPlanner<'_, '_> {
     fn place(&mut self, node: NodeId, shard: ShardId) -> Result<Option<ShardId>, String> {
         let (view, address) = (self.plan.view, self.plan.view.address(node));
-        if !lives(view, node) {
+        if !is_running(view, node) {
             return Err(format!("{address} is unreachable: start it first"));
         }
-        let from = self.places.insert(node, shard);
+        let from = self.shard_of.insert(node, shard);
         let left = from.filter(|from| *from != shard && self.shards.iter().any(|(id, _)| id == from));
         if let Some(row) = left.and_then(|id| view.topology.shards.get(&id))
-            && self.places.iter().filter(|(id, at)| **at == row.id && lives(view, **id)).count() < 2
+            && self.shard_of.iter().filter(|(id, at)| **at == row.id && is_running(view, **id)).count() < 2
         {
             let risk = "until it has another, its data is lost if its node fails";
             self.plan.notes.push(format!("shard {} has no replica once {address} left: {risk}", row.number));
@@ -149,20 +149,20 @@ impl Shaping<'_, '_> {
 
     /// Adds steps that make nodes replicas of their declared shards. Only nodes for which
     /// `can_move(current_shard, declared_shard)` holds are moved in this call.
-    fn follow(&mut self, now: impl Fn(Option<ShardId>, ShardId) -> bool) -> Result<(), String> {
+    fn add_replicas(&mut self, can_move: impl Fn(Option<ShardId>, ShardId) -> bool) -> Result<(), String> {
         let view = self.plan.view;
         for &(shard, declared) in self.shards {
             for &node in &declared.nodes {
-                let (from, step) = (self.places.get(&node).copied(), Step::Follow { node, shard });
+                let (from, step) = (self.shard_of.get(&node).copied(), Step::Replicate { node, shard });
                 // An interrupted plan may have started this full sync. Wait for it before another copy is
                 // removed.
                 let begun = from == Some(shard)
-                    && lives(view, node)
+                    && is_running(view, node)
                     && view.topology.nodes.get(&node).is_some_and(|row| row.shard == from && !row.whole);
-                if from != Some(shard) && now(from, shard) || begun && !self.plan.steps.contains(&step) {
+                if from != Some(shard) && can_move(from, shard) || begun && !self.plan.steps.contains(&step) {
                     admission::must_have_copy(view, shard)?;
                     self.place(node, shard)?;
-                    self.plan.then(step);
+                    self.plan.push(step);
                 }
             }
         }
@@ -175,27 +175,27 @@ impl Shaping<'_, '_> {
         for (shard, declared) in self.shards {
             let Some(row) = view.topology.shards.get(shard) else { continue };
             if members(row).any(|node| !declared.nodes.contains(&node)) {
-                remove::must_be_led(view, row)?;
+                remove::require_primary(view, row)?;
             }
             let named = declared.primary.iter().chain(&declared.nodes).copied();
-            let heirs: Vec<NodeId> = named.filter(|node| self.places.get(node) == Some(shard)).collect();
-            let stays = heirs.contains(&row.primary);
-            self.leaders.insert(if stays { row.primary } else { self.plan.hand_over(row, &heirs)? });
+            let candidates: Vec<NodeId> = named.filter(|node| self.shard_of.get(node) == Some(shard)).collect();
+            let stays = candidates.contains(&row.primary);
+            self.primaries.insert(if stays { row.primary } else { self.plan.hand_over(row, &candidates)? });
         }
         Ok(())
     }
 
     /// Adds steps that create the new shards. Their nodes are unassigned or replicas by now, because a
     /// declared shard that included a node of a shard being removed would have been matched to that shard.
-    fn found(&mut self) -> Result<(), String> {
+    fn create_shards(&mut self) -> Result<(), String> {
         let known = &self.plan.view.topology.shards;
         for &(shard, declared) in self.shards.iter().filter(|(id, _)| !known.contains_key(id)) {
             let Some(node) = declared.primary.or(declared.nodes.first().copied()) else { continue };
             if self.place(node, shard)?.is_some() {
-                self.plan.then(Step::Leave { node });
+                self.plan.push(Step::Leave { node });
             }
-            self.plan.then(Step::Found { node, shard });
-            self.leaders.insert(node);
+            self.plan.push(Step::CreateShard { node, shard });
+            self.primaries.insert(node);
         }
         Ok(())
     }
@@ -208,12 +208,12 @@ impl Shaping<'_, '_> {
             if let Safety::Own(own) = declared.safety
                 && own != now
             {
-                self.plan.then(Step::Safety { shard, own });
+                self.plan.push(Step::Safety { shard, own });
             }
         }
     }
 
-    fn share(&mut self) -> Result<(), String> {
+    fn assign_slots(&mut self) -> Result<(), String> {
         let (plan, mut rest) = (&mut self.plan, Slot::all().collect::<BTreeSet<_>>());
         // The former owner of an unassigned slot still has its keys, and would free them once another shard
         // owns the slot.
@@ -223,27 +223,27 @@ impl Shaping<'_, '_> {
                 "some slots belong to no shard, and may have keys: run `capstan repair` first".to_owned()
             );
         }
-        plan.let_arrive()?;
+        plan.include_migrations()?;
         for (shard, declared) in self.shards {
             let named: Vec<Slot> = declared.slots.iter().filter_map(|slot| rest.take(slot)).collect();
-            plan.share(&named, &[(*shard, 1)], 0.0);
+            plan.distribute(&named, &[(*shard, 1)], 0.0);
         }
         let weights: Vec<_> = self.shards.iter().map(|(shard, declared)| (*shard, declared.weight)).collect();
-        plan.share(&Vec::from_iter(rest), &weights, 0.0);
+        plan.distribute(&Vec::from_iter(rest), &weights, 0.0);
         Ok(())
     }
 
     /// Adds steps that promote the declared primaries and remove the nodes that the file does not list.
     fn finish(&mut self, stays: impl Fn(ShardId) -> bool) {
         for &(shard, declared) in self.shards {
-            if let Some(node) = declared.primary.filter(|node| !self.leaders.contains(node)) {
-                self.plan.then(Step::Lead { node, shard });
+            if let Some(node) = declared.primary.filter(|node| !self.primaries.contains(node)) {
+                self.plan.push(Step::Promote { node, shard });
             }
-            self.places.retain(|node, _| !declared.nodes.contains(node));
+            self.shard_of.retain(|node, _| !declared.nodes.contains(node));
         }
-        for (&node, _) in self.places.iter().filter(|(_, shard)| stays(**shard)) {
-            self.plan.then(Step::Leave { node });
+        for (&node, _) in self.shard_of.iter().filter(|(_, shard)| stays(**shard)) {
+            self.plan.push(Step::Leave { node });
         }
-        self.plan.forget(self.places.keys().copied());
+        self.plan.forget(self.shard_of.keys().copied());
     }
 }

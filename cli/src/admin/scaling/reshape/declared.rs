@@ -100,7 +100,7 @@ fn settings(table: &Table, notes: &mut Vec<String>) -> Result<BTreeMap<&'static 
     let mut all: BTreeMap<_, _> =
         CLUSTER_SETTINGS.iter().map(|row| (row.name, row.default.to_owned())).collect();
     for (name, item) in table {
-        let (name, value, note) = settings::checked(name, &plain(name, item)?)?;
+        let (name, value, note) = settings::validate(name, &plain(name, item)?)?;
         all.insert(name, value);
         notes.extend(note);
     }
@@ -160,7 +160,7 @@ pub(super) fn write(view: &View) -> String {
     }
     let mut evened = Plan::new(view);
     let equal: Vec<_> = view.shards().iter().map(|shard| (shard.id, WEIGHT_ONE)).collect();
-    evened.share(&Slot::all().collect::<Vec<_>>(), &equal, 0.0);
+    evened.distribute(&Slot::all().collect::<Vec<_>>(), &equal, 0.0);
     // Fall back to the id if the address is ambiguous: another node may listen where a lost one did.
     let name = |node: NodeId| match names::node(view, &view.address(node)) == Ok(node) {
         true => view.address(node),

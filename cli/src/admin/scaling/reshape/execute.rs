@@ -4,26 +4,26 @@
 //! A step that is refused or rolled back has changed nothing, and is retried with backoff. A failover or an
 //! election during a plan therefore only delays it.
 
-use super::keys::{Primaries, Trouble};
+use super::keys::{Primaries, KeysError};
 use super::plan::Plan;
 use super::show::PlanReport;
-use super::step::{Next, Step, has_stayed};
+use super::step::{Next, Step, is_same_primary};
 use crate::admin::change::{self, author, request_id};
 use crate::admin::client::Client;
 use crate::admin::view::View;
 use crate::admin::{migration, prompt};
-use crate::args::scaling::Reshape;
+use crate::args::scaling::ReshapeOptions;
 use crate::output::{self, Code, Ended, counted};
 use crate::progress::StatusLines;
-use capstan_proto::env::{Boot, Env};
+use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1::verb::Verb;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const SAY_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before the first retry. It doubles with each retry.
-const PAUSE_FIRST: Duration = Duration::from_millis(250);
+const BACKOFF_INITIAL: Duration = Duration::from_millis(250);
 /// Maximum tries of one action. Their delays add up to 32 s, enough for several leases and elections.
 const TRIES_MAX: u32 = 8;
 
@@ -31,24 +31,24 @@ const TRIES_MAX: u32 = 8;
 struct Pending<'c> {
     step: &'c Step,
     /// The step's number and description.
-    said: String,
+    label: String,
     /// The last action tried for this step. `tries` counts its consecutive attempts.
     tried: Option<Next>,
     tries: u32,
     /// Why the last attempt failed, if it turns out to need a retry.
-    vain: String,
-    not_before: Boot,
+    failure: String,
+    not_before: BootInstant,
     /// The migration last seen moving this step's slots, and the cluster state index at that time.
-    under_way: Option<(MigrationId, u64)>,
+    in_progress: Option<(MigrationId, u64)>,
 }
 
 /// The result of polling a step.
-enum Look {
+enum StepPoll {
     Done,
     /// An action was attempted, so the view of the cluster is stale.
-    Asked,
+    Acted,
     /// The step is waiting for the given reason, or with `None` for another migration to finish.
-    Waits(Option<String>),
+    Waiting(Option<String>),
 }
 
 /// Shows `plan`, asks for confirmation and executes it. `idle` explains to the operator what an empty plan
@@ -56,7 +56,7 @@ enum Look {
 pub(super) async fn run(
     (client, primaries): (&mut Client, &Primaries),
     plan: &Plan<'_>,
-    args: &Reshape,
+    args: &ReshapeOptions,
     idle: &str,
 ) -> Result<Ended, Ended> {
     let (mut shown, clock) = (PlanReport::of(plan), Env::real().clock);
@@ -78,7 +78,7 @@ pub(super) async fn run(
             while let Some(next) = pending.next_if(|next| moves(&together[0]) && moves(next)) {
                 together.push(next);
             }
-            side_by_side(client, primaries, together, args).await.map_err(half_way)?;
+            run_concurrently(client, primaries, together, args).await.map_err(with_resume_hint)?;
         }
         format!("done: {all} in {}", output::duration(clock.boot().since(began).as_millis() as u64))
     };
@@ -87,31 +87,31 @@ pub(super) async fn run(
         true => output::json(&shown),
         false => output::line(end),
     }
-    Ok(Ended::Well)
+    Ok(Ended::Success)
 }
 
-fn half_way(mut ended: Ended) -> Ended {
-    if let Ended::Badly { message, .. } = &mut ended {
+fn with_resume_hint(mut ended: Ended) -> Ended {
+    if let Ended::Failure { message, .. } = &mut ended {
         message.push_str(". Completed steps are kept; run the same command again to resume");
     }
     ended
 }
 
-async fn side_by_side(
+async fn run_concurrently(
     client: &mut Client,
     primaries: &Primaries,
     mut pending: Vec<Pending<'_>>,
-    args: &Reshape,
+    args: &ReshapeOptions,
 ) -> Result<(), Ended> {
     let (clock, mut progress) = (Env::real().clock, StatusLines::new(args.ask.json));
-    let (mut last, mut changed, mut said) = (Vec::new(), clock.boot(), clock.boot());
+    let (mut last, mut changed, mut last_printed) = (Vec::new(), clock.boot(), clock.boot());
     'looks: while !pending.is_empty() {
-        let (view, mut awaited) = (View::now(client).await?, Vec::new());
+        let (view, mut awaited) = (View::fetch(client).await?, Vec::new());
         for at in 0..pending.len() {
-            match pending[at].look(client, primaries, &view).await? {
-                Look::Done => progress.say(&pending.remove(at).said),
-                Look::Asked => {}
-                Look::Waits(what) => {
+            match pending[at].advance(client, primaries, &view).await? {
+                StepPoll::Done => progress.print(&pending.remove(at).label),
+                StepPoll::Acted => {}
+                StepPoll::Waiting(what) => {
                     awaited.extend(what);
                     continue;
                 }
@@ -127,13 +127,13 @@ async fn side_by_side(
             (last, changed) = (awaited, now);
         } else if now.since(changed) >= Duration::from_secs(args.wait) {
             let message = format!("no progress for {} s: {}", args.wait, last.join("; "));
-            return Err(Ended::Badly { code: Code::Unknown, message });
+            return Err(Ended::Failure { code: Code::Unknown, message });
         }
-        if now.since(said) >= SAY_EVERY {
-            progress.say(&format!("... {}", last.join("\n  ... ")));
-            said = now;
+        if now.since(last_printed) >= PROGRESS_INTERVAL {
+            progress.print(&format!("... {}", last.join("\n  ... ")));
+            last_printed = now;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -144,43 +144,43 @@ impl<'c> Pending<'c> {
             let said = format!("{}/{} {}", at + 1, shown.steps.len(), entry.said);
             Self {
                 step,
-                said,
+                label: said,
                 tried: None,
                 tries: 0,
-                vain: String::new(),
-                not_before: Boot::default(),
-                under_way: None,
+                failure: String::new(),
+                not_before: BootInstant::default(),
+                in_progress: None,
             }
         })
     }
 
-    async fn look(&mut self, client: &mut Client, primaries: &Primaries, view: &View) -> Result<Look, Ended> {
-        let stopped = |why: &str| Ended::refused(format!("stopped at step {}: {why}", self.said));
+    async fn advance(&mut self, client: &mut Client, primaries: &Primaries, view: &View) -> Result<StepPoll, Ended> {
+        let stopped = |why: &str| Ended::refused(format!("stopped at step {}: {why}", self.label));
         let (next, clock) = (self.step.next(view).map_err(|why| stopped(&why))?, Env::real().clock);
         // Do not restart a migration that an operator has cancelled.
-        if let Some((id, seen)) = self.under_way.take_if(|(id, _)| !view.topology.migrations.contains_key(id))
+        if let Some((id, seen)) = self.in_progress.take_if(|(id, _)| !view.topology.migrations.contains_key(id))
             && next != Next::Done
         {
-            self.vain =
+            self.failure =
                 migration::why_undone(client, id, seen).await.map_err(|ended| stopped(ended.why()))?;
         }
         if let Step::Move { slots, .. } = self.step
             && let Some(migration) = slots.first().and_then(|slot| view.topology.migration_of(*slot))
         {
-            self.under_way = Some((migration.id, view.topology.version.index));
+            self.in_progress = Some((migration.id, view.topology.version.index));
         }
         let tries = if self.tried.as_ref() == Some(&next) { self.tries } else { 0 };
         if tries >= TRIES_MAX {
-            return Err(stopped(&self.vain));
+            return Err(stopped(&self.failure));
         }
         if tries > 0 && clock.boot() < self.not_before {
-            return Ok(Look::Waits(Some(format!("waiting to retry: {}", self.vain))));
+            return Ok(StepPoll::Waiting(Some(format!("waiting to retry: {}", self.failure))));
         }
-        self.vain = match &next {
-            Next::Done => return Ok(Look::Done),
-            Next::Turn => return Ok(Look::Waits(None)),
-            Next::Await(what) => return Ok(Look::Waits(Some(what.clone()))),
-            Next::Ask(verb) => ask(client, verb).await?,
+        self.failure = match &next {
+            Next::Done => return Ok(StepPoll::Done),
+            Next::AwaitTurn => return Ok(StepPoll::Waiting(None)),
+            Next::Await(what) => return Ok(StepPoll::Waiting(Some(what.clone()))),
+            Next::Propose(verb) => ask(client, verb).await?,
             Next::Close { slot, empty, verb } => match primaries.count(view, *empty, &[*slot]).await {
                 Ok(keys) if keys != [0] => {
                     let at = view.address(*empty);
@@ -188,29 +188,29 @@ impl<'c> Pending<'c> {
                         "{at} now has keys in that slot, which clients would not find"
                     )));
                 }
-                Ok(_) if has_stayed(view, &View::now(client).await?, *empty) => ask(client, verb).await?,
+                Ok(_) if is_same_primary(view, &View::fetch(client).await?, *empty) => ask(client, verb).await?,
                 Ok(_) => "the node that counted the keys has exited or was replaced".to_owned(),
                 Err(trouble) => trouble.to_string(),
             },
             Next::Send { slot, from, to, duplicates } => {
                 match primaries.send(view, *slot, [*from, *to], *duplicates).await {
                     Ok(()) => {
-                        if has_stayed(view, &View::now(client).await?, *from) {
-                            return Ok(Look::Done);
+                        if is_same_primary(view, &View::fetch(client).await?, *from) {
+                            return Ok(StepPoll::Done);
                         }
                         "the node that sent the keys has exited or was replaced, and some may be left"
                             .to_owned()
                     }
-                    Err(trouble @ (Trouble::Duplicates { .. } | Trouble::Password { .. })) => {
+                    Err(trouble @ (KeysError::Duplicates { .. } | KeysError::Password { .. })) => {
                         return Err(stopped(&trouble.to_string()));
                     }
-                    Err(trouble @ Trouble::Failed { .. }) => trouble.to_string(),
+                    Err(trouble @ KeysError::Failed { .. }) => trouble.to_string(),
                 }
             }
         };
         (self.tried, self.tries) = (Some(next), tries + 1);
-        self.not_before = clock.boot().after(PAUSE_FIRST * 2u32.pow(tries));
-        Ok(Look::Asked)
+        self.not_before = clock.boot().after(BACKOFF_INITIAL * 2u32.pow(tries));
+        Ok(StepPoll::Acted)
     }
 }
 
@@ -219,6 +219,6 @@ async fn ask(client: &mut Client, verb: &Verb) -> Result<String, Ended> {
     let reply = client.propose(request_id(None), &author(), verb.clone()).await?;
     Ok(match reply.done {
         true => "it was rolled back: see `capstan history`".to_owned(),
-        false => change::in_words(client, reply).await.rejected_why,
+        false => change::with_readable_names(client, reply).await.rejected_why,
     })
 }

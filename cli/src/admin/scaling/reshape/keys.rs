@@ -16,23 +16,23 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-const DIAL_LIMIT: Duration = Duration::from_secs(10);
-const SEND_LIMIT_MS: u64 = 60_000;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const MIGRATE_TIMEOUT_MS: u64 = 60_000;
 /// The timeout for any reply. It is longer than MIGRATE's, so that MIGRATE times out first.
-const ANSWER_LIMIT: Duration = Duration::from_millis(SEND_LIMIT_MS + 10_000);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(MIGRATE_TIMEOUT_MS + 10_000);
 /// Maximum number of keys in one MIGRATE, and of pipelined requests.
 const BATCH: usize = 100;
 /// The delay before querying a primary again that has not seen the latest slot move. `SLOT_STATS_TRIES_MAX`
 /// tries take ten seconds.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
-const ASKS_MAX: u32 = 100;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const SLOT_STATS_TRIES_MAX: u32 = 100;
 /// Maximum length of one line of a reply.
-const LINE_MAX: u64 = 64 * 1024;
+const LINE_BYTES_MAX: u64 = 64 * 1024;
 /// Maximum number of values in a reply. SLOT-STATS returns five per slot.
-const WORDS_MAX: usize = 100_000;
+const REPLY_VALUES_MAX: usize = 100_000;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Trouble {
+pub(super) enum KeysError {
     #[error("node {at} cannot be queried: {why}")]
     Failed { at: String, why: String },
     #[error("node {at} requires its client password: set CAPSTAN_REQUIREPASS")]
@@ -57,7 +57,7 @@ pub(super) struct Primaries {
 
 impl Primaries {
     /// Queries the load of each slot from its owner.
-    pub(super) async fn loads(&self, view: &View, by: Measure) -> Result<Loads, Trouble> {
+    pub(super) async fn loads(&self, view: &View, by: Measure) -> Result<Loads, KeysError> {
         let mut loads = Loads { by, ..Loads::default() };
         let metric: &[u8] = match by {
             Measure::Slots => return Ok(loads),
@@ -65,21 +65,21 @@ impl Primaries {
             Measure::Bytes => b"memory-bytes",
         };
         for shard in view.shards() {
-            let mut line = self.dial(view, shard.primary).await?;
-            loads.told.extend(line.loads(view, shard.id, metric).await?);
+            let mut connection = self.dial(view, shard.primary).await?;
+            loads.reported.extend(connection.loads(view, shard.id, metric).await?);
         }
         Ok(loads)
     }
 
     /// Returns the number of keys that `node` has in each of `slots`, whether or not it owns them.
-    pub(super) async fn count(&self, view: &View, node: NodeId, slots: &[Slot]) -> Result<Vec<u64>, Trouble> {
-        let (mut line, mut counts) = (self.dial(view, node).await?, Vec::new());
+    pub(super) async fn count(&self, view: &View, node: NodeId, slots: &[Slot]) -> Result<Vec<u64>, KeysError> {
+        let (mut connection, mut counts) = (self.dial(view, node).await?, Vec::new());
         for some in slots.chunks(BATCH) {
             some.iter()
-                .for_each(|slot| line.say(&[b"CLUSTER", b"COUNTKEYSINSLOT", slot.to_string().as_bytes()]));
+                .for_each(|slot| connection.enqueue(&[b"CLUSTER", b"COUNTKEYSINSLOT", slot.to_string().as_bytes()]));
             for _ in some {
-                let words = line.hear().await?.map_err(|why| line.failed(why))?;
-                counts.push(number(&words.concat()).ok_or_else(|| line.failed("its reply is not a number"))?);
+                let words = connection.read_reply().await?.map_err(|why| connection.failed(why))?;
+                counts.push(number(&words.concat()).ok_or_else(|| connection.failed("its reply is not a number"))?);
             }
         }
         Ok(counts)
@@ -92,71 +92,71 @@ impl Primaries {
         slot: Slot,
         [from, to]: [NodeId; 2],
         duplicates: Duplicates,
-    ) -> Result<(), Trouble> {
-        let mut line = self.dial(view, from).await?;
-        let to = view.topology.nodes.get(&to).ok_or_else(|| line.failed("the other node is gone"))?;
+    ) -> Result<(), KeysError> {
+        let mut connection = self.dial(view, from).await?;
+        let to = view.topology.nodes.get(&to).ok_or_else(|| connection.failed("the other node is gone"))?;
         let is_tls = view.topology.nodes.get(&from).is_some_and(|from| from.addresses.tls_port != 0);
-        let (port, limit) = (to.addresses.port_for(is_tls).to_string(), SEND_LIMIT_MS.to_string());
+        let (port, limit) = (to.addresses.port_for(is_tls).to_string(), MIGRATE_TIMEOUT_MS.to_string());
         let mut migrate = vec!["MIGRATE", machine(to), &port, "", "0", &limit];
-        migrate.extend((duplicates == Duplicates::Replaces).then_some("REPLACE"));
+        migrate.extend((duplicates == Duplicates::Replace).then_some("REPLACE"));
         migrate.extend(self.password.iter().flat_map(|password| ["AUTH", password]));
         migrate.push("KEYS");
         let (slot, mut batch) = (slot.to_string(), BATCH);
         loop {
             let most = batch.to_string();
-            let keys = line.must(&[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), most.as_bytes()]).await?;
+            let keys = connection.call(&[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), most.as_bytes()]).await?;
             let Some(first) = keys.first() else { return Ok(()) };
             let words = migrate.iter().map(|word| word.as_bytes()).chain(keys.iter().map(Vec::as_slice));
-            line.say(&words.collect::<Vec<_>>());
-            match line.hear().await? {
+            connection.enqueue(&words.collect::<Vec<_>>());
+            match connection.read_reply().await? {
                 Ok(_) => {}
-                Err(why) if !why.contains("BUSYKEY") => return Err(line.failed(why)),
+                Err(why) if !why.contains("BUSYKEY") => return Err(connection.failed(why)),
                 // BUSYKEY does not name the key, so continue one key at a time.
                 Err(_) if keys.len() > 1 => batch = 1,
-                Err(_) if duplicates == Duplicates::IsDropped => {
-                    line.must(&[b"ASKING"]).await?;
-                    line.must(&[b"UNLINK", first]).await?;
+                Err(_) if duplicates == Duplicates::DropSource => {
+                    connection.call(&[b"ASKING"]).await?;
+                    connection.call(&[b"UNLINK", first]).await?;
                 }
                 Err(_) => {
-                    return Err(Trouble::Duplicates { at: line.at, key: first.escape_ascii().to_string() });
+                    return Err(KeysError::Duplicates { at: connection.at, key: first.escape_ascii().to_string() });
                 }
             }
         }
     }
 
-    async fn dial(&self, view: &View, node: NodeId) -> Result<Line, Trouble> {
+    async fn dial(&self, view: &View, node: NodeId) -> Result<NodeConnection, KeysError> {
         let (at, net) = (view.address(node), Env::real().net);
         let addresses =
             view.topology.nodes.get(&node).map(|row| &row.addresses).filter(|it| it.tls_port != 0);
         let stream = match (addresses, &self.tls) {
             (Some(of), Some(tls)) => {
-                within(DIAL_LIMIT, tls.connect(&address(&Addresses { port: of.tls_port, ..of.clone() })))
+                within(CONNECT_TIMEOUT, tls.connect(&address(&Addresses { port: of.tls_port, ..of.clone() })))
                     .await
             }
-            _ => within(DIAL_LIMIT, net.connect(&at)).await,
+            _ => within(CONNECT_TIMEOUT, net.connect(&at)).await,
         };
-        let stream = stream.map_err(|why| Trouble::Failed { at: at.clone(), why: why.to_string() })?;
-        let mut line = Line { at, stream: BufReader::new(stream), unsent: Vec::new() };
+        let stream = stream.map_err(|why| KeysError::Failed { at: at.clone(), why: why.to_string() })?;
+        let mut connection = NodeConnection { at, stream: BufReader::new(stream), unsent: Vec::new() };
         if let Some(password) = &self.password {
-            line.must(&[b"AUTH", password.as_bytes()]).await?;
+            connection.call(&[b"AUTH", password.as_bytes()]).await?;
         }
-        Ok(line)
+        Ok(connection)
     }
 }
 
 /// A RESP connection to one node.
-struct Line {
+struct NodeConnection {
     at: String,
     stream: BufReader<Stream>,
     unsent: Vec<u8>,
 }
 
-impl Line {
-    fn failed(&self, why: impl ToString) -> Trouble {
+impl NodeConnection {
+    fn failed(&self, why: impl ToString) -> KeysError {
         let (at, why) = (self.at.clone(), why.to_string());
         match why.starts_with("NOAUTH") || why.starts_with("WRONGPASS") {
-            true => Trouble::Password { at },
-            false => Trouble::Failed { at, why },
+            true => KeysError::Password { at },
+            false => KeysError::Failed { at, why },
         }
     }
 
@@ -166,40 +166,40 @@ impl Line {
         view: &View,
         shard: ShardId,
         metric: &[u8],
-    ) -> Result<BTreeMap<Slot, u64>, Trouble> {
-        for _ in 0..ASKS_MAX {
-            let words = self.must(&[b"CLUSTER", b"SLOT-STATS", b"SLOTSRANGE", b"0", b"16383"]).await?;
+    ) -> Result<BTreeMap<Slot, u64>, KeysError> {
+        for _ in 0..SLOT_STATS_TRIES_MAX {
+            let words = self.call(&[b"CLUSTER", b"SLOT-STATS", b"SLOTSRANGE", b"0", b"16383"]).await?;
             // The reply has a slot number, then pairs of metric name and value, for each slot.
-            let (mut words, mut slot, mut told) = (words.iter(), None, BTreeMap::new());
+            let (mut words, mut slot, mut loads) = (words.iter(), None, BTreeMap::new());
             while let Some(word) = words.next() {
                 if let Some(number) = number(word) {
                     slot = Slot::new(number);
                 } else if let Some(load) = words.next().filter(|_| word == metric) {
-                    told.extend(slot.zip(number::<u64>(load)));
+                    loads.extend(slot.zip(number::<u64>(load)));
                 }
             }
-            if agrees(view, shard, &told) {
-                return Ok(told);
+            if agrees(view, shard, &loads) {
+                return Ok(loads);
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         Err(self.failed("it lags behind the meta group, or slots have moved meanwhile; try again"))
     }
 
-    fn say(&mut self, words: &[&[u8]]) {
+    fn enqueue(&mut self, words: &[&[u8]]) {
         self.unsent.extend(format!("*{}\r\n", words.len()).bytes());
         for word in words {
             self.unsent.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
         }
     }
 
-    async fn hear(&mut self) -> Result<RespReply, Trouble> {
-        within(ANSWER_LIMIT, self.exchange()).await.map_err(|why| self.failed(why))
+    async fn read_reply(&mut self) -> Result<RespReply, KeysError> {
+        within(REPLY_TIMEOUT, self.exchange()).await.map_err(|why| self.failed(why))
     }
 
-    async fn must(&mut self, words: &[&[u8]]) -> Result<Vec<Vec<u8>>, Trouble> {
-        self.say(words);
-        self.hear().await?.map_err(|why| self.failed(why))
+    async fn call(&mut self, words: &[&[u8]]) -> Result<Vec<Vec<u8>>, KeysError> {
+        self.enqueue(words);
+        self.read_reply().await?.map_err(|why| self.failed(why))
     }
 
     /// Sends the queued commands and reads one reply. Memory grows with the bytes received, not with the
@@ -210,9 +210,9 @@ impl Line {
         let (mut words, mut due) = (Vec::new(), 1usize);
         while due > 0 {
             let (mut head, mut word) = (Vec::new(), Vec::new());
-            (&mut self.stream).take(LINE_MAX).read_until(b'\n', &mut head).await?;
+            (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut head).await?;
             due -= 1;
-            match head.strip_suffix(b"\r\n").filter(|_| words.len() < WORDS_MAX) {
+            match head.strip_suffix(b"\r\n").filter(|_| words.len() < REPLY_VALUES_MAX) {
                 Some([b'-', why @ ..]) => return Ok(Err(String::from_utf8_lossy(why).into_owned())),
                 Some([b'+' | b':', word @ ..]) => words.push(word.to_vec()),
                 Some([b'*', count @ ..]) => due = due.saturating_add(number(count).ok_or_else(garbled)?),
@@ -233,10 +233,10 @@ impl Line {
 
 /// Returns whether `reported` has exactly the slots that `view` assigns to `shard`. Migrating slots may be on
 /// either side.
-pub(super) fn agrees(view: &View, shard: ShardId, told: &BTreeMap<Slot, u64>) -> bool {
+pub(super) fn agrees(view: &View, shard: ShardId, reported: &BTreeMap<Slot, u64>) -> bool {
     let topology = &view.topology;
     Slot::all().all(|slot| {
-        told.contains_key(&slot) == (topology.owner(slot) == Some(shard))
+        reported.contains_key(&slot) == (topology.owner(slot) == Some(shard))
             || topology.migration_of(slot).is_some()
     })
 }

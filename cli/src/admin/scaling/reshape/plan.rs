@@ -1,12 +1,12 @@
 //! A plan under construction: its steps so far, and the owner of each slot after them. Pure.
 
-use super::balance::{self, Holder};
-use super::step::{Step, lives};
+use super::balance::{self, ShardLoad};
+use super::step::{Step, is_running};
 use crate::admin::unexplained::Unexplained;
 use crate::admin::view::View;
 use crate::args::scaling::Measure;
 use capstan_proto::ids::{NodeId, ShardId};
-use capstan_proto::migration::Way;
+use capstan_proto::migration::MigrationKind;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::ShardRow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,14 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 pub(super) struct Loads {
     pub(super) by: Measure,
-    pub(super) told: BTreeMap<Slot, u64>,
+    pub(super) reported: BTreeMap<Slot, u64>,
 }
 
 impl Loads {
     pub(super) fn of(&self, slot: Slot) -> u64 {
         match self.by {
             Measure::Slots => 1,
-            Measure::Keys | Measure::Bytes => self.told.get(&slot).copied().unwrap_or(0),
+            Measure::Keys | Measure::Bytes => self.reported.get(&slot).copied().unwrap_or(0),
         }
     }
 }
@@ -49,10 +49,10 @@ impl<'v> Plan<'v> {
         self.owners.get(slot.index()).copied().flatten()
     }
 
-    pub(super) fn then(&mut self, step: Step) {
+    pub(super) fn push(&mut self, step: Step) {
         if let Step::Move { to, slots, .. } = &step {
             slots.iter().for_each(|slot| self.owners[slot.index()] = Some(*to));
-        } else if let Step::Own { slot, shard } = &step {
+        } else if let Step::AssignSlot { slot, shard } = &step {
             self.owners[slot.index()] = Some(*shard);
         }
         self.steps.push(step);
@@ -60,7 +60,7 @@ impl<'v> Plan<'v> {
 
     /// Adds a step for each migration in progress, so that its slots count as moved: an interrupted plan may
     /// have started it. Call this before distributing slots. Fails if a slot is open or has unexplained keys.
-    pub(super) fn let_arrive(&mut self) -> Result<(), String> {
+    pub(super) fn include_migrations(&mut self) -> Result<(), String> {
         let topology = &self.view.topology;
         if let Some((slot, _)) = topology.open.keys().next() {
             return Err(format!(
@@ -70,10 +70,10 @@ impl<'v> Plan<'v> {
         if let Some(keys) = Unexplained::all(self.view).next() {
             return Err(format!("{}: run `capstan repair` first", keys.finding().what));
         }
-        for migration in topology.migrations.values().filter(|migration| migration.way == Way::Copied) {
+        for migration in topology.migrations.values().filter(|migration| migration.way == MigrationKind::Copied) {
             let slots = migration.slots.iter().flat_map(SlotRange::slots).collect();
             if let Some(to) = migration.target {
-                self.then(Step::Move { from: Some(migration.id.source), to, slots });
+                self.push(Step::Move { from: Some(migration.id.source), to, slots });
             }
         }
         Ok(())
@@ -81,22 +81,22 @@ impl<'v> Plan<'v> {
 
     /// Distributes `slots` by `weights`, unless all shards are within `percent` percent of their share. An
     /// owner without a weight loses those slots.
-    pub(super) fn share(&mut self, slots: &[Slot], weights: &[(ShardId, u32)], percent: f64) {
+    pub(super) fn distribute(&mut self, slots: &[Slot], weights: &[(ShardId, u32)], percent: f64) {
         let mut owners: Vec<Option<ShardId>> = weights.iter().map(|(shard, _)| Some(*shard)).collect();
-        let mut holders: Vec<Holder> =
-            weights.iter().map(|(_, weight)| Holder { weight: *weight, slots: Vec::new() }).collect();
+        let mut holders: Vec<ShardLoad> =
+            weights.iter().map(|(_, weight)| ShardLoad { weight: *weight, slots: Vec::new() }).collect();
         for slot in slots {
             let owner = self.owner(*slot);
             let at = owners.iter().position(|known| *known == owner).unwrap_or(owners.len());
             if at == owners.len() {
                 owners.push(owner);
-                holders.push(Holder::default());
+                holders.push(ShardLoad::default());
             }
             holders[at].slots.push((*slot, self.loads.of(*slot)));
         }
         for ((from, to), slots) in balance::moves(&holders, percent) {
             if let Some(to) = owners[to] {
-                self.then(Step::Move { from: owners[from], to, slots });
+                self.push(Step::Move { from: owners[from], to, slots });
             }
         }
     }
@@ -111,25 +111,25 @@ impl<'v> Plan<'v> {
             gets[at].1 += 1;
             fewest.insert((has + 1, at));
         }
-        self.share(slots, &gets, 0.0);
+        self.distribute(slots, &gets, 0.0);
     }
 
     /// Adds a failover of `shard` to one of `candidates` and returns that node: the first that is in sync, or
     /// else the first that is running and not drained.
-    pub(super) fn hand_over(&mut self, shard: &ShardRow, heirs: &[NodeId]) -> Result<NodeId, String> {
+    pub(super) fn hand_over(&mut self, shard: &ShardRow, candidates: &[NodeId]) -> Result<NodeId, String> {
         let view = self.view;
-        let able = heirs.iter().filter(|node| lives(view, **node) && !view.topology.drained.contains(node));
+        let able = candidates.iter().filter(|node| is_running(view, **node) && !view.topology.drained.contains(node));
         let rows = able.filter_map(|node| view.topology.nodes.get(node));
-        let Some(heir) = rows.min_by_key(|row| row.shard != Some(shard.id) || !view.is_whole(row)) else {
-            let heirs: Vec<String> = heirs.iter().map(|node| view.address(*node)).collect();
+        let Some(successor) = rows.min_by_key(|row| row.shard != Some(shard.id) || !view.is_synced(row)) else {
+            let heirs: Vec<String> = candidates.iter().map(|node| view.address(*node)).collect();
             let (number, heirs) = (shard.number, heirs.join(" "));
             return Err(format!(
                 "shard {number} has no failover candidate: {heirs} is unreachable or drained. `capstan add-node HOST:PORT \
                  --shard {number}` gives it another replica"
             ));
         };
-        self.then(Step::Lead { node: heir.id, shard: shard.id });
-        Ok(heir.id)
+        self.push(Step::Promote { node: successor.id, shard: shard.id });
+        Ok(successor.id)
     }
 
     /// Adds a step that removes each dead node among `nodes` from the cluster state.

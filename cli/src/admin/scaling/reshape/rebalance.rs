@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 pub(crate) async fn run(args: RebalanceArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.reshape.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let primaries = Primaries { password: args.password.requirepass, tls: client.connector() };
     let loads = primaries.loads(&view, args.by).await.map_err(Ended::refused)?;
     let plan = plan(&view, &args.weight, loads, args.threshold).map_err(Ended::refused)?;
@@ -34,12 +34,12 @@ pub(super) fn plan<'v>(
         return Err(format!("{ownerless} slots belong to no shard: run `capstan repair` first"));
     }
     let mut plan = Plan::new(view);
-    match loads.by == Measure::Slots || loads.told.values().any(|load| *load > 0) {
+    match loads.by == Measure::Slots || loads.reported.values().any(|load| *load > 0) {
         true => plan.loads = loads,
         false => plan.notes.push("the cluster has no keys, so slots are counted".to_owned()),
     }
-    plan.let_arrive()?;
-    plan.share(&Slot::all().collect::<Vec<_>>(), &weights, percent);
+    plan.include_migrations()?;
+    plan.distribute(&Slot::all().collect::<Vec<_>>(), &weights, percent);
     Ok(plan)
 }
 

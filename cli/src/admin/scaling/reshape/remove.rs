@@ -7,7 +7,7 @@
 use super::execute;
 use super::keys::Primaries;
 use super::plan::{Plan, members};
-use super::step::{Step, is_led, lives};
+use super::step::{Step, has_running_primary, is_running};
 use crate::admin::client::connect;
 use crate::admin::names;
 use crate::admin::view::View;
@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 
 pub(crate) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.reshape.ask)?;
-    let view = View::now(&mut client).await?;
+    let view = View::fetch(&mut client).await?;
     let mut nodes = BTreeSet::new();
     for name in &args.nodes {
         // A host name also selects the dead nodes on that host.
@@ -43,7 +43,7 @@ pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<
     let (ending, staying): (Vec<&ShardRow>, Vec<&ShardRow>) =
         view.shards().into_iter().partition(|shard| members(shard).all(|node| nodes.contains(&node)));
     if !ending.is_empty() {
-        empty(&mut plan, &ending, &staying)?;
+        dissolve_shards(&mut plan, &ending, &staying)?;
     }
     for shard in staying {
         let (mut go, stay): (Vec<NodeId>, Vec<NodeId>) =
@@ -51,20 +51,20 @@ pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<
         if go.is_empty() {
             continue;
         }
-        must_be_led(view, shard)?;
+        require_primary(view, shard)?;
         if go.contains(&shard.primary) {
             plan.hand_over(shard, &stay)?;
         }
         // Remove incomplete replicas first, because the removal of a complete one would wait for them to
         // sync.
         go.sort_by_key(|node| view.topology.nodes.get(node).is_some_and(|row| row.whole));
-        go.into_iter().for_each(|node| plan.then(Step::Leave { node }));
-        if stay.into_iter().filter(|node| lives(view, *node)).count() < 2 {
+        go.into_iter().for_each(|node| plan.push(Step::Leave { node }));
+        if stay.into_iter().filter(|node| is_running(view, *node)).count() < 2 {
             let note = "has no replica afterwards: its data is lost if its node fails";
             plan.notes.push(format!("shard {} {note}", shard.number));
         }
     }
-    if !plan.steps.is_empty() && nodes.iter().any(|node| lives(view, *node)) {
+    if !plan.steps.is_empty() && nodes.iter().any(|node| is_running(view, *node)) {
         plan.notes
             .push("Removed nodes still redirect clients. Keep them running for 1-2 minutes.".to_owned());
     }
@@ -72,31 +72,31 @@ pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<
     Ok(plan)
 }
 
-fn empty(plan: &mut Plan<'_>, ending: &[&ShardRow], staying: &[&ShardRow]) -> Result<(), String> {
+fn dissolve_shards(plan: &mut Plan<'_>, ending: &[&ShardRow], staying: &[&ShardRow]) -> Result<(), String> {
     let view = plan.view;
-    plan.let_arrive()?;
+    plan.include_migrations()?;
     let mut slots = Vec::new();
     for shard in ending {
         let own: Vec<Slot> = Slot::all().filter(|slot| plan.owner(*slot) == Some(shard.id)).collect();
         if !own.is_empty() {
-            must_be_led(view, shard)?;
+            require_primary(view, shard)?;
         }
         slots.extend(own);
     }
-    let takers: Vec<ShardId> = staying.iter().filter(|it| is_led(view, it)).map(|it| it.id).collect();
+    let takers: Vec<ShardId> = staying.iter().filter(|it| has_running_primary(view, it)).map(|it| it.id).collect();
     if takers.is_empty() && !slots.is_empty() {
         let advice = "`capstan add-node HOST:PORT` adds another node; run that first";
         return Err(format!("no serving shard would be left for the slots and their keys: {advice}"));
     }
     plan.spread(&slots, &takers);
-    ending.iter().for_each(|shard| plan.then(Step::Dissolve { shard: shard.id }));
+    ending.iter().for_each(|shard| plan.push(Step::Dissolve { shard: shard.id }));
     Ok(())
 }
 
 /// Fails if the shard has no working primary, because it is then unknown which node has its data.
-pub(super) fn must_be_led(view: &View, shard: &ShardRow) -> Result<(), String> {
+pub(super) fn require_primary(view: &View, shard: &ShardRow) -> Result<(), String> {
     let (number, primary) = (shard.number, view.address(shard.primary));
-    match is_led(view, shard) {
+    match has_running_primary(view, shard) {
         true => Ok(()),
         false => Err(format!(
             "shard {number} is not being served, so a node that leaves it may have the last copy. Wait for {primary} or a \

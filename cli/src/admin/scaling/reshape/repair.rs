@@ -8,9 +8,9 @@
 //! * Nodes that were declared lost are replaced with unassigned nodes.
 
 use super::execute;
-use super::keys::{Primaries, Trouble};
+use super::keys::{Primaries, KeysError};
 use super::plan::{Plan, members};
-use super::step::{Duplicates, Step, has_stayed, is_given_up, is_led, is_lost, lives};
+use super::step::{Duplicates, Step, is_same_primary, has_no_copy, has_running_primary, is_lost, is_running};
 use crate::admin::client::connect;
 use crate::admin::plan::machine;
 use crate::admin::unexplained::{self, Unexplained};
@@ -26,18 +26,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// For each slot that is open, has no owner, or has keys outside its owner: the number of keys in each shard
 /// that has any.
-pub(super) type Found = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
+pub(super) type KeyCounts = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
 
 /// The kinds of findings that the plan repairs or reports itself.
-const MENDED: [&str; 2] = ["ownerless-slots", "replicas-lost"];
-const START_ONE: &str = "start another node, and run `capstan repair` again";
+const HANDLED_KINDS: [&str; 2] = ["ownerless-slots", "replicas-lost"];
+const START_NODE_ADVICE: &str = "start another node, and run `capstan repair` again";
 
 pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.reshape.ask)?;
     let mut servers = client.members().await?;
     client.confirm_lag(&mut servers).await;
     let view = admission::with_spares(&mut client).await?;
-    let view = unexplained::counted_in(&mut client, view).await?;
+    let view = unexplained::wait_for_counts(&mut client, view).await?;
     if view.topology.shards.is_empty() {
         return Err(Ended::refused("the cluster has no shard yet: `capstan create` forms one"));
     }
@@ -45,43 +45,43 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let unknown = |why| Ended::refused(format!("nothing was done, since not all keys can be found: {why}"));
     let found = search(&view, &primaries).await.map_err(unknown)?;
     if !found.is_empty() {
-        let after = View::now(&mut client).await?;
-        if let Some(shard) = view.shards().into_iter().find(|it| !has_stayed(&view, &after, it.primary)) {
+        let after = View::fetch(&mut client).await?;
+        if let Some(shard) = view.shards().into_iter().find(|it| !is_same_primary(&view, &after, it.primary)) {
             let why = "it exited or was replaced while keys were counted; try again".to_owned();
-            return Err(unknown(Trouble::Failed { at: view.address(shard.primary), why }));
+            return Err(unknown(KeysError::Failed { at: view.address(shard.primary), why }));
         }
     }
     let mut plan =
-        plan(&view, &found, if args.drop_duplicates { Duplicates::IsDropped } else { Duplicates::Stops });
-    let left = health::wrong(&view, &servers).1.into_iter().filter(|found| !MENDED.contains(&found.kind));
+        plan(&view, &found, if args.drop_duplicates { Duplicates::DropSource } else { Duplicates::Fail });
+    let left = health::assess(&view, &servers).1.into_iter().filter(|found| !HANDLED_KINDS.contains(&found.kind));
     let given_up =
-        |about: &str| view.shards().iter().any(|it| it.number.to_string() == about && is_given_up(&view, it));
+        |about: &str| view.shards().iter().any(|it| it.number.to_string() == about && has_no_copy(&view, it));
     let left = left.filter(|found| !given_up(&found.about));
     plan.notes.extend(left.map(|found| format!("not repaired: {}", found.line())));
     execute::run((&mut client, &primaries), &plan, &args.reshape, "found nothing that `repair` can fix").await
 }
 
-async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
+async fn search(view: &View, primaries: &Primaries) -> Result<KeyCounts, KeysError> {
     let topology = &view.topology;
     let ownerless = Slot::all().filter(|slot| topology.owner(*slot).is_none());
     let astray: Vec<SlotRange> = Unexplained::all(view).flat_map(|keys| keys.within).collect();
     let scattered =
         topology.open.keys().map(|(slot, _)| *slot).chain(astray.iter().flat_map(SlotRange::slots));
     let scattered = scattered.filter(|slot| topology.migration_of(*slot).is_none());
-    let mut found: Found = ownerless.chain(scattered).map(|slot| (slot, BTreeMap::new())).collect();
+    let mut found: KeyCounts = ownerless.chain(scattered).map(|slot| (slot, BTreeMap::new())).collect();
     let slots: Vec<Slot> = found.keys().copied().collect();
     for shard in view.shards().into_iter().filter(|_| !slots.is_empty()) {
         if is_lost(view, shard.primary) {
-            if is_given_up(view, shard) {
+            if has_no_copy(view, shard) {
                 continue;
             }
             let why = "it is lost, and a replica may have its keys; try again when that replica is promoted"
                 .to_owned();
-            return Err(Trouble::Failed { at: view.address(shard.primary), why });
+            return Err(KeysError::Failed { at: view.address(shard.primary), why });
         }
         if topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation != shard.incarnation) {
             let why = "it has restarted, and may be empty; try again when its shard is served".to_owned();
-            return Err(Trouble::Failed { at: view.address(shard.primary), why });
+            return Err(KeysError::Failed { at: view.address(shard.primary), why });
         }
         let counts = primaries.count(view, shard.primary, &slots).await?;
         for (holders, keys) in found.values_mut().zip(counts).filter(|(_, keys)| *keys > 0) {
@@ -93,16 +93,16 @@ async fn search(view: &View, primaries: &Primaries) -> Result<Found, Trouble> {
 
 /// Plans the repair. Primaries and slot owners come first, because without them the cluster may be down and
 /// no key could be moved.
-pub(super) fn plan<'v>(view: &'v View, found: &Found, strays: Duplicates) -> Plan<'v> {
+pub(super) fn plan<'v>(view: &'v View, found: &KeyCounts, strays: Duplicates) -> Plan<'v> {
     let mut plan = Plan::new(view);
     let idle = |row: &&NodeRow| {
-        row.shard.is_none() && lives(view, row.id) && !view.topology.drained.contains(&row.id)
+        row.shard.is_none() && is_running(view, row.id) && !view.topology.drained.contains(&row.id)
     };
     let is_empty = |row: &&NodeRow| admission::own_keys(view, row.id) == Ok(0);
     let mut free = view.topology.nodes.values().filter(idle).filter(is_empty).collect();
-    plan.notes.extend(admission::no_spares(view));
-    inherit(&mut plan, &mut free);
-    cover(&mut plan, found);
+    plan.notes.extend(admission::unusable_spares(view));
+    revive_shards(&mut plan, &mut free);
+    assign_ownerless_slots(&mut plan, found);
     for (slot, holders) in found {
         close(&mut plan, *slot, holders, strays);
     }
@@ -111,11 +111,11 @@ pub(super) fn plan<'v>(view: &'v View, found: &Found, strays: Duplicates) -> Pla
             "slots are also open while a tool moves their keys: make sure that none is running".to_owned(),
         );
     }
-    replace(&mut plan, free);
+    replace_lost_nodes(&mut plan, free);
     plan
 }
 
-fn cover(plan: &mut Plan<'_>, found: &Found) {
+fn assign_ownerless_slots(plan: &mut Plan<'_>, found: &KeyCounts) {
     let view = plan.view;
     let (mut given, mut empty) = (BTreeMap::<ShardId, BTreeSet<Slot>>::new(), Vec::new());
     for (&slot, holders) in found.iter().filter(|(slot, _)| view.topology.owner(**slot).is_none()) {
@@ -137,9 +137,9 @@ fn cover(plan: &mut Plan<'_>, found: &Found) {
             }
         }
     }
-    given.into_iter().for_each(|(to, slots)| plan.then(Step::Move { from: None, to, slots }));
+    given.into_iter().for_each(|(to, slots)| plan.push(Step::Move { from: None, to, slots }));
     empty.retain(|slot| plan.owner(*slot).is_none());
-    let takers: Vec<ShardId> = view.shards().iter().filter(|it| is_led(view, it)).map(|it| it.id).collect();
+    let takers: Vec<ShardId> = view.shards().iter().filter(|it| has_running_primary(view, it)).map(|it| it.id).collect();
     plan.spread(&empty, &takers);
 }
 
@@ -155,7 +155,7 @@ fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, stra
     // A shard can migrate keys only from a slot that is open there.
     for &at in holders.keys().filter(|at| ![owner, to].contains(at)) {
         if open.insert(at) {
-            plan.then(Step::Open { slot, at, from: Some(owner) });
+            plan.push(Step::Open { slot, at, from: Some(owner) });
         }
     }
     let gather = |from, duplicates| Step::Gather {
@@ -167,40 +167,40 @@ fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, stra
     };
     if to != owner {
         if !open.contains(&to) {
-            plan.then(Step::Open { slot, at: to, from: Some(owner) });
+            plan.push(Step::Open { slot, at: to, from: Some(owner) });
         }
-        plan.then(gather(owner, Duplicates::Replaces));
+        plan.push(gather(owner, Duplicates::Replace));
     } else if open.contains(&owner) {
-        plan.then(Step::Open { slot, at: owner, from: None });
+        plan.push(Step::Open { slot, at: owner, from: None });
     }
     for at in open.into_iter().filter(|at| ![owner, to].contains(at)) {
-        plan.then(gather(at, strays));
-        plan.then(Step::Open { slot, at, from: None });
+        plan.push(gather(at, strays));
+        plan.push(Step::Open { slot, at, from: None });
     }
     if to != owner {
-        plan.then(Step::Own { slot, shard: to });
+        plan.push(Step::AssignSlot { slot, shard: to });
     }
 }
 
 /// Gives each shard that has no copy left an empty primary: a replica that was waiting for its sync, or else
 /// an unassigned node.
-fn inherit(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
+fn revive_shards(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
     let view = plan.view;
-    for shard in view.shards().into_iter().filter(|shard| is_given_up(view, shard)) {
-        let waiting = shard.replicas.iter().copied().find(|node| lives(view, *node));
+    for shard in view.shards().into_iter().filter(|shard| has_no_copy(view, shard)) {
+        let waiting = shard.replicas.iter().copied().find(|node| is_running(view, *node));
         match waiting.or_else(|| free.pop().map(|row| row.id)) {
-            Some(node) => plan.then(Step::Inherit { node, shard: shard.id }),
-            None => plan.notes.push(format!("not repaired: shard {} has no node; {START_ONE}", shard.number)),
+            Some(node) => plan.push(Step::PromoteEmpty { node, shard: shard.id }),
+            None => plan.notes.push(format!("not repaired: shard {} has no node; {START_NODE_ADVICE}", shard.number)),
         }
     }
 }
 
 /// Gives each shard without a replica an unassigned node, on another machine if possible, and then removes
 /// the shard's lost nodes.
-fn replace(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
+fn replace_lost_nodes(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
     let (view, topology) = (plan.view, &plan.view.topology);
     for shard in view.shards() {
-        let Some(primary) = heir(plan, shard.id).or(is_led(view, shard).then_some(shard.primary)) else {
+        let Some(primary) = planned_primary(plan, shard.id).or(has_running_primary(view, shard).then_some(shard.primary)) else {
             // The shard waits for its last holder. A node that joins now syncs as soon as that holder is
             // back.
             let left = members(shard).filter(|node| !is_lost(view, *node)).count();
@@ -208,7 +208,7 @@ fn replace(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
                 && left == 1
                 && let Some(spare) = free.pop()
             {
-                plan.then(Step::Follow { node: spare.id, shard: shard.id });
+                plan.push(Step::Replicate { node: spare.id, shard: shard.id });
             }
             continue;
         };
@@ -217,21 +217,21 @@ fn replace(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
         if kept.is_empty() && !topology.runs_of(shard.id).is_empty() {
             let here = topology.nodes.get(&primary).map(machine);
             let Some(at) = (0..free.len()).min_by_key(|at| Some(machine(free[*at])) == here) else {
-                plan.notes.push(format!("not repaired: shard {} has no replica; {START_ONE}", shard.number));
+                plan.notes.push(format!("not repaired: shard {} has no replica; {START_NODE_ADVICE}", shard.number));
                 // Lost nodes stay in the shard until they are replaced, so that `status` keeps reporting the
                 // problem.
                 continue;
             };
-            plan.then(Step::Follow { node: free.remove(at).id, shard: shard.id });
+            plan.push(Step::Replicate { node: free.remove(at).id, shard: shard.id });
         }
-        lost.iter().for_each(|node| plan.then(Step::Leave { node: *node }));
+        lost.iter().for_each(|node| plan.push(Step::Leave { node: *node }));
         plan.forget(lost);
     }
 }
 
-fn heir(plan: &Plan<'_>, of: ShardId) -> Option<NodeId> {
+fn planned_primary(plan: &Plan<'_>, of: ShardId) -> Option<NodeId> {
     plan.steps.iter().find_map(|step| {
-        let Step::Inherit { node, shard } = step else { return None };
+        let Step::PromoteEmpty { node, shard } = step else { return None };
         (*shard == of).then_some(*node)
     })
 }
@@ -242,15 +242,15 @@ mod tests {
     use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, life, node, well};
 
     #[test]
-    fn what_a_primary_said_does_not_count_if_it_has_started_anew_since() {
+    fn reply_of_a_primary_is_void_after_it_restarts() {
         let mut after = well();
-        assert!(has_stayed(&well(), &after, PRIMARY));
+        assert!(is_same_primary(&well(), &after, PRIMARY));
         node(&mut after, PRIMARY).incarnation = life(2);
-        assert!(!has_stayed(&well(), &after, PRIMARY));
+        assert!(!is_same_primary(&well(), &after, PRIMARY));
     }
 
     #[tokio::test]
-    async fn the_shard_of_a_lost_primary_is_not_taken_for_empty_while_a_replica_lives() {
+    async fn shard_of_a_lost_primary_is_not_empty_while_a_replica_runs() {
         let (mut view, slot) = (well(), Slot::new(5).expect("a slot"));
         view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([8; 20]) });
         view.topology.drained.insert(PRIMARY);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_primary_that_has_started_anew_is_not_asked_which_keys_its_shard_has() {
+    async fn restarted_primary_is_not_asked_for_key_counts() {
         let (mut view, slot) = (well(), Slot::new(5).expect("a slot"));
         view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([9; 20]) });
         node(&mut view, PRIMARY).incarnation = life(9);

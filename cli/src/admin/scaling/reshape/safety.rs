@@ -2,7 +2,7 @@
 //! strict mode. Pure.
 
 use super::plan::Plan;
-use super::step::{Step, lives};
+use super::step::{Step, is_running};
 use crate::admin::in_sync;
 use crate::output::counted;
 use capstan_proto::ids::{NodeId, ShardId};
@@ -14,26 +14,26 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Returns the notes to print below the plan. `name` returns a shard's display name.
 pub(super) fn notes(plan: &Plan<'_>, name: impl Fn(&ShardId) -> String) -> Vec<String> {
     let (view, before) = (plan.view, &plan.view.topology);
-    let living = before.nodes.values().filter(|row| lives(view, row.id));
+    let living = before.nodes.values().filter(|row| is_running(view, row.id));
     let mut places: BTreeMap<NodeId, ShardId> = living.filter_map(|row| Some((row.id, row.shard?))).collect();
-    let mut owns: BTreeMap<ShardId, Option<WriteSafety>> =
+    let mut overrides: BTreeMap<ShardId, Option<WriteSafety>> =
         before.shards.values().map(|row| (row.id, row.safety.own)).collect();
     let mut settings = before.clone();
     for step in &plan.steps {
         if let Step::Set { name, value } = step {
             settings.set(Row::Setting { name: (*name).to_owned(), value: value.clone() });
         } else if let Step::Safety { shard, own } = step {
-            owns.insert(*shard, *own);
-        } else if let Step::Found { node, shard }
-        | Step::Follow { node, shard }
-        | Step::Inherit { node, shard } = step
+            overrides.insert(*shard, *own);
+        } else if let Step::CreateShard { node, shard }
+        | Step::Replicate { node, shard }
+        | Step::PromoteEmpty { node, shard } = step
         {
             places.insert(*node, *shard);
         } else if let Step::Leave { node } = step {
             places.remove(node);
         }
     }
-    let own = |shard: &ShardId| owns.get(shard).copied().flatten();
+    let own = |shard: &ShardId| overrides.get(shard).copied().flatten();
     let owners: BTreeSet<ShardId> = Slot::all().filter_map(|slot| plan.owner(slot)).collect();
     let refusing = owners.iter().filter(|_| !plan.steps.is_empty()).filter_map(|shard| {
         let replicas = places.values().filter(|place| *place == shard).count().saturating_sub(1);

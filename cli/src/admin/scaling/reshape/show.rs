@@ -12,7 +12,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The width, in characters, of the bar of the shard with the highest load.
-const BAR: u128 = 24;
+const BAR_WIDTH: u128 = 24;
 /// Maximum number of slot ranges listed in the description of a move.
 const RUNS_SHOWN: usize = 3;
 
@@ -73,7 +73,7 @@ impl PlanReport {
             output::table(&["STEP", "WHAT"], self.steps.iter().zip(1..).map(row));
             output::line("");
         }
-        output::lay_out_here(self.notes.iter().map(|note| ("note", note.clone())))
+        output::lay_out_pairs(self.notes.iter().map(|note| ("note", note.clone())))
             .iter()
             .for_each(output::line);
     }
@@ -104,14 +104,14 @@ impl PlanReport {
 /// Draws a load bar: `#` for the load that stays, then `+` for the load gained or `-` for the load lost.
 fn bar(load: [u64; 2], most: u64) -> String {
     let most = u128::from(most.max(1));
-    let [before, after] = load.map(|load| ((u128::from(load) * BAR + most / 2) / most) as usize);
+    let [before, after] = load.map(|load| ((u128::from(load) * BAR_WIDTH + most / 2) / most) as usize);
     let change = if after > before { "+" } else { "-" };
     "#".repeat(before.min(after)) + &change.repeat(before.abs_diff(after))
 }
 
-fn founded(plan: &Plan<'_>) -> impl Iterator<Item = (ShardId, NodeId)> {
+fn new_shards(plan: &Plan<'_>) -> impl Iterator<Item = (ShardId, NodeId)> {
     let founds =
-        |step: &Step| if let Step::Found { node, shard } = step { Some((*shard, *node)) } else { None };
+        |step: &Step| if let Step::CreateShard { node, shard } = step { Some((*shard, *node)) } else { None };
     plan.steps.iter().filter_map(founds)
 }
 
@@ -120,7 +120,7 @@ fn number(plan: &Plan<'_>, shard: ShardId) -> Option<u32> {
 }
 
 fn shard_name(plan: &Plan<'_>, shard: &ShardId) -> String {
-    match founded(plan).find(|(id, _)| id == shard) {
+    match new_shards(plan).find(|(id, _)| id == shard) {
         Some((_, founder)) => format!("the shard of {}", plan.view.address(founder)),
         None => format!("shard {}", number(plan, *shard).unwrap_or_default()),
     }
@@ -135,7 +135,7 @@ fn shards(plan: &Plan<'_>) -> Vec<Shard> {
             sum.load[when] = sum.load[when].saturating_add(plan.loads.of(slot));
         }
     }
-    let all = plan.view.shards().into_iter().map(|row| (row.id, row.primary)).chain(founded(plan));
+    let all = plan.view.shards().into_iter().map(|row| (row.id, row.primary)).chain(new_shards(plan));
     let shard = |(id, primary)| Shard {
         number: number(plan, id),
         primary: plan.view.address(primary),
@@ -157,16 +157,16 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
             let value = own.map_or("the cluster's value", WriteSafety::name);
             ('~', "set", format!("write-safety of {} = {value}", name(shard)))
         }
-        Step::Found { node, .. } => ('+', "found", format!("{} is the primary of a new shard", at(node))),
-        Step::Follow { node, shard } => {
+        Step::CreateShard { node, .. } => ('+', "found", format!("{} is the primary of a new shard", at(node))),
+        Step::Replicate { node, shard } => {
             let other = its(node).filter(|old| *old != name(shard));
             let instead = other.map(|old| format!(" instead of {old}")).unwrap_or_default();
             ('+', "follow", format!("{} becomes a replica of {}{instead}", at(node), name(shard)))
         }
-        Step::Lead { node, shard } => {
+        Step::Promote { node, shard } => {
             ('~', "lead", format!("{} becomes the primary of {}", at(node), name(shard)))
         }
-        Step::Inherit { node, shard } => {
+        Step::PromoteEmpty { node, shard } => {
             let lead = format!("{} becomes the primary of {}", at(node), name(shard));
             ('~', "inherit", format!("{lead}, empty: its keys were declared lost"))
         }
@@ -199,12 +199,12 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
             ('~', "close", format!("slot {slot} is closed at {}", name(at)))
         }
         Step::Gather { slot, from, to, keys, duplicates } => {
-            let drops = *duplicates == Duplicates::IsDropped;
+            let drops = *duplicates == Duplicates::DropSource;
             let but = if drops { "; duplicates are deleted from the source" } else { "" };
             let keys = counted(*keys, "key");
             ('~', "gather", format!("{keys} of slot {slot} from {} to {}{but}", name(from), name(to)))
         }
-        Step::Own { slot, shard } => {
+        Step::AssignSlot { slot, shard } => {
             ('~', "own", format!("slot {slot} is closed, and belongs to {}", name(shard)))
         }
     };

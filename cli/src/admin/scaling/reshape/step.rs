@@ -10,7 +10,7 @@ use crate::admin::{health, in_sync};
 use capstan_meta::planner::disks;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
 use capstan_proto::in_sync::WriteSafety;
-use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
+use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::asked::Ask;
 use capstan_proto::rpc::v1::verb::Verb;
@@ -26,14 +26,14 @@ pub(super) enum Step {
     /// Set a shard's `write-safety` override, or clear it with `None`.
     Safety { shard: ShardId, own: Option<WriteSafety> },
     /// Make an unassigned node the primary of a new shard.
-    Found { node: NodeId, shard: ShardId },
+    CreateShard { node: NodeId, shard: ShardId },
     /// Make a node an in-sync replica of a shard. While the shard's primary is lost, being a member is
     /// enough.
-    Follow { node: NodeId, shard: ShardId },
+    Replicate { node: NodeId, shard: ShardId },
     /// Make a replica the primary of its shard.
-    Lead { node: NodeId, shard: ShardId },
+    Promote { node: NodeId, shard: ShardId },
     /// Make an empty node the primary of a shard that has no copy left.
-    Inherit { node: NodeId, shard: ShardId },
+    PromoteEmpty { node: NodeId, shard: ShardId },
     /// Remove a replica from its shard.
     Leave { node: NodeId },
     /// Remove a dead, unassigned node from the cluster state.
@@ -47,18 +47,18 @@ pub(super) enum Step {
     /// Migrate the keys that shard `from` has in an open slot to shard `to`.
     Gather { slot: Slot, from: ShardId, to: ShardId, keys: u64, duplicates: Duplicates },
     /// Assign an open slot to the shard to which all its keys have moved.
-    Own { slot: Slot, shard: ShardId },
+    AssignSlot { slot: Slot, shard: ShardId },
 }
 
 /// What to do with a key that exists on both the source and the target shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Duplicates {
     /// Overwrite the target's copy, because clients see the source's.
-    Replaces,
+    Replace,
     /// Delete the source's copy. Clients see the target's, and the operator has passed `--drop-duplicates`.
-    IsDropped,
+    DropSource,
     /// Keep both copies and fail, so that the operator can decide. Clients see the target's.
-    Stops,
+    Fail,
 }
 
 /// The action that a step needs next.
@@ -66,7 +66,7 @@ pub(super) enum Duplicates {
 pub(super) enum Next {
     Done,
     /// Send a request to the meta group.
-    Ask(Verb),
+    Propose(Verb),
     /// Send `verb` to the meta group, after checking that node `empty` has no keys in `slot`.
     Close {
         slot: Slot,
@@ -83,7 +83,7 @@ pub(super) enum Next {
     /// Wait for the condition described.
     Await(String),
     /// Wait for another migration of the source or target shard to end.
-    Turn,
+    AwaitTurn,
 }
 
 impl Step {
@@ -91,7 +91,7 @@ impl Step {
     /// was shown.
     pub(super) fn next(&self, view: &View) -> Result<Next, String> {
         let topology = &view.topology;
-        let unless = |done: bool, verb: Verb| if done { Next::Done } else { Next::Ask(verb) };
+        let unless = |done: bool, verb: Verb| if done { Next::Done } else { Next::Propose(verb) };
         let primary = |id: &ShardId| shard_row(view, *id).map(|row| row.primary);
         Ok(match self {
             Self::Set { name, value } => {
@@ -99,35 +99,35 @@ impl Step {
                 unless(topology.setting(name) == Some(value), Verb::SetSetting(setting))
             }
             Self::Safety { shard, own } => {
-                unless(shard_row(view, *shard)?.safety.own == *own, in_sync::set_own(*shard, *own))
+                unless(shard_row(view, *shard)?.safety.own == *own, in_sync::set_override(*shard, *own))
             }
-            Self::Found { node, shard } => {
+            Self::CreateShard { node, shard } => {
                 let join = v1::JoinVerb { node: wire(node.0), shard: None, new_shard: wire(shard.0) };
                 unless(topology.shards.contains_key(shard), Verb::Join(join))
             }
-            Self::Follow { node, shard } => follow(view, node_row(view, *node)?, *shard),
-            Self::Lead { node, shard } => lead(view, node_row(view, *node)?, shard_row(view, *shard)?),
-            Self::Inherit { node, shard } => inherit(view, node_row(view, *node)?, shard_row(view, *shard)?)?,
+            Self::Replicate { node, shard } => follow(view, node_row(view, *node)?, *shard),
+            Self::Promote { node, shard } => promote(view, node_row(view, *node)?, shard_row(view, *shard)?),
+            Self::PromoteEmpty { node, shard } => promote_empty(view, node_row(view, *node)?, shard_row(view, *shard)?)?,
             Self::Leave { node } => leave(view, *node)?,
             Self::Forget { node } => match topology.nodes.get(node).filter(|row| row.dead) {
                 Some(row) => {
                     let incarnation = Some((&row.incarnation).into());
-                    Next::Ask(Verb::Evict(v1::EvictVerb { node: wire(node.0), incarnation }))
+                    Next::Propose(Verb::Evict(v1::EvictVerb { node: wire(node.0), incarnation }))
                 }
                 None => Next::Done,
             },
             Self::Dissolve { shard } => match topology.shards.get(shard) {
                 Some(row) if topology.runs_of(*shard).is_empty() => {
-                    out(view, row.replicas.first().copied().unwrap_or(row.primary))?
+                    forget_request(view, row.replicas.first().copied().unwrap_or(row.primary))?
                 }
                 Some(row) => return Err(format!("shard {} was given slots meanwhile", row.number)),
                 None => Next::Done,
             },
-            Self::Move { from, to, slots } => moved(view, *from, shard_row(view, *to)?, slots)?,
+            Self::Move { from, to, slots } => move_slots(view, *from, shard_row(view, *to)?, slots)?,
             Self::Open { slot, at, from } => {
                 let importing_from = from.as_ref().map(primary).transpose()?.map(|node| wire(node.0));
                 let open = v1::OpenedSlot { slot: slot.number().into(), migrating_to: None, importing_from };
-                let verb = asked(primary(at)?, Ask::Open(open));
+                let verb = cluster_command(primary(at)?, Ask::Open(open));
                 match *from {
                     Some(from) => {
                         unless(topology.open.get(&(*slot, *at)) == Some(&Mark::Importing { from }), verb)
@@ -138,9 +138,9 @@ impl Step {
             Self::Gather { slot, from, to, duplicates, .. } => {
                 gather(view, *slot, [*from, *to], *duplicates)?
             }
-            Self::Own { slot, shard } => {
+            Self::AssignSlot { slot, shard } => {
                 let owned = v1::OwnedSlot { slot: slot.number().into(), owner: wire(primary(shard)?.0) };
-                unless(topology.owner(*slot) == Some(*shard), asked(primary(shard)?, Ask::Own(owned)))
+                unless(topology.owner(*slot) == Some(*shard), cluster_command(primary(shard)?, Ask::Own(owned)))
             }
         })
     }
@@ -150,7 +150,7 @@ fn wire<Bytes: From<Vec<u8>>>(id: [u8; 20]) -> Bytes {
     id.to_vec().into()
 }
 
-fn asked(node: NodeId, ask: Ask) -> Verb {
+fn cluster_command(node: NodeId, ask: Ask) -> Verb {
     Verb::Asked(v1::Asked { node: wire(node.0), ask: Some(ask) })
 }
 
@@ -163,16 +163,16 @@ fn shard_row(view: &View, shard: ShardId) -> Result<&ShardRow, String> {
 }
 
 /// Returns whether the node is neither dead nor unreachable.
-pub(super) fn lives(view: &View, node: NodeId) -> bool {
-    view.topology.nodes.get(&node).is_some_and(|row| !row.dead) && view.silent_for(node).is_none()
+pub(super) fn is_running(view: &View, node: NodeId) -> bool {
+    view.topology.nodes.get(&node).is_some_and(|row| !row.dead) && view.unreachable_for(node).is_none()
 }
 
 /// Returns whether the shard's primary still runs the incarnation that was promoted. A later incarnation may
 /// be empty.
-pub(super) fn is_led(view: &View, shard: &ShardRow) -> bool {
+pub(super) fn has_running_primary(view: &View, shard: &ShardRow) -> bool {
     let same =
         view.topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation);
-    same && lives(view, shard.primary)
+    same && is_running(view, shard.primary)
 }
 
 pub(super) fn is_lost(view: &View, node: NodeId) -> bool {
@@ -180,13 +180,13 @@ pub(super) fn is_lost(view: &View, node: NodeId) -> bool {
 }
 
 /// Returns whether the shard has no copy left.
-pub(super) fn is_given_up(view: &View, shard: &ShardRow) -> bool {
+pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
     health::has_no_copy(view, shard)
 }
 
 /// Returns whether `primary` has the same incarnation, shard and epoch in both views. If so, its replies
 /// between the two are valid for its shard.
-pub(super) fn has_stayed(before: &View, after: &View, primary: NodeId) -> bool {
+pub(super) fn is_same_primary(before: &View, after: &View, primary: NodeId) -> bool {
     let term = |view: &View| {
         let life = view.topology.nodes.get(&primary).map(|row| (row.incarnation, row.dead));
         (life, view.topology.led_by(primary).map(|shard| (shard.id, shard.epoch)))
@@ -195,27 +195,27 @@ pub(super) fn has_stayed(before: &View, after: &View, primary: NodeId) -> bool {
 }
 
 fn until_served(view: &View, shard: &ShardRow) -> Option<Next> {
-    let served = is_led(view, shard) && view.holds_lease(shard.primary);
+    let served = has_running_primary(view, shard) && view.holds_lease(shard.primary);
     (!served).then(|| Next::Await(format!("shard {} is not being served", shard.number)))
 }
 
 /// Returns what to wait for before the copy on `node` can be removed. Its shard must be served, or the copy
 /// may be the last one. The only in-sync replica also waits for another replica that is still syncing.
-fn until_spare(view: &View, node: &NodeRow) -> Option<Next> {
+fn until_removable(view: &View, node: &NodeRow) -> Option<Next> {
     let shard = view
         .topology
         .shards
         .get(&node.shard?)
-        .filter(|_| disks::holds(&view.topology, node) || !node.dead)?;
-    let others = shard.replicas.iter().filter(|id| **id != node.id && lives(view, **id));
-    let best = others.filter_map(|id| view.topology.nodes.get(id)).max_by_key(|row| view.is_whole(row));
+        .filter(|_| disks::may_hold_copy(&view.topology, node) || !node.dead)?;
+    let others = shard.replicas.iter().filter(|id| **id != node.id && is_running(view, **id));
+    let best = others.filter_map(|id| view.topology.nodes.get(id)).max_by_key(|row| view.is_synced(row));
     until_served(view, shard)
         .or(best.filter(|_| node.whole && !node.dead).and_then(|row| until_in_sync(view, row)))
 }
 
 fn until_in_sync(view: &View, node: &NodeRow) -> Option<Next> {
-    let whole = view.is_whole(node) && view.reports.contains_key(&node.id);
-    (!whole).then(|| Next::Await(format!("{} is syncing", view.address(node.id))))
+    let is_synced = view.is_synced(node) && view.reports.contains_key(&node.id);
+    (!is_synced).then(|| Next::Await(format!("{} is syncing", view.address(node.id))))
 }
 
 fn follow(view: &View, node: &NodeRow, shard: ShardId) -> Next {
@@ -226,10 +226,10 @@ fn follow(view: &View, node: &NodeRow, shard: ShardId) -> Next {
         return until_in_sync(view, node).filter(|_| has_source).unwrap_or(Next::Done);
     }
     let replicate = v1::ReplicateVerb { node: wire(node.id.0), shard: wire(shard.0) };
-    until_spare(view, node).unwrap_or(Next::Ask(Verb::Replicate(replicate)))
+    until_removable(view, node).unwrap_or(Next::Propose(Verb::Replicate(replicate)))
 }
 
-fn lead(view: &View, node: &NodeRow, shard: &ShardRow) -> Next {
+fn promote(view: &View, node: &NodeRow, shard: &ShardRow) -> Next {
     if shard.primary == node.id {
         return until_served(view, shard).unwrap_or(Next::Done);
     }
@@ -237,17 +237,17 @@ fn lead(view: &View, node: &NodeRow, shard: &ShardRow) -> Next {
         return Next::Await(format!("shard {} is failing over", shard.number));
     }
     let failover = v1::FailoverVerb { shard: wire(shard.id.0), candidate: Some(wire(node.id.0)), kind: 0 };
-    until_served(view, shard).or(until_in_sync(view, node)).unwrap_or(Next::Ask(Verb::Failover(failover)))
+    until_served(view, shard).or(until_in_sync(view, node)).unwrap_or(Next::Propose(Verb::Failover(failover)))
 }
 
-fn inherit(view: &View, node: &NodeRow, shard: &ShardRow) -> Result<Next, String> {
+fn promote_empty(view: &View, node: &NodeRow, shard: &ShardRow) -> Result<Next, String> {
     if shard.primary == node.id || shard.phase.planned().is_some() {
-        return Ok(lead(view, node, shard));
+        return Ok(promote(view, node, shard));
     }
     let forced = v1::FailoverVerb { shard: wire(shard.id.0), candidate: Some(wire(node.id.0)), kind: 1 };
     match node.shard == Some(shard.id) {
-        _ if !is_given_up(view, shard) => Err(format!("a node of shard {} is back", shard.number)),
-        true => Ok(Next::Ask(Verb::Failover(forced))),
+        _ if !has_no_copy(view, shard) => Err(format!("a node of shard {} is back", shard.number)),
+        true => Ok(Next::Propose(Verb::Failover(forced))),
         false => Ok(follow(view, node, shard.id)),
     }
 }
@@ -257,7 +257,7 @@ fn leave(view: &View, node: NodeId) -> Result<Next, String> {
         return Err(format!("it has become the primary of shard {} meanwhile", shard.number));
     }
     match view.topology.nodes.get(&node).filter(|row| row.shard.is_some()) {
-        Some(row) => until_spare(view, row).map_or_else(|| out(view, node), Ok),
+        Some(row) => until_removable(view, row).map_or_else(|| forget_request(view, node), Ok),
         None => Ok(Next::Done),
     }
 }
@@ -272,10 +272,10 @@ fn close(view: &View, slot: Slot, at: ShardId, verb: Verb) -> Next {
         Some(Mark::Migrating { .. } | Mark::Importing { .. }) => at,
     };
     match topology.shards.get(&away) {
-        Some(row) if topology.owner(slot) != Some(away) && !is_given_up(view, row) => {
+        Some(row) if topology.owner(slot) != Some(away) && !has_no_copy(view, row) => {
             until_served(view, row).unwrap_or(Next::Close { slot, empty: row.primary, verb })
         }
-        Some(_) | None => Next::Ask(verb),
+        Some(_) | None => Next::Propose(verb),
     }
 }
 
@@ -288,7 +288,7 @@ fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplica
         Some(Mark::Migrating { to }) => Some(*to),
         Some(Mark::Importing { .. }) | None => owner,
     };
-    if goal != Some(to) || (owner == Some(from)) != (duplicates == Duplicates::Replaces) {
+    if goal != Some(to) || (owner == Some(from)) != (duplicates == Duplicates::Replace) {
         return Err(format!("slot {slot} has changed its owner, or was opened or closed, meanwhile"));
     }
     let (from, to) = (shard_row(view, from)?, shard_row(view, to)?);
@@ -298,14 +298,14 @@ fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplica
 
 /// Returns the request that removes `node` from its shard, as CLUSTER FORGET does. It is sent on behalf of
 /// any node that is not dead.
-fn out(view: &View, node: NodeId) -> Result<Next, String> {
+fn forget_request(view: &View, node: NodeId) -> Result<Next, String> {
     let living = view.topology.nodes.values().find(|row| !row.dead).ok_or("no data node is running")?;
-    Ok(Next::Ask(asked(living.id, Ask::Forget(wire(node.0)))))
+    Ok(Next::Propose(cluster_command(living.id, Ask::Forget(wire(node.0)))))
 }
 
 /// Returns the next action of a slot move. A shard takes part in one migration at a time, to limit the effect
 /// on its clients.
-fn moved(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSet<Slot>) -> Result<Next, String> {
+fn move_slots(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSet<Slot>) -> Result<Next, String> {
     let topology = &view.topology;
     let left: BTreeSet<Slot> =
         slots.iter().copied().filter(|it| topology.owner(*it) != Some(to.id)).collect();
@@ -316,7 +316,7 @@ fn moved(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSet<Slo
     }
     let ours = |shard: Option<ShardId>| shard == from || shard == Some(to.id);
     if from.is_some() && topology.migrations.values().any(|it| ours(Some(it.id.source)) || ours(it.target)) {
-        return Ok(Next::Turn);
+        return Ok(Next::AwaitTurn);
     }
     if let Some(slot) = left.iter().find(|slot| topology.owner(**slot) != from) {
         return Err(format!("slot {slot} has changed its owner meanwhile"));
@@ -324,16 +324,16 @@ fn moved(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSet<Slo
     let slots = SlotRange::of(&left);
     let Some(source) = from else {
         let runs = slots.iter().map(Into::into).collect();
-        return Ok(Next::Ask(Verb::AddSlots(v1::AddSlotsVerb { shard: wire(to.id.0), runs })));
+        return Ok(Next::Propose(Verb::AddSlots(v1::AddSlotsVerb { shard: wire(to.id.0), runs })));
     };
     let id = MigrationId { source, attempt: AttemptId(0) };
-    let wanted = Migration { id, target: Some(to.id), slots, way: Way::Copied };
+    let wanted = Migration { id, target: Some(to.id), slots, way: MigrationKind::Copied };
     let unserved = until_served(view, shard_row(view, source)?).or(until_served(view, to));
-    let refusing = in_sync::refusal(topology, to.safety.own, in_sync::living_replicas(view, to)).map(|why| {
+    let refusing = in_sync::refusal(topology, to.safety.own, in_sync::running_replicas(view, to)).map(|why| {
         let number = to.number;
         Next::Await(format!(
             "shard {number} needs a replica first (`capstan add-node HOST:PORT --shard {number}`): {why}"
         ))
     });
-    Ok(unserved.or(refusing).unwrap_or(Next::Ask(Verb::BeginMigration((&wanted).into()))))
+    Ok(unserved.or(refusing).unwrap_or(Next::Propose(Verb::BeginMigration((&wanted).into()))))
 }

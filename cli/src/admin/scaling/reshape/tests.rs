@@ -9,7 +9,7 @@ use crate::admin::fixtures::{SHARD, free, node, well};
 use crate::admin::plan;
 use crate::admin::view::{Report, View};
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
-use capstan_proto::migration::{Mark, Migration, MigrationId, Way};
+use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, SlotRun};
 
@@ -33,7 +33,7 @@ fn cluster() -> View {
         let its = (port <= 4).then(|| shard(port.div_ceil(2)));
         view.topology.set(Row::Node(NodeRow { shard: its, ..free(id(port), "h", port.into()) }));
         let whole_of = its.map(|shard| (shard, ShardEpoch(1)));
-        view.reports.insert(id(port), Report { lease_left_ms: 4000, whole_of, ..loaded(0) });
+        view.reports.insert(id(port), Report { lease_left_ms: 4000, synced_with: whole_of, ..loaded(0) });
     }
     for n in 1..=2u8 {
         let (primary, replicas) = (id(n * 2 - 1), vec![id(n * 2)]);
@@ -45,7 +45,7 @@ fn cluster() -> View {
     view
 }
 
-fn said(plan: Result<Plan<'_>, String>) -> Vec<String> {
+fn descriptions(plan: Result<Plan<'_>, String>) -> Vec<String> {
     plan.map_or_else(
         |why| vec![why],
         |it| PlanReport::of(&it).steps.into_iter().map(|step| step.said).collect(),
@@ -53,15 +53,15 @@ fn said(plan: Result<Plan<'_>, String>) -> Vec<String> {
 }
 
 fn removed(view: &View, ports: &[u8]) -> Vec<String> {
-    said(remove::plan(view, &ports.iter().copied().map(id).collect()))
+    descriptions(remove::plan(view, &ports.iter().copied().map(id).collect()))
 }
 
 fn applied(view: &View, file: &str) -> Vec<String> {
-    said(declared::read(file, view).and_then(|declared| apply::plan(view, &declared, || shard(3))))
+    descriptions(declared::read(file, view).and_then(|declared| apply::plan(view, &declared, || shard(3))))
 }
 
 #[test]
-fn a_primary_hands_over_before_it_leaves_and_the_last_of_a_shard_give_their_slots_away() {
+fn removal_fails_over_a_primary_and_empties_a_removed_shard() {
     let view = cluster();
     assert_eq!(removed(&view, &[1]), ["h:2 becomes the primary of shard 1", "h:1 leaves shard 1"]);
     let emptied =
@@ -72,31 +72,31 @@ fn a_primary_hands_over_before_it_leaves_and_the_last_of_a_shard_give_their_slot
 }
 
 #[test]
-fn what_may_be_the_last_copy_stays_also_if_the_primary_dies_after_the_plan_was_shown() {
+fn last_copy_is_kept_even_if_the_primary_dies_after_planning() {
     let mut view = cluster();
     node(&mut view, id(1)).dead = true;
     for ports in [&[1][..], &[2], &[1, 2]] {
         assert!(removed(&view, ports)[0].starts_with("shard 1 is not being served"));
     }
-    for step in [Step::Leave { node: id(2) }, Step::Follow { node: id(2), shard: shard(2) }] {
+    for step in [Step::Leave { node: id(2) }, Step::Replicate { node: id(2), shard: shard(2) }] {
         assert!(matches!(step.next(&view), Ok(Next::Await(_))));
     }
     assert!(Step::Dissolve { shard: shard(2) }.next(&view).is_err(), "it has slots");
 }
 
 #[test]
-fn slots_that_are_on_their_way_are_waited_for_and_not_planned_again() {
+fn migrating_slots_are_awaited_and_not_planned_again() {
     let mut view = cluster();
     let id = MigrationId { source: shard(1), attempt: AttemptId(1) };
     let slots = vec![SlotRange { first: slot(0), last: slot(4095) }];
-    view.topology.set(Row::Migration(Migration { id, target: Some(shard(2)), slots, way: Way::Copied }));
+    view.topology.set(Row::Migration(Migration { id, target: Some(shard(2)), slots, way: MigrationKind::Copied }));
     let plan = rebalance::plan(&view, &[("h:4".into(), 3000)], Loads::default(), 2.0).expect("a plan");
     assert!(matches!(plan.steps[0].next(&view), Ok(Next::Await(_))));
-    assert_eq!(said(Ok(plan)), ["4096 slots from shard 1 to shard 2: 0-4095 (in progress)"]);
+    assert_eq!(descriptions(Ok(plan)), ["4096 slots from shard 1 to shard 2: 0-4095 (in progress)"]);
 }
 
 #[test]
-fn a_move_by_hand_that_never_began_is_taken_back_and_a_slot_goes_to_most_of_its_keys() {
+fn repair_reverts_an_unstarted_move_and_assigns_slots_by_key_count() {
     let mut view = cluster();
     view.topology.set(Row::Open {
         slot: slot(1),
@@ -104,7 +104,7 @@ fn a_move_by_hand_that_never_began_is_taken_back_and_a_slot_goes_to_most_of_its_
         mark: Some(Mark::Migrating { to: shard(2) }),
     });
     view.topology.set(Row::Slots(SlotRun { first: slot(6), last: slot(8), owner: None }));
-    let mut found: repair::Found = [1, 6, 8].map(|number| (slot(number), [].into())).into();
+    let mut found: repair::KeyCounts = [1, 6, 8].map(|number| (slot(number), [].into())).into();
     found.insert(slot(7), [(shard(1), 1), (shard(2), 5)].into());
     let steps = [
         "3 slots from no shard to shard 2: 6-8",
@@ -113,25 +113,25 @@ fn a_move_by_hand_that_never_began_is_taken_back_and_a_slot_goes_to_most_of_its_
         "1 key of slot 7 from shard 1 to shard 2",
         "slot 7 is closed at shard 1",
     ];
-    assert_eq!(said(Ok(repair::plan(&view, &found, Duplicates::Stops))), steps);
+    assert_eq!(descriptions(Ok(repair::plan(&view, &found, Duplicates::Fail))), steps);
 }
 
 #[test]
-fn no_key_is_dropped_at_a_shard_that_has_become_its_owner_since_the_plan_was_shown() {
+fn no_key_is_dropped_at_a_shard_that_became_its_owner_after_planning() {
     let step = Step::Gather {
         slot: slot(1),
         from: shard(1),
         to: shard(2),
         keys: 1,
-        duplicates: Duplicates::IsDropped,
+        duplicates: Duplicates::DropSource,
     };
     assert!(step.next(&cluster()).is_err());
 }
 
 #[test]
-fn a_node_is_replaced_when_it_was_given_up_and_not_before() {
+fn node_is_replaced_only_after_it_is_declared_lost() {
     let mut view = cluster();
-    let repaired = |view: &View| said(Ok(repair::plan(view, &repair::Found::new(), Duplicates::Stops)));
+    let repaired = |view: &View| descriptions(Ok(repair::plan(view, &repair::KeyCounts::new(), Duplicates::Fail)));
     node(&mut view, id(2)).dead = true;
     assert!(repaired(&view).is_empty());
     view.topology.drained.insert(id(2));
@@ -140,7 +140,7 @@ fn a_node_is_replaced_when_it_was_given_up_and_not_before() {
     assert_eq!(repaired(&view), steps);
     node(&mut view, id(1)).dead = true;
     assert!(repaired(&view).is_empty());
-    assert!(Step::Inherit { node: id(6), shard: shard(1) }.next(&view).is_err());
+    assert!(Step::PromoteEmpty { node: id(6), shard: shard(1) }.next(&view).is_err());
     view.topology.drained.insert(id(1));
     assert_eq!(
         repaired(&view)[..2],
@@ -149,7 +149,7 @@ fn a_node_is_replaced_when_it_was_given_up_and_not_before() {
 }
 
 #[test]
-fn the_file_of_a_cluster_changes_nothing_in_it() {
+fn applying_an_exported_file_changes_nothing() {
     let mut view = cluster();
     view.topology.set(Row::Setting { name: "cluster-node-timeout".into(), value: "4000".into() });
     view.topology.set(Row::Setting { name: "cluster-require-full-coverage".into(), value: "no".into() });
@@ -161,7 +161,7 @@ fn the_file_of_a_cluster_changes_nothing_in_it() {
 }
 
 #[test]
-fn copies_are_made_before_others_are_given_up() {
+fn new_replicas_sync_before_old_ones_are_removed() {
     let steps = [
         "h:5 becomes a replica of shard 1",
         "h:2 becomes the primary of shard 1",
@@ -174,7 +174,7 @@ fn copies_are_made_before_others_are_given_up() {
 }
 
 #[test]
-fn a_file_that_is_not_understood_in_every_word_is_refused() {
+fn file_with_any_invalid_entry_is_refused() {
     for (file, why) in [
         ("", "neither"),
         ("[[shards]]", "'shards' is neither"),
@@ -194,21 +194,21 @@ fn a_file_that_is_not_understood_in_every_word_is_refused() {
 }
 
 #[test]
-fn the_only_complete_replica_stays_while_another_is_being_made() {
+fn only_synced_replica_stays_while_another_is_syncing() {
     let (mut view, leave) = (cluster(), Step::Leave { node: id(2) });
-    assert!(matches!(leave.next(&view), Ok(Next::Ask(_))));
+    assert!(matches!(leave.next(&view), Ok(Next::Propose(_))));
     view.topology.shards.get_mut(&shard(1)).expect("there").replicas.push(id(5));
     node(&mut view, id(5)).shard = Some(shard(1));
     node(&mut view, id(5)).whole = false;
     assert!(matches!(leave.next(&view), Ok(Next::Await(_))));
     assert_eq!(removed(&view, &[2, 5]), ["h:5 leaves shard 1", "h:2 leaves shard 1"]);
     node(&mut view, id(5)).whole = true;
-    view.reports.entry(id(5)).or_default().whole_of = Some((shard(1), ShardEpoch(1)));
-    assert!(matches!(leave.next(&view), Ok(Next::Ask(_))));
+    view.reports.entry(id(5)).or_default().synced_with = Some((shard(1), ShardEpoch(1)));
+    assert!(matches!(leave.next(&view), Ok(Next::Propose(_))));
 }
 
 #[test]
-fn a_file_that_takes_the_only_replica_of_a_shard_for_another_is_warned_of() {
+fn moving_the_only_replica_of_a_shard_adds_a_note() {
     let (view, file) = (cluster(), "[[shard]]\nnodes = ['h:1', 'h:4']\n[[shard]]\nnodes = ['h:3', 'h:2']");
     let declared = declared::read(file, &view).expect("a file");
     let notes = apply::plan(&view, &declared, || shard(3)).expect("a plan").notes;
@@ -216,14 +216,14 @@ fn a_file_that_takes_the_only_replica_of_a_shard_for_another_is_warned_of() {
 }
 
 #[test]
-fn keys_are_gathered_only_from_a_served_shard_and_towards_where_their_slot_goes() {
+fn keys_move_only_from_a_served_shard_to_their_slots_destination() {
     let mut view = cluster();
     let gather = Step::Gather {
         slot: slot(1),
         from: shard(1),
         to: shard(2),
         keys: 1,
-        duplicates: Duplicates::Replaces,
+        duplicates: Duplicates::Replace,
     };
     assert!(gather.next(&view).is_err(), "the move was taken back");
     view.topology.open.insert((slot(1), shard(1)), Mark::Migrating { to: shard(2) });
@@ -235,7 +235,7 @@ fn keys_are_gathered_only_from_a_served_shard_and_towards_where_their_slot_goes(
 }
 
 #[test]
-fn a_value_that_is_raised_and_copies_on_one_machine_are_warned_of() {
+fn clamped_setting_and_colocated_copies_add_notes() {
     let mut view = cluster();
     node(&mut view, id(4)).addresses.ip = "i".into();
     let file = declared::write(&view).replace("[settings]", "[settings]\ncluster-node-timeout = 10");
@@ -260,7 +260,7 @@ fn keys_away_from_their_owner_are_counted_again_before_a_slot_is_closed() {
 }
 
 #[test]
-fn what_a_primary_has_counted_before_it_heard_of_the_last_move_is_not_planned_with() {
+fn slot_loads_from_before_the_latest_move_are_rejected() {
     for (slots, agrees) in [(8191, false), (8192, true), (8193, false)] {
         let told = Slot::all().take(slots).map(|slot| (slot, 1)).collect();
         assert_eq!(keys::agrees(&cluster(), shard(1), &told), agrees, "{slots}");

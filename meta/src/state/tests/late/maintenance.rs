@@ -1,6 +1,6 @@
 //! Late duplicates of the meta leader's maintenance commands.
 
-use super::{Case, Then, next_life};
+use super::{Case, Expected, next_life};
 use crate::state::tests::builders::{node, register};
 use crate::state::tests::layouts::moves_a_range;
 use crate::state::tests::replicas::migrates;
@@ -18,13 +18,13 @@ pub(super) fn cases() -> Vec<Case> {
             "a raised level, after more changes",
             |_| Body::Raise { level: Level::SECOND, evidence: "3 meta servers".into() },
             |bench| next_life(bench, 2),
-            Then::Nothing(Done::Updated),
+            Expected::NoChange(Done::Updated),
         ),
         case(
             "an eviction, after the node has come back",
             |bench| Body::Evict { node: node(5), incarnation: bench.life(5), why: "silent".into() },
             |bench| drop(bench.done(Body::Register(register(5, 77, None)))),
-            Then::Refused("STALEINCARNATION"),
+            Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "a setting from a node's configuration, after an operator has reset it",
@@ -33,7 +33,7 @@ pub(super) fn cases() -> Vec<Case> {
                 Body::InitSetting { node: node(2), name: "hold-limit".into(), value: "7".into() }
             },
             |bench| drop(bench.done(Body::SetSetting { name: "hold-limit".into(), value: String::new() })),
-            Then::Nothing(Done::Updated),
+            Expected::NoChange(Done::Updated),
         ),
         case(
             "a library, after it was deleted",
@@ -46,27 +46,27 @@ pub(super) fn cases() -> Vec<Case> {
                 })
             },
             |bench| drop(bench.done(Body::Libraries(LibraryChange::Delete { name: "a".into() }))),
-            Then::Wish,
+            Expected::NewRequest,
         ),
         configured_user(),
         revocation(),
         case(
             "a migration of a replica, after it has its new copy",
             migrates,
-            |bench| bench.whole(3),
-            Then::Refused("REPLICASTAYS"),
+            |bench| bench.mark_synced(3),
+            Expected::Refused("REPLICASTAYS"),
         ),
         case(
             "a layout, after more changes",
             moves_a_range,
             |bench| next_life(bench, 2),
-            Then::Nothing(Done::Updated),
+            Expected::NoChange(Done::Updated),
         ),
         case(
             "a restore, after more changes",
             loses_its_group,
             |bench| next_life(bench, 2),
-            Then::Refused("NOTRESTORED"),
+            Expected::Refused("NOTRESTORED"),
         ),
     ]
 }
@@ -83,7 +83,7 @@ fn configured_user() -> Case {
             let edits = vec![bench.state.topology().users.edit("a", None)];
             bench.done(Body::Users(UserChange { edits, is_first: false }));
         },
-        then: Then::Refused("USERCHANGED"),
+        then: Expected::Refused("USERCHANGED"),
     }
 }
 
@@ -97,6 +97,6 @@ fn revocation() -> Case {
             Body::Access(AccessChange::Revoke(ada))
         },
         moves_on: |bench| next_life(bench, 2),
-        then: Then::Refused("NOCREDENTIAL"),
+        then: Expected::Refused("NOCREDENTIAL"),
     }
 }

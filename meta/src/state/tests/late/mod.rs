@@ -8,9 +8,9 @@
 mod maintenance;
 mod moving;
 
-use super::builders::{Bench, LEADER, OTHER, node, promotion, range, register, request, shard};
+use super::builders::{Fixture, LEADER, OTHER, node, promotion, range, register, request, shard};
 use crate::state::{
-    Body, Bug, Command, Done, Draining, Fence, JoinRole, NodeUpdate, Noted, Outcome, Planted, Promote, State,
+    Body, Bug, Command, Done, Draining, Fence, JoinRole, NodeUpdate, NodeEvent, Outcome, Planted, Promote, State,
     Switches,
 };
 use capstan_proto::ids::{AttemptId, GroupId};
@@ -19,21 +19,21 @@ use std::collections::BTreeSet;
 
 /// The expected result of the same content under a new request id, after the state has changed further.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Then<'a> {
+enum Expected<'a> {
     /// The command is stale and is rejected with this code.
     Refused(&'a str),
     /// The command is accepted but changes nothing.
-    Nothing(Done),
+    NoChange(Done),
     /// The command names nothing stale, so it counts as a new request.
-    Wish,
+    NewRequest,
 }
 
 /// A test case: a command with its setup, and the changes that follow before the duplicate arrives.
 struct Case {
     what: &'static str,
-    command: fn(&mut Bench) -> Body,
-    moves_on: fn(&mut Bench),
-    then: Then<'static>,
+    command: fn(&mut Fixture) -> Body,
+    moves_on: fn(&mut Fixture),
+    then: Expected<'static>,
 }
 
 const KINDS: [&str; 27] = [
@@ -101,28 +101,28 @@ fn kind(body: &Body) -> &'static str {
     }
 }
 
-fn next_life(bench: &mut Bench, n: u8) {
+fn next_life(bench: &mut Fixture, n: u8) {
     let last = bench.life(n);
     bench.done(Body::Register(register(n, 100 * last.counter as u32 + u32::from(n), Some(last))));
 }
 
-fn dies(bench: &Bench, n: u8) -> Body {
+fn dies(bench: &Fixture, n: u8) -> Body {
     Body::Dead { node: node(n), token: bench.life(n).token }
 }
 
-fn promoted(bench: &mut Bench, n: u8) {
+fn promoted(bench: &mut Fixture, n: u8) {
     let promote = promotion(&bench.state, shard(1), node(n));
     bench.done(Body::Promote(promote));
 }
 
 /// Fails shard 1 over from node 1 to a replica, and back.
-fn away_and_back(bench: &mut Bench) {
+fn away_and_back(bench: &mut Fixture) {
     promoted(bench, 2);
-    bench.whole(1);
+    bench.mark_synced(1);
     promoted(bench, 1);
 }
 
-fn begins(bench: &Bench) -> Body {
+fn begins(bench: &Fixture) -> Body {
     let row = &bench.state.topology().shards[&shard(1)];
     Body::BeginPlanned {
         shard: shard(1),
@@ -133,7 +133,7 @@ fn begins(bench: &Bench) -> Body {
     }
 }
 
-fn begins_by_force(bench: &Bench) -> Body {
+fn begins_by_force(bench: &Fixture) -> Body {
     let row = &bench.state.topology().shards[&shard(1)];
     Body::BeginForced {
         shard: shard(1),
@@ -145,17 +145,17 @@ fn begins_by_force(bench: &Bench) -> Body {
     }
 }
 
-fn ends(bench: &Bench) -> Body {
+fn ends(bench: &Fixture) -> Body {
     let attempt = bench.state.topology().shards[&shard(1)].last_attempt;
     Body::EndAttempt { shard: shard(1), attempt, why: "hold limit".into() }
 }
 
-fn ended(bench: &mut Bench) {
+fn ended(bench: &mut Fixture) {
     let end = ends(bench);
     bench.done(end);
 }
 
-fn begun(bench: &mut Bench) {
+fn begun(bench: &mut Fixture) {
     let begin = begins(bench);
     bench.done(begin);
 }
@@ -176,7 +176,7 @@ fn joins(role: JoinRole) -> Body {
     Body::Join { node: node(5), role }
 }
 
-fn notes(what: Noted) -> Body {
+fn notes(what: NodeEvent) -> Body {
     Body::Note { shard: shard(1), node: node(1), what, evidence: "3 ms before".into() }
 }
 
@@ -191,19 +191,19 @@ fn lives() -> Vec<Case> {
                 Body::Register(register(1, 1, None))
             },
             |bench| next_life(bench, 1),
-            Then::Refused("STALEINCARNATION"),
+            Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "a registration, after the life that followed",
             |bench| Body::Register(register(1, 11, Some(bench.life(1)))),
             |bench| next_life(bench, 1),
-            Then::Refused("STALEINCARNATION"),
+            Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "a death, after the next life registered",
             |bench| dies(bench, 2),
             |bench| next_life(bench, 2),
-            Then::Refused("STALEINCARNATION"),
+            Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "new addresses, after the next life registered",
@@ -213,7 +213,7 @@ fn lives() -> Vec<Case> {
                 Body::Update { node: node(2), incarnation: bench.life(2), what }
             },
             |bench| next_life(bench, 2),
-            Then::Refused("STALEINCARNATION"),
+            Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "a complete copy, after the next epoch of its shard",
@@ -222,7 +222,7 @@ fn lives() -> Vec<Case> {
                 Body::Update { node: node(3), incarnation: bench.life(3), what }
             },
             |bench| promoted(bench, 2),
-            Then::Refused("STALEEPOCH"),
+            Expected::Refused("STALEEPOCH"),
         ),
     ]
 }
@@ -237,48 +237,48 @@ fn members() -> Vec<Case> {
                 Body::Found { group: GroupId([7; 16]) }
             },
             |bench| drop(bench.done(Body::Register(register(1, 1, None)))),
-            Then::Nothing(Done::Founded { group: GroupId([7; 16]) }),
+            Expected::NoChange(Done::Founded { group: GroupId([7; 16]) }),
         ),
         case(
             "a shard founded, after another node became its primary",
             |_| joins(JoinRole::Primary { new_shard: shard(3) }),
             |bench| {
                 bench.done(Body::Replicate { node: node(3), shard: shard(3) });
-                bench.whole(3);
+                bench.mark_synced(3);
                 let promote = promotion(&bench.state, shard(3), node(3));
                 bench.done(Body::Promote(promote));
             },
-            Then::Refused("ALREADYMEMBER"),
+            Expected::Refused("ALREADYMEMBER"),
         ),
         case(
             "a replica joined, after it was sent to another shard",
             |_| joins(JoinRole::Replica { shard: shard(1) }),
             |bench| drop(bench.done(Body::Replicate { node: node(5), shard: shard(2) })),
-            Then::Refused("ALREADYMEMBER"),
+            Expected::Refused("ALREADYMEMBER"),
         ),
         case(
             "slots given, after more were given",
             |_| Body::AddSlots { shard: shard(2), ranges: vec![range(9000, 9100)] },
             |bench| drop(bench.done(Body::AddSlots { shard: shard(1), ranges: vec![range(9101, 9200)] })),
-            Then::Refused("SLOTBUSY"),
+            Expected::Refused("SLOTBUSY"),
         ),
         case(
             "a replica sent to a shard, after it was sent back",
             |_| replicates(2),
             |bench| drop(bench.done(replicates(1))),
-            Then::Wish,
+            Expected::NewRequest,
         ),
         case(
             "a setting, after it was set otherwise",
             |_| sets("20000"),
             |bench| drop(bench.done(sets("9000"))),
-            Then::Wish,
+            Expected::NewRequest,
         ),
         case(
             "a drain, after it was ended",
             |_| drains(Draining::Begins),
             |bench| drop(bench.done(drains(Draining::Ends))),
-            Then::Wish,
+            Expected::NewRequest,
         ),
         case(
             "the end of a drain, after the next one",
@@ -287,7 +287,7 @@ fn members() -> Vec<Case> {
                 drains(Draining::Ends)
             },
             |bench| drop(bench.done(drains(Draining::Begins))),
-            Then::Wish,
+            Expected::NewRequest,
         ),
     ]
 }
@@ -299,10 +299,10 @@ fn failovers() -> Vec<Case> {
             "a promotion, after the shard was promoted back",
             |bench| Body::Promote(promotion(&bench.state, shard(1), node(2))),
             |bench| {
-                bench.whole(1);
+                bench.mark_synced(1);
                 promoted(bench, 1);
             },
-            Then::Refused("STALEEPOCH"),
+            Expected::Refused("STALEEPOCH"),
         ),
         case(
             "a planned promotion, in the next attempt",
@@ -313,30 +313,30 @@ fn failovers() -> Vec<Case> {
                 Body::Promote(Promote { attempt, fence: Fence::HandedOver, ..promote })
             },
             |bench| {
-                bench.whole(1);
+                bench.mark_synced(1);
                 promoted(bench, 1);
-                bench.whole(2);
+                bench.mark_synced(2);
                 begun(bench);
             },
-            Then::Refused("STALEEPOCH"),
+            Expected::Refused("STALEEPOCH"),
         ),
         case(
             "an attempt begun, after it was ended",
             |bench| begins(bench),
             ended,
-            Then::Refused("ATTEMPTOVER"),
+            Expected::Refused("ATTEMPTOVER"),
         ),
         case(
             "an attempt begun, after the next epoch",
             |bench| begins(bench),
             away_and_back,
-            Then::Refused("STALEEPOCH"),
+            Expected::Refused("STALEEPOCH"),
         ),
         case(
             "a forced attempt begun, after it was ended",
             |bench| begins_by_force(bench),
             ended,
-            Then::Refused("ATTEMPTOVER"),
+            Expected::Refused("ATTEMPTOVER"),
         ),
         case(
             "the end of an attempt, in the next one",
@@ -345,19 +345,19 @@ fn failovers() -> Vec<Case> {
                 ends(bench)
             },
             begun,
-            Then::Refused("ATTEMPTOVER"),
+            Expected::Refused("ATTEMPTOVER"),
         ),
         case(
             "a note of a first command, after later epochs",
-            |bench| notes(Noted::FirstServed { epoch: bench.epoch(1) }),
+            |bench| notes(NodeEvent::FirstServed { epoch: bench.epoch(1) }),
             away_and_back,
-            Then::Nothing(Done::Noted),
+            Expected::NoChange(Done::Noted),
         ),
         case(
             "a note of a hold, after later epochs",
-            |_| notes(Noted::Held { attempt: AttemptId(4), hold_us: 1234 }),
+            |_| notes(NodeEvent::Held { attempt: AttemptId(4), hold_us: 1234 }),
             away_and_back,
-            Then::Nothing(Done::Noted),
+            Expected::NoChange(Done::Noted),
         ),
     ]
 }
@@ -368,8 +368,8 @@ fn cases() -> Vec<Case> {
 
 /// Applies the case's command and its later changes. Returns the resulting state, the command and its
 /// outcome.
-fn moved_on(case: &Case) -> (Bench, Command, Outcome) {
-    let mut bench = Bench::cluster();
+fn moved_on(case: &Case) -> (Fixture, Command, Outcome) {
+    let mut bench = Fixture::cluster();
     let body = (case.command)(&mut bench);
     let command = bench.command(Some(LEADER), body);
     let first = bench.apply(&command).outcome;
@@ -404,26 +404,26 @@ fn same_request(case: &Case, switches: Switches) -> Result<(), String> {
 }
 
 #[test]
-fn a_late_duplicate_of_every_command_is_answered_as_the_first_time_and_changes_nothing() {
+fn a_late_duplicate_gets_the_first_answer_and_changes_nothing() {
     for case in cases() {
         same_request(&case, Switches::default()).expect("a duplicate");
     }
 }
 
 #[test]
-fn a_late_duplicate_of_every_command_under_an_id_of_its_own_is_stopped_by_what_it_names() {
+fn a_late_duplicate_under_a_new_id_is_stopped_as_stale() {
     for case in cases() {
         let (mut bench, command, _) = moved_on(&case);
         let before = bench.state.clone();
         let fresh = Command { request: request(1_000_000), ..command };
         let answer = bench.state.apply(bench.index + 1, LEADER, &fresh);
         let then = match &answer.outcome {
-            Outcome::Rejected(why) => Then::Refused(why.code()),
-            Outcome::Done { .. } if !answer.rows.is_empty() => Then::Wish,
-            Outcome::Done { done, .. } => Then::Nothing(done.clone()),
+            Outcome::Rejected(why) => Expected::Refused(why.code()),
+            Outcome::Done { .. } if !answer.rows.is_empty() => Expected::NewRequest,
+            Outcome::Done { done, .. } => Expected::NoChange(done.clone()),
         };
         assert_eq!(then, case.then, "{}", case.what);
-        if then != Then::Wish {
+        if then != Expected::NewRequest {
             assert_eq!(bench.state.topology(), before.topology(), "{}", case.what);
             assert_eq!(bench.state.history(), before.history(), "{}", case.what);
             assert_eq!(bench.state.lowered_ttl(), before.lowered_ttl(), "{}", case.what);
@@ -444,7 +444,7 @@ fn without_the_memory_of_requests_no_late_duplicate_is_answered_as_the_first_tim
 
 #[test]
 fn a_late_duplicate_of_a_batch_gets_the_first_answer_of_each_of_its_members() {
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let promote = Promote { fence: Fence::ProvenDead, ..promotion(&bench.state, shard(1), node(2)) };
     let members = [dies(&bench, 1), Body::Promote(promote), dies(&bench, 1)];
     let members: Vec<Command> = members.into_iter().map(|body| bench.command(Some(LEADER), body)).collect();
@@ -456,7 +456,7 @@ fn a_late_duplicate_of_a_batch_gets_the_first_answer_of_each_of_its_members() {
     };
     assert!(outcomes(&first.outcome).iter().all(|outcome| matches!(outcome, Outcome::Done { .. })));
     next_life(&mut bench, 1);
-    bench.whole(1);
+    bench.mark_synced(1);
     promoted(&mut bench, 1);
     let before = bench.state.clone();
     let again = bench.apply(&command);
@@ -481,7 +481,7 @@ fn a_late_duplicate_of_a_batch_gets_the_first_answer_of_each_of_its_members() {
 #[test]
 fn without_death_needs_proof_a_late_duplicate_of_a_death_ends_the_next_life() {
     let switches = Switches { rules: Rules::ALL.without(Rule::DeathNeedsProof), ..Switches::default() };
-    let mut bench = Bench::cluster();
+    let mut bench = Fixture::cluster();
     let dead = dies(&bench, 2);
     bench.done(dead.clone());
     next_life(&mut bench, 2);

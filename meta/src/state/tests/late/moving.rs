@@ -1,9 +1,9 @@
 //! Late duplicates of the commands that move slots.
 
-use super::{Case, Then, promoted};
+use super::{Case, Expected, promoted};
 use crate::state::tests::builders::{node, range, shard};
 use crate::state::tests::moving::{arrives, begins};
-use crate::state::{Ask, Body};
+use crate::state::{ClusterRequest, Body};
 
 pub(super) fn cases() -> Vec<Case> {
     let case = |what, command, moves_on, then| Case { what, command, moves_on, then };
@@ -11,34 +11,34 @@ pub(super) fn cases() -> Vec<Case> {
         case(
             "slots asked for, after more were",
             |bench| {
-                bench.raised();
+                bench.raise_level();
                 let ranges = vec![range(9000, 9100)];
-                Body::Asked { node: node(4), ask: Ask::AddSlots { ranges, new_shard: shard(9) } }
+                Body::Asked { node: node(4), ask: ClusterRequest::AddSlots { ranges, new_shard: shard(9) } }
             },
             |bench| drop(bench.done(Body::AddSlots { shard: shard(1), ranges: vec![range(9101, 9200)] })),
-            Then::Refused("SLOTBUSY"),
+            Expected::Refused("SLOTBUSY"),
         ),
         case(
             "a migration begun, after it has ended",
             |bench| {
-                bench.raised();
+                bench.raise_level();
                 begins(range(0, 99))
             },
             |bench| {
                 let end = arrives(bench, 1);
                 bench.done(end);
             },
-            Then::Refused("NOTOWNER"),
+            Expected::Refused("NOTOWNER"),
         ),
         case(
             "the end of a migration, after the next epoch of its source",
             |bench| {
-                bench.raised();
+                bench.raise_level();
                 bench.done(begins(range(0, 99)));
                 arrives(bench, 1)
             },
             |bench| promoted(bench, 2),
-            Then::Refused("MIGRATIONOVER"),
+            Expected::Refused("MIGRATIONOVER"),
         ),
     ]
 }

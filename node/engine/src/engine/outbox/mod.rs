@@ -32,7 +32,7 @@ use std::task::{Context, Poll, Waker};
 use tokio::net::TcpStream;
 
 /// The connection stops reading from the client while this many bytes of replies are pending.
-pub const WAITING_MAX: usize = 2 * FLUSH_BYTES;
+pub const PENDING_BYTES_MAX: usize = 2 * FLUSH_BYTES;
 
 /// The conditions under which replies may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -57,12 +57,12 @@ impl Stamp {
             return self;
         }
         let seen = core.lanes.tagging().newest();
-        if seen > core.log.leaves_up_to() { Self { batch: self.batch.max(seen), ..self } } else { self }
+        if seen > core.log.reply_gate() { Self { batch: self.batch.max(seen), ..self } } else { self }
     }
 
     /// Returns whether lease and epoch still allow sending these replies (rule `reply-under-lease`).
     #[must_use]
-    pub fn may_leave(&self, core: &Engine) -> bool {
+    pub fn may_send(&self, core: &Engine) -> bool {
         let serving = &core.serving;
         !self.under_lease
             || !core.env.rules.on(Rule::CheckBeforeReply)
@@ -72,7 +72,7 @@ impl Stamp {
 
 /// A condition of the outbox that the connection's task must handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trouble {
+pub enum OutboxError {
     /// The socket is full. Wait until it is writable, then call [`Outbox::write`].
     Blocked,
     /// The lease of pending replies has ended (rule `reply-under-lease`). Close the connection.
@@ -83,7 +83,7 @@ pub enum Trouble {
     Failed(io::ErrorKind),
 }
 
-struct Mark {
+struct PendingReplies {
     stamp: Stamp,
     /// The newest batch that holds a write of these commands. The stamp's batch also covers their reads.
     wrote: u64,
@@ -95,16 +95,16 @@ struct Mark {
 struct Inner {
     buffer: Vec<u8>,
     /// Bytes at the start of `buffer` that were written to the socket.
-    gone: usize,
+    sent: usize,
     /// Bytes at the start of `buffer` that are cleared for sending, including those already sent.
     ready: usize,
-    marks: VecDeque<Mark>,
-    trouble: Option<Trouble>,
+    marks: VecDeque<PendingReplies>,
+    trouble: Option<OutboxError>,
     waker: Option<Waker>,
     /// The newest batch for which this outbox is in the node's release queue.
     queued_for: u64,
     /// Wakes the connection when the buffer has drained to this many bytes.
-    wanted_most: Option<usize>,
+    wake_below_bytes: Option<usize>,
     pushes: Pushes,
 }
 
@@ -176,7 +176,7 @@ impl Outbox {
     #[must_use]
     pub fn waiting(&self) -> usize {
         let inner = self.inner.lock();
-        inner.buffer.len() - inner.gone
+        inner.buffer.len() - inner.sent
     }
 
     /// Queues complete replies. Returns `false` if the connection must handle an [`OutboxError`] before it
@@ -205,7 +205,7 @@ impl Outbox {
             drop(inner);
             flush::enlist(core, self);
         } else {
-            inner.release(core, self, core.log.leaves_up_to());
+            inner.release(core, self, core.log.reply_gate());
             return inner.trouble.is_none();
         }
         is_well
@@ -218,11 +218,11 @@ impl Outbox {
 
     /// Closes the connection if any pending reply belongs to a lease or epoch that has ended. Returns whether
     /// it did.
-    pub(super) fn sweep(&self, core: &Engine) -> bool {
+    pub(super) fn close_if_lease_lost(&self, core: &Engine) -> bool {
         let mut inner = self.inner.lock();
-        let swept = inner.marks.iter().any(|mark| !mark.stamp.may_leave(core));
+        let swept = inner.marks.iter().any(|mark| !mark.stamp.may_send(core));
         if swept {
-            inner.end(Trouble::LeaseLost);
+            inner.end(OutboxError::LeaseLost);
         }
         swept
     }
@@ -230,44 +230,44 @@ impl Outbox {
     /// Sends the replies that can be sent now, and closes the connection if any remain.
     pub(super) fn abandon(&self, core: &Engine) {
         let mut inner = self.inner.lock();
-        inner.release(core, self, core.log.leaves_up_to());
+        inner.release(core, self, core.log.reply_gate());
         if !inner.marks.is_empty() {
-            inner.end(Trouble::Failed(io::ErrorKind::ConnectionAborted));
+            inner.end(OutboxError::Failed(io::ErrorKind::ConnectionAborted));
         }
     }
 
     /// Resumes writing after [`OutboxError::Blocked`]. Returns `false` if the socket is full again.
     pub fn write(&self, core: &Engine) -> bool {
         let mut inner = self.inner.lock();
-        if inner.trouble == Some(Trouble::Blocked) {
+        if inner.trouble == Some(OutboxError::Blocked) {
             inner.trouble = None;
         }
         if inner.trouble.is_none() {
             inner.write(core, self);
         }
-        inner.trouble != Some(Trouble::Blocked)
+        inner.trouble != Some(OutboxError::Blocked)
     }
 
     /// Polls until the outbox has an error, or at most `most` bytes are pending (`None`).
-    pub fn poll_at_most(&self, most: usize, context: &mut Context<'_>) -> Poll<Option<Trouble>> {
+    pub fn poll_at_most(&self, most: usize, context: &mut Context<'_>) -> Poll<Option<OutboxError>> {
         let mut inner = self.inner.lock();
         match inner.trouble {
             Some(trouble) => return Poll::Ready(Some(trouble)),
-            None if inner.buffer.len() - inner.gone <= most => return Poll::Ready(None),
+            None if inner.buffer.len() - inner.sent <= most => return Poll::Ready(None),
             None => {}
         }
-        inner.wanted_most = Some(most);
-        inner.enlist(context);
+        inner.wake_below_bytes = Some(most);
+        inner.register_waker(context);
         Poll::Pending
     }
 
     /// Polls until the outbox has an error.
-    pub fn poll_trouble(&self, context: &mut Context<'_>) -> Poll<Trouble> {
+    pub fn poll_error(&self, context: &mut Context<'_>) -> Poll<OutboxError> {
         let mut inner = self.inner.lock();
         if let Some(trouble) = inner.trouble {
             return Poll::Ready(trouble);
         }
-        inner.enlist(context);
+        inner.register_waker(context);
         Poll::Pending
     }
 }
@@ -282,7 +282,7 @@ impl Inner {
             self.buffer.extend_from_slice(&bytes);
             output::give_back(bytes);
         }
-        self.marks.push_back(Mark { stamp, wrote, end: self.buffer.len() });
+        self.marks.push_back(PendingReplies { stamp, wrote, end: self.buffer.len() });
         let is_new = stamp.batch > self.queued_for;
         self.queued_for = self.queued_for.max(stamp.batch);
         is_new
@@ -290,12 +290,12 @@ impl Inner {
 
     fn release(&mut self, core: &Engine, outbox: &Outbox, batch: u64) {
         while let Some(mark) = self.marks.front().filter(|mark| mark.stamp.batch <= batch) {
-            if !mark.stamp.may_leave(core) {
-                return self.end(Trouble::LeaseLost);
+            if !mark.stamp.may_send(core) {
+                return self.end(OutboxError::LeaseLost);
             }
             if !core.log.in_sync().has_enough_copies(mark.wrote) {
                 // The write has run but is on too few replicas, so its outcome must remain unknown.
-                return self.end(Trouble::Failed(io::ErrorKind::ConnectionAborted));
+                return self.end(OutboxError::Failed(io::ErrorKind::ConnectionAborted));
             }
             self.ready = mark.end;
             self.marks.pop_front();
@@ -309,46 +309,46 @@ impl Inner {
         }
     }
 
-    fn enlist(&mut self, context: &Context<'_>) {
+    fn register_waker(&mut self, context: &Context<'_>) {
         if self.waker.as_ref().is_none_or(|waker| !waker.will_wake(context.waker())) {
             self.waker = Some(context.waker().clone());
         }
     }
 
-    fn end(&mut self, trouble: Trouble) {
+    fn end(&mut self, trouble: OutboxError) {
         self.trouble = Some(trouble);
         self.marks.clear();
         self.pushes.close();
         self.pushes.unsent = 0;
-        (self.buffer, self.gone, self.ready) = (Vec::new(), 0, 0);
+        (self.buffer, self.sent, self.ready) = (Vec::new(), 0, 0);
         self.wake();
     }
 
     fn wake(&mut self) {
-        self.wanted_most = None;
+        self.wake_below_bytes = None;
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
     }
 
     fn write(&mut self, core: &Engine, outbox: &Outbox) {
-        while self.gone < self.ready {
-            match outbox.try_write(self.buffer.get(self.gone..self.ready).unwrap_or_default()) {
-                Ok(taken) => self.gone += taken,
+        while self.sent < self.ready {
+            match outbox.try_write(self.buffer.get(self.sent..self.ready).unwrap_or_default()) {
+                Ok(taken) => self.sent += taken,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.trouble = Some(Trouble::Blocked);
-                    self.pushes.unsent = self.pushes.unsent.min(self.buffer.len() - self.gone);
+                    self.trouble = Some(OutboxError::Blocked);
+                    self.pushes.unsent = self.pushes.unsent.min(self.buffer.len() - self.sent);
                     // Pushes keep arriving, so the buffer of a slow reader may never become empty.
-                    if self.pushes.unsent > 0 && self.gone > self.buffer.len() / 2 {
+                    if self.pushes.unsent > 0 && self.sent > self.buffer.len() / 2 {
                         self.drop_sent(core);
                     }
                     return self.wake();
                 }
-                Err(error) => return self.end(Trouble::Failed(error.kind())),
+                Err(error) => return self.end(OutboxError::Failed(error.kind())),
             }
         }
         self.drop_sent(core);
-        if self.wanted_most.is_some_and(|most| self.buffer.len() <= most) {
+        if self.wake_below_bytes.is_some_and(|most| self.buffer.len() <= most) {
             self.wake();
         }
     }
@@ -356,15 +356,15 @@ impl Inner {
     /// Adds the sent bytes to the statistics, and removes them from the buffer.
     #[inline]
     fn drop_sent(&mut self, core: &Engine) {
-        core.stats.bytes_out.fetch_add(self.gone as u64, Relaxed);
-        if self.gone == self.buffer.len() && self.marks.is_empty() {
+        core.stats.bytes_out.fetch_add(self.sent as u64, Relaxed);
+        if self.sent == self.buffer.len() && self.marks.is_empty() {
             let buffer = std::mem::take(&mut self.buffer);
             output::give_back(buffer);
-        } else if self.gone > 0 {
-            self.buffer.drain(..self.gone);
-            self.marks.iter_mut().for_each(|mark| mark.end -= self.gone);
+        } else if self.sent > 0 {
+            self.buffer.drain(..self.sent);
+            self.marks.iter_mut().for_each(|mark| mark.end -= self.sent);
         }
-        (self.gone, self.ready) = (0, self.ready - self.gone);
+        (self.sent, self.ready) = (0, self.ready - self.sent);
         self.pushes.unsent = self.pushes.unsent.min(self.buffer.len());
     }
 }

@@ -5,7 +5,7 @@
 //! receiver: a client that exceeds the `pubsub` class of `client-output-buffer-limit` is disconnected. Like a
 //! read, a push does not wait for the log.
 
-use super::{Inner, Outbox, Stamp, Trouble};
+use super::{Inner, Outbox, Stamp, OutboxError};
 use crate::engine::{Engine, flush, output};
 use crate::resp::{Reply, Resp};
 use parking_lot::Mutex;
@@ -18,14 +18,14 @@ use std::time::Duration;
 
 /// The sender writes to the socket itself once this many bytes are pending. That bounds the memory of
 /// subscribers that keep up.
-const WRITE_AT: usize = 16 * 1024;
+const WRITE_THRESHOLD_BYTES: usize = 16 * 1024;
 /// The number of sockets that the fan-out task writes to before it yields.
-const WRITES_IN_A_ROW: usize = 32;
+const WRITES_PER_STEP: usize = 32;
 /// Maximum steps in a fan-out round; a larger round takes larger steps. Busy publishers run between steps,
 /// and could otherwise delay the last subscriber of a long round by seconds.
 const STEPS_MAX: usize = 16;
 /// The fan-out task's pause after each round, which lets more data accumulate for each socket.
-const REST: Duration = Duration::from_millis(1);
+const ROUND_PAUSE: Duration = Duration::from_millis(1);
 
 /// The push-related state of an outbox.
 #[derive(Default)]
@@ -92,8 +92,8 @@ impl Outbox {
             return !inner.pushes.is_closed;
         }
         let backlog = inner.pushes.unsent + inner.pushes.set_aside.len() + bytes.len();
-        if backlog >= WRITE_AT && (1..=backlog as u64).contains(&core.config.output_limits().pubsub.hard) {
-            inner.end(Trouble::Overflow);
+        if backlog >= WRITE_THRESHOLD_BYTES && (1..=backlog as u64).contains(&core.config.output_limits().pubsub.hard) {
+            inner.end(OutboxError::Overflow);
             return false;
         }
         if self.is_in_turn.load(Relaxed) || inner.pushes.is_held {
@@ -101,7 +101,7 @@ impl Outbox {
             self.has_set_aside.store(true, Relaxed);
             return true;
         }
-        let is_direct = bytes.len() >= WRITE_AT
+        let is_direct = bytes.len() >= WRITE_THRESHOLD_BYTES
             && inner.buffer.is_empty()
             && inner.trouble.is_none()
             && self.tls.is_none();
@@ -126,7 +126,7 @@ impl Outbox {
         inner.ready = inner.buffer.len();
         if inner.trouble.is_some() {
             // The connection's task writes when the socket becomes writable.
-        } else if backlog >= WRITE_AT {
+        } else if backlog >= WRITE_THRESHOLD_BYTES {
             inner.write(core, self);
         } else if !std::mem::replace(&mut inner.pushes.is_scheduled, true) {
             drop(guard);
@@ -155,7 +155,7 @@ impl Outbox {
         let mut inner = self.inner.lock();
         inner.pushes.is_scheduled = false;
         if inner.trouble.is_none() {
-            inner.pushes.last_round = inner.pushes.unsent.min(WRITE_AT);
+            inner.pushes.last_round = inner.pushes.unsent.min(WRITE_THRESHOLD_BYTES);
             inner.write(core, self);
         }
     }
@@ -278,16 +278,16 @@ impl Outbox {
     /// Returns whether the client was disconnected for too many unread pushes.
     #[must_use]
     pub fn has_overflowed(&self) -> bool {
-        self.inner.lock().trouble == Some(Trouble::Overflow)
+        self.inner.lock().trouble == Some(OutboxError::Overflow)
     }
 
     /// Polls until the outbox is no longer blocked on its socket.
     pub fn poll_unblocked(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut inner = self.inner.lock();
-        if inner.trouble != Some(Trouble::Blocked) {
+        if inner.trouble != Some(OutboxError::Blocked) {
             return Poll::Ready(());
         }
-        inner.enlist(context);
+        inner.register_waker(context);
         Poll::Pending
     }
 }
@@ -325,13 +325,13 @@ impl FanOut {
 
 async fn fan_out(core: Arc<Engine>) {
     while let Some(round) = core.fan_out.next_round() {
-        for outboxes in round.chunks(WRITES_IN_A_ROW.max(round.len().div_ceil(STEPS_MAX))) {
+        for outboxes in round.chunks(WRITES_PER_STEP.max(round.len().div_ceil(STEPS_MAX))) {
             tokio::task::yield_now().await;
             // This worker does not park during a round, so flush its gathered replies here.
-            flush::depart();
+            flush::flush_gathered();
             outboxes.iter().for_each(|outbox| outbox.write_pushes(&core));
         }
         drop(round);
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(ROUND_PAUSE).await;
     }
 }

@@ -3,10 +3,10 @@
 use super::*;
 use crate::config::Config;
 use crate::engine::stats::Stats;
-use crate::log::Wanted;
+use crate::log::LogWanted;
 use crate::store::log::take_logged;
 use crate::store::{Change, Effect};
-use capstan_proto::env::{Boot, Clock, Env, UnixMs};
+use capstan_proto::env::{BootInstant, Clock, Env, UnixMs};
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::rules::Rules;
 use capstan_proto::slot::Slot;
@@ -17,11 +17,11 @@ use tokio::net::TcpListener;
 
 /// A clock that advances only when the test sets it.
 #[derive(Default)]
-struct Still(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Still {
-    fn boot(&self) -> Boot {
-        Boot(self.0.load(Relaxed))
+impl Clock for ManualClock {
+    fn boot(&self) -> BootInstant {
+        BootInstant(self.0.load(Relaxed))
     }
 
     fn wall(&self) -> UnixMs {
@@ -31,25 +31,25 @@ impl Clock for Still {
 
 const FIRST: Tenure = Tenure { epoch: ShardEpoch(1), number: 1 };
 
-struct Scene {
+struct Fixture {
     core: Arc<Engine>,
-    clock: Arc<Still>,
+    clock: Arc<ManualClock>,
     outbox: Arc<Outbox>,
     client: TcpStream,
 }
 
-impl Scene {
+impl Fixture {
     /// A primary of epoch 1 with a log and a lease until 1000, and one connection.
     async fn new(rules: Rules) -> Self {
-        let clock = Arc::new(Still::default());
+        let clock = Arc::new(ManualClock::default());
         let core = Engine::new(
             Env { clock: clock.clone(), rules, ..Env::real() },
             Config::default(),
             Stats::new([]),
         );
         core.log.open_epoch(ShardEpoch(1));
-        core.log.set_wanted(Wanted::Yes);
-        core.serving.hold(ShardEpoch(1), Boot(1000), Boot(0));
+        core.log.set_wanted(LogWanted::Yes);
+        core.serving.set_lease(ShardEpoch(1), BootInstant(1000), BootInstant(0));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("bound");
         let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
@@ -78,7 +78,7 @@ impl Scene {
         self.core.releases.release(&self.core, self.core.log.sent());
     }
 
-    fn trouble(&self) -> Option<Trouble> {
+    fn trouble(&self) -> Option<OutboxError> {
         self.outbox.inner.lock().trouble
     }
 
@@ -96,8 +96,8 @@ impl Scene {
 }
 
 #[tokio::test]
-async fn a_reply_leaves_once_its_batch_was_sent_and_those_behind_it_not_before_it() {
-    let mut scene = Scene::new(Rules::ALL).await;
+async fn replies_wait_for_their_batch_and_keep_their_order() {
+    let mut scene = Fixture::new(Rules::ALL).await;
     scene.write(b"a", b"1");
     scene.answer(b"2", Stamp::default());
     scene.write(b"b", b"3");
@@ -113,7 +113,7 @@ async fn a_reply_leaves_once_its_batch_was_sent_and_those_behind_it_not_before_i
 
 #[tokio::test]
 async fn a_reply_whose_batch_is_sent_leaves_although_a_later_one_waits() {
-    let mut scene = Scene::new(Rules::ALL).await;
+    let mut scene = Fixture::new(Rules::ALL).await;
     scene.write(b"a", b"1");
     scene.core.log.drain();
     scene.write(b"b", b"2");
@@ -126,64 +126,64 @@ async fn a_reply_whose_batch_is_sent_leaves_although_a_later_one_waits() {
 }
 
 #[tokio::test]
-async fn a_reply_does_not_leave_when_the_lease_has_ended_and_its_connection_is_closed() {
+async fn expired_lease_drops_the_reply_and_closes_the_connection() {
     for (rules, leaves) in [(Rules::ALL, false), (Rules::ALL.without(Rule::CheckBeforeReply), true)] {
-        let mut scene = Scene::new(rules).await;
+        let mut scene = Fixture::new(rules).await;
         scene.write(b"a", b"1");
         scene.clock.0.store(1000, Relaxed);
         scene.drain();
         if leaves {
             scene.reads(b"1").await;
         } else {
-            assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
-            let told = poll_fn(|context| scene.outbox.poll_trouble(context)).await;
-            assert_eq!(told, Trouble::LeaseLost);
+            assert_eq!(scene.trouble(), Some(OutboxError::LeaseLost));
+            let told = poll_fn(|context| scene.outbox.poll_error(context)).await;
+            assert_eq!(told, OutboxError::LeaseLost);
             scene.reads_nothing();
         }
     }
 }
 
 #[tokio::test]
-async fn replies_of_an_epoch_that_has_ended_never_leave_though_a_new_lease_is_held() {
-    let mut scene = Scene::new(Rules::ALL).await;
+async fn replies_of_an_old_epoch_are_not_sent_under_a_new_lease() {
+    let mut scene = Fixture::new(Rules::ALL).await;
     scene.write(b"a", b"1");
     // The node is promoted again before the batcher runs, so the outcome of the earlier write is unknown.
     scene.core.serving.set_epoch(ShardEpoch(3));
-    scene.core.serving.set_until(Boot(u64::MAX - 1));
+    scene.core.serving.set_until(BootInstant(u64::MAX - 1));
     scene.drain();
-    assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
+    assert_eq!(scene.trouble(), Some(OutboxError::LeaseLost));
     scene.reads_nothing();
 }
 
 #[tokio::test]
-async fn replies_of_a_lease_that_has_ended_never_leave_though_the_next_one_is_of_the_same_epoch() {
-    let mut scene = Scene::new(Rules::ALL).await;
+async fn replies_of_an_expired_lease_are_not_sent_even_in_the_same_epoch() {
+    let mut scene = Fixture::new(Rules::ALL).await;
     scene.write(b"a", b"1");
     scene.clock.0.store(2000, Relaxed);
-    scene.core.serving.hold(ShardEpoch(1), Boot(3000), Boot(2000));
+    scene.core.serving.set_lease(ShardEpoch(1), BootInstant(3000), BootInstant(2000));
     scene.drain();
-    assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
+    assert_eq!(scene.trouble(), Some(OutboxError::LeaseLost));
     scene.reads_nothing();
 }
 
 #[tokio::test]
-async fn a_change_of_roles_closes_those_who_wait_without_waiting_for_a_batch() {
-    let mut scene = Scene::new(Rules::ALL).await;
+async fn role_change_closes_waiting_connections_immediately() {
+    let mut scene = Fixture::new(Rules::ALL).await;
     scene.write(b"a", b"1");
     scene.core.releases.sweep(&scene.core);
     assert_eq!(scene.trouble(), None, "the lease holds");
     scene.core.serving.set_epoch(ShardEpoch(0));
     scene.core.releases.sweep(&scene.core);
-    assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
+    assert_eq!(scene.trouble(), Some(OutboxError::LeaseLost));
     scene.reads_nothing();
 }
 
 #[tokio::test]
-async fn replies_of_writes_wait_while_nobody_hears_their_primary_and_leave_in_order_when_somebody_does() {
+async fn write_replies_wait_while_the_primary_is_isolated() {
     const MS: u64 = 1_000_000;
     for (rules, waits) in [(Rules::ALL, true), (Rules::ALL.without(Rule::SilenceHoldsReplies), false)] {
-        let mut scene = Scene::new(rules).await;
-        scene.core.serving.set_until(Boot(1000 * MS));
+        let mut scene = Fixture::new(rules).await;
+        scene.core.serving.set_until(BootInstant(1000 * MS));
         scene.write(b"a", b"1");
         scene.drain();
         scene.reads(b"1").await;
@@ -198,7 +198,7 @@ async fn replies_of_writes_wait_while_nobody_hears_their_primary_and_leave_in_or
             continue;
         }
         scene.reads_nothing();
-        scene.core.log.is_granted(Boot(200 * MS));
+        scene.core.log.record_grant(BootInstant(200 * MS));
         scene.drain();
         scene.reads(b"23").await;
         // The primary stays isolated until the lease expires.
@@ -209,21 +209,21 @@ async fn replies_of_writes_wait_while_nobody_hears_their_primary_and_leave_in_or
         assert_eq!((scene.trouble(), scene.outbox.waiting()), (None, 1));
         scene.clock.0.store(1000 * MS, Relaxed);
         scene.core.releases.sweep(&scene.core);
-        assert_eq!(scene.trouble(), Some(Trouble::LeaseLost));
+        assert_eq!(scene.trouble(), Some(OutboxError::LeaseLost));
         assert!(scene.core.releases.is_empty(), "its socket can be closed");
         scene.reads_nothing();
     }
 }
 
 #[tokio::test]
-async fn what_a_socket_does_not_take_is_left_to_its_connection_and_arrives_complete() {
-    let scene = Scene::new(Rules::ALL).await;
+async fn connection_finishes_a_reply_that_filled_the_socket() {
+    let scene = Fixture::new(Rules::ALL).await;
     let big: Vec<u8> = (0..20 << 20).map(|i: u32| (i / 7) as u8).collect();
     scene.write(b"a", &big);
     scene.write(b"b", b"end");
     scene.drain();
-    assert_eq!(scene.trouble(), Some(Trouble::Blocked));
-    let Scene { core, outbox, mut client, .. } = scene;
+    assert_eq!(scene.trouble(), Some(OutboxError::Blocked));
+    let Fixture { core, outbox, mut client, .. } = scene;
     let reader = tokio::spawn(async move {
         let mut got = vec![0; big.len() + 3];
         client.read_exact(&mut got).await.expect("replies");
@@ -238,8 +238,8 @@ async fn what_a_socket_does_not_take_is_left_to_its_connection_and_arrives_compl
 }
 
 #[tokio::test]
-async fn a_connection_that_waits_for_room_is_told_when_there_is() {
-    let scene = Scene::new(Rules::ALL).await;
+async fn connection_is_woken_when_the_buffer_drains() {
+    let scene = Fixture::new(Rules::ALL).await;
     scene.write(b"a", &[b'x'; 100]);
     let waiting = tokio::spawn({
         let outbox = scene.outbox.clone();
@@ -253,19 +253,19 @@ async fn a_connection_that_waits_for_room_is_told_when_there_is() {
 
 #[tokio::test]
 async fn a_client_that_has_left_is_noticed_when_its_reply_leaves() {
-    let scene = Scene::new(Rules::ALL).await;
+    let scene = Fixture::new(Rules::ALL).await;
     socket2::SockRef::from(&*scene.outbox.stream).shutdown(std::net::Shutdown::Both).expect("connected");
     scene.write(b"a", b"1");
     scene.drain();
-    assert!(matches!(scene.trouble(), Some(Trouble::Failed(_))), "{:?}", scene.trouble());
+    assert!(matches!(scene.trouble(), Some(OutboxError::Failed(_))), "{:?}", scene.trouble());
 }
 
 #[tokio::test]
-async fn what_another_thread_sends_does_not_land_inside_a_reply_that_is_half_written() {
-    let scene = Scene::new(Rules::ALL).await;
+async fn other_threads_cannot_interleave_with_a_partly_written_reply() {
+    let scene = Fixture::new(Rules::ALL).await;
     let big = vec![b'x'; 20 << 20];
     assert!(!scene.outbox.put(&scene.core, big.clone(), Stamp::default()), "the socket does not take it all");
-    let Scene { core, outbox, mut client, .. } = scene;
+    let Fixture { core, outbox, mut client, .. } = scene;
     std::thread::scope(|threads| {
         // Send both while the rest of the reply is blocked and while it is being written.
         threads.spawn(|| outbox.put(&core, b"+message\r\n".to_vec(), Stamp::default()));
@@ -283,7 +283,7 @@ async fn what_another_thread_sends_does_not_land_inside_a_reply_that_is_half_wri
 
 #[tokio::test]
 async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait() {
-    let mut scene = Scene::new(Rules::ALL).await;
+    let mut scene = Fixture::new(Rules::ALL).await;
     flush::gather_on_this_thread();
     assert!(flush::gathers(10) && !flush::gathers(100_000));
     let stamp = Stamp { batch: 0, under_lease: true, tenure: FIRST };
@@ -293,7 +293,7 @@ async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait
         assert!(outbox.put(&scene.core, b"+1\r\n".to_vec(), stamp));
     }
     assert_eq!(waiting(), 8);
-    flush::depart();
+    flush::flush_gathered();
     scene.reads(b"+1\r\n+1\r\n").await;
     for outbox in &outboxes[2..] {
         assert!(outbox.put(&scene.core, b"+2\r\n".to_vec(), stamp));
@@ -304,17 +304,17 @@ async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait
 
 #[tokio::test]
 async fn gathered_replies_do_not_leave_after_the_lease() {
-    let scene = Scene::new(Rules::ALL).await;
+    let scene = Fixture::new(Rules::ALL).await;
     flush::gather_on_this_thread();
     scene.answer(b"+1\r\n", Stamp { batch: 0, under_lease: true, tenure: FIRST });
     scene.clock.0.store(1000, Relaxed);
-    flush::depart();
-    assert_eq!((scene.trouble(), scene.outbox.waiting()), (Some(Trouble::LeaseLost), 0));
+    flush::flush_gathered();
+    assert_eq!((scene.trouble(), scene.outbox.waiting()), (Some(OutboxError::LeaseLost), 0));
 }
 
 #[tokio::test]
-async fn a_connection_that_has_written_before_a_failover_is_answered_though_batch_numbers_begin_lower() {
-    let mut scene = Scene::new(Rules::ALL).await;
+async fn replies_are_sent_when_batch_numbers_restart_lower_after_failover() {
+    let mut scene = Fixture::new(Rules::ALL).await;
     let is_new = scene.outbox.inner.lock().add(b"1".to_vec(), Stamp { batch: 100, ..Stamp::default() }, 100);
     assert!(is_new, "it waits");
     scene.outbox.release(&scene.core, 100);
@@ -327,10 +327,10 @@ async fn a_connection_that_has_written_before_a_failover_is_answered_though_batc
 }
 
 #[tokio::test]
-async fn a_second_reply_of_a_batch_that_was_sent_before_everybody_fell_silent_leaves_when_somebody_answers() {
+async fn late_reply_of_a_sent_batch_is_released_when_isolation_ends() {
     const MS: u64 = 1_000_000;
-    let mut scene = Scene::new(Rules::ALL).await;
-    scene.core.serving.set_until(Boot(1000 * MS));
+    let mut scene = Fixture::new(Rules::ALL).await;
+    scene.core.serving.set_until(BootInstant(1000 * MS));
     scene.write(b"a", b"1");
     scene.drain();
     scene.reads(b"1").await;
@@ -340,14 +340,14 @@ async fn a_second_reply_of_a_batch_that_was_sent_before_everybody_fell_silent_le
     scene.drain();
     scene.answer(b"3", Stamp { batch: 1, under_lease: true, tenure: FIRST });
     scene.reads_nothing();
-    scene.core.log.is_granted(Boot(200 * MS));
+    scene.core.log.record_grant(BootInstant(200 * MS));
     scene.drain();
     scene.reads(b"23").await;
 }
 
 #[tokio::test]
 async fn a_push_from_a_thread_that_never_parks_is_written() {
-    let mut scene = Scene::new(Rules::ALL).await;
+    let mut scene = Fixture::new(Rules::ALL).await;
     let (core, outbox) = (scene.core.clone(), scene.outbox.clone());
     let pushing = tokio::task::spawn_blocking(move || {
         flush::gather_on_this_thread();

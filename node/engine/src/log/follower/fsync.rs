@@ -1,12 +1,12 @@
 //! Asks replicas to fsync a batch that a client waits for, whatever their `appendfsync` policy.
 
-use super::Slot;
+use super::FollowerState;
 use crate::log::Log;
 use bytes::Bytes;
 use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll, Waker};
 
-impl Slot {
+impl FollowerState {
     /// Queues `request` after `batch`, unless an earlier request covers that batch.
     ///
     /// A replica fsyncs only what it has applied when the request arrives. So nothing is sent while the batch
@@ -16,7 +16,7 @@ impl Slot {
             return;
         }
         let mut out = self.out.shared.lock();
-        let queued = if self.level.load(SeqCst) { out.newest } else { 0 };
+        let queued = if self.streaming.load(SeqCst) { out.newest } else { 0 };
         let covered = queued.max(self.acked.load(SeqCst));
         if covered < batch {
             return;
@@ -26,7 +26,7 @@ impl Slot {
         let is_idle = out.queue.is_empty();
         out.add(request.clone(), 0);
         if is_idle && !matches!(out.write(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(()))) {
-            self.tell();
+            self.wake();
         }
     }
 }

@@ -8,10 +8,10 @@
 
 mod fsync;
 
-use super::{Gone, Log};
+use super::{BacklogError, Log};
 use crate::store::frame::Frame;
 use bytes::{Buf, Bytes};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -25,14 +25,14 @@ use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 
 /// Maximum bytes of frames queued for a streaming follower's socket.
-pub(crate) const QUEUE_MAX: usize = 16 << 20;
+pub(crate) const QUEUE_BYTES_MAX: usize = 16 << 20;
 
 /// The write half of a follower's connection, shared by its session and the batcher.
 #[derive(Clone)]
 pub struct FollowerOut {
     shared: Arc<Mutex<Out>>,
     /// The encoded message that requests an acknowledgement from the replica.
-    ask: Bytes,
+    ack_request: Bytes,
 }
 
 impl std::fmt::Debug for FollowerOut {
@@ -100,13 +100,13 @@ impl FollowerOut {
     pub fn new(sink: impl AsyncWrite + Send + Unpin + 'static) -> Self {
         let out =
             Out { sink: Box::new(sink), queue: VecDeque::new(), queued: 0, newest: 0, sent: 0, failed: None };
-        Self { shared: Arc::new(Mutex::new(out)), ask: Bytes::new() }
+        Self { shared: Arc::new(Mutex::new(out)), ack_request: Bytes::new() }
     }
 
     /// Sets the message that requests an acknowledgement from the replica.
     #[must_use]
-    pub fn asking_with(self, ask: Bytes) -> Self {
-        Self { ask, ..self }
+    pub fn with_ack_request(self, ask: Bytes) -> Self {
+        Self { ack_request: ask, ..self }
     }
 
     /// Sends bytes other than a log frame, and waits until they and all earlier bytes are written to the
@@ -138,21 +138,21 @@ impl FollowerOut {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pushed {
     /// The frame was written to the socket.
-    Taken,
+    Written,
     /// The frame is queued, and the session must finish writing it.
     Blocked,
     /// The follower is not streaming; its session reads the log.
-    NotLevel,
+    NotStreaming,
     /// The queue is full or the connection failed, so the follower has stopped streaming.
-    Fallen,
+    FellBehind,
 }
 
 /// The state of one follower, shared by the log and the follower's session.
-pub(crate) struct Slot {
-    who: NodeId,
+pub(crate) struct FollowerState {
+    node: NodeId,
     incarnation: Incarnation,
     out: FollowerOut,
-    level: AtomicBool,
+    streaming: AtomicBool,
     ended: AtomicBool,
     acked: AtomicU64,
     /// The newest batch that the replica has fsynced.
@@ -160,27 +160,27 @@ pub(crate) struct Slot {
     /// The newest batch that the replica was asked to fsync.
     fsync_requested: AtomicU64,
     /// The newest batch that the replica has applied in memory while its disk had failed.
-    holds: AtomicU64,
+    applied: AtomicU64,
     /// The time of the last acknowledgement on this node's clock, or 0 if there was none.
-    heard: AtomicU64,
+    last_ack: AtomicU64,
     /// The replica's clock in its last acknowledgement.
     clock_ms: AtomicU64,
     changed: Notify,
 }
 
-impl Slot {
-    pub(super) fn new(who: NodeId, incarnation: Incarnation, out: FollowerOut) -> Self {
+impl FollowerState {
+    pub(super) fn new(node: NodeId, incarnation: Incarnation, out: FollowerOut) -> Self {
         Self {
-            who,
+            node,
             incarnation,
             out,
-            level: AtomicBool::new(false),
+            streaming: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             acked: AtomicU64::new(0),
             synced: AtomicU64::new(0),
             fsync_requested: AtomicU64::new(0),
-            holds: AtomicU64::new(0),
-            heard: AtomicU64::new(0),
+            applied: AtomicU64::new(0),
+            last_ack: AtomicU64::new(0),
             clock_ms: AtomicU64::new(0),
             changed: Notify::new(),
         }
@@ -188,8 +188,8 @@ impl Slot {
 
     /// Writes or queues a frame if the follower is streaming. Never waits.
     pub(super) fn push(&self, frame: &Frame) -> Pushed {
-        if !self.level.load(SeqCst) {
-            return Pushed::NotLevel;
+        if !self.streaming.load(SeqCst) {
+            return Pushed::NotStreaming;
         }
         let mut out = self.out.shared.lock();
         if frame.number() <= out.newest {
@@ -199,9 +199,9 @@ impl Slot {
         }
         debug_assert_eq!(frame.number(), out.newest + 1, "a level follower has everything before");
         let waits = !out.queue.is_empty();
-        if waits && out.queued + frame.bytes().len() > QUEUE_MAX {
-            self.level.store(false, SeqCst);
-            return Pushed::Fallen;
+        if waits && out.queued + frame.bytes().len() > QUEUE_BYTES_MAX {
+            self.streaming.store(false, SeqCst);
+            return Pushed::FellBehind;
         }
         out.add(frame.bytes().clone(), frame.number());
         if waits {
@@ -209,76 +209,76 @@ impl Slot {
             return Pushed::Blocked;
         }
         match out.write(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Ok(())) => Pushed::Taken,
+            Poll::Ready(Ok(())) => Pushed::Written,
             Poll::Pending => Pushed::Blocked,
             Poll::Ready(Err(_)) => {
-                self.level.store(false, SeqCst);
-                Pushed::Fallen
+                self.streaming.store(false, SeqCst);
+                Pushed::FellBehind
             }
         }
     }
 
     /// Sends `request` if the follower is streaming and its queue is empty. Otherwise a prompt answer is
     /// impossible, and nothing is sent.
-    fn ask(&self, words: &Bytes) {
+    fn send_if_idle(&self, request: &Bytes) {
         let mut out = self.out.shared.lock();
-        if !self.level.load(SeqCst) || !out.queue.is_empty() {
+        if !self.streaming.load(SeqCst) || !out.queue.is_empty() {
             return;
         }
-        out.add(words.clone(), 0);
+        out.add(request.clone(), 0);
         if !matches!(out.write(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(()))) {
-            self.tell();
+            self.wake();
         }
     }
 
     pub(super) fn is_of(&self, who: NodeId) -> bool {
-        self.who == who
+        self.node == who
     }
 
     /// Wakes the follower's session.
-    pub(super) fn tell(&self) {
+    pub(super) fn wake(&self) {
         self.changed.notify_one();
     }
 
     /// Stops streaming and wakes the session, for example because the log has a gap.
-    pub(super) fn fall(&self) {
-        self.level.store(false, SeqCst);
-        self.tell();
+    pub(super) fn stop_streaming(&self) {
+        self.streaming.store(false, SeqCst);
+        self.wake();
     }
 
     /// Ends the session, because this node is no longer the primary or the replica has reconnected.
     pub(super) fn end(&self) {
         self.ended.store(true, SeqCst);
-        self.fall();
+        self.stop_streaming();
     }
 }
 
 /// A snapshot of a follower's progress, for INFO, ROLE and the commands that count acknowledgements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FollowerStatus {
-    pub who: NodeId,
+    pub node: NodeId,
     pub incarnation: Incarnation,
     /// The newest batch that was written to its socket.
     pub sent: u64,
     /// The newest batch that it has acknowledged.
     pub acked: u64,
     /// The newest batch that it has applied in memory but cannot acknowledge, because its disk has failed.
-    pub holds: u64,
+    pub applied: u64,
     /// The time of its last acknowledgement, if any.
-    pub heard: Option<Boot>,
+    pub last_ack: Option<BootInstant>,
     /// Whether the batcher sends it new frames directly.
-    pub is_level: bool,
+    pub is_streaming: bool,
 }
 
 /// A session's handle to a registered replica. Dropping it unregisters the replica.
 pub struct Follower {
     log: Arc<Log>,
-    slot: Arc<Slot>,
+    slot: Arc<FollowerState>,
 }
 
 impl std::fmt::Debug for Follower {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Follower").field("who", &self.slot.who).finish_non_exhaustive()
+        f.debug_struct("Follower").field("who", &self.slot.node).finish_non_exhaustive()
     }
 }
 
@@ -290,7 +290,7 @@ impl Drop for Follower {
 }
 
 impl Follower {
-    pub(super) const fn new(log: Arc<Log>, slot: Arc<Slot>) -> Self {
+    pub(super) const fn new(log: Arc<Log>, slot: Arc<FollowerState>) -> Self {
         Self { log, slot }
     }
 
@@ -301,8 +301,8 @@ impl Follower {
         self.slot.acked.fetch_max(number, SeqCst);
         self.slot.clock_ms.store(clock_ms, SeqCst);
         let now = self.log.clock.boot();
-        self.slot.heard.store(now.0.max(1), SeqCst);
-        self.log.is_answered(number, now);
+        self.slot.last_ack.store(now.0.max(1), SeqCst);
+        self.log.record_ack(number, now);
         self.log.progress.notify_waiters();
     }
 
@@ -313,8 +313,8 @@ impl Follower {
     }
 
     /// Records that the replica, whose disk has failed, has all batches up to `number` in memory.
-    pub fn holds(&self, number: u64) {
-        self.slot.holds.store(number.min(self.log.sent()), SeqCst);
+    pub fn applied(&self, number: u64) {
+        self.slot.applied.store(number.min(self.log.sent()), SeqCst);
         self.log.progress.notify_waiters();
     }
 
@@ -333,9 +333,9 @@ impl Follower {
     /// Hands sending over to the batcher, after the session has sent everything up to `position`. Any later
     /// frames are queued first. Returns `Ok(false)` if they do not fit the queue or the follower has ended;
     /// streaming then does not start.
-    pub fn level_from(&self, position: Position) -> Result<bool, Gone> {
+    pub fn start_streaming(&self, position: Position) -> Result<bool, BacklogError> {
         let shared = self.log.shared.lock();
-        let missing = shared.ring.read_after(position, QUEUE_MAX)?;
+        let missing = shared.ring.read_after(position, QUEUE_BYTES_MAX)?;
         let reached = missing.last().map_or(position, Frame::position);
         if reached != shared.ring.last() || self.slot.ended.load(SeqCst) {
             return Ok(false);
@@ -344,18 +344,18 @@ impl Follower {
         (out.sent, out.newest) = (out.sent.max(position.batch.0), out.newest.max(position.batch.0));
         let waits = !missing.is_empty();
         missing.into_iter().for_each(|frame| out.add(frame.bytes().clone(), frame.number()));
-        self.slot.level.store(true, SeqCst);
+        self.slot.streaming.store(true, SeqCst);
         drop((out, shared));
         if waits {
-            self.slot.tell();
+            self.slot.wake();
         }
         Ok(true)
     }
 
     /// Returns whether the batcher sends new frames directly. If not, the session must read the log.
     #[must_use]
-    pub fn is_level(&self) -> bool {
-        self.slot.level.load(SeqCst)
+    pub fn is_streaming(&self) -> bool {
+        self.slot.streaming.load(SeqCst)
     }
 
     /// Returns whether the session must end, because this node is no longer the primary or the replica has
@@ -396,14 +396,14 @@ impl Log {
     #[must_use]
     pub fn followers(&self) -> Vec<FollowerStatus> {
         let shared = self.shared.lock();
-        let standing = |slot: &Arc<Slot>| FollowerStatus {
-            who: slot.who,
+        let standing = |slot: &Arc<FollowerState>| FollowerStatus {
+            node: slot.node,
             incarnation: slot.incarnation,
             sent: slot.out.shared.lock().sent,
             acked: slot.acked.load(SeqCst),
-            holds: slot.holds.load(SeqCst),
-            heard: Some(Boot(slot.heard.load(SeqCst))).filter(|heard| heard.0 > 0),
-            is_level: slot.level.load(SeqCst),
+            applied: slot.applied.load(SeqCst),
+            last_ack: Some(BootInstant(slot.last_ack.load(SeqCst))).filter(|heard| heard.0 > 0),
+            is_streaming: slot.streaming.load(SeqCst),
         };
         shared.followers.iter().map(standing).collect()
     }
@@ -429,13 +429,13 @@ impl Log {
             .followers
             .iter()
             .filter(|slot| slot.synced.load(SeqCst) >= batch.max(1))
-            .map(|slot| slot.who)
+            .map(|slot| slot.node)
             .collect()
     }
 
     /// Sends `request` to every streaming follower whose queue is empty.
-    pub(crate) fn ask_all(&self, words: &Bytes) {
-        self.shared.lock().followers.iter().for_each(|slot| slot.ask(words));
+    pub(crate) fn ask_all(&self, request: &Bytes) {
+        self.shared.lock().followers.iter().for_each(|slot| slot.send_if_idle(request));
     }
 
     /// Waits until `condition` on the acknowledgements of `batch` returns a value. Once the batch is sent,
@@ -452,7 +452,7 @@ impl Log {
                     .followers
                     .iter()
                     .filter(|slot| slot.acked.load(SeqCst) < batch)
-                    .for_each(|slot| slot.ask(&slot.out.ask));
+                    .for_each(|slot| slot.send_if_idle(&slot.out.ack_request));
             }
             found
         })

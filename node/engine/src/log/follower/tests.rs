@@ -12,7 +12,7 @@ fn follow(log: &Arc<Log>, stream: tokio::io::DuplexStream) -> Follower {
 }
 
 #[tokio::test]
-async fn a_level_follower_is_sent_each_batch_by_the_drain_itself() {
+async fn batcher_sends_each_batch_to_a_streaming_follower() {
     let (lanes, log) = primary(4);
     let (near, mut far) = tokio::io::duplex(1 << 20);
     let follower = follow(&log, near);
@@ -21,7 +21,7 @@ async fn a_level_follower_is_sent_each_batch_by_the_drain_itself() {
     assert_eq!(follower.sent(), 0, "not before it is level");
     // The session has sent everything up to the epoch's first batch; the missing frames are queued.
     let opened = frames(&log)[0].position();
-    assert_eq!(follower.level_from(opened), Ok(true));
+    assert_eq!(follower.start_streaming(opened), Ok(true));
     follower.changed().await;
     follower.out().flush().await.expect("room");
     let tag = write(&lanes, b"b", b"2");
@@ -34,11 +34,11 @@ async fn a_level_follower_is_sent_each_batch_by_the_drain_itself() {
 }
 
 #[tokio::test]
-async fn a_follower_that_blocks_delays_nobody_and_gets_everything_in_order_when_it_reads_again() {
+async fn blocked_follower_delays_nothing_and_later_gets_all_frames_in_order() {
     let (lanes, log) = primary(4);
     let (near, mut far) = tokio::io::duplex(100);
     let follower = follow(&log, near);
-    assert_eq!(follower.level_from(log.last()), Ok(true));
+    assert_eq!(follower.start_streaming(log.last()), Ok(true));
     let from = log.last();
     let mut newest = 0;
     for i in 0..200u32 {
@@ -46,7 +46,7 @@ async fn a_follower_that_blocks_delays_nobody_and_gets_everything_in_order_when_
         assert_eq!(log.drain(), Drained::All);
     }
     assert!(log.is_sent(newest), "replies do not wait for a replica that blocks");
-    assert!(follower.sent() < newest && follower.is_level());
+    assert!(follower.sent() < newest && follower.is_streaming());
     let want: Vec<u8> = log
         .read_after(from, usize::MAX)
         .expect("held")
@@ -65,24 +65,24 @@ async fn a_follower_that_blocks_delays_nobody_and_gets_everything_in_order_when_
 }
 
 #[tokio::test]
-async fn what_waits_for_a_follower_is_bounded_and_one_that_falls_behind_reads_the_log_again() {
+async fn follower_stops_streaming_when_its_queue_overflows() {
     let (lanes, log) = primary(4);
     let (near, _far) = tokio::io::duplex(100);
     let follower = follow(&log, near);
-    assert_eq!(follower.level_from(log.last()), Ok(true));
+    assert_eq!(follower.start_streaming(log.last()), Ok(true));
     let value = vec![0; 1 << 20];
     for i in 0..40u8 {
         write(&lanes, &[i], &value);
         log.drain();
     }
-    assert!(!follower.is_level());
-    assert!(follower.out().queued() <= QUEUE_MAX + (1 << 20), "{}", follower.out().queued());
+    assert!(!follower.is_streaming());
+    assert!(follower.out().queued() <= QUEUE_BYTES_MAX + (1 << 20), "{}", follower.out().queued());
     let next = Position { epoch: ShardEpoch(1), batch: follower.queued_up_to() };
     assert!(next < log.last() && log.read_after(next, 1).expect("held").len() == 1);
 }
 
 #[tokio::test]
-async fn acknowledgements_are_counted_up_to_what_there_is_and_whoever_waits_is_told() {
+async fn acks_are_capped_at_the_sent_batch_and_wake_waiters() {
     let (lanes, log) = primary(4);
     let follower = follow(&log, tokio::io::duplex(64).0);
     let tag = write(&lanes, b"a", b"1");
@@ -102,7 +102,7 @@ async fn acknowledgements_are_counted_up_to_what_there_is_and_whoever_waits_is_t
     waiting.await.expect("told");
     let standing = log.followers()[0];
     assert_eq!((standing.acked, follower.clock_ms()), (log.last().batch.0, 9));
-    assert!(standing.heard.is_some());
+    assert!(standing.last_ack.is_some());
     drop(follower);
     assert!(log.followers().is_empty() && log.count_acked(0) == 0);
 }
@@ -125,7 +125,7 @@ async fn bytes_of_the_session_and_frames_of_the_drain_never_mix() {
     let (lanes, log) = primary(4);
     let (near, mut far) = tokio::io::duplex(64);
     let follower = follow(&log, near);
-    assert_eq!(follower.level_from(log.last()), Ok(true));
+    assert_eq!(follower.start_streaming(log.last()), Ok(true));
     let from = log.last();
     let out = follower.out();
     let reader = tokio::spawn(async move {
@@ -147,7 +147,7 @@ async fn bytes_of_the_session_and_frames_of_the_drain_never_mix() {
 }
 
 #[test]
-fn a_primary_that_steps_down_has_everything_it_executed_in_its_log_and_records_nothing_more() {
+fn step_down_seals_all_writes_and_stops_recording() {
     let (lanes, log) = primary(4);
     let follower = follow(&log, tokio::io::duplex(64).0);
     let tag = write(&lanes, b"a", b"1");
@@ -158,14 +158,14 @@ fn a_primary_that_steps_down_has_everything_it_executed_in_its_log_and_records_n
 }
 
 #[tokio::test]
-async fn whoever_waits_for_an_acknowledgement_has_the_replica_asked_once_the_batch_was_sent() {
+async fn waiting_for_an_ack_requests_it_once_the_batch_is_sent() {
     let (lanes, log) = primary(4);
     let (near, mut far) = tokio::io::duplex(1 << 20);
     let incarnation = Incarnation { counter: 1, token: SpawnToken([0; 16]) };
-    let out = FollowerOut::new(near).asking_with(Bytes::from_static(b"ASK"));
+    let out = FollowerOut::new(near).with_ack_request(Bytes::from_static(b"ASK"));
     let follower = log.follow(NodeId([1; 20]), incarnation, out);
     let from = log.last();
-    assert_eq!(follower.level_from(from), Ok(true));
+    assert_eq!(follower.start_streaming(from), Ok(true));
     let tag = write(&lanes, b"a", b"1");
     let waiting = tokio::spawn({
         let log = log.clone();
@@ -196,7 +196,7 @@ async fn one_fsync_request_follows_the_batch_even_if_the_socket_is_full() {
             waiting.poll(&mut Context::from_waker(Waker::noop())).is_ready()
         };
         assert!(!is_synced(), "the replica is catching up");
-        assert_eq!(follower.level_from(from), Ok(true));
+        assert_eq!(follower.start_streaming(from), Ok(true));
         assert!(!is_synced(), "the batch is not sent yet");
         log.drain();
         assert!(!is_synced() && !is_synced(), "two clients wait");

@@ -5,7 +5,7 @@
 
 mod tracker;
 
-pub use tracker::{Orders, Tracker};
+pub use tracker::{StrictParams, Tracker};
 
 use super::Log;
 use capstan_proto::ids::ShardEpoch;
@@ -96,22 +96,22 @@ impl Log {
 
     /// Applies the strict-mode parameters of a new cluster state. Must be called before any command runs
     /// under that state.
-    pub fn follow_in_sync(&self, orders: Option<Orders>) {
+    pub fn follow_in_sync(&self, orders: Option<StrictParams>) {
         if orders.is_some() || self.in_sync.is_strict() {
-            self.look_at_in_sync(|tracker| tracker.follow(orders));
+            self.update_in_sync(|tracker| tracker.follow(orders));
         }
     }
 
     /// Checks for replicas that have stalled or caught up.
     pub fn review_in_sync(&self) {
-        self.look_at_in_sync(|_| ());
+        self.update_in_sync(|_| ());
     }
 
-    fn look_at_in_sync(&self, first: impl FnOnce(&mut Tracker)) {
+    fn update_in_sync(&self, first: impl FnOnce(&mut Tracker)) {
         let cells = &self.in_sync;
         let mut tracker = cells.tracker.lock();
         first(&mut tracker);
-        tracker.look(&self.followers(), self.lanes.tagging().newest().max(self.sent()), self.clock.boot());
+        tracker.review(&self.followers(), self.lanes.tagging().newest().max(self.sent()), self.clock.boot());
         let (before, gate) = (cells.gate(), tracker.gate());
         // Order the stores so that one limit tightens before the other loosens.
         if tracker.is_short() {
@@ -133,7 +133,7 @@ impl Log {
 
     /// Records that a replica has acknowledged `batch` on a connection of `epoch`. Returns whether more
     /// replies may now be sent.
-    pub(crate) fn count_in_sync(&self, epoch: ShardEpoch, member: Member, batch: u64) -> bool {
+    pub(crate) fn record_in_sync_ack(&self, epoch: ShardEpoch, member: Member, batch: u64) -> bool {
         let cells = &self.in_sync;
         if !cells.is_strict() {
             return false;
@@ -155,7 +155,7 @@ mod tests {
     use capstan_proto::env::Env;
 
     #[tokio::test]
-    async fn an_acknowledgement_that_overtakes_the_batcher_counts_and_one_of_no_batch_does_not() {
+    async fn early_ack_counts_but_ack_of_a_nonexistent_batch_does_not() {
         let (core, mut topology) =
             (crate::services::Services::bare(Env::real(), Config::default()), cluster());
         let member = Member { node: node(4), incarnation: life(4) };
@@ -164,10 +164,10 @@ mod tests {
         row.safety.in_sync.members.push(member);
         let (log, epoch) = (&core.engine.log, row.epoch);
         log.open_epoch(epoch);
-        log.follow_in_sync(Orders::of(&topology, node(1), life(1)));
+        log.follow_in_sync(StrictParams::of(&topology, node(1), life(1)));
         let closed = log.sent() + 1;
         core.engine.lanes.tagging().set_open(closed + 1);
-        assert!(log.count_in_sync(epoch, member, closed + 7));
-        assert_eq!((log.in_sync().gate(), log.leaves_up_to()), (closed, closed - 1));
+        assert!(log.record_in_sync_ack(epoch, member, closed + 7));
+        assert_eq!((log.in_sync().gate(), log.reply_gate()), (closed, closed - 1));
     }
 }

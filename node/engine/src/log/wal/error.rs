@@ -48,7 +48,7 @@ impl From<Damage> for DiskError {
 
 /// A durability step that the crash model can disable, to prove that it would detect the omission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Care {
+pub(crate) enum Safeguard {
     /// The directory entry of a new segment is fsynced with its first batch.
     SyncNames,
     /// A manifest is written only when the WAL is fsynced up to the last batch that its checkpoint reflects.
@@ -58,9 +58,9 @@ pub(crate) enum Care {
     SyncInherited,
 }
 
-impl Care {
+impl Safeguard {
     #[cfg(not(test))]
-    pub(crate) const fn is_taken(self) -> bool {
+    pub(crate) const fn is_enabled(self) -> bool {
         true
     }
 }

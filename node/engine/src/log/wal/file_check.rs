@@ -4,21 +4,21 @@
 //! Each file is opened by name, and identified by a few bytes that it must have at known offsets. If a check
 //! fails, memory has the only copy of the data, and a new WAL stream begins.
 
-use super::Journal;
+use super::Wal;
 use super::error::DiskError;
-use super::folder::Folder;
-use super::format::{HEADER, Manifest, Name};
+use super::folder::WalDir;
+use super::format::{FILE_HEADER_BYTES, Manifest, FileName};
 use crate::log::Frame;
-use crate::store::frame::HEAD;
+use crate::store::frame::FRAME_HEADER_BYTES;
 use std::io;
 
 /// The offset and header of a frame.
-type Sample = (u64, [u8; HEAD]);
+type Sample = (u64, [u8; FRAME_HEADER_BYTES]);
 
 /// The expected contents of a segment or checkpoint.
 #[derive(Debug, Clone)]
-struct Entry {
-    name: Name,
+struct ExpectedFile {
+    name: FileName,
     /// The minimum length in bytes.
     len: u64,
     newest: Option<Sample>,
@@ -27,15 +27,15 @@ struct Entry {
     earlier: Option<Sample>,
 }
 
-impl Entry {
-    const fn new(name: Name, len: u64) -> Self {
+impl ExpectedFile {
+    const fn new(name: FileName, len: u64) -> Self {
         Self { name, len, newest: None, earlier: None }
     }
 
-    fn answers(&self, folder: &Folder) -> io::Result<bool> {
+    fn is_intact(&self, folder: &WalDir) -> io::Result<bool> {
         let file = folder.files.read(&folder.path(self.name))?;
         file.read_at(&mut [0], self.len.saturating_sub(1))?;
-        let (mut header, mut head) = ([0; HEADER], [0; HEAD]);
+        let (mut header, mut head) = ([0; FILE_HEADER_BYTES], [0; FRAME_HEADER_BYTES]);
         for (at, written) in self.newest.iter().chain(&self.earlier) {
             file.read_at(&mut head, *at)?;
             if head != *written {
@@ -50,20 +50,20 @@ impl Entry {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NeededFiles {
     manifest: Option<Manifest>,
-    segments: Vec<Entry>,
+    segments: Vec<ExpectedFile>,
 }
 
 impl NeededFiles {
     /// Records that `manifest` is now visible in the directory, whether or not that is durable, and forgets
     /// the segments before it.
-    pub(crate) fn base(&mut self, manifest: &Manifest) {
+    pub(crate) fn set_manifest(&mut self, manifest: &Manifest) {
         self.segments.retain(|segment| manifest.first_of(segment.name) > Some(manifest.from.batch.0));
         self.manifest = Some(manifest.clone());
     }
 
     /// Records frames that were written or recovered. `begins` is the segment that starts with them, if any.
-    pub(crate) fn add(&mut self, begins: Option<Name>, frames: &[Frame]) {
-        self.segments.extend(begins.map(|name| Entry::new(name, HEADER as u64)));
+    pub(crate) fn add(&mut self, begins: Option<FileName>, frames: &[Frame]) {
+        self.segments.extend(begins.map(|name| ExpectedFile::new(name, FILE_HEADER_BYTES as u64)));
         let Some(segment) = self.segments.last_mut() else { return };
         for frame in frames {
             segment.newest = frame.bytes().first_chunk().map(|head| (segment.len, *head));
@@ -73,19 +73,19 @@ impl NeededFiles {
 
     /// Returns the first file that is missing or changed. Other I/O errors are ignored, and the next check
     /// retries.
-    fn missing(&self, folder: &Folder, is_marked: bool) -> Option<Name> {
+    fn missing(&self, folder: &WalDir, is_marked: bool) -> Option<FileName> {
         let (manifest, listing) = (self.manifest.as_ref()?, folder.list().ok()?);
         let checkpoint =
-            Entry::new(Name::Checkpoint(manifest.checkpoint), HEADER as u64 + manifest.tally.bytes);
-        let is_gone = |entry: &&Entry| match entry.answers(folder) {
+            ExpectedFile::new(FileName::Checkpoint(manifest.checkpoint), FILE_HEADER_BYTES as u64 + manifest.tally.bytes);
+        let is_gone = |entry: &&ExpectedFile| match entry.is_intact(folder) {
             Ok(answers) => !answers,
             Err(error) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof),
         };
         Some(match folder.manifest(&listing) {
             Err(DiskError::Io { .. } | DiskError::Refused(_)) => return None,
-            Err(DiskError::Damaged { .. }) => Name::Manifest,
-            Ok(there) if there != self.manifest => Name::Manifest,
-            Ok(_) if is_marked && !listing.contains_key(&Name::Mark) => Name::Mark,
+            Err(DiskError::Damaged { .. }) => FileName::Manifest,
+            Ok(there) if there != self.manifest => FileName::Manifest,
+            Ok(_) if is_marked && !listing.contains_key(&FileName::Mark) => FileName::Mark,
             Ok(_) => self.segments.iter().chain([&checkpoint]).find(is_gone)?.name,
         })
     }
@@ -93,17 +93,17 @@ impl NeededFiles {
 
 /// Returns whether all needed files are intact, and starts a new WAL stream if not. Must not run during a
 /// checkpoint. Blocking.
-pub(crate) fn call(journal: &Journal, folder: &Folder) -> bool {
+pub(crate) fn verify(journal: &Wal, folder: &WalDir) -> bool {
     let (stream, needed, is_marked) = {
-        let ledger = &mut journal.state.lock().ledger;
-        let needed = ledger.history.needed.clone();
-        ledger.history.needed.segments.iter_mut().for_each(|segment| segment.earlier = segment.newest);
-        (ledger.history.stream, needed, ledger.is_marked())
+        let ledger = &mut journal.state.lock().watermarks;
+        let needed = ledger.current.needed.clone();
+        ledger.current.needed.segments.iter_mut().for_each(|segment| segment.earlier = segment.newest);
+        (ledger.current.stream, needed, ledger.is_marked())
     };
     let Some(name) = needed.missing(folder, is_marked) else { return true };
     tracing::error!(path = %folder.path(name).display(), "removed or replaced under this node: writes wait until all data is on disk again");
     journal.change(|state| {
-        (state.ledger.history.stream == stream).then(|| state.ledger.break_off(state.ledger.history.last))
+        (state.watermarks.current.stream == stream).then(|| state.watermarks.restart_stream(state.watermarks.current.last))
     });
     false
 }

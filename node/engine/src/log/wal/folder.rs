@@ -2,7 +2,7 @@
 //! obsolete files. All calls are blocking.
 
 use super::error::{Damage, DiskError};
-use super::format::{self, Manifest, Name};
+use super::format::{self, Manifest, FileName};
 use crate::config::{Config, Key};
 use capstan_proto::env::{Env, Files};
 use parking_lot::Mutex;
@@ -13,24 +13,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Maximum bytes read from a small file such as the manifest, which is never longer (I12).
-const SMALL_MAX: u64 = 64 * 1024;
+const SMALL_FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// File names with their lengths in bytes.
-pub(crate) type Listing = BTreeMap<Name, u64>;
+pub(crate) type Listing = BTreeMap<FileName, u64>;
 
 #[derive(Clone)]
-pub(crate) struct Folder {
+pub(crate) struct WalDir {
     pub(crate) files: Arc<dyn Files>,
-    pub(crate) dir: PathBuf,
+    pub(crate) root: PathBuf,
     /// The files that existed when the manifest was replaced. They must not be deleted until the replacement
     /// is known to be durable.
     in_doubt: Arc<Mutex<Listing>>,
 }
 
-impl Folder {
+impl WalDir {
     /// Returns the WAL directory inside the data directory `dir`.
     pub(crate) fn within(files: Arc<dyn Files>, dir: &Path) -> Self {
-        Self { files, dir: dir.join("data"), in_doubt: Arc::default() }
+        Self { files, root: dir.join("data"), in_doubt: Arc::default() }
     }
 
     /// Returns the node's WAL directory, or `None` if it has no data directory or file system.
@@ -39,29 +39,29 @@ impl Folder {
         Some(Self::within(env.disk.files()?, Path::new(&*dir)))
     }
 
-    pub(crate) fn path(&self, name: Name) -> PathBuf {
-        self.dir.join(name.to_string())
+    pub(crate) fn path(&self, name: FileName) -> PathBuf {
+        self.root.join(name.to_string())
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.files.sync_folder(&self.dir)
+        self.files.sync_folder(&self.root)
     }
 
     pub(crate) fn list(&self) -> Result<Listing, DiskError> {
         let all =
-            self.files.list(&self.dir).map_err(|error| DiskError::Io { path: self.dir.clone(), error })?;
-        Ok(all.into_iter().filter_map(|(name, len)| Some((Name::parse(&name)?, len))).collect())
+            self.files.list(&self.root).map_err(|error| DiskError::Io { path: self.root.clone(), error })?;
+        Ok(all.into_iter().filter_map(|(name, len)| Some((FileName::parse(&name)?, len))).collect())
     }
 
     /// Describes damage that concerns a whole file.
-    pub(crate) fn damage(&self, name: Name, why: impl Into<String>) -> Damage {
+    pub(crate) fn damage(&self, name: FileName, why: impl Into<String>) -> Damage {
         Damage { path: self.path(name), offset: 0, why: why.into() }
     }
 
     /// Reads a small file, or returns `None` if it is not in `listing`.
-    pub(crate) fn read(&self, listing: &Listing, name: Name) -> Result<Option<Vec<u8>>, DiskError> {
+    pub(crate) fn read(&self, listing: &Listing, name: FileName) -> Result<Option<Vec<u8>>, DiskError> {
         let Some(len) = listing.get(&name) else { return Ok(None) };
-        let (path, mut bytes) = (self.path(name), vec![0; SMALL_MAX.min(*len) as usize]);
+        let (path, mut bytes) = (self.path(name), vec![0; SMALL_FILE_BYTES_MAX.min(*len) as usize]);
         let read = self.files.read(&path).and_then(|file| file.read_at(&mut bytes, 0));
         read.map(|()| Some(bytes)).map_err(|error| DiskError::Io { path, error })
     }
@@ -69,20 +69,20 @@ impl Folder {
     /// Reads the manifest, or returns `None` if there never was one. The sync mark is written only after the
     /// first manifest, so a mark without a manifest is damage.
     pub(crate) fn manifest(&self, listing: &Listing) -> Result<Option<Manifest>, DiskError> {
-        let read = match self.read(listing, Name::Manifest)? {
+        let read = match self.read(listing, FileName::Manifest)? {
             Some(bytes) => format::unseal(&bytes).map(Some),
-            None if listing.contains_key(&Name::Mark) => Err("the file is missing".into()),
+            None if listing.contains_key(&FileName::Mark) => Err("the file is missing".into()),
             None => Ok(None),
         };
-        read.map_err(|why| self.damage(Name::Manifest, why).into())
+        read.map_err(|why| self.damage(FileName::Manifest, why).into())
     }
 
     /// Rewrites a range of a file and fsyncs it. If an fsync failed in an earlier incarnation, the page cache
     /// can hold bytes that no later fsync would write to disk.
-    pub(crate) fn write_again(&self, name: Name, part: Range<u64>) -> io::Result<()> {
+    pub(crate) fn write_again(&self, name: FileName, part: Range<u64>) -> io::Result<()> {
         let (from, to) = (self.files.read(&self.path(name))?, self.files.write(&self.path(name))?);
-        for at in part.clone().step_by(SMALL_MAX as usize) {
-            let mut bytes = vec![0; SMALL_MAX.min(part.end - at) as usize];
+        for at in part.clone().step_by(SMALL_FILE_BYTES_MAX as usize) {
+            let mut bytes = vec![0; SMALL_FILE_BYTES_MAX.min(part.end - at) as usize];
             from.read_at(&mut bytes, at)?;
             to.write_at(&mut [IoSlice::new(&bytes)], at)?;
         }
@@ -92,16 +92,16 @@ impl Folder {
     /// Replaces the manifest. The files that it names must already be fsynced. Until [`Self::confirm`], a
     /// power failure may leave either manifest.
     pub(crate) fn commit(&self, manifest: &Manifest) -> io::Result<()> {
-        let next = self.path(Name::NextManifest);
+        let next = self.path(FileName::NextManifest);
         self.files.remove(&next)?;
         let file = self.files.write(&next)?;
         file.write_at(&mut [IoSlice::new(&format::seal(manifest)?)], 0)?;
         file.sync()?;
         // Directory entries reach the disk in any order, so first persist those that the manifest refers to.
         self.sync()?;
-        self.dir.parent().map_or(Ok(()), |above| self.files.sync_folder(above))?;
+        self.root.parent().map_or(Ok(()), |above| self.files.sync_folder(above))?;
         let there = self.list().map_err(io::Error::other)?;
-        self.files.rename(&next, &self.path(Name::Manifest))?;
+        self.files.rename(&next, &self.path(FileName::Manifest))?;
         *self.in_doubt.lock() = there;
         Ok(())
     }
@@ -113,18 +113,18 @@ impl Folder {
 
     /// Lists the files that neither the manifest nor the current stream needs. `writing` returns the id of
     /// the current stream, and is called after the directory was read. Must not run during a checkpoint.
-    pub(crate) fn needless(&self, writing: impl FnOnce() -> u64) -> io::Result<Listing> {
+    pub(crate) fn obsolete_files(&self, writing: impl FnOnce() -> u64) -> io::Result<Listing> {
         let mut listing = self.list().map_err(io::Error::other)?;
         let manifest = self.manifest(&listing).map_err(io::Error::other)?;
         let (manifest, writing) = (manifest.as_ref(), writing());
         let recent = manifest.and_then(|manifest| manifest.recent(listing.keys().copied()));
         listing.retain(|name, _| match *name {
-            Name::Manifest | Name::NextManifest | Name::Mark => false,
-            Name::Checkpoint(id) => manifest.is_none_or(|manifest| manifest.checkpoint != id),
-            Name::Segment { stream, .. } if manifest.is_some_and(|it| it.stream == stream) => {
+            FileName::Manifest | FileName::NextManifest | FileName::Mark => false,
+            FileName::Checkpoint(id) => manifest.is_none_or(|manifest| manifest.checkpoint != id),
+            FileName::Segment { stream, .. } if manifest.is_some_and(|it| it.stream == stream) => {
                 Some(*name) < recent
             }
-            Name::Segment { stream, .. } => stream != writing,
+            FileName::Segment { stream, .. } => stream != writing,
         });
         listing.retain(|name, _| !self.in_doubt.lock().contains_key(name));
         if !listing.is_empty() {

@@ -10,14 +10,14 @@ use std::{fmt, io};
 
 const VERSION: u8 = 1;
 /// Bytes before the first frame of a file.
-pub(crate) const HEADER: usize = 24;
+pub(crate) const FILE_HEADER_BYTES: usize = 24;
 /// Follows the last frame of a segment, so that stale bytes in a reused file are not mistaken for the next
 /// frame.
-pub(crate) const END: [u8; 8] = [0; 8];
+pub(crate) const END_MARKER: [u8; 8] = [0; 8];
 
 /// The parsed name of a file in the WAL directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Name {
+pub(crate) enum FileName {
     Manifest,
     NextManifest,
     Mark,
@@ -25,7 +25,7 @@ pub(crate) enum Name {
     Segment { stream: u64, first: u64 },
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for FileName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Manifest => f.write_str("manifest"),
@@ -37,7 +37,7 @@ impl fmt::Display for Name {
     }
 }
 
-impl Name {
+impl FileName {
     /// Returns `None` for a name that Capstan does not use.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-').skip(1);
@@ -68,7 +68,7 @@ impl Name {
 
 /// The size and checksum of a checkpoint's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct Tally {
+pub(crate) struct CheckpointTotals {
     pub(crate) pieces: u64,
     /// The total size of all pieces.
     pub(crate) bytes: u64,
@@ -76,7 +76,7 @@ pub(crate) struct Tally {
     pub(crate) sum: u32,
 }
 
-impl Tally {
+impl CheckpointTotals {
     pub(crate) fn add(&mut self, piece: &[u8]) {
         self.pieces += 1;
         self.bytes += piece.len() as u64;
@@ -97,7 +97,7 @@ pub(crate) struct Manifest {
     /// Epochs and their first batches.
     pub(crate) epochs: Vec<(u64, u64)>,
     pub(crate) checkpoint: u64,
-    pub(crate) tally: Tally,
+    pub(crate) tally: CheckpointTotals,
     /// The number of keys copied. Keys of a slot whose copy restarted count twice.
     pub(crate) keys: u64,
     pub(crate) began: UnixMs,
@@ -110,14 +110,14 @@ impl Manifest {
     }
 
     /// Returns the first batch of a file, if it is a segment of this manifest's stream.
-    pub(crate) fn first_of(&self, name: Name) -> Option<u64> {
-        let Name::Segment { stream, first } = name else { return None };
+    pub(crate) fn first_of(&self, name: FileName) -> Option<u64> {
+        let FileName::Segment { stream, first } = name else { return None };
         (stream == self.stream).then_some(first)
     }
 
     /// Returns the last segment before those that recovery needs. It is kept for replicas that are slightly
     /// behind, and for rewinds.
-    pub(crate) fn recent(&self, names: impl Iterator<Item = Name>) -> Option<Name> {
+    pub(crate) fn recent(&self, names: impl Iterator<Item = FileName>) -> Option<FileName> {
         names.filter(|name| self.first_of(*name).is_some_and(|first| first <= self.from.batch.0)).max()
     }
 }
@@ -133,14 +133,14 @@ pub(crate) enum Promise {
 /// The sync mark (the file `synced`): the WAL was fsynced at least up to `batch`. It distinguishes corruption
 /// from a tail torn by a power failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct SyncMark {
     pub(crate) stream: u64,
     pub(crate) batch: u64,
     pub(crate) promise: Promise,
     pub(crate) boot: Option<String>,
 }
 
-impl Mark {
+impl SyncMark {
     pub(crate) fn to_bytes(&self) -> io::Result<Vec<u8>> {
         pad(self)
     }
@@ -151,7 +151,7 @@ impl Mark {
 
     /// Returns whether the files are guaranteed to hold every acknowledged write, when read during the OS
     /// boot `boot`.
-    pub(crate) fn vouches(&self, boot: Option<&String>) -> bool {
+    pub(crate) fn covers_all_acked(&self, boot: Option<&String>) -> bool {
         match self.promise {
             Promise::Nothing => false,
             Promise::Written => boot.is_some() && self.boot.as_ref() == boot,
@@ -161,13 +161,13 @@ impl Mark {
 }
 
 /// The fixed size of a record that is overwritten in place. It fits within one sector.
-pub(crate) const PADDED: usize = 128;
+pub(crate) const PADDED_BYTES: usize = 128;
 
 /// Encodes a fixed-size record: a length byte, the sealed value, and zero padding.
 pub(crate) fn pad(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut bytes = seal(value)?;
     bytes.insert(0, bytes.len() as u8);
-    bytes.resize(PADDED, 0);
+    bytes.resize(PADDED_BYTES, 0);
     Ok(bytes)
 }
 

@@ -14,120 +14,120 @@ mod segments;
 pub(crate) mod watermarks;
 
 use crate::log::Frame;
-use capstan_proto::env::{Boot, Clock};
+use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::ids::{NodeId, Position, ShardId};
-use folder::Folder;
+use folder::WalDir;
 use parking_lot::{Condvar, Mutex};
 use segments::{Appender, Syncer, Unsynced};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use watermarks::{Footing, Ledger, Policy, Round, Run};
+use watermarks::{StreamPhase, Watermarks, FsyncPolicy, SyncRound, Run};
 
 /// A disk call that takes longer than this marks the disk as slow.
-const SLOW: Duration = Duration::from_millis(10);
+const SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(10);
 /// After a slow write or a failure, workers leave writing to the background threads for this long.
-const WARY: Duration = Duration::from_secs(2);
+const INLINE_WRITE_BACKOFF: Duration = Duration::from_secs(2);
 /// A worker writes inline only if at most this many bytes are queued.
-const INLINE_MAX: usize = 1 << 20;
+const INLINE_BYTES_MAX: usize = 1 << 20;
 /// The delay before a failed write or fsync is retried.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// When this many segments are unsynced, they are fsynced whatever the policy.
-const UNSYNCED_MAX: usize = 16;
+const UNSYNCED_SEGMENTS_MAX: usize = 16;
 
 /// The status of one kind of disk operation.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Work {
+pub(crate) struct IoStatus {
     /// The start of the call in progress, if any.
-    pub(crate) since: Option<Boot>,
+    pub(crate) since: Option<BootInstant>,
     /// The error of the last call, if it failed.
     pub(crate) failure: Option<String>,
 }
 
 #[derive(Default)]
 pub(crate) struct State {
-    pub(crate) ledger: Ledger,
+    pub(crate) watermarks: Watermarks,
     /// `appender` and `syncer` are `None` while a thread is using them for a job.
     appender: Option<Appender>,
     syncer: Option<Syncer>,
     unsynced: Unsynced,
-    pub(crate) writing: Work,
-    pub(crate) syncing: Work,
+    pub(crate) writing: IoStatus,
+    pub(crate) syncing: IoStatus,
     /// The status of checkpoint I/O. Its failure may also be the error that made a checkpoint necessary.
-    pub(crate) basing: Work,
+    pub(crate) checkpointing: IoStatus,
     /// Whether `appendwrite` lets workers write inline.
     pub(crate) workers_write: bool,
     /// Whether a worker is in a write, and the watchdog has not replaced it.
     pub(crate) worker_is_writing: bool,
     /// The start of the last write whose worker the watchdog replaced.
-    pub(crate) stood_in: Option<Boot>,
+    pub(crate) replaced_write_since: Option<BootInstant>,
     /// The replicas that have fsynced batches that are still waiting for this node's disk
     /// (`persistence/stall_detector.rs`). `outrun_at` is the last time that there were any.
     pub(crate) outrun_by: Vec<NodeId>,
-    pub(crate) outrun_at: Option<Boot>,
-    wary_until: Boot,
-    rests_until: Boot,
+    pub(crate) outrun_at: Option<BootInstant>,
+    no_inline_until: BootInstant,
+    retry_at: BootInstant,
     pub(crate) has_ended: bool,
 }
 
 pub(crate) enum Job {
-    Write(Appender, Run, Boot),
-    Sync(Syncer, Round, Unsynced),
+    Write(Appender, Run, BootInstant),
+    Sync(Syncer, SyncRound, Unsynced),
 }
 
 impl State {
-    fn write_due(&self) -> Option<Boot> {
+    fn write_due(&self) -> Option<BootInstant> {
         // Under `appendfsync always`, frames that arrive during an fsync are written together after it.
-        let gathers = self.ledger.policy == Policy::Always && self.syncer.is_none();
-        (self.appender.is_some() && self.ledger.next_begins().is_some() && !gathers)
-            .then_some(self.rests_until)
+        let gathers = self.watermarks.policy == FsyncPolicy::Always && self.syncer.is_none();
+        (self.appender.is_some() && self.watermarks.next_begins().is_some() && !gathers)
+            .then_some(self.retry_at)
     }
 
-    fn sync_due(&self) -> Option<Boot> {
+    fn sync_due(&self) -> Option<BootInstant> {
         let due =
-            if self.unsynced.files.len() >= UNSYNCED_MAX { Some(Boot(0)) } else { self.ledger.sync_due() };
-        self.syncer.as_ref().and(due).map(|due| due.max(self.rests_until))
+            if self.unsynced.files.len() >= UNSYNCED_SEGMENTS_MAX { Some(BootInstant(0)) } else { self.watermarks.sync_due() };
+        self.syncer.as_ref().and(due).map(|due| due.max(self.retry_at))
     }
 
     /// Returns when the next job is due, if there is one.
-    pub(super) fn due(&self) -> Option<Boot> {
+    pub(super) fn due(&self) -> Option<BootInstant> {
         self.write_due().into_iter().chain(self.sync_due()).min()
     }
 
-    fn suits_a_worker(&self, now: Boot) -> bool {
+    fn can_write_inline(&self, now: BootInstant) -> bool {
         self.workers_write
-            && self.ledger.policy != Policy::Always
-            && self.ledger.next_begins() == Some(false)
-            && self.ledger.history.queued <= INLINE_MAX
-            && now >= self.wary_until
-            && [&self.syncing, &self.basing]
+            && self.watermarks.policy != FsyncPolicy::Always
+            && self.watermarks.next_begins() == Some(false)
+            && self.watermarks.current.queued <= INLINE_BYTES_MAX
+            && now >= self.no_inline_until
+            && [&self.syncing, &self.checkpointing]
                 .iter()
-                .all(|work| work.since.is_none_or(|since| now.since(since) < SLOW))
+                .all(|work| work.since.is_none_or(|since| now.since(since) < SLOW_CALL_THRESHOLD))
     }
 
-    fn take_write(&mut self, now: Boot) -> Option<Job> {
+    fn take_write(&mut self, now: BootInstant) -> Option<Job> {
         self.write_due().filter(|due| *due <= now)?;
         self.writing.since = Some(now);
-        Some(Job::Write(self.appender.take()?, self.ledger.take_run()?, now))
+        Some(Job::Write(self.appender.take()?, self.watermarks.take_run()?, now))
     }
 
-    pub(crate) fn take(&mut self, now: Boot) -> Option<Job> {
+    pub(crate) fn take(&mut self, now: BootInstant) -> Option<Job> {
         if self.sync_due().is_none_or(|due| due > now) {
             return self.take_write(now);
         }
         self.syncing.since = Some(now);
-        Some(Job::Sync(self.syncer.take()?, self.ledger.take_round(), std::mem::take(&mut self.unsynced)))
+        Some(Job::Sync(self.syncer.take()?, self.watermarks.take_round(), std::mem::take(&mut self.unsynced)))
     }
 
-    fn rest(&mut self, now: Boot) {
-        (self.rests_until, self.wary_until) = (now.after(AGAIN), now.after(WARY));
+    fn back_off(&mut self, now: BootInstant) {
+        (self.retry_at, self.no_inline_until) = (now.after(RETRY_DELAY), now.after(INLINE_WRITE_BACKOFF));
     }
 }
 
 /// The WAL writer.
 #[allow(missing_debug_implementations)]
-pub struct Journal {
+pub struct Wal {
     clock: Arc<dyn Clock>,
     /// Lock order: after the locks of the in-memory log.
     pub(crate) state: Mutex<State>,
@@ -142,7 +142,7 @@ pub struct Journal {
     pub(crate) health: watch::Sender<Option<String>>,
 }
 
-impl Journal {
+impl Wal {
     /// Creates a disabled WAL.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
@@ -158,11 +158,11 @@ impl Journal {
     }
 
     /// Sets the directory to write to once the WAL is enabled. `stream` is a random seed for stream ids.
-    pub(crate) fn prepare(&self, folder: &Folder, stream: u64) {
+    pub(crate) fn prepare(&self, folder: &WalDir, stream: u64) {
         let mut state = self.state.lock();
         (state.appender, state.syncer) =
             (Some(Appender::new(folder.clone())), Some(Syncer::new(folder.clone())));
-        state.ledger.next_stream = stream;
+        state.watermarks.next_stream = stream;
     }
 
     /// Returns whether the WAL is enabled.
@@ -183,12 +183,12 @@ impl Journal {
     /// current stream.
     #[must_use]
     pub fn durable(&self) -> Option<u64> {
-        self.state.lock().ledger.durable()
+        self.state.lock().watermarks.durable()
     }
 
     /// Returns why the disk currently counts as failed, or `None` if it is healthy.
     #[must_use]
-    pub fn sickness(&self) -> Option<String> {
+    pub fn disk_failure(&self) -> Option<String> {
         self.health.borrow().clone()
     }
 
@@ -201,22 +201,22 @@ impl Journal {
 
     /// Returns the replicas whose disks are ahead of this node's stalled disk, and the last time that there
     /// were any.
-    pub fn outrun(&self) -> (Vec<NodeId>, Option<Boot>) {
+    pub fn outrun(&self) -> (Vec<NodeId>, Option<BootInstant>) {
         let state = self.state.lock();
         (state.outrun_by.clone(), state.outrun_at)
     }
 
     /// Returns whether a worker is inside a WAL write.
-    pub(crate) fn holds_a_worker(&self) -> bool {
+    pub(crate) fn is_blocking_a_worker(&self) -> bool {
         self.state.lock().worker_is_writing
     }
 
     /// Assigns the WAL to `shard`. If that is a change, a new stream begins, whose manifest will name the
     /// shard.
-    pub fn belongs_to(&self, shard: ShardId) {
-        self.change(|State { ledger, .. }| {
+    pub fn set_shard(&self, shard: ShardId) {
+        self.change(|State { watermarks: ledger, .. }| {
             if ledger.shard.replace(shard) != Some(shard) {
-                ledger.break_off(ledger.history.last);
+                ledger.restart_stream(ledger.current.last);
             }
         });
     }
@@ -225,14 +225,14 @@ impl Journal {
     #[inline]
     pub(crate) fn push(&self, frame: &Frame) {
         if self.is_on() {
-            self.note(|state| state.ledger.push(frame));
+            self.update(|state| state.watermarks.push(frame));
         }
     }
 
     /// Starts a new stream after `last`, because the frames in the WAL do not lead to the data at that
     /// position.
-    pub(crate) fn break_off(&self, last: Position) {
-        self.change(|state| state.ledger.break_off(last));
+    pub(crate) fn restart_stream(&self, last: Position) {
+        self.change(|state| state.watermarks.restart_stream(last));
     }
 
     /// Gets the queued frames written: on this thread if the disk is fast, and otherwise by a background
@@ -249,7 +249,7 @@ impl Journal {
     fn write_or_wake(&self) {
         let (now, mut state) = (self.clock.boot(), self.state.lock());
         let sync_was_due = state.sync_due();
-        if state.suits_a_worker(now)
+        if state.can_write_inline(now)
             && let Some(job) = state.take_write(now)
         {
             state.worker_is_writing = true;
@@ -267,16 +267,16 @@ impl Journal {
         }
     }
 
-    fn note<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
-        let stream = state.ledger.history.stream;
+        let stream = state.watermarks.current.stream;
         let done = change(&mut state);
-        self.gate.store(state.ledger.gate(), SeqCst);
-        if stream != state.ledger.history.stream {
-            self.on.store(state.ledger.footing != Footing::Off, SeqCst);
+        self.gate.store(state.watermarks.gate(), SeqCst);
+        if stream != state.watermarks.current.stream {
+            self.on.store(state.watermarks.phase != StreamPhase::Off, SeqCst);
             // The failed frames are gone, so no later write would clear their error. The next checkpoint
             // clears it instead.
-            state.basing.failure = state.writing.failure.take().or(state.basing.failure.take());
+            state.checkpointing.failure = state.writing.failure.take().or(state.checkpointing.failure.take());
             self.alarm.send_replace(());
         }
         done
@@ -284,7 +284,7 @@ impl Journal {
 
     /// Applies an infrequent change to the state, and wakes all threads and waiters.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let done = self.note(change);
+        let done = self.update(change);
         self.jobs.notify_all();
         self.progress.notify_waiters();
         done
@@ -318,47 +318,47 @@ impl Journal {
         self.progress.notify_waiters();
     }
 
-    fn write(&self, mut appender: Appender, run: Run, began: Boot) {
+    fn write(&self, mut appender: Appender, run: Run, began: BootInstant) {
         let written = appender.append(&run);
         let now = self.clock.boot();
-        self.note(|state| {
+        self.update(|state| {
             (state.appender, state.writing, state.worker_is_writing) =
-                (Some(appender), Work::default(), false);
-            if now.since(began) > SLOW {
-                state.wary_until = now.after(WARY);
+                (Some(appender), IoStatus::default(), false);
+            if now.since(began) > SLOW_CALL_THRESHOLD {
+                state.no_inline_until = now.after(INLINE_WRITE_BACKOFF);
             }
             match written {
                 Ok(file) => {
                     state.unsynced.add(file, &run);
-                    state.ledger.wrote(&run, began);
+                    state.watermarks.wrote(&run, began);
                 }
-                Err(_) if run.stream != state.ledger.history.stream => {}
+                Err(_) if run.stream != state.watermarks.current.stream => {}
                 Err(error) => {
                     state.writing.failure = Some(error.to_string());
-                    state.ledger.put_back(run);
-                    state.rest(now);
+                    state.watermarks.put_back(run);
+                    state.back_off(now);
                     self.alarm.send_replace(());
                 }
             }
         });
     }
 
-    fn sync(&self, mut syncer: Syncer, round: Round, unsynced: Unsynced) {
+    fn sync(&self, mut syncer: Syncer, round: SyncRound, unsynced: Unsynced) {
         let synced = syncer.sync(unsynced).map(|()| syncer.mark(round));
-        self.note(|state| {
-            (state.syncer, state.syncing) = (Some(syncer), Work::default());
+        self.update(|state| {
+            (state.syncer, state.syncing) = (Some(syncer), IoStatus::default());
             match synced {
-                Ok(Ok(())) => return state.ledger.synced(round, true),
+                Ok(Ok(())) => return state.watermarks.synced(round, true),
                 Ok(Err(error)) => {
                     state.syncing.failure = Some(error.to_string());
-                    state.ledger.synced(round, false);
+                    state.watermarks.synced(round, false);
                 }
                 Err(error) => {
-                    state.basing.failure = Some(error.to_string());
-                    state.ledger.break_off(state.ledger.history.last);
+                    state.checkpointing.failure = Some(error.to_string());
+                    state.watermarks.restart_stream(state.watermarks.current.last);
                 }
             }
-            state.rest(self.clock.boot());
+            state.back_off(self.clock.boot());
         });
         // This thread goes on to release replies, so wake the other one to keep the disk busy.
         if self.state.lock().write_due().is_some() {
@@ -379,16 +379,16 @@ impl Journal {
     }
 
     /// Requests an fsync as soon as `batch` is written, whatever the policy.
-    pub(crate) fn urge(&self, batch: u64) {
-        if self.state.lock().ledger.history.urged < batch {
-            self.change(|state| state.ledger.history.urged = state.ledger.history.urged.max(batch));
+    pub(crate) fn request_fsync(&self, batch: u64) {
+        if self.state.lock().watermarks.current.fsync_requested < batch {
+            self.change(|state| state.watermarks.current.fsync_requested = state.watermarks.current.fsync_requested.max(batch));
         }
     }
 
     /// Requests an fsync of `batch`, and waits until it is durable. Returns `false` if the WAL is disabled.
     pub async fn until_durable(&self, batch: u64) -> bool {
         self.until(|journal| {
-            journal.urge(batch);
+            journal.request_fsync(batch);
             if journal.is_on() { (journal.durable() >= Some(batch)).then_some(true) } else { Some(false) }
         })
         .await
@@ -397,7 +397,7 @@ impl Journal {
     /// Waits until the replies of `batch` no longer wait for the disk: the batch has passed the gate, or the
     /// disk has failed or stalled.
     pub async fn until_passed(&self, batch: u64) {
-        let is_given_up = || self.sickness().is_some() || !self.outrun().0.is_empty();
+        let is_given_up = || self.disk_failure().is_some() || !self.outrun().0.is_empty();
         self.until(|journal| (journal.gate() >= batch || is_given_up()).then_some(())).await;
     }
 }

@@ -1,10 +1,10 @@
 //! The WAL's file I/O: appends frames to segments, fsyncs them, and writes the sync mark. All calls are
 //! blocking; the decisions are in `watermarks.rs`.
 
-use super::error::Care;
-use super::folder::Folder;
-use super::format::{END, Mark, Name};
-use super::watermarks::{Round, Run, SEGMENT};
+use super::error::Safeguard;
+use super::folder::WalDir;
+use super::format::{END_MARKER, SyncMark, FileName};
+use super::watermarks::{SyncRound, Run, SEGMENT_BYTES};
 use capstan_proto::env::File;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use std::sync::Arc;
 /// A busy segment is extended by this many zero bytes at a time. Overwriting zeros halves the cost of a write
 /// and of its fsync, because the file already has its pages, blocks and length. Unit tests use a small value
 /// to exercise this.
-const STEP: usize = if cfg!(test) { 512 } else { 256 << 10 };
-static ZEROS: [u8; STEP / 16] = [0; _];
+const PREALLOC_STEP_BYTES: usize = if cfg!(test) { 512 } else { 256 << 10 };
+static ZEROS: [u8; PREALLOC_STEP_BYTES / 16] = [0; _];
 
 /// Appends frames to the current segment.
 pub(crate) struct Appender {
-    folder: Folder,
+    folder: WalDir,
     file: Option<Arc<dyn File>>,
     /// The offset after the last completely written frame.
     offset: u64,
     /// The file needs no zero-filling up to this offset.
-    paved: u64,
+    preallocated: u64,
 }
 
 impl Appender {
-    pub(crate) const fn new(folder: Folder) -> Self {
-        Self { folder, file: None, offset: 0, paved: 0 }
+    pub(crate) const fn new(folder: WalDir) -> Self {
+        Self { folder, file: None, offset: 0, preallocated: 0 }
     }
 
     /// Writes a run of frames and returns the file that it went to. After an error, the retry overwrites any
@@ -41,29 +41,29 @@ impl Appender {
                 let _ = files.rename(&self.folder.path(spare), &path);
             }
             (self.file, self.offset) = (Some(files.write(&path)?), 0);
-            self.paved = run.spare.map_or(STEP as u64, |_| SEGMENT);
+            self.preallocated = run.spare.map_or(PREALLOC_STEP_BYTES as u64, |_| SEGMENT_BYTES);
         }
         let file = self.file.clone().ok_or(io::ErrorKind::NotFound)?;
-        let header = run.begins.map(Name::header);
+        let header = run.begins.map(FileName::header);
         let frames = run.frames.iter().map(|frame| &frame.bytes()[..]);
-        let parts = header.as_deref().into_iter().chain(frames).chain([&END[..]]);
+        let parts = header.as_deref().into_iter().chain(frames).chain([&END_MARKER[..]]);
         let mut parts: Vec<_> = parts.map(IoSlice::new).collect();
         let len: usize = parts.iter().map(|part| part.len()).sum();
-        self.pave(&*file, len);
+        self.preallocate(&*file, len);
         file.write_at(&mut parts, self.offset)?;
-        self.offset += (len - END.len()) as u64;
+        self.offset += (len - END_MARKER.len()) as u64;
         Ok(file)
     }
 
     /// Before a short write that passes the preallocated range, zero-fills the step in which the write ends.
-    fn pave(&mut self, file: &dyn File, len: usize) {
+    fn preallocate(&mut self, file: &dyn File, len: usize) {
         let end = self.offset + len as u64;
-        if end > self.paved {
-            self.paved = end.next_multiple_of(STEP as u64);
-            let from = self.paved - STEP as u64;
-            if len < STEP && (self.offset..SEGMENT).contains(&from) {
+        if end > self.preallocated {
+            self.preallocated = end.next_multiple_of(PREALLOC_STEP_BYTES as u64);
+            let from = self.preallocated - PREALLOC_STEP_BYTES as u64;
+            if len < PREALLOC_STEP_BYTES && (self.offset..SEGMENT_BYTES).contains(&from) {
                 // Ignore errors: a disk without space for the zeros may still have space for the frames.
-                let _ = file.write_at(&mut [IoSlice::new(&ZEROS); STEP / ZEROS.len()], from);
+                let _ = file.write_at(&mut [IoSlice::new(&ZEROS); PREALLOC_STEP_BYTES / ZEROS.len()], from);
             }
         }
     }
@@ -87,32 +87,32 @@ impl Unsynced {
 
 /// Fsyncs segments and writes the sync mark.
 pub(crate) struct Syncer {
-    folder: Folder,
+    folder: WalDir,
     boot: Option<String>,
     mark: Option<Arc<dyn File>>,
 }
 
 impl Syncer {
-    pub(crate) const fn new(folder: Folder) -> Self {
+    pub(crate) const fn new(folder: WalDir) -> Self {
         Self { folder, boot: None, mark: None }
     }
 
     pub(crate) fn sync(&self, unsynced: Unsynced) -> io::Result<()> {
         unsynced.files.into_iter().try_for_each(|file| file.sync())?;
-        if unsynced.has_new_name && Care::SyncNames.is_taken() { self.folder.sync() } else { Ok(()) }
+        if unsynced.has_new_name && Safeguard::SyncNames.is_enabled() { self.folder.sync() } else { Ok(()) }
     }
 
     /// Writes the sync mark. If the write is lost, the older mark is still true, so the mark is fsynced only
     /// when its promise changes.
-    pub(super) fn mark(&mut self, round: Round) -> io::Result<()> {
+    pub(super) fn mark(&mut self, round: SyncRound) -> io::Result<()> {
         let Some((stream, batch, promise)) = round.mark else { return Ok(()) };
-        let Folder { files, dir, .. } = &self.folder;
-        if round.promises {
-            (self.mark, self.boot) = (Some(files.write(&self.folder.path(Name::Mark))?), files.boot(dir));
+        let WalDir { files, root: dir, .. } = &self.folder;
+        if round.is_new_promise {
+            (self.mark, self.boot) = (Some(files.write(&self.folder.path(FileName::Mark))?), files.boot(dir));
         }
         let file = self.mark.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        let bytes = Mark { stream, batch, promise, boot: self.boot.clone() }.to_bytes()?;
+        let bytes = SyncMark { stream, batch, promise, boot: self.boot.clone() }.to_bytes()?;
         file.write_at(&mut [IoSlice::new(&bytes)], 0)?;
-        if round.promises { file.sync().and_then(|()| self.folder.sync()) } else { Ok(()) }
+        if round.is_new_promise { file.sync().and_then(|()| self.folder.sync()) } else { Ok(()) }
     }
 }

@@ -7,28 +7,28 @@
 //! enabled.
 
 use super::file_check::NeededFiles;
-use super::format::{Name, Promise};
+use super::format::{FileName, Promise};
 use crate::log::{Frame, Kind};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Position, ShardId};
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A segment ends with the frame that reaches this size. Unit tests use a small value to get many segments.
-pub(crate) const SEGMENT: u64 = if cfg!(test) { 2048 } else { 16 << 20 };
+pub(crate) const SEGMENT_BYTES: u64 = if cfg!(test) { 2048 } else { 16 << 20 };
 /// Under `everysec`, an fsync starts this long after a write, which leaves it the rest of the second.
 const SYNC_AFTER: Duration = Duration::from_millis(900);
 /// Maximum frames per write. The kernel accepts 1024 buffers per vectored write.
-const FRAMES_A_WRITE: usize = 1000;
+const WRITE_FRAMES_MAX: usize = 1000;
 /// Maximum bytes per write, not counting its last frame.
-const BYTES_A_WRITE: usize = 4 << 20;
+const WRITE_BYTES_MAX: usize = 4 << 20;
 /// Maximum bytes queued for the WAL writer, not counting the newest frame. Beyond it the WAL has a gap, which
 /// the next checkpoint closes.
-const QUEUED_MAX: usize = 1 << 30;
+const WAL_QUEUE_BYTES_MAX: usize = 1 << 30;
 
 /// `appendfsync`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Policy {
+pub(crate) enum FsyncPolicy {
     Always,
     #[default]
     EverySecond,
@@ -37,16 +37,16 @@ pub(crate) enum Policy {
 
 /// The state of the current WAL stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Footing {
+pub(crate) enum StreamPhase {
     /// The WAL is disabled.
     #[default]
     Off,
     /// The WAL was enabled at runtime. Replies do not wait for its first checkpoint.
-    Joining,
+    Enabling,
     /// Replies wait for the stream's first checkpoint.
-    Anew,
+    AwaitingCheckpoint,
     /// The manifest names this stream.
-    Based,
+    Active,
 }
 
 /// Consecutive frames that are written to one segment in one call.
@@ -54,27 +54,27 @@ pub(crate) enum Footing {
 pub(crate) struct Run {
     pub(crate) stream: u64,
     /// The segment that starts with these frames, if any.
-    pub(crate) begins: Option<Name>,
+    pub(crate) begins: Option<FileName>,
     /// An obsolete segment file to reuse for the new segment.
-    pub(super) spare: Option<Name>,
+    pub(super) spare: Option<FileName>,
     pub(super) frames: Vec<Frame>,
 }
 
 /// The plan for one fsync.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Round {
+pub(crate) struct SyncRound {
     stream: u64,
     up_to: u64,
     /// The stream, batch and promise of the sync mark to write after the fsync.
     pub(crate) mark: Option<(u64, u64, Promise)>,
     /// Whether the promise has changed, so that the mark must be fsynced too.
-    pub(super) promises: bool,
+    pub(super) is_new_promise: bool,
 }
 
 /// A WAL stream: a gapless sequence of batches, identified by `stream`. `synced <= written <= last`; frames
 /// between `written` and `last` are queued or being written.
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(crate) struct WalStream {
     pub(crate) stream: u64,
     pub(crate) last: Position,
     written: u64,
@@ -85,22 +85,22 @@ pub(crate) struct History {
     /// The batch that opened the newest epoch (rule `batch-opens-epoch`).
     opened: u64,
     /// The newest batch for which an fsync was requested.
-    pub(super) urged: u64,
+    pub(super) fsync_requested: u64,
     /// Replies up to this batch were sent without waiting for the disk.
     unguarded: u64,
-    unsynced_since: Option<Boot>,
+    unsynced_since: Option<BootInstant>,
     /// Frames to write, each with whether it starts a segment.
     queue: VecDeque<(Frame, bool)>,
     pub(crate) queued: usize,
     /// Bytes that the newest segment still accepts.
-    room: u64,
+    segment_free_bytes: u64,
     /// Bytes of WAL since the checkpoint.
-    pub(crate) grown: u64,
-    pub(crate) spares: Vec<Name>,
+    pub(crate) bytes_since_checkpoint: u64,
+    pub(crate) spares: Vec<FileName>,
     pub(crate) needed: NeededFiles,
 }
 
-impl History {
+impl WalStream {
     fn new(stream: u64, last: Position) -> Self {
         let at = last.batch.0;
         Self { stream, last, written: at, synced: at, inherited: at, ..Self::default() }
@@ -108,62 +108,62 @@ impl History {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
-    pub(crate) footing: Footing,
-    pub(crate) policy: Policy,
+pub(crate) struct Watermarks {
+    pub(crate) phase: StreamPhase,
+    pub(crate) policy: FsyncPolicy,
     pub(crate) shard: Option<ShardId>,
-    pub(crate) history: History,
+    pub(crate) current: WalStream,
     /// The id of the latest stream. It starts at a random value in each incarnation, and is incremented for
     /// each new stream.
     pub(super) next_stream: u64,
     /// The stream that the manifest names, and the batch up to which it is fsynced.
-    kept: Option<(u64, u64)>,
+    manifest_stream: Option<(u64, u64)>,
     /// The stream and promise of the sync mark on disk, if known.
-    said: Option<(u64, Promise)>,
+    marked_promise: Option<(u64, Promise)>,
     /// Whether nothing has changed since recovery. The previous incarnation's mark then stays, so that it
     /// still shows whether writes may have been lost.
     untouched: bool,
 }
 
-impl Ledger {
+impl Watermarks {
     /// Continues a recovered stream, which is fsynced up to `last`.
     pub(crate) fn resume(&mut self, stream: u64, last: Position, grown: u64) {
-        self.history = History { grown, ..History::new(stream, last) };
-        (self.footing, self.kept, self.untouched) = (Footing::Based, Some((stream, last.batch.0)), true);
+        self.current = WalStream { bytes_since_checkpoint: grown, ..WalStream::new(stream, last) };
+        (self.phase, self.manifest_stream, self.untouched) = (StreamPhase::Active, Some((stream, last.batch.0)), true);
     }
 
     /// Abandons the recovered stream, which is fsynced only up to `synced`, and starts a new one.
-    pub(crate) fn give_up(&mut self, synced: u64) {
-        self.kept = self.kept.map(|(stream, batch)| (stream, batch.min(synced)));
-        self.break_off(self.history.last);
+    pub(crate) fn abandon_stream(&mut self, synced: u64) {
+        self.manifest_stream = self.manifest_stream.map(|(stream, batch)| (stream, batch.min(synced)));
+        self.restart_stream(self.current.last);
     }
 
     /// Starts a new stream after `last`, or disables the WAL if the phase is `Off`.
-    pub(crate) fn begin(&mut self, footing: Footing, last: Position) {
+    pub(crate) fn begin(&mut self, footing: StreamPhase, last: Position) {
         self.next_stream = self.next_stream.wrapping_add(1);
-        (self.footing, self.history, self.untouched) = (footing, History::new(self.next_stream, last), false);
+        (self.phase, self.current, self.untouched) = (footing, WalStream::new(self.next_stream, last), false);
     }
 
     /// Starts a new stream if the WAL is enabled, because the frames on disk do not lead to the data at
     /// `last`.
-    pub(crate) fn break_off(&mut self, last: Position) {
-        match self.footing {
-            Footing::Off => {}
-            Footing::Joining => self.begin(Footing::Joining, last),
-            Footing::Anew | Footing::Based => self.begin(Footing::Anew, last),
+    pub(crate) fn restart_stream(&mut self, last: Position) {
+        match self.phase {
+            StreamPhase::Off => {}
+            StreamPhase::Enabling => self.begin(StreamPhase::Enabling, last),
+            StreamPhase::AwaitingCheckpoint | StreamPhase::Active => self.begin(StreamPhase::AwaitingCheckpoint, last),
         }
     }
 
     pub(crate) fn push(&mut self, frame: &Frame) {
-        let (history, len) = (&mut self.history, frame.bytes().len());
-        if history.queued > QUEUED_MAX {
-            return self.break_off(frame.position());
+        let (history, len) = (&mut self.current, frame.bytes().len());
+        if history.queued > WAL_QUEUE_BYTES_MAX {
+            return self.restart_stream(frame.position());
         }
-        let begins = history.room == 0;
-        history.room = if begins { SEGMENT } else { history.room }.saturating_sub(len as u64);
+        let begins = history.segment_free_bytes == 0;
+        history.segment_free_bytes = if begins { SEGMENT_BYTES } else { history.segment_free_bytes }.saturating_sub(len as u64);
         history.queue.push_back((frame.clone(), begins));
         history.queued += len;
-        history.grown += len as u64;
+        history.bytes_since_checkpoint += len as u64;
         history.last = frame.position();
         if frame.kind() == Kind::EpochOpened {
             history.opened = frame.number();
@@ -173,87 +173,87 @@ impl Ledger {
 
     /// Makes the next frame start a new segment. Called when a checkpoint begins.
     pub(crate) const fn end_segment(&mut self) {
-        self.history.room = 0;
+        self.current.segment_free_bytes = 0;
     }
 
     /// Records that a manifest for `stream` is durable. Its checkpoint ends at batch `to`, and has made
     /// `obsolete_bytes` of the WAL obsolete.
-    pub(crate) fn commit(&mut self, stream: u64, to: u64, needless: u64) {
-        let history = &mut self.history;
+    pub(crate) fn commit(&mut self, stream: u64, to: u64, obsolete_bytes: u64) {
+        let history = &mut self.current;
         if stream != history.stream {
-            self.kept = self.kept.filter(|kept| kept.0 == stream).or(Some((stream, to)));
+            self.manifest_stream = self.manifest_stream.filter(|kept| kept.0 == stream).or(Some((stream, to)));
             return;
         }
-        if self.footing == Footing::Joining {
+        if self.phase == StreamPhase::Enabling {
             history.unguarded = history.unguarded.max(history.last.batch.0);
         }
-        history.grown -= needless;
-        (self.footing, self.kept) = (Footing::Based, Some((stream, history.synced)));
+        history.bytes_since_checkpoint -= obsolete_bytes;
+        (self.phase, self.manifest_stream) = (StreamPhase::Active, Some((stream, history.synced)));
     }
 
     /// Returns the newest batch that may be acknowledged.
     pub(crate) fn gate(&self) -> u64 {
-        match self.footing {
-            Footing::Off | Footing::Joining => u64::MAX,
-            Footing::Anew => 0,
-            Footing::Based if self.waits_for_syncs() => self.history.synced,
-            Footing::Based => self.history.written,
+        match self.phase {
+            StreamPhase::Off | StreamPhase::Enabling => u64::MAX,
+            StreamPhase::AwaitingCheckpoint => 0,
+            StreamPhase::Active if self.waits_for_syncs() => self.current.synced,
+            StreamPhase::Active => self.current.written,
         }
     }
 
     pub(crate) fn waits_for_syncs(&self) -> bool {
-        self.policy == Policy::Always
-            || self.history.synced < self.history.opened
-            || self.said != Some((self.history.stream, Promise::Written))
+        self.policy == FsyncPolicy::Always
+            || self.current.synced < self.current.opened
+            || self.marked_promise != Some((self.current.stream, Promise::Written))
     }
 
     /// Returns the newest batch that would survive a power failure, or `None` while no manifest names the
     /// current stream.
     pub(crate) fn durable(&self) -> Option<u64> {
-        (self.footing == Footing::Based).then_some(self.history.synced)
+        (self.phase == StreamPhase::Active).then_some(self.current.synced)
     }
 
     fn promise(&self) -> Promise {
         match self.policy {
-            _ if self.footing != Footing::Based || self.history.written < self.history.unguarded => {
+            _ if self.phase != StreamPhase::Active || self.current.written < self.current.unguarded => {
                 Promise::Nothing
             }
-            Policy::Always => Promise::Synced,
-            Policy::EverySecond | Policy::No => Promise::Written,
+            FsyncPolicy::Always => Promise::Synced,
+            FsyncPolicy::EverySecond | FsyncPolicy::No => Promise::Written,
         }
     }
 
     /// Withdraws the mark's promise, because replies are about to be sent without waiting for the disk.
     pub(crate) const fn withdraw_promise(&mut self) {
-        (self.history.unguarded, self.untouched) = (u64::MAX, false);
+        (self.current.unguarded, self.untouched) = (u64::MAX, false);
     }
 
     /// Returns whether this incarnation has written a sync mark.
     pub(super) const fn is_marked(&self) -> bool {
-        self.said.is_some()
+        self.marked_promise.is_some()
     }
 
     pub(crate) fn owes_promise(&self) -> bool {
-        !self.untouched && self.kept.is_some_and(|(stream, _)| self.said != Some((stream, self.promise())))
+        !self.untouched && self.manifest_stream.is_some_and(|(stream, _)| self.marked_promise != Some((stream, self.promise())))
     }
 
     /// Returns whether everything is fsynced and the sync mark's promise is current.
     pub(crate) fn is_settled(&self) -> bool {
-        self.history.synced == self.history.last.batch.0 && !self.owes_promise()
+        self.current.synced == self.current.last.batch.0 && !self.owes_promise()
     }
 
     /// Returns whether the next write starts a segment, or `None` if no frame is queued.
     pub(super) fn next_begins(&self) -> Option<bool> {
-        self.history.queue.front().map(|(_, begins)| *begins)
+        self.current.queue.front().map(|(_, begins)| *begins)
     }
 
     pub(super) fn take_run(&mut self) -> Option<Run> {
-        let History { stream, queue, spares, .. } = &mut self.history;
+        let WalStream { stream, queue, spares, .. } = &mut self.current;
         let (first, begins) = queue.pop_front()?;
-        let begins = begins.then_some(Name::Segment { stream: *stream, first: first.number() });
+        let begins = begins.then_some(FileName::Segment { stream: *stream, first: first.number() });
         let (mut bytes, mut frames) = (first.bytes().len(), vec![first]);
-        while frames.len() < FRAMES_A_WRITE
-            && bytes < BYTES_A_WRITE
+        while frames.len() < WRITE_FRAMES_MAX
+            && bytes < WRITE_BYTES_MAX
             && let Some((frame, _)) = queue.pop_front_if(|(_, begins)| !*begins)
         {
             bytes += frame.bytes().len();
@@ -263,8 +263,8 @@ impl Ledger {
     }
 
     /// Records that `run` was written, by a call that started at `began`.
-    pub(super) fn wrote(&mut self, run: &Run, began: Boot) {
-        let history = &mut self.history;
+    pub(super) fn wrote(&mut self, run: &Run, began: BootInstant) {
+        let history = &mut self.current;
         if run.stream == history.stream {
             history.needed.add(run.begins, &run.frames);
             history.written += run.frames.len() as u64;
@@ -275,45 +275,45 @@ impl Ledger {
 
     /// Requeues a run whose write failed, to be retried at the same offset.
     pub(super) fn put_back(&mut self, run: Run) {
-        if run.stream == self.history.stream {
+        if run.stream == self.current.stream {
             for (at, frame) in run.frames.into_iter().enumerate().rev() {
-                self.history.queue.push_front((frame, at == 0 && run.begins.is_some()));
+                self.current.queue.push_front((frame, at == 0 && run.begins.is_some()));
             }
         }
     }
 
     /// Returns when the next fsync is due, if one is needed.
-    pub(super) fn sync_due(&self) -> Option<Boot> {
-        const AT_ONCE: Option<Boot> = Some(Boot(0));
+    pub(super) fn sync_due(&self) -> Option<BootInstant> {
+        const AT_ONCE: Option<BootInstant> = Some(BootInstant(0));
         if self.owes_promise() {
             return AT_ONCE;
         }
-        let since = self.history.unsynced_since?;
-        if self.history.urged > self.history.synced
-            || self.footing == Footing::Based && self.waits_for_syncs()
+        let since = self.current.unsynced_since?;
+        if self.current.fsync_requested > self.current.synced
+            || self.phase == StreamPhase::Active && self.waits_for_syncs()
         {
             return AT_ONCE;
         }
-        (self.policy != Policy::No).then(|| since.after(SYNC_AFTER))
+        (self.policy != FsyncPolicy::No).then(|| since.after(SYNC_AFTER))
     }
 
-    pub(super) fn take_round(&mut self) -> Round {
-        let (stream, up_to, promises) = (self.history.stream, self.history.written, self.owes_promise());
+    pub(super) fn take_round(&mut self) -> SyncRound {
+        let (stream, up_to, promises) = (self.current.stream, self.current.written, self.owes_promise());
         let mark =
-            self.kept.map(|(of, batch)| (of, if of == stream { up_to } else { batch }, self.promise()));
-        self.history.unsynced_since = None;
-        self.said.take_if(|_| promises);
-        Round { stream, up_to, mark, promises }
+            self.manifest_stream.map(|(of, batch)| (of, if of == stream { up_to } else { batch }, self.promise()));
+        self.current.unsynced_since = None;
+        self.marked_promise.take_if(|_| promises);
+        SyncRound { stream, up_to, mark, is_new_promise: promises }
     }
 
     /// Records a completed fsync. `marked` is whether the sync mark was written too.
-    pub(crate) fn synced(&mut self, round: Round, marked: bool) {
-        if round.stream == self.history.stream {
-            self.history.synced = round.up_to;
+    pub(crate) fn synced(&mut self, round: SyncRound, marked: bool) {
+        if round.stream == self.current.stream {
+            self.current.synced = round.up_to;
         }
-        if let Some((_, batch)) = self.kept.as_mut().filter(|kept| kept.0 == round.stream) {
+        if let Some((_, batch)) = self.manifest_stream.as_mut().filter(|kept| kept.0 == round.stream) {
             *batch = round.up_to;
         }
-        self.said = round.mark.filter(|_| marked).map(|(stream, _, promise)| (stream, promise));
+        self.marked_promise = round.mark.filter(|_| marked).map(|(stream, _, promise)| (stream, promise));
     }
 }

@@ -52,20 +52,20 @@ async fn slots_move_under_writes_and_every_key_is_where_its_slot_is() {
 #[derive(Debug, Clone, Copy)]
 enum Phase {
     Copying,
-    LetGo,
-    Whole,
+    SourceStopped,
+    TargetComplete,
 }
 
 async fn reach(shards: &Shards, id: capstan_proto::migration::MigrationId, phase: Phase) {
     match phase {
         Phase::Copying => tokio::time::sleep(Duration::from_millis(3)).await,
-        Phase::LetGo => until("the slots are let go", || shards.has_let_go(id)).await,
-        Phase::Whole => until("the target is whole", || shards.has_let_go(id) && shards.is_whole(id)).await,
+        Phase::SourceStopped => until("the slots are let go", || shards.has_let_go(id)).await,
+        Phase::TargetComplete => until("the target is whole", || shards.has_let_go(id) && shards.is_import_complete(id)).await,
     }
 }
 
 async fn a_primary_dies(shard: ShardId) {
-    for phase in [Phase::Copying, Phase::LetGo, Phase::Whole] {
+    for phase in [Phase::Copying, Phase::SourceStopped, Phase::TargetComplete] {
         let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
         println!("{phase:?}");
         let clients = Clients::start(&shards, &mut dice).await;
@@ -92,7 +92,7 @@ async fn a_target_that_dies_in_any_phase_costs_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_that_breaks_in_any_phase_costs_nothing() {
-    for phase in [Phase::Copying, Phase::LetGo, Phase::Whole] {
+    for phase in [Phase::Copying, Phase::SourceStopped, Phase::TargetComplete] {
         let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
         println!("{phase:?}");
         let clients = Clients::start(&shards, &mut dice).await;
@@ -146,7 +146,7 @@ async fn a_large_collection_and_a_large_string_arrive_whole_while_they_are_writt
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_on_their_way_are_counted_by_nobody_but_their_owner() {
+async fn migrating_keys_are_counted_only_by_their_owner() {
     let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
     for n in 0..20_000u32 {
         shards.world.write(format!("key{n}").as_bytes(), Change::set(b"v", None));
@@ -163,7 +163,7 @@ async fn keys_on_their_way_are_counted_by_nobody_but_their_owner() {
     let before = counted(&shards);
     assert_eq!(before[0] + before[1], 20_000);
     let id = shards.begin().await;
-    until("everything is there", || shards.is_whole(id)).await;
+    until("everything is there", || shards.is_import_complete(id)).await;
     assert_eq!(counted(&shards), before);
     let slot = Slot::new(5).expect("a slot");
     for byte in [2, 4] {
@@ -180,18 +180,18 @@ async fn keys_on_their_way_are_counted_by_nobody_but_their_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_whose_target_has_a_silent_replica_gives_its_turns_away_and_says_why() {
+async fn unresponsive_target_replica_releases_permits_and_is_reported() {
     let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
     let silent = shards.nodes.get_mut(&4).and_then(|node| node.receiver.take());
     silent.expect("it follows").stop_and_join().await;
     let id = shards.begin().await;
     let migration = shards.topology.migrations[&id].clone();
     let [source, target] = [1, 2].map(|byte| shards.core(byte).clone());
-    let told = || target.engine.report.taken_in(Some(Lead { shard: TO, epoch: ShardEpoch(1) }));
+    let told = || target.engine.report.imports(Some(Lead { shard: TO, epoch: ShardEpoch(1) }));
     until("it says why", || told().iter().any(|(_, taken)| taken.trouble.contains("replica"))).await;
     assert!(
-        source.migrations.limits.giving.take(1).is_some()
-            && target.migrations.limits.taking.take(1).is_some()
+        source.migrations.limits.outgoing.try_acquire(1).is_some()
+            && target.migrations.limits.incoming.try_acquire(1).is_some()
     );
     let again = Receiver::start(&shards.core(4).replication, TO, node(2), ShardEpoch(1));
     shards.finish(id, &mut dice).await;

@@ -10,13 +10,13 @@ use crate::services::{Services, peer_port};
 use crate::store::effect::KeyChange;
 use crate::store::object::{End, hash, list};
 use crate::store::{Access, Change, Effect, Lanes};
-use crate::view::role::{Duty, Source};
+use crate::view::role::{ShardRole, Source};
 use crate::view::{View, ViewSource};
 use capstan_proto::auth::Secret;
-use capstan_proto::env::{Boot, Env, UnixMs};
+use capstan_proto::env::{BootInstant, Env, UnixMs};
 use capstan_proto::ids::{AttemptId, ConfigEpoch, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Migration, MigrationId, Way};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::{
     Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
@@ -42,7 +42,7 @@ pub(super) fn range(first: u16, end: u16) -> SlotRange {
 
 pub(super) struct Node {
     pub(super) core: Arc<Services>,
-    duty: Duty,
+    duty: ShardRole,
     pub(super) receiver: Option<Receiver>,
     imports: Imports,
     tasks: JoinSet<()>,
@@ -116,7 +116,7 @@ impl Shards {
                 safety: Default::default(),
             }));
         }
-        shards.tell_all().await;
+        shards.install_on_all().await;
         shards
     }
 
@@ -151,7 +151,7 @@ impl Shards {
             reach: Default::default(),
         }));
         self.world.cores.lock().insert(byte, core.clone());
-        let (duty, receiver, imports) = (Duty::Nothing, None, Imports::default());
+        let (duty, receiver, imports) = (ShardRole::Nothing, None, Imports::default());
         self.nodes.insert(byte, Node { core, duty, receiver, imports, tasks });
     }
 
@@ -164,22 +164,22 @@ impl Shards {
         self.topology.shards[&shard].primary.0[0]
     }
 
-    pub(super) async fn tell_all(&mut self) {
+    pub(super) async fn install_on_all(&mut self) {
         let all: Vec<u8> = self.nodes.keys().copied().collect();
         for byte in all {
-            self.tell(byte).await;
+            self.install_on(byte).await;
         }
     }
 
     /// Installs the newest cluster state on a node, as `control/install.rs` does.
-    pub(super) async fn tell(&mut self, byte: u8) {
+    pub(super) async fn install_on(&mut self, byte: u8) {
         let topology = Arc::new(self.topology.clone());
         let each = self.nodes.get_mut(&byte).expect("it lives");
-        let duty = Duty::of(&topology, node(byte), life(byte));
+        let duty = ShardRole::of(&topology, node(byte), life(byte));
         let before = std::mem::replace(&mut each.duty, duty);
-        let follows = |duty: &Duty| match duty {
-            Duty::Replica(source) => Some(*source),
-            Duty::Nothing | Duty::Primary { .. } => None,
+        let follows = |duty: &ShardRole| match duty {
+            ShardRole::Replica(source) => Some(*source),
+            ShardRole::Nothing | ShardRole::Primary { .. } => None,
         };
         if follows(&before) != follows(&duty)
             && let Some(receiver) = each.receiver.take()
@@ -190,19 +190,19 @@ impl Shards {
         let installed = tokio::task::spawn_blocking(move || {
             let view = View::new(of, node(byte), Some(life(byte)), ViewSource::Live, UnixMs(0));
             match duty {
-                Duty::Primary { lead, wanted, .. } if before.lead() != Some(lead) => {
+                ShardRole::Primary { lead, wanted, .. } if before.lead() != Some(lead) => {
                     core.engine.log.open_epoch(lead.epoch);
                     core.engine.log.begin(wanted);
                     core.engine.install(view);
-                    core.engine.serving.hold(lead.epoch, Boot(u64::MAX - 1), core.engine.now());
+                    core.engine.serving.set_lease(lead.epoch, BootInstant(u64::MAX - 1), core.engine.now());
                 }
-                Duty::Primary { wanted, .. } => {
+                ShardRole::Primary { wanted, .. } => {
                     core.engine.install(view);
-                    if !matches!(before, Duty::Primary { wanted: was, .. } if was == wanted) {
+                    if !matches!(before, ShardRole::Primary { wanted: was, .. } if was == wanted) {
                         core.engine.log.set_wanted(wanted);
                     }
                 }
-                Duty::Nothing | Duty::Replica(_) => core.engine.install(view),
+                ShardRole::Nothing | ShardRole::Replica(_) => core.engine.install(view),
             }
             core.engine.lanes.settle_access();
         });
@@ -223,22 +223,22 @@ impl Shards {
         let id = MigrationId { source: FROM, attempt };
         self.topology.set(Row::Shard(ShardRow { last_attempt: attempt, ..row }));
         let slots = vec![range(0, MOVING)];
-        self.topology.set(Row::Migration(Migration { id, target: Some(TO), slots, way: Way::Copied }));
-        self.tell_all().await;
+        self.topology.set(Row::Migration(Migration { id, target: Some(TO), slots, way: MigrationKind::Copied }));
+        self.install_on_all().await;
         id
     }
 
     pub(super) fn has_let_go(&self, id: MigrationId) -> bool {
         let source = &self.nodes[&self.primary(FROM)];
-        source.core.engine.report.let_go(source.duty.lead()).iter().any(|(let_go, _)| *let_go == id)
+        source.core.engine.report.stopped_serving(source.duty.lead()).iter().any(|(let_go, _)| *let_go == id)
     }
 
     /// Returns whether the target's primary reports that it has all the data.
-    pub(super) fn is_whole(&self, id: MigrationId) -> bool {
+    pub(super) fn is_import_complete(&self, id: MigrationId) -> bool {
         let target = &self.nodes[&self.primary(TO)];
         let epoch = self.topology.shards[&FROM].epoch;
-        let taken = target.core.engine.report.taken_in(target.duty.lead());
-        taken.iter().any(|(it, taken)| *it == id && taken.source == epoch && taken.whole_at.is_some())
+        let taken = target.core.engine.report.imports(target.duty.lead());
+        taken.iter().any(|(it, taken)| *it == id && taken.source == epoch && taken.complete_at.is_some())
     }
 
     /// Acts as the planner until the slots have moved. `dice` picks which node sees each change first.
@@ -247,13 +247,13 @@ impl Shards {
         let (began, mut let_go) = (clock.boot(), None);
         loop {
             assert!(clock.boot().since(began) < Duration::from_secs(90), "the migration does not end");
-            if self.has_let_go(id) && self.is_whole(id) {
+            if self.has_let_go(id) && self.is_import_complete(id) {
                 return self.commit(id, dice).await;
             }
             let_go = self.has_let_go(id).then(|| let_go.unwrap_or(clock.boot()));
             if let_go.is_some_and(|since| clock.boot().since(since) > self.patience()) {
                 self.topology.set(Row::MigrationGone(id));
-                self.tell_all().await;
+                self.install_on_all().await;
                 self.undone += 1;
                 (id, let_go) = (self.begin().await, None);
             }
@@ -274,7 +274,7 @@ impl Shards {
         let mut all: Vec<u8> = self.nodes.keys().copied().collect();
         while !all.is_empty() {
             let next = all.swap_remove(dice.below(all.len() as u64) as usize);
-            self.tell(next).await;
+            self.install_on(next).await;
             tokio::time::sleep(Duration::from_millis(dice.below(5))).await;
         }
     }
@@ -311,7 +311,7 @@ impl Shards {
             replicas: vec![node(old)],
             ..row
         }));
-        self.tell_all().await;
+        self.install_on_all().await;
     }
 
     /// Frees the keys that a finished migration has left behind.

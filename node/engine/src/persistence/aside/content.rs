@@ -7,7 +7,7 @@ use crate::key::Key;
 use crate::log::Kind;
 use crate::persistence::Persistence;
 use crate::persistence::dump::Dump;
-use crate::rdb::file::Writing;
+use crate::rdb::file::RdbWriter;
 use crate::store::effect::KeyChange;
 use crate::store::{Change, NodeWide};
 use capstan_proto::ids::Position;
@@ -17,7 +17,7 @@ use std::io;
 
 /// Maximum size of a tail's keys that is collected in memory. For a larger tail, all of the node's keys are
 /// set aside piece by piece.
-const GATHERED_MAX: usize = 64 << 20;
+const TAIL_BYTES_MAX: usize = 64 << 20;
 
 /// What goes into an entry.
 pub(super) struct Content {
@@ -77,7 +77,7 @@ impl Tail {
         let mut written = BTreeSet::new();
         for frame in &frames {
             if frame.kind() == Kind::NodeWide {
-                (!matches!(frame.whole_node_change().ok()?, NodeWide::SwapDb(..))).then_some(())?;
+                (!matches!(frame.node_wide_change().ok()?, NodeWide::SwapDb(..))).then_some(())?;
                 is_short = false;
                 continue;
             }
@@ -89,14 +89,14 @@ impl Tail {
                 written.insert((effect.db, effect.slot, effect.key));
             }
         }
-        let (mut file, mut keys) = (Writing::new(&[("redis-ver", crate::REDIS_VERSION)]), 0);
+        let (mut file, mut keys) = (RdbWriter::new(&[("redis-ver", crate::REDIS_VERSION)]), 0);
         for (db, slot, bytes) in written {
             let lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
             let Some(entry) = lane.find(db, Key { bytes, slot, hash: lane.hasher().hash(bytes) }) else {
                 continue;
             };
             let size = entry.object().map_or(entry.value().len(), |object| object.memory());
-            (file.size() + size <= GATHERED_MAX).then(|| file.key(entry))?;
+            (file.size() + size <= TAIL_BYTES_MAX).then(|| file.key(entry))?;
             keys += 1;
         }
         Some(Self { file: file.finish(), keys, is_short })

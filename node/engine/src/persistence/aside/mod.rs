@@ -32,7 +32,7 @@ use tokio::sync::{Semaphore, watch};
 /// How often the directory is listed, since an operator may delete entries at any time.
 const LIST_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of entries named in a heartbeat.
-const TOLD_MAX: usize = 8;
+const REPORTED_ENTRIES_MAX: usize = 8;
 
 /// What a node is about to lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ struct Job {
     id: u32,
     is_abandoned: Arc<AtomicBool>,
     /// Becomes `true` when the data may be changed.
-    is_passed: watch::Receiver<bool>,
+    may_proceed: watch::Receiver<bool>,
 }
 
 #[derive(Default)]
@@ -88,14 +88,14 @@ impl Aside {
     }
 
     /// Records that the data has been replaced or dropped.
-    pub fn has_changed(&self) {
+    pub fn mark_data_changed(&self) {
         let mut state = self.state.lock();
         (state.origin, state.token) = (None, None);
     }
 
     /// Records that this node is the primary of `shard` in `epoch`, and so changes its data.
-    pub fn leads(&self, shard: ShardId, epoch: ShardEpoch) {
-        self.has_changed();
+    pub fn record_primary(&self, shard: ShardId, epoch: ShardEpoch) {
+        self.mark_data_changed();
         self.state.lock().led = Some((shard, epoch));
     }
 
@@ -108,8 +108,8 @@ impl Aside {
 
     /// Waits until the data may be changed. Returns `false` if the job ended without saving the data, as when
     /// the node is stopping.
-    pub async fn until_passed(&self) -> bool {
-        let Some(mut is_passed) = self.state.lock().job.as_ref().map(|job| job.is_passed.clone()) else {
+    pub async fn until_safe_to_replace(&self) -> bool {
+        let Some(mut is_passed) = self.state.lock().job.as_ref().map(|job| job.may_proceed.clone()) else {
             return true;
         };
         let is_passed = is_passed.wait_for(|is_passed| *is_passed).await.is_ok();
@@ -122,7 +122,7 @@ impl Aside {
 
 /// Returns the shard and position that the data in memory is known to correspond to.
 pub(crate) fn origin(core: &Persistence) -> Option<Origin> {
-    let (last, shard) = (core.engine.log.last(), core.engine.log.journal().state.lock().ledger.shard);
+    let (last, shard) = (core.engine.log.last(), core.engine.log.wal().state.lock().watermarks.shard);
     match last == Position::default() {
         true => core.aside.state.lock().origin,
         false => shard.map(|shard| (shard, last)),
@@ -158,7 +158,7 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
         return;
     }
     let ((pass, is_passed), is_abandoned) = (watch::channel(false), Arc::<AtomicBool>::default());
-    if let Some(earlier) = state.job.replace(Job { id, is_abandoned: Arc::clone(&is_abandoned), is_passed }) {
+    if let Some(earlier) = state.job.replace(Job { id, is_abandoned: Arc::clone(&is_abandoned), may_proceed: is_passed }) {
         earlier.is_abandoned.store(true, SeqCst);
     }
     let is_passed_over =
@@ -166,12 +166,12 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
     let was_primary = origin.is_some_and(|(shard, last)| state.led == Some((shard, last.epoch)))
         && !core.engine.id().is_some_and(is_passed_over);
     drop(state);
-    let job = writing::Job { core: Arc::clone(core), directory, id, loss, was_primary, is_abandoned, pass };
+    let job = writing::Job { core: Arc::clone(core), directory, id, loss, was_primary, is_abandoned, may_proceed: pass };
     core.engine.spawn(job.run());
 }
 
 /// Returns the set-aside status for the heartbeat. Does no disk I/O.
-pub fn told(core: &Persistence) -> Option<v1::SetAside> {
+pub fn heartbeat_status(core: &Persistence) -> Option<v1::SetAside> {
     let state = core.aside.state.lock();
     if state.entries.is_empty() && state.blocked.is_empty() {
         return None;
@@ -184,7 +184,7 @@ pub fn told(core: &Persistence) -> Option<v1::SetAside> {
         time_ms: entry.time_ms,
     };
     Some(v1::SetAside {
-        entries: state.entries.iter().take(TOLD_MAX).map(told).collect(),
+        entries: state.entries.iter().take(REPORTED_ENTRIES_MAX).map(told).collect(),
         count: u32::try_from(state.entries.len()).unwrap_or(u32::MAX),
         bytes: entries::bytes(&state.entries),
         directory: std::path::absolute(&*dir)
@@ -217,7 +217,7 @@ fn review(core: &Persistence, directory: &Directory) {
 }
 
 /// Reviews the entries for as long as the node runs.
-pub(super) async fn tend(core: &Arc<Persistence>) -> Infallible {
+pub(super) async fn review_periodically(core: &Arc<Persistence>) -> Infallible {
     while let Some(directory) = Directory::of(core) {
         let of = Arc::clone(core);
         Offload::of(&core.engine.env).run(move || review(&of, &directory)).await;

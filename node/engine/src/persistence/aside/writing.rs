@@ -18,11 +18,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long a replica waits for an unresponsive disk to store a failover tail.
-const TAIL_PATIENCE: Duration = Duration::from_secs(2);
+const TAIL_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a waiting job checks whether an operator has freed space.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Unless an operator acts, the delay before a retry is this multiple of the last attempt's duration.
-const REST: u32 = 20;
+const RETRY_DELAY_FACTOR: u32 = 20;
 /// The file is fsynced after this many bytes, which bounds how long the WAL's fsyncs wait behind it.
 const SYNC_BYTES: u64 = 4 << 20;
 
@@ -46,7 +46,7 @@ pub(super) struct Job {
     pub(super) was_primary: bool,
     pub(super) is_abandoned: Arc<AtomicBool>,
     /// Set to `true` when the data may be changed.
-    pub(super) pass: watch::Sender<bool>,
+    pub(super) may_proceed: watch::Sender<bool>,
 }
 
 impl Job {
@@ -63,52 +63,52 @@ impl Job {
         };
         aside.state.lock().blocked.clear();
         if is_safe {
-            job.pass.send_replace(true);
+            job.may_proceed.send_replace(true);
         }
     }
 
     /// Returns whether the job should stop. Once the data may have changed, the entry is the only copy, and
     /// only a shutdown stops the job.
     fn is_over(&self) -> bool {
-        !*self.pass.borrow() && self.is_abandoned.load(SeqCst) || self.core.engine.stopping.has_begun()
+        !*self.may_proceed.borrow() && self.is_abandoned.load(SeqCst) || self.core.engine.stopping.has_begun()
     }
 
     /// Writes the entry, retrying on failure. Returns `false` if the job was cancelled.
     async fn store(self: &Arc<Self>, content: Arc<Content>) -> bool {
-        let (core, is_tail, mut said) = (&self.core, content.reason == Reason::Tail, String::new());
+        let (core, is_tail, mut logged) = (&self.core, content.reason == Reason::Tail, String::new());
         while !self.is_over() {
             if core.engine.config.number(Key::SetAside) == 0 {
                 tracing::warn!("keys that may exist nowhere else are erased: `set-aside no`");
                 return true;
             }
             let (job, of, began, room) =
-                (Arc::clone(self), Arc::clone(&content), core.engine.now(), self.room());
+                (Arc::clone(self), Arc::clone(&content), core.engine.now(), self.space_state());
             let mut writing = std::pin::pin!(Offload::of(&core.engine.env).run(move || job.write(&of)));
-            let written = match tokio::time::timeout(TAIL_PATIENCE, &mut writing).await {
+            let written = match tokio::time::timeout(TAIL_WRITE_TIMEOUT, &mut writing).await {
                 Ok(written) => written,
                 Err(_) => {
-                    self.pass.send_modify(|is_passed| *is_passed |= is_tail);
+                    self.may_proceed.send_modify(|is_passed| *is_passed |= is_tail);
                     writing.await
                 }
             };
             let Some(Err(failure)) = written else { return written.is_some() };
             let why = format!("{} cannot be set aside: {failure}", content.reason.text());
             if is_tail && matches!(failure, Failure::Disk(_)) {
-                self.pass.send_replace(true);
+                self.may_proceed.send_replace(true);
                 core.aside.state.lock().blocked.clear();
             } else {
                 core.aside.state.lock().blocked.clone_from(&why);
             }
-            if said != why && !self.is_over() {
+            if logged != why && !self.is_over() {
                 tracing::error!(
                     "{why}. Nothing is erased: make room with `capstan aside delete`, or raise set-aside-limit"
                 );
-                said = why;
+                logged = why;
             }
             let now = core.engine.now();
-            let again = now.after((REST * now.since(began)).max(LOOK_EVERY));
-            while !self.is_over() && self.room() == room && core.engine.now() < again {
-                tokio::time::sleep(LOOK_EVERY).await;
+            let again = now.after((RETRY_DELAY_FACTOR * now.since(began)).max(POLL_INTERVAL));
+            while !self.is_over() && self.space_state() == room && core.engine.now() < again {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         false
@@ -116,7 +116,7 @@ impl Job {
 
     /// Returns the values that an operator can change to unblock the job: `set-aside`, `set-aside-limit`, and
     /// the bytes in use.
-    fn room(&self) -> [u64; 3] {
+    fn space_state(&self) -> [u64; 3] {
         let (config, used) =
             (&self.core.engine.config, entries::bytes(&self.core.aside.state.lock().entries));
         [config.size(Key::SetAside), config.size(Key::SetAsideLimit), used]

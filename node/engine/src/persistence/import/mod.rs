@@ -16,18 +16,18 @@ use crate::log::wal::error::DiskError;
 use crate::persistence;
 use crate::store::NodeWide;
 use reading::Unreadable;
-use sources::{Source, at, fact};
+use sources::{Source, error_in, aux_field};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Highest numeric suffix that `free_name` tries.
-const ASIDE_MAX: u32 = 1000;
+const NAME_SUFFIX_MAX: u32 = 1000;
 
 /// Why the files in the data directory prevent the node from starting.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum ImportError {
     /// A file cannot be read.
     #[error("{0}: {1}")]
     File(PathBuf, Unreadable),
@@ -50,15 +50,15 @@ pub enum Refusal {
     Either(PathBuf, PathBuf),
 }
 
-impl From<Refusal> for DiskError {
-    fn from(why: Refusal) -> Self {
+impl From<ImportError> for DiskError {
+    fn from(why: ImportError) -> Self {
         Self::Refused(why.to_string())
     }
 }
 
 /// What the node's own WAL provided at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Own {
+pub(crate) enum WalContents {
     /// `appendonly no`
     Off,
     /// No WAL exists yet.
@@ -70,29 +70,29 @@ pub(crate) enum Own {
 /// Whether the recovered WAL is as long as it once was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogEnd {
-    Whole,
+    Intact,
     /// The WAL was truncated because of damage, or is an older copy, so any dump may hold more data.
     Short,
 }
 
 /// Returns the source to load, if any. `all` is in order of preference.
-pub(super) fn choose(own: Own, all: &[Source]) -> Option<&Source> {
+pub(super) fn choose(own: WalContents, all: &[Source]) -> Option<&Source> {
     match own {
-        Own::Off => all.iter().find(|source| !source.is_brought()).or(all.first()),
-        Own::Missing => all.first(),
-        Own::Empty => all.first().filter(|source| source.is_brought()),
-        Own::Keys => None,
+        WalContents::Off => all.iter().find(|source| !source.is_foreign()).or(all.first()),
+        WalContents::Missing => all.first(),
+        WalContents::Empty => all.first().filter(|source| source.is_foreign()),
+        WalContents::Keys => None,
     }
 }
 
 /// The result of the import at startup.
 #[derive(Debug, Default)]
-pub(crate) struct Brought {
+pub(crate) struct ImportOutcome {
     /// A source was loaded, and the node holds only the keys of that source.
     pub(crate) was_read: bool,
     /// The stamp of the loaded source, if it is a Capstan dump.
     pub(crate) stamp: Option<Stamp>,
-    aside: Renames,
+    renames: Renames,
 }
 
 /// Files to rename, each with the extension to append.
@@ -100,27 +100,27 @@ pub(super) type Renames = Vec<(PathBuf, &'static str)>;
 
 /// Chooses a source and loads it. Runs after the recovery of the node's own WAL, which is in the directory
 /// `log`. Blocking.
-pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Result<Brought, Refusal> {
+pub(crate) fn read(core: &Persistence, own: WalContents, log: &Path, end: LogEnd) -> Result<ImportOutcome, ImportError> {
     // A simulated node has no directory on this machine.
     let Some(dump) = saving::path(core).filter(|_| !core.engine.env.disk.inline()) else {
-        return Ok(Brought::default());
+        return Ok(ImportOutcome::default());
     };
     let all = Source::all(dump);
-    let ours = all.last().filter(|source| !source.is_brought());
-    let stamp = ours.map(|dump| Stamp::new(&fact(dump.path(), dump::BEHIND).unwrap_or_default()));
+    let ours = all.last().filter(|source| !source.is_foreign());
+    let stamp = ours.map(|dump| Stamp::new(&aux_field(dump.path(), dump::LOG_FIELD).unwrap_or_default()));
     let age = stamp.as_ref().map(|stamp| match (stamp.age(core), end) {
         (Age::Same | Age::Older, LogEnd::Short) => Age::Unrelated,
         (age, _) => age,
     });
     let mut chosen = if age == Some(Age::Newer) { ours } else { choose(own, &all) };
-    if let (Some(Source::Appended(theirs)), Some(Source::OurDump(ours))) = (chosen, all.last()) {
-        return Err(Refusal::Either(theirs.clone(), ours.clone()));
+    if let (Some(Source::AppendOnly(theirs)), Some(Source::OurDump(ours))) = (chosen, all.last()) {
+        return Err(ImportError::Either(theirs.clone(), ours.clone()));
     }
-    if let (Own::Off, Some(dump)) = (own, chosen.map(Source::path))
+    if let (WalContents::Off, Some(dump)) = (own, chosen.map(Source::path))
         && age != Some(Age::Newer)
         && persistence::log_end(core).is_some_and(|end| !stamp.as_ref().is_some_and(|stamp| stamp.has(&end)))
     {
-        let older = Refusal::Older(dump.to_owned(), log.to_owned());
+        let older = ImportError::Older(dump.to_owned(), log.to_owned());
         match core.engine.mode {
             Mode::Emulated => return Err(older),
             // Start without the dump: the shard may have another copy, and there may be no operator to
@@ -130,68 +130,68 @@ pub(crate) fn read(core: &Persistence, own: Own, log: &Path, end: LogEnd) -> Res
         chosen = None;
     }
     let mut aside = Vec::new();
-    for other in all.iter().filter(|source| source.is_brought() && chosen != Some(source)) {
+    for other in all.iter().filter(|source| source.is_foreign() && chosen != Some(source)) {
         let first = chosen.map_or(log, Source::path).display();
         tracing::warn!("{} is not read: {first} comes first", other.path().display());
         aside.push((other.path().to_owned(), "unread"));
     }
     if let Some(source) = chosen {
-        if own == Own::Keys {
+        if own == WalContents::Keys {
             // The dump is newer than the WAL and replaces its keys.
             core.engine.lanes.apply_node_wide(NodeWide::FlushAll);
         }
-        core.frontend.upgrade().ok_or(Refusal::Stopping)?.import(source)?;
-        aside.extend(source.is_brought().then(|| (source.path().to_owned(), "read")));
+        core.frontend.upgrade().ok_or(ImportError::Stopping)?.import(source)?;
+        aside.extend(source.is_foreign().then(|| (source.path().to_owned(), "read")));
     }
     protect_dump(all.last(), chosen, (own, age), log);
-    if own == Own::Off {
-        *core.unrenamed.lock() = std::mem::take(&mut aside);
+    if own == WalContents::Off {
+        *core.pending_renames.lock() = std::mem::take(&mut aside);
     }
     let has_log = chosen.is_some() && matches!(age, Some(Age::Newer | Age::Same));
     core.ignores_log.store(core.would_replace_unread() && !has_log, Relaxed);
-    Ok(Brought { was_read: chosen.is_some(), stamp: stamp.filter(|_| chosen == ours), aside })
+    Ok(ImportOutcome { was_read: chosen.is_some(), stamp: stamp.filter(|_| chosen == ours), renames: aside })
 }
 
 /// Preserves a dump that the next save would overwrite although the node may lack some of its keys. Logs
 /// whether the dump or the WAL was used.
-fn protect_dump(dump: Option<&Source>, chosen: Option<&Source>, (own, age): (Own, Option<Age>), log: &Path) {
+fn protect_dump(dump: Option<&Source>, chosen: Option<&Source>, (own, age): (WalContents, Option<Age>), log: &Path) {
     match dump {
-        Some(Source::OurDump(dump)) if chosen.is_none() && own != Own::Keys && age != Some(Age::Same) => {
+        Some(Source::OurDump(dump)) if chosen.is_none() && own != WalContents::Keys && age != Some(Age::Same) => {
             tracing::warn!(
                 "the node is empty: {} is read only if {} is taken away",
                 dump.display(),
                 log.display()
             );
-            keep(dump);
+            link_backup(dump);
         }
         Some(Source::OurDump(dump)) if chosen.is_none() && age == Some(Age::Unrelated) => {
             tracing::warn!("{} is not read, and may hold keys that {} lacks", dump.display(), log.display());
-            keep(dump);
+            link_backup(dump);
         }
-        Some(Source::OurDump(dump)) if own != Own::Off && age == Some(Age::Newer) => {
+        Some(Source::OurDump(dump)) if own != WalContents::Off && age == Some(Age::Newer) => {
             tracing::warn!(
                 "{} was written after the log had been switched off, and replaces it",
                 dump.display()
             );
         }
-        Some(Source::Dump(dump)) if own == Own::Off => keep(dump),
+        Some(Source::Dump(dump)) if own == WalContents::Off => link_backup(dump),
         Some(_) | None => {}
     }
 }
 
-impl Brought {
+impl ImportOutcome {
     /// Defers the renames until a checkpoint holds the imported data, because no WAL holds it yet.
     pub(crate) fn postpone(&mut self, core: &Persistence) {
-        core.unrenamed.lock().append(&mut self.aside);
+        core.pending_renames.lock().append(&mut self.renames);
     }
 
     /// Renames the files and enables saving. Call this once the WAL holds all imported data. Blocking.
-    pub(crate) fn finish(self, core: &Persistence) -> Result<(), Refusal> {
-        for (path, ending) in self.aside {
+    pub(crate) fn finish(self, core: &Persistence) -> Result<(), ImportError> {
+        for (path, ending) in self.renames {
             match rename(&path, ending) {
                 Ok(()) => {}
-                Err(error) if self.was_read => return Err(at(&path)(error)),
-                Err(error) => warn_of(&path, &error),
+                Err(error) if self.was_read => return Err(error_in(&path)(error)),
+                Err(error) => warn_rename_failed(&path, &error),
             }
         }
         saving::allow(core);
@@ -202,13 +202,13 @@ impl Brought {
 /// Performs the renames that a start without a WAL deferred. Call this once a checkpoint holds the data.
 /// Blocking.
 pub(super) fn rename_postponed(core: &Persistence) {
-    let mut aside = std::mem::take(&mut *core.unrenamed.lock());
+    let mut aside = std::mem::take(&mut *core.pending_renames.lock());
     // SAVE may have overwritten one of the files.
     let all = saving::path(core).map(Source::all).unwrap_or_default();
-    aside.retain(|(path, _)| all.iter().any(|source| source.is_brought() && source.path() == path));
+    aside.retain(|(path, _)| all.iter().any(|source| source.is_foreign() && source.path() == path));
     for (path, ending) in aside {
         if let Err(error) = rename(&path, ending) {
-            warn_of(&path, &error);
+            warn_rename_failed(&path, &error);
         }
     }
 }
@@ -220,18 +220,18 @@ fn rename(path: &Path, ending: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn warn_of(path: &Path, error: &io::Error) {
+fn warn_rename_failed(path: &Path, error: &io::Error) {
     tracing::warn!(%error, "take {} away: a start without keys would read it", path.display());
 }
 
 pub(super) fn free_name(path: &Path, ending: &str) -> io::Result<PathBuf> {
-    let mut names = (1..=ASIDE_MAX).map(|number| path.with_added_extension(format!("{ending}-{number}")));
+    let mut names = (1..=NAME_SUFFIX_MAX).map(|number| path.with_added_extension(format!("{ending}-{number}")));
     names.find(|name| !name.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
 }
 
 /// Hard-links `dump` under a second name, unless it already has one. It may hold keys that the next dump,
 /// which replaces it, lacks.
-fn keep(dump: &Path) {
+fn link_backup(dump: &Path) {
     if dump.metadata().is_ok_and(|facts| facts.nlink() == 1)
         && let Err(error) = free_name(dump, "kept").and_then(|to| std::fs::hard_link(dump, to))
     {
@@ -240,11 +240,11 @@ fn keep(dump: &Path) {
 }
 
 #[test]
-fn no_file_comes_before_a_log_with_keys_and_no_dump_of_ours_before_any_log() {
+fn wal_with_keys_beats_any_file_and_empty_wal_beats_own_dump() {
     let (appended, theirs, ours) =
-        (Source::Appended("a".into()), Source::Dump("d".into()), Source::OurDump("d".into()));
+        (Source::AppendOnly("a".into()), Source::Dump("d".into()), Source::OurDump("d".into()));
     let chosen = |all: &[Source]| {
-        [Own::Off, Own::Missing, Own::Empty, Own::Keys]
+        [WalContents::Off, WalContents::Missing, WalContents::Empty, WalContents::Keys]
             .map(|own| all.iter().position(|it| choose(own, all) == Some(it)))
     };
     assert_eq!(chosen(&[ours]), [Some(0), Some(0), None, None]);

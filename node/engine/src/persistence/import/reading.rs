@@ -6,7 +6,7 @@
 //! checksum, so only their syntax can be checked.
 
 use crate::key::Span;
-use crate::rdb::file::{Found, Reading, Trouble};
+use crate::rdb::file::{RdbItem, RdbReader, RdbFileError};
 use crate::resp::args::Args;
 use crate::resp::args::OwnedArgs;
 use crate::resp::parse::{Limits, Parsed, Parser};
@@ -17,7 +17,7 @@ use std::io::{self, Read};
 /// Size of one read, unless a value needs more.
 const READ_BYTES: usize = if cfg!(test) { 16 } else { 1 << 20 };
 /// Maximum number of offsets in a torn end that are checked for a complete command.
-const LOOKS_MAX: usize = 100;
+const TORN_END_PROBES_MAX: usize = 100;
 const LIMITS: Limits = Limits { bulk_max: LENGTH_MAX as i64, request_max: LENGTH_MAX, authenticated: true };
 
 /// Why a file could not be read to its end.
@@ -27,7 +27,7 @@ pub enum Unreadable {
     Disk(#[from] io::Error),
     /// The RDB data is damaged, or its format is too new.
     #[error("{0}. {advice}", advice = advice(.0))]
-    Dump(#[from] Trouble),
+    Dump(#[from] RdbFileError),
     /// The commands are damaged at this byte offset.
     #[error(
         "byte {0}: malformed command, followed by more data. Put another copy in its place, or see `redis-check-aof`"
@@ -41,7 +41,7 @@ pub enum Unreadable {
     Manifest(String),
 }
 
-const fn advice(trouble: &Trouble) -> &'static str {
+const fn advice(trouble: &RdbFileError) -> &'static str {
     match trouble.may_be_newer() {
         true => {
             "A server newer than Redis 8.8 and Valkey 9.1 may have written it: copy its keys with a client. Otherwise put another copy in its place"
@@ -53,7 +53,7 @@ const fn advice(trouble: &Trouble) -> &'static str {
 /// An item that the parser reports to its visitor.
 pub enum Item<'a> {
     /// An item of an RDB file.
-    Found(Found<'a>),
+    Found(RdbItem<'a>),
     /// Marks the start of the commands, which begin in database 0.
     Commands,
     /// A command of an append-only file.
@@ -64,53 +64,53 @@ pub enum Item<'a> {
 
 /// The callback that receives each item. It may reject a command with a reason, and must accept all other
 /// items.
-pub type Show<'s> = &'s mut dyn FnMut(Item<'_>) -> Result<(), String>;
+pub type Visitor<'s> = &'s mut dyn FnMut(Item<'_>) -> Result<(), String>;
 
 /// A parser that holds a sliding window of a file in memory.
 pub struct Window<'s, R> {
-    show: Show<'s>,
+    visit: Visitor<'s>,
     file: R,
     bytes: Vec<u8>,
     /// Number of leading `bytes` that have been parsed.
-    done: usize,
+    consumed: usize,
     /// File offset of the first unparsed byte.
-    at: u64,
+    offset: u64,
 }
 
 impl<'s, R: Read> Window<'s, R> {
     /// Creates a parser and reads the first chunk of `file`.
-    pub fn open(file: R, show: Show<'s>) -> io::Result<Self> {
-        let mut window = Self { show, file, bytes: Vec::new(), done: 0, at: 0 };
+    pub fn open(file: R, show: Visitor<'s>) -> io::Result<Self> {
+        let mut window = Self { visit: show, file, bytes: Vec::new(), consumed: 0, offset: 0 };
         window.widen().map(|_| window)
     }
 
     fn rest(&self) -> &[u8] {
-        &self.bytes[self.done..]
+        &self.bytes[self.consumed..]
     }
 
-    const fn pass(&mut self, bytes: usize) {
-        self.done += bytes;
-        self.at += bytes as u64;
+    const fn consume(&mut self, bytes: usize) {
+        self.consumed += bytes;
+        self.offset += bytes as u64;
     }
 
     /// Reads more of the file, and returns `false` at its end. The window doubles, so that parsing of a large
     /// value restarts only a few times.
     fn widen(&mut self) -> io::Result<bool> {
-        self.bytes.drain(..std::mem::take(&mut self.done));
+        self.bytes.drain(..std::mem::take(&mut self.consumed));
         let more = self.bytes.len().max(READ_BYTES);
         let read = (&mut self.file).take(more as u64).read_to_end(&mut self.bytes)?;
-        _ = (self.show)(Item::Bytes(read));
+        _ = (self.visit)(Item::Bytes(read));
         Ok(read > 0)
     }
 
     /// Reads a dump.
     pub(super) fn dump(&mut self, hasher: &Hasher) -> Result<(), Unreadable> {
-        let (mut reading, head) = Reading::begin(self.rest(), hasher)?;
-        self.pass(head);
+        let (mut reading, head) = RdbReader::begin(self.rest(), hasher)?;
+        self.consume(head);
         while !reading.has_ended() {
-            match reading.step(&self.bytes[self.done..], |found| _ = (self.show)(Item::Found(found))) {
-                Ok(bytes) => self.pass(bytes),
-                Err(trouble) if trouble.wants_more() && self.widen()? => {}
+            match reading.step(&self.bytes[self.consumed..], |found| _ = (self.visit)(Item::Found(found))) {
+                Ok(bytes) => self.consume(bytes),
+                Err(trouble) if trouble.is_truncated() && self.widen()? => {}
                 Err(trouble) => return Err(trouble.into()),
             }
         }
@@ -118,22 +118,22 @@ impl<'s, R: Read> Window<'s, R> {
     }
 
     /// Reads an append-only file. Returns the offset of its torn end, if it has one.
-    pub fn appended(&mut self, hasher: &Hasher) -> Result<Option<u64>, Unreadable> {
+    pub fn append_only_file(&mut self, hasher: &Hasher) -> Result<Option<u64>, Unreadable> {
         if self.rest().first().is_some_and(u8::is_ascii_uppercase) {
             self.dump(hasher)?;
         }
-        _ = (self.show)(Item::Commands);
+        _ = (self.visit)(Item::Commands);
         let mut transaction: Option<(u64, Vec<OwnedArgs>)> = None;
         let mut spans = Vec::new();
         loop {
             let len = match front(self.rest(), &mut spans) {
-                Front::Whole(len) => len,
-                Front::Part if self.widen()? => continue,
-                Front::Part | Front::Wrong => break,
+                Front::Complete(len) => len,
+                Front::Incomplete if self.widen()? => continue,
+                Front::Incomplete | Front::Invalid => break,
             };
-            let (args, at) = (Args::new(&self.bytes[self.done..], &spans, &[]), self.at);
+            let (args, at) = (Args::new(&self.bytes[self.consumed..], &spans, &[]), self.offset);
             let mut repeat =
-                |args: Args<'_>| (self.show)(Item::Command(args)).map_err(|why| Unreadable::Refused(at, why));
+                |args: Args<'_>| (self.visit)(Item::Command(args)).map_err(|why| Unreadable::Refused(at, why));
             match &mut transaction {
                 _ if args.is_empty() => {}
                 None if args.is(0, "MULTI") => transaction = Some((at, Vec::new())),
@@ -145,7 +145,7 @@ impl<'s, R: Read> Window<'s, R> {
                 Some((begun, _)) if args.is(0, "MULTI") => return Err(Unreadable::Commands(*begun)),
                 Some((_, queue)) => queue.push(args.to_owned()),
             }
-            self.pass(len);
+            self.consume(len);
         }
         let torn = self.torn_end()?;
         Ok(transaction.map(|(at, _)| at).or(torn))
@@ -159,12 +159,12 @@ impl<'s, R: Read> Window<'s, R> {
             let from = |at| front(&self.rest()[at..written], &mut Vec::new());
             // A corrupt length can span all later commands and look like a torn end, so search for a complete
             // command inside.
-            let mut within = memchr::memmem::find_iter(self.rest(), b"\r\n*").take(LOOKS_MAX);
-            if from(0) != Front::Part || within.any(|at| matches!(from(at + 2), Front::Whole(_))) {
-                return Err(Unreadable::Commands(self.at));
+            let mut within = memchr::memmem::find_iter(self.rest(), b"\r\n*").take(TORN_END_PROBES_MAX);
+            if from(0) != Front::Incomplete || within.any(|at| matches!(from(at + 2), Front::Complete(_))) {
+                return Err(Unreadable::Commands(self.offset));
             }
             if !self.widen()? {
-                return Ok((!self.rest().is_empty()).then_some(self.at));
+                return Ok((!self.rest().is_empty()).then_some(self.offset));
             }
         }
     }
@@ -174,23 +174,23 @@ impl<'s, R: Read> Window<'s, R> {
 #[derive(Debug, PartialEq, Eq)]
 enum Front {
     /// A complete command of this many bytes, or a comment line, which has no arguments.
-    Whole(usize),
-    Part,
-    Wrong,
+    Complete(usize),
+    Incomplete,
+    Invalid,
 }
 
 fn front(bytes: &[u8], spans: &mut Vec<Span>) -> Front {
     spans.clear();
     match bytes.first() {
-        None => Front::Part,
-        Some(b'#') => memchr::memchr(b'\n', bytes).map_or(Front::Part, |end| Front::Whole(end + 1)),
+        None => Front::Incomplete,
+        Some(b'#') => memchr::memchr(b'\n', bytes).map_or(Front::Incomplete, |end| Front::Complete(end + 1)),
         Some(b'*') => match Parser::default().next(bytes, &LIMITS, spans, &mut Vec::new()) {
-            Ok(Parsed::Command { len }) if bytes[..len].ends_with(b"\r\n") => Front::Whole(len),
-            Ok(Parsed::Unfinished { .. }) => Front::Part,
+            Ok(Parsed::Command { len }) if bytes[..len].ends_with(b"\r\n") => Front::Complete(len),
+            Ok(Parsed::Unfinished { .. }) => Front::Incomplete,
             Ok(Parsed::Command { .. } | Parsed::Inline { .. } | Parsed::Nothing { .. }) | Err(_) => {
-                Front::Wrong
+                Front::Invalid
             }
         },
-        Some(_) => Front::Wrong,
+        Some(_) => Front::Invalid,
     }
 }

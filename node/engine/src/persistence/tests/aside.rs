@@ -3,13 +3,13 @@
 
 use super::Machine;
 use crate::config::load::load;
-use crate::log::Wanted;
+use crate::log::LogWanted;
 use crate::persistence::aside::entries::{Directory, Entry, Reason};
 use crate::persistence::aside::{self, Loss};
 use crate::replication::replaced;
 use crate::replication::tests::pair::{SHARD, set, until};
 use crate::services::Services;
-use crate::view::role::Data;
+use crate::view::role::DataOnLeave;
 use capstan_proto::env::{Env, Files};
 use capstan_proto::ids::{Position, ShardEpoch};
 use capstan_proto::rules::{Rule, Rules};
@@ -26,10 +26,10 @@ fn primary(machine: &Arc<Machine>, rules: Rules) -> (Arc<Services>, Position) {
     let config = load(None, |_| None, [("dir".to_owned(), "/node".to_owned())]).expect("settings");
     let env = Env { disk: machine.clone(), clock: machine.clone(), rules, ..Env::real() };
     let core = Services::bare(env, config);
-    core.engine.log.journal().belongs_to(SHARD);
-    core.disk.aside.leads(SHARD, ShardEpoch(1));
+    core.engine.log.wal().set_shard(SHARD);
+    core.disk.aside.record_primary(SHARD, ShardEpoch(1));
     core.engine.log.open_epoch(ShardEpoch(1));
-    core.engine.log.set_wanted(Wanted::Yes);
+    core.engine.log.set_wanted(LogWanted::Yes);
     set(&core, "early", b"1");
     let fork = core.engine.log.seal();
     set(&core, "late", b"2");
@@ -60,15 +60,15 @@ fn entries(core: &Services) -> Vec<(Reason, [bool; 2])> {
 
 async fn set_aside(core: &Arc<Services>, loss: Loss) {
     aside::begin(&core.disk, loss);
-    assert_eq!(tokio::time::timeout(LIMIT, core.disk.aside.until_passed()).await, Ok(true));
+    assert_eq!(tokio::time::timeout(LIMIT, core.disk.aside.until_safe_to_replace()).await, Ok(true));
 }
 
 fn is_blocked(core: &Services) -> bool {
-    aside::told(&core.disk).is_some_and(|told| !told.blocked.is_empty())
+    aside::heartbeat_status(&core.disk).is_some_and(|told| !told.blocked.is_empty())
 }
 
 #[tokio::test]
-async fn data_is_given_up_only_when_its_entry_survives_a_power_cut() {
+async fn data_is_dropped_only_once_its_set_aside_file_is_durable() {
     let (all, mut passes) = (Loss::All(Reason::Replaced), 0);
     for (calls, seed) in (0..12).flat_map(|calls| (0..4).map(move |seed| (calls, seed))) {
         let machine = Machine::new(seed);
@@ -101,25 +101,25 @@ async fn at_the_limit_a_node_waits_until_an_operator_makes_room() {
     configure(&core, "set-aside-limit", &(first.bytes + 1).to_string());
     aside::begin(&core.disk, Loss::After(fork));
     until("it is blocked", || is_blocked(&core)).await;
-    assert!(tokio::time::timeout(Duration::from_millis(50), core.disk.aside.until_passed()).await.is_err());
+    assert!(tokio::time::timeout(Duration::from_millis(50), core.disk.aside.until_safe_to_replace()).await.is_err());
     assert_eq!(entries(&core), [(Reason::Left, [true; 2])]);
     directory.delete(&first).expect("it is there");
-    let _ = tokio::time::timeout(Duration::ZERO, aside::tend(&core.disk)).await;
+    let _ = tokio::time::timeout(Duration::ZERO, aside::review_periodically(&core.disk)).await;
     set_aside(&core, Loss::After(fork)).await;
     assert_eq!((entries(&core), is_blocked(&core)), (vec![(Reason::Tail, [false, true])], false));
 }
 
 #[tokio::test]
-async fn only_the_tail_of_a_primary_goes_by_age() {
+async fn only_a_primarys_tail_expires_by_age() {
     let machine = Machine::new(1);
     let (core, fork) = primary(&machine, Rules::ALL);
-    core.disk.aside.leads(SHARD, ShardEpoch(0));
+    core.disk.aside.record_primary(SHARD, ShardEpoch(0));
     set_aside(&core, Loss::After(fork)).await;
     assert_eq!(entries(&core), [(Reason::Writes, [false, true])], "it was a replica in that epoch");
     for name in ["7-tail-00000001.rdb", "7-writes-00000002.rdb", "1799999999-tail-00000003.rdb"] {
         machine.files.write(&Path::new("/node/aside").join(name)).expect("room");
     }
-    let _ = tokio::time::timeout(Duration::ZERO, aside::tend(&core.disk)).await;
+    let _ = tokio::time::timeout(Duration::ZERO, aside::review_periodically(&core.disk)).await;
     let left = Directory::of(&core.disk).expect("it has one").list().expect("a directory");
     assert_eq!(
         Vec::from_iter(left.iter().map(|entry| entry.time_ms / 1000)),
@@ -134,7 +134,7 @@ async fn without_set_aside_only_copy_the_only_copy_is_dropped_and_nothing_is_lef
     for (rules, left) in [(Rules::ALL, 1), (Rules::ALL.without(Rule::OnlyCopyIsSetAside), 0)] {
         let (core, _) = primary(&Machine::new(1), rules);
         let shard_is_gone = Topology::default();
-        let leaves = replaced::before_leaving(&core.replication, &shard_is_gone, Data::Dropped);
+        let leaves = replaced::before_leaving(&core.replication, &shard_is_gone, DataOnLeave::Dropped);
         tokio::time::timeout(LIMIT, leaves).await.expect("it may drop its keys");
         assert_eq!(entries(&core), vec![(Reason::Left, [true; 2]); left]);
     }

@@ -9,11 +9,11 @@
 //! As a replica it follows a second node, which takes over from some earlier batch. The real session and
 //! intake code decide between partial sync, rewind and full sync.
 
-use super::super::obey;
-use super::{Care, LEFT_OUT, Machine, UnderWay, poll};
+use super::super::apply_settings;
+use super::{Safeguard, LEFT_OUT, Machine, RunningCheckpoint, poll};
 use crate::key::Key;
 use crate::log::wal::{Job, file_check};
-use crate::log::{Kind, Wanted};
+use crate::log::{Kind, LogWanted};
 use crate::persistence::high_water_mark;
 use crate::replication::tests::pair::SHARD;
 use crate::replication::tests::stepped::{Link, promote};
@@ -72,7 +72,7 @@ fn up_to(core: &Services, batch: u64) -> Position {
 }
 
 /// How many links have caught up with each sync method.
-type Ways = BTreeMap<&'static str, u64>;
+type SyncCounts = BTreeMap<&'static str, u64>;
 
 /// What an observer outside the machine knows.
 #[derive(Default)]
@@ -84,26 +84,26 @@ struct Witness {
     safe: Position,
 }
 
-struct Life<'a> {
+struct NodeRun<'a> {
     machine: &'a Machine,
     witness: &'a mut Witness,
-    ways: &'a mut Ways,
+    sync_counts: &'a mut SyncCounts,
     core: &'a Arc<Services>,
     /// The other node of the shard, which never crashes.
     peer: &'a Arc<Services>,
     policy: &'static str,
     link: Option<Link<'a>>,
     /// The sync method that the primary chose, until the link has caught up.
-    way: Option<&'static str>,
+    sync_method: Option<&'static str>,
     /// Jobs that a disk thread has taken and not finished yet.
     jobs: Vec<Job>,
-    checkpoint: Option<UnderWay>,
+    checkpoint: Option<RunningCheckpoint>,
     has_failed: bool,
 }
 
-impl Life<'_> {
+impl NodeRun<'_> {
     fn step(&mut self) {
-        let (machine, journal) = (self.machine, self.core.engine.log.journal());
+        let (machine, journal) = (self.machine, self.core.engine.log.wal());
         match machine.below(200) {
             0..60 => apply(self.primary(), &self.effect()),
             60..80 => self.seal(),
@@ -120,13 +120,13 @@ impl Life<'_> {
                 self.policy = POLICIES[machine.below(3) as usize];
                 let config = &self.core.engine.config;
                 config.apply(config.plan(&[(b"appendfsync", self.policy.as_bytes())]).expect("a policy"));
-                obey(&self.core.disk);
+                apply_settings(&self.core.disk);
             }
         }
-        if self.core.engine.log.leads().0 == 0 {
+        if self.core.engine.log.primary_epoch().0 == 0 {
             self.receive();
         }
-        self.look();
+        self.observe();
     }
 
     /// Returns a random effect. Most kinds reveal whether they were applied twice or out of order.
@@ -148,12 +148,12 @@ impl Life<'_> {
     }
 
     fn primary(&self) -> &Services {
-        if self.core.engine.log.leads().0 == 0 { self.peer } else { self.core }
+        if self.core.engine.log.primary_epoch().0 == 0 { self.peer } else { self.core }
     }
 
     fn seal(&mut self) {
         self.primary().engine.log.drain();
-        self.look();
+        self.observe();
     }
 
     /// Lets the replica process the next message or frame.
@@ -162,8 +162,8 @@ impl Life<'_> {
         let mut link = self.link.take().unwrap_or_else(|| Link::new(Arc::clone(self.peer), core));
         let Some(received) = link.next() else { return self.link = Some(link) };
         if let Received::Message(Message::Answer(answer)) = &received {
-            core.engine.report.set_whole_of(None);
-            self.way = Some(match answer {
+            core.engine.report.set_synced_with(None);
+            self.sync_method = Some(match answer {
                 Answer::Continue { .. } => "continued",
                 Answer::Forked(_) => "rewound",
                 Answer::Copy { .. } => "copied",
@@ -171,7 +171,7 @@ impl Life<'_> {
             });
         }
         // A long command stops a batch halfway, and a checkpoint tries to take a piece at that point.
-        let is_applied = self.way.is_none()
+        let is_applied = self.sync_method.is_none()
             && matches!(&received, Received::Frame(frame) if frame.kind() == Kind::Effects);
         let mut long = is_applied.then(|| {
             core.engine.lanes.lock_long(self.machine.below(core.engine.lanes.count() as u64) as usize)
@@ -187,28 +187,28 @@ impl Life<'_> {
         };
         drop(taking);
         self.link = lives.then_some(link);
-        if let Some(way) = self.way.take_if(|_| core.engine.report.told().whole_of.is_some()) {
-            *self.ways.entry(way).or_default() += 1;
+        if let Some(way) = self.sync_method.take_if(|_| core.engine.report.snapshot().synced_with.is_some()) {
+            *self.sync_counts.entry(way).or_default() += 1;
         }
     }
 
     fn take_piece(&mut self) {
-        if self.core.engine.log.journal().durable().is_none() || self.machine.below(40) == 0 {
+        if self.core.engine.log.wal().durable().is_none() || self.machine.below(40) == 0 {
             self.checkpoint.get_or_insert_with(|| self.machine.begin_checkpoint(self.core));
         }
         self.checkpoint.take_if(|checkpoint| poll(checkpoint.as_mut()).is_ready());
     }
 
     fn let_a_second_pass(&mut self) {
-        self.jobs.drain(..).for_each(|job| self.core.engine.log.journal().perform(job));
+        self.jobs.drain(..).for_each(|job| self.core.engine.log.wal().perform(job));
         self.machine.now.lock().0 += 1_000_000_000;
         self.machine.work(self.core);
         let folder = self.machine.folder();
-        let _ = poll(pin!(high_water_mark::attest(&self.core.engine, &folder)));
+        let _ = poll(pin!(high_water_mark::persist(&self.core.engine, &folder)));
         // A healthy disk must not be reported as failed.
         assert!(
             self.checkpoint.is_some()
-                || file_check::call(self.core.engine.log.journal(), &folder)
+                || file_check::verify(self.core.engine.log.wal(), &folder)
                 || self.has_failed
                 || self.machine.files.fails()
         );
@@ -227,7 +227,7 @@ impl Life<'_> {
     fn lead(&mut self) {
         self.step_down();
         self.core.engine.log.open_epoch(ShardEpoch(self.witness.epoch));
-        self.core.engine.log.begin(Wanted::No);
+        self.core.engine.log.begin(LogWanted::No);
     }
 
     /// Makes the other node the primary, starting from the part of this node's log that it has.
@@ -240,7 +240,7 @@ impl Life<'_> {
         apply(peer, &self.witness.data[&fork]);
         peer.engine.log.start_over(fork, core.engine.log.epochs());
         promote(peer, self.witness.epoch);
-        self.look();
+        self.observe();
     }
 
     fn flush_all(&mut self) {
@@ -250,33 +250,33 @@ impl Life<'_> {
     }
 
     /// Records the primary's data at a new position, and what may have been acknowledged so far.
-    fn look(&mut self) {
+    fn observe(&mut self) {
         let (core, last) = (self.core, self.primary().engine.log.last());
         if !self.witness.data.contains_key(&last) {
             let data = data(self.primary());
             self.witness.data.insert(last, data);
         }
-        let (journal, witness) = (core.engine.log.journal(), &mut *self.witness);
+        let (journal, witness) = (core.engine.log.wal(), &mut *self.witness);
         let passed = up_to(core, journal.gate().max(self.link.as_ref().map_or(0, Link::acknowledged)));
         witness.acknowledged = witness.acknowledged.max(passed);
         witness.safe = witness.safe.max(up_to(core, journal.durable().unwrap_or(0)));
         if self.policy == "always" {
             witness.safe = witness.safe.max(passed);
-        } else if passed.epoch == self.core.engine.log.leads() {
+        } else if passed.epoch == self.core.engine.log.primary_epoch() {
             // See rule `batch-opens-epoch`.
             witness.safe = witness.safe.max(Position { batch: BatchNumber(0), ..passed });
         }
     }
 
-    fn live(&mut self) {
+    fn run(&mut self) {
         let machine = self.machine;
-        self.core.engine.log.journal().belongs_to(SHARD);
+        self.core.engine.log.wal().set_shard(SHARD);
         if machine.below(2) == 0 {
             self.lead();
-        } else if self.peer.engine.log.leads().0 == 0 {
+        } else if self.peer.engine.log.primary_epoch().0 == 0 {
             self.follow();
         }
-        self.look();
+        self.observe();
         for _ in 0..machine.below(800) {
             if machine.files.fails() {
                 if machine.below(4) > 0 {
@@ -292,7 +292,7 @@ impl Life<'_> {
 }
 
 /// Runs all incarnations of one machine. The error names the guarantee that was violated.
-fn run(seed: u64, ways: &mut Ways) -> Result<(), String> {
+fn run(seed: u64, sync_counts: &mut SyncCounts) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let _never_driven = runtime.enter();
     let (machine, mut due) = (Machine::new(seed), Position::default());
@@ -317,23 +317,23 @@ fn run(seed: u64, ways: &mut Ways) -> Result<(), String> {
         if found < due {
             return Err(broken(format!("the log ends at {found}, and {due} was promised")));
         }
-        witness.data.retain(|position, _| *position <= found || position.epoch == peer.engine.log.leads());
+        witness.data.retain(|position, _| *position <= found || position.epoch == peer.engine.log.primary_epoch());
         witness.acknowledged = witness.acknowledged.min(found);
         let (machine, witness, core, jobs) = (&*machine, &mut witness, &core, Vec::new());
-        Life {
+        NodeRun {
             machine,
             witness,
-            ways,
+            sync_counts,
             core,
             peer,
             policy,
             link: None,
-            way: None,
+            sync_method: None,
             jobs,
             checkpoint: None,
             has_failed: false,
         }
-        .live();
+        .run();
         due = witness.safe.max(witness.acknowledged);
         if machine.below(3) > 0 {
             machine.files.cut_power(machine.below(u64::MAX));
@@ -348,9 +348,9 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[test]
-fn after_any_crash_the_data_is_that_of_some_position_and_holds_what_was_promised() {
+fn recovery_after_any_crash_yields_a_log_prefix_with_all_promised_writes() {
     let (first, crashes) = (number("SEED").unwrap_or(0), number("CAPSTAN_CRASHES").unwrap_or(500));
-    let mut ways = Ways::new();
+    let mut ways = SyncCounts::new();
     assert_eq!((first..first + crashes.div_ceil(LIVES)).try_for_each(|seed| run(seed, &mut ways)), Ok(()));
     println!("{ways:?}");
     assert!(ways.len() == 3 || crashes < 500);
@@ -358,9 +358,9 @@ fn after_any_crash_the_data_is_that_of_some_position_and_holds_what_was_promised
 
 #[test]
 fn each_planted_bug_is_found() {
-    for care in [Care::SyncNames, Care::AwaitLog, Care::SyncInherited] {
+    for care in [Safeguard::SyncNames, Safeguard::AwaitLog, Safeguard::SyncInherited] {
         LEFT_OUT.set(Some(care));
-        let found = (0..1000).try_for_each(|seed| run(seed, &mut Ways::new())).err();
+        let found = (0..1000).try_for_each(|seed| run(seed, &mut SyncCounts::new())).err();
         println!("without {care:?}: {}", found.unwrap_or_else(|| panic!("{care:?} is not missed")));
     }
 }

@@ -1,14 +1,14 @@
 //! Tests of the WAL and checkpoint files: old formats stay readable, damage is reported, and old files are
 //! removed or reused.
 
-use super::super::recovery::{Consent, Found};
-use super::super::{log_end, log_ends, maintenance, verify};
+use super::super::recovery::{RecoveryMode, StoredLog};
+use super::super::{log_end, stamp_words, maintenance, verify};
 use super::{Machine, poll};
-use crate::log::Wanted;
+use crate::log::LogWanted;
 use crate::log::wal::error::DiskError;
 use crate::log::wal::file_check;
-use crate::log::wal::format::{END, Name};
-use crate::log::wal::watermarks::Footing;
+use crate::log::wal::format::{END_MARKER, FileName};
+use crate::log::wal::watermarks::StreamPhase;
 use crate::persistence::high_water_mark;
 use crate::replication::tests::pair::{SHARD, contents, set};
 use crate::services::Services;
@@ -42,7 +42,7 @@ impl Machine {
         }
     }
 
-    fn all_files(&self) -> Vec<(Name, Vec<u8>)> {
+    fn all_files(&self) -> Vec<(FileName, Vec<u8>)> {
         let (folder, listing) = (self.folder(), self.folder().list().expect("a folder"));
         listing
             .keys()
@@ -50,7 +50,7 @@ impl Machine {
             .collect()
     }
 
-    fn put(&self, name: Name, bytes: &[u8]) {
+    fn put(&self, name: FileName, bytes: &[u8]) {
         let path = self.folder().path(name);
         let file = self.files.remove(&path).and_then(|()| self.files.write(&path));
         file.and_then(|file| file.write_at(&mut [IoSlice::new(bytes)], 0)).expect("written");
@@ -59,7 +59,7 @@ impl Machine {
     fn with_pinned_files() -> Arc<Self> {
         let machine = Self::new(2);
         for file in std::fs::read_dir(pinned().join("data")).expect("pinned files").flatten() {
-            let name = Name::parse(&file.file_name().to_string_lossy()).expect("one of ours");
+            let name = FileName::parse(&file.file_name().to_string_lossy()).expect("one of ours");
             machine.put(name, &std::fs::read(file.path()).expect("read"));
         }
         machine
@@ -73,18 +73,18 @@ fn the_files_of_version_1_are_sound() {
 }
 
 #[test]
-fn any_flipped_byte_and_any_cut_of_what_is_needed_is_told_with_its_file() {
+fn any_corruption_or_truncation_of_needed_data_names_the_file() {
     let machine = Machine::with_pinned_files();
     let read = || {
-        let found = Found::in_folder(&machine.folder())?.expect("data");
-        found.read(Consent::Strict, &mut found.ring(0), |_| Ok(())).map(|found| found.position)
+        let found = StoredLog::in_folder(&machine.folder())?.expect("data");
+        found.read(RecoveryMode::Strict, &mut found.ring(0), |_| Ok(())).map(|found| found.position)
     };
     let last = read().expect("sound");
     for (name, sound) in machine.all_files() {
         let needed = match name {
-            Name::Mark | Name::NextManifest | Name::Segment { first: 1, .. } => 0,
-            Name::Manifest | Name::Checkpoint(_) => sound.len(),
-            Name::Segment { .. } => sound.len() - END.len(),
+            FileName::Mark | FileName::NextManifest | FileName::Segment { first: 1, .. } => 0,
+            FileName::Manifest | FileName::Checkpoint(_) => sound.len(),
+            FileName::Segment { .. } => sound.len() - END_MARKER.len(),
         };
         for at in 0..sound.len() {
             let flipped = [&sound[..at], &[sound[at] ^ 4], &sound[at + 1..]].concat();
@@ -104,7 +104,7 @@ fn any_flipped_byte_and_any_cut_of_what_is_needed_is_told_with_its_file() {
 }
 
 #[test]
-fn a_log_that_lacks_a_segment_is_cut_only_by_consent_and_then_for_good() {
+fn wal_with_a_missing_segment_is_truncated_only_with_consent_and_durably() {
     let machine = Machine::new(1);
     let core = machine.start(&[ALWAYS]).expect("empty");
     machine.checkpoint(&core);
@@ -146,7 +146,7 @@ fn segments_are_used_again_and_their_old_batches_never_come_back() {
 }
 
 #[test]
-fn a_busy_segment_grows_in_steps_and_their_zeros_are_no_torn_tail() {
+fn busy_segment_grows_in_steps_and_its_zeros_are_not_a_torn_tail() {
     let machine = Machine::new(1);
     let core = machine.start(&[ALWAYS]).expect("empty");
     machine.checkpoint(&core);
@@ -166,11 +166,11 @@ fn a_busy_segment_grows_in_steps_and_their_zeros_are_no_torn_tail() {
 fn a_recovered_log_has_its_epochs_and_the_batches_before_the_checkpoint() {
     let machine = Machine::new(1);
     let core = machine.start(&[ALWAYS, IN_CLUSTER]).expect("empty");
-    core.engine.log.journal().belongs_to(SHARD);
+    core.engine.log.wal().set_shard(SHARD);
     for epoch in [3, 5] {
         machine.checkpoint(&core);
         core.engine.log.open_epoch(ShardEpoch(epoch));
-        core.engine.log.begin(Wanted::No);
+        core.engine.log.begin(LogWanted::No);
         machine.write(&core, 2);
         core.engine.log.step_down();
     }
@@ -179,11 +179,11 @@ fn a_recovered_log_has_its_epochs_and_the_batches_before_the_checkpoint() {
         (core.engine.log.epochs(), core.engine.log.read_after(Position::default(), usize::MAX))
     };
     assert_eq!(all(&next), all(&core));
-    assert!(next.disk.recovered().is_some_and(|it| it.shard == Some(SHARD) && it.is_whole()));
+    assert!(next.disk.recovered().is_some_and(|it| it.shard == Some(SHARD) && it.is_shard_copy()));
 }
 
 #[test]
-fn what_a_node_has_counted_alone_is_no_position_in_a_cluster_and_its_databases_are_not_dropped() {
+fn standalone_wal_loses_its_position_in_a_cluster_but_keeps_its_databases() {
     let machine = Machine::new(1);
     let core = machine.start(&[ALWAYS]).expect("empty");
     machine.checkpoint(&core);
@@ -195,7 +195,7 @@ fn what_a_node_has_counted_alone_is_no_position_in_a_cluster_and_its_databases_a
 }
 
 #[test]
-fn a_life_without_a_log_leaves_files_that_do_not_claim_to_hold_everything() {
+fn start_without_the_wal_marks_its_files_as_stale() {
     let machine = Machine::with_pinned_files();
     machine.start(&[("appendonly", "no")]).expect("empty");
     assert!(
@@ -209,7 +209,7 @@ fn a_life_without_a_log_leaves_files_that_do_not_claim_to_hold_everything() {
 }
 
 #[test]
-fn what_a_start_could_not_sync_is_not_missed_after_a_power_cut() {
+fn batches_that_a_start_could_not_sync_are_not_required_after_a_power_cut() {
     for seed in 0..5 {
         let machine = Machine::new(seed);
         let core = machine.start(&[]).expect("empty");
@@ -225,7 +225,7 @@ fn what_a_start_could_not_sync_is_not_missed_after_a_power_cut() {
 }
 
 #[test]
-fn any_file_that_is_removed_or_cut_under_a_node_is_noticed_and_made_up_for() {
+fn running_node_detects_and_replaces_a_removed_or_truncated_file() {
     // Manifest, sync mark, checkpoint, an inherited segment, a full segment, and the active segment.
     for (which, is_cut) in (0..6).flat_map(|which| [(which, false), (which, true)]) {
         let machine = Machine::new(1);
@@ -234,24 +234,24 @@ fn any_file_that_is_removed_or_cut_under_a_node_is_noticed_and_made_up_for() {
         machine.write(&core, 2);
         let (core, folder) = (machine.start(&[ALWAYS]).expect("sound"), machine.folder());
         machine.write(&core, 6);
-        assert!(file_check::call(core.engine.log.journal(), &folder));
+        assert!(file_check::verify(core.engine.log.wal(), &folder));
         let (name, bytes) = machine.all_files().remove(which);
-        match is_cut && name != Name::Mark {
+        match is_cut && name != FileName::Mark {
             true => machine.put(name, &bytes[..bytes.len() / 2]),
             false => machine.files.remove(&folder.path(name)).expect("there"),
         }
         assert!(
-            !file_check::call(core.engine.log.journal(), &folder) && core.engine.log.journal().gate() == 0,
+            !file_check::verify(core.engine.log.wal(), &folder) && core.engine.log.wal().gate() == 0,
             "{name}"
         );
         machine.checkpoint(&core);
-        assert!(file_check::call(core.engine.log.journal(), &folder));
+        assert!(file_check::verify(core.engine.log.wal(), &folder));
         assert_eq!(contents(&machine.start(&[]).expect("sound")), contents(&core));
     }
 }
 
 #[test]
-fn a_segment_that_is_replaced_by_its_own_copy_is_noticed_behind_the_next_write() {
+fn segment_replaced_by_its_own_copy_is_detected_after_the_next_write() {
     let machine = Machine::new(1);
     let core = machine.start(&[ALWAYS]).expect("empty");
     machine.checkpoint(&core);
@@ -259,17 +259,17 @@ fn a_segment_that_is_replaced_by_its_own_copy_is_noticed_behind_the_next_write()
     let (name, bytes) = machine.all_files().pop().expect("a segment");
     machine.put(name, &[bytes, vec![0; 2000]].concat());
     machine.write(&core, 1);
-    assert!(!file_check::call(core.engine.log.journal(), &machine.folder()));
+    assert!(!file_check::verify(core.engine.log.wal(), &machine.folder()));
 }
 
 #[test]
-fn after_a_power_cut_damage_in_what_was_attested_is_no_torn_tail() {
+fn damage_below_the_high_water_mark_is_not_taken_for_a_torn_tail() {
     for seed in 0..8 {
         let machine = Machine::new(seed);
         let core = machine.start(&[ALWAYS]).expect("empty");
         machine.checkpoint(&core);
         machine.write(&core, 3);
-        assert!(poll(std::pin::pin!(high_water_mark::attest(&core.engine, &machine.folder()))).is_ready());
+        assert!(poll(std::pin::pin!(high_water_mark::persist(&core.engine, &machine.folder()))).is_ready());
         machine.files.cut_power(seed);
         let (name, bytes) = machine.all_files().pop().expect("a segment");
         machine.put(name, &bytes[..bytes.len() - 100]);
@@ -278,7 +278,7 @@ fn after_a_power_cut_damage_in_what_was_attested_is_no_torn_tail() {
 }
 
 #[test]
-fn wherever_a_checkpoint_fails_the_manifest_is_known_as_our_own() {
+fn manifest_is_recognized_wherever_a_checkpoint_fails() {
     for calls in 0..30 {
         let machine = Machine::new(1);
         let core = machine.start(&[ALWAYS]).expect("empty");
@@ -287,20 +287,20 @@ fn wherever_a_checkpoint_fails_the_manifest_is_known_as_our_own() {
         machine.files.fail_after(Some(calls));
         machine.checkpoint(&core);
         machine.files.fail_after(None);
-        assert!(file_check::call(core.engine.log.journal(), &machine.folder()), "after {calls} calls");
+        assert!(file_check::verify(core.engine.log.wal(), &machine.folder()), "after {calls} calls");
     }
 }
 
 #[test]
-fn a_dump_knows_a_log_that_never_got_the_last_writes() {
+fn dump_stamp_detects_a_wal_that_lacks_the_last_writes() {
     for is_anew in [false, true] {
         let machine = Machine::new(1);
         let core = machine.start(&[ALWAYS]).expect("empty");
         machine.checkpoint(&core);
         machine.write(&core, 2);
-        is_anew.then(|| core.engine.log.journal().break_off(core.engine.log.last()));
+        is_anew.then(|| core.engine.log.wal().restart_stream(core.engine.log.last()));
         set(&core, "key", b"in memory only");
-        let ends = log_ends(&core.disk);
+        let ends = stamp_words(&core.disk);
         let is_known = || log_end(&core.disk).is_some_and(|end| ends.contains(&end));
         assert!(is_known());
         machine.checkpoint(&core);
@@ -339,7 +339,7 @@ fn a_stop_keeps_everything_if_another_history_begins_meanwhile() {
     for has_checkpoint in [false, true] {
         assert_a_stop_keeps_everything(
             has_checkpoint,
-            &[|core| core.engine.log.journal().break_off(core.engine.log.last())],
+            &[|core| core.engine.log.wal().restart_stream(core.engine.log.last())],
         );
     }
 }
@@ -347,9 +347,9 @@ fn a_stop_keeps_everything_if_another_history_begins_meanwhile() {
 #[test]
 fn a_stop_waits_for_a_log_that_is_switched_off_and_on_again() {
     let off =
-        |core: &Services| maintenance::switch(&core.disk, |ledger, last| ledger.begin(Footing::Off, last));
+        |core: &Services| maintenance::switch(&core.disk, |ledger, last| ledger.begin(StreamPhase::Off, last));
     let on = |core: &Services| {
-        maintenance::switch(&core.disk, |ledger, last| ledger.begin(Footing::Joining, last))
+        maintenance::switch(&core.disk, |ledger, last| ledger.begin(StreamPhase::Enabling, last))
     };
     for has_checkpoint in [false, true] {
         assert_a_stop_keeps_everything(has_checkpoint, &[off, |_| (), on]);
@@ -361,10 +361,10 @@ fn a_checkpoint_of_a_log_that_was_switched_off_changes_nothing() {
     let machine = Machine::new(1);
     let core = machine.start(&[]).expect("started");
     machine.checkpoint(&core);
-    maintenance::switch(&core.disk, |ledger, last| ledger.begin(Footing::Off, last));
+    maintenance::switch(&core.disk, |ledger, last| ledger.begin(StreamPhase::Off, last));
     machine.work(&core);
     let before = machine.all_files();
     machine.checkpoint(&core);
-    assert_eq!((core.engine.log.journal().durable(), core.engine.log.journal().gate()), (None, u64::MAX));
+    assert_eq!((core.engine.log.wal().durable(), core.engine.log.wal().gate()), (None, u64::MAX));
     assert_eq!(machine.all_files(), before);
 }

@@ -7,12 +7,12 @@ mod files;
 
 use super::{checkpoint, start};
 use crate::config::load::load;
-use crate::log::wal::error::{Care, DiskError};
-use crate::log::wal::folder::Folder;
+use crate::log::wal::error::{Safeguard, DiskError};
+use crate::log::wal::folder::WalDir;
 use crate::replication::tests::pair::Dice;
 use crate::replication::tests::stepped::poll;
 use crate::services::Services;
-use capstan_proto::env::{Boot, Clock, Disk, Env, Files, FolderLock, MemFiles, Random, Store, UnixMs};
+use capstan_proto::env::{BootInstant, Clock, Disk, Env, Files, FolderLock, MemFiles, Random, Store, UnixMs};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::io;
@@ -21,23 +21,23 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 thread_local! {
-    static LEFT_OUT: Cell<Option<Care>> = const { Cell::new(None) };
+    static LEFT_OUT: Cell<Option<Safeguard>> = const { Cell::new(None) };
 }
 
-impl Care {
-    pub(crate) fn is_taken(self) -> bool {
+impl Safeguard {
+    pub(crate) fn is_enabled(self) -> bool {
         LEFT_OUT.get() != Some(self)
     }
 }
 
 struct Machine {
     files: MemFiles,
-    now: Mutex<Boot>,
+    now: Mutex<BootInstant>,
     dice: Mutex<Dice>,
 }
 
 impl Clock for Machine {
-    fn boot(&self) -> Boot {
+    fn boot(&self) -> BootInstant {
         *self.now.lock()
     }
 
@@ -87,8 +87,8 @@ impl Machine {
         self.dice.lock().below(end)
     }
 
-    fn folder(&self) -> Folder {
-        Folder::within(Arc::new(self.files.clone()), Path::new("/node"))
+    fn folder(&self) -> WalDir {
+        WalDir::within(Arc::new(self.files.clone()), Path::new("/node"))
     }
 
     /// Starts an incarnation and recovers its data. It has no threads or tasks, so the test runs their jobs.
@@ -102,14 +102,14 @@ impl Machine {
 
     /// Runs every disk job that is due.
     fn work(&self, core: &Services) {
-        let journal = core.engine.log.journal();
+        let journal = core.engine.log.wal();
         std::iter::from_fn(|| journal.state.lock().take(self.boot())).for_each(|job| journal.perform(job));
     }
 
-    fn begin_checkpoint(&self, core: &Arc<Services>) -> UnderWay {
+    fn begin_checkpoint(&self, core: &Arc<Services>) -> RunningCheckpoint {
         let (core, folder) = (Arc::clone(core), self.folder());
         Box::pin(async move { drop(checkpoint::write(&core.disk, &folder).await) })
     }
 }
 
-type UnderWay = Pin<Box<dyn Future<Output = ()>>>;
+type RunningCheckpoint = Pin<Box<dyn Future<Output = ()>>>;

@@ -6,24 +6,24 @@
 //! starts only after every lane has applied the previous one, so a position means the same as on the primary
 //! (I6).
 
-use super::snapshot::hold;
+use super::snapshot::with_lane;
 use crate::store::codec::{self, DecodeError};
 use crate::store::effect::{self, KeyChange};
-use crate::store::entries::Reach;
+use crate::store::entries::PrefetchDepth;
 use crate::store::log::take_logged;
 use crate::store::object::Room;
-use crate::store::{Busy, Change, Effect, Held, Lane, Lanes};
+use crate::store::{Busy, Change, Effect, LaneGuard, Lane, Lanes};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
 /// The number of effects that are prefetched together.
-const GROUP: usize = 32;
+const GROUP_EFFECTS: usize = 32;
 /// Minimum size of a part that gets its own worker. Waking a worker costs as much as a hundred effects.
-const PART_MIN: usize = 32 * 1024;
+const PART_BYTES_MIN: usize = 32 * 1024;
 
 /// Why a frame's body was not applied completely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unfinished {
+pub(crate) enum ApplyError {
     /// The body has an entry that this version cannot decode.
     #[error(transparent)]
     Entry(#[from] DecodeError),
@@ -34,8 +34,8 @@ pub(crate) enum Unfinished {
 
 /// Applies the effects in a frame's `body`. No part is still being applied when this returns, even after an
 /// error.
-pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), Unfinished> {
-    if body.len() < 2 * PART_MIN {
+pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), ApplyError> {
+    if body.len() < 2 * PART_BYTES_MIN {
         return in_order(lanes, body).await;
     }
     let workers = crate::persistence::watchdog::workers();
@@ -52,7 +52,7 @@ pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), Unfinish
     let under_way: Vec<_> = split(lanes, body, parts)?.into_iter().map(part).collect();
     let mut outcome = Ok(());
     for part in under_way {
-        let done = part.await.unwrap_or(Err(Unfinished::Ended));
+        let done = part.await.unwrap_or(Err(ApplyError::Ended));
         outcome = outcome.and(done);
     }
     outcome
@@ -60,7 +60,7 @@ pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), Unfinish
 
 /// Returns how many workers should apply a body of `len` bytes.
 fn parts(len: usize, workers: usize) -> usize {
-    workers.min(len / PART_MIN).max(1)
+    workers.min(len / PART_BYTES_MIN).max(1)
 }
 
 /// Splits `body` into parts that can be applied in parallel. All effects of a lane stay in one part, in
@@ -77,14 +77,14 @@ fn split(lanes: &Lanes, body: &[u8], parts: usize) -> Result<Vec<Vec<u8>>, Decod
 }
 
 /// Applies the effects of `body` in order, and waits whenever a long command holds a lane.
-async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), Unfinished> {
+async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), ApplyError> {
     let mut at = 0;
     loop {
         match effects(lanes, body, &mut at) {
             Ok(()) => return Ok(()),
             Err(Stop::Busy(busy)) => lanes.turn(busy).await,
             Err(Stop::Room(room)) => {
-                make_room(lanes, (body, &mut at), room, |_, _| true).await?.ok_or(Unfinished::Ended)?;
+                make_room(lanes, (body, &mut at), room, |_, _| true).await?.ok_or(ApplyError::Ended)?;
             }
             Err(Stop::Entry(error)) => return Err(error.into()),
         }
@@ -97,17 +97,17 @@ async fn make_room(
     lanes: &Lanes,
     (body, at): (&[u8], &mut usize),
     room: Room,
-    may: impl FnOnce(&Lane, Slot) -> bool,
+    is_allowed: impl FnOnce(&Lane, Slot) -> bool,
 ) -> Result<Option<u64>, DecodeError> {
     let (effect, after) = codec::decode(body.get(*at..).unwrap_or_default())?;
     let (lane, db, key) = (lanes.of(effect.slot), effect.db, effect.key.to_vec());
-    let hasher = hold(lanes, lane, |lane| lane.hasher().clone()).await;
+    let hasher = with_lane(lanes, lane, |lane| lane.hasher().clone()).await;
     let Ok(entry) = tokio::task::spawn_blocking(move || room.entry((db, &key), &hasher)).await else {
         return Ok(None);
     };
-    let applied = hold(lanes, lane, |lane| {
+    let applied = with_lane(lanes, lane, |lane| {
         take_logged();
-        may(lane, effect.slot).then(|| effect::apply_made(lane, &effect, entry))
+        is_allowed(lane, effect.slot).then(|| effect::apply_preallocated(lane, &effect, entry))
     });
     *at = body.len() - after.len();
     Ok(applied.await.map(|()| take_logged()))
@@ -137,8 +137,8 @@ struct Item<'a> {
 
 /// Applies the effects of `body` from offset `at`, and advances `at` past each applied effect.
 fn effects(lanes: &Lanes, body: &[u8], at: &mut usize) -> Result<(), Stop> {
-    let mut held: Option<Held<'_>> = None;
-    let mut group = Vec::with_capacity(GROUP);
+    let mut held: Option<LaneGuard<'_>> = None;
+    let mut group = Vec::with_capacity(GROUP_EFFECTS);
     while *at < body.len() {
         next_group(lanes, body, at, (&mut held, &mut group), |_, _| true)?;
     }
@@ -150,25 +150,25 @@ fn effects(lanes: &Lanes, body: &[u8], at: &mut usize) -> Result<(), Stop> {
 /// changed.
 ///
 /// Returns the newest batch that contains any of the effects, or `None` if not all were applied.
-pub(crate) async fn as_guest(
+pub(crate) async fn on_primary(
     lanes: &Lanes,
     body: &[u8],
-    mut may: impl FnMut(&Lane, Slot) -> bool,
+    mut is_allowed: impl FnMut(&Lane, Slot) -> bool,
 ) -> Result<Option<u64>, DecodeError> {
-    let (mut at, mut newest, mut group) = (0, 0, Vec::with_capacity(GROUP));
+    let (mut at, mut newest, mut group) = (0, 0, Vec::with_capacity(GROUP_EFFECTS));
     while at < body.len() {
         // Discard the batch number that other work on this thread has left behind.
         take_logged();
         // Consecutive effects of one slot are applied under one hold of the lock, so one check is enough.
         let mut asked = None;
-        let once = |lane: &Lane, slot| asked.replace(slot) == Some(slot) || may(lane, slot);
+        let once = |lane: &Lane, slot| asked.replace(slot) == Some(slot) || is_allowed(lane, slot);
         let applied = next_group(lanes, body, &mut at, (&mut None, &mut group), once);
         newest = newest.max(take_logged());
         match applied {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(Stop::Busy(busy)) => lanes.turn(busy).await,
-            Err(Stop::Room(room)) => match make_room(lanes, (body, &mut at), room, &mut may).await? {
+            Err(Stop::Room(room)) => match make_room(lanes, (body, &mut at), room, &mut is_allowed).await? {
                 Some(batch) => newest = newest.max(batch),
                 None => return Ok(None),
             },
@@ -183,13 +183,13 @@ fn next_group<'a, 'l>(
     lanes: &'l Lanes,
     body: &'a [u8],
     at: &mut usize,
-    (held, group): (&mut Option<Held<'l>>, &mut Vec<Item<'a>>),
-    mut may: impl FnMut(&Lane, Slot) -> bool,
+    (held, group): (&mut Option<LaneGuard<'l>>, &mut Vec<Item<'a>>),
+    mut is_allowed: impl FnMut(&Lane, Slot) -> bool,
 ) -> Result<bool, Stop> {
     group.clear();
     read_group(lanes, body, *at, group)?;
     if group.len() > 1 {
-        lanes.prefetch(held.as_deref(), Reach::Entry, group, |item| (item.effect.slot, item.hash));
+        lanes.prefetch(held.as_deref(), PrefetchDepth::Entry, group, |item| (item.effect.slot, item.hash));
     }
     for item in group.drain(..) {
         let lane = match &mut *held {
@@ -200,7 +200,7 @@ fn next_group<'a, 'l>(
                 stale.insert(lanes.enter(item.lane).map_err(Stop::Busy)?)
             }
         };
-        if !may(lane, item.effect.slot) {
+        if !is_allowed(lane, item.effect.slot) {
             return Ok(false);
         }
         if let Change::Key(KeyChange::Room(room)) = item.effect.change
@@ -224,7 +224,7 @@ fn read_group<'a>(
     group: &mut Vec<Item<'a>>,
 ) -> Result<(), DecodeError> {
     let mut rest = body.get(at..).unwrap_or_default();
-    while group.len() < GROUP && !rest.is_empty() {
+    while group.len() < GROUP_EFFECTS && !rest.is_empty() {
         let (effect, after) = codec::decode(rest)?;
         lanes.prefetch_slot(effect.slot);
         let (hash, lane) = (lanes.hash(effect.key), lanes.of(effect.slot));

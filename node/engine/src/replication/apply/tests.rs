@@ -38,7 +38,7 @@ fn effects_are_applied_in_order_whatever_the_lanes() {
 }
 
 #[test]
-fn a_lane_that_a_long_command_holds_stops_it_where_it_can_go_on() {
+fn busy_lane_interrupts_at_a_resumable_offset() {
     let lanes = Lanes::new(4, 1, 3);
     let (body, mut at) = (numbered(1000), 0);
     let long = lanes.lock_long(2);
@@ -94,8 +94,8 @@ fn several_workers() -> tokio::runtime::Runtime {
 }
 
 #[test]
-fn small_bodies_are_no_business_of_other_workers() {
-    let table = [(0, 8, 1), (PART_MIN, 8, 1), (2 * PART_MIN, 8, 2), (1 << 30, 8, 8), (1 << 30, 1, 1)];
+fn small_bodies_are_not_split() {
+    let table = [(0, 8, 1), (PART_BYTES_MIN, 8, 1), (2 * PART_BYTES_MIN, 8, 2), (1 << 30, 8, 8), (1 << 30, 1, 1)];
     for (len, workers, wanted) in table {
         assert_eq!(parts(len, workers), wanted, "{len} bytes, {workers} workers");
     }
@@ -150,7 +150,7 @@ proptest! {
 }
 
 #[test]
-fn a_part_waits_for_its_lane_while_the_others_go_on_and_the_body_for_all() {
+fn busy_lane_delays_only_its_part_and_the_completion_of_the_body() {
     let lanes = Arc::new(Lanes::new(16, 1, 3));
     let bytes = numbered(10_000);
     let lane = lanes.of(Slot::of_key(b"key42"));
@@ -191,6 +191,6 @@ fn nothing_of_a_large_body_is_applied_if_something_in_it_is_unknown() {
         let lanes = Arc::clone(&lanes);
         tokio::spawn(async move { body(&lanes, &damaged).await }).await.expect("no panic")
     });
-    assert!(matches!(applied, Err(Unfinished::Entry(_))), "{applied:?}");
+    assert!(matches!(applied, Err(ApplyError::Entry(_))), "{applied:?}");
     assert_eq!(keys(&lanes), 0);
 }

@@ -41,7 +41,7 @@ fn fill(core: &crate::services::Services, keys: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_whole_copy_of_200_000_keys_under_load_equals_the_data() {
+async fn full_sync_of_200_000_keys_under_load_matches_the_primary() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
@@ -52,11 +52,11 @@ async fn a_whole_copy_of_200_000_keys_under_load_equals_the_data() {
     let writing = load(shard.core(1), &stop, 220_000, Dice::cast().below(u64::MAX));
     shard.promote(1, 2).await;
     let replica = shard.core(2).clone();
-    until("the copy is in force", || replica.engine.report.told().whole_of.is_some_and(|w| w.epoch.0 == 2))
+    until("the copy is in force", || replica.engine.report.snapshot().synced_with.is_some_and(|w| w.epoch.0 == 2))
         .await;
     stop.store(true, Ordering::Relaxed);
     assert!(writing.await.expect("no panic") > 1000, "there was no load");
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     assert_equal(shard.core(1), shard.core(2));
     assert!(contents(shard.core(2)).len() > 150_000);
     shard.stop().await;
@@ -76,12 +76,12 @@ async fn some_copy_differs(rules: Rules, tries: u32) -> bool {
         shard.promote(1, 2).await;
         let replica = shard.core(2).clone();
         until("the copy is in force", || {
-            replica.engine.report.told().whole_of.is_some_and(|w| w.epoch.0 == 2)
+            replica.engine.report.snapshot().synced_with.is_some_and(|w| w.epoch.0 == 2)
         })
         .await;
         stop.store(true, Ordering::Relaxed);
         writing.await.expect("no panic");
-        shard.level(1, 2).await;
+        shard.until_synced(1, 2).await;
         let differs = first_difference(&contents(shard.core(1)), &contents(shard.core(2))).is_some();
         shard.stop().await;
         if differs {
@@ -92,7 +92,7 @@ async fn some_copy_differs(rules: Rules, tries: u32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn markers_under_the_hold_make_every_copy_right() {
+async fn markers_under_the_lane_lock_make_every_copy_correct() {
     assert!(!some_copy_differs(Rules::ALL, 3).await);
 }
 
@@ -107,7 +107,7 @@ async fn without_markers_that_begin_the_copy_a_copy_is_wrong() {
 async fn an_interrupted_copy_starts_over_and_the_old_data_answers_meanwhile() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     set(shard.core(1), "of old", b"value");
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     fill(shard.core(1), 60_000);
@@ -116,40 +116,40 @@ async fn an_interrupted_copy_starts_over_and_the_old_data_answers_meanwhile() {
     let replica = shard.core(2).clone();
     for _ in 0..3 {
         until("a copy is under way", || {
-            replica.replication.link().copying.is_some_and(|copy| copy.keys > 0) || is_whole(&replica)
+            replica.replication.link().copying.is_some_and(|copy| copy.keys > 0) || is_synced(&replica)
         })
         .await;
-        if !is_whole(&replica) {
+        if !is_synced(&replica) {
             // The copy may be swapped in during the first count. The second count then sees all of it.
             let keys = || contents(&replica).len();
             assert!(keys() == 1 || keys() == 60_001, "a half copy is seen");
-            let says = replica.engine.report.told().whole_of;
+            let says = replica.engine.report.snapshot().synced_with;
             assert!(says.is_none_or(|whole| whole.epoch.0 == 2), "the old copy is called complete: {says:?}");
         }
         shard.net.cut();
     }
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     assert_equal(shard.core(1), &replica);
     shard.stop().await;
 }
 
-fn is_whole(core: &crate::services::Services) -> bool {
-    core.engine.report.told().whole_of.is_some_and(|whole| whole.epoch.0 == 2)
+fn is_synced(core: &crate::services::Services) -> bool {
+    core.engine.report.snapshot().synced_with.is_some_and(|whole| whole.epoch.0 == 2)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_for_one_replica_disturbs_no_other_and_a_flush_in_the_middle_is_a_flush() {
+async fn full_sync_leaves_other_replicas_alone_and_honours_a_concurrent_flush() {
     let mut shard = Shard::start(2, BACKLOG, Rules::ALL).await;
     fill(shard.core(1), 30_000);
-    shard.level(1, 2).await;
-    shard.level(1, 3).await;
+    shard.until_synced(1, 2).await;
+    shard.until_synced(1, 3).await;
     let receiver = shard.nodes[2].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     shard.core(3).engine.log.start_over(Default::default(), Vec::new());
     shard.promote(1, 2).await;
     let third = shard.core(3).clone();
     until("a copy is under way", || {
-        third.replication.link().copying.is_some_and(|copy| copy.keys > 0) || is_whole(&third)
+        third.replication.link().copying.is_some_and(|copy| copy.keys > 0) || is_synced(&third)
     })
     .await;
     let core = shard.core(1).clone();
@@ -160,7 +160,7 @@ async fn a_copy_for_one_replica_disturbs_no_other_and_a_flush_in_the_middle_is_a
     .await
     .expect("no panic");
     for replica in [2, 3] {
-        shard.level(1, replica).await;
+        shard.until_synced(1, replica).await;
         assert_equal(shard.core(1), shard.core(replica));
         assert_eq!(contents(shard.core(replica)).len(), 500);
     }
@@ -187,10 +187,10 @@ async fn a_value_larger_than_a_hold_is_copied_in_parts_while_it_changes() {
     });
     shard.promote(1, 2).await;
     let replica = shard.core(2).clone();
-    until("the copy is in force", || is_whole(&replica)).await;
+    until("the copy is in force", || is_synced(&replica)).await;
     stop.store(true, Ordering::Relaxed);
     writing.await.expect("no panic");
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     assert_equal(shard.core(1), shard.core(2));
     shard.stop().await;
 }

@@ -1,6 +1,6 @@
 //! Tests of streaming replication: broken links, partial syncs, promotions and admission.
 
-use super::super::admission::judge;
+use super::super::admission::admit;
 use super::super::receiver::{Link, LinkError, Target};
 use super::super::wire::{Answer, Hello, Message, Refusal};
 use super::pair::*;
@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 const BACKLOG: u64 = 64 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_under_random_writes_and_cuts_ends_up_equal_and_its_log_is_a_prefix() {
+async fn replica_converges_under_random_writes_and_cuts_and_its_log_is_a_prefix() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     let mut dice = Dice::cast();
     for _ in 0..12 {
@@ -33,13 +33,13 @@ async fn a_replica_under_random_writes_and_cuts_ends_up_equal_and_its_log_is_a_p
         shard.net.cut();
         writing.await.expect("no panic");
     }
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     // The cuts may have kept every full sync from finishing before the last write.
     set(shard.core(1), "last", b"behind any copy");
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     let (primary, replica) = (shard.core(1), shard.core(2));
     assert_equal(primary, replica);
-    let (first, _) = replica.engine.log.held();
+    let (first, _) = replica.engine.log.backlog();
     let behind = Position { batch: capstan_proto::ids::BatchNumber(first.max(2) - 1), epoch: ShardEpoch(1) };
     let theirs = replica.engine.log.read_after(behind, usize::MAX).expect("held");
     let ours = primary.engine.log.read_after(behind, usize::MAX).expect("held");
@@ -51,7 +51,7 @@ async fn a_replica_under_random_writes_and_cuts_ends_up_equal_and_its_log_is_a_p
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_applies_large_batches_with_all_its_workers_ends_up_equal() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     let mut dice = Dice::cast();
     let writers: Vec<_> = (0..3u8)
         .map(|writer| {
@@ -69,35 +69,35 @@ async fn a_replica_that_applies_large_batches_with_all_its_workers_ends_up_equal
     for writer in writers {
         writer.await.expect("no panic");
     }
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     assert_equal(shard.core(1), shard.core(2));
     assert_eq!(shard.core(1).engine.log.last(), shard.core(2).engine.log.last());
     shard.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_comes_back_goes_on_from_its_position_and_is_not_copied_again() {
+async fn reconnecting_replica_gets_a_partial_sync() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     (0..1000).for_each(|n| set(shard.core(1), &format!("key{n}"), b"first"));
-    shard.level(1, 2).await;
-    assert_eq!(shard.core(1).replication.copies.load(Relaxed), 1);
+    shard.until_synced(1, 2).await;
+    assert_eq!(shard.core(1).replication.full_syncs.load(Relaxed), 1);
     for round in 1..=3 {
         shard.net.cut();
         (0..1000).for_each(|n| set(shard.core(1), &format!("key{n}"), format!("{round}").as_bytes()));
-        shard.level(1, 2).await;
+        shard.until_synced(1, 2).await;
         assert_equal(shard.core(1), shard.core(2));
     }
     let replication = &shard.core(1).replication;
-    assert_eq!(replication.copies.load(Relaxed), 1);
-    assert!(replication.continued.load(Relaxed) >= 3);
+    assert_eq!(replication.full_syncs.load(Relaxed), 1);
+    assert!(replication.partial_syncs.load(Relaxed) >= 3);
     shard.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_falls_out_of_the_log_is_copied_anew_and_answers_from_the_old_data_meanwhile() {
+async fn replica_beyond_the_backlog_gets_a_full_sync_and_serves_old_data_meanwhile() {
     let mut shard = Shard::start(1, 64 * 1024, Rules::ALL).await;
     set(shard.core(1), "key", b"old");
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     for batch in 0..30 {
@@ -106,22 +106,22 @@ async fn a_replica_that_falls_out_of_the_log_is_copied_anew_and_answers_from_the
         let _ = shard.core(1).engine.log.seal();
     }
     let needed = shard.core(2).engine.log.last().batch.0 + 1;
-    until("the log is trimmed", || shard.core(1).engine.log.held().0 > needed).await;
+    until("the log is trimmed", || shard.core(1).engine.log.backlog().0 > needed).await;
     assert_eq!(contents(shard.core(2)).len(), 1, "the old data is not there any more");
     shard.promote(1, 2).await;
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     assert_equal(shard.core(1), shard.core(2));
-    assert_eq!(shard.core(1).replication.copies.load(Relaxed), 2);
-    assert_eq!(shard.core(1).replication.refused_positions.load(Relaxed), 1);
+    assert_eq!(shard.core(1).replication.full_syncs.load(Relaxed), 2);
+    assert_eq!(shard.core(1).replication.partial_syncs_refused.load(Relaxed), 1);
     shard.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_promoted_replica_goes_on_and_the_old_primary_with_a_tail_is_copied_whole() {
+async fn promoted_replica_continues_and_old_primary_with_a_tail_gets_a_full_sync() {
     let mut shard = Shard::start(2, BACKLOG, Rules::ALL).await;
     (0..500).for_each(|n| set(shard.core(1), &format!("key{n}"), b"epoch 1"));
-    shard.level(1, 2).await;
-    shard.level(1, 3).await;
+    shard.until_synced(1, 2).await;
+    shard.until_synced(1, 3).await;
     // Stop the replicas, so that only the primary has the next writes.
     for at in [1, 2] {
         let receiver = shard.nodes[at].receiver.take().expect("it follows");
@@ -132,22 +132,22 @@ async fn a_promoted_replica_goes_on_and_the_old_primary_with_a_tail_is_copied_wh
         .await;
     shard.promote(2, 2).await;
     set(shard.core(2), "key1", b"epoch 2");
-    shard.level(2, 1).await;
-    shard.level(2, 3).await;
+    shard.until_synced(2, 1).await;
+    shard.until_synced(2, 3).await;
     assert_equal(shard.core(2), shard.core(1));
     assert_equal(shard.core(2), shard.core(3));
     assert!(!contents(shard.core(1)).contains_key(&(0, b"tail".to_vec())));
     let replication = &shard.core(2).replication;
-    assert_eq!(replication.copies.load(Relaxed), 1, "only the one with the tail is copied");
-    assert_eq!(replication.continued.load(Relaxed), 1, "the other goes on");
+    assert_eq!(replication.full_syncs.load(Relaxed), 1, "only the one with the tail is copied");
+    assert_eq!(replication.partial_syncs.load(Relaxed), 1, "the other goes on");
     shard.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_is_promoted_while_a_long_read_goes_on_and_logs_what_is_written_from_then_on() {
+async fn replica_promoted_during_a_long_read_logs_later_writes() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     set(shard.core(1), "key", b"epoch 1");
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     let core = shard.core(2).clone();
     let read = core.engine.lanes.of(Slot::of_key(b"key"));
     let other = (0..)
@@ -160,18 +160,18 @@ async fn a_replica_is_promoted_while_a_long_read_goes_on_and_logs_what_is_writte
     set(&core, &other, b"epoch 2");
     drop(held);
     set(&core, "key", b"epoch 2");
-    shard.level(2, 1).await;
+    shard.until_synced(2, 1).await;
     assert_equal(&core, shard.core(1));
     assert_eq!(contents(&core).len(), 2);
-    assert_eq!(core.replication.copies.load(Relaxed), 0, "the old primary goes on from its log");
+    assert_eq!(core.replication.full_syncs.load(Relaxed), 0, "the old primary goes on from its log");
     shard.stop().await;
 }
 
 /// All data has already arrived, so the replica never has to wait for the network.
 #[tokio::test]
-async fn a_replica_that_has_much_to_take_in_answers_its_clients_meanwhile() {
+async fn replica_answers_clients_while_it_catches_up() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     let (primary, replica) = (shard.core(1).clone(), shard.core(2).clone());
@@ -209,7 +209,7 @@ async fn a_replica_that_has_much_to_take_in_answers_its_clients_meanwhile() {
 async fn a_receiver_that_is_stopped_has_applied_everything_that_was_acknowledged() {
     for _ in 0..10 {
         let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
-        shard.level(1, 2).await;
+        shard.until_synced(1, 2).await;
         let core = shard.core(1).clone();
         let level = core.engine.log.last().batch.0;
         let writing = tokio::task::spawn_blocking(move || {
@@ -236,9 +236,9 @@ async fn a_receiver_that_is_stopped_has_applied_everything_that_was_acknowledged
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledgements_reach_the_newest_batch_and_the_clock_comes_back() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
-    shard.core(1).engine.serving.set_until(capstan_proto::env::Boot(u64::MAX));
+    shard.core(1).engine.serving.set_until(capstan_proto::env::BootInstant(u64::MAX));
     set(shard.core(1), "key", b"value");
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     let last = shard.core(1).engine.log.last().batch.0;
     until("everything is acknowledged", || shard.core(1).engine.log.count_acked(last) == 1).await;
     shard.core(2).engine.lanes.tagging().raise_level(capstan_proto::level::Level::SIXTH);
@@ -258,10 +258,10 @@ async fn a_replica_says_that_its_link_is_up_only_once_it_serves_reads() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     for whole in [false, true] {
         crate::view::samples::change(&mut shard.topology, 2, |row| row.whole = whole);
-        shard.hear(2, 1, 1).await;
+        shard.install(2, 1, 1).await;
         shard.follow(2, 1, 1);
         until("frames come", || shard.core(2).replication.link().up).await;
-        shard.level(1, 2).await;
+        shard.until_synced(1, 2).await;
         let says =
             || crate::replication::facts::ReplicationFacts::collect(&shard.core(2).replication).link_up;
         until("it says what a reader would find", || says() == whole).await;
@@ -282,34 +282,34 @@ fn hello() -> Hello {
 }
 
 #[tokio::test]
-async fn only_a_replica_of_this_shard_in_its_present_life_is_served_and_only_by_the_primary() {
+async fn only_the_primary_admits_and_only_current_replicas_of_its_shard() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     let seen_by = |byte: u8, topology| {
         View::new(Arc::new(topology), node(byte), Some(life(byte)), ViewSource::Live, UnixMs(0))
     };
     let view = seen_by(1, shard.topology.clone());
-    let good = judge(&hello(), &view);
+    let good = admit(&hello(), &view);
     assert!(good.is_ok(), "{good:?}");
     let stranger = Hello { node: node(9), ..hello() };
-    assert_eq!(judge(&stranger, &view), Err(Refusal::NoReplica));
+    assert_eq!(admit(&stranger, &view), Err(Refusal::NoReplica));
     let of_old = Hello { incarnation: life(3), ..hello() };
-    assert_eq!(judge(&of_old, &view), Err(Refusal::NoReplica));
+    assert_eq!(admit(&of_old, &view), Err(Refusal::NoReplica));
     let primary_itself = Hello { node: node(1), incarnation: life(1), ..hello() };
-    assert_eq!(judge(&primary_itself, &view), Err(Refusal::NoReplica));
+    assert_eq!(admit(&primary_itself, &view), Err(Refusal::NoReplica));
     for epoch in [0, 2] {
         let other = Hello { epoch: ShardEpoch(epoch), ..hello() };
-        assert_eq!(judge(&other, &view), Err(Refusal::OtherEpoch));
+        assert_eq!(admit(&other, &view), Err(Refusal::OtherEpoch));
     }
     let foreign = Hello { group: GroupId([8; 16]), ..hello() };
-    assert_eq!(judge(&foreign, &view), Err(Refusal::OtherGroup));
+    assert_eq!(admit(&foreign, &view), Err(Refusal::OtherGroup));
     let elsewhere = Hello { shard: ShardId([1; 20]), ..hello() };
-    assert_eq!(judge(&elsewhere, &view), Err(Refusal::NotPrimary));
-    assert_eq!(judge(&hello(), &seen_by(2, shard.topology.clone())), Err(Refusal::NotPrimary));
+    assert_eq!(admit(&elsewhere, &view), Err(Refusal::NotPrimary));
+    assert_eq!(admit(&hello(), &seen_by(2, shard.topology.clone())), Err(Refusal::NotPrimary));
     let mut topology = shard.topology.clone();
     let mut row = topology.nodes[&node(2)].clone();
     row.dead = true;
     topology.set(Row::Node(row));
-    assert_eq!(judge(&hello(), &seen_by(1, topology)), Err(Refusal::NoReplica));
+    assert_eq!(admit(&hello(), &seen_by(1, topology)), Err(Refusal::NoReplica));
     shard.stop().await;
 }
 
@@ -317,35 +317,35 @@ async fn only_a_replica_of_this_shard_in_its_present_life_is_served_and_only_by_
 async fn a_primary_of_an_older_epoch_is_not_followed_and_its_replica_is_not_counted() {
     let mut shard = Shard::start(2, BACKLOG, Rules::ALL).await;
     set(shard.core(1), "key", b"value");
-    shard.level(1, 2).await;
-    shard.level(1, 3).await;
+    shard.until_synced(1, 2).await;
+    shard.until_synced(1, 3).await;
     shard.promote(2, 2).await;
-    shard.level(2, 3).await;
+    shard.until_synced(2, 3).await;
     // Node 2 refuses a replica that still knows only epoch 1.
     let view = shard.core(2).engine.view_snapshot();
     let late = Hello { node: node(3), incarnation: life(3), ..hello() };
-    assert_eq!(judge(&late, &view), Err(Refusal::OtherEpoch));
+    assert_eq!(admit(&late, &view), Err(Refusal::OtherEpoch));
     until("the old primary has no followers", || shard.core(1).engine.log.followers().is_empty()).await;
     shard.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_hears_of_a_promotion_first_is_taken_in_when_its_primary_hears_of_it() {
+async fn replica_that_sees_a_promotion_first_is_admitted_once_the_primary_does() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     set(shard.core(1), "key", b"value");
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     shard.decide(2, 2);
     // The new primary stops following, but still has only the old cluster state.
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
-    shard.hear(1, 2, 2).await;
+    shard.install(1, 2, 2).await;
     let made = shard.net.made.load(Relaxed);
     shard.follow(1, 2, 2);
     until("node 1 dials", || shard.net.made.load(Relaxed) > made).await;
     // A refusal would come immediately, and a retry after the first backoff.
     tokio::time::sleep(Duration::from_millis(60)).await;
-    shard.hear(2, 2, 2).await;
-    shard.level(2, 1).await;
+    shard.install(2, 2, 2).await;
+    shard.until_synced(2, 1).await;
     assert_eq!(shard.net.made.load(Relaxed), made + 1, "it was refused");
     shard.stop().await;
 }
@@ -354,7 +354,7 @@ async fn a_replica_that_hears_of_a_promotion_first_is_taken_in_when_its_primary_
 async fn the_positions_of_another_shard_mean_nothing() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     set(shard.core(1), "key", b"value");
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     let receiver = shard.nodes[1].receiver.take().expect("it follows");
     receiver.stop_and_join().await;
     let core = shard.core(2);
@@ -362,7 +362,7 @@ async fn the_positions_of_another_shard_mean_nothing() {
     assert_ne!(core.engine.log.last(), Position::default());
     let elsewhere =
         super::super::Receiver::start(&core.replication, ShardId([0xb2; 20]), node(1), ShardEpoch(1));
-    assert_eq!((core.engine.log.last(), core.engine.report.told().whole_of), (Position::default(), None));
+    assert_eq!((core.engine.log.last(), core.engine.report.snapshot().synced_with), (Position::default(), None));
     elsewhere.stop_and_join().await;
     shard.stop().await;
 }

@@ -4,7 +4,7 @@ use super::super::receiver::Receiver;
 use crate::config::Config;
 use crate::config::load::load;
 use crate::engine::run_batcher;
-use crate::log::Wanted;
+use crate::log::LogWanted;
 use crate::services::{Services, peer_port};
 use crate::store::object::{End, Kind, hash, list};
 use crate::store::{Change, Effect, Lanes, NodeWide, rebuild};
@@ -175,7 +175,7 @@ impl Shard {
         self.decide(byte, epoch);
         let all = 1..=self.nodes.len() as u8;
         for other in all.clone() {
-            self.hear(other, byte, epoch).await;
+            self.install(other, byte, epoch).await;
         }
         for other in all.filter(|other| *other != byte) {
             self.follow(other, byte, epoch);
@@ -189,7 +189,7 @@ impl Shard {
     }
 
     /// Installs the decided topology on node `other`.
-    pub(crate) async fn hear(&mut self, other: u8, byte: u8, epoch: u64) {
+    pub(crate) async fn install(&mut self, other: u8, byte: u8, epoch: u64) {
         let topology = Arc::new(self.topology.clone());
         let each = &mut self.nodes[usize::from(other) - 1];
         let receiver = each.receiver.take();
@@ -205,7 +205,7 @@ impl Shard {
                     core.engine.log.step_down();
                 }
                 core.engine.log.open_epoch(ShardEpoch(epoch));
-                core.engine.log.begin(Wanted::Yes);
+                core.engine.log.begin(LogWanted::Yes);
             } else {
                 core.engine.log.step_down();
             }
@@ -227,14 +227,14 @@ impl Shard {
     }
 
     /// Waits until `replica` has applied everything that `primary` has.
-    pub(crate) async fn level(&self, primary: u8, replica: u8) {
+    pub(crate) async fn until_synced(&self, primary: u8, replica: u8) {
         let (primary, who, replica) = (self.core(primary), node(replica), self.core(replica));
         let epoch = primary.engine.log.last().epoch;
         // A replica logs a batch just before it applies it, and acknowledges it afterwards, so wait for the
         // acknowledgement.
-        let acked = || primary.engine.log.followers().iter().find(|it| it.who == who).map(|it| it.acked);
+        let acked = || primary.engine.log.followers().iter().find(|it| it.node == who).map(|it| it.acked);
         until("the replica is level", || {
-            let whole = replica.engine.report.told().whole_of.is_some_and(|whole| whole.epoch == epoch);
+            let whole = replica.engine.report.snapshot().synced_with.is_some_and(|whole| whole.epoch == epoch);
             // The order matters: effects that are drained after the first check are seen by the next one.
             let drained = is_drained(primary);
             let last = primary.engine.log.last();
@@ -256,7 +256,7 @@ impl Shard {
 /// Returns whether all recorded effects are in the log.
 fn is_drained(core: &Services) -> bool {
     let tagging = core.engine.lanes.tagging();
-    !tagging.has_something() && core.engine.log.last().batch.0 + 1 == tagging.open()
+    !tagging.has_dirty_lanes() && core.engine.log.last().batch.0 + 1 == tagging.open()
 }
 
 /// Waits for `condition`, and fails after a minute.

@@ -34,28 +34,28 @@ fn write(core: &Services, dice: &mut Dice, count: u32) {
 
 /// Node 1 writes a tail. Node 2 then takes over, runs `then` and continues to write. Returns the number of
 /// full syncs that node 2 made, and the first difference in the data.
-async fn after(rules: Rules, tail: fn(&Services), then: fn(&Services)) -> (u64, Option<String>) {
+async fn diverge_and_resync(rules: Rules, tail: fn(&Services), then: fn(&Services)) -> (u64, Option<String>) {
     let (mut shard, mut dice) = (Shard::start(1, 64 << 20, rules).await, Dice::cast());
     shard.topology.level = Level::FIFTH;
     let (old, new) = (Arc::clone(shard.core(1)), Arc::clone(shard.core(2)));
     set(&old, "{a}", b"of both");
     write(&old, &mut dice, 1000);
-    shard.level(1, 2).await;
+    shard.until_synced(1, 2).await;
     shard.decide(2, 2);
-    shard.hear(2, 2, 2).await;
+    shard.install(2, 2, 2).await;
     write(&old, &mut dice, 200);
     tail(&old);
-    shard.hear(1, 2, 2).await;
+    shard.install(1, 2, 2).await;
     then(&new);
     shard.follow(1, 2, 2);
     until("node 1 follows", || {
         write(&new, &mut dice, 50);
-        old.engine.report.told().whole_of.is_some()
+        old.engine.report.snapshot().synced_with.is_some()
     })
     .await;
-    shard.level(2, 1).await;
+    shard.until_synced(2, 1).await;
     shard.stop().await;
-    (new.replication.copies.load(Relaxed), first_difference(&contents(&new), &contents(&old)))
+    (new.replication.full_syncs.load(Relaxed), first_difference(&contents(&new), &contents(&old)))
 }
 
 fn rename(core: &Services) {
@@ -68,21 +68,21 @@ fn flush(core: &Services) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tail_is_rewound_by_its_keys_while_they_are_written_to() {
-    assert_eq!(after(Rules::ALL, rename, |_| ()).await, (0, None));
-    assert_eq!(after(Rules::ALL, |_| (), rename).await, (0, None));
+    assert_eq!(diverge_and_resync(Rules::ALL, rename, |_| ()).await, (0, None));
+    assert_eq!(diverge_and_resync(Rules::ALL, |_| (), rename).await, (0, None));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_keys_cannot_mend_is_copied_whole() {
+async fn full_sync_is_used_when_a_rewind_is_impossible() {
     let touch = |core: &Services| set(core, "{a}", b"of the tail");
-    assert_eq!(after(Rules::ALL, flush, |_| ()).await, (1, None));
-    assert_eq!(after(Rules::ALL, touch, flush).await, (1, None));
-    assert_eq!(after(Rules::ALL, touch, rename).await, (1, None));
-    assert_eq!(after(Rules::ALL, touch, |core| set(core, "{a}", &vec![1; 2 << 20])).await, (1, None));
+    assert_eq!(diverge_and_resync(Rules::ALL, flush, |_| ()).await, (1, None));
+    assert_eq!(diverge_and_resync(Rules::ALL, touch, flush).await, (1, None));
+    assert_eq!(diverge_and_resync(Rules::ALL, touch, rename).await, (1, None));
+    assert_eq!(diverge_and_resync(Rules::ALL, touch, |core| set(core, "{a}", &vec![1; 2 << 20])).await, (1, None));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(debug_assertions)]
 async fn without_rewind_diverged_log_a_tail_lives_on_in_the_replica() {
-    assert!(after(Rules::ALL.without(Rule::TailIsNotContinued), rename, |_| ()).await.1.is_some());
+    assert!(diverge_and_resync(Rules::ALL.without(Rule::TailIsNotContinued), rename, |_| ()).await.1.is_some());
 }

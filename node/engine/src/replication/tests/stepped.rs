@@ -5,7 +5,7 @@ use super::super::intake::Intake;
 use super::super::receiver::{LinkError, Target};
 use super::super::wire::{Hello, Inbox, Message, Received, Side};
 use super::pair::{GROUP, SHARD, led_by, life, node, row};
-use crate::log::Wanted;
+use crate::log::LogWanted;
 use crate::services::{Services, peer_port};
 use crate::view::{View, ViewSource};
 use capstan_proto::env::UnixMs;
@@ -40,7 +40,7 @@ pub(crate) fn promote(core: &Services, epoch: u64) {
     )));
     core.engine.lanes.tagging().raise_level(Level::FIFTH);
     core.engine.log.open_epoch(ShardEpoch(epoch));
-    core.engine.log.begin(Wanted::Yes);
+    core.engine.log.begin(LogWanted::Yes);
 }
 
 pub(crate) struct Link<'a> {
@@ -52,13 +52,13 @@ pub(crate) struct Link<'a> {
 
 impl<'a> Link<'a> {
     pub(crate) fn new(primary: Arc<Services>, replica: &'a Arc<Services>) -> Self {
-        let (epoch, (wire, far)) = (primary.engine.log.leads(), tokio::io::duplex(1 << 30));
+        let (epoch, (wire, far)) = (primary.engine.log.primary_epoch(), tokio::io::duplex(1 << 30));
         let session = Box::pin(async move {
             peer_port::serve(&primary, Box::new(far), ([127, 0, 0, 1], 1).into(), &Semaphore::new(1)).await
         });
         let intake = Intake::new(&replica.replication, Target { shard: SHARD, primary: node(1), epoch });
         let mut link = Self { session, wire, inbox: Inbox::new(Side::Replica), intake };
-        link.say(&Message::Hello(Hello {
+        link.send(&Message::Hello(Hello {
             group: GROUP,
             shard: SHARD,
             node: node(2),
@@ -68,11 +68,11 @@ impl<'a> Link<'a> {
             starts: replica.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect(),
         }));
         // A replica with a failed disk may send this at any time, even before the keys of its tail.
-        link.say(&Message::Holds(0));
+        link.send(&Message::Applied(0));
         link
     }
 
-    fn say(&mut self, message: &Message) {
+    fn send(&mut self, message: &Message) {
         assert!(poll(pin!(self.wire.write_all(&message.to_bytes().expect("small")))).is_ready());
     }
 
@@ -81,18 +81,18 @@ impl<'a> Link<'a> {
         if let Poll::Ready(why) = poll(self.session.as_mut()) {
             panic!("the session has ended: {why}");
         }
-        let _ = poll(pin!(self.wire.read_buf(self.inbox.room())));
+        let _ = poll(pin!(self.wire.read_buf(self.inbox.buffer_mut())));
         self.inbox.pop().expect("sound")
     }
 
     /// Lets the replica process `received`. Returns `false` if the link has ended because a rewind is
     /// impossible.
     pub(crate) async fn take(&mut self, received: Received) -> bool {
-        match self.intake.take(received).await {
+        match self.intake.process(received).await {
             Err(LinkError::NoRewind(_)) => return false,
             taken => taken.expect("what a primary sends fits"),
         }
-        self.intake.take_reply().iter().for_each(|reply| self.say(reply));
+        self.intake.take_reply().iter().for_each(|reply| self.send(reply));
         true
     }
 

@@ -18,17 +18,17 @@ use serde::{Deserialize, Serialize};
 /// The version byte of [`MigrationRequest`] and [`Refusal`].
 const FORMAT: u8 = 1;
 
-pub(crate) const WISH: u16 = 8;
+pub(crate) const REQUEST: u16 = 8;
 const REFUSED: u16 = 9;
 const BEGIN: u16 = 10;
 pub(crate) const PART: u16 = 11;
-const STILL: u16 = 12;
+const KEEPALIVE: u16 = 12;
 const END: u16 = 13;
 pub(crate) const TAKEN: u16 = 14;
 
 /// The first message from the target's primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Wish {
+pub(crate) struct MigrationRequest {
     /// The target's meta group.
     pub group: GroupId,
     /// The shard that owns the slots.
@@ -46,7 +46,7 @@ pub(crate) struct Wish {
     pub incarnation: Incarnation,
 }
 
-impl Wish {
+impl MigrationRequest {
     /// Returns the id of the requested migration.
     #[must_use]
     pub(crate) const fn id(&self) -> MigrationId {
@@ -79,9 +79,9 @@ pub(crate) enum Refusal {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Moving {
+pub(crate) enum MigrationMessage {
     /// The target's first message.
-    Wish(Wish),
+    Request(MigrationRequest),
     /// The source refuses the request, and sends nothing more.
     Refused(Refusal),
     /// The source accepts the request, and announces the approximate size of the data.
@@ -98,7 +98,7 @@ pub(crate) enum Moving {
         effects: Bytes,
     },
     /// Sent by a source that has nothing else to send.
-    Still,
+    Keepalive,
     /// The source has sent everything, and no longer serves the slots.
     End {
         /// The total bytes of effects sent.
@@ -112,14 +112,14 @@ pub(crate) enum Moving {
     },
 }
 
-impl Moving {
+impl MigrationMessage {
     pub(crate) const fn kind(&self) -> u16 {
         match self {
-            Self::Wish(_) => WISH,
+            Self::Request(_) => REQUEST,
             Self::Refused(_) => REFUSED,
             Self::Begin { .. } => BEGIN,
             Self::Part { .. } => PART,
-            Self::Still => STILL,
+            Self::Keepalive => KEEPALIVE,
             Self::End { .. } => END,
             Self::Taken { .. } => TAKEN,
         }
@@ -127,17 +127,17 @@ impl Moving {
 
     /// Returns whether `kind` is a migration message.
     pub(crate) fn has(kind: u16) -> bool {
-        (WISH..=TAKEN).contains(&kind)
+        (REQUEST..=TAKEN).contains(&kind)
     }
 
     /// Returns whether `kind` is a message that a source sends.
     pub(crate) const fn is_of_source(kind: u16) -> bool {
-        matches!(kind, REFUSED | BEGIN | PART | STILL | END)
+        matches!(kind, REFUSED | BEGIN | PART | KEEPALIVE | END)
     }
 
     pub(crate) fn put(&self, out: &mut BytesMut) -> Result<(), WireError> {
         match self {
-            Self::Wish(wish) => out.extend_from_slice(&codec::encode(FORMAT, wish)?),
+            Self::Request(wish) => out.extend_from_slice(&codec::encode(FORMAT, wish)?),
             Self::Refused(refusal) => out.extend_from_slice(&codec::encode(FORMAT, refusal)?),
             Self::Begin { keys, bytes } => {
                 out.put_u64_le(*keys);
@@ -149,7 +149,7 @@ impl Moving {
                 out.put_u64_le(*keys);
                 out.extend_from_slice(effects);
             }
-            Self::Still => {}
+            Self::Keepalive => {}
             Self::End { bytes } | Self::Taken { bytes } => out.put_u64_le(*bytes),
         }
         Ok(())
@@ -158,7 +158,7 @@ impl Moving {
     pub(crate) fn read(kind: u16, mut body: Bytes) -> Result<Self, WireError> {
         let exactly = |want| if body.len() == want { Ok(()) } else { Err(WireError::Length(kind)) };
         match kind {
-            WISH => Ok(Self::Wish(codec::decode(FORMAT, &body)?)),
+            REQUEST => Ok(Self::Request(codec::decode(FORMAT, &body)?)),
             REFUSED => Ok(Self::Refused(codec::decode(FORMAT, &body)?)),
             BEGIN => exactly(16).map(|()| Self::Begin { keys: body.get_u64_le(), bytes: body.get_u64_le() }),
             PART if body.len() < 12 => Err(WireError::Length(kind)),
@@ -166,10 +166,10 @@ impl Moving {
                 let (sum, keys) = (body.get_u32_le(), body.get_u64_le());
                 match crc32c::crc32c(&body) == sum {
                     true => Ok(Self::Part { keys, effects: body }),
-                    false => Err(WireError::Sum),
+                    false => Err(WireError::Checksum),
                 }
             }
-            STILL => exactly(0).map(|()| Self::Still),
+            KEEPALIVE => exactly(0).map(|()| Self::Keepalive),
             END => exactly(8).map(|()| Self::End { bytes: body.get_u64_le() }),
             TAKEN => exactly(8).map(|()| Self::Taken { bytes: body.get_u64_le() }),
             unknown => Err(WireError::OutOfPlace(unknown)),

@@ -14,12 +14,12 @@
 pub(crate) mod migration;
 
 use super::scripts::{self, ScriptUpdate};
-use crate::store::frame::{Frame, FrameError, HEAD, Head};
+use crate::store::frame::{Frame, FrameError, FRAME_HEADER_BYTES, Head};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::slot::Slot;
-use migration::Moving;
+use migration::MigrationMessage;
 use serde::{Deserialize, Serialize};
 
 /// The version of the peer protocol.
@@ -33,11 +33,11 @@ const FORMAT: u8 = 1;
 /// The most bytes that are reserved for a message before its body arrives.
 pub(crate) const RESERVE_MAX: usize = 1 << 20;
 /// The usual size of a read on a replica or a migration target.
-pub(crate) const READ: usize = 256 * 1024;
+pub(crate) const READ_BYTES: usize = 256 * 1024;
 /// The length limit for message kinds that have no limit of their own.
-const SHORT_MAX: usize = 64 * 1024;
+const SHORT_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// The length limit for the list of keys that a tail has touched. It allows about 150,000 keys.
-pub(super) const TOUCHED_MAX: usize = 4 << 20;
+pub(super) const TOUCHED_KEYS_BYTES_MAX: usize = 4 << 20;
 
 /// An epoch and the number of its first batch.
 pub(crate) type Start = (u64, u64);
@@ -162,9 +162,9 @@ pub(crate) enum Message {
     /// The newest batch that the replica has fsynced. Requires feature level 5.
     Synced(u64),
     /// Asks the replica to fsync what it has. Requires feature level 5.
-    Urge,
+    RequestFsync,
     /// The newest batch that a replica with a failed disk has applied. Requires feature level 5.
-    Holds(u64),
+    Applied(u64),
     /// Returns the replica's clock value while the primary's lease is valid. Also serves as a keepalive.
     Echo {
         /// 0 if there is no value to echo, or the primary has no lease.
@@ -173,18 +173,18 @@ pub(crate) enum Message {
     /// The interval between echoes that the replica wants, in milliseconds. Requires feature level 6.
     EchoEvery(u64),
     /// Requests an immediate acknowledgement, because something is waiting for it.
-    Ask,
+    RequestAck,
     /// The keys that a replica's tail has touched, encoded as effects that delete them.
     Touched(Bytes),
     /// The replica cannot list those keys, and asks for a full sync.
-    WantsCopy,
+    RequestFullSync,
     /// A change to the script cache. Requires feature level 6.
     Script(ScriptUpdate),
     /// A message of a slot migration.
-    Moving(Moving),
+    Migration(MigrationMessage),
     /// The first message from an admin command. The rest of the connection uses the protocol in
     /// `backup/wire.rs`.
-    Verb,
+    Admin,
 }
 
 const KIND_HELLO: u16 = 1;
@@ -194,12 +194,12 @@ const KIND_COPY_END: u16 = 4;
 const KIND_ACK: u16 = 5;
 const KIND_SYNCED: u16 = 32;
 const KIND_ECHO: u16 = 6;
-const KIND_ASK: u16 = 7;
+const KIND_REQUEST_ACK: u16 = 7;
 const KIND_TOUCHED: u16 = 33;
-const KIND_WANTS_COPY: u16 = 34;
-const KIND_URGE: u16 = 38;
-const KIND_HOLDS: u16 = 39;
-const KIND_VERB: u16 = 48;
+const KIND_REQUEST_FULL_SYNC: u16 = 34;
+const KIND_REQUEST_FSYNC: u16 = 38;
+const KIND_APPLIED: u16 = 39;
+const KIND_ADMIN: u16 = 48;
 const KIND_ECHO_EVERY: u16 = 70;
 
 /// Why a message could not be encoded or decoded.
@@ -223,7 +223,7 @@ pub(crate) enum WireError {
     Length(u16),
     /// The checksum of a piece, a migration part or a script does not match.
     #[error("checksum mismatch in a message")]
-    Sum,
+    Checksum,
     #[error("slot {0} does not exist")]
     Slot(u16),
     /// A malformed frame.
@@ -243,16 +243,16 @@ impl Message {
             Self::CopyEnd { .. } => KIND_COPY_END,
             Self::Ack(_) => KIND_ACK,
             Self::Synced(_) => KIND_SYNCED,
-            Self::Urge => KIND_URGE,
-            Self::Holds(_) => KIND_HOLDS,
+            Self::RequestFsync => KIND_REQUEST_FSYNC,
+            Self::Applied(_) => KIND_APPLIED,
             Self::Echo { .. } => KIND_ECHO,
             Self::EchoEvery(_) => KIND_ECHO_EVERY,
-            Self::Ask => KIND_ASK,
+            Self::RequestAck => KIND_REQUEST_ACK,
             Self::Touched(_) => KIND_TOUCHED,
-            Self::WantsCopy => KIND_WANTS_COPY,
-            Self::Verb => KIND_VERB,
+            Self::RequestFullSync => KIND_REQUEST_FULL_SYNC,
+            Self::Admin => KIND_ADMIN,
             Self::Script(_) => scripts::KIND,
-            Self::Moving(moving) => moving.kind(),
+            Self::Migration(moving) => moving.kind(),
         }
     }
 
@@ -276,15 +276,15 @@ impl Message {
                 out.put_u64_le(ack.clock_ms);
                 out.put_u64_le(ack.copied);
             }
-            Self::Synced(number) | Self::Holds(number) | Self::EchoEvery(number) => out.put_u64_le(*number),
+            Self::Synced(number) | Self::Applied(number) | Self::EchoEvery(number) => out.put_u64_le(*number),
             Self::Echo { clock_ms } => out.put_u64_le(*clock_ms),
             Self::Touched(keys) => out.extend_from_slice(keys),
-            Self::Ask | Self::Urge | Self::WantsCopy | Self::Verb => {}
+            Self::RequestAck | Self::RequestFsync | Self::RequestFullSync | Self::Admin => {}
             Self::Script(update) => update.put(&mut out),
-            Self::Moving(moving) => moving.put(&mut out)?,
+            Self::Migration(moving) => moving.put(&mut out)?,
         }
         let length = out.len() - PREFIX;
-        let fits = u32::try_from(length).ok().filter(|_| length <= most(self.kind()));
+        let fits = u32::try_from(length).ok().filter(|_| length <= length_max(self.kind()));
         let Some(length) = fits else { return Err(WireError::TooLong { kind: self.kind(), length }) };
         out[4..PREFIX].copy_from_slice(&length.to_le_bytes());
         Ok(out.freeze())
@@ -304,16 +304,16 @@ impl Message {
                 Self::Ack(Ack { number, clock_ms, copied: body.get_u64_le() })
             }),
             KIND_SYNCED => exactly(8).map(|()| Self::Synced(body.get_u64_le())),
-            KIND_URGE => exactly(0).map(|()| Self::Urge),
-            KIND_HOLDS => exactly(8).map(|()| Self::Holds(body.get_u64_le())),
+            KIND_REQUEST_FSYNC => exactly(0).map(|()| Self::RequestFsync),
+            KIND_APPLIED => exactly(8).map(|()| Self::Applied(body.get_u64_le())),
             KIND_ECHO => exactly(8).map(|()| Self::Echo { clock_ms: body.get_u64_le() }),
             KIND_ECHO_EVERY => exactly(8).map(|()| Self::EchoEvery(body.get_u64_le())),
-            KIND_ASK => exactly(0).map(|()| Self::Ask),
+            KIND_REQUEST_ACK => exactly(0).map(|()| Self::RequestAck),
             KIND_TOUCHED => Ok(Self::Touched(body)),
-            KIND_WANTS_COPY => exactly(0).map(|()| Self::WantsCopy),
-            KIND_VERB => exactly(0).map(|()| Self::Verb),
+            KIND_REQUEST_FULL_SYNC => exactly(0).map(|()| Self::RequestFullSync),
+            KIND_ADMIN => exactly(0).map(|()| Self::Admin),
             scripts::KIND => ScriptUpdate::read(body).map(Self::Script),
-            kind if Moving::has(kind) => Moving::read(kind, body).map(Self::Moving),
+            kind if MigrationMessage::has(kind) => MigrationMessage::read(kind, body).map(Self::Migration),
             unknown => Err(WireError::OutOfPlace(unknown)),
         }
     }
@@ -321,12 +321,12 @@ impl Message {
 
 /// Returns the maximum body length for a message kind. A piece can exceed its budget by one large value, and
 /// its buffer grows only as its bytes arrive.
-const fn most(kind: u16) -> usize {
+const fn length_max(kind: u16) -> usize {
     match kind {
         KIND_PIECE | migration::PART => u32::MAX as usize,
-        KIND_TOUCHED => TOUCHED_MAX,
+        KIND_TOUCHED => TOUCHED_KEYS_BYTES_MAX,
         scripts::KIND => scripts::LENGTH_MAX,
-        _ => SHORT_MAX,
+        _ => SHORT_MESSAGE_BYTES_MAX,
     }
 }
 
@@ -353,7 +353,7 @@ fn read_piece(mut body: Bytes) -> Result<Piece, WireError> {
     }
     let (copy, number, sum) = (body.get_u64_le(), body.get_u64_le(), body.get_u32_le());
     if crc32c::crc32c(&body) != sum {
-        return Err(WireError::Sum);
+        return Err(WireError::Checksum);
     }
     let count = body.get_u32_le() as usize;
     if body.len() / 2 < count {
@@ -379,7 +379,7 @@ pub(crate) enum Side {
 }
 
 impl Side {
-    const fn takes(self, kind: u16) -> bool {
+    const fn accepts(self, kind: u16) -> bool {
         match self {
             Self::Primary => {
                 matches!(
@@ -387,20 +387,20 @@ impl Side {
                     KIND_HELLO
                         | KIND_ACK
                         | KIND_SYNCED
-                        | KIND_HOLDS
+                        | KIND_APPLIED
                         | KIND_ECHO_EVERY
                         | KIND_TOUCHED
-                        | KIND_WANTS_COPY
-                        | KIND_VERB
-                        | migration::WISH
+                        | KIND_REQUEST_FULL_SYNC
+                        | KIND_ADMIN
+                        | migration::REQUEST
                         | migration::TAKEN
                 )
             }
             Self::Replica | Self::Target if kind == scripts::KIND => true,
             Self::Replica => {
-                matches!(kind, KIND_ANSWER | KIND_PIECE | KIND_COPY_END | KIND_ECHO | KIND_ASK | KIND_URGE)
+                matches!(kind, KIND_ANSWER | KIND_PIECE | KIND_COPY_END | KIND_ECHO | KIND_REQUEST_ACK | KIND_REQUEST_FSYNC)
             }
-            Self::Target => Moving::is_of_source(kind),
+            Self::Target => MigrationMessage::is_of_source(kind),
         }
     }
 }
@@ -419,41 +419,41 @@ pub(crate) struct Inbox {
     side: Side,
     bytes: BytesMut,
     /// Bytes still missing from the first message, or 0 if its header has not arrived.
-    lacks: usize,
+    missing_bytes: usize,
 }
 
 impl Inbox {
     #[must_use]
     pub(crate) fn new(side: Side) -> Self {
-        Self { side, bytes: BytesMut::new(), lacks: 0 }
+        Self { side, bytes: BytesMut::new(), missing_bytes: 0 }
     }
 
     /// Returns the buffer to read into, after ensuring that it has spare capacity.
-    pub(crate) fn room(&mut self) -> &mut BytesMut {
+    pub(crate) fn buffer_mut(&mut self) -> &mut BytesMut {
         let usual = match self.side {
             Side::Primary => 1024,
-            Side::Replica | Side::Target => READ,
+            Side::Replica | Side::Target => READ_BYTES,
         };
         // Use up the remaining capacity first, so that retained frames do not each pin a buffer of their own.
-        if self.bytes.capacity() - self.bytes.len() < (usual / 8).max(self.lacks.min(usual)) {
-            self.bytes.reserve(self.lacks.clamp(usual, RESERVE_MAX));
+        if self.bytes.capacity() - self.bytes.len() < (usual / 8).max(self.missing_bytes.min(usual)) {
+            self.bytes.reserve(self.missing_bytes.clamp(usual, RESERVE_MAX));
         }
         &mut self.bytes
     }
 
     /// Returns the next message or frame, or `None` until one has arrived completely.
     pub(crate) fn pop(&mut self) -> Result<Option<Received>, WireError> {
-        self.lacks = 0;
+        self.missing_bytes = 0;
         let Some(prefix) = self.bytes.first_chunk::<PREFIX>() else { return Ok(None) };
         if prefix[..2] != [VERSION, MAGIC] {
             return self.next_frame();
         }
         let kind = u16::from_le_bytes([prefix[2], prefix[3]]);
         let length = u32::from_le_bytes([prefix[4], prefix[5], prefix[6], prefix[7]]) as usize;
-        if !self.side.takes(kind) {
+        if !self.side.accepts(kind) {
             return Err(WireError::OutOfPlace(kind));
         }
-        if length > most(kind) {
+        if length > length_max(kind) {
             return Err(WireError::TooLong { kind, length });
         }
         if self.is_short_of(PREFIX + length) {
@@ -468,7 +468,7 @@ impl Inbox {
         if self.side != Side::Replica {
             return Err(WireError::Foreign);
         }
-        let Some(head) = self.bytes.first_chunk::<HEAD>() else {
+        let Some(head) = self.bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
             // Reject another protocol by its first bytes, without waiting for a full frame header.
             return if is_frame_like(&self.bytes) { Ok(None) } else { Err(WireError::Foreign) };
         };
@@ -481,8 +481,8 @@ impl Inbox {
     }
 
     fn is_short_of(&mut self, length: usize) -> bool {
-        self.lacks = length.saturating_sub(self.bytes.len());
-        self.lacks > 0
+        self.missing_bytes = length.saturating_sub(self.bytes.len());
+        self.missing_bytes > 0
     }
 }
 

@@ -38,17 +38,17 @@ fn all() -> Vec<Message> {
         Message::Ack(Ack { number: 1, clock_ms: 2, copied: 3 }),
         Message::Echo { clock_ms: 4 },
         Message::EchoEvery(25),
-        Message::Ask,
-        Message::Urge,
+        Message::RequestAck,
+        Message::RequestFsync,
     ]
 }
 
 fn side_of(message: &Message) -> Side {
-    if Side::Primary.takes(message.kind()) { Side::Primary } else { Side::Replica }
+    if Side::Primary.accepts(message.kind()) { Side::Primary } else { Side::Replica }
 }
 
 fn frame(number: u64, body: &[u8]) -> Frame {
-    let mut room = BytesMut::zeroed(HEAD);
+    let mut room = BytesMut::zeroed(FRAME_HEADER_BYTES);
     room.extend_from_slice(body);
     Frame::seal(room, at(1, number), Kind::Effects, 1)
 }
@@ -57,7 +57,7 @@ fn read_all(side: Side, bytes: &[u8], step: usize) -> Result<Vec<Received>, Wire
     let mut inbox = Inbox::new(side);
     let mut read = Vec::new();
     for chunk in bytes.chunks(step.max(1)) {
-        inbox.room().extend_from_slice(chunk);
+        inbox.buffer_mut().extend_from_slice(chunk);
         while let Some(received) = inbox.pop()? {
             read.push(received);
         }
@@ -102,16 +102,16 @@ fn frames_and_messages_come_apart_however_the_bytes_are_cut() {
 fn a_header_that_promises_four_gigabytes_reserves_at_most_one_megabyte() {
     let mut inbox = Inbox::new(Side::Replica);
     let header = [&[VERSION, MAGIC][..], &KIND_PIECE.to_le_bytes(), &u32::MAX.to_le_bytes()].concat();
-    inbox.room().extend_from_slice(&header);
+    inbox.buffer_mut().extend_from_slice(&header);
     assert_eq!(inbox.pop(), Ok(None));
-    assert!(inbox.room().capacity() <= RESERVE_MAX + READ, "{}", inbox.room().capacity());
+    assert!(inbox.buffer_mut().capacity() <= RESERVE_MAX + READ_BYTES, "{}", inbox.buffer_mut().capacity());
     // The accepting side rejects this message kind outright.
     let mut inbox = Inbox::new(Side::Primary);
     let header = [&[VERSION, MAGIC][..], &KIND_HELLO.to_le_bytes(), &u32::MAX.to_le_bytes()].concat();
-    inbox.room().extend_from_slice(&header);
+    inbox.buffer_mut().extend_from_slice(&header);
     let length = u32::MAX as usize;
     assert_eq!(inbox.pop(), Err(WireError::TooLong { kind: KIND_HELLO, length }));
-    assert!(inbox.room().capacity() <= 4096);
+    assert!(inbox.buffer_mut().capacity() <= 4096);
 }
 
 #[test]
@@ -120,12 +120,12 @@ fn a_damaged_piece_is_refused() {
     for at in PREFIX + 16..bytes.len() {
         let mut damaged = bytes.to_vec();
         damaged[at] ^= 0x10;
-        assert_eq!(read_all(Side::Replica, &damaged, bytes.len()), Err(WireError::Sum), "byte {at}");
+        assert_eq!(read_all(Side::Replica, &damaged, bytes.len()), Err(WireError::Checksum), "byte {at}");
     }
 }
 
 #[test]
-fn a_client_of_another_protocol_is_refused_at_its_first_words() {
+fn client_of_another_protocol_is_refused_at_its_first_bytes() {
     for side in [Side::Primary, Side::Replica] {
         assert_eq!(read_all(side, b"*1\r\n$4\r\nPING\r\n", 100), Err(WireError::Foreign));
     }
@@ -144,9 +144,9 @@ proptest! {
         let side = if replica { Side::Replica } else { Side::Primary };
         let mut inbox = Inbox::new(side);
         for chunk in bytes.chunks(step) {
-            inbox.room().extend_from_slice(chunk);
+            inbox.buffer_mut().extend_from_slice(chunk);
             let read = inbox.pop();
-            prop_assert!(inbox.room().capacity() <= RESERVE_MAX + 2 * READ);
+            prop_assert!(inbox.buffer_mut().capacity() <= RESERVE_MAX + 2 * READ_BYTES);
             if read.is_err() { break; }
         }
     }

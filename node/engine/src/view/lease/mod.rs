@@ -12,7 +12,7 @@
 //! This module reads no clock, sends nothing and touches no lane. `control/mod.rs` and `control/heartbeat.rs`
 //! do that.
 
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::Topology;
@@ -66,17 +66,17 @@ pub struct Grant {
 
 /// The result of processing a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Worth {
+pub enum GrantOutcome {
     /// The grant was accepted, and the lease lasts at least until this instant.
-    Used(Boot),
+    Used(BootInstant),
     /// The grant waits for its version to be in force here (rule `grant-waits-for-version`).
     Early,
     /// The grant matches no pending heartbeat.
-    Unasked,
+    Unsolicited,
     /// The grant names a different node, incarnation, shard or epoch than this node's cluster state does.
     NotOurs,
     /// The grant had already expired when it arrived.
-    Over,
+    Expired,
     /// The node has given up its lease, because it is stalled or has handed over (rule
     /// `commit-ends-attempt`).
     GivenUp,
@@ -86,13 +86,13 @@ pub enum Worth {
 struct Pending {
     stream: StreamNumber,
     sequence: u64,
-    sent: Boot,
+    sent: BootInstant,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Early {
     version: Version,
-    until: Boot,
+    until: BootInstant,
 }
 
 /// The lease of one incarnation of a node.
@@ -118,8 +118,8 @@ pub struct NodeLease {
     in_force: Version,
     settled: Version,
     early: Vec<Early>,
-    until: Option<Boot>,
-    heard: Option<Boot>,
+    until: Option<BootInstant>,
+    last_contact: Option<BootInstant>,
     given_up: bool,
     attempt: Option<AttemptId>,
     handed_over: Option<AttemptId>,
@@ -141,7 +141,7 @@ impl NodeLease {
             settled: Version { generation: 0, index: 0 },
             early: Vec::new(),
             until: None,
-            heard: None,
+            last_contact: None,
             given_up: false,
             attempt: None,
             handed_over: None,
@@ -150,7 +150,7 @@ impl NodeLease {
 
     /// Records that a heartbeat is about to be sent, and returns its sequence number. Must be called *before*
     /// sending (rule `leader-counts-longer`).
-    pub fn send(&mut self, stream: StreamNumber, now: Boot) -> u64 {
+    pub fn send(&mut self, stream: StreamNumber, now: BootInstant) -> u64 {
         self.sequence += 1;
         if self.pending.len() == PENDING_MAX {
             self.pending.pop_front();
@@ -175,8 +175,8 @@ impl NodeLease {
     /// Returns the send time of the newest heartbeat that a meta leader with a quorum answered with a grant
     /// for this primary (rule `isolation-withholds-replies`).
     #[must_use]
-    pub const fn heard(&self) -> Option<Boot> {
-        self.heard
+    pub const fn last_contact(&self) -> Option<BootInstant> {
+        self.last_contact
     }
 
     /// Returns the newest version of the cluster state that this node has received, whether or not it is in
@@ -193,45 +193,45 @@ impl NodeLease {
         stream: StreamNumber,
         sequence: u64,
         grant: Option<Grant>,
-        now: Boot,
-    ) -> Option<Worth> {
+        now: BootInstant,
+    ) -> Option<GrantOutcome> {
         let open = self.pending.iter().position(|p| p.stream == stream && p.sequence == sequence);
         let sent = open.and_then(|at| self.pending.remove(at)).map(|p| p.sent);
         let grant = grant?;
         Some(match sent {
-            None => Worth::Unasked,
-            Some(sent) => self.weigh(&grant, sent, now),
+            None => GrantOutcome::Unsolicited,
+            Some(sent) => self.apply_grant(&grant, sent, now),
         })
     }
 
-    fn weigh(&mut self, grant: &Grant, sent: Boot, now: Boot) -> Worth {
+    fn apply_grant(&mut self, grant: &Grant, sent: BootInstant, now: BootInstant) -> GrantOutcome {
         let ours = grant.node == self.node && grant.incarnation == self.incarnation;
         if !ours || self.lead != Some(grant.lead) {
-            return Worth::NotOurs;
+            return GrantOutcome::NotOurs;
         }
-        self.heard = self.heard.max(Some(sent));
+        self.last_contact = self.last_contact.max(Some(sent));
         if self.given_up || self.handed_over.is_some() {
-            return Worth::GivenUp;
+            return GrantOutcome::GivenUp;
         }
         let counted_from = if self.rules.on(Rule::LeaderCountsLonger) { sent } else { now };
         let until = counted_from.after(grant.duration);
         if until <= now {
-            return Worth::Over;
+            return GrantOutcome::Expired;
         }
         if grant.version > self.in_force && self.rules.on(Rule::GrantWaitsForVersion) {
             self.keep_early(Early { version: grant.version, until }, now);
-            return Worth::Early;
+            return GrantOutcome::Early;
         }
-        Worth::Used(self.extend(until))
+        GrantOutcome::Used(self.extend(until))
     }
 
-    fn extend(&mut self, until: Boot) -> Boot {
+    fn extend(&mut self, until: BootInstant) -> BootInstant {
         let until = self.until.map_or(until, |held| held.max(until));
         self.until = Some(until);
         until
     }
 
-    fn keep_early(&mut self, early: Early, now: Boot) {
+    fn keep_early(&mut self, early: Early, now: BootInstant) {
         self.early.retain(|e| e.until > now);
         if self.early.len() == EARLY_MAX {
             self.early.remove(0);
@@ -278,7 +278,7 @@ impl NodeLease {
     ///
     /// `stuck_since` is the earliest time at which a component with pending work (log writer, batcher, watch)
     /// stopped making progress.
-    pub fn note_health(&mut self, stuck_since: Option<Boot>, ttl: Duration, now: Boot) -> bool {
+    pub fn note_health(&mut self, stuck_since: Option<BootInstant>, ttl: Duration, now: BootInstant) -> bool {
         self.given_up = stuck_since.is_some_and(|since| now.since(since) >= ttl / 2);
         if self.given_up {
             self.give_up();
@@ -308,7 +308,7 @@ impl NodeLease {
 
     /// Records the attempt that is running according to the newest cluster state, if any. A hand-over under
     /// any other attempt has ended.
-    pub fn attempt_is(&mut self, attempt: Option<AttemptId>) {
+    pub fn set_attempt(&mut self, attempt: Option<AttemptId>) {
         self.attempt = attempt;
         if self.handed_over != attempt {
             self.handed_over = None;
@@ -324,13 +324,13 @@ impl NodeLease {
     /// Returns the instant from which the node must neither execute commands nor reply, or `None` if it has
     /// no lease.
     #[must_use]
-    pub fn until(&self) -> Option<Boot> {
+    pub fn until(&self) -> Option<BootInstant> {
         self.until
     }
 
     /// Returns whether the lease allows executing a command at `now`.
     #[must_use]
-    pub fn holds(&self, now: Boot) -> bool {
+    pub fn holds(&self, now: BootInstant) -> bool {
         self.until.is_some_and(|until| now < until)
     }
 

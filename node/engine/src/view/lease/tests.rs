@@ -8,8 +8,8 @@ const ME: NodeId = NodeId([1; 20]);
 const STREAM: StreamNumber = StreamNumber(3);
 const TTL: Duration = Duration::from_secs(5);
 
-fn ms(ms: u64) -> Boot {
-    Boot(ms * 1_000_000)
+fn ms(ms: u64) -> BootInstant {
+    BootInstant(ms * 1_000_000)
 }
 
 fn life(counter: u64) -> Incarnation {
@@ -42,7 +42,7 @@ fn a_lease_is_counted_from_the_instant_the_heartbeat_was_sent() {
     let mut lease = primary();
     let sequence = lease.send(STREAM, ms(1000));
     let worth = lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(2500));
-    assert_eq!(worth, Some(Worth::Used(ms(6000))));
+    assert_eq!(worth, Some(GrantOutcome::Used(ms(6000))));
     assert!(lease.holds(ms(5999)));
     assert!(!lease.holds(ms(6000)));
 }
@@ -51,7 +51,7 @@ fn a_lease_is_counted_from_the_instant_the_heartbeat_was_sent() {
 fn an_answer_that_comes_after_its_lease_has_ended_is_worth_nothing() {
     let mut lease = primary();
     let sequence = lease.send(STREAM, ms(1000));
-    assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(6000)), Some(Worth::Over));
+    assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(6000)), Some(GrantOutcome::Expired));
     assert_eq!(lease.until(), None);
 }
 
@@ -61,21 +61,21 @@ fn reordered_and_repeated_answers_never_shorten_or_lengthen_a_lease() {
     let first = lease.send(STREAM, ms(1000));
     let second = lease.send(STREAM, ms(1500));
     lease.answered(STREAM, second, Some(grant(1, 1)), ms(1600));
-    assert_eq!(lease.answered(STREAM, first, Some(grant(1, 1)), ms(1700)), Some(Worth::Used(ms(6500))));
-    assert_eq!(lease.answered(STREAM, second, Some(grant(1, 1)), ms(1800)), Some(Worth::Unasked));
+    assert_eq!(lease.answered(STREAM, first, Some(grant(1, 1)), ms(1700)), Some(GrantOutcome::Used(ms(6500))));
+    assert_eq!(lease.answered(STREAM, second, Some(grant(1, 1)), ms(1800)), Some(GrantOutcome::Unsolicited));
     assert_eq!(lease.until(), Some(ms(6500)));
 }
 
 #[test]
-fn an_answer_of_another_stream_is_for_nobody() {
+fn reply_on_another_stream_is_ignored() {
     let mut lease = primary();
     let sequence = lease.send(STREAM, ms(1000));
     let other = StreamNumber(4);
-    assert_eq!(lease.answered(other, sequence, Some(grant(1, 1)), ms(1001)), Some(Worth::Unasked));
+    assert_eq!(lease.answered(other, sequence, Some(grant(1, 1)), ms(1001)), Some(GrantOutcome::Unsolicited));
 }
 
 #[test]
-fn a_refusal_takes_nothing_away_that_the_leader_still_counts() {
+fn refusal_does_not_end_the_current_lease() {
     let mut lease = primary();
     let first = lease.send(STREAM, ms(1000));
     lease.answered(STREAM, first, Some(grant(1, 1)), ms(1001));
@@ -96,7 +96,7 @@ fn a_grant_for_another_node_life_shard_or_epoch_is_not_ours() {
     for grant in foreign {
         let mut lease = primary();
         let sequence = lease.send(STREAM, ms(1000));
-        assert_eq!(lease.answered(STREAM, sequence, Some(grant), ms(1001)), Some(Worth::NotOurs));
+        assert_eq!(lease.answered(STREAM, sequence, Some(grant), ms(1001)), Some(GrantOutcome::NotOurs));
         assert_eq!(lease.until(), None);
     }
 }
@@ -105,7 +105,7 @@ fn a_grant_for_another_node_life_shard_or_epoch_is_not_ours() {
 fn an_early_grant_waits_until_its_version_is_in_force_and_for_no_lane() {
     let mut lease = primary();
     let sequence = lease.send(STREAM, ms(1000));
-    assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 3)), ms(1001)), Some(Worth::Early));
+    assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 3)), ms(1001)), Some(GrantOutcome::Early));
     lease.reach(version(3), Some(lead(1)));
     assert_eq!(lease.until(), None, "reached, but whoever takes a lane does not know");
     lease.in_force(version(2));
@@ -136,11 +136,11 @@ fn heartbeats_that_are_never_answered_are_forgotten_in_order() {
         lease.send(STREAM, ms(1001));
     });
     assert_eq!(lease.pending.len(), PENDING_MAX);
-    assert_eq!(lease.answered(STREAM, first, Some(grant(1, 1)), ms(1002)), Some(Worth::Unasked));
+    assert_eq!(lease.answered(STREAM, first, Some(grant(1, 1)), ms(1002)), Some(GrantOutcome::Unsolicited));
 }
 
 #[test]
-fn a_role_that_is_left_and_an_epoch_that_changes_end_the_lease_before_any_lane_changes() {
+fn change_of_role_or_epoch_ends_the_lease_before_any_lane_changes() {
     for next in [None, Some(lead(2))] {
         let mut lease = primary();
         let first = lease.send(STREAM, ms(1000));
@@ -148,7 +148,7 @@ fn a_role_that_is_left_and_an_epoch_that_changes_end_the_lease_before_any_lane_c
         lease.answered(STREAM, first, Some(grant(1, 1)), ms(1101));
         assert!(lease.reach(version(2), next), "the lease is lost");
         assert_eq!(lease.until(), None);
-        assert_eq!(lease.answered(STREAM, second, Some(grant(1, 1)), ms(1102)), Some(Worth::NotOurs));
+        assert_eq!(lease.answered(STREAM, second, Some(grant(1, 1)), ms(1102)), Some(GrantOutcome::NotOurs));
     }
 }
 
@@ -182,7 +182,7 @@ fn an_older_state_never_brings_a_role_back() {
 }
 
 #[test]
-fn a_node_that_does_not_move_for_half_a_ttl_gives_its_lease_up_until_it_moves_again() {
+fn node_stalled_for_half_a_ttl_gives_up_its_lease_until_it_recovers() {
     let mut lease = primary();
     let first = lease.send(STREAM, ms(1000));
     lease.answered(STREAM, first, Some(grant(1, 1)), ms(1001));
@@ -192,61 +192,61 @@ fn a_node_that_does_not_move_for_half_a_ttl_gives_its_lease_up_until_it_moves_ag
     assert!(!lease.note_health(Some(ms(1000)), TTL, ms(3500)));
     assert!(!lease.holds(ms(3500)));
     assert_eq!(lease.claim(), None, "it asks for no lease");
-    assert_eq!(lease.answered(STREAM, second, Some(grant(1, 1)), ms(3501)), Some(Worth::Unasked));
+    assert_eq!(lease.answered(STREAM, second, Some(grant(1, 1)), ms(3501)), Some(GrantOutcome::Unsolicited));
     assert!(lease.note_health(None, TTL, ms(3600)));
     let third = lease.send(STREAM, ms(3600));
-    assert_eq!(lease.answered(STREAM, third, Some(grant(1, 1)), ms(3601)), Some(Worth::Used(ms(8600))));
+    assert_eq!(lease.answered(STREAM, third, Some(grant(1, 1)), ms(3601)), Some(GrantOutcome::Used(ms(8600))));
 }
 
 #[test]
 fn the_node_stops_before_a_leader_with_a_faster_clock_counts_its_lease_as_over() {
     // Times are nanoseconds on the node's clock. The leader's clock runs 1% faster, and the heartbeat takes
     // `delay` to arrive.
-    for way in [0, 1, 777_777, 900_000_000] {
+    for delay in [0, 1, 777_777, 900_000_000] {
         let mut lease = primary();
         let sent = ms(1000);
         let sequence = lease.send(STREAM, sent);
-        lease.answered(STREAM, sequence, Some(grant(1, 1)), Boot(sent.0 + 2 * way + 1));
+        lease.answered(STREAM, sequence, Some(grant(1, 1)), BootInstant(sent.0 + 2 * delay + 1));
         let ends = lease.until().expect("granted").0;
         let counted = capstan_proto::timing::counted_by_leader(TTL).as_nanos() as u64;
-        let over_in_node_time = sent.0 + way + counted * 100 / 101;
-        assert!(ends <= over_in_node_time, "way {way}: {ends} > {over_in_node_time}");
+        let over_in_node_time = sent.0 + delay + counted * 100 / 101;
+        assert!(ends <= over_in_node_time, "way {delay}: {ends} > {over_in_node_time}");
     }
 }
 
 #[test]
-fn a_primary_that_has_handed_over_takes_no_grant_until_the_attempt_has_ended_by_a_commit() {
+fn after_a_hand_over_no_grant_is_accepted_until_a_commit_ends_the_attempt() {
     let mut lease = primary();
     let sequence = lease.send(STREAM, ms(1000));
     lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(1001));
-    lease.attempt_is(Some(AttemptId(7)));
+    lease.set_attempt(Some(AttemptId(7)));
     assert!(lease.holds(ms(1002)), "it serves what is left until it hands over");
     assert!(lease.hand_over(AttemptId(7)));
     assert!(!lease.holds(ms(1003)));
     // By rule `commit-ends-attempt`, neither time nor a grant issued before the leader knew of the hand-over
     // ends the attempt.
     let sequence = lease.send(STREAM, ms(1100));
-    assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(1101)), Some(Worth::GivenUp));
-    lease.attempt_is(Some(AttemptId(7)));
+    assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(1101)), Some(GrantOutcome::GivenUp));
+    lease.set_attempt(Some(AttemptId(7)));
     let sequence = lease.send(STREAM, ms(9000));
-    assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(9001)), Some(Worth::GivenUp));
-    lease.attempt_is(None);
+    assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(9001)), Some(GrantOutcome::GivenUp));
+    lease.set_attempt(None);
     assert!(!lease.holds(ms(9002)), "only a fresh grant brings the lease back");
     let sequence = lease.send(STREAM, ms(9100));
-    assert!(matches!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(9101)), Some(Worth::Used(_))));
+    assert!(matches!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(9101)), Some(GrantOutcome::Used(_))));
     assert!(lease.holds(ms(9102)));
 }
 
 #[test]
-fn a_primary_that_knows_the_end_of_an_attempt_does_not_give_its_lease_up_for_it_any_more() {
+fn hand_over_for_an_attempt_that_has_ended_keeps_the_lease() {
     let mut lease = primary();
     let sequence = lease.send(STREAM, ms(1000));
     lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(1001));
-    lease.attempt_is(Some(AttemptId(7)));
+    lease.set_attempt(Some(AttemptId(7)));
     // The candidate's last acknowledgement arrives after the node knows that the attempt has ended, but
     // before the lanes see that.
     for newest in [None, Some(AttemptId(8))] {
-        lease.attempt_is(newest);
+        lease.set_attempt(newest);
         assert!(!lease.hand_over(AttemptId(7)), "nobody would ever take that back");
         assert!(lease.holds(ms(1002)) && lease.handed_over().is_none());
     }

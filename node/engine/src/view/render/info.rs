@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
     /// The lease is valid, or none is needed.
-    Covers,
+    Valid,
     /// The lease has expired, and the node serves nothing.
-    Over,
+    Expired,
 }
 
 /// Returns whether `cluster_state` is `ok`: the cluster is up and, if this node is a primary, its lease is
@@ -19,7 +19,7 @@ pub enum Lease {
 #[must_use]
 pub(crate) fn is_ok(view: &View, lease: Lease) -> bool {
     let leads = view.shard().is_some_and(|shard| shard.primary == view.me());
-    view.is_up() && !(leads && lease == Lease::Over)
+    view.is_up() && !(leads && lease == Lease::Expired)
 }
 
 /// Returns the text of `CLUSTER INFO`.

@@ -3,14 +3,14 @@
 //!
 //! `id ip:port@peer-port[,hostname] flags primary ping pong config-epoch link slots...`
 
-use crate::view::{Reached, View};
+use crate::view::{LocalEndpoint, View};
 use capstan_proto::migration::Mark;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::fmt::Write;
 
 /// Returns the text of `CLUSTER NODES`.
 #[must_use]
-pub(crate) fn text(view: &View, reached: &Reached<'_>) -> String {
+pub(crate) fn text(view: &View, reached: &LocalEndpoint<'_>) -> String {
     let mut text = String::new();
     for node in view.nodes() {
         line(view, node, reached, &mut text);
@@ -20,7 +20,7 @@ pub(crate) fn text(view: &View, reached: &Reached<'_>) -> String {
 }
 
 /// Appends the line of one node, without the line feed. `CLUSTER REPLICAS` uses this too.
-pub fn line(view: &View, node: &NodeRow, reached: &Reached<'_>, out: &mut String) {
+pub fn line(view: &View, node: &NodeRow, reached: &LocalEndpoint<'_>, out: &mut String) {
     let shard = view.shard_of(node);
     let primary = view.shown_primary_of(node);
     let is_me = node.id == view.me();
@@ -56,12 +56,12 @@ pub fn line(view: &View, node: &NodeRow, reached: &Reached<'_>, out: &mut String
     }
     // Nodes do not ping each other, because the meta group monitors them. The pong time is when this view was
     // installed.
-    let heard = if is_me { 0 } else { view.installed().0 };
+    let pong = if is_me { 0 } else { view.installed().0 };
     // A failed old primary shows no epoch, so that no two primaries share one.
     let of_shard = shard.filter(|shard| primary.is_some() || shard.primary == node.id);
     let epoch = if is_me { view.own_epoch().0 } else { of_shard.map_or(0, |shard| shard.config_epoch.0) };
     let link = if view.shows_failed(node) { "disconnected" } else { "connected" };
-    let _ = write!(out, " 0 {heard} {epoch} {link}");
+    let _ = write!(out, " 0 {pong} {epoch} {link}");
     if let Some(shard) = shard.filter(|shard| shard.primary == node.id) {
         slots(view, shard, out);
         if is_me {

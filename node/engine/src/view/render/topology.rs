@@ -1,12 +1,12 @@
 //! `CLUSTER SLOTS` and `CLUSTER SHARDS`: arrays and maps, RESP2 and RESP3.
 
 use crate::resp::Reply;
-use crate::view::{Reached, View};
+use crate::view::{LocalEndpoint, View};
 use capstan_proto::topology::{EndpointType, NodeRow, SlotRun};
 
 /// Writes `CLUSTER SLOTS`: one entry per run of slots, sorted by first slot. An entry has the first and last
 /// slot, the primary, and the replicas that are in sync and have not failed.
-pub(crate) fn slots(view: &View, reached: &Reached<'_>, out: &mut Reply) {
+pub(crate) fn slots(view: &View, reached: &LocalEndpoint<'_>, out: &mut Reply) {
     let entry = |run: &SlotRun| {
         let shard = view.topology().shards.get(&run.owner?)?;
         Some((*run, view.node(shard.primary)?, shard))
@@ -25,7 +25,7 @@ pub(crate) fn slots(view: &View, reached: &Reached<'_>, out: &mut Reply) {
 }
 
 /// `[endpoint, port, id, {the other forms of the address}]`
-fn slots_node(view: &View, node: &NodeRow, reached: &Reached<'_>, out: &mut Reply) {
+fn slots_node(view: &View, node: &NodeRow, reached: &LocalEndpoint<'_>, out: &mut Reply) {
     let own_ip = &*reached.ip;
     out.array(4);
     out.bulk_or_null(view.endpoint(node, own_ip).map(str::as_bytes));

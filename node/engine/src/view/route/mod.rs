@@ -5,7 +5,7 @@
 //! Keys in different slots have already been refused with CROSSSLOT. [`decide`] is a pure function of the
 //! view, the command and the connection.
 
-use super::{Reached, View};
+use super::{LocalEndpoint, View};
 use crate::resp::Error;
 use crate::store::Access;
 use capstan_proto::migration::Mark;
@@ -21,7 +21,7 @@ pub enum Intent {
 
 /// Whether the connection allows reads from replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish {
+pub enum ReadPreference {
     /// READONLY: reads may come from a replica.
     ReadReplicas,
     /// The default, or READWRITE.
@@ -48,8 +48,8 @@ pub enum Refusal {
 impl Refusal {
     /// Converts the refusal into Redis' error reply.
     #[must_use]
-    pub fn error<'a>(self, view: &View, slot: Slot, reached: impl Into<Reached<'a>>) -> Error {
-        let Reached { ip, is_tls } = reached.into();
+    pub fn error<'a>(self, view: &View, slot: Slot, reached: impl Into<LocalEndpoint<'a>>) -> Error {
+        let LocalEndpoint { ip, is_tls } = reached.into();
         match self {
             Self::Unowned => Error::SlotNotServed,
             Self::Down => Error::ClusterDown,
@@ -74,7 +74,7 @@ impl Refusal {
 }
 
 /// Decides in Redis' order: unowned slot, cluster down, read on a replica if the connection allows it, MOVED.
-pub fn decide(view: &View, slot: Slot, access: Access, intent: Intent, wish: Wish) -> Result<(), Refusal> {
+pub fn decide(view: &View, slot: Slot, access: Access, intent: Intent, preference: ReadPreference) -> Result<(), Refusal> {
     let Some(shard) = view.owner(slot) else { return Err(Refusal::Unowned) };
     let is_primary_here = view.leads(shard);
     // A primary gets here for its own slot only if it cannot serve it, for example without a lease. That
@@ -84,10 +84,10 @@ pub fn decide(view: &View, slot: Slot, access: Access, intent: Intent, wish: Wis
             (false, _, _) => Err(Refusal::Down),
             (true, Intent::Write, _) => Err(Refusal::DownForWrites),
             (true, Intent::Read, true) => Ok(()),
-            (true, Intent::Read, false) => elsewhere(view, shard, access, intent, wish),
+            (true, Intent::Read, false) => elsewhere(view, shard, access, intent, preference),
         };
     }
-    elsewhere(view, shard, access, intent, wish)
+    elsewhere(view, shard, access, intent, preference)
 }
 
 fn elsewhere(
@@ -95,10 +95,10 @@ fn elsewhere(
     shard: &capstan_proto::topology::ShardRow,
     access: Access,
     intent: Intent,
-    wish: Wish,
+    preference: ReadPreference,
 ) -> Result<(), Refusal> {
     // A replica without a complete copy would report existing keys as missing.
-    let reads_here = intent == Intent::Read && wish == Wish::ReadReplicas && view.is_whole_replica();
+    let reads_here = intent == Intent::Read && preference == ReadPreference::ReadReplicas && view.is_synced_replica();
     match access {
         Access::Replica if reads_here && shard.replicas.contains(&view.me()) => Ok(()),
         // An earlier incarnation of this node is the primary. There is nowhere to redirect until this one is
@@ -110,14 +110,14 @@ fn elsewhere(
         | Access::Mine
         | Access::Migrating
         | Access::Importing
-        | Access::Held
+        | Access::Paused
         | Access::Unassigned => Err(Refusal::Moved(shard.primary)),
     }
 }
 
 /// Which of a command's keys exist on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Found {
+pub struct KeyPresence {
     /// At least one key exists here.
     pub some_here: bool,
     /// At least one key does not exist here.
@@ -133,15 +133,15 @@ pub fn decide_open(
     view: &View,
     slot: Slot,
     access: Access,
-    found: Found,
-    sent_on: bool,
+    found: KeyPresence,
+    asking: bool,
 ) -> Result<(), Refusal> {
-    let Found { some_here, some_missing, are_several } = found;
+    let KeyPresence { some_here, some_missing, are_several } = found;
     if access == Access::Importing {
-        return match (sent_on, are_several && some_missing) {
+        return match (asking, are_several && some_missing) {
             (true, true) => Err(Refusal::Split),
             (true, false) => Ok(()),
-            (false, _) => decide(view, slot, access, Intent::Write, Wish::PrimariesOnly),
+            (false, _) => decide(view, slot, access, Intent::Write, ReadPreference::PrimariesOnly),
         };
     }
     if access != Access::Migrating || !some_missing {

@@ -7,7 +7,7 @@ use capstan_proto::settings::{FULL_COVERAGE, READS_WHEN_DOWN};
 use capstan_proto::topology::{EndpointType, Topology};
 
 /// Returns the error that a client gets, or `None` if the command runs here.
-fn answer(byte: u8, topology: Topology, at: u16, intent: Intent, wish: Wish) -> Option<String> {
+fn answer(byte: u8, topology: Topology, at: u16, intent: Intent, wish: ReadPreference) -> Option<String> {
     let view = seen_by(byte, topology);
     let slot = slot(at);
     let refusal = decide(&view, slot, view.access(slot), intent, wish).err()?;
@@ -15,13 +15,13 @@ fn answer(byte: u8, topology: Topology, at: u16, intent: Intent, wish: Wish) -> 
 }
 
 fn read(byte: u8, topology: Topology, at: u16) -> Option<String> {
-    answer(byte, topology, at, Intent::Read, Wish::PrimariesOnly)
+    answer(byte, topology, at, Intent::Read, ReadPreference::PrimariesOnly)
 }
 
 #[test]
 fn a_slot_of_another_shard_is_moved_to_its_primary() {
     for intent in [Intent::Read, Intent::Write] {
-        let told = answer(1, cluster(), 0, intent, Wish::PrimariesOnly);
+        let told = answer(1, cluster(), 0, intent, ReadPreference::PrimariesOnly);
         assert_eq!(told.as_deref(), Some("MOVED 0 10.0.0.1:7002"));
     }
 }
@@ -42,7 +42,7 @@ fn moved_names_the_preferred_endpoint() {
 }
 
 #[test]
-fn a_slot_without_an_owner_is_said_before_the_state_of_the_cluster() {
+fn unowned_slot_takes_precedence_over_cluster_down() {
     let mut topology = cluster();
     unassign(&mut topology, 500);
     assert_eq!(read(1, topology.clone(), 500).as_deref(), Some("CLUSTERDOWN Hash slot not served"));
@@ -61,34 +61,34 @@ fn while_the_cluster_is_down_reads_go_on_only_if_they_are_allowed() {
     set(&mut topology, READS_WHEN_DOWN, "yes");
     assert_eq!(read(1, topology.clone(), 100), None);
     assert_eq!(read(1, topology.clone(), 0).as_deref(), Some("MOVED 0 10.0.0.1:7002"));
-    let write = answer(1, topology, 100, Intent::Write, Wish::PrimariesOnly);
+    let write = answer(1, topology, 100, Intent::Write, ReadPreference::PrimariesOnly);
     assert_eq!(write.as_deref(), Some("CLUSTERDOWN The cluster is down and only accepts read commands"));
 }
 
 #[test]
-fn a_replica_serves_reads_of_a_readonly_connection_once_it_is_whole() {
+fn replica_serves_readonly_connections_once_it_is_in_sync() {
     let asks = |topology: Topology, intent, wish| answer(4, topology, 100, intent, wish);
     let moved = Some("MOVED 100 10.0.0.1:7001".to_owned());
-    assert_eq!(asks(cluster(), Intent::Read, Wish::ReadReplicas), None);
-    assert_eq!(asks(cluster(), Intent::Read, Wish::PrimariesOnly), moved);
-    assert_eq!(asks(cluster(), Intent::Write, Wish::ReadReplicas), moved);
-    let elsewhere = answer(4, cluster(), 0, Intent::Read, Wish::ReadReplicas);
+    assert_eq!(asks(cluster(), Intent::Read, ReadPreference::ReadReplicas), None);
+    assert_eq!(asks(cluster(), Intent::Read, ReadPreference::PrimariesOnly), moved);
+    assert_eq!(asks(cluster(), Intent::Write, ReadPreference::ReadReplicas), moved);
+    let elsewhere = answer(4, cluster(), 0, Intent::Read, ReadPreference::ReadReplicas);
     assert_eq!(elsewhere.as_deref(), Some("MOVED 0 10.0.0.1:7002"));
     let mut topology = cluster();
     change(&mut topology, 4, |row| row.whole = false);
-    assert_eq!(asks(topology, Intent::Read, Wish::ReadReplicas), moved, "it would say that keys are missing");
+    assert_eq!(asks(topology, Intent::Read, ReadPreference::ReadReplicas), moved, "it would say that keys are missing");
 }
 
 #[test]
 fn a_primary_without_a_lease_is_down_for_its_own_slots_and_redirects_for_others() {
     let view = seen_by(1, cluster());
-    let down = decide(&view, slot(100), Access::Mine, Intent::Read, Wish::PrimariesOnly);
+    let down = decide(&view, slot(100), Access::Mine, Intent::Read, ReadPreference::PrimariesOnly);
     assert_eq!(down, Err(Refusal::Down));
     assert_eq!(read(1, cluster(), 0).as_deref(), Some("MOVED 0 10.0.0.1:7002"));
 }
 
 #[test]
-fn nobody_is_sent_to_where_he_is() {
+fn node_never_redirects_to_itself() {
     let mut topology = cluster();
     let next = Incarnation { counter: 2, token: SpawnToken([77; 16]) };
     change(&mut topology, 1, |row| row.incarnation = next);
@@ -99,7 +99,7 @@ fn nobody_is_sent_to_where_he_is() {
         crate::view::ViewSource::Live,
         capstan_proto::env::UnixMs(0),
     );
-    let told = decide(&view, slot(100), view.access(slot(100)), Intent::Write, Wish::PrimariesOnly);
+    let told = decide(&view, slot(100), view.access(slot(100)), Intent::Write, ReadPreference::PrimariesOnly);
     assert_eq!(told, Err(Refusal::Down), "it waits for its promotion: MOVED to itself would loop");
 }
 

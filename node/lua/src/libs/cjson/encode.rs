@@ -98,7 +98,7 @@ impl Encoder<'_> {
         {
             return match settings.sparse_convert {
                 Switch::On => Ok(None),
-                Switch::Off | Switch::Null => Err(self.refusal("table", "excessively sparse array")),
+                Switch::Off | Switch::Null => Err(self.cannot_serialise("table", "excessively sparse array")),
             };
         }
         Ok((count > 0).then_some(greatest))
@@ -112,7 +112,7 @@ impl Encoder<'_> {
                 self.number(value)?;
                 self.out.push(b'"');
             }
-            _ => return Err(self.refusal(type_name(key), "table key must be a number or string")),
+            _ => return Err(self.cannot_serialise(type_name(key), "table key must be a number or string")),
         }
         self.out.push(b':');
         Ok(())
@@ -124,7 +124,7 @@ impl Encoder<'_> {
             (Value::String(text), _) => self.string(&text.as_bytes())?,
             (Value::Boolean(value), _) => self.out.extend_from_slice(if *value { b"true" } else { b"false" }),
             _ if value.is_nil() || value.is_null() => self.out.extend_from_slice(b"null"),
-            _ => return Err(self.refusal(type_name(value), "type not supported")),
+            _ => return Err(self.cannot_serialise(type_name(value), "type not supported")),
         }
         self.call.run.check_size(self.out.len())?;
         self.call.run.work(4)
@@ -136,7 +136,7 @@ impl Encoder<'_> {
             return Ok(());
         }
         self.out.extend_from_slice(match self.settings.encode_invalid_numbers {
-            Switch::Off => return Err(self.refusal("number", "must not be NaN or Inf")),
+            Switch::Off => return Err(self.cannot_serialise("number", "must not be NaN or Inf")),
             Switch::Null => b"null",
             Switch::On if value.is_nan() => b"nan",
             Switch::On if value < 0.0 => b"-inf",
@@ -172,7 +172,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn refusal(&self, kind: &str, reason: &str) -> mlua::Error {
+    fn cannot_serialise(&self, kind: &str, reason: &str) -> mlua::Error {
         self.call.error(format!("Cannot serialise {kind}: {reason}"))
     }
 }

@@ -8,7 +8,7 @@ mod grisu;
 const PLAIN_MAX: f64 = (i64::MAX / 2) as f64;
 
 /// Returns `value` as an integer if it is formatted as one. Returns `None` for negative zero.
-pub(crate) fn whole(value: f64) -> Option<i64> {
+pub(crate) fn as_integer(value: f64) -> Option<i64> {
     let number = value as i64;
     ((number as f64).to_bits() == value.to_bits() && value.abs() < PLAIN_MAX).then_some(number)
 }
@@ -20,7 +20,7 @@ pub(crate) fn write(out: &mut Vec<u8>, value: f64) {
         out.extend_from_slice(b"nan");
         return;
     }
-    if let Some(number) = whole(value) {
+    if let Some(number) = as_integer(value) {
         out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
         return;
     }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused() {
+    fn invalid_numbers_are_rejected() {
         for bad in ["", " 1", "1 ", "nan", "1e999", "1x", "--1", "."] {
             assert_eq!(read(bad.as_bytes()), None, "{bad:?}");
         }

@@ -16,7 +16,7 @@ const EXPONENT_MAX: i32 = 16384 - 64;
 /// The exponent of the smallest (denormal) numbers, counted at the mantissa's lowest bit.
 const EXPONENT_MIN: i32 = -16445;
 /// 10^17, because 17 digits are printed after the decimal point.
-const SHOWN: u128 = 100_000_000_000_000_000;
+const FRACTION_SCALE: u128 = 100_000_000_000_000_000;
 
 /// A finite number: `mantissa * 2^exponent`, with a sign. The mantissa's top bit is set, unless the number is
 /// zero or denormal.
@@ -235,7 +235,7 @@ impl Extended {
 
     fn text_with_fraction(self) -> Vec<u8> {
         // The product has at most 64 + 57 bits, so it cannot overflow.
-        let scaled = u128::from(self.mantissa) * SHOWN;
+        let scaled = u128::from(self.mantissa) * FRACTION_SCALE;
         let cut = self.exponent.unsigned_abs();
         let rounded = if cut > 125 {
             0
@@ -243,7 +243,7 @@ impl Extended {
             let (kept, lost, half) = (scaled >> cut, scaled & ((1 << cut) - 1), 1u128 << (cut - 1));
             kept + u128::from(lost > half || lost == half && kept & 1 == 1)
         };
-        let (whole, fraction) = (rounded / SHOWN, rounded % SHOWN);
+        let (whole, fraction) = (rounded / FRACTION_SCALE, rounded % FRACTION_SCALE);
         let text = format!("{whole}.{fraction:017}");
         text.trim_end_matches('0').trim_end_matches('.').as_bytes().to_vec()
     }
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn invalid_and_out_of_range_numbers_are_rejected() {
         for bad in [
             "",
             "abc",

@@ -7,12 +7,12 @@
 pub(crate) mod replicaof;
 mod slots;
 
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::commands::framework::help;
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Mode;
-use crate::control::admin::Verb;
+use crate::control::admin::MetaRequest;
 use crate::control::propose::Proposer;
 use crate::core::NodeCore;
 use crate::resp::Error;
@@ -25,11 +25,11 @@ use std::time::Duration;
 
 /// How long a command waits for this node to register with the meta group. A new node answers PING before it
 /// has registered.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long DFLYCLUSTER CONFIG waits for a new configuration to take effect before it replies anyway. Shorter
 /// than typical client timeouts.
-const IN_FORCE_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const CONFIG_WAIT_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 const ADMIN: Flags = Flags::ADMIN.union(Flags::NOSCRIPT);
 
@@ -135,7 +135,7 @@ where
 {
     let work = work(ctx.core.me.upgrade().ok_or_else(|| Error::err("the node is stopping"))?);
     let answer = async move { Answer::without_data(work.await.map(|reply| Some(reply.into_bytes()))) };
-    ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, answer));
     Ok(())
 }
 
@@ -143,7 +143,7 @@ where
 async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
     let waiting = async move {
         while !holds() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     tokio::time::timeout(limit, waiting).await.is_ok()
@@ -153,8 +153,8 @@ async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
 /// meta group.
 async fn registered(core: &NodeCore) -> Result<Arc<Proposer>, Error> {
     let has_heard =
-        || core.control.admin.get().is_some() && core.engine.view_now().standing() != ViewSource::Saved;
-    let is_ready = wait_until(REGISTERED_WITHIN, has_heard).await;
+        || core.control.admin.get().is_some() && core.engine.view_now().source() != ViewSource::Saved;
+    let is_ready = wait_until(REGISTRATION_TIMEOUT, has_heard).await;
     let admin = core.control.admin.get().filter(|_| is_ready).cloned();
     admin.ok_or_else(|| {
         Error::err("this node is still loading its data, or has not reached its meta group: try again")
@@ -170,7 +170,7 @@ fn myid(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         return Ok(());
     }
     later(ctx, |core| async move {
-        wait_until(REGISTERED_WITHIN, || core.engine.id().is_some()).await;
+        wait_until(REGISTRATION_TIMEOUT, || core.engine.id().is_some()).await;
         let id =
             core.engine.id().ok_or_else(|| Error::err("this node has no id yet: try again"))?.to_string();
         Ok(format!("${}\r\n{id}\r\n", id.len()))
@@ -192,12 +192,12 @@ fn config(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         let admin = registered(&core).await?;
         let number = || core.engine.view_now().topology().layout.as_ref().map(|plan| plan.number);
         let before = number();
-        let verb = Verb::Direct(v1::verb::Verb::Layout((&layout).into()));
+        let verb = MetaRequest::Direct(v1::verb::Verb::Layout((&layout).into()));
         admin.change(verb).await.map_err(|error| error.reply("DFLYCLUSTER CONFIG"))?;
         if number() != before {
             let is_over =
                 || core.engine.view_now().topology().layout.as_ref().is_none_or(|plan| !plan.is_active());
-            wait_until(IN_FORCE_WITHIN, is_over).await;
+            wait_until(CONFIG_WAIT_MAX, is_over).await;
         } else if has_drifted(core.engine.view_now().topology()) {
             tracing::warn!(
                 "DFLYCLUSTER CONFIG repeats the last configuration and changes nothing, although slots were moved since: \

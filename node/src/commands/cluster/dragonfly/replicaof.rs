@@ -8,7 +8,7 @@
 use super::{is_on_admin_port, later, registered, wait_until};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::Mode;
-use crate::control::admin::{AdminError, Verb};
+use crate::control::admin::{AdminError, MetaRequest};
 use crate::control::propose::{Proposer, fresh_shard};
 use crate::core::NodeCore;
 use crate::resp::Error;
@@ -19,8 +19,8 @@ use capstan_proto::topology::{ShardRow, Topology};
 use std::time::Duration;
 
 /// How long to retry a rejected failover request, and then how long to wait for the failover to finish.
-const FAILOVER_WITHIN: Duration = Duration::from_secs(10);
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum length of a host name, in bytes.
 const HOST_MAX: usize = 255;
 
@@ -84,7 +84,7 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
         (Some(own), _) if own.primary != me => {}
         // Keys copied from a shard that this node has just left do not count, because they are about to be
         // dropped.
-        _ if core.engine.has_keys() && (own.is_some() || core.engine.report.told().whole_of.is_none()) => {
+        _ if core.engine.has_keys() && (own.is_some() || core.engine.report.snapshot().synced_with.is_none()) => {
             return Err(refused(
                 "this node is not empty, and a replica would not serve its keys: flush it first",
             ));
@@ -93,16 +93,16 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
     }
     let shard = match theirs {
         Some(theirs) => theirs.id,
-        None => found_shard(core, admin, primary).await?,
+        None => create_shard(core, admin, primary).await?,
     };
-    admin.change(Verb::Replicate { node: me, shard }).await.map(drop)
+    admin.change(MetaRequest::Replicate { node: me, shard }).await.map(drop)
 }
 
 /// Creates a shard for `primary`, which is in none, and returns its id. Also succeeds if another replica
 /// created the shard concurrently.
-async fn found_shard(core: &NodeCore, admin: &Proposer, primary: NodeId) -> Result<ShardId, AdminError> {
+async fn create_shard(core: &NodeCore, admin: &Proposer, primary: NodeId) -> Result<ShardId, AdminError> {
     let [node, new_shard] = [primary.0, fresh_shard(&core.control).0].map(|id| Bytes::copy_from_slice(&id));
-    let joined = admin.change(Verb::Direct(Wire::Join(v1::JoinVerb { node, shard: None, new_shard }))).await;
+    let joined = admin.change(MetaRequest::Direct(Wire::Join(v1::JoinVerb { node, shard: None, new_shard }))).await;
     let led = || core.engine.view_now().topology().led_by(primary).map(|shard| shard.id);
     wait_until(Duration::from_secs(1), || led().is_some()).await;
     led().ok_or_else(|| joined.err().unwrap_or_else(|| refused("that node has left its shard again")))
@@ -114,7 +114,7 @@ async fn lead(core: &NodeCore, admin: &Proposer) -> Result<(), AdminError> {
     let view = core.engine.view_now();
     let Some(shard) = view.shard().filter(|shard| shard.primary != view.me()) else { return Ok(()) };
     if view.runs_of(shard.id).is_empty() {
-        return admin.change(Verb::Ask { node: view.me(), ask: Ask::Reset(v1::Nothing {}) }).await.map(drop);
+        return admin.change(MetaRequest::Ask { node: view.me(), ask: Ask::Reset(v1::Nothing {}) }).await.map(drop);
     }
     fail_over(core, admin, shard.id, view.me()).await
 }
@@ -128,16 +128,16 @@ async fn fail_over(core: &NodeCore, admin: &Proposer, shard: ShardId, to: NodeId
     let verb = Wire::Failover(v1::FailoverVerb { shard: wire_shard, candidate: Some(candidate), kind: 0 });
     let began = core.now();
     loop {
-        match admin.change(Verb::Direct(verb.clone())).await {
+        match admin.change(MetaRequest::Direct(verb.clone())).await {
             Ok(_) => break,
             Err(_) if leads() => return Ok(()),
-            Err(AdminError::Rejected { .. }) if core.now().since(began) < FAILOVER_WITHIN => {
-                tokio::time::sleep(ASK_EVERY).await;
+            Err(AdminError::Rejected { .. }) if core.now().since(began) < FAILOVER_TIMEOUT => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Err(error) => return Err(error),
         }
     }
-    match wait_until(FAILOVER_WITHIN, is_steady).await {
+    match wait_until(FAILOVER_TIMEOUT, is_steady).await {
         _ if leads() => Ok(()),
         true => Err(refused("the failover has ended without a promotion: see `capstan history`")),
         false => Err(AdminError::Unknown("the failover is still under way".to_owned())),

@@ -5,9 +5,9 @@
 //! slot changes nothing. To take such a slot, Redis' tools send DELSLOTS and ADDSLOTS in one transaction.
 //! That changes the owner but leaves the keys where they are, for the tool to migrate.
 
-use super::change::{Asked, Deed};
+use super::change::{ChangeRequest, ChangeAction};
 use crate::commands::Args;
-use crate::control::admin::{Done, Verb};
+use crate::control::admin::{Done, MetaRequest};
 use crate::control::propose::fresh_shard;
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
@@ -21,14 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The owner of a slot, relative to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Holder {
-    Nobody,
+enum SlotOwner {
+    Unassigned,
     /// This node's shard owns the slot, or the slot is staged for this node to own once it joins.
     Here,
     Elsewhere(ShardId),
 }
 
-fn holder(view: &View, slot: Slot) -> Holder {
+fn slot_owner(view: &View, slot: Slot) -> SlotOwner {
     let here = view.shard().map(|shard| shard.id);
     // The runs are sorted, so binary search works.
     let is_staged = || {
@@ -36,16 +36,16 @@ fn holder(view: &View, slot: Slot) -> Holder {
         runs.get(runs.partition_point(|run| run.last < slot)).is_some_and(|run| run.has(slot))
     };
     match view.owner(slot) {
-        Some(shard) if Some(shard.id) == here => Holder::Here,
-        Some(shard) => Holder::Elsewhere(shard.id),
-        None if is_staged() => Holder::Here,
-        None => Holder::Nobody,
+        Some(shard) if Some(shard.id) == here => SlotOwner::Here,
+        Some(shard) => SlotOwner::Elsewhere(shard.id),
+        None if is_staged() => SlotOwner::Here,
+        None => SlotOwner::Unassigned,
     }
 }
 
 /// Returns the slots that this node's shard owns, or that are staged for this node until it joins.
 pub(super) fn own(view: &View) -> BTreeSet<Slot> {
-    Slot::all().filter(|slot| holder(view, *slot) == Holder::Here).collect()
+    Slot::all().filter(|slot| slot_owner(view, *slot) == SlotOwner::Here).collect()
 }
 
 /// Returns all slots that are part of a migration.
@@ -60,8 +60,8 @@ pub(super) fn read(text: &[u8]) -> Result<Slot, Error> {
 
 /// Parses the slot arguments in the order given: single slots for ADDSLOTS and DELSLOTS, pairs of bounds for
 /// the RANGE forms.
-fn listed(asked: &Asked<'_>) -> Result<Vec<SlotRange>, Error> {
-    let args = asked.args;
+fn parse_slot_args(request: &ChangeRequest<'_>) -> Result<Vec<SlotRange>, Error> {
+    let args = request.args;
     let [one, range] = [["ADDSLOTS", "DELSLOTS"], ["ADDSLOTSRANGE", "DELSLOTSRANGE"]];
     if one.iter().any(|name| args.is(1, name)) {
         return args
@@ -92,22 +92,22 @@ pub(super) fn ranges(args: Args<'_>, from: usize) -> Result<Vec<SlotRange>, Erro
 }
 
 /// Returns the slots in the request's arguments. Fails if a slot is repeated or `check` rejects it.
-fn named(
-    asked: &Asked<'_>,
-    judge: impl Fn(Slot, Holder) -> Result<(), Error>,
+fn checked_slots(
+    request: &ChangeRequest<'_>,
+    check: impl Fn(Slot, SlotOwner) -> Result<(), Error>,
 ) -> Result<BTreeSet<Slot>, Error> {
-    each_once(&listed(asked)?, |slot| judge(slot, holder(asked.view, slot)))
+    distinct_slots(&parse_slot_args(request)?, |slot| check(slot, slot_owner(request.view, slot)))
 }
 
 /// Expands `ranges` into a set. Fails if a slot is repeated or `check` rejects it. Stopping at the first
 /// repeat bounds the loop by the number of slots.
-pub(super) fn each_once(
+pub(super) fn distinct_slots(
     ranges: &[SlotRange],
-    judge: impl Fn(Slot) -> Result<(), Error>,
+    check: impl Fn(Slot) -> Result<(), Error>,
 ) -> Result<BTreeSet<Slot>, Error> {
     let mut named = BTreeSet::new();
     for slot in ranges.iter().flat_map(SlotRange::slots) {
-        judge(slot)?;
+        check(slot)?;
         if !named.insert(slot) {
             return Err(Error::err(format!("Slot {slot} specified multiple times")));
         }
@@ -119,121 +119,121 @@ fn runs(slots: &BTreeSet<Slot>) -> Vec<v1::SlotRun> {
     SlotRange::of(slots).iter().map(Into::into).collect()
 }
 
-fn added(asked: &Asked<'_>, slots: &BTreeSet<Slot>) -> Verb {
-    let new_shard = Bytes::copy_from_slice(&fresh_shard(&asked.core.control).0);
-    asked.of_me(Ask::AddSlots(v1::AddedSlots { runs: runs(slots), new_shard }))
+fn add_slots_command(request: &ChangeRequest<'_>, slots: &BTreeSet<Slot>) -> MetaRequest {
+    let new_shard = Bytes::copy_from_slice(&fresh_shard(&request.core.control).0);
+    request.for_this_node(Ask::AddSlots(v1::AddedSlots { runs: runs(slots), new_shard }))
 }
 
-fn given_up(slots: &BTreeSet<Slot>) -> Ask {
+fn del_slots_ask(slots: &BTreeSet<Slot>) -> Ask {
     Ask::DelSlots(v1::SlotRuns { runs: runs(slots) })
 }
 
 /// `CLUSTER ADDSLOTS slot [slot ...]`, `CLUSTER ADDSLOTSRANGE start-slot end-slot [start-slot end-slot ...]`
-pub(super) fn add(asked: &Asked<'_>) -> Result<Deed, Error> {
-    let slots = named(asked, |slot, holder| match holder {
-        Holder::Nobody => Ok(()),
-        Holder::Here | Holder::Elsewhere(_) => Err(Error::err(format!("Slot {slot} is already busy"))),
+pub(super) fn add(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
+    let slots = checked_slots(request, |slot, holder| match holder {
+        SlotOwner::Unassigned => Ok(()),
+        SlotOwner::Here | SlotOwner::Elsewhere(_) => Err(Error::err(format!("Slot {slot} is already busy"))),
     })?;
-    Ok(Deed::Ask(vec![added(asked, &slots)]))
+    Ok(ChangeAction::Propose(vec![add_slots_command(request, &slots)]))
 }
 
 /// `CLUSTER DELSLOTS slot [slot ...]`, `CLUSTER DELSLOTSRANGE start-slot end-slot [start-slot end-slot ...]`
-pub(super) fn give_up(asked: &Asked<'_>) -> Result<Deed, Error> {
-    let slots = named(asked, |slot, holder| match holder {
-        Holder::Nobody => Err(Error::err(format!("Slot {slot} is already unassigned"))),
-        Holder::Here | Holder::Elsewhere(_) => Ok(()),
+pub(super) fn delete(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
+    let slots = checked_slots(request, |slot, holder| match holder {
+        SlotOwner::Unassigned => Err(Error::err(format!("Slot {slot} is already unassigned"))),
+        SlotOwner::Here | SlotOwner::Elsewhere(_) => Ok(()),
     })?;
-    let here = slots.into_iter().filter(|slot| holder(asked.view, *slot) == Holder::Here);
-    Ok(given_up_here(asked, here.collect()))
+    let here = slots.into_iter().filter(|slot| slot_owner(request.view, *slot) == SlotOwner::Here);
+    Ok(delete_own_slots(request, here.collect()))
 }
 
-fn given_up_here(asked: &Asked<'_>, slots: BTreeSet<Slot>) -> Deed {
+fn delete_own_slots(request: &ChangeRequest<'_>, slots: BTreeSet<Slot>) -> ChangeAction {
     match slots.is_empty() {
-        true => Deed::Done(Done::AsAsked),
-        false => Deed::Ask(vec![asked.of_me(given_up(&slots))]),
+        true => ChangeAction::Done(Done::Applied),
+        false => ChangeAction::Propose(vec![request.for_this_node(del_slots_ask(&slots))]),
     }
 }
 
 /// `CLUSTER FLUSHSLOTS`
-pub(super) fn flush(asked: &Asked<'_>) -> Result<Deed, Error> {
+pub(super) fn flush(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
     let refusal = "DB must be empty to perform CLUSTER FLUSHSLOTS.";
-    if asked.core.engine.has_keys() {
+    if request.core.engine.has_keys() {
         return Err(Error::err(refusal));
     }
-    let slots = own(asked.view);
-    Ok(match asked.view.topology().led_by(asked.view.me()).filter(|_| !slots.is_empty()) {
+    let slots = own(request.view);
+    Ok(match request.view.topology().led_by(request.view.me()).filter(|_| !slots.is_empty()) {
         // Clients can still write until the slots are paused, so `Vacate` checks for keys again.
-        Some(led) => Deed::Ask(vec![Verb::Vacate { slots: SlotRange::of(&slots), from: led.id, refusal }]),
-        None => given_up_here(asked, slots),
+        Some(led) => ChangeAction::Propose(vec![MetaRequest::Vacate { slots: SlotRange::of(&slots), from: led.id, refusal }]),
+        None => delete_own_slots(request, slots),
     })
 }
 
 /// Validates a DELSLOTS (`given`) followed by an ADDSLOTS (`taken`), which together assign the slots to this
 /// node whatever their current owner. Returns `None` unless both commands validly list the same slots.
-pub(super) fn take(given: &Asked<'_>, taken: &Asked<'_>) -> Option<Deed> {
-    let slots = named(given, |_, _| Ok(())).ok()?;
-    if named(taken, |_, _| Ok(())).ok()? != slots {
+pub(super) fn take(given: &ChangeRequest<'_>, taken: &ChangeRequest<'_>) -> Option<ChangeAction> {
+    let slots = checked_slots(given, |_, _| Ok(())).ok()?;
+    if checked_slots(taken, |_, _| Ok(())).ok()? != slots {
         return None;
     }
     let view = taken.view;
-    let mut by_holder: BTreeMap<Holder, BTreeSet<Slot>> = BTreeMap::new();
+    let mut by_holder: BTreeMap<SlotOwner, BTreeSet<Slot>> = BTreeMap::new();
     for slot in slots {
-        by_holder.entry(holder(view, slot)).or_default().insert(slot);
+        by_holder.entry(slot_owner(view, slot)).or_default().insert(slot);
     }
     let here = view.shard().filter(|shard| shard.primary == view.me()).map(|shard| shard.id);
     let verbs = by_holder.iter().filter_map(|(holder, slots)| match (holder, here) {
-        (Holder::Here, _) => None,
-        (Holder::Elsewhere(from), Some(to)) => {
-            Some(Verb::Take { slots: SlotRange::of(slots), from: *from, to })
+        (SlotOwner::Here, _) => None,
+        (SlotOwner::Elsewhere(from), Some(to)) => {
+            Some(MetaRequest::Take { slots: SlotRange::of(slots), from: *from, to })
         }
-        (Holder::Elsewhere(_), None) | (Holder::Nobody, _) => Some(added(taken, slots)),
+        (SlotOwner::Elsewhere(_), None) | (SlotOwner::Unassigned, _) => Some(add_slots_command(taken, slots)),
     });
-    let verbs: Vec<Verb> = verbs.collect();
-    Some(if verbs.is_empty() { Deed::Done(Done::AsAsked) } else { Deed::Ask(verbs) })
+    let verbs: Vec<MetaRequest> = verbs.collect();
+    Some(if verbs.is_empty() { ChangeAction::Done(Done::Applied) } else { ChangeAction::Propose(verbs) })
 }
 
 /// `CLUSTER SETSLOT slot IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE`
-pub(super) fn set(asked: &Asked<'_>) -> Result<Deed, Error> {
-    let (view, args) = (asked.view, asked.args);
+pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
+    let (view, args) = (request.view, request.args);
     let here = view.shard();
     if here.is_some_and(|shard| shard.primary != view.me()) {
         return Err(Error::err("Please use SETSLOT only with masters."));
     }
     let slot = read(args.at(2))?;
-    let is_mine = holder(view, slot) == Holder::Here;
+    let is_mine = slot_owner(view, slot) == SlotOwner::Here;
     let mark = here.and_then(|shard| view.topology().open.get(&(slot, shard.id)));
     let number = u32::from(slot.number());
     let open = |migrating_to: Option<NodeId>, importing_from: Option<NodeId>| {
         let [migrating_to, importing_from] =
             [migrating_to, importing_from].map(|node| node.map(|node| Bytes::copy_from_slice(&node.0)));
         let opened = v1::OpenedSlot { slot: number, migrating_to, importing_from };
-        Deed::Ask(vec![asked.of_me(Ask::Open(opened))])
+        ChangeAction::Propose(vec![request.for_this_node(Ask::Open(opened))])
     };
     match args.len() {
         5 if args.is(3, "MIGRATING") => {
             if !is_mine {
                 return Err(Error::err(format!("I'm not the owner of hash slot {slot}")));
             }
-            Ok(open(Some(primary(asked, "I don't know about node")?.0), None))
+            Ok(open(Some(primary(request, "I don't know about node")?.0), None))
         }
         5 if args.is(3, "IMPORTING") => {
             if is_mine {
                 return Err(Error::err(format!("I'm already the owner of hash slot {slot}")));
             }
-            Ok(open(None, Some(primary(asked, "I don't know about node")?.0)))
+            Ok(open(None, Some(primary(request, "I don't know about node")?.0)))
         }
         4 if args.is(3, "STABLE") => Ok(match mark {
             Some(Mark::Migrating { .. } | Mark::Importing { .. }) => open(None, None),
-            None => Deed::Done(Done::AsAsked),
+            None => ChangeAction::Done(Done::Applied),
         }),
         5 if args.is(3, "NODE") => {
-            let (node, shard) = primary(asked, "Unknown node")?;
+            let (node, shard) = primary(request, "Unknown node")?;
             // The slot already has that owner and is not open here, so there is nothing to change.
             if mark.is_none() && shard.is_some() && view.topology().owner(slot) == shard {
-                return Ok(Deed::Done(Done::AsAsked));
+                return Ok(ChangeAction::Done(Done::Applied));
             }
             let owned = v1::OwnedSlot { slot: number, owner: Bytes::copy_from_slice(&node.0) };
-            Ok(Deed::Ask(vec![asked.of_me(Ask::Own(owned))]))
+            Ok(ChangeAction::Propose(vec![request.for_this_node(Ask::Own(owned))]))
         }
         _ => {
             let text = "Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP";
@@ -259,11 +259,11 @@ pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
 
 /// Returns the id and the shard of the node named in the last argument of SETSLOT. Fails if the node is a
 /// replica, or with the text `unknown` if it is not known.
-fn primary(asked: &Asked<'_>, unknown: &str) -> Result<(NodeId, Option<ShardId>), Error> {
-    let id = asked.args.at(4);
+fn primary(request: &ChangeRequest<'_>, unknown: &str) -> Result<(NodeId, Option<ShardId>), Error> {
+    let id = request.args.at(4);
     let text = String::from_utf8_lossy(&id[..id.len().min(128)]);
-    let row = super::named(asked.view, id).map_err(|_| Error::err(format!("{unknown} {text}")))?;
-    let shard = asked.view.shard_of(row);
+    let row = super::node_by_id(request.view, id).map_err(|_| Error::err(format!("{unknown} {text}")))?;
+    let shard = request.view.shard_of(row);
     match shard {
         Some(shard) if shard.primary != row.id => Err(Error::err("Target node is not a master")),
         Some(_) | None => Ok((row.id, shard.map(|shard| shard.id))),

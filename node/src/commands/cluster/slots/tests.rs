@@ -1,6 +1,6 @@
 //! Tests of the slot subcommands, including Redis' exact error texts.
 
-use super::super::change::tests::{judged, on};
+use super::super::change::tests::{validated, on};
 use super::*;
 use crate::config::Config;
 use crate::core::NodeCore;
@@ -10,14 +10,14 @@ use capstan_proto::ids::ConfigEpoch;
 use capstan_proto::migration::Staged;
 use capstan_proto::topology::{Row, Topology};
 
-fn told(byte: u8, topology: &Topology, line: &str) -> String {
-    judged(byte, topology, line).expect_err("nothing is asked")
+fn immediate_reply(byte: u8, topology: &Topology, line: &str) -> String {
+    validated(byte, topology, line).expect_err("nothing is asked")
 }
 
 /// Returns the single change that `line` proposes to the meta group for this node.
-fn asked(byte: u8, topology: &Topology, line: &str) -> Ask {
-    match judged(byte, topology, line).map(|mut verbs| verbs.pop()) {
-        Ok(Some(Verb::Ask { ask, .. })) => ask,
+fn proposed(byte: u8, topology: &Topology, line: &str) -> Ask {
+    match validated(byte, topology, line).map(|mut verbs| verbs.pop()) {
+        Ok(Some(MetaRequest::Ask { ask, .. })) => ask,
         other => panic!("{line}: {other:?}"),
     }
 }
@@ -27,11 +27,11 @@ fn ranges(runs: &[(u32, u32)]) -> Vec<v1::SlotRun> {
 }
 
 #[test]
-fn slots_that_nobody_has_are_added_in_as_few_runs_as_there_are() {
+fn addslots_merges_unassigned_slots_into_runs() {
     let empty = Topology::default();
-    let Ask::AddSlots(added) = asked(5, &empty, "ADDSLOTS 3 1 2 7") else { panic!("something else") };
+    let Ask::AddSlots(added) = proposed(5, &empty, "ADDSLOTS 3 1 2 7") else { panic!("something else") };
     assert_eq!(added.runs, ranges(&[(1, 3), (7, 7)]));
-    let Ask::AddSlots(added) = asked(5, &empty, "ADDSLOTSRANGE 5 9 10 12") else { panic!("something else") };
+    let Ask::AddSlots(added) = proposed(5, &empty, "ADDSLOTSRANGE 5 9 10 12") else { panic!("something else") };
     assert_eq!(added.runs, ranges(&[(5, 12)]));
     for (line, text) in [
         ("ADDSLOTS x", "ERR Invalid or out of range slot"),
@@ -43,43 +43,43 @@ fn slots_that_nobody_has_are_added_in_as_few_runs_as_there_are() {
         ("DELSLOTS 5", "ERR Slot 5 is already unassigned"),
         ("FLUSHSLOTS", "+OK"),
     ] {
-        assert_eq!(told(5, &empty, line), text, "{line}");
+        assert_eq!(immediate_reply(5, &empty, line), text, "{line}");
     }
 }
 
 #[test]
-fn a_slot_that_somebody_has_is_busy_also_if_it_is_only_to_be_brought_along() {
+fn addslots_refuses_owned_and_staged_slots() {
     let mut topology = cluster();
-    assert_eq!(told(1, &topology, "ADDSLOTS 100"), "ERR Slot 100 is already busy");
-    assert_eq!(told(1, &topology, "ADDSLOTS 0"), "ERR Slot 0 is already busy");
+    assert_eq!(immediate_reply(1, &topology, "ADDSLOTS 100"), "ERR Slot 100 is already busy");
+    assert_eq!(immediate_reply(1, &topology, "ADDSLOTS 0"), "ERR Slot 0 is already busy");
     let slots = vec![SlotRange { first: slot(7), last: slot(9) }];
     topology.set(Row::Staged { node: node(5), staged: Staged { slots, config_epoch: ConfigEpoch(0) } });
-    assert_eq!(told(5, &topology, "ADDSLOTS 8"), "ERR Slot 8 is already busy");
-    assert!(judged(5, &topology, "ADDSLOTS 10").is_ok(), "this node knows no other");
-    assert_eq!(asked(5, &topology, "FLUSHSLOTS"), Ask::DelSlots(v1::SlotRuns { runs: ranges(&[(7, 9)]) }));
+    assert_eq!(immediate_reply(5, &topology, "ADDSLOTS 8"), "ERR Slot 8 is already busy");
+    assert!(validated(5, &topology, "ADDSLOTS 10").is_ok(), "this node knows no other");
+    assert_eq!(proposed(5, &topology, "FLUSHSLOTS"), Ask::DelSlots(v1::SlotRuns { runs: ranges(&[(7, 9)]) }));
 }
 
 #[test]
-fn giving_up_slots_of_others_changes_nothing() {
-    assert_eq!(told(1, &cluster(), "DELSLOTS 0"), "+OK");
+fn delslots_ignores_slots_of_other_shards() {
+    assert_eq!(immediate_reply(1, &cluster(), "DELSLOTS 0"), "+OK");
     let own_part = v1::SlotRuns { runs: ranges(&[(100, 100)]) };
-    assert_eq!(asked(1, &cluster(), "DELSLOTSRANGE 99 100"), Ask::DelSlots(own_part));
+    assert_eq!(proposed(1, &cluster(), "DELSLOTSRANGE 99 100"), Ask::DelSlots(own_part));
 }
 
 #[test]
-fn slots_that_are_given_up_and_taken_in_one_transaction_are_had_whoever_had_them() {
+fn delslots_then_addslots_takes_slots_from_any_owner() {
     let mut topology = cluster();
     unassign(&mut topology, 500);
     let (core, view) = (NodeCore::new(Env::real(), Config::default()), seen_by(1, topology));
     let taken = |del: &str, add: &str| {
         on(&core, &view, del, |given| on(&core, &view, add, |taken| take(given, taken)))
     };
-    assert_eq!(taken("DELSLOTS 100", "ADDSLOTS 100"), Some(Deed::Done(Done::AsAsked)));
+    assert_eq!(taken("DELSLOTS 100", "ADDSLOTS 100"), Some(ChangeAction::Done(Done::Applied)));
     assert_eq!(taken("DELSLOTS 100", "ADDSLOTS 101"), None);
-    let Some(Deed::Ask(verbs)) = taken("DELSLOTSRANGE 98 100 500 500", "ADDSLOTS 100 98 99 500") else {
+    let Some(ChangeAction::Propose(verbs)) = taken("DELSLOTSRANGE 98 100 500 500", "ADDSLOTS 100 98 99 500") else {
         panic!("something is to be done")
     };
-    let [Verb::Ask { ask: Ask::AddSlots(added), .. }, Verb::Take { slots, .. }] = &verbs[..] else {
+    let [MetaRequest::Ask { ask: Ask::AddSlots(added), .. }, MetaRequest::Take { slots, .. }] = &verbs[..] else {
         panic!("{verbs:?}")
     };
     assert_eq!(
@@ -89,7 +89,7 @@ fn slots_that_are_given_up_and_taken_in_one_transaction_are_had_whoever_had_them
 }
 
 #[test]
-fn setslot_is_refused_in_the_words_and_the_order_of_redis() {
+fn setslot_errors_match_redis_in_text_and_order() {
     let (primary, replica, stranger) = (node(2), node(4), node(9));
     let wrong = "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP";
     for (byte, line, text) in [
@@ -111,7 +111,7 @@ fn setslot_is_refused_in_the_words_and_the_order_of_redis() {
         (1, format!("SETSLOT 0 NODE {primary}"), "+OK".to_owned()),
         (1, "SETSLOT 0 STABLE".to_owned(), "+OK".to_owned()),
     ] {
-        assert_eq!(told(byte, &cluster(), &line), text, "{line}");
+        assert_eq!(immediate_reply(byte, &cluster(), &line), text, "{line}");
     }
 }
 
@@ -121,12 +121,12 @@ fn setslot_opens_closes_and_hands_over() {
     let id = |byte| Some(Bytes::copy_from_slice(&node(byte).0));
     let opened =
         |slot, migrating_to, importing_from| Ask::Open(v1::OpenedSlot { slot, migrating_to, importing_from });
-    assert_eq!(asked(1, &topology, &format!("setslot 100 migrating {}", node(2))), opened(100, id(2), None));
-    assert_eq!(asked(1, &topology, &format!("setslot 0 importing {}", node(2))), opened(0, None, id(2)));
+    assert_eq!(proposed(1, &topology, &format!("setslot 100 migrating {}", node(2))), opened(100, id(2), None));
+    assert_eq!(proposed(1, &topology, &format!("setslot 0 importing {}", node(2))), opened(0, None, id(2)));
     let [here, there] = [1, 2].map(|byte| topology.led_by(node(byte)).expect("leads").id);
     topology.set(Row::Open { slot: slot(100), shard: here, mark: Some(Mark::Migrating { to: there }) });
-    assert_eq!(asked(1, &topology, "setslot 100 stable"), opened(100, None, None));
+    assert_eq!(proposed(1, &topology, "setslot 100 stable"), opened(100, None, None));
     let owned = |byte| Ask::Own(v1::OwnedSlot { slot: 100, owner: id(byte).expect("an id") });
-    assert_eq!(asked(1, &topology, &format!("setslot 100 node {}", node(2))), owned(2));
-    assert_eq!(asked(1, &topology, &format!("setslot 100 node {}", node(1))), owned(1), "it is to be closed");
+    assert_eq!(proposed(1, &topology, &format!("setslot 100 node {}", node(2))), owned(2));
+    assert_eq!(proposed(1, &topology, &format!("setslot 100 node {}", node(1))), owned(1), "it is to be closed");
 }

@@ -11,7 +11,7 @@ use crate::commands::framework::session::Session;
 use crate::commands::framework::{Args, Spec};
 use crate::core::NodeCore;
 use crate::engine::stats::SAMPLE_EVERY;
-use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::env::{BootInstant, UnixMs};
 use std::sync::atomic::Ordering;
 
 /// Accumulates the statistics of commands that run consecutively.
@@ -19,7 +19,7 @@ pub(crate) struct Account<'c> {
     core: &'c NodeCore,
     watch: Stopwatch,
     /// The start time of the chunk, if it was chosen as the timing sample for the untimed chunks.
-    sampled: Option<Boot>,
+    sampled: Option<BootInstant>,
     /// The weight of each command in the histograms of the metrics port, or 0 if this chunk is not sampled
     /// for them.
     weight: u64,
@@ -32,23 +32,23 @@ pub(crate) struct Account<'c> {
 impl<'c> Account<'c> {
     /// Starts accounting for a chunk whose commands are normally timed together.
     #[inline]
-    pub(crate) fn of_chunk(core: &'c NodeCore, now: Boot) -> Self {
+    pub(crate) fn of_chunk(core: &'c NodeCore, now: BootInstant) -> Self {
         let mut watch = Stopwatch::start(core, now);
-        let weight = core.sampled_times.weight(now, watch.each);
-        watch.each |= weight != 0;
-        let sampled = (core.engine.stats.samples_now() && !watch.each).then_some(now);
+        let weight = core.sampled_times.weight(now, watch.times_each);
+        watch.times_each |= weight != 0;
+        let sampled = (core.engine.stats.samples_now() && !watch.times_each).then_some(now);
         Self { core, watch, sampled, weight, id: 0, calls: 0 }
     }
 
     /// Starts accounting for commands that are timed individually.
-    pub(crate) fn of_each(core: &'c NodeCore, now: Boot) -> Self {
+    pub(crate) fn of_each(core: &'c NodeCore, now: BootInstant) -> Self {
         let mut watch = Stopwatch::start(core, now);
-        watch.each = true;
+        watch.times_each = true;
         Self { core, watch, sampled: None, weight: core.sampled_times.weight(now, true), id: 0, calls: 0 }
     }
 
     /// Restarts the timer for the next command, so that its wait for lanes is not counted.
-    pub(crate) const fn begins(&mut self, now: Boot) {
+    pub(crate) const fn restart_timer(&mut self, now: BootInstant) {
         self.watch.since = now;
     }
 
@@ -60,13 +60,13 @@ impl<'c> Account<'c> {
 
     /// Records a command that has just finished.
     #[inline(always)]
-    pub(super) fn ran(&mut self, session: &Session, command: Command, args: Args<'_>) {
+    pub(super) fn record(&mut self, session: &Session, command: Command, args: Args<'_>) {
         if command.id != self.id {
-            self.add();
+            self.flush_calls();
             self.id = command.id;
         }
         self.calls += 1;
-        if self.watch.each {
+        if self.watch.times_each {
             let spent = self.watch.lap(self.core, session, command.spec, args);
             let nanos = spent.as_nanos() as u64;
             self.core.engine.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
@@ -80,7 +80,7 @@ impl<'c> Account<'c> {
     }
 
     #[inline]
-    fn add(&mut self) {
+    fn flush_calls(&mut self) {
         if self.calls > 0 {
             self.core.engine.stats.command(self.id).calls.fetch_add(self.calls, Ordering::Relaxed);
             self.calls = 0;
@@ -91,7 +91,7 @@ impl<'c> Account<'c> {
     #[inline]
     pub(crate) fn close(mut self) {
         let any = self.calls > 0;
-        self.add();
+        self.flush_calls();
         if let Some(since) = self.sampled.filter(|_| any) {
             // The time of the whole chunk is attributed to its last command.
             let spent = self.core.now().since(since).as_nanos() as u64;

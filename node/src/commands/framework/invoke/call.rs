@@ -58,7 +58,7 @@ impl Within {
 #[inline]
 pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Result<Command, Error> {
     let Some(command) = call.command else { return Err(unknown(call.args)) };
-    match judge(core, session, command, call) {
+    match check(core, session, command, call) {
         Ok(()) => Ok(command),
         Err(error) if command.spec.flags.contains(Flags::EXEC) => Err(discarded(&error)),
         Err(error) => Err(error),
@@ -66,10 +66,10 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Resu
 }
 
 #[inline]
-fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) -> Result<(), Error> {
+fn check(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) -> Result<(), Error> {
     let spec = command.spec;
-    if !spec.fits(call.args.len()) || (!spec.subcommands.is_empty() && !spec.runs_alone(call.args.len())) {
-        return Err(misfit(spec, call));
+    if !spec.accepts_argc(call.args.len()) || (!spec.subcommands.is_empty() && !spec.runs_alone(call.args.len())) {
+        return Err(arity_error(spec, call));
     }
     if !session.authenticated | session.login.is_checked {
         permit::admit(core, session, command, call.args)?;
@@ -110,7 +110,7 @@ fn judge(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
 
 /// Builds the error for a wrong number of arguments, or for a missing or unknown subcommand.
 #[cold]
-fn misfit(spec: &'static Spec, call: &Call<'_>) -> Error {
+fn arity_error(spec: &'static Spec, call: &Call<'_>) -> Error {
     if !spec.subcommands.is_empty()
         && let Some(name) = call.args.get(1)
     {
@@ -199,7 +199,7 @@ pub(crate) fn call(
     match ctx.data.unanswered() {
         None => {}
         Some(Unanswered::Busy(busy)) if ctx.within.may_wait() => return Err(busy),
-        Some(Unanswered::Busy(_) | Unanswered::Astray) => {
+        Some(Unanswered::Busy(_) | Unanswered::UndeclaredKey) => {
             outcome = Err(Error::err("the command touched a key that it does not declare"));
         }
     }
@@ -223,7 +223,7 @@ pub(crate) fn call(
     if within == Within::Connection && !command.spec.flags.contains(Flags::READONLY) {
         expiry::after_write(ctx.core, &mut ctx.data);
     }
-    account.ran(ctx.session, command, args);
+    account.record(ctx.session, command, args);
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use crate::commands::framework::{Args, Ctx, Flags, Spec};
 use crate::core::NodeCore;
 use crate::metrics::hotkeys::{Cost, Reading, Scope, Session};
 use crate::metrics::process::Process;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 
 pub(crate) fn reading(core: &NodeCore) -> Reading {
     let process = Process::now();
@@ -13,7 +13,7 @@ pub(crate) fn reading(core: &NodeCore) -> Reading {
 }
 
 /// Stops `session` if its duration has elapsed, and returns whether it is still active.
-pub(crate) fn goes_on(core: &NodeCore, session: &Session, now: Boot) -> bool {
+pub(crate) fn check_active(core: &NodeCore, session: &Session, now: BootInstant) -> bool {
     let deadline = session.options.duration.map(|duration| session.start.at.after(duration));
     if let Some(at) = deadline.filter(|at| *at <= now && session.end.get().is_none()) {
         core.hotkeys.stop(session, Reading { at, ..reading(core) });
@@ -24,13 +24,13 @@ pub(crate) fn goes_on(core: &NodeCore, session: &Session, now: Boot) -> bool {
 /// Records the cost of a completed command, whose reply had `reply` bytes. A script counts as one command,
 /// while the commands of a transaction count individually.
 #[cold]
-pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: Boot, reply: usize) {
+pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: BootInstant, reply: usize) {
     if ctx.within == Within::Script || spec.flags.contains(Flags::EXEC) {
         return;
     }
     let (core, session) = (ctx.core, ctx.core.hotkeys.session());
     let now = core.now();
-    let Some(session) = session.as_ref().filter(|session| goes_on(core, session, now)) else { return };
+    let Some(session) = session.as_ref().filter(|session| check_active(core, session, now)) else { return };
     let (options, first) = (&session.options, args.keys().next());
     let scope = match &options.slots {
         Some(slots) if !first.is_some_and(|key| slots.has(key.slot)) => Scope::All,

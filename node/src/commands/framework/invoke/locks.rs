@@ -8,11 +8,11 @@ use crate::core::NodeCore;
 use crate::key::KeyAt;
 use crate::resp::Error;
 use crate::store::lanes::LANES_MAX;
-use crate::store::moving::Way;
-use crate::store::{Access, Busy, Held, Locked, Patience};
-use crate::view::route::{Intent, Wish};
-use crate::view::{hold, route};
-use capstan_proto::env::{Boot, UnixMs};
+use crate::store::moving::KeyTransfer;
+use crate::store::{Access, Busy, LaneGuard, Locked, WaitPolicy};
+use crate::view::route::{Intent, ReadPreference};
+use crate::view::{slot_pause, route};
+use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
@@ -49,9 +49,9 @@ impl LaneSet {
 pub(crate) fn claim_set<'c>(
     core: &'c NodeCore,
     set: &LaneSet,
-    patience: Patience,
+    patience: WaitPolicy,
 ) -> Result<Locked<'c>, Busy> {
-    if patience == Patience::Blocks {
+    if patience == WaitPolicy::Blocks {
         return Ok(Locked::Many(core.lanes().lock_several(|lane| set.has(lane))));
     }
     let wanted = |lane| set.has(lane).then(|| core.lanes().enter(lane)).transpose();
@@ -62,7 +62,7 @@ pub(crate) fn claim_set<'c>(
 pub(crate) fn claim_keys<'c>(
     core: &'c NodeCore,
     keys: &[KeyAt],
-    patience: Patience,
+    patience: WaitPolicy,
 ) -> Result<Locked<'c>, Busy> {
     let first = core.lanes().of(keys[0].slot);
     if keys.iter().all(|key| core.lanes().of(key.slot) == first) {
@@ -101,7 +101,7 @@ pub(crate) fn may_touch(
     core: &NodeCore,
     session: &Session,
     spec: &'static Spec,
-    lane: &Held<'_>,
+    lane: &LaneGuard<'_>,
     key: &KeyAt,
     now: Now,
 ) -> Result<Access, Refused> {
@@ -112,22 +112,22 @@ pub(crate) fn may_touch(
                 // updates it.
                 return Err(Busy { lane: lane.number() }.into());
             }
-            if let Some(way) = lane.moving.way_of(key.hash, now.boot)
+            if let Some(way) = lane.moving.transfer_of(key.hash, now.boot)
                 && spec.flags.contains(Flags::WRITE)
             {
-                return Err(Stop::Moving(way.clone()).into());
+                return Err(WaitReason::Moving(way.clone()).into());
             }
             core.engine.report.served(now.boot);
             Ok(access)
         }
         Access::Mine if !core.engine.env.rules.on(Rule::CheckUnderLaneLock) => Ok(Access::Mine),
-        Access::Mine | Access::Migrating | Access::Held => Err(not_now(core, now, Some(key.slot))),
+        Access::Mine | Access::Migrating | Access::Paused => Err(unavailable(core, now, Some(key.slot))),
         // The slot was handed over and its new owner is not ready for clients yet, or the slot is migrating
         // to this node.
         Access::Replica | Access::Elsewhere | Access::Staged | Access::Importing
-            if core.engine.hold.patience_at(now.boot, Some(key.slot)) == hold::Patience::Wait =>
+            if core.engine.hold.action_for_slot(now.boot, Some(key.slot)) == slot_pause::PauseAction::Wait =>
         {
-            Err(Refused::Stop(Stop::Held))
+            Err(Refused::Wait(WaitReason::Paused))
         }
         access @ (Access::Replica
         | Access::Elsewhere
@@ -151,15 +151,15 @@ pub(crate) fn may_touch(
 /// Makes a script wait while MIGRATE is transferring any key of `lane`. The wait must come first: a script
 /// may write any key of its lanes, and cannot wait once it holds them.
 #[inline]
-pub(crate) fn has_no_moving_keys(lane: &Held<'_>, now: Now) -> Result<(), Refused> {
-    lane.moving.any_way(now.boot).map_or(Ok(()), |way| Err(Stop::Moving(way.clone()).into()))
+pub(crate) fn has_no_moving_keys(lane: &LaneGuard<'_>, now: Now) -> Result<(), Refused> {
+    lane.moving.any_transfer(now.boot).map_or(Ok(()), |way| Err(WaitReason::Moving(way.clone()).into()))
 }
 
 /// Checks that a resuming command may still access `slot`: the lease must be valid, and the slot's access
 /// must be equivalent to `before`, the access when the command started.
-pub(crate) fn may_go_on(
+pub(crate) fn may_resume(
     core: &NodeCore,
-    lane: &Held<'_>,
+    lane: &LaneGuard<'_>,
     (slot, before): (Slot, Access),
     now: Now,
 ) -> Result<(), Refused> {
@@ -174,7 +174,7 @@ pub(crate) fn may_go_on(
                 Ok(())
             }
         }
-        Access::Mine | Access::Migrating | Access::Held => Err(not_now(core, now, Some(slot))),
+        Access::Mine | Access::Migrating | Access::Paused => Err(unavailable(core, now, Some(slot))),
         Access::Replica | Access::Elsewhere | Access::Staged | Access::Importing | Access::Unassigned => {
             Err(Error::SlotNotServed.into())
         }
@@ -184,18 +184,18 @@ pub(crate) fn may_go_on(
 /// Returns the refusal for a slot that this node owns but cannot serve right now, because clients are paused
 /// or the node has no lease.
 #[cold]
-pub(crate) fn not_now(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused {
-    match core.engine.hold.patience_at(now.boot, slot) {
-        hold::Patience::Wait => Refused::Stop(Stop::Held),
-        hold::Patience::Over(
-            hold::Until::HandedOver(_) | hold::Until::Migrated(_) | hold::Until::Gathered(_),
-        ) => Error::StillHeld.into(),
-        hold::Patience::Over(hold::Until::FirstLease) | hold::Patience::NoHold => Error::ClusterDown.into(),
+pub(crate) fn unavailable(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused {
+    match core.engine.hold.action_for_slot(now.boot, slot) {
+        slot_pause::PauseAction::Wait => Refused::Wait(WaitReason::Paused),
+        slot_pause::PauseAction::TimedOut(
+            slot_pause::PauseUntil::HandedOver(_) | slot_pause::PauseUntil::Migrated(_) | slot_pause::PauseUntil::Gathered(_),
+        ) => Error::StillPaused.into(),
+        slot_pause::PauseAction::TimedOut(slot_pause::PauseUntil::FirstLease) | slot_pause::PauseAction::NotPaused => Error::ClusterDown.into(),
     }
 }
 
 /// Locks all lanes.
-pub(crate) fn claim_whole(core: &NodeCore, patience: Patience) -> Result<Locked<'_>, Busy> {
+pub(crate) fn claim_all(core: &NodeCore, patience: WaitPolicy) -> Result<Locked<'_>, Busy> {
     let mut set = LaneSet::NONE;
     (0..core.lanes().count()).for_each(|lane| set.add(lane));
     claim_set(core, &set, patience)
@@ -204,7 +204,7 @@ pub(crate) fn claim_whole(core: &NodeCore, patience: Patience) -> Result<Locked<
 /// Checks that a node-wide write such as FLUSHALL may run. The lease must be valid, no slot may be paused,
 /// and no fully copied slot may be about to be handed to this node, because its keys belong to another shard
 /// until then.
-pub(crate) fn may_write_whole(core: &NodeCore, locked: &Locked<'_>, now: Now) -> Result<(), Refused> {
+pub(crate) fn may_write_node_wide(core: &NodeCore, locked: &Locked<'_>, now: Now) -> Result<(), Refused> {
     let has = |access| match locked {
         Locked::Many(lanes) => {
             lanes.iter().flatten().flat_map(|lane| lane.slots()).any(|(_, slot)| slot.access() == access)
@@ -212,8 +212,8 @@ pub(crate) fn may_write_whole(core: &NodeCore, locked: &Locked<'_>, now: Now) ->
         Locked::One(_) | Locked::Visiting(_) => false,
     };
     let arrives =
-        || core.engine.hold.patience_at(now.boot, None) != hold::Patience::NoHold && has(Access::Staged);
-    if !has(Access::Held) && !arrives() && core.engine.serving.covers(now.boot) {
+        || core.engine.hold.action_for_slot(now.boot, None) != slot_pause::PauseAction::NotPaused && has(Access::Staged);
+    if !has(Access::Paused) && !arrives() && core.engine.serving.covers(now.boot) {
         let Locked::Many(lanes) = locked else { return Ok(()) };
         let stale = lanes.iter().flatten().find(|lane| lane.is_stale());
         return stale.map_or(Ok(()), |lane| Err(Busy { lane: lane.number() }.into()));
@@ -222,7 +222,7 @@ pub(crate) fn may_write_whole(core: &NodeCore, locked: &Locked<'_>, now: Now) ->
         // A node that is in no shard serves no clients, and no other node shares its leftover keys.
         return Ok(());
     }
-    let refused = not_now(core, now, None);
+    let refused = unavailable(core, now, None);
     if matches!(refused, Refused::Error(Error::ClusterDown)) && has(Access::Replica) {
         // A replica never gets a lease, so READONLY is the accurate error.
         return Err(Error::ReadOnly.into());
@@ -241,10 +241,10 @@ fn check_route(
     access: Access,
 ) -> Result<(), Error> {
     let view = core.engine.view();
-    let wish = if session.readonly { Wish::ReadReplicas } else { Wish::PrimariesOnly };
+    let wish = if session.readonly { ReadPreference::ReadReplicas } else { ReadPreference::PrimariesOnly };
     let intent = if spec.flags.contains(Flags::READONLY) { Intent::Read } else { Intent::Write };
     let own_ip = own_ip(session);
-    route::decide(view.guide(), slot, access, intent, wish)
+    route::decide(view.for_redirects(), slot, access, intent, wish)
         .map_err(|refusal| refusal.error(&view, slot, &own_ip))
 }
 
@@ -254,7 +254,7 @@ pub(crate) struct Now {
     /// Wall-clock time, for key expiry.
     pub wall: UnixMs,
     /// Monotonic time, for the lease.
-    pub boot: Boot,
+    pub boot: BootInstant,
 }
 
 impl Now {
@@ -266,8 +266,8 @@ impl Now {
     /// lease must be checked at the time that the command starts (rule `check-under-lane-lock`). I/O workers
     /// do not wait for long commands, so they skip this.
     #[inline]
-    pub(crate) fn renew(&mut self, core: &NodeCore, patience: Patience) {
-        if patience == Patience::Blocks {
+    pub(crate) fn renew(&mut self, core: &NodeCore, patience: WaitPolicy) {
+        if patience == WaitPolicy::Blocks {
             *self = Self::read(core);
         }
     }
@@ -275,13 +275,13 @@ impl Now {
 
 /// What a command has to wait for before it can run.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub(crate) enum WaitReason {
     /// A lane that is currently locked.
     Busy(Busy),
     /// The end of the pause on the command's slot.
-    Held,
+    Paused,
     /// The end of the MIGRATE that is transferring one of the command's keys.
-    Moving(Arc<Way>),
+    Moving(Arc<KeyTransfer>),
     /// A thread for long commands, because the command is too slow for an I/O worker.
     Long,
 }
@@ -289,20 +289,20 @@ pub(crate) enum Stop {
 /// Why a command did not run.
 pub(crate) enum Refused {
     /// The command must wait and then be retried.
-    Stop(Stop),
+    Wait(WaitReason),
     /// Reply with this error.
     Error(Error),
 }
 
 impl From<Busy> for Refused {
     fn from(busy: Busy) -> Self {
-        Self::Stop(Stop::Busy(busy))
+        Self::Wait(WaitReason::Busy(busy))
     }
 }
 
-impl From<Stop> for Refused {
-    fn from(stop: Stop) -> Self {
-        Self::Stop(stop)
+impl From<WaitReason> for Refused {
+    fn from(stop: WaitReason) -> Self {
+        Self::Wait(stop)
     }
 }
 

@@ -8,7 +8,7 @@ use std::io::Write;
 
 /// Maximum bytes of arguments in one line. Escaping can make them four times as long, and a longer line would
 /// disconnect every monitor at the default output limit.
-const SHOWN_MAX: usize = 4 << 20;
+const LINE_ARG_BYTES_MAX: usize = 4 << 20;
 
 /// Sends a command that runs a script to the monitors before it runs, so that it precedes the commands that
 /// the script calls.
@@ -39,7 +39,7 @@ fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     };
     let secrets = secrets::positions(spec, args);
     let shown = |(at, arg)| if secrets.binary_search(&at).is_ok() { b"(redacted)".as_slice() } else { arg };
-    append_arguments(&mut line, args.from(0).enumerate().map(shown), SHOWN_MAX);
+    append_arguments(&mut line, args.from(0).enumerate().map(shown), LINE_ARG_BYTES_MAX);
     line.extend_from_slice(b"\r\n");
     ctx.core.monitors.each(|monitor| _ = monitor.push(&ctx.core.engine, &line));
 }
@@ -49,13 +49,13 @@ fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
 fn append_arguments<'a>(
     line: &mut Vec<u8>,
     mut args: impl ExactSizeIterator<Item = &'a [u8]>,
-    mut room: usize,
+    mut budget: usize,
 ) {
-    while room > 0
+    while budget > 0
         && let Some(arg) = args.next()
     {
-        let (kept, cut) = arg.split_at(arg.len().min(room));
-        room = room.saturating_sub(arg.len() + 1);
+        let (kept, cut) = arg.split_at(arg.len().min(budget));
+        budget = budget.saturating_sub(arg.len() + 1);
         line.extend_from_slice(b" \"");
         for &byte in kept {
             match byte {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_what_it_leaves_out() {
+    fn truncated_line_counts_omitted_bytes_and_arguments() {
         let mut line = Vec::new();
         append_arguments(&mut line, [&b"set"[..], b"", b"abcdef", b"x", b"y"].into_iter(), 7);
         let wanted = r#" "set" "" "ab... (4 more bytes)" "... (2 more arguments)""#;

@@ -4,14 +4,14 @@
 //! Only slots that their lane marks as open take this path, so other slots pay nothing for it. The lane is
 //! locked, so the result stays valid while the command runs.
 
-use super::locks::{Now, Refused, Stop};
+use super::locks::{Now, Refused, WaitReason};
 use crate::commands::framework::session::{self, Session};
 use crate::commands::framework::{Flags, Spec};
 use crate::core::NodeCore;
 use crate::key::Key;
 use crate::store::{Access, Busy, Lane, Locked};
-use crate::view::hold::Patience;
-use crate::view::route::{self, Found, Refusal};
+use crate::view::slot_pause::PauseAction;
+use crate::view::route::{self, KeyPresence, Refusal};
 
 /// The command that moves the keys. It is never redirected, because it must run on the node that it was sent
 /// to.
@@ -32,10 +32,10 @@ pub(crate) fn may_run<'k>(
     let Some(first) = keys.peek().copied() else { return Ok(()) };
     let Some(lane) = locked.lane(core.lanes().of(first.slot)) else { return Ok(()) };
     if spec.is_some_and(|spec| spec.name == MOVES_KEYS) {
-        core.engine.gatherings.gets_on(first.slot);
+        core.engine.gatherings.record_progress(first.slot);
         return Ok(());
     }
-    let mut found = Found::default();
+    let mut found = KeyPresence::default();
     for key in keys {
         let entry = lane.find(session.db, key).filter(|entry| !Lane::has_expired(entry, now.wall));
         found.some_here |= entry.is_some();
@@ -47,7 +47,7 @@ pub(crate) fn may_run<'k>(
     let (slot, access) = (first.slot, lane.slot(first.slot).access());
     let (view, own_ip) = (core.engine.view(), session::own_ip(session));
     let (gathered, patience) =
-        (core.engine.hold.gathers(slot), core.engine.hold.patience_at(now.boot, Some(slot)));
+        (core.engine.hold.gathers(slot), core.engine.hold.action_for_slot(now.boot, Some(slot)));
     if lane.is_stale() {
         // A pause may have ended since the lane was locked, and the slot may now be closed.
         return Err(Busy { lane: lane.number() }.into());
@@ -56,7 +56,7 @@ pub(crate) fn may_run<'k>(
     let in_words = |refusal: Refusal| refusal.error(&view, slot, &own_ip).into();
     let sent_on = session.asking || brings_keys;
     if gathered && brings_keys {
-        core.engine.gatherings.gets_on(slot);
+        core.engine.gatherings.record_progress(slot);
     }
     if gathered && (brings_keys || session.gathering.as_ref().is_some_and(|own| own.slot == slot)) {
         // The client that is gathering the slot's keys must not wait for itself. It sees the slot as the
@@ -70,7 +70,7 @@ pub(crate) fn may_run<'k>(
     decided.map_err(|refusal| match patience {
         // The slot is about to move to or from this node, so a client that is redirected now would be
         // redirected back.
-        Patience::Wait => Refused::Stop(Stop::Held),
-        Patience::Over(_) | Patience::NoHold => in_words(refusal),
+        PauseAction::Wait => Refused::Wait(WaitReason::Paused),
+        PauseAction::TimedOut(_) | PauseAction::NotPaused => in_words(refusal),
     })
 }

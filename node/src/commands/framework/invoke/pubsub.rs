@@ -9,7 +9,7 @@ use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::pubsub::shards::Relation;
 use crate::resp::Error;
-use crate::view::hold::Patience;
+use crate::view::slot_pause::PauseAction;
 use crate::view::route::Refusal;
 use capstan_proto::slot::Slot;
 
@@ -71,7 +71,7 @@ pub(crate) fn check<'n>(
         // While the migration is being committed, the source may see the commit first and would redirect the
         // client back here.
         Relation::Arriving => {
-            session.asking || core.engine.hold.patience_at(core.now(), Some(slot)) == Patience::Wait
+            session.asking || core.engine.hold.action_for_slot(core.now(), Some(slot)) == PauseAction::Wait
         }
         Relation::Importing => session.asking,
         Relation::Foreign => false,
@@ -79,6 +79,6 @@ pub(crate) fn check<'n>(
     if is_served {
         return Ok(());
     }
-    let refusal = view.guide().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
+    let refusal = view.for_redirects().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
     Err(refusal.error(&view, slot, own_ip(session)))
 }

@@ -8,37 +8,37 @@ use super::locks::{self, LaneSet, Now, Refused};
 use crate::core::NodeCore;
 use crate::engine::outbox::Stamp;
 use crate::store::log::take_logged;
-use crate::store::{Access, Data, Patience};
+use crate::store::{Access, Data, WaitPolicy};
 use capstan_proto::slot::Slot;
 
 /// Why a command cannot resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stopped {
+pub(crate) enum ResumeError {
     /// The slots are temporarily unavailable, for example paused. Try again later.
-    ForNow,
+    Retry,
     /// This node no longer serves the slots.
-    ForGood,
+    NotServed,
 }
 
 /// Locks the lanes of `slots` and runs `act` on them. Each slot is paired with the access that it had when
 /// the command started. Returns the result of `act`, and the `Stamp` that the reply depends on.
-pub(crate) fn go_on<T>(
+pub(crate) fn resume<T>(
     core: &NodeCore,
     db: u8,
     slots: &[(Slot, Access)],
     act: impl FnOnce(&mut Data<'_>) -> T,
-) -> Result<(T, Stamp), Stopped> {
+) -> Result<(T, Stamp), ResumeError> {
     take_logged();
     let mut set = LaneSet::NONE;
     slots.iter().for_each(|(slot, _)| set.add(core.lanes().of(*slot)));
-    let locked = locks::claim_set(core, &set, Patience::Blocks).map_err(|_| Stopped::ForNow)?;
+    let locked = locks::claim_set(core, &set, WaitPolicy::Blocks).map_err(|_| ResumeError::Retry)?;
     let now = Now::read(core);
     let tenure = core.engine.serving.tenure(now.boot);
     for (slot, access) in slots {
         if let Some(lane) = locked.lane(core.lanes().of(*slot)) {
-            locks::may_go_on(core, lane, (*slot, *access), now).map_err(|refused| match refused {
-                Refused::Stop(_) => Stopped::ForNow,
-                Refused::Error(_) => Stopped::ForGood,
+            locks::may_resume(core, lane, (*slot, *access), now).map_err(|refused| match refused {
+                Refused::Wait(_) => ResumeError::Retry,
+                Refused::Error(_) => ResumeError::NotServed,
             })?;
         }
     }

@@ -3,8 +3,8 @@
 use crate::commands::framework::session::Session;
 use crate::commands::framework::{Args, Ctx, Flags, Spec, secrets};
 use crate::core::NodeCore;
-use crate::metrics::slow::{LogKind, Slow, Thresholds};
-use capstan_proto::env::{Boot, UnixMs};
+use crate::metrics::slow::{LogKind, LoggedCommand, Thresholds};
+use capstan_proto::env::{BootInstant, UnixMs};
 use std::time::Duration;
 
 /// Times a sequence of commands, either individually or as a whole.
@@ -13,18 +13,18 @@ pub(crate) struct Stopwatch {
     /// The thresholds from the current settings.
     pub thresholds: Thresholds,
     /// The start time of the current command, or of the first command if they are timed together.
-    pub since: Boot,
+    pub since: BootInstant,
     /// Whether each command is timed individually.
-    pub each: bool,
+    pub times_each: bool,
 }
 
 impl Stopwatch {
     /// Starts timing the first command at `now`.
     #[inline]
     #[must_use]
-    pub(crate) fn start(core: &NodeCore, now: Boot) -> Self {
+    pub(crate) fn start(core: &NodeCore, now: BootInstant) -> Self {
         let thresholds = Thresholds::of(core.config());
-        Self { thresholds, since: now, each: thresholds.want_each() }
+        Self { thresholds, since: now, times_each: thresholds.must_time_each() }
     }
 
     /// Returns the duration of the command that just finished, logs it if it was slow, and restarts the timer
@@ -53,13 +53,13 @@ impl Stopwatch {
         began: UnixMs,
         commands: impl Iterator<Item = (&'static Spec, Args<'a>)>,
     ) {
-        if !self.each && core.engine.env.clock.wall_lately() > began {
-            self.look_closely(core, session, commands);
+        if !self.times_each && core.engine.env.clock.wall_lately() > began {
+            self.log_if_slow(core, session, commands);
         }
     }
 
     #[cold]
-    fn look_closely<'a>(
+    fn log_if_slow<'a>(
         &self,
         core: &NodeCore,
         session: &Session,
@@ -100,10 +100,10 @@ pub(crate) fn client_of(session: &Session) -> (String, String) {
 
 /// Builds the record of a command for SLOWLOG and LATENCY. `others` is the number of commands that were timed
 /// together with it, and `at` is in Unix seconds.
-pub(crate) fn slow<'a>((spec, args): (&Spec, Args<'a>), others: usize, spent: Duration, at: u64) -> Slow<'a> {
+pub(crate) fn slow<'a>((spec, args): (&Spec, Args<'a>), others: usize, spent: Duration, at: u64) -> LoggedCommand<'a> {
     let (is_fast, is_skipped) = (spec.flags.contains(Flags::FAST), spec.flags.contains(Flags::SKIP_SLOWLOG));
     let secrets = secrets::positions(spec, args);
-    Slow { name: spec.full_name(), is_fast, is_skipped, secrets, args, others, spent, at }
+    LoggedCommand { name: spec.full_name(), is_fast, is_skipped, secrets, args, others, spent, at }
 }
 
 /// Logs a completed command if the size of its arguments or of its reply (`reply` bytes) reaches the

@@ -15,7 +15,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
     // The commands that a script calls also pass through here, so keys that it only declares are not tracked.
     if spec.flags.contains(Flags::READONLY)
         && !spec.flags.contains(Flags::SCRIPT)
-        && let Some(tracking) = ctx.session.tracking.as_ref().filter(|tracking| tracking.remembers())
+        && let Some(tracking) = ctx.session.tracking.as_ref().filter(|tracking| tracking.tracks_reads())
     {
         let most = ctx.core.config().size(Key::TrackingTableMaxKeys);
         for key in args.keys() {

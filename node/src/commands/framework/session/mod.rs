@@ -1,22 +1,22 @@
 //! The state that a connection keeps between commands. The commands and `dispatch` modify it.
 
-pub(crate) mod listening;
+pub(crate) mod notice_subscription;
 pub(crate) mod sync;
 
 use super::Flags;
 use super::lookup::Command;
 use crate::clients::Client;
-use crate::clients::answer::Later;
+use crate::clients::answer::DeferredReply;
 use crate::engine::gathering::Gathering;
 use crate::resp::args::OwnedArgs;
 use crate::resp::{Reply, Resp};
 use crate::store::watch::Watched;
-use crate::view::Reached;
-use capstan_proto::env::Boot;
+use crate::view::LocalEndpoint;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
-use listening::Listening;
+use notice_subscription::NoticeSubscription;
 use std::sync::Arc;
-use sync::Pouring;
+use sync::RdbTransfer;
 
 /// The state of one connection.
 #[derive(Debug, Default)]
@@ -64,15 +64,15 @@ pub struct Session {
     /// of the subscription.
     pub has_subscribed: bool,
     /// Set while CLIENT MAINT_NOTIFICATIONS is on.
-    pub listening: Option<Box<Listening>>,
+    pub notices: Option<Box<NoticeSubscription>>,
     /// The deferred reply of the last command. The connection runs no further command until it is ready.
-    pub later: Option<Later>,
+    pub later: Option<DeferredReply>,
     /// What to include in the RDB file that SYNC sends.
     pub sync_contents: sync::Contents,
     /// The RDB file that SYNC streams after the last reply. Nothing else is sent after it.
-    pub pouring: Option<Box<Pouring>>,
+    pub rdb_transfer: Option<Box<RdbTransfer>>,
     /// The number of consecutive times that the next command has found a lane locked.
-    pub tries: u32,
+    pub lock_attempts: u32,
     /// The position of the newest batch that contains a write of this connection. WAIT waits for this
     /// position.
     pub written: Position,
@@ -84,8 +84,8 @@ impl Session {
     /// Returns the subscription to maintenance notifications, unless CLIENT REPLY or an open transaction
     /// suppresses them.
     #[inline]
-    pub(crate) fn listens(&mut self) -> Option<&mut Listening> {
-        self.listening.as_deref_mut().filter(|_| self.reply == ReplyMode::On && self.multi.is_none())
+    pub(crate) fn active_notices(&mut self) -> Option<&mut NoticeSubscription> {
+        self.notices.as_deref_mut().filter(|_| self.reply == ReplyMode::On && self.multi.is_none())
     }
 
     /// Returns whether the client is a RESP2 subscriber.
@@ -100,7 +100,7 @@ impl Session {
     pub(crate) fn take_pushes(&self, out: &mut Reply) {
         if self.receives_pushes
             && !self.closing
-            && self.pouring.is_none()
+            && self.rdb_transfer.is_none()
             && let Some(outbox) = self.client.as_ref().and_then(|client| client.outbox())
         {
             outbox.take_pushes(out);
@@ -110,7 +110,7 @@ impl Session {
     /// Returns whether the reply to the last command is still outstanding.
     #[must_use]
     pub const fn answers_later(&self) -> bool {
-        self.later.is_some() || self.pouring.is_some()
+        self.later.is_some() || self.rdb_transfer.is_some()
     }
 
     /// Records that `batch` contains a write of this connection. A `batch` of 0 means that nothing was
@@ -158,11 +158,11 @@ pub enum ReplyMode {
 /// Returns the local IP address of the client's connection, and whether it uses TLS. The address is the
 /// fallback for a node that does not know its own.
 #[must_use]
-pub(crate) fn own_ip(session: &Session) -> Reached<'static> {
+pub(crate) fn own_ip(session: &Session) -> LocalEndpoint<'static> {
     let reached = session.client.as_ref().map(|client| client.to.ip());
     let ip = reached.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_canonical().to_string());
     let is_tls = session.client.as_ref().is_some_and(|client| client.is_tls());
-    Reached { ip: ip.unwrap_or_default().into(), is_tls }
+    LocalEndpoint { ip: ip.unwrap_or_default().into(), is_tls }
 }
 
 /// Per-connection state that is shared between `dispatch` and the scripts that a command runs.
@@ -172,12 +172,12 @@ pub struct ScriptState {
     pub(crate) is_out_of_memory: bool,
     /// The connection must yield before its next command, because this thread may no longer be a worker or a
     /// script ran for long.
-    pub(crate) gives_way: bool,
+    pub(crate) must_yield: bool,
     /// A script locked a slot on demand that this node serves under its lease, so the reply depends on the
     /// lease.
     pub(crate) under_lease: bool,
     /// The time of a script's last reading of the clock.
-    pub(crate) until: Boot,
+    pub(crate) last_clock_read: BootInstant,
     /// The digest of the current EVAL's source, if `dispatch` has computed it.
     pub(crate) source_digest: Option<capstan_node_lua::Sha>,
     /// The client has sent SCRIPT DEBUG YES or SYNC, so it does not expect its scripts to simply run.

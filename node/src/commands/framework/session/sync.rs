@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 /// The length of the random marker that delimits a file of unknown length. Clients cannot guess it, so they
 /// cannot put it into a value.
-const MARK: usize = 40;
+const EOF_MARK_LEN: usize = 40;
 /// An error shows at most this many bytes of an unknown filter.
 const SHOWN_BYTES_MAX: usize = 128;
 
 /// An RDB file that is being streamed to a client.
 #[derive(Debug)]
-pub struct Pouring {
+pub struct RdbTransfer {
     mark: String,
     dump: Dump,
 }
@@ -49,12 +49,12 @@ impl Contents {
     }
 }
 
-impl Pouring {
+impl RdbTransfer {
     /// Starts a file with `contents` as of `now`, and writes its header to `out`.
     pub(crate) fn begin(core: &NodeCore, contents: Contents, now: UnixMs, out: &mut Reply) -> Self {
-        let mut chance = [0; MARK / 2];
-        core.engine.env.random.fill(&mut chance);
-        let mark: String = chance.iter().map(|byte| format!("{byte:02x}")).collect();
+        let mut random_bytes = [0; EOF_MARK_LEN / 2];
+        core.engine.env.random.fill(&mut random_bytes);
+        let mark: String = random_bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         out.raw(format!("$EOF:{mark}\r\n").as_bytes());
         let (dump, libraries) = (Dump::new(now), core.engine.libraries.load());
         let dump = match contents {
@@ -83,16 +83,16 @@ impl Pouring {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test_harness::Desk;
-    use crate::rdb::file::{self, Found};
+    use crate::commands::test_harness::TestNode;
+    use crate::rdb::file::{self, RdbItem};
     use crate::store::hash::Hasher;
     use std::collections::BTreeMap;
 
     /// Sends SYNC and returns the file.
-    async fn fetch(desk: &mut Desk) -> Vec<u8> {
-        let head = desk.say("SYNC");
+    async fn fetch(desk: &mut TestNode) -> Vec<u8> {
+        let head = desk.run_line("SYNC");
         let mark = head.strip_prefix("$EOF:").and_then(|rest| rest.strip_suffix("\\r\\n")).expect("a mark");
-        let (mut bytes, mut next) = (Vec::new(), desk.session.pouring.take());
+        let (mut bytes, mut next) = (Vec::new(), desk.session.rdb_transfer.take());
         while let Some(pouring) = next {
             next = pouring.next(desk.core.clone()).await.map(|(mut piece, rest)| {
                 bytes.append(&mut piece);
@@ -103,21 +103,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_filter_leaves_the_keys_out_and_an_empty_one_the_libraries_too() {
+    async fn functions_filter_omits_keys_and_empty_filter_omits_libraries_too() {
         for (filter, wanted) in [("Functions", 1), ("", 0)] {
-            let mut desk = Desk::new();
+            let mut desk = TestNode::new();
             desk.run(&[
                 b"FUNCTION",
                 b"LOAD",
                 b"#!lua name=mine\nredis.register_function('f', function() end)",
             ]);
-            desk.say("SET key 1");
+            desk.run_line("SET key 1");
             assert_eq!(desk.run(&[b"REPLCONF", b"rdb-filter-only", filter.as_bytes()]), b"+OK\r\n");
             let refused = desk.run(&[b"REPLCONF", b"rdb-filter-only", b"functions keys"]);
             assert_eq!(refused, b"-ERR Unsupported rdb-filter-only option: keys\r\n");
             let file = fetch(&mut desk).await;
             let read = file::read(&file, &Hasher::seeded(1), |found| {
-                assert!(!matches!(found, Found::Key(_)), "{found:?}");
+                assert!(!matches!(found, RdbItem::Key(_)), "{found:?}");
             });
             assert_eq!(read, Ok(file.len()));
             assert_eq!(memchr::memmem::find_iter(&file, b"name=mine").count(), wanted);
@@ -126,18 +126,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_synchronizes_gets_every_key_in_a_file() {
-        let mut desk = Desk::new();
+        let mut desk = TestNode::new();
         let long = "x".repeat(100_000);
         for i in 0..20 {
-            desk.say(&format!("SET key{i} {i}{}", if i % 4 == 0 { &long } else { "" }));
-            desk.say(&format!("HSET hash{i} field {i}"));
+            desk.run_line(&format!("SET key{i} {i}{}", if i % 4 == 0 { &long } else { "" }));
+            desk.run_line(&format!("HSET hash{i} field {i}"));
         }
-        desk.say("SELECT 3");
-        desk.say("SET brief x EX 100");
+        desk.run_line("SELECT 3");
+        desk.run_line("SET brief x EX 100");
         let file = &fetch(&mut desk).await[..];
         let mut found = BTreeMap::new();
         let read = file::read(file, &Hasher::seeded(1), |there| {
-            let Found::Key(entry) = there else { panic!("{there:?}") };
+            let RdbItem::Key(entry) = there else { panic!("{there:?}") };
             found.insert((entry.db(), entry.key().to_vec()), entry.expires());
         });
         assert_eq!(read, Ok(file.len()));

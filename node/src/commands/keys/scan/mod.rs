@@ -22,18 +22,18 @@ const COUNT_MAX: u64 = 8192;
 /// A table with at most this many buckets is visited in one call.
 const WHOLE_BUCKETS: usize = 128;
 /// The number of buckets that one call may examine, plus ten per unit of COUNT.
-const LOOKS: u64 = 2048;
+const BASE_PROBES: u64 = 2048;
 
 /// The MATCH, TYPE and COUNT options of a scan.
 struct Filter<'a> {
     pattern: Option<&'a [u8]>,
-    kind: Wanted,
+    kind: TypeFilter,
     count: u64,
 }
 
 impl<'a> Filter<'a> {
     fn read(args: Args<'a>) -> Result<Self, Error> {
-        let mut filter = Self { pattern: None, kind: Wanted::Any, count: COUNT_DEFAULT };
+        let mut filter = Self { pattern: None, kind: TypeFilter::Any, count: COUNT_DEFAULT };
         for i in (2..args.len()).step_by(2) {
             if i + 1 == args.len() {
                 return Err(Error::Syntax);
@@ -46,7 +46,7 @@ impl<'a> Filter<'a> {
                 filter.pattern = Some(args.at(i + 1)).filter(|pattern| *pattern != b"*");
             } else if args.is(i, "TYPE") {
                 let named = Kind::ALL.into_iter().find(|kind| args.is(i + 1, kind.name()));
-                filter.kind = named.map_or(Wanted::None, Wanted::Only);
+                filter.kind = named.map_or(TypeFilter::None, TypeFilter::Only);
             } else if !(args.is(i, "SLOT") && args.is(0, "CLUSTERSCAN")) {
                 return Err(Error::Syntax);
             }
@@ -57,14 +57,14 @@ impl<'a> Filter<'a> {
 
 /// The TYPE option of a scan.
 #[derive(Debug, Clone, Copy)]
-enum Wanted {
+enum TypeFilter {
     Any,
     Only(Kind),
     /// The type name is unknown, so no key matches.
     None,
 }
 
-impl Wanted {
+impl TypeFilter {
     fn admits(self, kind: Kind) -> bool {
         match self {
             Self::Any => true,
@@ -80,7 +80,7 @@ struct Walk<'a> {
     db: u8,
     now: UnixMs,
     seen: u64,
-    looks: u64,
+    probes: u64,
     found: u64,
     bulks: Reply,
 }
@@ -93,7 +93,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let slots_per_lane = SLOTS / u16::try_from(ctx.core.lanes().count()).unwrap_or(1);
     let bulks = Reply::over(Vec::new(), ctx.out.resp());
     let (db, now) = (ctx.data.db(), ctx.now);
-    let mut walk = Walk { filter, db, now, seen: 0, looks: 0, found: 0, bulks };
+    let mut walk = Walk { filter, db, now, seen: 0, probes: 0, found: 0, bulks };
     while let Some(slot) = cursor.slot() {
         if walk.is_over() {
             break;
@@ -102,7 +102,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         if ctx.core.lanes().keys_of(number, db) == 0 {
             // The lane has no keys in this database, so skip its remaining slots.
             cursor = Cursor::at((cursor.place / slots_per_lane + 1) * slots_per_lane);
-            walk.looks += 1;
+            walk.probes += 1;
             continue;
         }
         let Some(lane) = ctx.data.visit(number) else {
@@ -110,7 +110,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
                 return Ok(());
             }
             // The lane is busy. Reply with the keys found so far; the next call starts at this lane.
-            ctx.data.has_answer();
+            ctx.data.ignore_busy_lane();
             break;
         };
         cursor = walk.visit(lane, slot, cursor);
@@ -124,7 +124,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 impl Walk<'_> {
     fn is_over(&self) -> bool {
-        self.seen >= self.filter.count || self.looks >= LOOKS + 10 * self.filter.count
+        self.seen >= self.filter.count || self.probes >= BASE_PROBES + 10 * self.filter.count
     }
 
     /// Scans `slot` from `cursor`, and returns the cursor at which to continue.
@@ -148,7 +148,7 @@ impl Walk<'_> {
             for entry in (step * length..(step + 1) * length).filter_map(|bucket| table.get_bucket(bucket)) {
                 self.consider(entry);
             }
-            self.looks += length as u64;
+            self.probes += length as u64;
         }
         next
     }
@@ -156,7 +156,7 @@ impl Walk<'_> {
     fn consider(&mut self, entry: &Entry) {
         self.seen += 1;
         let wanted = self.filter.kind.admits(entry.kind())
-            && shown(entry, self.db, self.now)
+            && is_visible(entry, self.db, self.now)
             && self.filter.pattern.is_none_or(|pattern| glob::matches(pattern, entry.key(), Case::Exact));
         if wanted {
             self.bulks.bulk(entry.key());
@@ -173,7 +173,7 @@ pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     for number in 0..ctx.core.lanes().count() {
         let Some(lane) = ctx.data.visit(number) else { return Ok(()) };
         for entry in entries(lane) {
-            if shown(entry, db, now) && (pattern == b"*" || glob::matches(pattern, entry.key(), Case::Exact))
+            if is_visible(entry, db, now) && (pattern == b"*" || glob::matches(pattern, entry.key(), Case::Exact))
             {
                 bulks.bulk(entry.key());
                 found += 1;
@@ -205,7 +205,7 @@ pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         let Some(lane) = ctx.data.visit(number) else { continue };
         if let Some(key) = random_entry(lane, db, now, start) {
             ctx.out.bulk(key);
-            ctx.data.has_answer();
+            ctx.data.ignore_busy_lane();
             return Ok(());
         }
     }
@@ -239,7 +239,7 @@ fn random_entry(lane: &Lane, db: u8, now: UnixMs, random: u64) -> Option<&[u8]> 
             _ => 0..buckets,
         };
         let mut entries = range.filter_map(|bucket| slot.table().get_bucket(bucket));
-        if let Some(entry) = entries.find(|entry| shown(entry, db, now)) {
+        if let Some(entry) = entries.find(|entry| is_visible(entry, db, now)) {
             return Some(entry.key());
         }
     }
@@ -254,9 +254,9 @@ fn entries(lane: &Lane) -> impl Iterator<Item = &Entry> {
 /// Returns whether a scan includes the keys of `slot`. Paused slots are included: a planned change pauses
 /// only commands that name a key, and a scan must not mistake those slots for empty ones.
 fn readable(slot: &SlotTable) -> bool {
-    slot.access().is_served() || matches!(slot.access(), Access::Held | Access::Replica)
+    slot.access().is_served() || matches!(slot.access(), Access::Paused | Access::Replica)
 }
 
-fn shown(entry: &Entry, db: u8, now: UnixMs) -> bool {
+fn is_visible(entry: &Entry, db: u8, now: UnixMs) -> bool {
     entry.db() == db && !Lane::has_expired(entry, now)
 }

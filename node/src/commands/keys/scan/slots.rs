@@ -74,7 +74,7 @@ fn clusterscan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (filter, only) = (Filter::read(args)?, only_slot(args)?);
     let fingerprint = format!("{:x}", xxh3_64(&ctx.core.lanes().hash(b"cursor").to_le_bytes()) >> 24);
     let (db, now, bulks) = (ctx.data.db(), ctx.now, Reply::over(Vec::new(), ctx.out.resp()));
-    let mut walk = Walk { filter, db, now, seen: 0, looks: 0, found: 0, bulks };
+    let mut walk = Walk { filter, db, now, seen: 0, probes: 0, found: 0, bulks };
     let next = if args.at(1) == b"0" {
         // Any node can answer the first call. The returned cursor routes the client to the right node.
         only.or(Slot::new(0)).map(|slot| (slot, Cursor::default()))
@@ -112,7 +112,7 @@ fn advance(
             // The lane is busy. If no slot has been scanned yet, leave the command unanswered so that it is
             // retried when the lane is free.
             if slot != began.0 {
-                ctx.data.has_answer();
+                ctx.data.ignore_busy_lane();
             }
             break;
         };
@@ -124,13 +124,13 @@ fn advance(
         if !is_here && slot == began.0 {
             let view = ctx.core.engine.view();
             let refusal =
-                view.guide().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
+                view.for_redirects().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
             return Err(refusal.error(&view, slot, own_ip(ctx.session)));
         }
         if !is_here {
             break;
         }
-        walk.looks += 1;
+        walk.probes += 1;
         next = match walk.visit(lane, slot, cursor) {
             within @ Cursor { place: 0, .. } => Some((slot, within)),
             Cursor { .. } => {
@@ -143,14 +143,14 @@ fn advance(
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test_harness::Desk;
+    use crate::commands::test_harness::TestNode;
     use std::collections::BTreeSet;
 
     /// Runs a complete iteration, and returns its keys.
-    fn scan(desk: &mut Desk, options: &str) -> BTreeSet<String> {
+    fn scan(desk: &mut TestNode, options: &str) -> BTreeSet<String> {
         let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
         loop {
-            let reply = desk.say(&format!("CLUSTERSCAN {cursor} {options}"));
+            let reply = desk.run_line(&format!("CLUSTERSCAN {cursor} {options}"));
             let mut bulks = reply.split_terminator("\\r\\n").filter(|line| !line.starts_with(['*', '$']));
             cursor = bulks.next().unwrap().to_owned();
             assert!(!cursor.starts_with('-'), "{reply}");
@@ -163,27 +163,27 @@ mod tests {
 
     #[test]
     fn an_iteration_finds_every_key_and_flushslot_removes_those_of_one_slot() {
-        let mut desk = Desk::new();
-        (0..300).for_each(|n| _ = desk.say(&format!("MSET key{n} v {{b}}{n} v")));
+        let mut desk = TestNode::new();
+        (0..300).for_each(|n| _ = desk.run_line(&format!("MSET key{n} v {{b}}{n} v")));
         assert_eq!(scan(&mut desk, "COUNT 20").len(), 600);
         assert_eq!(scan(&mut desk, "MATCH key1? TYPE string").len(), 10);
         // The hash tag `b` maps to slot 3300.
         assert_eq!(scan(&mut desk, "SLOT 3300").len(), 300);
-        assert_eq!(desk.say("CLUSTER FLUSHSLOT 3300 ASYNC"), "+OK\\r\\n");
+        assert_eq!(desk.run_line("CLUSTER FLUSHSLOT 3300 ASYNC"), "+OK\\r\\n");
         assert_eq!(scan(&mut desk, "").len(), 300);
         for wrong in ["1", "x-{1}-y", "0 SLOT 16384", "0 SLOT", "x-{b}-0 SLOT 1"] {
-            assert!(desk.say(&format!("CLUSTERSCAN {wrong}")).starts_with("-ERR"), "{wrong}");
+            assert!(desk.run_line(&format!("CLUSTERSCAN {wrong}")).starts_with("-ERR"), "{wrong}");
         }
     }
 
     #[test]
-    fn the_position_of_another_process_begins_the_slot_again() {
-        let mut desk = Desk::new();
-        desk.say("SET b v");
+    fn cursor_from_another_process_restarts_the_slot() {
+        let mut desk = TestNode::new();
+        desk.run_line("SET b v");
         let cursor = super::Cursor { step: 999, ..super::Cursor::default() };
         let text = format!("first-{{b}}-{}", cursor.encode());
         assert_eq!(super::parse(text.as_bytes(), "first").unwrap().1, cursor);
         assert_eq!(super::parse(text.as_bytes(), "second").unwrap().1, super::Cursor::default());
-        assert!(desk.say("CLUSTERSCAN other-{b}-999 SLOT 3300").ends_with("$1\\r\\nb\\r\\n"));
+        assert!(desk.run_line("CLUSTERSCAN other-{b}-999 SLOT 3300").ends_with("$1\\r\\nb\\r\\n"));
     }
 }

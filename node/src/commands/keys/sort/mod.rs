@@ -199,13 +199,13 @@ pub(super) fn sort_ro(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
     let mut options = Options::read(ctx, args, variant)?;
     // Lists and sorted sets have an inherent order, so DESC reverses them even when BY disables sorting.
-    let turns = !options.sorts && options.descending;
+    let reverses = !options.sorts && options.descending;
     let mut elements: Vec<Box<[u8]>> = match ctx.data.read(args.key(0)).map(Value::of) {
         None => Vec::new(),
         Some(Value::Text(_) | Value::Hash(_) | Value::Stream(_) | Value::Array(_)) => {
             return Err(Error::WrongType);
         }
-        Some(Value::List(list)) if turns => list.iter_from(0).rev().map(Into::into).collect(),
+        Some(Value::List(list)) if reverses => list.iter_from(0).rev().map(Into::into).collect(),
         Some(Value::List(list)) => list.iter_from(0).map(Into::into).collect(),
         Some(Value::Set(set)) => {
             // A stored result, and one that a script sees, must not depend on the order of the hash table.
@@ -214,7 +214,7 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
             }
             set.iter().map(|member| (*member).into()).collect()
         }
-        Some(Value::Zset(zset)) if turns => zset.iter().rev().map(|(member, _)| member.into()).collect(),
+        Some(Value::Zset(zset)) if reverses => zset.iter().rev().map(|(member, _)| member.into()).collect(),
         Some(Value::Zset(zset)) => zset.iter().map(|(member, _)| member.into()).collect(),
     };
     if options.sorts {

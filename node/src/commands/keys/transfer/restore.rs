@@ -2,9 +2,9 @@
 
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::rdb::decode::Place;
-use crate::rdb::payload::{self, Refusal};
-use crate::rdb::{Fault, form};
+use crate::rdb::decode::TargetKey;
+use crate::rdb::payload::{self, PayloadError};
+use crate::rdb::{FormatError, form};
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::{Change, rebuild};
@@ -12,7 +12,7 @@ use capstan_proto::env::UnixMs;
 use std::time::Duration;
 
 /// The number of string bytes that cost as much work as one typical collection element.
-const BYTES_AN_ELEMENT: usize = 32;
+const BYTES_PER_ELEMENT: usize = 32;
 
 struct Options {
     replace: bool,
@@ -71,7 +71,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let expires = options.expiry(args, ctx.now)?;
     let hasher = ctx.data.lane(key.slot).hasher().clone();
-    let place = Place { db: ctx.data.db(), key: key.bytes, hasher: &hasher };
+    let place = TargetKey { db: ctx.data.db(), key: key.bytes, hasher: &hasher };
     let mut entry = payload::read(args.at(3), place).map_err(refused)?;
     ctx.narrow().require_level(rebuild::level(&entry), "values of this kind")?;
     if expires.is_some_and(|at| at <= ctx.now) {
@@ -99,11 +99,11 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// Converts a payload error to Redis' error text. Adds the reason if the value's type is unsupported rather
 /// than corrupt.
-fn refused(refusal: Refusal) -> Error {
+fn refused(refusal: PayloadError) -> Error {
     match refusal {
-        Refusal::Frame => Error::err("DUMP payload version or checksum are wrong"),
-        Refusal::Value(Fault::Short | Fault::Corrupt(_)) => Error::err("Bad data format"),
-        Refusal::Value(fault @ (Fault::Unknown(_) | Fault::Foreign(_))) => {
+        PayloadError::Frame => Error::err("DUMP payload version or checksum are wrong"),
+        PayloadError::Value(FormatError::Truncated | FormatError::Corrupt(_)) => Error::err("Bad data format"),
+        PayloadError::Value(fault @ (FormatError::UnknownType(_) | FormatError::Foreign(_))) => {
             Error::err(format!("Bad data format: {fault}"))
         }
     }
@@ -114,22 +114,22 @@ pub(super) fn work(args: Args<'_>, _: &Value<'_>) -> usize {
     let payload = args.at(3);
     // A collection element may take as little as two bytes, or less if elements repeat.
     let is_text = payload.first() == Some(&form::TEXT);
-    if is_text { payload.len() / BYTES_AN_ELEMENT } else { payload.len() }
+    if is_text { payload.len() / BYTES_PER_ELEMENT } else { payload.len() }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test_harness::Desk;
+    use crate::commands::test_harness::TestNode;
     use crate::rdb::crc64;
 
     /// Returns the payload that DUMP replies with, without the RESP framing.
-    fn dumped(desk: &mut Desk, key: &[u8]) -> Vec<u8> {
+    fn dumped(desk: &mut TestNode, key: &[u8]) -> Vec<u8> {
         let reply = desk.run(&[b"DUMP", key]);
         let from = reply.iter().position(|byte| *byte == b'\n').expect("a length") + 1;
         reply[from..reply.len() - 2].to_vec()
     }
 
-    fn restored(desk: &mut Desk, payload: &[u8], key: &str, ttl: &str, options: &str) -> String {
+    fn restored(desk: &mut TestNode, payload: &[u8], key: &str, ttl: &str, options: &str) -> String {
         let mut words: Vec<&[u8]> = vec![b"RESTORE", key.as_bytes(), ttl.as_bytes(), payload];
         words.extend(options.split_whitespace().map(str::as_bytes));
         String::from_utf8(desk.run(&words)).expect("text").trim_end().to_owned()
@@ -137,30 +137,30 @@ mod tests {
 
     #[test]
     fn a_value_is_restored_under_another_key_with_another_expiry() {
-        let mut desk = Desk::new();
+        let mut desk = TestNode::new();
         for line in ["SET s text EX 5", "RPUSH l a b 3", "HSET h f v", "SADD i 1 2 3", "ZADD z 1.5 a 2 b"] {
-            desk.say(line);
+            desk.run_line(line);
             let key = line.split(' ').nth(1).expect("a key");
             let payload = dumped(&mut desk, key.as_bytes());
             assert_eq!(restored(&mut desk, &payload, "new", "0", "REPLACE"), "+OK");
             assert_eq!(dumped(&mut desk, b"new"), payload, "{line}");
-            assert_eq!(desk.say("TTL new"), ":-1\\r\\n");
+            assert_eq!(desk.run_line("TTL new"), ":-1\\r\\n");
         }
         let payload = dumped(&mut desk, b"l");
         assert_eq!(restored(&mut desk, &payload, "new", "0", ""), "-BUSYKEY Target key name already exists.");
         assert_eq!(restored(&mut desk, &payload, "new", "7000", "REPLACE IDLETIME 5"), "+OK");
-        assert_eq!(desk.say("TTL new"), ":7\\r\\n");
+        assert_eq!(desk.run_line("TTL new"), ":7\\r\\n");
         assert_eq!(restored(&mut desk, &payload, "new", "1800000000000", "ABSTTL REPLACE FREQ 255"), "+OK");
-        assert_eq!(desk.say("PEXPIRETIME new"), ":1800000000000\\r\\n");
+        assert_eq!(desk.run_line("PEXPIRETIME new"), ":1800000000000\\r\\n");
         assert_eq!(restored(&mut desk, &payload, "new", "1", "ABSTTL REPLACE"), "+OK", "it has expired");
-        assert_eq!(desk.say("EXISTS new"), ":0\\r\\n");
-        assert_eq!(desk.say("DUMP new"), "$-1\\r\\n");
+        assert_eq!(desk.run_line("EXISTS new"), ":0\\r\\n");
+        assert_eq!(desk.run_line("DUMP new"), "$-1\\r\\n");
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_redis_words_and_changes_nothing() {
-        let mut desk = Desk::new();
-        desk.say("SET s text");
+    fn invalid_restore_returns_redis_errors_and_changes_nothing() {
+        let mut desk = TestNode::new();
+        desk.run_line("SET s text");
         let payload = dumped(&mut desk, b"s");
         let mut of_a_module = vec![7, 5, 0, 10, 0];
         of_a_module.extend_from_slice(&crc64::update(0, &of_a_module).to_le_bytes());
@@ -177,6 +177,6 @@ mod tests {
         ] {
             assert_eq!(restored(&mut desk, payload, "new", ttl, options), want);
         }
-        assert_eq!(desk.say("EXISTS new"), ":0\\r\\n");
+        assert_eq!(desk.run_line("EXISTS new"), ":0\\r\\n");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{dump, migrate, restore};
 use crate::commands::framework::table::{
-    Arg, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Shown, Spec,
+    Arg, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Advertised, Spec,
 };
 use crate::commands::framework::work;
 
@@ -51,9 +51,9 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -6,
         flags: Flags::WRITE,
         keys: Keys::of(&[
-            KeySpec::new(Place::Chosen { shown: Shown::At(3), find: migrate::single_key }, KeyUse::TAKES),
+            KeySpec::new(Place::Chosen { advertised: Advertised::At(3), find: migrate::single_key }, KeyUse::TAKES),
             KeySpec::new(
-                Place::Chosen { shown: Shown::Behind("KEYS"), find: migrate::listed_keys },
+                Place::Chosen { advertised: Advertised::AllAfter("KEYS"), find: migrate::listed_keys },
                 KeyUse::TAKES,
             ),
         ]),

@@ -6,11 +6,11 @@
 use crate::acl::table::{Table, UserMap};
 use crate::acl::user::{User, check_name};
 use crate::acl::{Acl, file};
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::commands::framework::login::refresh;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::{Change, Key, Mode, Value};
-use crate::control::admin::{AdminError, Verb};
+use crate::control::admin::{AdminError, MetaRequest};
 use crate::core::NodeCore;
 use crate::resp::Error;
 use crate::resp::args::OwnedArgs;
@@ -21,26 +21,26 @@ use std::time::Duration;
 
 /// How long a change is retried while the node has not registered, or conflicts with other changes.
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The change that a client requests.
-enum Wish {
+enum UserRequest {
     Set(OwnedArgs),
     Delete(OwnedArgs),
     Load(UserMap),
 }
 
-impl Wish {
+impl UserRequest {
     /// Returns the resulting users and the encoded reply.
     fn apply(&self, acl: &Acl, table: &Table) -> Result<(UserMap, Vec<u8>), Error> {
         let ok = b"+OK\r\n".to_vec();
         match self {
-            Self::Load(users) => Ok((table.completed(users.clone(), &acl.catalog), ok)),
+            Self::Load(users) => Ok((table.add_default_user(users.clone(), &acl.catalog), ok)),
             Self::Set(args) => {
                 let (args, reader, mut users) = (args.args(), acl.reader(), table.users.clone());
                 let name = check_name(args.at(2)).map_err(refused)?;
                 let old = users.get(name).map_or_else(|| User::new(name, &reader), |old| User::clone(old));
-                users.insert(name.to_owned(), Arc::new(old.changed(&reader, args.from(3)).map_err(refused)?));
+                users.insert(name.to_owned(), Arc::new(old.with_rules(&reader, args.from(3)).map_err(refused)?));
                 Ok((users, ok))
             }
             Self::Delete(args) => {
@@ -64,12 +64,12 @@ fn refused(why: impl ToString) -> Error {
 
 /// `ACL SETUSER username [rule ...]`
 pub(super) fn setuser(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    change(ctx, Wish::Set(args.to_owned()))
+    change(ctx, UserRequest::Set(args.to_owned()))
 }
 
 /// `ACL DELUSER username [username ...]`
 pub(super) fn deluser(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    change(ctx, Wish::Delete(args.to_owned()))
+    change(ctx, UserRequest::Delete(args.to_owned()))
 }
 
 /// `ACL LOAD`
@@ -79,7 +79,7 @@ pub(super) fn load(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
             "{why} WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
         ))
     })?;
-    change(ctx, Wish::Load(users))
+    change(ctx, UserRequest::Load(users))
 }
 
 /// `ACL SAVE`
@@ -105,11 +105,11 @@ fn acl_file(ctx: &Ctx<'_>) -> Result<PathBuf, Error> {
     })
 }
 
-fn change(ctx: &mut Ctx<'_>, wish: Wish) -> Outcome {
+fn change(ctx: &mut Ctx<'_>, request: UserRequest) -> Outcome {
     let (core, acl) = (ctx.core, &*ctx.core.acl);
     if core.engine.mode == Mode::Emulated {
         let reply = acl.try_change(|table| {
-            wish.apply(acl, table).map(|(users, reply)| (table.with_users(users), reply))
+            request.apply(acl, table).map(|(users, reply)| (table.with_users(users), reply))
         })?;
         ctx.out.raw(&reply);
         refresh(core, ctx.session, core.now());
@@ -119,27 +119,27 @@ fn change(ctx: &mut Ctx<'_>, wish: Wish) -> Outcome {
         return Err(refused("the ACL users of a cluster cannot be changed inside a transaction"));
     }
     let core = core.me.upgrade().ok_or_else(|| refused("this node is stopping"))?;
-    let answer = async move { Answer::without_data(commit(core, Arc::new(wish)).await.map(Some)) };
-    ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+    let answer = async move { Answer::without_data(commit(core, Arc::new(request)).await.map(Some)) };
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, answer));
     Ok(())
 }
 
 /// Commits the change through the meta group. Returns the reply once no node runs commands under the old
 /// users.
-async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> {
+async fn commit(core: Arc<NodeCore>, request: Arc<UserRequest>) -> Result<Vec<u8>, Error> {
     let began = core.now();
     loop {
-        let (acl, wish) = (Arc::clone(&core.acl), Arc::clone(&wish));
+        let (acl, request) = (Arc::clone(&core.acl), Arc::clone(&request));
         let computed = tokio::task::spawn_blocking(move || {
             let table = acl.table();
-            let (users, reply) = wish.apply(&acl, &table)?;
+            let (users, reply) = request.apply(&acl, &table)?;
             table.change_to(&users, &acl.catalog).map(|change| (change, reply)).map_err(refused)
         });
         let (change, reply) = computed.await.map_err(refused)??;
         let error = match core.control.admin.get() {
             // A cluster does not start to use ACL users for a command that changes nothing.
             Some(_) if change.is_first && change.edits.is_empty() => return Ok(reply),
-            Some(admin) => match admin.change(Verb::Users(change)).await {
+            Some(admin) => match admin.change(MetaRequest::Users(change)).await {
                 Ok(_) => return Ok(reply),
                 Err(AdminError::Outdated) => AdminError::Outdated,
                 Err(error) => return Err(error.reply("ACL")),
@@ -149,7 +149,7 @@ async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> 
         if core.now().since(began) >= RETRY_WITHIN {
             return Err(error.reply("ACL"));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -158,7 +158,7 @@ async fn commit(core: Arc<NodeCore>, wish: Arc<Wish>) -> Result<Vec<u8>, Error> 
 pub(crate) fn before_rewrite(core: &NodeCore) {
     let (acl, config, table) = (&core.acl, core.config(), core.acl.table());
     if core.engine.mode == Mode::Emulated && acl.file().is_none() {
-        let written = |users| file::write_setting(&table.completed(users, &acl.catalog));
+        let written = |users| file::write_setting(&table.add_default_user(users, &acl.catalog));
         let all = file::write_setting(&table.users);
         if !file::read_setting(&config.text(Key::User), &acl.reader())
             .is_ok_and(|users| written(users) == all)

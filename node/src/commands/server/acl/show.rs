@@ -1,16 +1,16 @@
 //! The ACL subcommands that change no user.
 
-use crate::acl::selector::{Selector, Spelling};
+use crate::acl::selector::{Selector, RuleFormat};
 use crate::commands::framework::categories::Categories;
 use crate::commands::framework::permit::check;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::{Error, Reply};
 
 /// The default and the maximum number of bits for ACL GENPASS.
-const BITS: i64 = 256;
+const BITS_DEFAULT: i64 = 256;
 const BITS_MAX: i64 = 4096;
 /// The default number of entries that ACL LOG shows.
-const LOG_SHOWN: i64 = 10;
+const LOG_COUNT_DEFAULT: i64 = 10;
 
 /// Returns a subcommand's single optional argument, or an error if there are more.
 fn optional(args: Args<'_>) -> Result<Option<&[u8]>, Error> {
@@ -46,7 +46,7 @@ pub(super) fn list(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let table = ctx.core.acl.table();
     ctx.out.array(table.users.len());
     for (name, user) in &table.users {
-        ctx.out.bulk(&table.get(name.as_bytes()).unwrap_or(user).line(Spelling::Shown));
+        ctx.out.bulk(&table.get(name.as_bytes()).unwrap_or(user).line(RuleFormat::Shown));
     }
     Ok(())
 }
@@ -76,7 +76,7 @@ pub(super) fn getuser(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn write_selector(out: &mut Reply, selector: &Selector) {
-    let all = [selector.command_rules(), selector.key_rules(Spelling::Shown), selector.channel_rules()];
+    let all = [selector.command_rules(), selector.key_rules(RuleFormat::Shown), selector.channel_rules()];
     for (name, rules) in ["commands", "keys", "channels"].into_iter().zip(all) {
         out.bulk(name.as_bytes());
         out.bulk(&rules.join(&b' '));
@@ -99,7 +99,7 @@ pub(super) fn cat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `ACL GENPASS [bits]`
 pub(super) fn genpass(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let bits = optional(args)?.map_or(Ok(BITS), |_| args.int(2))?;
+    let bits = optional(args)?.map_or(Ok(BITS_DEFAULT), |_| args.int(2))?;
     if !(1..=BITS_MAX).contains(&bits) {
         return Err(Error::err(format!(
             "ACL GENPASS argument must be the number of bits for the output password, a positive number up to {BITS_MAX}"
@@ -123,7 +123,7 @@ pub(super) fn dryrun(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         Some(_) | None => Some(command),
     });
     let command = command.ok_or_else(|| Error::err(format!("Command '{}' not found", quoted(line.at(0)))))?;
-    if !command.spec.fits(line.len()) {
+    if !command.spec.accepts_argc(line.len()) {
         return Err(Error::WrongArity(command.spec.full_name().into()));
     }
     match check(user, command, line) {
@@ -140,7 +140,7 @@ pub(super) fn log(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         ctx.out.ok();
         return Ok(());
     }
-    let count = usize::try_from(args.get(2).map_or(Ok(LOG_SHOWN), |_| args.int(2))?).unwrap_or(0);
+    let count = usize::try_from(args.get(2).map_or(Ok(LOG_COUNT_DEFAULT), |_| args.int(2))?).unwrap_or(0);
     let entries = Vec::from_iter(ctx.core.acl.log.lock().entries.iter().take(count).cloned());
     let out = &mut *ctx.out;
     out.array(entries.len());

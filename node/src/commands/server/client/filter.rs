@@ -12,7 +12,7 @@ pub(crate) struct Filter {
     to: Option<String>,
     user: Option<String>,
     /// Set for the types MASTER, SLAVE and REPLICA, which no client connection has.
-    nobody: bool,
+    matches_none: bool,
     is_subscriber: Option<bool>,
     skip_me: Option<bool>,
 }
@@ -37,7 +37,7 @@ impl Filter {
             return Ok(Self { is_subscriber: Some(is("pubsub")), ..Self::default() });
         }
         if ["master", "slave", "replica"].into_iter().any(is) {
-            return Ok(Self { nobody: true, ..Self::default() });
+            return Ok(Self { matches_none: true, ..Self::default() });
         }
         Err(Error::err(format!("Unknown client type '{}'", String::from_utf8_lossy(kind))))
     }
@@ -55,7 +55,7 @@ impl Filter {
                 filter.ids = Some(vec![id.unsigned_abs()]);
             } else if args.is(at, "type") {
                 let kind = Self::of_type(value)?;
-                (filter.nobody, filter.is_subscriber) = (kind.nobody, kind.is_subscriber);
+                (filter.matches_none, filter.is_subscriber) = (kind.matches_none, kind.is_subscriber);
             } else if args.is(at, "addr") {
                 filter.from = text();
             } else if args.is(at, "laddr") {
@@ -81,8 +81,8 @@ impl Filter {
 
     /// Returns whether `client` matches. SKIPME is not applied here: see [`Self::spares_caller`].
     #[must_use]
-    pub(crate) fn takes(&self, client: &Client) -> bool {
-        !self.nobody
+    pub(crate) fn matches(&self, client: &Client) -> bool {
+        !self.matches_none
             && self.is_subscriber.is_none_or(|wanted| wanted == client.is_subscriber())
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && self.from.as_ref().is_none_or(|from| *from == client.from.to_string())

@@ -8,7 +8,7 @@ use crate::clients::blocking::Unblock;
 use crate::clients::{Client, line};
 use crate::commands::framework::help;
 use crate::commands::framework::session::ReplyMode;
-use crate::commands::framework::session::listening::Listening;
+use crate::commands::framework::session::notice_subscription::NoticeSubscription;
 use crate::commands::framework::table::ArgKind;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::{Error, Resp};
@@ -260,11 +260,11 @@ static SUBCOMMANDS: &[Spec] = &[
 
 /// Returns the `Client` record of the calling connection. Fails for a session that has no connection, as in
 /// tests.
-pub(super) fn own(ctx: &Ctx<'_>) -> Result<Arc<Client>, Error> {
+pub(super) fn own_client(ctx: &Ctx<'_>) -> Result<Arc<Client>, Error> {
     ctx.session.client.clone().ok_or_else(|| Error::err("this session has no connection"))
 }
 
-fn shown(ctx: &Ctx<'_>, client: &Client) -> String {
+fn client_line(ctx: &Ctx<'_>, client: &Client) -> String {
     let name = |id: usize| ctx.table.all().get(id).map(|command| command.spec.full_name());
     line::of(client, ctx.core.now(), name)
 }
@@ -277,13 +277,13 @@ fn capa(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn id(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let client = own(ctx)?;
+    let client = own_client(ctx)?;
     ctx.out.int(client.id as i64);
     Ok(())
 }
 
 fn getname(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    match own(ctx)?.names().name {
+    match own_client(ctx)?.names().name {
         name if name.is_empty() => ctx.out.null(),
         name => ctx.out.bulk(name.as_bytes()),
     }
@@ -291,16 +291,16 @@ fn getname(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let client = own(ctx)?;
-    note_own(ctx, &client, args);
-    let text = shown(ctx, &client) + "\n";
+    let client = own_client(ctx)?;
+    refresh_own_client(ctx, &client, args);
+    let text = client_line(ctx, &client) + "\n";
     ctx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
 /// Updates the caller's `Client` record. It is normally updated only after a batch of commands, but CLIENT
 /// INFO and CLIENT LIST must show the caller's current state.
-fn note_own(ctx: &Ctx<'_>, client: &Client, args: Args<'_>) {
+fn refresh_own_client(ctx: &Ctx<'_>, client: &Client, args: Args<'_>) {
     let header = |count: usize| "*\r\n".len() + count.to_string().len();
     let bulks = args.from(0).map(|arg| header(arg.len()) + arg.len() + "\r\n".len());
     client.note_request(header(args.len()) + bulks.sum::<usize>());
@@ -325,13 +325,13 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         _ => return Err(Error::Syntax),
     };
     if let Some(client) = ctx.session.client.clone() {
-        note_own(ctx, &client, args);
+        refresh_own_client(ctx, &client, args);
     }
     let mut text = String::new();
     let here = ctx.core.clients.list();
     // Skip clients that were just killed, even if their connections are still closing.
-    for client in here.iter().filter(|client| !client.is_killed() && filter.takes(client)) {
-        text.push_str(&shown(ctx, client));
+    for client in here.iter().filter(|client| !client.is_killed() && filter.matches(client)) {
+        text.push_str(&client_line(ctx, client));
         text.push('\n');
     }
     ctx.out.verbatim(*b"txt", text.as_bytes());
@@ -346,7 +346,7 @@ fn kill(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut killed = 0;
     let here = ctx.core.clients.list();
     // Skip clients that were just killed, even if their connections are still closing.
-    for client in here.iter().filter(|client| !client.is_killed() && filter.takes(client)) {
+    for client in here.iter().filter(|client| !client.is_killed() && filter.matches(client)) {
         if Some(client.id) == me {
             if filter.spares_caller() {
                 continue;
@@ -386,7 +386,7 @@ fn setname(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::err("Client names cannot contain spaces, newlines or special characters."));
     }
     let name = String::from_utf8_lossy(args.at(2)).into_owned();
-    own(ctx)?.rename(|names| names.name = name);
+    own_client(ctx)?.rename(|names| names.name = name);
     ctx.out.ok();
     Ok(())
 }
@@ -406,10 +406,10 @@ fn setinfo(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             "{attribute} cannot contain spaces, newlines or special characters."
         )));
     }
-    if let Some(listening) = ctx.session.listening.as_mut().filter(|_| !version) {
-        listening.library_is(&value);
+    if let Some(listening) = ctx.session.notices.as_mut().filter(|_| !version) {
+        listening.set_library(&value);
     }
-    own(ctx)?.rename(|names| if version { names.library_version = value } else { names.library = value });
+    own_client(ctx)?.rename(|names| if version { names.library_version = value } else { names.library = value });
     ctx.out.ok();
     Ok(())
 }
@@ -433,16 +433,16 @@ fn maint_notifications(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::Syntax);
     }
     if !on_or_off(args)? {
-        ctx.session.listening = None;
+        ctx.session.notices = None;
     } else if ctx.session.resp == Resp::Two {
         return Err(Error::err("maintenance notifications are pushes of RESP3: say HELLO 3 first"));
     } else {
-        let library = own(ctx)?.names().library;
+        let library = own_client(ctx)?.names().library;
         let is_tls = ctx.session.client.as_ref().is_some_and(|client| client.is_tls());
         ctx.session
-            .listening
-            .get_or_insert_with(|| Box::new(Listening::new(ctx.core, is_tls)))
-            .library_is(&library);
+            .notices
+            .get_or_insert_with(|| Box::new(NoticeSubscription::new(ctx.core, is_tls)))
+            .set_library(&library);
     }
     ctx.out.ok();
     Ok(())
@@ -450,14 +450,14 @@ fn maint_notifications(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 fn no_evict(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let on = on_or_off(args)?;
-    own(ctx)?.set_no_evict(on);
+    own_client(ctx)?.set_no_evict(on);
     ctx.out.ok();
     Ok(())
 }
 
 fn no_touch(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let on = on_or_off(args)?;
-    own(ctx)?.set_no_touch(on);
+    own_client(ctx)?.set_no_touch(on);
     ctx.session.no_touch = on;
     ctx.out.ok();
     Ok(())

@@ -1,15 +1,15 @@
 //! CLIENT PAUSE and CLIENT UNPAUSE, and which commands a pause stops.
 
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::clients::pause::Mode;
-use crate::commands::framework::invoke::locks::Stop;
+use crate::commands::framework::invoke::locks::WaitReason;
 use crate::commands::framework::session::Session;
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::core::NodeCore;
 use crate::resp::Error;
 use crate::store::keep_expired::KeepExpired;
-use crate::store::{Busy, Patience};
-use capstan_proto::env::Boot;
+use crate::store::{Busy, WaitPolicy};
+use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
 /// `CLIENT PAUSE timeout [WRITE | ALL]`
@@ -43,7 +43,7 @@ pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         && let Some(busy) = first_busy(ctx.core, 0)
         && let Some(core) = ctx.core.me.upgrade()
     {
-        ctx.session.later = Some(Later::new(IfLeft::GivenUp, async move {
+        ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, async move {
             let mut next = Some(busy);
             while let Some(busy) = next {
                 core.lanes().turn(busy).await;
@@ -60,7 +60,7 @@ pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// Locks and releases each lane from `first` on, to wait for commands that began before the pause. Returns
 /// the first lane that a long command holds, if any.
 fn first_busy(core: &NodeCore, first: usize) -> Option<Busy> {
-    (first..core.lanes().count()).find_map(|lane| core.lanes().claim(lane, Patience::Worker).err())
+    (first..core.lanes().count()).find_map(|lane| core.lanes().claim(lane, WaitPolicy::Worker).err())
 }
 
 /// `CLIENT UNPAUSE`
@@ -80,8 +80,8 @@ pub(crate) fn check(
     core: &NodeCore,
     session: &mut Session,
     (spec, args): (&Spec, Args<'_>),
-    now: Boot,
-) -> Result<Option<KeepExpired>, Stop> {
+    now: BootInstant,
+) -> Result<Option<KeepExpired>, WaitReason> {
     if core.pause.is_on(now) { check_paused(core, session, (spec, args), now) } else { Ok(None) }
 }
 
@@ -90,8 +90,8 @@ fn check_paused(
     core: &NodeCore,
     session: &mut Session,
     (spec, args): (&Spec, Args<'_>),
-    now: Boot,
-) -> Result<Option<KeepExpired>, Stop> {
+    now: BootInstant,
+) -> Result<Option<KeepExpired>, WaitReason> {
     session.is_paused = match core.pause.current(now) {
         None => return Ok(None),
         Some((Mode::All, _)) => true,
@@ -101,7 +101,7 @@ fn check_paused(
         }
         Some((Mode::Write, _)) => may_replicate(core, spec, args),
     };
-    if session.is_paused { Err(Stop::Held) } else { Ok(Some(KeepExpired::begin())) }
+    if session.is_paused { Err(WaitReason::Paused) } else { Ok(Some(KeepExpired::begin())) }
 }
 
 /// Returns whether Redis would treat the command as one that may be propagated to replicas.

@@ -1,6 +1,6 @@
 //! Client-side caching: CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 
-use super::{BASE, own};
+use super::{BASE, own_client};
 use crate::clients::Client;
 use crate::clients::tracking::{Mode, Options};
 use crate::commands::{Arg, Args, Ctx, Handler, Outcome, Spec};
@@ -59,12 +59,12 @@ pub(super) const TRACKINGINFO: Spec = Spec {
 
 /// `CLIENT TRACKING ON | OFF [REDIRECT client-id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
 fn tracking(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let words = Words::read(ctx.core, args)?;
+    let words = TrackingArgs::read(ctx.core, args)?;
     if args.is(2, "OFF") {
         ctx.session.tracking = None;
     } else if args.is(2, "ON") {
         let options = words.options(ctx.session.tracking.as_ref().map(|tracking| tracking.options()))?;
-        let client = own(ctx)?;
+        let client = own_client(ctx)?;
         ctx.session.receives_pushes = true;
         match &mut ctx.session.tracking {
             Some(tracking) => tracking.change(client, options),
@@ -79,7 +79,7 @@ fn tracking(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// The parsed arguments after ON or OFF.
 #[derive(Default)]
-struct Words<'a> {
+struct TrackingArgs<'a> {
     redirect: Option<(u64, Weak<Client>)>,
     prefixes: Vec<&'a [u8]>,
     broadcast: bool,
@@ -88,7 +88,7 @@ struct Words<'a> {
     no_loop: bool,
 }
 
-impl<'a> Words<'a> {
+impl<'a> TrackingArgs<'a> {
     fn read(core: &NodeCore, args: Args<'a>) -> Result<Self, Error> {
         let (mut words, mut at) = (Self::default(), 3);
         while at < args.len() {
@@ -206,14 +206,14 @@ fn caching(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `CLIENT GETREDIR`
 fn getredir(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let client = own(ctx)?;
+    let client = own_client(ctx)?;
     ctx.out.int(client.tracking.redirect());
     Ok(())
 }
 
 /// `CLIENT TRACKINGINFO`
 fn trackinginfo(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let (client, tracking) = (own(ctx)?, ctx.session.tracking.as_deref());
+    let (client, tracking) = (own_client(ctx)?, ctx.session.tracking.as_deref());
     let (options, caching) = (tracking.map(|it| it.options()), tracking.is_some_and(|it| it.caching));
     let is = |mode| options.is_some_and(|options| options.mode == mode);
     let flags = [

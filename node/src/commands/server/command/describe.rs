@@ -5,7 +5,7 @@
 //! from both replies.
 
 use crate::commands::framework::table::{
-    Arg, ArgKind, Categories, Flags, KeySpec, KeyUse, Keys, Place, Shown, Spec,
+    Arg, ArgKind, Categories, Flags, KeySpec, KeyUse, Keys, Place, Advertised, Spec,
 };
 use crate::resp::Reply;
 
@@ -39,18 +39,18 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
     out.bulk(b"flags");
     let at_most = spec.exact.map(|_| "variable_flags");
     let may_be_none =
-        matches!(spec.place, Place::Chosen { shown: Shown::Behind(_), .. }).then_some("incomplete");
+        matches!(spec.place, Place::Chosen { advertised: Advertised::AllAfter(_), .. }).then_some("incomplete");
     key_use(out, spec.usage, at_most.or(may_be_none));
     out.bulk(b"begin_search");
     match spec.place {
-        Place::Run { first: at, .. } | Place::Chosen { shown: Shown::At(at), .. } => {
+        Place::Run { first: at, .. } | Place::Chosen { advertised: Advertised::At(at), .. } => {
             kind_and_spec(out, "index", &[("index", at.into())]);
         }
-        Place::Chosen { shown: Shown::Behind(word), .. } => behind_word(out, word, -2),
-        Place::Chosen { shown: Shown::FirstHalf(word, from), .. } => behind_word(out, word, from.into()),
+        Place::Chosen { advertised: Advertised::AllAfter(word), .. } => keyword_search(out, word, -2),
+        Place::Chosen { advertised: Advertised::FirstHalf(word, from), .. } => keyword_search(out, word, from.into()),
         Place::Counted { count } => kind_and_spec(out, "index", &[("index", count.into())]),
         Place::Pairs { count } => kind_and_spec(out, "index", &[("index", count.into())]),
-        Place::Chosen { shown: Shown::After(word, from), .. } => behind_word(out, word, from.into()),
+        Place::Chosen { advertised: Advertised::After(word, from), .. } => keyword_search(out, word, from.into()),
         Place::Searched(_) | Place::Hidden => kind_and_spec(out, "unknown", &[]),
     }
     out.bulk(b"find_keys");
@@ -60,9 +60,9 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
             let last = if last < 0 { last.into() } else { i64::from(last) - i64::from(first) };
             range(out, last, step.into());
         }
-        Place::Chosen { shown: Shown::At(_) | Shown::After(..), .. } => range(out, 0, 1),
-        Place::Chosen { shown: Shown::Behind(_), .. } => range(out, -1, 1),
-        Place::Chosen { shown: Shown::FirstHalf(..), .. } => {
+        Place::Chosen { advertised: Advertised::At(_) | Advertised::After(..), .. } => range(out, 0, 1),
+        Place::Chosen { advertised: Advertised::AllAfter(_), .. } => range(out, -1, 1),
+        Place::Chosen { advertised: Advertised::FirstHalf(..), .. } => {
             kind_and_spec(out, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
         }
         Place::Counted { .. } => {
@@ -81,7 +81,7 @@ fn range(out: &mut Reply, last: i64, step: i64) {
 
 /// Writes a `begin_search` of type `keyword`. The search for `word` starts at argument `from`; a negative
 /// `from` counts from the end and searches backwards.
-fn behind_word(out: &mut Reply, word: &str, from: i64) {
+fn keyword_search(out: &mut Reply, word: &str, from: i64) {
     out.map(2);
     out.bulk(b"type");
     out.bulk(b"keyword");
@@ -95,8 +95,8 @@ fn behind_word(out: &mut Reply, word: &str, from: i64) {
 
 /// Writes the flags of a key as a set. `extra_flag` is appended if present, for example `incomplete` or
 /// `variable_flags`.
-pub(crate) fn key_use(out: &mut Reply, usage: KeyUse, sure: Option<&'static str>) {
-    let words = usage.words().chain(sure);
+pub(crate) fn key_use(out: &mut Reply, usage: KeyUse, extra_flag: Option<&'static str>) {
+    let words = usage.words().chain(extra_flag);
     out.set(words.clone().count());
     words.for_each(|word| out.simple(word));
 }
@@ -117,12 +117,12 @@ fn kind_and_spec(out: &mut Reply, kind: &str, numbers: &[(&str, i64)]) {
 pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
     out.bulk(spec.full_name().as_bytes());
     let (history, args, subs) = (spec.history, spec.args, spec.subcommands);
-    let doc_flags = [(spec.instead.is_some(), "deprecated"), (spec.flags.contains(Flags::SYSTEM), "syscmd")];
+    let doc_flags = [(spec.deprecated.is_some(), "deprecated"), (spec.flags.contains(Flags::SYSTEM), "syscmd")];
     let doc_flags = doc_flags.iter().filter(|(is, _)| *is);
     let shown = [
         doc_flags.clone().count() > 0,
-        spec.instead.is_some(),
-        spec.instead.is_some(),
+        spec.deprecated.is_some(),
+        spec.deprecated.is_some(),
         !history.is_empty(),
         !args.is_empty(),
         !subs.is_empty(),
@@ -142,7 +142,7 @@ pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
         out.set(doc_flags.clone().count());
         doc_flags.for_each(|(_, flag)| out.simple(flag));
     }
-    if let Some((since, instead)) = spec.instead {
+    if let Some((since, instead)) = spec.deprecated {
         [&b"deprecated_since"[..], since.as_bytes(), b"replaced_by", instead.as_bytes()]
             .iter()
             .for_each(|text| out.bulk(text));

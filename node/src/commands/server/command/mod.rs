@@ -198,7 +198,7 @@ fn keys_of(table: &CommandTable, args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, E
     if !spec.keys.any() {
         return Err(Error::err("The command has no key arguments"));
     }
-    if !spec.fits(line.len()) {
+    if !spec.accepts_argc(line.len()) {
         return Err(Error::err("Invalid number of arguments specified for command"));
     }
     let keys = spec.keys.uses(line);

@@ -49,7 +49,7 @@ fn mix(state: &mut [u32; 5], block: &[u8; BLOCK]) {
 }
 
 #[test]
-fn digests_are_those_of_the_standard_at_every_length_around_a_block() {
+fn digests_match_the_standard_around_block_boundaries() {
     let hex = |digest: Digest| digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(hex(sha1(b"")), "da39a3ee5e6b4b0d3255bfef95601890afd80709");
     assert_eq!(hex(sha1(b"abc")), "a9993e364706816aba3e25717850c26c9cd0d89d");

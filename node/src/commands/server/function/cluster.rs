@@ -5,9 +5,9 @@
 //! cluster. It does accept libraries that the cluster already has, because `redis-cli --cluster add-node`
 //! restores them before the node joins.
 
-use crate::clients::answer::{Answer, IfLeft, Later};
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
 use crate::commands::{Ctx, Outcome};
-use crate::control::admin::Verb;
+use crate::control::admin::MetaRequest;
 use crate::core::NodeCore;
 use crate::resp::Error;
 use crate::view::ViewSource;
@@ -16,14 +16,14 @@ use capstan_proto::library::{Conflict, Libraries, LibraryChange, Policy, Scope};
 use std::time::Duration;
 
 /// How long a node that has just started waits for the cluster state.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Proposes `change`, and sends `reply` once it has taken effect.
 pub(super) fn change(ctx: &mut Ctx<'_>, change: LibraryChange, reply: Vec<u8>) -> Outcome {
     // Reject a change that exceeds the size limit on its own, because it would not fit in a Raft entry.
     Libraries::default().after(&change, Scope::Cluster).map_err(refused)?;
-    if is_void(ctx.core, &change) {
+    if is_noop(ctx.core, &change) {
         ctx.out.raw(&reply);
         return Ok(());
     }
@@ -32,7 +32,7 @@ pub(super) fn change(ctx: &mut Ctx<'_>, change: LibraryChange, reply: Vec<u8>) -
     }
     let core = ctx.core.me.upgrade().ok_or_else(|| Error::err("this node is stopping"))?;
     let answer = async move { Answer::without_data(commit(&core, change).await.map(|()| Some(reply))) };
-    ctx.session.later = Some(Later::new(IfLeft::GoesOn, answer));
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, answer));
     Ok(())
 }
 
@@ -41,7 +41,7 @@ fn refused(conflict: Conflict) -> Error {
 }
 
 /// Returns whether `change` has no effect regardless of the meta group's state.
-fn is_void(core: &NodeCore, change: &LibraryChange) -> bool {
+fn is_noop(core: &NodeCore, change: &LibraryChange) -> bool {
     let LibraryChange::Load { libraries, policy } = change else { return false };
     let view = core.engine.view();
     let has_none = view.shard().is_none() || view.topology().level < Level::SIXTH;
@@ -50,9 +50,9 @@ fn is_void(core: &NodeCore, change: &LibraryChange) -> bool {
 
 async fn commit(core: &NodeCore, change: LibraryChange) -> Result<(), Error> {
     let began = core.now();
-    let is_registering = || core.engine.view().standing() == ViewSource::Saved;
-    while is_registering() && core.now().since(began) < REGISTERED_WITHIN {
-        tokio::time::sleep(LOOK_EVERY).await;
+    let is_registering = || core.engine.view().source() == ViewSource::Saved;
+    while is_registering() && core.now().since(began) < REGISTRATION_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let view = core.engine.view_snapshot();
     match &change {
@@ -75,7 +75,7 @@ async fn commit(core: &NodeCore, change: LibraryChange) -> Result<(), Error> {
     let admin = core.control.admin.get().cloned();
     let admin =
         admin.ok_or_else(|| Error::err("FUNCTION failed: this node has not reached its meta group yet"))?;
-    admin.change(Verb::Libraries(change.clone())).await.map_err(|error| error.reply("FUNCTION"))?;
+    admin.change(MetaRequest::Libraries(change.clone())).await.map_err(|error| error.reply("FUNCTION"))?;
     match change {
         LibraryChange::Delete { name } => _ = core.engine.libraries.take_deleted(&name),
         LibraryChange::Load { policy: Policy::Flush, .. } => core.engine.libraries.forget_deleted(),

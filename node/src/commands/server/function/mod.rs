@@ -24,10 +24,10 @@ use capstan_proto::library::{Library, LibraryChange, Policy};
 use std::sync::Arc;
 
 /// Maximum number of bytes of an argument that an error message quotes.
-const SHOWN_MAX: usize = 128;
+const QUOTED_BYTES_MAX: usize = 128;
 
 fn shown(argument: &[u8]) -> std::borrow::Cow<'_, str> {
-    String::from_utf8_lossy(&argument[..argument.len().min(SHOWN_MAX)])
+    String::from_utf8_lossy(&argument[..argument.len().min(QUOTED_BYTES_MAX)])
 }
 
 /// `FUNCTION LOAD`, `DELETE`, `FLUSH` and `RESTORE`
@@ -45,7 +45,7 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             libraries.iter().for_each(|library| reply.bulk(library.name.as_bytes()));
         }
         LibraryChange::Load { libraries, policy: Policy::Append } => {
-            refuse_taken(ctx.core, libraries)?;
+            refuse_existing(ctx.core, libraries)?;
             reply.ok();
         }
         LibraryChange::Load { .. } | LibraryChange::Delete { .. } => reply.ok(),
@@ -69,7 +69,7 @@ fn is_over_limit_without_keys(core: &NodeCore) -> bool {
 /// Fails if FUNCTION RESTORE APPEND would overwrite a library. In a cluster, an identical library is not a
 /// conflict. The check is made here because Redis' error for RESTORE lacks the quotes that the one for LOAD
 /// has.
-fn refuse_taken(core: &NodeCore, libraries: &[Arc<Library>]) -> Outcome {
+fn refuse_existing(core: &NodeCore, libraries: &[Arc<Library>]) -> Outcome {
     let present = core.engine.libraries.load();
     let is_taken = |library: &&Arc<Library>| {
         present.get(&library.name).is_some_and(|old| core.engine.mode == Mode::Emulated || old != *library)

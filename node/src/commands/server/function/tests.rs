@@ -1,7 +1,7 @@
 //! FUNCTION on a standalone node. `tests/compat/functions.rs` compares the replies with those of Redis.
 
 use crate::commands::import;
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 use crate::persistence::dump::Dump;
 use crate::persistence::import::reading::Window;
 use crate::rdb::{functions, payload};
@@ -11,21 +11,21 @@ fn source(library: &str, function: &str) -> Vec<u8> {
         .into_bytes()
 }
 
-fn names(desk: &Desk) -> Vec<String> {
+fn names(desk: &TestNode) -> Vec<String> {
     desk.core.engine.libraries.load().iter().map(|library| library.name.clone()).collect()
 }
 
 #[test]
 fn an_empty_dump_has_the_bytes_of_redis() {
     let payload = b"\n\x00]\x9b\\@\x0f\x7f\xa2\xda";
-    assert_eq!(Desk::new().run(&[b"FUNCTION", b"DUMP"]), [b"$10\r\n", &payload[..], b"\r\n"].concat());
+    assert_eq!(TestNode::new().run(&[b"FUNCTION", b"DUMP"]), [b"$10\r\n", &payload[..], b"\r\n"].concat());
 }
 
 #[test]
 fn a_node_without_keys_refuses_new_libraries_above_maxmemory() {
-    let (mut desk, library) = (Desk::new(), source("b", "g"));
+    let (mut desk, library) = (TestNode::new(), source("b", "g"));
     desk.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
-    desk.say("CONFIG SET maxmemory 1");
+    desk.run_line("CONFIG SET maxmemory 1");
     assert!(desk.run(&[b"FUNCTION", b"LOAD", &library]).starts_with(b"-OOM"));
     assert!(desk.run(&[b"FUNCTION", b"RESTORE", &functions::write([&library[..]])]).starts_with(b"-OOM"));
     assert_eq!(names(&desk), ["a"]);
@@ -34,7 +34,7 @@ fn a_node_without_keys_refuses_new_libraries_above_maxmemory() {
 
 #[test]
 fn a_restore_that_fails_changes_nothing() {
-    let (mut desk, good) = (Desk::new(), source("b", "g"));
+    let (mut desk, good) = (TestNode::new(), source("b", "g"));
     desk.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
     let sealed = |bytes: &[u8]| {
         let mut bytes = bytes.to_vec();
@@ -57,8 +57,8 @@ fn a_restore_that_fails_changes_nothing() {
 }
 
 #[test]
-fn an_import_follows_the_commands_behind_a_dump_and_names_a_library_that_does_not_compile() {
-    let mut desk = Desk::new();
+fn import_replays_function_commands_and_names_a_broken_library() {
+    let mut desk = TestNode::new();
     for (library, function) in [("kept", "f"), ("gone", "g")] {
         desk.run(&[b"FUNCTION", b"LOAD", &source(library, function)]);
     }
@@ -72,7 +72,7 @@ fn an_import_follows_the_commands_behind_a_dump_and_names_a_library_that_does_no
         );
     }
     let read =
-        import::fill(&Desk::new().core, |hasher, show| Window::open(&file[..], show)?.appended(hasher));
+        import::fill(&TestNode::new().core, |hasher, show| Window::open(&file[..], show)?.append_only_file(hasher));
     let (filled, _) = read.expect("a sound file");
     assert!(filled.libraries.iter().map(|library| &library.name).eq(["added", "kept"]));
     assert!(filled.unknown.to_string().contains("#!js name=other"), "{}", filled.unknown);

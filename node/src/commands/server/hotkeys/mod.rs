@@ -5,7 +5,7 @@ mod rows;
 
 pub(crate) use rows::ROWS;
 
-use crate::commands::framework::invoke::hotkeys::{goes_on, reading};
+use crate::commands::framework::invoke::hotkeys::{check_active, reading};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::Mode;
 use crate::core::NodeCore;
@@ -19,7 +19,7 @@ const SECONDS_MAX: u64 = 1_000_000;
 
 /// Returns whether a tracking session is running.
 fn is_active(core: &NodeCore) -> bool {
-    core.hotkeys.session().as_ref().is_some_and(|session| goes_on(core, session, core.now()))
+    core.hotkeys.session().as_ref().is_some_and(|session| check_active(core, session, core.now()))
 }
 
 /// Parses argument `at` as an integer in `1..=most`, or fails with the message `otherwise`.

@@ -1,6 +1,6 @@
 //! The reply of HOTKEYS GET: an array with one map, whose fields depend on the options of the session.
 
-use super::{goes_on, own_slots, reading};
+use super::{check_active, own_slots, reading};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::metrics::hotkeys::{Reading, Scope, Session};
 use crate::resp::Reply;
@@ -15,7 +15,7 @@ pub(super) fn get(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         out.null();
         return Ok(());
     };
-    let (options, is_active) = (&session.options, goes_on(core, session, core.now()));
+    let (options, is_active) = (&session.options, check_active(core, session, core.now()));
     let figures = figures(session, session.end.get().copied().unwrap_or_else(|| reading(core)));
     let [cpu, net] = session.hottest();
     let lists = [(options.by_cpu, "by-cpu-time-us", cpu, 1000), (options.by_net, "by-net-bytes", net, 1)];

@@ -30,7 +30,7 @@ pub(crate) struct ClientFacts {
     /// The number of connected clients.
     pub count: u64,
     /// The `maxclients` setting.
-    pub most: u64,
+    pub max_clients: u64,
     /// The number of clients in a blocking command or suspended by CLIENT PAUSE.
     pub blocked: u64,
     /// Counts of the timeouts and keys of the clients in a blocking command.
@@ -88,8 +88,8 @@ pub(crate) struct TotalFacts {
     pub logins_refused: u64,
     /// The number of ACL denials by cause: command, key, channel.
     pub denied: [u64; 3],
-    pub cut_for_query: u64,
-    pub cut_for_output: u64,
+    pub query_limit_disconnects: u64,
+    pub output_limit_disconnects: u64,
     pub evicted_clients: u64,
     /// Time spent above `maxmemory`: in the current episode, and in total.
     pub exceeded: (Duration, Duration),
@@ -124,7 +124,7 @@ pub(crate) struct Facts {
     pub dumps: Vec<(&'static str, String)>,
     pub pubsub: crate::pubsub::Counts,
     pub tracking: crate::commands::server::client::tracking::TrackingFacts,
-    pub targets_kept: u64,
+    pub migrate_cached_sockets: u64,
     pub databases: Vec<DatabaseCount>,
     pub commands: Vec<CommandFacts>,
     /// Left empty by [`Facts::collect`], because computing it reads every histogram.
@@ -166,11 +166,11 @@ impl Facts {
             lanes,
             objects_pending: core.lanes().objects_pending(),
             objects_freed: core.lanes().objects_freed(),
-            disk: crate::persistence::facts(&core.disk),
-            dumps: crate::persistence::saving::facts(&core.disk),
+            disk: crate::persistence::info_fields(&core.disk),
+            dumps: crate::persistence::saving::info_fields(&core.disk),
             pubsub: core.pubsub.counts(),
             tracking: crate::commands::server::client::tracking::TrackingFacts::collect(core),
-            targets_kept: core.targets.count() as u64,
+            migrate_cached_sockets: core.targets.count() as u64,
             databases,
             commands: commands(core, table),
             latencies: Vec::new(),
@@ -191,7 +191,7 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
     }
     let clients = ClientFacts {
         count: core.clients.count().into(),
-        most: core.config().size(Key::Maxclients),
+        max_clients: core.config().size(Key::Maxclients),
         blocked: core.blocking.count() as u64 + core.pause.waiting(),
         buffers,
         waits: core.blocking.counts(),
@@ -202,7 +202,7 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
     let (data, freeing) = (core.lanes().memory() as u64, core.lanes().memory_pending() as u64);
     let startup = core.engine.memory.startup_bytes() as u64;
     let used = startup + data + freeing + buffers;
-    let backlog = core.engine.log.held().1 as u64;
+    let backlog = core.engine.log.backlog().1 as u64;
     let (transient, peak) = (data.min(core.engine.memory.transient() as u64), core.gauges.memory_peak(used));
     (clients, MemoryFacts { data, transient, freeing, startup, used, peak, limit, backlog })
 }
@@ -218,10 +218,10 @@ fn totals(core: &NodeCore) -> TotalFacts {
         errors: stats.errors.load(Relaxed),
         logins_refused: gauges.logins_refused.load(Relaxed),
         denied: gauges.denied.each_ref().map(|count| count.load(Relaxed)),
-        cut_for_query: gauges.cut_for_query.load(Relaxed),
+        query_limit_disconnects: gauges.query_limit_disconnects.load(Relaxed),
         evicted_clients: core.eviction.clients.load(Relaxed),
         exceeded: core.eviction.time_exceeded(core.now()),
-        cut_for_output: gauges.cut_for_output.load(Relaxed),
+        output_limit_disconnects: gauges.output_limit_disconnects.load(Relaxed),
     }
 }
 

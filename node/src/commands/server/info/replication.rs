@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Appends the section's fields to `text`.
 pub(super) fn print(text: &mut Text, facts: &ReplicationFacts) {
-    text.field("role", facts.role.word_of_old());
+    text.field("role", facts.role.legacy_name());
     if let Role::Replica { host, port } = &facts.role {
         link(text, facts, host, *port);
     }
@@ -22,7 +22,7 @@ pub(super) fn print(text: &mut Text, facts: &ReplicationFacts) {
                 follower.ip,
                 follower.port,
                 follower.offset,
-                follower.silent.as_secs()
+                follower.since_ack.as_secs()
             ),
         );
     }
@@ -31,10 +31,10 @@ pub(super) fn print(text: &mut Text, facts: &ReplicationFacts) {
     text.field("master_replid2", "0".repeat(40));
     text.field("master_repl_offset", facts.offset);
     text.field("second_repl_offset", -1);
-    text.field("repl_backlog_active", u8::from(facts.held.1 > 0));
+    text.field("repl_backlog_active", u8::from(facts.backlog.1 > 0));
     text.field("repl_backlog_size", facts.backlog_size);
-    text.field("repl_backlog_first_byte_offset", facts.held.0);
-    text.field("repl_backlog_histlen", facts.held.1);
+    text.field("repl_backlog_first_byte_offset", facts.backlog.0);
+    text.field("repl_backlog_histlen", facts.backlog.1);
     text.field("write_safety", if facts.is_strict { "strict" } else { "async" });
     if let Some((replicas, offset)) = facts.in_sync {
         text.field("in_sync_replicas", replicas);
@@ -47,7 +47,7 @@ fn link(text: &mut Text, facts: &ReplicationFacts, host: &str, port: u16) {
     text.field("master_port", port);
     text.field("master_link_status", if facts.link_up { "up" } else { "down" });
     let seconds = |since: Option<Duration>| since.map_or(-1, |since| since.as_secs() as i64);
-    text.field("master_last_io_seconds_ago", seconds(facts.silent));
+    text.field("master_last_io_seconds_ago", seconds(facts.since_last_io));
     text.field("master_sync_in_progress", u8::from(facts.copying.is_some()));
     text.field("slave_read_repl_offset", facts.offset);
     text.field("slave_repl_offset", facts.offset);
@@ -58,7 +58,7 @@ fn link(text: &mut Text, facts: &ReplicationFacts, host: &str, port: u16) {
         text.field("master_sync_left_bytes", -1);
         let share = keys.min(keys_expected) as f64 * 100.0 / keys_expected.max(1) as f64;
         text.field("master_sync_perc", format_args!("{share:.2}"));
-        text.field("master_sync_last_io_seconds_ago", seconds(facts.silent));
+        text.field("master_sync_last_io_seconds_ago", seconds(facts.since_last_io));
     }
     if let Some(down) = facts.down {
         text.field("master_link_down_since_seconds", down.as_secs());
@@ -86,7 +86,7 @@ mod tests {
             port: 7001,
             copying: false,
             offset: 41,
-            silent: Duration::from_millis(1900),
+            since_ack: Duration::from_millis(1900),
         };
         let text = printed(ReplicationFacts {
             offset: 42,
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_says_how_its_link_stands() {
+    fn replica_reports_the_state_of_its_link() {
         let role = Role::Replica { host: "10.0.0.1".into(), port: 7000 };
         let down = ReplicationFacts {
             role: role.clone(),

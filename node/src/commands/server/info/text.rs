@@ -85,7 +85,7 @@ fn clients(text: &mut Text, facts: &Facts) {
         // on this.
         ("connected_clients", clients.count + u64::from(facts.replication.link_up)),
         ("cluster_connections", 0),
-        ("maxclients", clients.most),
+        ("maxclients", clients.max_clients),
         ("client_recent_max_input_buffer", clients.largest.0),
         ("client_recent_max_output_buffer", clients.largest.1),
         ("blocked_clients", clients.blocked),
@@ -152,9 +152,9 @@ fn stats(text: &mut Text, facts: &Facts) {
     text.field("instantaneous_output_kbps", format_args!("{:.2}", rates.kib_out));
     text.fields(&[
         ("rejected_connections", totals.connections_rejected),
-        ("sync_full", facts.replication.resumptions.0),
-        ("sync_partial_ok", facts.replication.resumptions.1),
-        ("sync_partial_err", facts.replication.resumptions.2),
+        ("sync_full", facts.replication.sync_counts.0),
+        ("sync_partial_ok", facts.replication.sync_counts.1),
+        ("sync_partial_err", facts.replication.sync_counts.2),
         ("expired_subkeys", facts.lanes.expired_fields),
         ("expired_keys", facts.lanes.expired),
         ("evicted_keys", facts.lanes.evicted),
@@ -172,7 +172,7 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("pubsub_peer_messages_dropped", facts.pubsub.dropped),
         ("latest_fork_usec", 0),
         ("total_forks", 0),
-        ("migrate_cached_sockets", facts.targets_kept),
+        ("migrate_cached_sockets", facts.migrate_cached_sockets),
         ("tracking_total_keys", facts.tracking.keys),
         ("tracking_total_items", facts.tracking.items),
         ("tracking_total_prefixes", facts.tracking.prefixes),
@@ -181,8 +181,8 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("acl_access_denied_cmd", totals.denied[0]),
         ("acl_access_denied_key", totals.denied[1]),
         ("acl_access_denied_channel", totals.denied[2]),
-        ("client_query_buffer_limit_disconnections", totals.cut_for_query),
-        ("client_output_buffer_limit_disconnections", totals.cut_for_output),
+        ("client_query_buffer_limit_disconnections", totals.query_limit_disconnects),
+        ("client_output_buffer_limit_disconnections", totals.output_limit_disconnects),
     ]);
 }
 
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn fragmentation_is_what_neither_the_data_nor_an_idle_process_explains() {
+    fn fragmentation_excludes_data_and_idle_overhead() {
         for (used_mib, resident_mib, ratio) in [(0, 40, "1.00"), (1000, 2148, "2.00"), (1000, 500, "0.50")] {
             let mut facts = Facts::default();
             (facts.memory.used, facts.process.resident, facts.process.code) =
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_is_a_heading_a_field_or_blank_and_no_field_stands_twice() {
+    fn lines_are_well_formed_and_field_names_are_unique() {
         let mut seen = std::collections::HashSet::new();
         let text = print(&Facts { redis_version: "7.2.4".into(), ..Facts::default() }, &Section::ALL);
         for line in text.split_terminator("\r\n").filter(|line| !line.is_empty() && !line.starts_with("# ")) {

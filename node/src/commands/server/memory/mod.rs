@@ -72,7 +72,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
             container: "memory",
             arity: -3,
             flags: Flags::READONLY,
-            keys: Keys::of(&[KeySpec::at(2, KeyUse::LOOKS)]),
+            keys: Keys::of(&[KeySpec::at(2, KeyUse::INSPECTS)]),
             summary: "Returns the number of bytes used by a key and its entire value",
             args: &[Arg::key("key"), Arg::integer("count").with_token("SAMPLES").optional()],
             run: Handler::Node(usage),
@@ -83,7 +83,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
 }];
 
 /// Bytes that the hash table needs for each entry: a pointer and a control byte.
-const IN_TABLE: usize = size_of::<usize>() + 1;
+const TABLE_BYTES_PER_ENTRY: usize = size_of::<usize>() + 1;
 
 /// `MEMORY USAGE key [SAMPLES count]`: the memory accounted to the key. Collections are counted in full, not
 /// sampled.
@@ -94,7 +94,7 @@ fn usage(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         _ => return Err(Error::Syntax),
     }
     match ctx.data.peek(args.key(0)) {
-        Some(entry) => ctx.out.count(entry.allocated() + IN_TABLE),
+        Some(entry) => ctx.out.count(entry.allocated() + TABLE_BYTES_PER_ENTRY),
         None => ctx.out.null(),
     }
     Ok(())
@@ -109,14 +109,14 @@ fn purge(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test_harness::Desk;
+    use crate::commands::test_harness::TestNode;
 
     #[test]
     fn the_usage_of_a_key_grows_with_its_value_and_a_missing_key_has_none() {
-        let mut desk = Desk::new();
+        let mut desk = TestNode::new();
         let mut usage = |make: &str, key: &str| {
-            desk.say(make);
-            let reply = desk.say(&format!("MEMORY USAGE {key} SAMPLES 0"));
+            desk.run_line(make);
+            let reply = desk.run_line(&format!("MEMORY USAGE {key} SAMPLES 0"));
             reply.trim_start_matches(':').trim_end_matches("\\r\\n").parse::<usize>().unwrap_or(0)
         };
         let (short, long) = (usage("SET short v", "short"), usage(&format!("SET long {:0999}", 7), "long"));
@@ -124,21 +124,21 @@ mod tests {
         let elements = "0123456789 ".repeat(100);
         let (one, many) = (usage("RPUSH one e", "one"), usage(&format!("RPUSH many {elements}"), "many"));
         assert!(one >= short && many > one + 1000, "{one} {many}");
-        assert_eq!(desk.say("MEMORY USAGE nokey"), "$-1\\r\\n");
+        assert_eq!(desk.run_line("MEMORY USAGE nokey"), "$-1\\r\\n");
     }
 
     #[test]
-    fn what_usage_cannot_read_is_refused() {
-        let mut desk = Desk::new();
+    fn usage_rejects_invalid_arguments() {
+        let mut desk = TestNode::new();
         for wrong in ["MEMORY USAGE k SAMPLES", "MEMORY USAGE k SAMPLE 5", "MEMORY USAGE k SAMPLES -1"] {
-            assert_eq!(desk.say(wrong), "-ERR syntax error\\r\\n", "{wrong}");
+            assert_eq!(desk.run_line(wrong), "-ERR syntax error\\r\\n", "{wrong}");
         }
-        let reply = desk.say("MEMORY USAGE k SAMPLES many");
+        let reply = desk.run_line("MEMORY USAGE k SAMPLES many");
         assert_eq!(reply, "-ERR value is not an integer or out of range\\r\\n");
     }
 
     #[test]
     fn purging_is_acknowledged() {
-        assert_eq!(Desk::new().say("MEMORY PURGE"), "+OK\\r\\n");
+        assert_eq!(TestNode::new().run_line("MEMORY PURGE"), "+OK\\r\\n");
     }
 }

@@ -6,10 +6,10 @@ use crate::config::memory::human;
 
 /// Minimum bytes in use for DOCTOR to give a diagnosis. Below this, fixed costs outweigh anything that it
 /// could find.
-const DIAGNOSED_MIN: u64 = 5 << 20;
+const DIAGNOSIS_BYTES_MIN: u64 = 5 << 20;
 /// DOCTOR reports fragmentation above this ratio, if more than [`WASTED_BYTES_MIN`] bytes are wasted.
-const FRAGMENTED: f64 = 1.4;
-const WASTED_MIN: i64 = 10 << 20;
+const FRAGMENTATION_RATIO_MAX: f64 = 1.4;
+const WASTED_BYTES_MIN: i64 = 10 << 20;
 /// DOCTOR reports client buffers that average more than this many bytes per client.
 const CLIENT_BUFFERS_MAX: u64 = 200 * 1024;
 
@@ -70,7 +70,7 @@ pub(super) fn malloc_stats(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 fn diagnose(facts: &Facts) -> String {
     let (memory, clients) = (&facts.memory, &facts.clients);
-    if memory.used < DIAGNOSED_MIN {
+    if memory.used < DIAGNOSIS_BYTES_MIN {
         return "This node uses too little memory for a diagnosis.\n".into();
     }
     let mut findings = Vec::new();
@@ -83,7 +83,7 @@ fn diagnose(facts: &Facts) -> String {
         ));
     }
     let (ratio, wasted) = memory.fragmentation(&facts.process);
-    if ratio > FRAGMENTED && wasted > WASTED_MIN {
+    if ratio > FRAGMENTATION_RATIO_MAX && wasted > WASTED_BYTES_MIN {
         findings.push(format!(
             "High fragmentation: the resident size is {ratio:.2} times what the data explains. Try MEMORY PURGE; if that \
              does not help, fail over and restart this node."
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_doctor_names_each_problem_that_is_there() {
+    fn doctor_reports_each_problem() {
         let mut facts = Facts { policy: "noeviction".into(), ..Facts::default() };
         assert!(diagnose(&facts).contains("too little memory"));
         (facts.memory.used, facts.memory.data, facts.memory.peak) = (100 << 20, 99 << 20, 100 << 20);

@@ -16,14 +16,14 @@ use crate::resp::glob::{self, Case};
 /// Maximum bytes after the first `*` of a pattern. Matching may compare each of them with each byte of a
 /// channel name, and it runs on an I/O worker for every PUBLISH, keyspace event and message from another
 /// node.
-const AFTER_STAR_MAX: usize = 256;
+const BYTES_AFTER_STAR_MAX: usize = 256;
 
 /// Refuses a pattern that could take too long to match.
 fn check_pattern(pattern: &[u8]) -> Outcome {
     let after_star = pattern.splitn(2, |byte| *byte == b'*').nth(1).unwrap_or_default();
-    if after_star.len() > AFTER_STAR_MAX {
+    if after_star.len() > BYTES_AFTER_STAR_MAX {
         return Err(Error::err(format!(
-            "pattern is too long: at most {AFTER_STAR_MAX} bytes may follow its first '*'"
+            "pattern is too long: at most {BYTES_AFTER_STAR_MAX} bytes may follow its first '*'"
         )));
     }
     Ok(())

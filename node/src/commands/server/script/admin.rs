@@ -63,16 +63,16 @@ pub(super) fn function_kill(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 /// Kills the scripts of `kind` that have run past `busy-reply-threshold`, or the oldest one if none has.
 fn kill(ctx: &mut Ctx<'_>, kind: Kind) -> Outcome {
     let core = ctx.core;
-    let (mut meant, others): (Vec<_>, Vec<_>) =
+    let (mut targets, others): (Vec<_>, Vec<_>) =
         core.running_scripts.list().into_iter().partition(|script| script.kind == kind);
-    meant.truncate(meant.iter().filter(|script| long::is_overdue(core, script)).count().max(1));
-    if meant.is_empty() {
+    targets.truncate(targets.iter().filter(|script| long::is_overdue(core, script)).count().max(1));
+    if targets.is_empty() {
         return Err(match others.iter().find(|script| long::is_overdue(core, script)) {
             Some(other) => long::busy(other.kind),
             None => Error::Custom("NOTBUSY No scripts in execution right now.".into()),
         });
     }
-    if meant.iter().filter(|script| script.kill()).count() == 0 {
+    if targets.iter().filter(|script| script.kill()).count() == 0 {
         let text = "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either \
                     wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.";
         return Err(Error::Custom(text.into()));

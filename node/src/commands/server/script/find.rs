@@ -16,34 +16,34 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
 /// A source longer than this many bytes is too expensive to hash and compile on an I/O worker.
-pub(super) const LONG_SOURCE: usize = 64 * 1024;
+pub(super) const INLINE_SOURCE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of scripts, and of source bytes, in a thread's cache. The cache is cleared when it reaches
 /// either limit.
-const REMEMBERED_MAX: (usize, usize) = (4096, 16 << 20);
+const THREAD_CACHE_MAX: (usize, usize) = (4096, 16 << 20);
 
 /// A script's entry in the node's cache, together with its code for the interpreter.
-pub(super) struct Found {
+pub(super) struct FoundScript {
     pub(super) cached: Arc<Script>,
     pub(super) code: lua::Script,
 }
 
 #[derive(Default)]
-struct Remembered {
+struct ThreadCache {
     /// The node that the cached scripts belong to. One process may run several nodes.
     node: Weak<NodeCore>,
-    scripts: HashMap<Sha, Rc<Found>>,
+    scripts: HashMap<Sha, Rc<FoundScript>>,
     bytes: usize,
     libraries: Vec<(Arc<Library>, Rc<lua::Library>)>,
 }
 
 thread_local! {
-    static REMEMBERED: RefCell<Remembered> = RefCell::default();
+    static REMEMBERED: RefCell<ThreadCache> = RefCell::default();
 }
 
-fn remember(core: &NodeCore, cached: Arc<Script>, code: lua::Script) -> Rc<Found> {
-    let script = Rc::new(Found { cached, code });
+fn remember(core: &NodeCore, cached: Arc<Script>, code: lua::Script) -> Rc<FoundScript> {
+    let script = Rc::new(FoundScript { cached, code });
     REMEMBERED.with_borrow_mut(|all| {
-        let is_full = all.scripts.len() >= REMEMBERED_MAX.0 || all.bytes >= REMEMBERED_MAX.1;
+        let is_full = all.scripts.len() >= THREAD_CACHE_MAX.0 || all.bytes >= THREAD_CACHE_MAX.1;
         if is_full || !all.node.ptr_eq(&core.me) {
             all.scripts.clear();
             (all.node, all.bytes) = (core.me.clone(), 0);
@@ -55,7 +55,7 @@ fn remember(core: &NodeCore, cached: Arc<Script>, code: lua::Script) -> Rc<Found
 }
 
 #[inline]
-pub(super) fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<Found>> {
+pub(super) fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<FoundScript>> {
     let remembered = REMEMBERED.with_borrow(|all| {
         let script = all.scripts.get(&sha)?;
         (script.cached.is_cached() && all.node.ptr_eq(&core.me)).then(|| {
@@ -72,12 +72,12 @@ pub(super) fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<Found>> {
 
 /// Looks up a script by its SHA-1 digest in hexadecimal.
 #[inline]
-pub(super) fn by_sha(core: &NodeCore, hex: &[u8]) -> Option<Rc<Found>> {
+pub(super) fn by_sha(core: &NodeCore, hex: &[u8]) -> Option<Rc<FoundScript>> {
     by_digest(core, Sha::parse(hex)?)
 }
 
 /// Looks up the script of an EVAL. A new script is compiled and cached.
-pub(super) fn by_source(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Rc<Found>, Error> {
+pub(super) fn by_source(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Rc<FoundScript>, Error> {
     leave_worker_for(ctx, source);
     let sha = ctx.session.scripts.source_digest.take().unwrap_or_else(|| Sha::of(source));
     by_digest(ctx.core, sha).map_or_else(|| add(ctx.core, source, Origin::Evaluated), Ok)
@@ -90,13 +90,13 @@ pub(super) fn load(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Sha, Error> {
 }
 
 fn leave_worker_for(ctx: &mut Ctx<'_>, source: &[u8]) {
-    if source.len() > LONG_SOURCE {
-        long::keep_locks(ctx);
+    if source.len() > INLINE_SOURCE_BYTES_MAX {
+        long::mark_locks_long_held(ctx);
         long::leave_worker(ctx);
     }
 }
 
-fn add(core: &NodeCore, source: &[u8], origin: Origin) -> Result<Rc<Found>, Error> {
+fn add(core: &NodeCore, source: &[u8], origin: Origin) -> Result<Rc<FoundScript>, Error> {
     let script = lua::Script::new(source)?;
     lua::compile(&script)?;
     let cached = core.engine.scripts.insert(script.sha().0, source, origin);

@@ -8,7 +8,7 @@
 use super::long;
 use super::run::Run;
 use crate::clients::scripts::{GATE, GateGuard};
-use crate::commands::framework::invoke::locks::{self, Now, Refused, Stop};
+use crate::commands::framework::invoke::locks::{self, Now, Refused, WaitReason};
 use crate::commands::framework::invoke::open;
 use crate::commands::framework::invoke::pubsub;
 use crate::commands::keys::sort_needs_all_lanes;
@@ -17,7 +17,7 @@ use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::key::{Key, KeyAt};
 use crate::resp::Error;
-use crate::store::{Access, Held, Lane};
+use crate::store::{Access, LaneGuard, Lane};
 use capstan_node_engine::scripting::{Reach, Script};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ use std::time::Duration;
 /// How long a worker waits for a lock before it hands its other connections to another thread.
 const BRIEF_WAIT: Duration = Duration::from_micros(500);
 /// How often a waiting script checks whether it can continue or has been killed.
-const POLL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum wait for the gate while the gate's holder is itself waiting for a lane that no long script holds.
 /// This breaks deadlocks that cannot be detected.
 const STALL_MAX: Duration = Duration::from_secs(1);
@@ -85,20 +85,20 @@ fn access(ctx: &Ctx<'_>, slot: Slot) -> Option<Access> {
 /// script's writes. A migration locks only the lanes of its own slots, so it may already have handed over a
 /// paused slot.
 #[cold]
-fn is_still_ours(core: &NodeCore, lane: &Held<'_>, slot: Slot, has_slot: bool, now: Now) -> bool {
+fn is_still_ours(core: &NodeCore, lane: &LaneGuard<'_>, slot: Slot, has_slot: bool, now: Now) -> bool {
     // Check the lease before loading the view, so that the view is at least as new as the state for which the
     // lease was granted.
     if !core.engine.serving.covers(now.boot) {
         return false;
     }
     let view = core.engine.view();
-    if !matches!(view.access(slot), Access::Mine | Access::Migrating | Access::Held) {
+    if !matches!(view.access(slot), Access::Mine | Access::Migrating | Access::Paused) {
         return false;
     }
     let (table, topology) = (lane.slot(slot), view.topology());
     match (table.access(), view.shard()) {
         (Access::Mine | Access::Migrating, _) => true,
-        (Access::Held, Some(shard)) if has_slot => {
+        (Access::Paused, Some(shard)) if has_slot => {
             let mut moving = topology.migrations.values().flat_map(|migration| &migration.slots);
             !moving.any(|range| range.has(slot))
                 && !topology.open.contains_key(&(slot, shard.id))
@@ -113,7 +113,7 @@ impl<'c> Run<'_, 'c> {
     #[inline]
     pub(super) fn restore_paused_slots(&mut self) {
         while let Some(slot) = self.slots.paused.pop() {
-            self.ctx.data.lane(slot).set_access(slot, Access::Held);
+            self.ctx.data.lane(slot).set_access(slot, Access::Paused);
         }
     }
 
@@ -180,7 +180,7 @@ impl<'c> Run<'_, 'c> {
             (None, _) => {}
         }
         self.take_slot(spec, key)?;
-        if access(self.ctx, key.slot) == Some(Access::Held) {
+        if access(self.ctx, key.slot) == Some(Access::Paused) {
             // A paused slot does not remove expired keys, so a write would build on them. Unpause it while
             // the script runs.
             self.ctx.data.lane(key.slot).set_access(key.slot, Access::Mine);
@@ -213,7 +213,7 @@ impl<'c> Run<'_, 'c> {
         }
         let now = Now { wall: ctx.now, boot: ctx.core.now() };
         open::may_run(ctx.core, ctx.session, Some(spec), ctx.data.locked(), undeclared(), now)
-            .map_err(in_script)
+            .map_err(script_error)
     }
 
     /// Locks the lane of `key` and checks its slot. On success, the lane stays locked until the script ends.
@@ -221,7 +221,7 @@ impl<'c> Run<'_, 'c> {
         let core = self.ctx.core;
         let number = core.lanes().of(key.slot);
         let has_slot = self.slots.is_primary_for(self.ctx);
-        let check = |ctx: &Ctx<'_>, lane: &Held<'_>| {
+        let check = |ctx: &Ctx<'_>, lane: &LaneGuard<'_>| {
             if core.engine.mode == Mode::Emulated && lane.moving.is_empty() {
                 return Ok(());
             }
@@ -234,7 +234,7 @@ impl<'c> Run<'_, 'c> {
             locks::has_no_moving_keys(lane, now)
         };
         if let Some(lane) = self.ctx.data.locked().lane(number) {
-            return check(self.ctx, lane).map_err(in_script);
+            return check(self.ctx, lane).map_err(script_error);
         }
         loop {
             let lane = self.lock(number)?;
@@ -243,20 +243,20 @@ impl<'c> Run<'_, 'c> {
                     self.add_lane(lane);
                     return Ok(());
                 }
-                Err(Refused::Stop(stop)) => stop,
-                Err(refused) => return Err(in_script(refused)),
+                Err(Refused::Wait(stop)) => stop,
+                Err(refused) => return Err(script_error(refused)),
             };
             drop(lane);
             // Each of these waits has its own deadline, after which the check passes or gives an error.
-            self.wait()?;
+            self.prepare_wait()?;
             let has_waited = match &stop {
-                Stop::Held => long::block_on(core.engine.hold.passed(&*core.engine.env.clock)),
-                Stop::Moving(way) => long::block_on(way.passed(&*core.engine.env.clock)),
+                WaitReason::Paused => long::block_on(core.engine.hold.changed(&*core.engine.env.clock)),
+                WaitReason::Moving(way) => long::block_on(way.wait(&*core.engine.env.clock)),
                 // The lane was stale. It will be up to date when it is locked again.
-                Stop::Busy(_) | Stop::Long => true,
+                WaitReason::Busy(_) | WaitReason::Long => true,
             };
             if !has_waited {
-                return Err(in_script(stop.into()));
+                return Err(script_error(stop.into()));
             }
         }
     }
@@ -274,7 +274,7 @@ impl<'c> Run<'_, 'c> {
             }
         }
         if spec.flags.contains(Flags::WRITE) {
-            locks::may_write_whole(core, self.ctx.data.locked(), Now::read(core)).map_err(in_script)?;
+            locks::may_write_node_wide(core, self.ctx.data.locked(), Now::read(core)).map_err(script_error)?;
         }
         let is_leased = core.engine.serving.covers(core.now());
         self.ctx.session.scripts.under_lease |= is_leased;
@@ -283,14 +283,14 @@ impl<'c> Run<'_, 'c> {
         if !is_leased && core.engine.log.in_sync().is_strict() { Err(Error::ClusterDown) } else { Ok(()) }
     }
 
-    fn add_lane(&mut self, lane: Held<'c>) {
+    fn add_lane(&mut self, lane: LaneGuard<'c>) {
         self.ctx.data.add_lane(lane);
-        self.keep_new_locks();
+        self.publish_held_locks();
     }
 
     /// Waits for lane `number` without releasing the lanes already held. A command that holds lane `number`
     /// and needs one of those backs off.
-    fn lock(&mut self, number: usize) -> Result<Held<'c>, Error> {
+    fn lock(&mut self, number: usize) -> Result<LaneGuard<'c>, Error> {
         let core = self.ctx.core;
         let gate = &core.running_scripts.gate;
         if let Some(lane) = core.lanes().try_lock(number) {
@@ -303,10 +303,10 @@ impl<'c> Run<'_, 'c> {
         if let Some(lane) = core.lanes().lock_within(number, BRIEF_WAIT) {
             return Ok(lane);
         }
-        let announce = |lane: Option<usize>| gate.is_mine().then(|| gate.set_awaited(lane));
+        let announce = |lane: Option<usize>| gate.is_held_by_this_thread().then(|| gate.set_awaited(lane));
         announce(Some(number));
         let lane = loop {
-            match self.wait_for(number).map(|()| core.lanes().lock_within(number, POLL)) {
+            match self.prepare_wait_for(number).map(|()| core.lanes().lock_within(number, POLL_INTERVAL)) {
                 Ok(None) => {}
                 Ok(Some(lane)) => break Ok(lane),
                 Err(error) => break Err(error),
@@ -323,11 +323,11 @@ impl<'c> Run<'_, 'c> {
         let gate = &core.running_scripts.gate;
         let mut limit = BRIEF_WAIT;
         let mut stalled_since = None;
-        while !gate.is_mine() {
+        while !gate.is_held_by_this_thread() {
             self.ctx.data.keep_lanes();
             self.slots.gate = gate.lock_within(limit);
             if self.slots.gate.is_some() {
-                self.keep_new_locks();
+                self.publish_held_locks();
                 break;
             }
             // The gate's holder can also wait for this script indirectly, queued for a lane behind a command
@@ -344,8 +344,8 @@ impl<'c> Run<'_, 'c> {
                     "Script attempted to access slots that another script holds, which waits for this one";
                 return Err(Error::err(text));
             }
-            self.wait_for(GATE)?;
-            limit = POLL;
+            self.prepare_wait_for(GATE)?;
+            limit = POLL_INTERVAL;
         }
         Ok(())
     }
@@ -358,14 +358,14 @@ fn not_local() -> Error {
 /// Converts a refusal into the error that a script sees. The error is never a redirection, because the script
 /// may have written and must not be retried on another node.
 #[cold]
-fn in_script(refused: Refused) -> Error {
+fn script_error(refused: Refused) -> Error {
     match refused {
         Refused::Error(Error::Moved { .. } | Error::Ask { .. }) => not_local(),
         Refused::Error(Error::ClusterDown | Error::ClusterDownReadsOnly) => {
             Error::err("Script attempted to execute a command while the cluster is down")
         }
         Refused::Error(Error::SlotNotServed) => Error::err("Script attempted to access a slot not served"),
-        Refused::Error(Error::TryAgain | Error::StillHeld) | Refused::Stop(_) => {
+        Refused::Error(Error::TryAgain | Error::StillPaused) | Refused::Wait(_) => {
             Error::err("Script attempted to access undeclared keys during rehashing of the slot")
         }
         Refused::Error(error) => error,

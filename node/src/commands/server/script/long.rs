@@ -16,7 +16,7 @@ use crate::metrics::busy::Running;
 use crate::resp::Error;
 use crate::store::Access;
 use capstan_node_lua::Sha;
-use capstan_proto::env::{Boot, UnixMs};
+use capstan_proto::env::{BootInstant, UnixMs};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -40,11 +40,11 @@ pub(super) struct Progress<'c> {
     pub(super) sha: Option<Sha>,
     /// The error text, if the node itself has killed the script.
     pub(super) killed_because: Option<&'static str>,
-    began: Boot,
+    began: BootInstant,
     /// The last reading of the clock.
-    now: Boot,
+    now: BootInstant,
     /// When the script next hands off its worker.
-    due: Boot,
+    next_handoff: BootInstant,
     wrote: bool,
     /// The number of commands that the script has run.
     pub(super) commands: u64,
@@ -65,14 +65,14 @@ impl Drop for Listed<'_> {
 }
 
 impl Progress<'_> {
-    pub(super) const fn new(kind: Kind, now: Boot) -> Self {
+    pub(super) const fn new(kind: Kind, now: BootInstant) -> Self {
         Self {
             kind,
             sha: None,
             killed_because: None,
             began: now,
             now,
-            due: now.after(INLINE_MAX),
+            next_handoff: now.after(INLINE_MAX),
             wrote: false,
             commands: 0,
             long: None,
@@ -105,7 +105,7 @@ impl Progress<'_> {
 
     /// Records the finished script in the session and in the node's statistics.
     pub(super) fn end(self, ctx: &mut Ctx<'_>) {
-        ctx.session.scripts.until = self.now;
+        ctx.session.scripts.last_clock_read = self.now;
         if self.wrote {
             ctx.session.executed = ctx.session.executed.union(Flags::WRITE);
         }
@@ -202,32 +202,32 @@ pub(crate) fn wall_time(ctx: &Ctx<'_>) -> UnixMs {
 impl Run<'_, '_> {
     /// Records the current time, and hands off the worker if a hand-off is due.
     #[inline]
-    pub(super) fn look_at_clock(&mut self, now: Boot) {
+    pub(super) fn check_handoff(&mut self, now: BootInstant) {
         self.progress.now = now;
-        if now >= self.progress.due {
-            self.step_aside();
+        if now >= self.progress.next_handoff {
+            self.hand_off_worker();
         }
     }
 
     /// Marks the script as long and hands off the worker, unless that is already done. Called before a slow
     /// operation.
-    pub(super) fn go_long(&mut self) {
+    pub(super) fn mark_long(&mut self) {
         if self.progress.long.is_none() {
-            self.step_aside();
+            self.hand_off_worker();
         }
     }
 
     /// Prepares the script to block briefly. Fails if the script has been killed.
-    pub(super) fn wait(&mut self) -> Result<(), Error> {
-        self.go_long();
-        self.look_at_clock(self.ctx.core.now());
+    pub(super) fn prepare_wait(&mut self) -> Result<(), Error> {
+        self.mark_long();
+        self.check_handoff(self.ctx.core.now());
         if self.progress.is_killed() { Err(self.progress.killed()) } else { Ok(()) }
     }
 
     /// Prepares the script to wait for lane `wanted`, or for the gate. Fails if the script has been killed,
     /// or with BUSY if the holder is overdue and this script has not written.
-    pub(super) fn wait_for(&mut self, wanted: usize) -> Result<(), Error> {
-        self.wait()?;
+    pub(super) fn prepare_wait_for(&mut self, wanted: usize) -> Result<(), Error> {
+        self.prepare_wait()?;
         if self.progress.wrote {
             return Ok(());
         }
@@ -235,7 +235,7 @@ impl Run<'_, '_> {
     }
 
     #[cold]
-    fn step_aside(&mut self) {
+    fn hand_off_worker(&mut self) {
         let (core, progress) = (self.ctx.core, &mut self.progress);
         if progress.long.is_none() {
             let Progress { kind, began, wrote, .. } = *progress;
@@ -247,16 +247,16 @@ impl Run<'_, '_> {
             let name = if kind == Kind::Eval { "eval" } else { "fcall" };
             progress.long =
                 Some(Listed { core, script, _in_heartbeats: core.control.busy.begin(name, began) });
-            self.keep_new_locks();
+            self.publish_held_locks();
         }
         leave_worker(self.ctx);
         let now = core.now();
-        self.progress.due = now.after(now.since(self.progress.began).clamp(INLINE_MAX, REPEAT_MAX));
-        self.give_way_to_replication(now);
+        self.progress.next_handoff = now.after(now.since(self.progress.began).clamp(INLINE_MAX, REPEAT_MAX));
+        self.kill_if_blocking_replica(now);
     }
 
     /// Kills this script if a replica needs its lanes to apply the primary's writes or to be promoted.
-    fn give_way_to_replication(&mut self, now: Boot) {
+    fn kill_if_blocking_replica(&mut self, now: BootInstant) {
         let core = self.ctx.core;
         let Some(Listed { script, .. }) = &self.progress.long else { return };
         if script.is_killed() || self.ctx.data.locked().all().next().is_none() {
@@ -278,12 +278,12 @@ impl Run<'_, '_> {
 
     /// If the script is long, publishes the locks that it now holds and marks them as long-held.
     #[inline]
-    pub(super) fn keep_new_locks(&mut self) {
+    pub(super) fn publish_held_locks(&mut self) {
         if let Some(long) = &self.progress.long {
             let lanes = self.ctx.data.locked().all().map(|lane| lane.number());
-            let gate = self.ctx.core.running_scripts.gate.is_mine().then_some(GATE);
+            let gate = self.ctx.core.running_scripts.gate.is_held_by_this_thread().then_some(GATE);
             *long.script.holds.lock() = lanes.chain(gate).collect();
-            keep_locks(self.ctx);
+            mark_locks_long_held(self.ctx);
         }
     }
 }
@@ -298,11 +298,11 @@ fn is_promoted(ctx: &Ctx<'_>) -> bool {
 }
 
 /// Marks the lanes and the gate that this command holds as long-held, so that no I/O worker waits for them.
-pub(super) fn keep_locks(ctx: &mut Ctx<'_>) {
+pub(super) fn mark_locks_long_held(ctx: &mut Ctx<'_>) {
     ctx.data.keep_lanes();
     let gate = &ctx.core.running_scripts.gate;
-    if gate.is_mine() {
-        gate.keep();
+    if gate.is_held_by_this_thread() {
+        gate.mark_long_hold();
     }
 }
 
@@ -326,7 +326,7 @@ pub(super) fn block_on(event: impl Future<Output = ()>) -> bool {
 /// picked up. That thread may still lose the race, and tokio does not report the outcome, so a long script
 /// calls this again at growing intervals.
 pub(super) fn leave_worker(ctx: &mut Ctx<'_>) {
-    ctx.session.scripts.gives_way = true;
+    ctx.session.scripts.must_yield = true;
     flush::suspend();
     if let Some(runtime) = runtime_with_workers() {
         tokio::task::block_in_place(|| {

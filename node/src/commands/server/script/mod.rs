@@ -65,10 +65,10 @@ pub(crate) fn check_debugger(state: &ScriptState) -> Result<(), Error> {
     Ok(())
 }
 
-fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &find::Found, keys: usize) -> Outcome {
+fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &find::FoundScript, keys: usize) -> Outcome {
     // `dispatch` has checked this already, except for a script in a transaction.
     check_debugger(&ctx.session.scripts)?;
-    let find::Found { cached, code } = script;
+    let find::FoundScript { cached, code } = script;
     let mut run = Run::begin(ctx, args, Kind::Eval, form, code.flags())?;
     run.progress.sha = Some(code.sha());
     run.slots.script = Some(cached.as_ref());

@@ -30,7 +30,7 @@ pub(crate) fn of_call(
         }
         (None, "evalsha" | "evalsha_ro") => Sha::parse(args.at(1)),
         // Hashing a long source is too much work for an I/O worker, so its recorded reach cannot be looked up.
-        (None, "eval" | "eval_ro") if args.at(1).len() > find::LONG_SOURCE => return Reach::SeveralSlots,
+        (None, "eval" | "eval_ro") if args.at(1).len() > find::INLINE_SOURCE_BYTES_MAX => return Reach::SeveralSlots,
         (None, "eval" | "eval_ro") => Some(*digest.insert(Sha::of(args.at(1)))),
         _ => return Reach::OneSlot,
     };

@@ -10,7 +10,7 @@ const BASE: Spec = Spec { group: Group::Scripting, since: "2.6.0", ..Spec::DEFAU
 const CALL: Spec = Spec {
     arity: -3,
     flags: Flags::SCRIPT.union(Flags::NOSCRIPT).union(Flags::STALE).union(Flags::SKIP_MONITOR),
-    keys: Keys::of(&[KeySpec::counted(2, KeyUse::TELLS_AND_CHANGES)]),
+    keys: Keys::of(&[KeySpec::counted(2, KeyUse::READS_AND_CHANGES)]),
     complexity: "That of the script",
     ..BASE
 };

@@ -15,7 +15,7 @@ use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Mode;
 use crate::key::KeyAt;
 use crate::resp::{Error, Reply};
-use crate::store::Patience;
+use crate::store::WaitPolicy;
 use crate::view::role::Role;
 use capstan_node_lua::{self as lua, Host, Tick};
 use capstan_proto::slot::Slot;
@@ -25,17 +25,17 @@ use std::sync::atomic::Ordering;
 /// Commands that are not writes but are propagated to replicas. Read-only scripts may not call them.
 const REPLICATED: [&str; 3] = ["publish", "spublish", "pfcount"];
 /// Key buffers with a larger capacity than this are not reused by the next script.
-const KEYS_KEPT: usize = 1024;
+const REUSED_KEYS_MAX: usize = 1024;
 
 /// Reusable buffers for the keys of a command.
 #[derive(Default)]
-struct KeyRoom {
+struct KeyBuffers {
     found: Vec<u32>,
     keys: Vec<KeyAt>,
 }
 
 thread_local! {
-    static KEY_ROOM: Cell<KeyRoom> = Cell::default();
+    static KEY_ROOM: Cell<KeyBuffers> = Cell::default();
 }
 
 /// A running script.
@@ -46,7 +46,7 @@ pub(super) struct Run<'r, 'c> {
     pub(super) progress: Progress<'c>,
     pub(super) slots: Slots<'r, 'c>,
     account: Account<'c>,
-    room: KeyRoom,
+    key_buffers: KeyBuffers,
     is_read_only: bool,
     /// Whether `DENYOOM` commands are rejected until the script's first write.
     is_out_of_memory: bool,
@@ -90,7 +90,7 @@ impl<'r, 'c> Run<'r, 'c> {
             slots: Slots::new(args, may_cross),
             progress: Progress::new(kind, now),
             account: Account::of_each(core, now),
-            room: KEY_ROOM.take(),
+            key_buffers: KEY_ROOM.take(),
             ctx,
             args,
             is_read_only,
@@ -118,13 +118,13 @@ impl<'r, 'c> Run<'r, 'c> {
         if matches!(outcome, Ok(lua::Outcome::Failed | lua::Outcome::Killed)) {
             self.count_failure(&out.bytes()[before..]);
         }
-        let Self { ctx, account, room, progress, .. } = self;
+        let Self { ctx, account, key_buffers: room, progress, .. } = self;
         account.close();
         progress.end(ctx);
         *ctx.out = out;
         (ctx.session.db, ctx.session.resp, ctx.within) = (db, resp, within);
         ctx.data.set_db(db);
-        if room.keys.capacity() <= KEYS_KEPT {
+        if room.keys.capacity() <= REUSED_KEYS_MAX {
             KEY_ROOM.set(room);
         }
         outcome.map(drop)
@@ -153,7 +153,7 @@ impl<'r, 'c> Run<'r, 'c> {
             let locked = self.ctx.data.locked();
             let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
             if work::of(spec, args, self.ctx.session.db, lane) > work::LARGE {
-                self.go_long();
+                self.mark_long();
             }
         }
         if spec.flags.contains(Flags::WRITE) {
@@ -162,14 +162,14 @@ impl<'r, 'c> Run<'r, 'c> {
             let keep = |ctx: &Ctx<'_>, patience| {
                 core.disk.saves.frozen.keep(core.lanes(), ctx.data.locked(), args.keys(), patience)
             };
-            if keep(self.ctx, Patience::Worker).is_none() {
-                self.go_long();
-                keep(self.ctx, Patience::Blocks);
+            if keep(self.ctx, WaitPolicy::Worker).is_none() {
+                self.mark_long();
+                keep(self.ctx, WaitPolicy::Blocks);
             }
         }
         let now = core.now();
-        self.look_at_clock(now);
-        self.account.begins(now);
+        self.check_handoff(now);
+        self.account.restart_timer(now);
         let done = call::call(self.ctx, &mut self.account, command, args);
         debug_assert!(done.is_ok(), "nothing waits for a lane in here: {done:?}");
         // The command may have been SELECT.
@@ -210,18 +210,18 @@ impl Host for Run<'_, '_> {
     fn call(&mut self, command: &lua::Command, reply: &mut Reply) {
         let (core, args) = (self.ctx.core, command.args());
         let row = row_of(self.ctx.table, args);
-        let mut room = std::mem::take(&mut self.room);
+        let mut key_buffers = std::mem::take(&mut self.key_buffers);
         self.ctx.session.resp = reply.resp();
         std::mem::swap(self.ctx.out, reply);
         let outcome = match row {
             Some(row) => {
-                room.find(self.ctx, row.spec, args);
-                self.attempt(row, args.with_keys(&room.keys), &room.keys)
+                key_buffers.find(self.ctx, row.spec, args);
+                self.attempt(row, args.with_keys(&key_buffers.keys), &key_buffers.keys)
             }
             None => Err(Error::err("Unknown Redis command called from script")),
         };
         std::mem::swap(self.ctx.out, reply);
-        self.room = room;
+        self.key_buffers = key_buffers;
         match outcome {
             Ok(()) => self.progress.commands += 1,
             Err(error) => call::refuse(core, self.ctx.session, reply, row.filter(is_counted), &error),
@@ -230,7 +230,7 @@ impl Host for Run<'_, '_> {
     }
 
     fn tick(&mut self) -> Tick {
-        self.look_at_clock(self.ctx.core.now());
+        self.check_handoff(self.ctx.core.now());
         if self.progress.is_killed() { Tick::Kill } else { Tick::Continue }
     }
 
@@ -240,12 +240,12 @@ impl Host for Run<'_, '_> {
     }
 }
 
-impl KeyRoom {
+impl KeyBuffers {
     #[inline]
     fn find(&mut self, ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
         self.found.clear();
         self.keys.clear();
-        if spec.fits(args.len()) {
+        if spec.accepts_argc(args.len()) {
             spec.keys.find(args, &mut self.found);
         }
         self.keys.extend(self.found.iter().map(|&arg| {
@@ -271,7 +271,7 @@ fn row_of(table: &CommandTable, args: Args<'_>) -> Option<Command> {
 }
 
 const fn is_complete(spec: &Spec, args: Args<'_>) -> bool {
-    spec.fits(args.len()) && (spec.subcommands.is_empty() || spec.runs_alone(args.len()))
+    spec.accepts_argc(args.len()) && (spec.subcommands.is_empty() || spec.runs_alone(args.len()))
 }
 
 fn is_replica(ctx: &Ctx<'_>) -> bool {

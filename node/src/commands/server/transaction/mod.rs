@@ -53,7 +53,7 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     }
     let is_permitted = |(command, args): &(_, OwnedArgs)| permit::may_run(ctx.session, *command, args.args());
     if multi.queue.iter().all(is_permitted)
-        && let Some(later) = cluster::all_queued(ctx.core, ctx.session.resp, &multi.queue)
+        && let Some(later) = cluster::exec_cluster_changes(ctx.core, ctx.session.resp, &multi.queue)
     {
         if let Some((_, first)) = multi.queue.first() {
             cluster::may_gather(ctx, first.args());

@@ -73,7 +73,7 @@ pub(crate) static ROWS: &[Spec] = &[
             .union(Flags::FAST)
             .union(Flags::ALLOW_BUSY)
             .union(Flags::UNQUEUED),
-        keys: Keys::of(&[KeySpec::from(1, KeyUse::LOOKS)]),
+        keys: Keys::of(&[KeySpec::from(1, KeyUse::INSPECTS)]),
         group: Group::Transactions,
         since: "2.2.0",
         complexity: "O(n), n = keys given",

@@ -1,6 +1,6 @@
 //! AROP: aggregates the elements of a range. Arithmetic uses 80-bit floats, as in Redis.
 
-use super::{Span, typed, work_between, wrong_arity};
+use super::{Span, as_array, work_between, wrong_arity};
 use crate::commands::framework::work;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::numbers::extended::{self, Extended, Read};
@@ -112,7 +112,7 @@ pub(super) fn arop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         (true, _) => return Err(Error::err("MATCH requires a value argument")),
         (false, _) => return Err(wrong_arity("arop")),
     }
-    let values = span.elements(typed(ctx.data.read(args.key(0)))?).map(|(_, value)| value);
+    let values = span.elements(as_array(ctx.data.read(args.key(0)))?).map(|(_, value)| value);
     match operation {
         Operation::Numeric(combine) => {
             let result = values.filter_map(Number::read).reduce(combine).map(Number::text);

@@ -1,7 +1,7 @@
 //! ARGREP: finds the elements of a range that match a set of predicates.
 
 use super::read::write_element;
-use super::{Span, index, limit, regex, typed, write_index};
+use super::{Span, index, limit, regex, as_array, write_index};
 use crate::commands::framework::work;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
@@ -98,7 +98,7 @@ enum Predicate<'a> {
 
 impl Predicate<'_> {
     /// Returns whether `value` matches. `buffer` is scratch space that avoids an allocation for each value.
-    fn holds(&self, value: &[u8], case: Case, buffer: &mut Vec<u8>) -> bool {
+    fn is_match(&self, value: &[u8], case: Case, buffer: &mut Vec<u8>) -> bool {
         match (self, case) {
             (Self::Exact(text), Case::Exact) => value == *text,
             (Self::Exact(text), Case::Ignored) => value.eq_ignore_ascii_case(text),
@@ -133,9 +133,9 @@ fn span(bounds: [Option<u64>; 2], array: Option<&Array>) -> Span {
 pub(super) fn argrep(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (bounds, query) = ([bound(args, 2)?, bound(args, 3)?], Query::read(args)?);
     let (predicates, mut buffer) = (query.compile()?, Vec::new());
-    let array = typed(ctx.data.read(args.key(0)))?;
+    let array = as_array(ctx.data.read(args.key(0)))?;
     let found = span(bounds, array).elements(array).filter(|(_, value)| {
-        let mut results = predicates.iter().map(|predicate| predicate.holds(value, query.case, &mut buffer));
+        let mut results = predicates.iter().map(|predicate| predicate.is_match(value, query.case, &mut buffer));
         if query.needs_all { results.all(|holds| holds) } else { results.any(|holds| holds) }
     });
     let found: Vec<_> = found.take(query.limit).collect();
@@ -154,7 +154,7 @@ pub(super) fn work(args: Args<'_>, value: &work::Value<'_>) -> usize {
     let compiling =
         |text: &[u8]| if text.contains(&b'{') { work::LARGE } else { (text.len() + 16) * REGEX_WORK };
     let for_each = query.predicates.len() + query.expressions().count() * REGEX_WORK;
-    let span = span([start, end], typed(value.entry()).ok().flatten());
+    let span = span([start, end], as_array(value.entry()).ok().flatten());
     let searching = value.part(|count| span.at_most(count)).saturating_mul(for_each);
     searching.saturating_add(query.expressions().map(compiling).sum())
 }

@@ -20,7 +20,7 @@ use crate::store::object::array::INDEX_MAX;
 use crate::store::object::{Array, Collection, Value};
 
 /// Returns the array in the entry `found`, `None` if the key is missing, or a WRONGTYPE error.
-fn typed(found: Option<&Entry>) -> Result<Option<&Array>, Error> {
+fn as_array(found: Option<&Entry>) -> Result<Option<&Array>, Error> {
     found.map(|entry| Array::of(Value::of(entry)).ok_or(Error::WrongType)).transpose()
 }
 

@@ -1,6 +1,6 @@
 //! The commands that read elements by index, and those that describe an array.
 
-use super::{Span, index, limit, typed, work_between, write_index, wrong_arity};
+use super::{Span, index, limit, as_array, work_between, write_index, wrong_arity};
 use crate::commands::framework::work;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::{Error, Reply};
@@ -12,14 +12,14 @@ const RANGE_MAX: u64 = 1_000_000;
 
 /// `ARGET key index`
 pub(super) fn arget(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (array, index) = (typed(ctx.data.read(args.key(0)))?, index(args, 2)?);
+    let (array, index) = (as_array(ctx.data.read(args.key(0)))?, index(args, 2)?);
     ctx.out.bulk_or_null(array.and_then(|array| array.get(index)));
     Ok(())
 }
 
 /// `ARMGET key index [index ...]`
 pub(super) fn armget(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    let array = typed(ctx.data.read(args.key(0)))?;
+    let array = as_array(ctx.data.read(args.key(0)))?;
     ctx.out.array(args.len() - 2);
     for at in 2..args.len() {
         let index = index(args, at)?;
@@ -31,7 +31,7 @@ pub(super) fn armget(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 /// `ARGETRANGE key start end`
 pub(super) fn argetrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let span = Span::read(args, 2)?;
-    let array = typed(ctx.data.read(args.key(0)))?;
+    let array = as_array(ctx.data.read(args.key(0)))?;
     if span.width() > RANGE_MAX {
         return Err(Error::err(format!("range exceeds maximum of {RANGE_MAX} items")));
     }
@@ -55,7 +55,7 @@ pub(super) fn arscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         6 => return Err(Error::Syntax),
         _ => return Err(wrong_arity("arscan")),
     };
-    let array = typed(ctx.data.read(args.key(0)))?;
+    let array = as_array(ctx.data.read(args.key(0)))?;
     ctx.out.array(span.elements(array).take(limit).count());
     span.elements(array).take(limit).for_each(|element| write_element(ctx.out, element));
     Ok(())
@@ -87,7 +87,7 @@ pub(super) fn arlastitems(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
         4 => return Err(Error::Syntax),
         _ => return Err(wrong_arity("arlastitems")),
     };
-    let array = typed(ctx.data.read(args.key(0)))?;
+    let array = as_array(ctx.data.read(args.key(0)))?;
     let (count, length, cursor) = array.map_or((0, 0, 0), |it| (it.count() as u64, it.length(), it.cursor()));
     let count = count.min(wanted);
     let newer = count.min(cursor);
@@ -110,19 +110,19 @@ pub(super) fn work_of_last(args: Args<'_>, value: &work::Value<'_>) -> usize {
 
 /// `ARLEN key`
 pub(super) fn arlen(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    write_index(ctx.out, typed(ctx.data.read(args.key(0)))?.map_or(0, Array::length));
+    write_index(ctx.out, as_array(ctx.data.read(args.key(0)))?.map_or(0, Array::length));
     Ok(())
 }
 
 /// `ARCOUNT key`
 pub(super) fn arcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    ctx.out.count(typed(ctx.data.read(args.key(0)))?.map_or(0, Array::count));
+    ctx.out.count(as_array(ctx.data.read(args.key(0)))?.map_or(0, Array::count));
     Ok(())
 }
 
 /// `ARNEXT key`. Replies with null if the cursor is past the highest valid index.
 pub(super) fn arnext(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    match typed(ctx.data.read(args.key(0)))?.map_or(0, Array::cursor) {
+    match as_array(ctx.data.read(args.key(0)))?.map_or(0, Array::cursor) {
         cursor @ ..=INDEX_MAX => write_index(ctx.out, cursor),
         _ => ctx.out.null(),
     }
@@ -135,7 +135,7 @@ pub(super) fn arinfo(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 2 && !is_full {
         return Err(Error::Syntax);
     }
-    let (array, out) = (typed(ctx.data.read(args.key(0)))?.ok_or(Error::NoSuchKey)?, &mut *ctx.out);
+    let (array, out) = (as_array(ctx.data.read(args.key(0)))?.ok_or(Error::NoSuchKey)?, &mut *ctx.out);
     let mut numbers = vec![
         ("count", array.count() as u64),
         ("len", array.length()),
@@ -175,5 +175,5 @@ pub(super) fn arinfo(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Estimates the work of ARINFO, which visits every slice if FULL is given.
 pub(super) fn work_of_info(args: Args<'_>, value: &work::Value<'_>) -> usize {
-    typed(value.entry()).ok().flatten().filter(|_| args.len() > 2).map_or(0, Array::slice_count)
+    as_array(value.entry()).ok().flatten().filter(|_| args.len() > 2).map_or(0, Array::slice_count)
 }

@@ -2,7 +2,7 @@
 //! compared with Redis. The other array tests are in `tests/compat/arrays.rs`.
 
 use super::regex;
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 use crate::resp::glob::Case;
 use proptest::prelude::proptest;
 
@@ -29,19 +29,19 @@ pub(in crate::commands) const EXAMPLES: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn the_digest_of_an_array_with_a_huge_gap_takes_no_time_and_depends_on_the_index() {
-    let mut desk = Desk::new();
+fn digest_skips_huge_gaps_and_depends_on_the_index() {
+    let mut desk = TestNode::new();
     desk.allow_debug();
     let [a, b] = ["18446744073709551614", "18446744073709551613"].map(|index| {
-        desk.say(&format!("ARSET {index} {index} x"));
-        desk.say(&format!("DEBUG DIGEST-VALUE {index}"))
+        desk.run_line(&format!("ARSET {index} {index} x"));
+        desk.run_line(&format!("DEBUG DIGEST-VALUE {index}"))
     });
     assert_ne!(a, b);
 }
 
 #[test]
 fn an_expression_that_expands_too_far_is_refused() {
-    let reply = Desk::new().say("ARGREP a - + RE (((a{255}){255}){255}){255}");
+    let reply = TestNode::new().run_line("ARGREP a - + RE (((a{255}){255}){255}){255}");
     assert!(reply.starts_with("-ERR invalid regular expression: it repeats too much"), "{reply}");
 }
 

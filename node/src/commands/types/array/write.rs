@@ -1,6 +1,6 @@
 //! The commands that change an array.
 
-use super::{Span, index, typed, unsigned, write_index, wrong_arity};
+use super::{Span, index, as_array, unsigned, write_index, wrong_arity};
 use crate::commands::framework::work;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
@@ -129,7 +129,7 @@ pub(super) fn arring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let size = size.ok_or_else(|| Error::err("size must be positive"))?;
     ctx.require_level(Level::SIXTH, "arrays")?;
     let mut array = ctx.data.edit::<Array>(args.key(0))?;
-    if array.view().is_some_and(|array| is_resized(array, size)) {
+    if array.view().is_some_and(|array| needs_resize(array, size)) {
         resize(&mut array, size);
     }
     let (mut cursor, mut index) = (array.view().map_or(0, Array::cursor), 0);
@@ -146,7 +146,7 @@ pub(super) fn arring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Returns whether ARRING must rearrange `array` for the new `size`: either the ring shrinks, or it grows
 /// after it has wrapped.
-fn is_resized(array: &Array, size: u64) -> bool {
+fn needs_resize(array: &Array, size: u64) -> bool {
     let length = array.length();
     size < length || size > length && (1..length).contains(&array.cursor())
 }
@@ -168,8 +168,8 @@ fn resize(edit: &mut Edit<'_, '_, Array>, size: u64) {
 
 /// Estimates the work of ARRING, which visits all elements if the ring is resized.
 pub(super) fn work_of_ring(args: Args<'_>, value: &work::Value<'_>) -> usize {
-    match (typed(value.entry()), args.count(2)) {
-        (Ok(Some(array)), Ok(size)) if is_resized(array, size as u64) => work::all(args, value),
+    match (as_array(value.entry()), args.count(2)) {
+        (Ok(Some(array)), Ok(size)) if needs_resize(array, size as u64) => work::all(args, value),
         _ => 0,
     }
 }

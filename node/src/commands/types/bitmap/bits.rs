@@ -15,7 +15,7 @@ pub(crate) fn count(bytes: &[u8]) -> u64 {
 #[must_use]
 pub(crate) fn count_between(bytes: &[u8], first: u64, last: u64) -> u64 {
     let (from, to) = ((first / 8) as usize, (last / 8) as usize);
-    let (head, tail) = edges(first, last);
+    let (head, tail) = edge_masks(first, last);
     match bytes.get(from..=to) {
         None | Some([]) => 0,
         Some([only]) => u64::from((only & head & tail).count_ones()),
@@ -30,7 +30,7 @@ pub(crate) fn count_between(bytes: &[u8], first: u64, last: u64) -> u64 {
 #[must_use]
 pub(crate) fn position(bytes: &[u8], value: bool, first: u64, last: u64) -> Option<u64> {
     let (from, to) = ((first / 8) as usize, (last / 8) as usize);
-    let (head, tail) = edges(first, last);
+    let (head, tail) = edge_masks(first, last);
     let stretch = bytes.get(from..=to)?;
     // Mask out the bits outside the range. When searching for a zero, invert the byte first.
     let masked = |i: usize, byte: u8| {
@@ -44,7 +44,7 @@ pub(crate) fn position(bytes: &[u8], value: bool, first: u64, last: u64) -> Opti
 }
 
 /// Returns the masks that select the bits of `first..=last` in its first byte and in its last byte.
-const fn edges(first: u64, last: u64) -> (u8, u8) {
+const fn edge_masks(first: u64, last: u64) -> (u8, u8) {
     (0xff >> (first % 8), !(0x7f_u8 >> (last % 8)))
 }
 
@@ -153,7 +153,7 @@ impl Field {
     /// Computes the write of `value` at bit `offset`, without changing `bytes`. Returns the index of the
     /// first affected byte and the new contents of the affected bytes, with neighbouring bits preserved.
     #[must_use]
-    pub(crate) fn written(self, bytes: &[u8], offset: u64, value: i64) -> (usize, Vec<u8>) {
+    pub(crate) fn patch(self, bytes: &[u8], offset: u64, value: i64) -> (usize, Vec<u8>) {
         let from = (offset / 8) as usize;
         let len = ((offset % 8) as usize + self.width as usize).div_ceil(8);
         let mut wide = 0u128;
@@ -184,7 +184,7 @@ impl Field {
     /// Interprets a number from a client. For an unsigned field its bits are read as a `u64`, so -1 means
     /// `u64::MAX`.
     #[must_use]
-    pub(crate) fn given(self, number: i64) -> i128 {
+    pub(crate) fn interpret(self, number: i64) -> i128 {
         if self.signed { i128::from(number) } else { i128::from(number as u64) }
     }
 
@@ -220,7 +220,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counts_and_positions_agree_with_one_bit_after_the_other(
+        fn counts_and_positions_match_a_bit_by_bit_reference(
             bytes in proptest::collection::vec(prop_oneof![Just(0u8), Just(255), any::<u8>()], 1..20),
             a: prop::sample::Index, b: prop::sample::Index, value: bool,
         ) {
@@ -242,7 +242,7 @@ mod tests {
         ) {
             let field = Field { signed, width: if signed { width } else { width.min(63) } };
             let value = field.fit(i128::from(value), Overflow::Wrap).expect("wrapping never fails");
-            let (from, piece) = field.written(&bytes, offset, value);
+            let (from, piece) = field.patch(&bytes, offset, value);
             let mut after = bytes.clone();
             after.resize(bytes.len().max(from + piece.len()), 0);
             after[from..from + piece.len()].copy_from_slice(&piece);

@@ -15,11 +15,11 @@ struct Operation {
     field: Field,
     /// The offset of the field's first bit.
     offset: u64,
-    what: What,
+    action: FieldAction,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum What {
+enum FieldAction {
     Get,
     Set(i64, Overflow),
     IncrBy(i64, Overflow),
@@ -45,7 +45,7 @@ pub(super) fn bitfield_ro(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
 fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Outcome {
     let operations = operations(ctx, args, variant)?;
     let key = args.key(0);
-    let is_write = |operation: &&Operation| !matches!(operation.what, What::Get);
+    let is_write = |operation: &&Operation| !matches!(operation.action, FieldAction::Get);
     let writes = operations.iter().any(|operation| is_write(&operation));
     let found = if writes { ctx.data.peek_used(key) } else { ctx.data.read(key) };
     let len = typed::text(found)?.map_or(0, |value| value.len() as u64);
@@ -72,16 +72,16 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Outcome {
 /// Executes one operation and writes its reply. Returns whether the integer changed, or `None` if the
 /// operation did not write (a GET, or an overflow in FAIL mode).
 fn execute(ctx: &mut DataCtx<'_, '_>, key: crate::key::Key<'_>, operation: Operation) -> Option<bool> {
-    let Operation { field, offset, what } = operation;
+    let Operation { field, offset, action: what } = operation;
     let value = ctx.data.peek(key).map(|entry| entry.value()).unwrap_or_default();
     let old = field.read(value, offset);
     let (wanted, answer_is_old) = match what {
-        What::Get => {
+        FieldAction::Get => {
             ctx.out.int(old);
             return None;
         }
-        What::Set(number, overflow) => (field.fit(field.given(number), overflow), true),
-        What::IncrBy(increment, overflow) => {
+        FieldAction::Set(number, overflow) => (field.fit(field.interpret(number), overflow), true),
+        FieldAction::IncrBy(increment, overflow) => {
             (field.fit(i128::from(old) + i128::from(increment), overflow), false)
         }
     };
@@ -89,7 +89,7 @@ fn execute(ctx: &mut DataCtx<'_, '_>, key: crate::key::Key<'_>, operation: Opera
         ctx.out.null();
         return None;
     };
-    let (from, bytes) = field.written(value, offset, new);
+    let (from, bytes) = field.patch(value, offset, new);
     if value.get(from..from + bytes.len()) != Some(bytes.as_slice()) {
         ctx.data.apply(key, Change::write(from as u32, &bytes));
     }
@@ -121,16 +121,16 @@ fn operations(ctx: &DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Result
             return Err(out_of_range());
         }
         let what = if is_get {
-            What::Get
+            FieldAction::Get
         } else if is_set {
-            What::Set(args.int(i + 3)?, overflow)
+            FieldAction::Set(args.int(i + 3)?, overflow)
         } else {
-            What::IncrBy(args.int(i + 3)?, overflow)
+            FieldAction::IncrBy(args.int(i + 3)?, overflow)
         };
-        operations.push(Operation { field, offset, what });
+        operations.push(Operation { field, offset, action: what });
         i += takes;
     }
-    let writes = operations.iter().any(|operation| !matches!(operation.what, What::Get));
+    let writes = operations.iter().any(|operation| !matches!(operation.action, FieldAction::Get));
     if variant == Variant::ReadOnly && writes {
         return Err(Error::err("BITFIELD_RO only supports the GET subcommand"));
     }

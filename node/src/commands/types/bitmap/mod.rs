@@ -44,18 +44,18 @@ fn counts_bits(args: Args<'_>, i: usize) -> Result<bool, Error> {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test_harness::Desk;
+    use crate::commands::test_harness::TestNode;
 
     #[test]
-    fn a_field_that_would_end_behind_the_longest_value_is_refused() {
-        let mut desk = Desk::new();
-        desk.say("CONFIG SET proto-max-bulk-len 2gb");
+    fn field_that_ends_past_the_maximum_value_size_is_refused() {
+        let mut desk = TestNode::new();
+        desk.run_line("CONFIG SET proto-max-bulk-len 2gb");
         let refused = "-ERR bit offset is not an integer or out of range\\r\\n";
         for field in ["SET i64 17179869175 1", "INCRBY u2 17179869175 1", "SET u63 #272696336 1"] {
-            assert_eq!(desk.say(&format!("BITFIELD k {field}")), refused, "{field}");
+            assert_eq!(desk.run_line(&format!("BITFIELD k {field}")), refused, "{field}");
         }
-        assert_eq!(desk.say("BITFIELD k GET i64 17179869175"), "*1\\r\\n:0\\r\\n");
-        assert_eq!(desk.say("SETBIT k 17179869176 1"), refused);
-        assert!(desk.say("SETRANGE k 2147483647 x").starts_with("-ERR string exceeds"));
+        assert_eq!(desk.run_line("BITFIELD k GET i64 17179869175"), "*1\\r\\n:0\\r\\n");
+        assert_eq!(desk.run_line("SETBIT k 17179869176 1"), refused);
+        assert!(desk.run_line("SETRANGE k 2147483647 x").starts_with("-ERR string exceeds"));
     }
 }

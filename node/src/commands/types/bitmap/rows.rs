@@ -38,7 +38,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "bitfield",
         arity: -2,
         flags: Flags::WRITE.union(Flags::DENYOOM),
-        keys: Keys::of(&[KeySpec::at(1, KeyUse::TELLS_AND_CHANGES).exactly(use_by_bitfield)]),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::READS_AND_CHANGES).exactly(use_by_bitfield)]),
         group: Group::Bitmap,
         since: "3.2.0",
         complexity: "O(n), n = operations",
@@ -181,7 +181,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "setbit",
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         group: Group::Bitmap,
         since: "2.2.0",
         summary: "Sets one bit of a string, growing it as needed, and returns the previous bit",
@@ -195,5 +195,5 @@ pub(crate) static ROWS: &[Spec] = &[
 /// Returns how BITFIELD uses its key: it writes only if it has a SET or an INCRBY.
 fn use_by_bitfield(args: Args<'_>) -> KeyUse {
     let writes = |word: &[u8]| word.eq_ignore_ascii_case(b"SET") || word.eq_ignore_ascii_case(b"INCRBY");
-    if args.from(2).any(writes) { KeyUse::TELLS_AND_CHANGES } else { KeyUse::READS }
+    if args.from(2).any(writes) { KeyUse::READS_AND_CHANGES } else { KeyUse::READS }
 }

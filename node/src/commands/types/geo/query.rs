@@ -47,7 +47,7 @@ impl Command {
 
     /// Returns the position of the key after the last `word` (STORE or STOREDIST) in a GEORADIUS or
     /// GEORADIUSBYMEMBER. The range is empty if there is none.
-    pub(super) fn key_behind(self, args: Args<'_>, word: &str) -> Range<usize> {
+    pub(super) fn key_after(self, args: Args<'_>, word: &str) -> Range<usize> {
         let (mut at, mut found) = (self.options_at(), 0..0);
         while at + 1 < args.len() {
             if args.is(at, word) {

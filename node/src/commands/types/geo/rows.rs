@@ -4,7 +4,7 @@ use super::query::{Command, Form, Stores};
 use super::{geoadd, geodist, geohash, geopos, search};
 use crate::commands::Args;
 use crate::commands::framework::table::{
-    Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Shown, Spec,
+    Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Advertised, Spec,
 };
 use std::ops::Range;
 
@@ -56,8 +56,8 @@ const POLYGON: Arg = Arg::block(
 );
 const BY: Arg = Arg::one_of("by", &[CIRCLE, BOX, POLYGON.since("9.0.0")]);
 
-const fn destination(shown: Shown, find: fn(Args<'_>) -> Range<usize>) -> KeySpec {
-    KeySpec::new(Place::Chosen { shown, find }, KeyUse::REPLACES)
+const fn destination(shown: Advertised, find: fn(Args<'_>) -> Range<usize>) -> KeySpec {
+    KeySpec::new(Place::Chosen { advertised: shown, find }, KeyUse::REPLACES)
 }
 
 pub(crate) static ROWS: &[Spec] = &[
@@ -121,13 +121,13 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "georadius",
-        instead: Some(("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`")),
+        deprecated: Some(("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`")),
         arity: -6,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[
             KeySpec::at(1, KeyUse::READS),
-            destination(Shown::After("STORE", 6), |args| BY_POINT.key_behind(args, "STORE")),
-            destination(Shown::After("STOREDIST", 6), |args| BY_POINT.key_behind(args, "STOREDIST")),
+            destination(Advertised::After("STORE", 6), |args| BY_POINT.key_after(args, "STORE")),
+            destination(Advertised::After("STOREDIST", 6), |args| BY_POINT.key_after(args, "STOREDIST")),
         ]),
         group: Group::Geo,
         since: "3.2.0",
@@ -153,7 +153,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "georadius_ro",
-        instead: Some(("6.2.0", "`GEOSEARCH`")),
+        deprecated: Some(("6.2.0", "`GEOSEARCH`")),
         arity: -6,
         flags: Flags::READONLY,
         keys: Keys::READS,
@@ -179,13 +179,13 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "georadiusbymember",
-        instead: Some(("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`")),
+        deprecated: Some(("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`")),
         arity: -5,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[
             KeySpec::at(1, KeyUse::READS),
-            destination(Shown::After("STORE", 5), |args| BY_MEMBER.key_behind(args, "STORE")),
-            destination(Shown::After("STOREDIST", 5), |args| BY_MEMBER.key_behind(args, "STOREDIST")),
+            destination(Advertised::After("STORE", 5), |args| BY_MEMBER.key_after(args, "STORE")),
+            destination(Advertised::After("STOREDIST", 5), |args| BY_MEMBER.key_after(args, "STOREDIST")),
         ]),
         group: Group::Geo,
         since: "3.2.0",
@@ -210,7 +210,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "georadiusbymember_ro",
-        instead: Some(("6.2.0", "`GEOSEARCH`")),
+        deprecated: Some(("6.2.0", "`GEOSEARCH`")),
         arity: -5,
         flags: Flags::READONLY,
         keys: Keys::READS,

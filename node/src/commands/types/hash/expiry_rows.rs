@@ -71,7 +71,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "hgetex",
         arity: -5,
         flags: WRITES,
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         since: "8.0.0",
         summary: "Reads fields of a hash and sets or removes their expiry",
         args: &[

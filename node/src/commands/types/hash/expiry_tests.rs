@@ -1,7 +1,7 @@
 //! Tests of hash field expiry, with a clock that the test controls. The expected replies are those of Redis
 //! 8.8.
 
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 use crate::store::keep_expired::KeepExpired;
 use crate::store::{Access, Entry, rebuild};
 use capstan_proto::level::Level;
@@ -9,10 +9,10 @@ use capstan_proto::level::Level;
 /// Runs lines of the form `command => reply`, and checks each reply. Replies are written as plain words,
 /// without the lengths of strings and arrays.
 #[track_caller]
-fn check(desk: &mut Desk, lines: &[&str]) {
+fn check(desk: &mut TestNode, lines: &[&str]) {
     for line in lines {
         let (command, wanted) = line.split_once(" =>").expect("a reply");
-        let reply = desk.say(command).replace("$-1", "nil");
+        let reply = desk.run_line(command).replace("$-1", "nil");
         let words = reply.split_terminator("\\r\\n").filter(|word| !word.starts_with(['*', '$']));
         let words: Vec<&str> = words.map(|word| word.trim_start_matches(':')).collect();
         assert_eq!(words.join(" "), wanted.trim(), "{command}");
@@ -20,8 +20,8 @@ fn check(desk: &mut Desk, lines: &[&str]) {
 }
 
 /// Returns a node on which field `a` of key `h`, and the only field of key `o`, have just expired.
-fn with_expired() -> Desk {
-    let mut desk = Desk::new();
+fn with_expired() -> TestNode {
+    let mut desk = TestNode::new();
     check(
         &mut desk,
         &["HSET h b 2 => 1", "HSETEX h PX 5 FIELDS 1 a 1 => 1", "HSETEX o PX 5 FIELDS 1 a 1 => 1"],
@@ -61,7 +61,7 @@ fn deadlines_are_set_compared_kept_and_cleared() {
         "HSETEX h PXAT 1 FIELDS 1 a 1 => 1",
         "EXISTS h => 0",
     ];
-    let (mut desk, copy) = (Desk::new(), Desk::new());
+    let (mut desk, copy) = (TestNode::new(), TestNode::new());
     for line in lines {
         check(&mut desk, &[line]);
         copy.replay(&desk.take_effects());
@@ -86,9 +86,9 @@ fn wrong_arguments_get_the_errors_of_redis() {
         "HSETEX h FNX FXX FIELDS 1 a 1 => -ERR Only one of FXX or FNX arguments can be specified",
         "HPEXPIREAT h 70368744177663 FIELDS 1 a => -2",
     ];
-    let mut desk = Desk::new();
+    let mut desk = TestNode::new();
     check(&mut desk, &lines);
-    assert!(desk.say("HPEXPIREAT h 70368744177664 FIELDS 1 a").starts_with("-ERR invalid expire time in"));
+    assert!(desk.run_line("HPEXPIREAT h 70368744177664 FIELDS 1 a").starts_with("-ERR invalid expire time in"));
 }
 
 const READS: [&str; 13] = [
@@ -121,7 +121,7 @@ fn no_command_sees_an_expired_field_and_a_copy_follows_its_removal() {
         "HSETEX h FXX FIELDS 1 a 1 => 0",
     ];
     for line in READS.into_iter().chain(writes) {
-        let (mut desk, copy) = (with_expired(), Desk::new());
+        let (mut desk, copy) = (with_expired(), TestNode::new());
         check(&mut desk, &[line]);
         copy.replay(&desk.take_effects());
         assert_eq!(desk.content(), copy.content(), "{line}");
@@ -135,9 +135,9 @@ fn no_command_sees_an_expired_field_and_a_copy_follows_its_removal() {
 fn random_fields_of_a_packed_hash_leave_out_the_expired_ones() {
     let mut desk = with_expired();
     check(&mut desk, &["HSET h c 3 => 1", "HRANDFIELD h 5 => b c"]);
-    assert!(desk.say("HRANDFIELD h 5").starts_with("*2"));
+    assert!(desk.run_line("HRANDFIELD h 5").starts_with("*2"));
     for _ in 0..30 {
-        assert!(desk.say("HRANDFIELD h 1").contains(['b', 'c']));
+        assert!(desk.run_line("HRANDFIELD h 1").contains(['b', 'c']));
     }
 }
 
@@ -156,12 +156,12 @@ fn a_replica_and_a_paused_primary_hide_expired_fields_and_keep_them() {
 
 #[test]
 fn a_hash_of_several_pieces_keeps_its_deadlines_through_copy_dump_and_restore() {
-    let (mut desk, copy) = (Desk::new(), Desk::new());
+    let (mut desk, copy) = (TestNode::new(), TestNode::new());
     for i in 0..600 {
         let expiry = if i % 3 == 0 { String::new() } else { format!("EX {i}") };
-        desk.say(&format!("HSETEX h {expiry} FIELDS 1 f{i} {}", "v".repeat(1000)));
+        desk.run_line(&format!("HSETEX h {expiry} FIELDS 1 f{i} {}", "v".repeat(1000)));
     }
-    desk.say("COPY h {h}copy");
+    desk.run_line("COPY h {h}copy");
     let reply = desk.run(&[b"DUMP", b"h"]);
     let payload = &reply[reply.iter().position(|byte| *byte == b'\n').unwrap() + 1..reply.len() - 2];
     assert_eq!(desk.run(&[b"RESTORE", b"{h}restored", b"0", payload]), b"+OK\r\n");

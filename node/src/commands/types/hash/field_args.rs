@@ -9,7 +9,7 @@ use std::ops::Range;
 /// The latest deadline that a command may set, as in Redis.
 const SETTABLE_MAX: u64 = DEADLINE_MAX.0 >> 2;
 /// Maximum number of bytes of an argument that an error message quotes.
-const SHOWN_MAX: usize = 128;
+const QUOTED_BYTES_MAX: usize = 128;
 
 /// The format of a time in an argument or a reply: its unit in milliseconds, and whether it is relative to
 /// now.
@@ -62,21 +62,21 @@ fn positive(args: Args<'_>, at: usize, otherwise: &'static str) -> Result<usize,
 }
 
 /// Parses the `FIELDS numfields ...` block, which may have options before and after it.
-struct Block {
+struct FieldsBlock {
     /// The number of arguments per field: 1, or 2 with values.
     width: usize,
     bad_count: &'static str,
     found: Option<Range<usize>>,
 }
 
-impl Block {
+impl FieldsBlock {
     /// Parses the block, which must start at `at`, and returns the position after it.
     fn read(&mut self, args: Args<'_>, at: usize) -> Result<usize, Error> {
         if !args.is(at, "FIELDS") {
             let word = args.at(at);
             return Err(Error::err(format!(
                 "unknown argument: {}",
-                word[..word.len().min(SHOWN_MAX)].escape_ascii()
+                word[..word.len().min(QUOTED_BYTES_MAX)].escape_ascii()
             )));
         }
         if self.found.is_some() {
@@ -122,7 +122,7 @@ pub(super) fn conditional(args: Args<'_>) -> Result<(Option<Condition>, Range<us
     const WORDS: [(&str, Condition); 4] =
         [("NX", Condition::Nx), ("XX", Condition::Xx), ("GT", Condition::Gt), ("LT", Condition::Lt)];
     let mut block =
-        Block { width: 1, bad_count: "Parameter `numFields` should be greater than 0", found: None };
+        FieldsBlock { width: 1, bad_count: "Parameter `numFields` should be greater than 0", found: None };
     let (mut at, mut condition, mut conflicts) = (3, None, false);
     while at < args.len() {
         if let Some((_, new)) = WORDS.into_iter().find(|(word, _)| args.is(at, word)) {
@@ -167,7 +167,7 @@ impl Options {
             ("PERSIST", Expiry::Clear, Expiry::Keep)
         };
         let mut block =
-            Block { width: 1 + usize::from(sets), bad_count: "invalid number of fields", found: None };
+            FieldsBlock { width: 1 + usize::from(sets), bad_count: "invalid number of fields", found: None };
         let (mut at, mut expiry, mut must_exist) = (2, None, None);
         while at < args.len() {
             let unit = UNITS.into_iter().find(|(name, _)| args.is(at, name));

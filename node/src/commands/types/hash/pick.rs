@@ -100,11 +100,11 @@ pub(super) fn hrandfield(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn hscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = iterate::cursor(args)?;
     let Some(hash) = ctx.data.read_hash(args.key(0), empty())? else {
-        iterate::nothing(ctx.out);
+        iterate::write_empty(ctx.out);
         return Ok(());
     };
     let options = iterate::Options::read(args, cursor)?;
-    iterate::portion(
+    iterate::write_page(
         ctx.out,
         Pool { hash, count: hash.stored.len(), listed: None },
         &options,

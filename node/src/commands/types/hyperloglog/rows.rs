@@ -16,7 +16,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = elements given",
         summary: "Adds elements to a HyperLogLog",
         args: &[Arg::key("key"), Arg::string("element").optional().multiple()],
-        work: Some(adding),
+        work: Some(work_of_add),
         run: Handler::Data(pfadd),
         ..Spec::DEFAULT
     },
@@ -30,7 +30,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = keys given",
         summary: "Estimates how many distinct elements were added to one or more HyperLogLogs",
         args: &[Arg::key("key").multiple()],
-        work: Some(merging),
+        work: Some(work_of_merge),
         run: Handler::Data(pfcount),
         ..Spec::DEFAULT
     },
@@ -56,7 +56,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = keys given",
         summary: "Merges HyperLogLogs into the first one",
         args: &[Arg::key("destkey"), Arg::key("sourcekey").multiple()],
-        work: Some(merging),
+        work: Some(work_of_merge),
         run: Handler::Data(pfmerge),
         ..Spec::DEFAULT
     },
@@ -72,13 +72,13 @@ pub(crate) static ROWS: &[Spec] = &[
 ];
 
 /// Estimates the work of PFADD. Each element added to a sparse value needs a scan of its runs.
-fn adding(args: Args<'_>, value: &Value<'_>) -> usize {
+fn work_of_add(args: Args<'_>, value: &Value<'_>) -> usize {
     let is_dense = || matches!(view(value.entry()), Ok(Some(value)) if value.is_dense());
     if args.len() < IN_PLACE_MAX || is_dense() { 0 } else { args.len() * 32 }
 }
 
 /// Estimates the work per key of PFCOUNT and PFMERGE. One pass over the registers costs about as much as 128
 /// element lookups.
-fn merging(_: Args<'_>, _: &Value<'_>) -> usize {
+fn work_of_merge(_: Args<'_>, _: &Value<'_>) -> usize {
     128
 }

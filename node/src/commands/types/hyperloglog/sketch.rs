@@ -95,10 +95,10 @@ impl<'a> View<'a> {
 
     /// Calls `visit` with the index of each run's first register, and the run. Fails unless the runs cover
     /// exactly all registers.
-    fn each_run(self, mut show: impl FnMut(usize, Run)) -> Result<(), Error> {
+    fn each_run(self, mut visit: impl FnMut(usize, Run)) -> Result<(), Error> {
         let Position { mut at, mut index } = START;
         while let Some(run) = self.run_at(at).filter(|run| index + run.len <= REGISTERS) {
-            show(index, run);
+            visit(index, run);
             (at, index) = (run.end, index + run.len);
         }
         if index == REGISTERS && at == self.0.len() { Ok(()) } else { Err(corrupt()) }

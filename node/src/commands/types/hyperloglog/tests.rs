@@ -3,7 +3,7 @@
 
 use super::estimate::{Histogram, REGISTERS, Register, estimate};
 use super::sketch::{Sketch, View};
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, any};
 use proptest::{prop_assert, prop_assert_eq, prop_oneof, proptest};
@@ -44,11 +44,11 @@ proptest! {
         damage.into_iter().for_each(|(at, byte)| bytes[at % len] = byte);
         bytes.splice(len - cut.., tail);
         let is_valid = View::new(&bytes).and_then(View::count).is_ok();
-        let mut desk = Desk::new();
+        let mut desk = TestNode::new();
         for command in ["PFADD k a b c", "PFCOUNT k k", "PFMERGE k", "PFMERGE other k", "PFDEBUG TODENSE k"] {
             desk.run(&[b"SET", b"k", &bytes]);
             desk.take_effects();
-            let reply = desk.say(command);
+            let reply = desk.run_line(command);
             prop_assert_eq!(reply.starts_with('-'), !is_valid, "{}: {}", command, reply);
             prop_assert!(is_valid || desk.take_effects().is_empty());
         }
@@ -83,25 +83,25 @@ fn fuzzing_hyperloglogs_finds_no_panic() {
 
 #[test]
 fn a_dense_value_logs_a_few_bytes_for_an_element_and_none_for_a_known_one() {
-    let mut desk = Desk::new();
-    desk.say("PFADD k a");
-    desk.say("PFDEBUG TODENSE k");
+    let mut desk = TestNode::new();
+    desk.run_line("PFADD k a");
+    desk.run_line("PFDEBUG TODENSE k");
     desk.take_effects();
-    assert_eq!(desk.say("PFADD k b"), ":1\\r\\n");
+    assert_eq!(desk.run_line("PFADD k b"), ":1\\r\\n");
     assert!((1..32).contains(&desk.take_effects().len()));
-    assert_eq!(desk.say("PFADD k a b"), ":0\\r\\n");
+    assert_eq!(desk.run_line("PFADD k a b"), ":0\\r\\n");
     assert!(desk.take_effects().is_empty());
 }
 
 #[test]
 fn the_effects_rebuild_a_value_as_it_grows_and_turns_dense() {
-    let (mut desk, copy) = (Desk::new(), Desk::new());
+    let (mut desk, copy) = (TestNode::new(), TestNode::new());
     for round in 0..70 {
         let elements: String = (0..1 + round % 2 * 90).map(|n| format!(" {round}-{n}")).collect();
-        desk.say(&format!("PFADD k{elements}"));
-        desk.say(["PFCOUNT k", "PFMERGE all k", "PEXPIREAT k 4000000000000"][round % 3]);
+        desk.run_line(&format!("PFADD k{elements}"));
+        desk.run_line(["PFCOUNT k", "PFMERGE all k", "PEXPIREAT k 4000000000000"][round % 3]);
         copy.replay(&desk.take_effects());
         assert_eq!(desk.content(), copy.content(), "round {round}");
     }
-    assert_eq!(desk.say("PFDEBUG ENCODING k"), "+dense\\r\\n");
+    assert_eq!(desk.run_line("PFDEBUG ENCODING k"), "+dense\\r\\n");
 }

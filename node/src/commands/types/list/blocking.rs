@@ -1,6 +1,6 @@
 //! The blocking list commands: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH and BLMPOP.
 
-use super::ends::{lmpop_options, pop_first, take};
+use super::ends::{lmpop_options, pop_first, remove_from_end};
 use super::moves::move_one;
 use super::{end, notify_pop};
 use crate::clients::blocking::Wanted;
@@ -48,7 +48,7 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, end: End) -> Resu
     out.array(2);
     out.bulk(key.bytes);
     out.bulk(element.unwrap_or_default());
-    take(&mut list, end, 1);
+    remove_from_end(&mut list, end, 1);
     drop(list);
     notify_pop(data, key, end);
     Ok(true)
@@ -58,16 +58,16 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, end: End) -> Resu
 pub(super) fn blmove(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (from, to) = (end(args, 3)?, end(args, 4)?);
     let timeout = timeout::read(args, 5)?;
-    moved(ctx, args, from, to, timeout)
+    move_or_block(ctx, args, from, to, timeout)
 }
 
 /// `BRPOPLPUSH source destination timeout`
 pub(super) fn brpoplpush(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let timeout = timeout::read(args, 3)?;
-    moved(ctx, args, End::Right, End::Left, timeout)
+    move_or_block(ctx, args, End::Right, End::Left, timeout)
 }
 
-fn moved(
+fn move_or_block(
     ctx: &mut DataCtx<'_, '_>,
     args: Args<'_>,
     from: End,

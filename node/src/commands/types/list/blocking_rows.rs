@@ -73,7 +73,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "brpoplpush",
-        instead: Some(("6.2.0", "`BLMOVE source destination RIGHT LEFT timeout`")),
+        deprecated: Some(("6.2.0", "`BLMOVE source destination RIGHT LEFT timeout`")),
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),

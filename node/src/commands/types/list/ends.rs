@@ -11,39 +11,39 @@ use crate::store::object::{End, List};
 
 /// What a push does if the key does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Missing {
-    Made,
-    Left,
+enum IfMissing {
+    Create,
+    Skip,
 }
 
 /// `LPUSH key element [element ...]`
 pub(super) fn lpush(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    push(ctx, args, End::Left, Missing::Made)
+    push(ctx, args, End::Left, IfMissing::Create)
 }
 
 /// `RPUSH key element [element ...]`
 pub(super) fn rpush(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    push(ctx, args, End::Right, Missing::Made)
+    push(ctx, args, End::Right, IfMissing::Create)
 }
 
 /// `LPUSHX key element [element ...]`
 pub(super) fn lpushx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    push(ctx, args, End::Left, Missing::Left)
+    push(ctx, args, End::Left, IfMissing::Skip)
 }
 
 /// `RPUSHX key element [element ...]`
 pub(super) fn rpushx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    push(ctx, args, End::Right, Missing::Left)
+    push(ctx, args, End::Right, IfMissing::Skip)
 }
 
-fn push(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, missing: Missing) -> Outcome {
+fn push(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, missing: IfMissing) -> Outcome {
     let mut list = ctx.data.edit::<List>(args.key(0))?;
-    let most = list.view().map(View::most);
-    if most.is_none() && missing == Missing::Left {
+    let len_bound = list.view().map(View::len_upper_bound);
+    if len_bound.is_none() && missing == IfMissing::Skip {
         ctx.out.int(0);
         return Ok(());
     }
-    room(most.unwrap_or(0), args.len() - 2)?;
+    checked_len(len_bound.unwrap_or(0), args.len() - 2)?;
     for value in args.from(2) {
         list.apply(Change::Push { end, value });
     }
@@ -55,7 +55,7 @@ fn push(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, missing: Missing) -
 }
 
 /// Returns `len + more`, or an error if that exceeds `u32::MAX`: effects use 32-bit counts (I12).
-pub(super) fn room(len: usize, more: usize) -> Result<usize, Error> {
+pub(super) fn checked_len(len: usize, more: usize) -> Result<usize, Error> {
     let new = len.saturating_add(more);
     if u32::try_from(new).is_ok() { Ok(new) } else { Err(Error::err("the list would be too long")) }
 }
@@ -89,9 +89,9 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, command: &str) -> Ou
             ctx.out.bulk_or_null(list.at_end(end));
             1
         }
-        (Some(list), Some(count)) => show(ctx.out, list, end, count),
+        (Some(list), Some(count)) => write_from_end(ctx.out, list, end, count),
     };
-    take(&mut list, end, popped);
+    remove_from_end(&mut list, end, popped);
     drop(list);
     if popped > 0 {
         notify_pop(ctx.data, args.key(0), end);
@@ -101,7 +101,7 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, command: &str) -> Ou
 
 /// Writes an array of up to `count` elements, in the order in which they would be popped from `end`. Returns
 /// the number written.
-pub(super) fn show(out: &mut Reply, list: View<'_>, end: End, count: usize) -> usize {
+pub(super) fn write_from_end(out: &mut Reply, list: View<'_>, end: End, count: usize) -> usize {
     let len = list.len();
     let count = count.min(len);
     out.array(count);
@@ -113,7 +113,7 @@ pub(super) fn show(out: &mut Reply, list: View<'_>, end: End, count: usize) -> u
 }
 
 /// Removes `count` elements from `end`.
-pub(super) fn take(list: &mut Edit<'_, '_, List>, end: End, count: usize) {
+pub(super) fn remove_from_end(list: &mut Edit<'_, '_, List>, end: End, count: usize) {
     if count > 0 {
         list.apply(Change::Pop { end, count: u32::try_from(count).unwrap_or(u32::MAX) });
     }
@@ -166,8 +166,8 @@ pub(super) fn pop_first<'k>(
         let Some(view) = list.view() else { continue };
         out.array(2);
         out.bulk(key.bytes);
-        let count = show(out, view, end, count);
-        take(&mut list, end, count);
+        let count = write_from_end(out, view, end, count);
+        remove_from_end(&mut list, end, count);
         drop(list);
         notify_pop(data, key, end);
         return Ok(true);

@@ -1,7 +1,7 @@
 //! Commands that edit a list by index or by value: LSET, LINSERT, LREM, LTRIM.
 
-use super::ends::{room, take};
-use super::read::{between, place};
+use super::ends::{checked_len, remove_from_end};
+use super::read::{resolve_range, resolve_index};
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::effect::Indices;
@@ -13,7 +13,7 @@ use crate::store::object::{End, List};
 pub(super) fn lset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut list = ctx.data.edit::<List>(args.key(0))?;
     let len = list.view().ok_or(Error::NoSuchKey)?.len();
-    let index = place(len, args.int(2)?).ok_or_else(|| Error::err("index out of range"))?;
+    let index = resolve_index(len, args.int(2)?).ok_or_else(|| Error::err("index out of range"))?;
     list.apply(Change::Set { index: index as u32, value: args.at(3) });
     drop(list);
     ctx.data.notify(Class::LIST, "lset", args.key(0));
@@ -35,7 +35,7 @@ pub(super) fn linsert(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         ctx.out.int(0);
         return Ok(());
     };
-    let new = room(view.len(), 1)?;
+    let new = checked_len(view.len(), 1)?;
     match view.iter_from(0).position(|element| element == pivot) {
         Some(at) => {
             let index = (at + behind) as u32;
@@ -85,9 +85,9 @@ pub(super) fn ltrim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, stop) = (args.int(2)?, args.int(3)?);
     let mut list = ctx.data.edit::<List>(args.key(0))?;
     let len = list.view().map_or(0, View::len);
-    let (begin, end) = between(len, start, stop);
-    take(&mut list, End::Right, len - end);
-    take(&mut list, End::Left, begin);
+    let (begin, end) = resolve_range(len, start, stop);
+    remove_from_end(&mut list, End::Right, len - end);
+    remove_from_end(&mut list, End::Left, begin);
     // As in Redis, WATCH sees this as a change even if no element was removed.
     list.touch();
     drop(list);

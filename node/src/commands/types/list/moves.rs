@@ -1,6 +1,6 @@
 //! Commands that move an element between lists: LMOVE, RPOPLPUSH.
 
-use super::ends::room;
+use super::ends::checked_len;
 use super::{end, notify_pop, notify_push};
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
@@ -12,15 +12,15 @@ use crate::store::object::{End, List};
 /// `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`
 pub(super) fn lmove(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (from, to) = (end(args, 3)?, end(args, 4)?);
-    moved(ctx, args, from, to)
+    move_or_null(ctx, args, from, to)
 }
 
 /// `RPOPLPUSH source destination`
 pub(super) fn rpoplpush(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    moved(ctx, args, End::Right, End::Left)
+    move_or_null(ctx, args, End::Right, End::Left)
 }
 
-fn moved(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: End, to: End) -> Outcome {
+fn move_or_null(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: End, to: End) -> Outcome {
     if !move_one(ctx.data, ctx.out, (args.key(0), from), (args.key(1), to))? {
         ctx.out.null();
     }
@@ -48,7 +48,7 @@ pub(super) fn move_one(
     } else {
         drop(list);
         let mut list = data.edit::<List>(target)?;
-        room(list.view().map_or(0, View::len), 1)?;
+        checked_len(list.view().map_or(0, View::len), 1)?;
         list.apply(push);
         drop(list);
         data.edit::<List>(source)?.apply(pop);

@@ -11,12 +11,12 @@ struct Options {
     /// of an array.
     count: Option<usize>,
     /// MAXLEN: the maximum number of elements to compare, or 0 for no limit.
-    looks: usize,
+    max_len: usize,
 }
 
 impl Options {
     fn read(args: Args<'_>) -> Result<Self, Error> {
-        let mut options = Self { rank: 1, count: None, looks: 0 };
+        let mut options = Self { rank: 1, count: None, max_len: 0 };
         for i in (3..args.len()).step_by(2) {
             if i + 1 == args.len() {
                 return Err(Error::Syntax);
@@ -31,7 +31,7 @@ impl Options {
             } else if args.is(i, "COUNT") {
                 options.count = Some(args.int_from(i + 1, 0, "COUNT can't be negative")? as usize);
             } else if args.is(i, "MAXLEN") {
-                options.looks = args.int_from(i + 1, 0, "MAXLEN can't be negative")? as usize;
+                options.max_len = args.int_from(i + 1, 0, "MAXLEN can't be negative")? as usize;
             } else {
                 return Err(Error::Syntax);
             }
@@ -46,7 +46,7 @@ pub(super) fn lpos(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let element = args.at(2);
     let list = typed::list(ctx.data.read(args.key(0)))?;
     let len = list.map_or(0, |list| list.len());
-    let looks = if options.looks == 0 { usize::MAX } else { options.looks };
+    let max_len = if options.max_len == 0 { usize::MAX } else { options.max_len };
     let skip = usize::try_from(options.rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
     let most = match options.count {
         Some(0) => usize::MAX,
@@ -56,11 +56,11 @@ pub(super) fn lpos(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let matching = |(at, there): (usize, &[u8])| (there == element).then_some(at);
     let all = list.into_iter().flat_map(|list| list.iter_from(0));
     let found: Vec<usize> = if options.rank > 0 {
-        all.enumerate().take(looks).filter_map(matching).skip(skip).take(most).collect()
+        all.enumerate().take(max_len).filter_map(matching).skip(skip).take(most).collect()
     } else {
         let from_end = list.into_iter().flat_map(|list| list.iter_from(0).rev());
         let counted = from_end.enumerate().map(|(i, there)| (len - 1 - i, there));
-        counted.take(looks).filter_map(matching).skip(skip).take(most).collect()
+        counted.take(max_len).filter_map(matching).skip(skip).take(most).collect()
     };
     match (options.count, found.first()) {
         (None, Some(at)) => ctx.out.count(*at),

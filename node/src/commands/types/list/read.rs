@@ -16,14 +16,14 @@ pub(super) fn lindex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         ctx.out.null();
         return Ok(());
     };
-    let index = place(list.len(), args.int(2)?);
+    let index = resolve_index(list.len(), args.int(2)?);
     ctx.out.bulk_or_null(index.and_then(|index| list.get(index)));
     Ok(())
 }
 
 /// Converts `index`, which counts from the end if negative, to an offset. Returns `None` if it is out of
 /// range.
-pub(super) fn place(len: usize, index: i64) -> Option<usize> {
+pub(super) fn resolve_index(len: usize, index: i64) -> Option<usize> {
     let index = if index < 0 { index.checked_add(i64::try_from(len).ok()?)? } else { index };
     usize::try_from(index).ok().filter(|index| *index < len)
 }
@@ -32,7 +32,7 @@ pub(super) fn place(len: usize, index: i64) -> Option<usize> {
 pub(super) fn lrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, stop) = (args.int(2)?, args.int(3)?);
     let list = typed::list(ctx.data.read(args.key(0)))?;
-    let (begin, end) = list.map_or((0, 0), |list| between(list.len(), start, stop));
+    let (begin, end) = list.map_or((0, 0), |list| resolve_range(list.len(), start, stop));
     ctx.out.array(end - begin);
     let shown = list.into_iter().flat_map(|list| list.iter_between(begin, end));
     shown.for_each(|element| ctx.out.bulk(element));
@@ -41,7 +41,7 @@ pub(super) fn lrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Converts the inclusive range from `start` to `stop` to half-open offsets `(begin, end)`, clamped to `len`.
 /// Negative indices count from the end.
-pub(in crate::commands) fn between(len: usize, start: i64, stop: i64) -> (usize, usize) {
+pub(in crate::commands) fn resolve_range(len: usize, start: i64, stop: i64) -> (usize, usize) {
     let total = i64::try_from(len).unwrap_or(i64::MAX);
     let from_end = |i: i64| if i < 0 { i.saturating_add(total) } else { i };
     let (start, stop) = (from_end(start).max(0), from_end(stop).min(total - 1));
@@ -49,19 +49,19 @@ pub(in crate::commands) fn between(len: usize, start: i64, stop: i64) -> (usize,
 }
 
 /// Estimates `key start stop`: the elements in that index range.
-pub(crate) fn between_places(args: Args<'_>, value: &Value<'_>) -> usize {
+pub(crate) fn inside_range(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
     value.part(|len| {
-        let (begin, end) = between(len, start, stop);
+        let (begin, end) = resolve_range(len, start, stop);
         end - begin
     })
 }
 
 /// Estimates `key start stop`: the elements outside that index range.
-pub(super) fn outside_places(args: Args<'_>, value: &Value<'_>) -> usize {
+pub(super) fn outside_range(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
     value.part(|len| {
-        let (begin, end) = between(len, start, stop);
+        let (begin, end) = resolve_range(len, start, stop);
         len - (end - begin)
     })
 }
@@ -71,7 +71,7 @@ fn ranges_of_elements_count_from_both_ends() {
     for (start, stop, expected) in
         [(0, -1, (0, 5)), (1, 2, (1, 3)), (-2, 9, (3, 5)), (3, 1, (0, 0)), (9, 12, (0, 0)), (-9, 0, (0, 1))]
     {
-        assert_eq!(between(5, start, stop), expected, "{start} {stop}");
+        assert_eq!(resolve_range(5, start, stop), expected, "{start} {stop}");
     }
-    assert_eq!(between(0, 0, -1), (0, 0));
+    assert_eq!(resolve_range(0, 0, -1), (0, 0));
 }

@@ -40,7 +40,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "llen",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
-        keys: Keys::LOOKS,
+        keys: Keys::INSPECTS,
         group: Group::List,
         summary: "Counts the elements of a list",
         args: &[Arg::key("key")],
@@ -153,7 +153,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(s+n), s = elements between them and the nearer end, n = elements returned",
         summary: "Reads the elements between two indices",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
-        work: Some(read::between_places),
+        work: Some(read::inside_range),
         run: Handler::Data(read::lrange),
         ..Spec::DEFAULT
     },
@@ -191,7 +191,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = elements removed",
         summary: "Keeps the elements between two indices and drops the others",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
-        work: Some(read::outside_places),
+        work: Some(read::outside_range),
         run: Handler::Data(middle::ltrim),
         ..Spec::DEFAULT
     },
@@ -211,7 +211,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "rpoplpush",
-        instead: Some(("6.2.0", "`LMOVE source destination RIGHT LEFT`")),
+        deprecated: Some(("6.2.0", "`LMOVE source destination RIGHT LEFT`")),
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),

@@ -14,12 +14,12 @@ use crate::store::object::{Places, Set};
 use std::collections::HashSet;
 
 /// The number of places of a large set that an intersection scans at a time.
-const PORTION: usize = 1024;
+const INTER_CHUNK_LEN: usize = 1024;
 
 type Members = Vec<Box<[u8]>>;
 
 #[derive(Clone, Copy)]
-enum Combine {
+enum SetOperation {
     Inter,
     Union,
     Diff,
@@ -27,47 +27,47 @@ enum Combine {
 
 /// `SINTER key [key ...]`
 pub(super) fn sinter(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    answer(ctx, args, Combine::Inter)
+    answer(ctx, args, SetOperation::Inter)
 }
 
 /// `SUNION key [key ...]`
 pub(super) fn sunion(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    answer(ctx, args, Combine::Union)
+    answer(ctx, args, SetOperation::Union)
 }
 
 /// `SDIFF key [key ...]`
 pub(super) fn sdiff(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    answer(ctx, args, Combine::Diff)
+    answer(ctx, args, SetOperation::Diff)
 }
 
 /// `SINTERSTORE destination key [key ...]`
 pub(super) fn sinterstore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    store(ctx, args, Combine::Inter)
+    store(ctx, args, SetOperation::Inter)
 }
 
 /// `SUNIONSTORE destination key [key ...]`
 pub(super) fn sunionstore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    store(ctx, args, Combine::Union)
+    store(ctx, args, SetOperation::Union)
 }
 
 /// `SDIFFSTORE destination key [key ...]`
 pub(super) fn sdiffstore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    store(ctx, args, Combine::Diff)
+    store(ctx, args, SetOperation::Diff)
 }
 
-fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: Combine) -> Outcome {
+fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
     let members = combined(ctx.data, args.keys(), combine)?;
     ctx.out.set(members.len());
     members.iter().for_each(|member| ctx.out.bulk(member));
     Ok(())
 }
 
-fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: Combine) -> Outcome {
+fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
     let members = combined(ctx.data, args.keys().skip(1), combine)?;
     let event = match combine {
-        Combine::Inter => "sinterstore",
-        Combine::Union => "sunionstore",
-        Combine::Diff => "sdiffstore",
+        SetOperation::Inter => "sinterstore",
+        SetOperation::Union => "sunionstore",
+        SetOperation::Diff => "sdiffstore",
     };
     let (key, changes) = (args.key(0), members.iter().map(|member| Change::Add { member }));
     ctx.data.notify_store((Class::SET, event), key, |data| data.build::<Set>(key, changes));
@@ -98,12 +98,12 @@ pub(super) fn sintercard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 fn combined<'k>(
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
-    combine: Combine,
+    combine: SetOperation,
 ) -> Result<Members, Error> {
     match combine {
-        Combine::Inter => inter(data, keys, usize::MAX),
-        Combine::Union => union(data, keys),
-        Combine::Diff => diff(data, keys),
+        SetOperation::Inter => inter(data, keys, usize::MAX),
+        SetOperation::Union => union(data, keys),
+        SetOperation::Diff => diff(data, keys),
     }
 }
 
@@ -112,7 +112,7 @@ fn combined<'k>(
 fn inter<'k>(
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
-    most: usize,
+    limit: usize,
 ) -> Result<Members, Error> {
     let mut sized = Vec::new();
     for key in keys {
@@ -124,16 +124,16 @@ fn inter<'k>(
     let rest: Vec<_> = sized.map(|(_, key)| key).filter(|key| key.bytes != smallest.bytes).collect();
     let (mut members, mut from) = (Members::new(), 0);
     // Work in chunks, so that a small limit ends the scan early.
-    while members.len() < most {
+    while members.len() < limit {
         let Some(set) = typed::set(data.peek(smallest))?.filter(|set| from < set.places()) else { break };
         let mut found = Members::new();
-        if set.len() <= PORTION {
+        if set.len() <= INTER_CHUNK_LEN {
             found.extend(set.iter().map(|member| Box::from(&*member)));
             from = usize::MAX;
         } else {
-            let places = from..from + PORTION;
+            let places = from..from + INTER_CHUNK_LEN;
             found.extend(places.filter_map(|at| set.at_place(at)).map(|member| Box::from(&*member)));
-            from += PORTION;
+            from += INTER_CHUNK_LEN;
         }
         for key in &rest {
             let Some(set) = typed::set(data.peek(*key))? else { return Ok(Members::new()) };
@@ -141,7 +141,7 @@ fn inter<'k>(
         }
         members.append(&mut found);
     }
-    members.truncate(most);
+    members.truncate(limit);
     Ok(members)
 }
 

@@ -64,11 +64,11 @@ pub(super) fn srandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
 pub(super) fn sscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = iterate::cursor(args)?;
     let Some(set) = typed::set(ctx.data.read(args.key(0)))? else {
-        iterate::nothing(ctx.out);
+        iterate::write_empty(ctx.out);
         return Ok(());
     };
     let options = iterate::Options::read(args, cursor)?;
-    iterate::portion(
+    iterate::write_page(
         ctx.out,
         set,
         &options,

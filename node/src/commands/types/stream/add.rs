@@ -21,7 +21,7 @@ thread_local! {
 
 /// The ID argument of XADD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wish {
+enum RequestedId {
     /// `*`
     Next,
     /// `ms-*`
@@ -29,7 +29,7 @@ enum Wish {
     Exactly(Id),
 }
 
-impl Wish {
+impl RequestedId {
     fn read(text: &[u8]) -> Result<Self, Error> {
         match text.strip_suffix(b"-*") {
             _ if text == b"*" => Ok(Self::Next),
@@ -38,7 +38,7 @@ impl Wish {
         }
     }
 
-    fn after(self, last: Id, now_ms: u64) -> Result<Id, Error> {
+    fn resolve(self, last: Id, now_ms: u64) -> Result<Id, Error> {
         let exhausted =
             || Error::err("The stream has exhausted the last possible ID, unable to add more items");
         let next = last.next().ok_or_else(exhausted)?;
@@ -61,14 +61,14 @@ struct Options<'a> {
     trimming: Trimming,
     may_create: bool,
     token: Option<Token<'a>>,
-    wish: Wish,
+    requested_id: RequestedId,
     fields_at: usize,
 }
 
 impl<'a> Options<'a> {
     fn read(args: Args<'a>, is_import: bool) -> Result<Self, Error> {
         let (mut trimming, mut may_create, mut token) = (Trimming::default(), true, None);
-        let (mut wish, mut at) = (Wish::Next, 2);
+        let (mut requested_id, mut at) = (RequestedId::Next, 2);
         while at < args.len() && args.at(at) != b"*" {
             if let Some(len) = trimming.read(args, at)? {
                 at += len;
@@ -77,12 +77,12 @@ impl<'a> Options<'a> {
             } else if let Some(len) = Token::read(args, at, &mut token)? {
                 at += len;
             } else {
-                wish = Wish::read(args.at(at))?;
+                requested_id = RequestedId::read(args.at(at))?;
                 break;
             }
         }
         // An imported append-only file contains the ID that was generated for the entry.
-        if token.is_some() && wish != Wish::Next && !is_import {
+        if token.is_some() && requested_id != RequestedId::Next && !is_import {
             return Err(Error::err("syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
         }
         trimming.check(is_import)?;
@@ -90,10 +90,10 @@ impl<'a> Options<'a> {
         if texts == 0 || !texts.is_multiple_of(2) {
             return Err(Error::WrongArity("xadd".into()));
         }
-        if wish == Wish::Exactly(Id::MIN) {
+        if requested_id == RequestedId::Exactly(Id::MIN) {
             return Err(Error::err("The ID specified in XADD must be greater than 0-0"));
         }
-        Ok(Self { trimming, may_create, token, wish, fields_at: at + 1 })
+        Ok(Self { trimming, may_create, token, requested_id, fields_at: at + 1 })
     }
 }
 
@@ -124,7 +124,7 @@ fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, options: &Options<'_>, fields:
     if let Some((producer, token)) = &token {
         // An append-only file has `*` exactly where the server found a duplicate.
         let known = match is_import {
-            true => (options.wish == Wish::Next).then_some(Id::MIN),
+            true => (options.requested_id == RequestedId::Next).then_some(Id::MIN),
             false => edit.view().and_then(|stream| idempotent::find(stream, producer, token, now)),
         };
         if let Some(id) = known {
@@ -134,9 +134,9 @@ fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, options: &Options<'_>, fields:
         }
     }
     let Counters { last, added, .. } = counters.unwrap_or_default();
-    let id = options.wish.after(last, now)?;
+    let id = options.requested_id.resolve(last, now)?;
     edit.apply(Change::Add { id, added: added.saturating_add(1), fields });
-    idempotent::forget_expired(&mut edit, now);
+    idempotent::remove_expired(&mut edit, now);
     if let Some((producer, token)) = &token {
         idempotent::record(&mut edit, producer, token, id);
     }

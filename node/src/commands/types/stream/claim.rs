@@ -1,8 +1,8 @@
 //! Commands that claim pending entries: XCLAIM, XAUTOCLAIM.
 
-use super::group::Member;
+use super::group::ConsumerRef;
 use super::{
-    Edit, ids, int_or, name_at, no_key_or_group, one_more, typed, with_group, write_id, write_record,
+    Edit, ids, int_or, name_at, no_key_or_group, next_delivery_count, typed, with_group, write_id, write_record,
 };
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -12,13 +12,13 @@ use crate::store::object::Stream;
 use crate::store::object::stream::{Change, Delivery, Id, Progress};
 
 /// XAUTOCLAIM examines up to COUNT times this many pending entries.
-const ATTEMPTS_AN_ENTRY: usize = 10;
+const ATTEMPTS_PER_ENTRY: usize = 10;
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
 /// The consumer, options and results of one XCLAIM or XAUTOCLAIM.
 struct Claim<'a> {
-    member: Member<'a>,
+    member: ConsumerRef<'a>,
     now: u64,
     idle_min: u64,
     /// The delivery time that a claimed entry gets.
@@ -30,13 +30,13 @@ struct Claim<'a> {
     /// The IDs claimed so far.
     claimed: Vec<Id>,
     /// The IDs that were pending although their entries have been deleted from the stream.
-    vanished: Vec<Id>,
+    deleted: Vec<Id>,
 }
 
 impl<'a> Claim<'a> {
     fn new(args: Args<'a>, now: u64, not_a_time: &str) -> Result<Self, Error> {
         Ok(Self {
-            member: Member { group: args.at(2), name: name_at(args, 3)? },
+            member: ConsumerRef { group: args.at(2), name: name_at(args, 3)? },
             now,
             idle_min: u64::try_from(int_or(args, 4, not_a_time)?).unwrap_or(0),
             time: now,
@@ -44,7 +44,7 @@ impl<'a> Claim<'a> {
             force: false,
             just_id: false,
             claimed: Vec::new(),
-            vanished: Vec::new(),
+            deleted: Vec::new(),
         })
     }
 
@@ -78,13 +78,13 @@ impl<'a> Claim<'a> {
 
     /// Claims one entry if it may be claimed.
     fn take(&mut self, edit: &mut Edit<'_, '_>, id: Id) {
-        let Member { group, name } = self.member;
+        let ConsumerRef { group, name } = self.member;
         let Some((stream, found)) = with_group(edit.view(), group) else { return };
         let pending = found.pending().get(&id);
         if stream.entries.get(id).is_none() {
             if pending.is_some() {
                 edit.apply(Change::Acknowledge { group, ids: &[id.raw()] });
-                self.vanished.push(id);
+                self.deleted.push(id);
             }
             return;
         }
@@ -96,7 +96,7 @@ impl<'a> Claim<'a> {
             None if self.force => 1,
             None => return,
         };
-        let count = self.count.unwrap_or(if self.just_id { before } else { one_more(before) });
+        let count = self.count.unwrap_or(if self.just_id { before } else { next_delivery_count(before) });
         let delivery = Delivery { time: self.time, count };
         edit.apply(Change::Deliver { group, owner: Some(name), delivery, ids: &[id.raw()] });
         self.claimed.push(id);
@@ -167,16 +167,16 @@ pub(super) fn xautoclaim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         with_group(edit.view(), group)?.1.pending().range(from..).next().map(|(id, _)| *id)
     };
     let mut cursor = first_from(&mut edit, start);
-    for _ in 0..count.saturating_mul(ATTEMPTS_AN_ENTRY) {
-        let Some(id) = cursor.filter(|_| claim.claimed.len() + claim.vanished.len() < count) else { break };
+    for _ in 0..count.saturating_mul(ATTEMPTS_PER_ENTRY) {
+        let Some(id) = cursor.filter(|_| claim.claimed.len() + claim.deleted.len() < count) else { break };
         claim.take(&mut edit, id);
         cursor = id.next().and_then(|next| first_from(&mut edit, next));
     }
     ctx.out.array(3);
     write_id(ctx.out, cursor.unwrap_or(Id::MIN));
     claim.finish(&mut edit, ctx.out);
-    ctx.out.array(claim.vanished.len());
-    claim.vanished.iter().for_each(|id| write_id(ctx.out, *id));
+    ctx.out.array(claim.deleted.len());
+    claim.deleted.iter().for_each(|id| write_id(ctx.out, *id));
     drop(edit);
     if is_new {
         ctx.data.notify(Class::STREAM, "xgroup-createconsumer", args.key(0));
@@ -188,5 +188,5 @@ pub(super) fn xautoclaim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let found = with_group(typed(value.entry()).unwrap_or(None), args.at(2)).zip(auto_options(args).ok());
     let Some(((_, group), (count, _))) = found else { return 0 };
-    value.part(|_| group.pending().len().min(count.saturating_mul(ATTEMPTS_AN_ENTRY)))
+    value.part(|_| group.pending().len().min(count.saturating_mul(ATTEMPTS_PER_ENTRY)))
 }

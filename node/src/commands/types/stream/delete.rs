@@ -37,7 +37,7 @@ pub(super) fn is_referenced(stream: &Stream, id: Id) -> bool {
 }
 
 /// Removes entries from the pending lists of all groups.
-pub(super) fn forget(edit: &mut Edit<'_, '_>, ids: &[RawId]) {
+pub(super) fn remove_pending(edit: &mut Edit<'_, '_>, ids: &[RawId]) {
     let Some(stream) = edit.view() else { return };
     let referring = stream.groups().filter_map(|(name, group)| {
         let pending = ids.iter().copied().filter(|id| group.pending().contains_key(&Id::of_raw(*id)));
@@ -52,7 +52,7 @@ pub(super) fn forget(edit: &mut Edit<'_, '_>, ids: &[RawId]) {
 fn delete(edit: &mut Edit<'_, '_>, id: Id, references: References) -> i64 {
     match references {
         References::Keep => {}
-        References::Delete => forget(edit, &[id.raw()]),
+        References::Delete => remove_pending(edit, &[id.raw()]),
         References::Acknowledged => {
             if edit.view().is_some_and(|stream| is_referenced(stream, id)) {
                 return STILL_REFERENCED;

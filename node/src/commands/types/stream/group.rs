@@ -123,12 +123,12 @@ pub(super) fn delete_consumer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outc
 
 /// A consumer, identified by its group's name and its own.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Member<'a> {
+pub(super) struct ConsumerRef<'a> {
     pub(super) group: &'a [u8],
     pub(super) name: &'a [u8],
 }
 
-impl Member<'_> {
+impl ConsumerRef<'_> {
     /// Records that the consumer has tried to get entries, and whether it got any. Returns `true` if this
     /// created the consumer.
     pub(super) fn record_attempt(self, edit: &mut Edit<'_, '_>, now: u64, got_any: bool) -> bool {

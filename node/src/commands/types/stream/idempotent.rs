@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 /// Maximum number of expired tokens that one XADD removes. An XADD adds at most one token.
-const FORGOTTEN_MAX: usize = 8;
+const EXPIRED_PER_ADD_MAX: usize = 8;
 
 /// The IDMP option, or IDMPAUTO if `token` is `None`.
 #[derive(Debug, Clone, Copy)]
@@ -85,8 +85,8 @@ pub(super) fn record(edit: &mut Edit<'_, '_>, producer: &[u8], token: &[u8], id:
 }
 
 /// Removes up to `EXPIRED_PER_ADD_MAX` expired tokens.
-pub(super) fn forget_expired(edit: &mut Edit<'_, '_>, now: u64) {
-    for _ in 0..FORGOTTEN_MAX {
+pub(super) fn remove_expired(edit: &mut Edit<'_, '_>, now: u64) {
+    for _ in 0..EXPIRED_PER_ADD_MAX {
         let expired = edit.view().and_then(|stream| {
             let (producer, token, id) = stream.producers().oldest()?;
             stream.producers().idempotency.has_expired(id, now).then(|| (producer.to_vec(), token.to_vec()))

@@ -84,7 +84,7 @@ fn limit(count: i64) -> usize {
 }
 
 /// Increments a delivery count, up to `DELIVERIES_MAX`.
-fn one_more(count: u64) -> u64 {
+fn next_delivery_count(count: u64) -> u64 {
     count.saturating_add(1).min(DELIVERIES_MAX)
 }
 
@@ -94,8 +94,8 @@ fn write_id(out: &mut Reply, id: Id) {
 
 /// Writes an entry as an array of its ID and fields. The caller must append `extra_items` more items to the
 /// array.
-fn write_record(out: &mut Reply, record: Record<'_>, further: usize) {
-    out.array(2 + further);
+fn write_record(out: &mut Reply, record: Record<'_>, extra_items: usize) {
+    out.array(2 + extra_items);
     write_id(out, record.id);
     out.array(record.text_count());
     record.texts().for_each(|text| out.bulk(text));

@@ -1,6 +1,6 @@
 //! XREAD, and the code that it shares with XREADGROUP: options, keys, reply framing and blocking.
 
-use super::group::Member;
+use super::group::ConsumerRef;
 use super::{ids, int_or, limit, name_at, typed, with_group, write_records};
 use crate::clients::blocking::Attempt;
 use crate::commands::framework::StreamWait;
@@ -16,12 +16,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// A blocked reader with CLAIM polls for idle entries once per `min-idle-time`, clamped to these bounds.
-const LOOK_EVERY_MIN: u64 = 10;
-const LOOK_EVERY_MAX: u64 = 100;
+const CLAIM_POLL_MS_MIN: u64 = 10;
+const CLAIM_POLL_MS_MAX: u64 = 100;
 
 /// The options that control how entries are read from each stream.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Manner {
+pub(super) struct ReadOptions {
     pub(super) count: usize,
     pub(super) no_ack: bool,
     /// CLAIM: pending entries that have been idle for this many milliseconds are returned first.
@@ -30,8 +30,8 @@ pub(super) struct Manner {
 
 /// The options of XREAD and XREADGROUP.
 pub(super) struct Options<'a> {
-    pub(super) member: Option<Member<'a>>,
-    pub(super) manner: Manner,
+    pub(super) member: Option<ConsumerRef<'a>>,
+    pub(super) read_options: ReadOptions,
     /// BLOCK, in milliseconds. Zero means no timeout.
     block: Option<u64>,
     /// The index of the first ID argument.
@@ -40,8 +40,8 @@ pub(super) struct Options<'a> {
 
 impl<'a> Options<'a> {
     pub(super) fn read(args: Args<'a>, now: u64) -> Result<Self, Error> {
-        let manner = Manner { count: usize::MAX, no_ack: false, idle_min: None };
-        let (mut it, mut at) = (Self { member: None, manner, block: None, ids_at: 0 }, 1);
+        let read_options = ReadOptions { count: usize::MAX, no_ack: false, idle_min: None };
+        let (mut it, mut at) = (Self { member: None, read_options, block: None, ids_at: 0 }, 1);
         let for_group = args.is(0, "XREADGROUP");
         loop {
             let has = |word, values: usize| at + values < args.len() && args.is(at, word);
@@ -54,19 +54,19 @@ impl<'a> Options<'a> {
             if has("STREAMS", 1) {
                 break;
             } else if has("COUNT", 1) {
-                (it.manner.count, at) = (limit(args.int(at + 1)?), at + 2);
+                (it.read_options.count, at) = (limit(args.int(at + 1)?), at + 2);
             } else if has("BLOCK", 1) {
                 (it.block, at) = (Some(timeout(args, at + 1, now)?), at + 2);
             } else if has("GROUP", 2) {
                 (it.member, at) =
-                    (Some(Member { group: args.at(at + 1), name: name_at(args, at + 2)? }), at + 3);
+                    (Some(ConsumerRef { group: args.at(at + 1), name: name_at(args, at + 2)? }), at + 3);
             } else if has("NOACK", 0) {
-                (it.manner.no_ack, at) = (true, at + 1);
+                (it.read_options.no_ack, at) = (true, at + 1);
             } else if has("CLAIM", 1) {
                 let idle =
                     u64::try_from(int_or(args, at + 1, "min-idle-time is not an integer or out of range")?);
                 let idle = idle.map_err(|_| Error::err("min-idle-time must be a positive integer"))?;
-                (it.manner.idle_min, at) = (Some(idle), at + 2);
+                (it.read_options.idle_min, at) = (Some(idle), at + 2);
             } else {
                 return Err(Error::Syntax);
             }
@@ -85,11 +85,11 @@ impl<'a> Options<'a> {
     /// otherwise replies with null.
     pub(super) fn wait(&self, ctx: &mut DataCtx<'_, '_>, args: Args<'_>, attempt: impl FnOnce() -> Attempt) {
         let Some(block) = self.block.filter(|_| ctx.within.may_wait()) else { return ctx.out.null_array() };
-        let interval = |idle: u64| Duration::from_millis(idle.clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX));
+        let interval = |idle: u64| Duration::from_millis(idle.clamp(CLAIM_POLL_MS_MIN, CLAIM_POLL_MS_MAX));
         let wait = StreamWait {
             attempt: attempt(),
             writes: self.member.is_some(),
-            poll_interval: self.manner.idle_min.map(interval),
+            poll_interval: self.read_options.idle_min.map(interval),
             timeout: (block > 0).then(|| Duration::from_millis(block)),
         };
         ctx.block_on_streams(args, wait);
@@ -178,7 +178,7 @@ fn write_after(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, after: Id, co
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
 pub(super) fn xread(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::read(args, ctx.now.0)?;
-    let (count, data) = (options.manner.count, &mut *ctx.data);
+    let (count, data) = (options.read_options.count, &mut *ctx.data);
     let positions =
         args.keys().zip(args.from(options.ids_at)).map(|(key, id)| position(id, typed(data.read(key))?));
     let positions = positions.collect::<Result<Vec<Id>, Error>>()?;
@@ -203,9 +203,9 @@ pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let id = args.at(options.ids_at + number);
     let after = |id| stream.entries.at_most_between(id, Id::MAX);
     let available = match options.member.and_then(|member| with_group(Some(stream), member.group)) {
-        Some((_, group)) if id == b">" && options.manner.idle_min.is_none() => after(group.progress.last),
+        Some((_, group)) if id == b">" && options.read_options.idle_min.is_none() => after(group.progress.last),
         Some((_, group)) => after(group.progress.last) + group.pending().len(),
         None => ids::parse(id, 0).map_or(1, after),
     };
-    value.part(|_| available.min(options.manner.count))
+    value.part(|_| available.min(options.read_options.count))
 }

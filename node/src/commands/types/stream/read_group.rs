@@ -1,8 +1,8 @@
 //! XREADGROUP.
 
-use super::group::Member;
-use super::read::{Manner, Options, begin_reply, begin_stream, reply};
-use super::{Edit, ids, no_key_or_group, one_more, typed, with_group, write_id, write_record};
+use super::group::ConsumerRef;
+use super::read::{ReadOptions, Options, begin_reply, begin_stream, reply};
+use super::{Edit, ids, no_key_or_group, next_delivery_count, typed, with_group, write_id, write_record};
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
@@ -11,7 +11,7 @@ use crate::store::events::Class;
 use crate::store::object::Stream;
 use crate::store::object::stream::{Change, Delivery, Group, Id, RawId, Record};
 
-fn no_group(key: Key<'_>, member: Member<'_>) -> Error {
+fn no_group(key: Key<'_>, member: ConsumerRef<'_>) -> Error {
     no_key_or_group(key.bytes, member.group, " in XREADGROUP with GROUP option")
 }
 
@@ -35,23 +35,23 @@ fn position(text: &[u8]) -> Result<Option<Id>, Error> {
 pub(super) fn xreadgroup(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (options, now) = (Options::read(args, ctx.now.0)?, ctx.now.0);
     let member = options.member.ok_or_else(|| Error::err("Missing GROUP option for XREADGROUP"))?;
-    let (manner, data) = (options.manner, &mut *ctx.data);
+    let (manner, data) = (options.read_options, &mut *ctx.data);
     for (key, id) in args.keys().zip(args.from(options.ids_at)) {
         with_group(typed(data.read(key))?, member.group).ok_or_else(|| no_group(key, member))?;
         position(id)?;
     }
     let has_replied = reply(ctx.out, args.key_count(), |out, number| {
-        let reading = Reading { key: args.key(number), member, manner, now };
-        reading.run(data, out, position(args.at(options.ids_at + number))?, Asked::ByCommand)
+        let reading = GroupRead { key: args.key(number), member, read_options: manner, now };
+        reading.run(data, out, position(args.at(options.ids_at + number))?, ReadTrigger::Command)
     })?;
     if !has_replied {
         options.wait(ctx, args, || {
             let (group, name) = (member.group.to_vec(), member.name.to_vec());
             Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
                 let reading =
-                    Reading { key, member: Member { group: &group, name: &name }, manner, now: data.now().0 };
+                    GroupRead { key, member: ConsumerRef { group: &group, name: &name }, read_options: manner, now: data.now().0 };
                 begin_reply(out, 1);
-                reading.run(data, out, None, Asked::WhileWaiting)
+                reading.run(data, out, None, ReadTrigger::Retry)
             })
         });
     }
@@ -59,52 +59,52 @@ pub(super) fn xreadgroup(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Asked {
-    ByCommand,
+enum ReadTrigger {
+    Command,
     /// A retry for a blocked client. If it finds nothing, the consumer is neither created nor updated.
-    WhileWaiting,
+    Retry,
 }
 
 /// One consumer's read of one stream.
-struct Reading<'a> {
+struct GroupRead<'a> {
     key: Key<'a>,
-    member: Member<'a>,
-    manner: Manner,
+    member: ConsumerRef<'a>,
+    read_options: ReadOptions,
     now: u64,
 }
 
 /// The entries delivered to a consumer by one read.
 #[derive(Default)]
-struct Given {
+struct Delivered {
     /// Entries that were already pending, each with its new delivery count.
     again: Vec<(Id, u64)>,
     new: Vec<RawId>,
 }
 
-impl Reading<'_> {
+impl GroupRead<'_> {
     /// Writes the stream's part of the reply and records the deliveries. Returns whether a part was written.
     fn run(
         &self,
         data: &mut Data<'_>,
         out: &mut Reply,
         after: Option<Id>,
-        asked: Asked,
+        trigger: ReadTrigger,
     ) -> Result<bool, Error> {
         let mut edit = data.edit::<Stream>(self.key)?;
-        if self.manner.idle_min.is_some() {
+        if self.read_options.idle_min.is_some() {
             edit.apply(Change::IndexByTime(self.member.group));
         }
         let found = with_group(edit.view(), self.member.group);
         let (stream, group) = found.ok_or_else(|| no_group(self.key, self.member))?;
         let given = match after {
             Some(after) => Some(self.write_history(out, stream, group, after)),
-            None => self.write_news(out, stream, group),
+            None => self.write_new_entries(out, stream, group),
         };
-        if given.is_none() && asked == Asked::WhileWaiting {
+        if given.is_none() && trigger == ReadTrigger::Retry {
             return Ok(false);
         }
         let is_active =
-            |given: &Given| !given.again.is_empty() || (!given.new.is_empty() && !self.manner.no_ack);
+            |given: &Delivered| !given.again.is_empty() || (!given.new.is_empty() && !self.read_options.no_ack);
         let got_any = after.is_none() && given.as_ref().is_some_and(is_active);
         let is_new = self.member.record_attempt(&mut edit, self.now, got_any);
         given.iter().for_each(|given| self.record(&mut edit, given));
@@ -117,17 +117,17 @@ impl Reading<'_> {
 
     /// Writes the consumer's own pending entries. An entry that has been deleted from the stream is written
     /// without fields.
-    fn write_history(&self, out: &mut Reply, stream: &Stream, group: &Group, after: Id) -> Given {
+    fn write_history(&self, out: &mut Reply, stream: &Stream, group: &Group, after: Id) -> Delivered {
         let owned =
             group.consumer(self.member.name).zip(after.next()).map(|(it, from)| it.pending.range(from..));
-        let ids = owned.unwrap_or_default().take(self.manner.count);
-        let mut given = Given::default();
+        let ids = owned.unwrap_or_default().take(self.read_options.count);
+        let mut given = Delivered::default();
         begin_stream(out, self.key);
         out.array(ids.clone().count());
         for id in ids {
             if let Some((record, pending)) = stream.entries.get(*id).zip(group.pending().get(id)) {
                 write_record(out, record, 0);
-                given.again.push((*id, one_more(pending.delivery.count)));
+                given.again.push((*id, next_delivery_count(pending.delivery.count)));
             } else {
                 out.array(2);
                 write_id(out, *id);
@@ -139,7 +139,7 @@ impl Reading<'_> {
 
     /// Returns the entries that CLAIM takes over, each with its idle time and delivery count.
     fn claimable<'s>(&self, stream: &'s Stream, group: &Group) -> Vec<(Record<'s>, u64, u64)> {
-        let Some(idle_min) = self.manner.idle_min else { return Vec::new() };
+        let Some(idle_min) = self.read_options.idle_min else { return Vec::new() };
         let idle = |time: u64| self.now.saturating_sub(time);
         let is_due = |(time, _): &(u64, Id)| idle(*time) >= idle_min;
         let found = |(time, id): (u64, Id)| {
@@ -152,7 +152,7 @@ impl Reading<'_> {
         let mut skips_left = untrimmed.clone();
         let mut claimed = Vec::new();
         for candidate in group.longest_idle().take_while(is_due) {
-            if claimed.len() == self.manner.count {
+            if claimed.len() == self.read_options.count {
                 break;
             }
             if candidate.1 < first && skips_left.next().is_none() {
@@ -165,7 +165,7 @@ impl Reading<'_> {
                     .chain(owned)
                     .take_while(is_due)
                     .filter_map(found)
-                    .take(self.manner.count)
+                    .take(self.read_options.count)
                     .collect();
             }
             claimed.extend(found(candidate));
@@ -175,12 +175,12 @@ impl Reading<'_> {
 
     /// Writes the claimed entries, followed by entries that the group has not read yet. Returns `None`,
     /// without writing, if there are none.
-    fn write_news(&self, out: &mut Reply, stream: &Stream, group: &Group) -> Option<Given> {
+    fn write_new_entries(&self, out: &mut Reply, stream: &Stream, group: &Group) -> Option<Delivered> {
         let claimed = self.claimable(stream, group);
         let unread = group.progress.last.next().map(|from| stream.entries.from(from));
-        let new = unread.into_iter().flatten().take(self.manner.count - claimed.len());
-        let given = Given {
-            again: claimed.iter().map(|(record, _, count)| (record.id, one_more(*count))).collect(),
+        let new = unread.into_iter().flatten().take(self.read_options.count - claimed.len());
+        let given = Delivered {
+            again: claimed.iter().map(|(record, _, count)| (record.id, next_delivery_count(*count))).collect(),
             new: new.clone().map(|record| record.id.raw()).collect(),
         };
         let total = given.again.len() + given.new.len();
@@ -188,7 +188,7 @@ impl Reading<'_> {
         begin_stream(out, self.key);
         out.array(total);
         for (record, idle, count) in claimed.into_iter().chain(new.map(|record| (record, 0, 0))) {
-            let has_claim = self.manner.idle_min.is_some();
+            let has_claim = self.read_options.idle_min.is_some();
             write_record(out, record, if has_claim { 2 } else { 0 });
             if has_claim {
                 out.int(idle as i64);
@@ -198,7 +198,7 @@ impl Reading<'_> {
         Some(given)
     }
 
-    fn record(&self, edit: &mut Edit<'_, '_>, Given { again, new }: &Given) {
+    fn record(&self, edit: &mut Edit<'_, '_>, Delivered { again, new }: &Delivered) {
         let (group, owner, time) = (self.member.group, Some(self.member.name), self.now);
         for &(id, count) in again {
             edit.apply(Change::Deliver {
@@ -214,7 +214,7 @@ impl Reading<'_> {
         let progress =
             new.iter().fold(found.progress, |progress, id| stream.advance(progress, Id::of_raw(*id)));
         edit.apply(Change::Group { group, progress });
-        if !self.manner.no_ack {
+        if !self.read_options.no_ack {
             edit.apply(Change::Deliver { group, owner, delivery: Delivery { time, count: 1 }, ids: new });
         }
     }

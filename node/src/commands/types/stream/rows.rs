@@ -1,7 +1,7 @@
 //! Command table rows for the commands that add, read and remove stream entries.
 
 use super::{BASE, add, delete, idempotent, range, read, trim};
-use crate::commands::framework::table::{Arg, Flags, Handler, KeySpec, KeyUse, Keys, Place, Shown, Spec};
+use crate::commands::framework::table::{Arg, Flags, Handler, KeySpec, KeyUse, Keys, Place, Advertised, Spec};
 
 const STRATEGY: Arg =
     Arg::one_of("strategy", &[Arg::word("maxlen", "MAXLEN"), Arg::word("minid", "MINID").since("6.2.0")]);
@@ -114,7 +114,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "xlen",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
-        keys: Keys::LOOKS,
+        keys: Keys::INSPECTS,
         summary: "Counts the entries of a stream",
         args: &[Arg::key("key")],
         run: Handler::Data(range::xlen),
@@ -138,7 +138,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -4,
         flags: Flags::READONLY.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::new(
-            Place::Chosen { shown: Shown::FirstHalf("STREAMS", 1), find: read::keys },
+            Place::Chosen { advertised: Advertised::FirstHalf("STREAMS", 1), find: read::keys },
             KeyUse::READS,
         )]),
         complexity: "O(log n + m) for each stream, n = entries, m = entries returned",

@@ -2,7 +2,7 @@
 //! Redis 8.8), times, feature levels, and append-only files.
 
 use crate::commands::import;
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 use crate::persistence::import::reading::Window;
 
 /// The stream examples for `table_tests.rs`.
@@ -45,8 +45,8 @@ pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
 ];
 
 /// Runs a command, and returns the strings and numbers of its reply without the nesting.
-fn ask(desk: &mut Desk, line: &str) -> String {
-    let reply = desk.say(line);
+fn ask(desk: &mut TestNode, line: &str) -> String {
+    let reply = desk.run_line(line);
     let items =
         reply.split_terminator("\\r\\n").filter(|it| !it.starts_with(['*', '$']) || it.ends_with("-1"));
     items.collect::<Vec<_>>().join(" ")
@@ -54,7 +54,7 @@ fn ask(desk: &mut Desk, line: &str) -> String {
 
 /// Runs lines of the form `command => reply`. A line `+N` advances the clock by N milliseconds.
 #[track_caller]
-fn check(desk: &mut Desk, script: &str) {
+fn check(desk: &mut TestNode, script: &str) {
     for line in script.lines().map(str::trim) {
         match (line.strip_prefix('+'), line.split_once(" =>")) {
             (Some(ms), _) => desk.now.0 += ms.parse::<u64>().expect("milliseconds"),
@@ -66,8 +66,8 @@ fn check(desk: &mut Desk, script: &str) {
 
 /// Returns a node whose stream `s` has the entries 1-1 to 4-1. Consumer `c` of group `g` has read three of
 /// them.
-fn prepared() -> Desk {
-    let mut desk = Desk::new();
+fn prepared() -> TestNode {
+    let mut desk = TestNode::new();
     (1..=4).for_each(|n| check(&mut desk, &format!("XADD s {n}-1 a {n}")));
     check(&mut desk, "XGROUP CREATE s g 0\nXREADGROUP GROUP g c COUNT 3 STREAMS s >");
     desk
@@ -90,7 +90,7 @@ fn no_command_creates_a_name_beyond_the_limit() {
 }
 
 #[test]
-fn released_stream_entries_are_claimed_first_and_in_the_order_of_their_release() {
+fn released_entries_are_claimed_first_in_release_order() {
     check(
         &mut prepared(),
         "XNACK s g FATAL IDS 1 3-1 => :1
@@ -128,7 +128,7 @@ fn deleting_stream_entries_respects_the_references_of_groups_as_asked() {
 
 #[test]
 fn a_stream_remembers_idempotent_ids_within_its_limits() {
-    let mut desk = Desk::new();
+    let mut desk = TestNode::new();
     check(
         &mut desk,
         "XADD s IDMP p one * a 1 => 1700000000000-0
@@ -155,7 +155,7 @@ fn a_stream_remembers_idempotent_ids_within_its_limits() {
 }
 
 #[test]
-fn a_stream_group_tells_its_lag_and_when_its_consumers_were_active() {
+fn stream_group_reports_lag_and_consumer_activity() {
     check(
         &mut prepared(),
         "XINFO GROUPS s => name g consumers :1 pending :3 last-delivered-id 3-1 entries-read :3 lag :1
@@ -182,8 +182,8 @@ fn the_stream_commands_that_redis_8_logs_are_replayed() {
         XCLAIM s g c 0 2-1 TIME 1000 RETRYCOUNT 1 FORCE JUSTID LASTID 0-0;XGROUP SETID s g 2-1 ENTRIESREAD 2;\
         xnack s g fail ids 1 2-1;xadd s idmp p i 3-0 a 3;xadd s idmp p i maxlen 0 * a 3";
     let command = |line: &str| encoded(&line.split_whitespace().collect::<Vec<_>>());
-    let (bytes, mut desk) = (logged.split(';').map(command).collect::<String>(), Desk::new());
-    import::fill(&desk.core, |hasher, show| Window::open(bytes.as_bytes(), show)?.appended(hasher))
+    let (bytes, mut desk) = (logged.split(';').map(command).collect::<String>(), TestNode::new());
+    import::fill(&desk.core, |hasher, show| Window::open(bytes.as_bytes(), show)?.append_only_file(hasher))
         .expect("it is read");
     check(&mut desk, "XLEN s => :3\nXPENDING s g - + 9 => 1-1 c :1699999999000 :3 2-1  :-1 :1");
     assert!(ask(&mut desk, "XINFO STREAM s").contains("iids-added :1 iids-duplicates :1"));
@@ -208,10 +208,10 @@ fn no_stream_is_created_below_feature_level_6() {
         raised_from: None,
     }]);
     let mut desk =
-        Desk { core: crate::core::NodeCore::new(capstan_proto::env::Env::real(), config), ..Desk::new() };
-    let tries = |desk: &mut Desk| {
+        TestNode { core: crate::core::NodeCore::new(capstan_proto::env::Env::real(), config), ..TestNode::new() };
+    let tries = |desk: &mut TestNode| {
         let restored = desk.run(&[b"RESTORE", b"r", b"0", payload]).escape_ascii().to_string();
-        [desk.say("XADD s 1-1 a b"), desk.say("XGROUP CREATE t g $ MKSTREAM"), restored]
+        [desk.run_line("XADD s 1-1 a b"), desk.run_line("XGROUP CREATE t g $ MKSTREAM"), restored]
     };
     for reply in tries(&mut desk) {
         assert!(reply.starts_with("-TRYAGAIN "), "a new cluster: {reply}");
@@ -229,12 +229,12 @@ fn no_stream_is_created_below_feature_level_6() {
 
 #[test]
 fn claim_keeps_its_order_behind_many_trimmed_pending_entries() {
-    let mut desk = Desk::new();
+    let mut desk = TestNode::new();
     for ms in 1..=20 {
-        desk.say(&format!("XADD s {ms}-1 f v"));
+        desk.run_line(&format!("XADD s {ms}-1 f v"));
     }
-    desk.say("XGROUP CREATE s g 0");
-    desk.say("XREADGROUP GROUP g c STREAMS s >");
+    desk.run_line("XGROUP CREATE s g 0");
+    desk.run_line("XREADGROUP GROUP g c STREAMS s >");
     check(
         &mut desk,
         "XTRIM s MAXLEN 4 => :16

@@ -1,6 +1,6 @@
 //! XTRIM, and the trimming options that XADD shares with it.
 
-use super::delete::{References, forget, is_referenced};
+use super::delete::{References, remove_pending, is_referenced};
 use super::{Edit, ids};
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -83,7 +83,7 @@ impl Trimming {
             }
             References::Delete => {
                 let gone = excess(stream, keep, limit, Id::MAX, |_| true);
-                forget(edit, &gone);
+                remove_pending(edit, &gone);
                 gone.last().into_iter().for_each(|id| _ = edit.apply(Change::Trim(Id::of_raw(*id))));
                 gone.len()
             }
@@ -109,7 +109,7 @@ fn excess(
     keep: Keep,
     limit: Option<usize>,
     end: Id,
-    may_go: impl Fn(Id) -> bool,
+    may_remove: impl Fn(Id) -> bool,
 ) -> Vec<RawId> {
     let mut gone = Vec::new();
     for node in stream.entries.by_node() {
@@ -120,7 +120,7 @@ fn excess(
             if record.id > end || !keep.drops(record.id, stream.entries.len() - gone.len()) {
                 return gone;
             }
-            gone.extend(may_go(record.id).then(|| record.id.raw()));
+            gone.extend(may_remove(record.id).then(|| record.id.raw()));
         }
     }
     gone

@@ -44,7 +44,7 @@ impl<'a> Request<'a> {
 
     /// Returns the requested expiry time, if any. Redis validates it after the numbers.
     fn deadline(&self, args: Args<'_>, now: UnixMs) -> Result<Option<UnixMs>, Error> {
-        if self.keeps_expiry && self.expiry == Expiry::Unsaid {
+        if self.keeps_expiry && self.expiry == Expiry::Unspecified {
             return Err(Error::err("ENX flag requires an expiration"));
         }
         Options { expiry: self.expiry, ..Options::default() }.deadline(args, "increx", now)
@@ -65,10 +65,10 @@ impl<'a> Request<'a> {
         } else if args.is(at, "ENX") {
             (std::mem::replace(&mut self.keeps_expiry, true), 1)
         } else if args.is(at, "PERSIST") {
-            (std::mem::replace(&mut self.expiry, Expiry::Persist) != Expiry::Unsaid, 1)
+            (std::mem::replace(&mut self.expiry, Expiry::Persist) != Expiry::Unspecified, 1)
         } else {
             let (unit, from) = expiry_word(args, at).filter(|_| at + 1 < args.len())?;
-            (std::mem::replace(&mut self.expiry, Expiry::At(at + 1, unit, from)) != Expiry::Unsaid, 2)
+            (std::mem::replace(&mut self.expiry, Expiry::At(at + 1, unit, from)) != Expiry::Unspecified, 2)
         };
         (!is_repeated).then_some(taken)
     }
@@ -199,7 +199,7 @@ fn store(
     let (expires, event) = match (request.expiry, old.flatten()) {
         (Expiry::At(..), had) if had.is_none() || !request.keeps_expiry => (deadline, Some("expire")),
         (Expiry::Persist, Some(_)) => (None, Some("persist")),
-        (Expiry::Unsaid | Expiry::Keep | Expiry::Persist | Expiry::At(..), had) => (had, None),
+        (Expiry::Unspecified | Expiry::Keep | Expiry::Persist | Expiry::At(..), had) => (had, None),
     };
     if event.is_some() && expires.is_some_and(|at| at <= ctx.now) {
         if old.is_some() {

@@ -28,7 +28,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n), n = bytes compared",
         summary: "Deletes a key, or a string only if its value or digest meets a condition",
         args: &[Arg::key("key"), Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE]).optional()],
-        work: Some(compared),
+        work: Some(delex_work),
         run: Handler::Data(compare::delex),
         ..Spec::DEFAULT
     },
@@ -63,7 +63,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "increx",
         arity: -2,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         group: Group::String,
         since: "8.8.0",
         summary: "Adds to a number within bounds, and can set its expiry",
@@ -112,6 +112,6 @@ fn use_by_delex(args: Args<'_>) -> KeyUse {
 }
 
 /// Estimates the work of DELEX. With a condition, it may read the whole value.
-fn compared(args: Args<'_>, value: &Value<'_>) -> usize {
+fn delex_work(args: Args<'_>, value: &Value<'_>) -> usize {
     if args.len() > 2 { work::all(args, value) } else { 0 }
 }

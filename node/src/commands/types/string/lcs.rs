@@ -95,7 +95,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_example_of_the_manual() {
+    fn example_from_the_redis_docs() {
         let found = common(b"ohmytext", b"mynewtext");
         assert_eq!(found.bytes, b"mytext");
         assert_eq!(found.matches, [Match { a: (4, 7), b: (5, 8) }, Match { a: (2, 3), b: (0, 1) }]);
@@ -104,7 +104,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_stretches_make_up_the_subsequence(a in "[ab]{0,12}", b in "[abc]{0,12}") {
+        fn matches_make_up_the_subsequence(a in "[ab]{0,12}", b in "[abc]{0,12}") {
             let (a, b) = (a.as_bytes(), b.as_bytes());
             let found = common(a, b);
             prop_assert_eq!(found.bytes.len(), length(a, b));

@@ -3,13 +3,13 @@
 
 use super::compare::Comparison;
 use crate::commands::Args;
-use crate::commands::types::deadline::{From, Stated, Unit};
+use crate::commands::types::deadline::{TimeBase, ExpiryFormat, Unit};
 use crate::resp::Error;
 use capstan_proto::env::UnixMs;
 
 /// The command whose options are parsed. Each variant lists the options that it accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Of {
+pub(super) enum OptionsOf {
     /// NX, XX, comparisons, GET, KEEPTTL, expiries.
     Set,
     /// NX, XX, KEEPTTL, expiries.
@@ -35,13 +35,13 @@ pub(super) enum Condition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Expiry {
     #[default]
-    Unsaid,
+    Unspecified,
     /// KEEPTTL.
     Keep,
     /// PERSIST.
     Persist,
     /// EX, PX, EXAT or PXAT: the index of the time argument, its unit, and the instant that it counts from.
-    At(usize, Unit, From),
+    At(usize, Unit, TimeBase),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -56,7 +56,7 @@ pub(super) struct Options {
 
 impl Options {
     /// Parses the options, starting at argument `from`.
-    pub(super) fn read(args: Args<'_>, from: usize, of: Of) -> Result<Self, Error> {
+    pub(super) fn read(args: Args<'_>, from: usize, of: OptionsOf) -> Result<Self, Error> {
         let mut options = Self::default();
         let mut i = from;
         while i < args.len() {
@@ -66,18 +66,18 @@ impl Options {
     }
 
     /// Parses one option, and returns the number of arguments consumed.
-    fn read_one(&mut self, args: Args<'_>, i: usize, of: Of) -> Result<usize, Error> {
-        let set = of != Of::GetEx;
+    fn read_one(&mut self, args: Args<'_>, i: usize, of: OptionsOf) -> Result<usize, Error> {
+        let set = of != OptionsOf::GetEx;
         if set && args.is(i, "NX") && matches!(self.condition, Condition::Always | Condition::Missing) {
             self.condition = Condition::Missing;
         } else if set && args.is(i, "XX") && matches!(self.condition, Condition::Always | Condition::Present)
         {
             self.condition = Condition::Present;
-        } else if of == Of::Set && args.is(i, "GET") {
+        } else if of == OptionsOf::Set && args.is(i, "GET") {
             self.get = true;
-        } else if set && args.is(i, "KEEPTTL") && matches!(self.expiry, Expiry::Unsaid | Expiry::Keep) {
+        } else if set && args.is(i, "KEEPTTL") && matches!(self.expiry, Expiry::Unspecified | Expiry::Keep) {
             self.expiry = Expiry::Keep;
-        } else if !set && args.is(i, "PERSIST") && matches!(self.expiry, Expiry::Unsaid | Expiry::Persist) {
+        } else if !set && args.is(i, "PERSIST") && matches!(self.expiry, Expiry::Unspecified | Expiry::Persist) {
             self.expiry = Expiry::Persist;
         } else if let Some((unit, from)) = expiry_word(args, i)
             && i + 1 < args.len()
@@ -86,7 +86,7 @@ impl Options {
             self.expiry = Expiry::At(i + 1, unit, from);
             return Ok(2);
         } else if let Some(comparison) = Comparison::named(args, i)
-            && of == Of::Set
+            && of == OptionsOf::Set
             && i + 1 < args.len()
             && self.can_compare(comparison)
         {
@@ -108,9 +108,9 @@ impl Options {
 
     /// Returns whether this expiry option is allowed. An expiry option may be repeated, but not combined with
     /// a different one.
-    fn can_expire(&self, unit: Unit, from: From) -> bool {
+    fn can_expire(&self, unit: Unit, from: TimeBase) -> bool {
         match self.expiry {
-            Expiry::Unsaid => true,
+            Expiry::Unspecified => true,
             Expiry::Keep | Expiry::Persist => false,
             Expiry::At(_, said_unit, said_from) => said_unit == unit && said_from == from,
         }
@@ -124,18 +124,18 @@ impl Options {
         now: UnixMs,
     ) -> Result<Option<UnixMs>, Error> {
         match self.expiry {
-            Expiry::Unsaid | Expiry::Keep | Expiry::Persist => Ok(None),
-            Expiry::At(i, unit, from) => Stated { unit, from, command }.positive(args.int(i)?, now).map(Some),
+            Expiry::Unspecified | Expiry::Keep | Expiry::Persist => Ok(None),
+            Expiry::At(i, unit, from) => ExpiryFormat { unit, from, command }.positive_deadline(args.int(i)?, now).map(Some),
         }
     }
 }
 
-pub(super) fn expiry_word(args: Args<'_>, i: usize) -> Option<(Unit, From)> {
+pub(super) fn expiry_word(args: Args<'_>, i: usize) -> Option<(Unit, TimeBase)> {
     [
-        ("EX", Unit::Seconds, From::Now),
-        ("PX", Unit::Milliseconds, From::Now),
-        ("EXAT", Unit::Seconds, From::Epoch),
-        ("PXAT", Unit::Milliseconds, From::Epoch),
+        ("EX", Unit::Seconds, TimeBase::Now),
+        ("PX", Unit::Milliseconds, TimeBase::Now),
+        ("EXAT", Unit::Seconds, TimeBase::Epoch),
+        ("PXAT", Unit::Milliseconds, TimeBase::Epoch),
     ]
     .into_iter()
     .find_map(|(word, unit, from)| args.is(i, word).then_some((unit, from)))

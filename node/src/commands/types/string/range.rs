@@ -12,7 +12,7 @@ pub(super) fn append(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, bytes) = (args.key(0), args.at(2));
     let len = typed::text(ctx.data.peek(key))?.map(<[u8]>::len);
     let offset = len.unwrap_or(0);
-    let total = bounded(ctx, offset as u64, bytes.len())?;
+    let total = checked_end(ctx, offset as u64, bytes.len())?;
     if len.is_none() {
         ctx.data.apply(key, Change::set(bytes, None));
     } else {
@@ -33,7 +33,7 @@ pub(super) fn setrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         ctx.out.count(len);
         return Ok(());
     }
-    let end = bounded(ctx, offset, bytes.len())?;
+    let end = checked_end(ctx, offset, bytes.len())?;
     ctx.data.apply(key, Change::write(offset as u32, bytes));
     ctx.data.notify(Class::STRING, "setrange", key);
     ctx.out.int(end.max(len as u64) as i64);
@@ -41,7 +41,7 @@ pub(super) fn setrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 /// Returns the end offset of a write, or an error if the value would exceed the maximum length (I12).
-fn bounded(ctx: &DataCtx<'_, '_>, offset: u64, len: usize) -> Result<u64, Error> {
+fn checked_end(ctx: &DataCtx<'_, '_>, offset: u64, len: usize) -> Result<u64, Error> {
     let end = offset.saturating_add(len as u64);
     if end > ctx.value_bytes_max() { Err(Error::StringTooLong) } else { Ok(end) }
 }

@@ -26,7 +26,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "decr",
         arity: 2,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         group: Group::String,
         summary: "Subtracts one from an integer; a missing key counts as 0",
         args: &[Arg::key("key")],
@@ -37,7 +37,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "decrby",
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         group: Group::String,
         summary: "Subtracts a given amount from an integer; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::integer("decrement")],
@@ -71,7 +71,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "getex",
         arity: -2,
         flags: Flags::WRITE.union(Flags::FAST),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         group: Group::String,
         since: "6.2.0",
         summary: "Reads a string and changes when it expires",
@@ -107,10 +107,10 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "getset",
-        instead: Some(("6.2.0", "`SET key value GET`")),
+        deprecated: Some(("6.2.0", "`SET key value GET`")),
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         group: Group::String,
         summary: "Older form of SET with GET",
         args: &[Arg::key("key"), Arg::string("value")],
@@ -121,7 +121,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "incr",
         arity: 2,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         group: Group::String,
         summary: "Adds one to an integer; a missing key counts as 0",
         args: &[Arg::key("key")],
@@ -132,7 +132,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "incrby",
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         group: Group::String,
         summary: "Adds a given amount to an integer; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::integer("increment")],
@@ -143,7 +143,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "incrbyfloat",
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
-        keys: Keys::TELLS_AND_CHANGES,
+        keys: Keys::READS_AND_CHANGES,
         group: Group::String,
         since: "2.6.0",
         summary: "Adds a floating-point amount to a number; a missing key counts as 0",
@@ -203,7 +203,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "msetnx",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
-        keys: Keys::of(&[KeySpec::run(1, -1, 2, KeyUse::MAKES)]),
+        keys: Keys::of(&[KeySpec::run(1, -1, 2, KeyUse::CREATES)]),
         group: Group::String,
         since: "1.0.1",
         complexity: "O(n), n = keys given",
@@ -215,7 +215,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "psetex",
-        instead: Some(("2.6.12", "`SET key value PX milliseconds`")),
+        deprecated: Some(("2.6.12", "`SET key value PX milliseconds`")),
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::REPLACES,
@@ -230,7 +230,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "set",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
-        keys: Keys::of(&[KeySpec::at(1, KeyUse::TELLS_AND_CHANGES).exactly(use_by_set)]),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::READS_AND_CHANGES).exactly(use_by_set)]),
         group: Group::String,
         summary: "Writes a string, replacing a value of any type, with optional conditions",
         args: &[
@@ -273,7 +273,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "setex",
-        instead: Some(("2.6.12", "`SET key value EX seconds`")),
+        deprecated: Some(("2.6.12", "`SET key value EX seconds`")),
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::REPLACES,
@@ -286,10 +286,10 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "setnx",
-        instead: Some(("2.6.12", "`SET key value NX`")),
+        deprecated: Some(("2.6.12", "`SET key value NX`")),
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
-        keys: Keys::MAKES,
+        keys: Keys::CREATES,
         group: Group::String,
         summary: "Older form of SET with NX",
         args: &[Arg::key("key"), Arg::string("value")],
@@ -314,7 +314,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "strlen",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
-        keys: Keys::LOOKS,
+        keys: Keys::INSPECTS,
         group: Group::String,
         since: "2.2.0",
         summary: "Returns the length of a string in bytes",
@@ -324,7 +324,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "substr",
-        instead: Some(("2.0.0", "`GETRANGE`")),
+        deprecated: Some(("2.0.0", "`GETRANGE`")),
         arity: 4,
         flags: Flags::READONLY,
         keys: Keys::READS,
@@ -340,7 +340,7 @@ pub(crate) static ROWS: &[Spec] = &[
 /// Returns how SET uses its key. Only with GET does it reveal the old value.
 fn use_by_set(args: Args<'_>) -> KeyUse {
     if args.from(3).any(|word| word.eq_ignore_ascii_case(b"GET")) {
-        KeyUse::TELLS_AND_CHANGES
+        KeyUse::READS_AND_CHANGES
     } else if (3..args.len()).any(|at| Comparison::named(args, at).is_some()) {
         KeyUse::CHANGES
     } else {

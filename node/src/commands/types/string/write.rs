@@ -1,7 +1,7 @@
 //! Commands that write whole strings: SET and its variants, GETSET, GETDEL, GETEX, MSET, MSETNX, MSETEX.
 
-use super::options::{Condition, Expiry, Of, Options};
-use crate::commands::types::deadline::{From, Stated, Unit};
+use super::options::{Condition, Expiry, OptionsOf, Options};
+use crate::commands::types::deadline::{TimeBase, ExpiryFormat, Unit};
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
@@ -19,7 +19,7 @@ pub(super) fn set(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         ctx.out.ok();
         return Ok(());
     }
-    let options = Options::read(args, 3, Of::Set)?;
+    let options = Options::read(args, 3, OptionsOf::Set)?;
     let deadline = options.deadline(args, "set", ctx.now)?;
     if options.get && ctx.data.raises_events() && ctx.data.peek(key).is_none() {
         ctx.data.notify(Class::MISS, "keymiss", key);
@@ -83,16 +83,16 @@ pub(super) fn setnx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// `SETEX key seconds value`
 pub(super) fn setex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    set_expiring(ctx, args, Stated { unit: Unit::Seconds, from: From::Now, command: "setex" })
+    set_expiring(ctx, args, ExpiryFormat { unit: Unit::Seconds, from: TimeBase::Now, command: "setex" })
 }
 
 /// `PSETEX key milliseconds value`
 pub(super) fn psetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    set_expiring(ctx, args, Stated { unit: Unit::Milliseconds, from: From::Now, command: "psetex" })
+    set_expiring(ctx, args, ExpiryFormat { unit: Unit::Milliseconds, from: TimeBase::Now, command: "psetex" })
 }
 
-fn set_expiring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, stated: Stated) -> Outcome {
-    let expires = stated.positive(args.int(2)?, ctx.now)?;
+fn set_expiring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, stated: ExpiryFormat) -> Outcome {
+    let expires = stated.positive_deadline(args.int(2)?, ctx.now)?;
     overwrite(ctx.data, args.key(0), args.at(3), Some(expires));
     ctx.out.ok();
     Ok(())
@@ -125,7 +125,7 @@ pub(super) fn getdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
 pub(super) fn getex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
-    let options = Options::read(args, 2, Of::GetEx)?;
+    let options = Options::read(args, 2, OptionsOf::GetEx)?;
     let Some(entry) = ctx.data.read(key) else {
         ctx.out.null();
         return Ok(());
@@ -139,7 +139,7 @@ pub(super) fn getex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         (Expiry::At(..), Some(at)) if has_passed(at, ctx.now) => (Change::DELETE, "del"),
         (Expiry::At(..), at) => (Change::expire(at), "expire"),
         (Expiry::Persist, _) if expires.is_some() => (Change::expire(None), "persist"),
-        (Expiry::Persist | Expiry::Unsaid | Expiry::Keep, _) => return Ok(()),
+        (Expiry::Persist | Expiry::Unspecified | Expiry::Keep, _) => return Ok(()),
     };
     ctx.data.apply(key, change);
     ctx.data.notify(Class::GENERIC, event, key);
@@ -161,7 +161,7 @@ pub(super) fn mset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// `MSETNX key value [key value ...]`
 pub(super) fn msetnx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    whole_pairs(args, "msetnx")?;
+    check_pairs(args, "msetnx")?;
     let missing = args.keys().all(|key| ctx.data.peek(key).is_none());
     if missing {
         set_pairs(ctx, args, "msetnx")?;
@@ -176,7 +176,7 @@ pub(super) fn msetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.key_count() as i64 != pairs {
         return Err(Error::err("wrong number of key-value pairs"));
     }
-    let options = Options::read(args, 2 + 2 * args.key_count(), Of::MsetEx)?;
+    let options = Options::read(args, 2 + 2 * args.key_count(), OptionsOf::MsetEx)?;
     let deadline = options.deadline(args, "msetex", ctx.now)?;
     let writes = options.condition == Condition::Always
         || args.keys().all(|key| ctx.data.peek(key).is_some() == (options.condition == Condition::Present));
@@ -195,13 +195,13 @@ pub(super) fn msetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn set_pairs(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, command: &'static str) -> Outcome {
-    whole_pairs(args, command)?;
+    check_pairs(args, command)?;
     for (n, key) in args.keys().enumerate() {
         overwrite(ctx.data, key, args.at(2 + 2 * n), None);
     }
     Ok(())
 }
 
-fn whole_pairs(args: Args<'_>, command: &'static str) -> Outcome {
+fn check_pairs(args: Args<'_>, command: &'static str) -> Outcome {
     if args.len().is_multiple_of(2) { Err(Error::WrongArity(command.into())) } else { Ok(()) }
 }

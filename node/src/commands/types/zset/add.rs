@@ -47,7 +47,7 @@ impl Options {
     }
 
     /// Returns whether every score is set unconditionally, exactly as given.
-    const fn sets_any(self) -> bool {
+    const fn is_unconditional(self) -> bool {
         let Self { only_new, only_present, only_greater, only_less, counts_changed: _, increments } = self;
         !(only_new || only_present || only_greater || only_less || increments)
     }
@@ -129,7 +129,7 @@ fn add_one(
     (member, given): (&[u8], Score),
     options: Options,
 ) -> Result<Added, Error> {
-    if options.sets_any() {
+    if options.is_unconditional() {
         return Ok(match zset.apply(Change::Set { member, score: given }) {
             Done::Added => Added::New(given),
             Done::Changed => Added::Updated(given),

@@ -1,7 +1,7 @@
 //! Operations on several sorted sets: ZUNION, ZINTER, ZDIFF, their STORE forms, and ZINTERCARD. A plain set
 //! is treated as a sorted set whose scores are all 1.
 
-use super::{Shown, begin, element, replace};
+use super::{ReplyFormat, begin, element, replace};
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::numbers::text::{parse_float, parse_int};
@@ -58,7 +58,7 @@ struct Shape {
 struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
-    shown: Shown,
+    shown: ReplyFormat,
     limit: usize,
 }
 
@@ -135,7 +135,7 @@ impl Options {
         let mut options = Self {
             weights: vec![1.0; keys],
             aggregate: Aggregate::Sum,
-            shown: Shown::Members,
+            shown: ReplyFormat::Members,
             limit: usize::MAX,
         };
         let weighs = shape.combine != Combine::Diff && shape.purpose != Purpose::Counted;
@@ -160,7 +160,7 @@ impl Options {
                     return Err(Error::Syntax);
                 };
             } else if shape.purpose == Purpose::Answered && args.is(i, "WITHSCORES") {
-                options.shown = Shown::Scores;
+                options.shown = ReplyFormat::Scores;
             } else if shape.purpose == Purpose::Counted && left >= 2 && args.is(i, "LIMIT") {
                 i += 1;
                 let limit = args.int_from(i, 0, "LIMIT can't be negative")?;
@@ -176,10 +176,10 @@ impl Options {
 }
 
 /// Calls `visit` with every member of a set or sorted set and its unweighted score.
-fn each(data: &mut Data<'_>, key: Key<'_>, mut show: impl FnMut(&[u8], Score)) {
+fn each(data: &mut Data<'_>, key: Key<'_>, mut visit: impl FnMut(&[u8], Score)) {
     match data.peek(key).map(Value::of) {
-        Some(Value::Zset(zset)) => zset.iter().for_each(|(member, score)| show(member, score)),
-        Some(Value::Set(set)) => set.iter().for_each(|member| show(&member, Score::ONE)),
+        Some(Value::Zset(zset)) => zset.iter().for_each(|(member, score)| visit(member, score)),
+        Some(Value::Set(set)) => set.iter().for_each(|member| visit(&member, Score::ONE)),
         Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_))
         | None => {}
     }

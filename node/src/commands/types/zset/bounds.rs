@@ -116,7 +116,7 @@ mod tests {
     use crate::store::object::{Collection, Kind, Value, Zset};
 
     #[test]
-    fn ends_by_score_are_read_as_strtod_reads_them() {
+    fn score_bounds_are_parsed_like_strtod() {
         let bound = |value, exclusive| Some(Bound { value, exclusive });
         for (text, expected) in [
             ("1.5", bound(1.5, false)),

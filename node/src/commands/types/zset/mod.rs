@@ -32,7 +32,7 @@ fn score(text: &[u8]) -> Result<Score, Error> {
 
 /// What a reply contains for each element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Shown {
+enum ReplyFormat {
     /// Members only.
     Members,
     /// Members with their scores: alternating in RESP2, and as pairs in RESP3.
@@ -40,18 +40,18 @@ enum Shown {
 }
 
 /// Writes the header of an array of `len` elements.
-fn begin(out: &mut Reply, len: usize, shown: Shown) {
-    let flat = shown == Shown::Scores && out.resp() == Resp::Two;
+fn begin(out: &mut Reply, len: usize, shown: ReplyFormat) {
+    let flat = shown == ReplyFormat::Scores && out.resp() == Resp::Two;
     out.array(if flat { 2 * len } else { len });
 }
 
 /// Writes one element of an array that `begin` has started.
-fn element(out: &mut Reply, (member, score): Element<'_>, shown: Shown) {
-    if shown == Shown::Scores && out.resp() == Resp::Three {
+fn element(out: &mut Reply, (member, score): Element<'_>, shown: ReplyFormat) {
+    if shown == ReplyFormat::Scores && out.resp() == Resp::Three {
         out.array(2);
     }
     out.bulk(member);
-    if shown == Shown::Scores {
+    if shown == ReplyFormat::Scores {
         out.double(score.value());
     }
 }

@@ -1,6 +1,6 @@
 //! Commands that sample or scan a sorted set: ZRANDMEMBER, ZSCAN.
 
-use super::{Shown, begin, element};
+use super::{ReplyFormat, begin, element};
 use crate::commands::types::{iterate, sample, typed};
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::numbers::double;
@@ -17,11 +17,11 @@ pub(super) fn zrandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
         return Ok(());
     }
     let number = args.int_between(2, -i64::MAX, i64::MAX)?;
-    let shown = if args.len() == 4 { Shown::Scores } else { Shown::Members };
-    if args.len() > 4 || (shown == Shown::Scores && !args.is(3, "WITHSCORES")) {
+    let shown = if args.len() == 4 { ReplyFormat::Scores } else { ReplyFormat::Members };
+    if args.len() > 4 || (shown == ReplyFormat::Scores && !args.is(3, "WITHSCORES")) {
         return Err(Error::Syntax);
     }
-    if shown == Shown::Scores && !(-i64::MAX / 2..=i64::MAX / 2).contains(&number) {
+    if shown == ReplyFormat::Scores && !(-i64::MAX / 2..=i64::MAX / 2).contains(&number) {
         return Err(Error::err("value is out of range"));
     }
     let count = sample::Count::of(number)?;
@@ -40,11 +40,11 @@ pub(super) fn zrandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
 pub(super) fn zscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = iterate::cursor(args)?;
     let Some(zset) = typed::zset(ctx.data.read(args.key(0)))? else {
-        iterate::nothing(ctx.out);
+        iterate::write_empty(ctx.out);
         return Ok(());
     };
     let options = iterate::Options::read(args, cursor)?;
-    iterate::portion(
+    iterate::write_page(
         ctx.out,
         zset,
         &options,

@@ -60,7 +60,7 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
     // ZRANGE.
     let nested = count.is_some() && ctx.out.resp() == Resp::Three;
     ctx.out.array(if nested { end - begin } else { 2 * (end - begin) });
-    show(ctx.out, zset, side, (begin, end), nested);
+    write_popped(ctx.out, zset, side, (begin, end), nested);
     remove_ranks(&mut edit, (begin, end));
     drop(edit);
     if begin < end {
@@ -70,7 +70,7 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
 }
 
 /// Writes the elements with ranks `begin..end` in the order in which they are popped.
-fn show(out: &mut Reply, zset: View<'_>, side: Side, (begin, end): (usize, usize), nested: bool) {
+fn write_popped(out: &mut Reply, zset: View<'_>, side: Side, (begin, end): (usize, usize), nested: bool) {
     let mut each = |(member, score): (&[u8], crate::store::object::Score)| {
         if nested {
             out.array(2);
@@ -125,7 +125,7 @@ pub(super) fn pop_first<'k>(
         out.array(2);
         out.bulk(key.bytes);
         out.array(ranks.1 - ranks.0);
-        show(out, zset, side, ranks, true);
+        write_popped(out, zset, side, ranks, true);
         remove_ranks(&mut edit, ranks);
         drop(edit);
         side.notify(data, key);

@@ -1,9 +1,9 @@
 //! Range queries: ZRANGE, its older single-purpose variants, and ZRANGESTORE.
 
 use super::bounds::{ByLex, ByScore};
-use super::{Shown, begin, element, replace};
+use super::{ReplyFormat, begin, element, replace};
 use crate::commands::framework::work::Value;
-use crate::commands::types::list::between;
+use crate::commands::types::list::resolve_range;
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
@@ -26,7 +26,7 @@ enum Direction {
 
 /// The options that a command's name implies. A `None` field can be set by the arguments.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Fixed {
+pub(super) struct ImpliedOptions {
     by: Option<By>,
     direction: Option<Direction>,
     /// Whether the command stores its result. The source key and the bounds then come one argument later, and
@@ -34,23 +34,23 @@ pub(super) struct Fixed {
     stores: bool,
 }
 
-pub(super) const ZRANGE: Fixed = Fixed { by: None, direction: None, stores: false };
-pub(super) const ZREVRANGE: Fixed =
-    Fixed { by: Some(By::Rank), direction: Some(Direction::Reverse), stores: false };
-pub(super) const ZRANGEBYSCORE: Fixed =
-    Fixed { by: Some(By::Score), direction: Some(Direction::Forward), stores: false };
-pub(super) const ZREVRANGEBYSCORE: Fixed =
-    Fixed { by: Some(By::Score), direction: Some(Direction::Reverse), stores: false };
-pub(super) const ZRANGEBYLEX: Fixed =
-    Fixed { by: Some(By::Lex), direction: Some(Direction::Forward), stores: false };
-pub(super) const ZREVRANGEBYLEX: Fixed =
-    Fixed { by: Some(By::Lex), direction: Some(Direction::Reverse), stores: false };
-pub(super) const ZRANGESTORE: Fixed = Fixed { by: None, direction: None, stores: true };
+pub(super) const ZRANGE: ImpliedOptions = ImpliedOptions { by: None, direction: None, stores: false };
+pub(super) const ZREVRANGE: ImpliedOptions =
+    ImpliedOptions { by: Some(By::Rank), direction: Some(Direction::Reverse), stores: false };
+pub(super) const ZRANGEBYSCORE: ImpliedOptions =
+    ImpliedOptions { by: Some(By::Score), direction: Some(Direction::Forward), stores: false };
+pub(super) const ZREVRANGEBYSCORE: ImpliedOptions =
+    ImpliedOptions { by: Some(By::Score), direction: Some(Direction::Reverse), stores: false };
+pub(super) const ZRANGEBYLEX: ImpliedOptions =
+    ImpliedOptions { by: Some(By::Lex), direction: Some(Direction::Forward), stores: false };
+pub(super) const ZREVRANGEBYLEX: ImpliedOptions =
+    ImpliedOptions { by: Some(By::Lex), direction: Some(Direction::Reverse), stores: false };
+pub(super) const ZRANGESTORE: ImpliedOptions = ImpliedOptions { by: None, direction: None, stores: true };
 
-impl Fixed {
+impl ImpliedOptions {
     /// Estimates the work from the length of the requested range.
     pub(super) fn work(self, args: Args<'_>, value: &Value<'_>) -> usize {
-        let Ok(asked) = Asked::read(args, self) else { return 0 };
+        let Ok(asked) = RangeQuery::read(args, self) else { return 0 };
         let Ok(Some(zset)) = typed::zset(value.entry()) else { return 0 };
         let (first, end) = asked.ranks(zset);
         value.part(|_| end - first)
@@ -59,10 +59,10 @@ impl Fixed {
 
 /// The parsed arguments of a range command.
 #[derive(Debug)]
-struct Asked<'a> {
+struct RangeQuery<'a> {
     by: By,
     direction: Direction,
-    shown: Shown,
+    shown: ReplyFormat,
     offset: i64,
     limit: i64,
     ends: Ends<'a>,
@@ -80,19 +80,19 @@ enum Ends<'a> {
 struct Options {
     by: Option<By>,
     direction: Option<Direction>,
-    shown: Shown,
+    shown: ReplyFormat,
     offset: i64,
     limit: i64,
 }
 
 impl Options {
-    fn read(args: Args<'_>, from: usize, fixed: Fixed) -> Result<Self, Error> {
-        let Fixed { by, direction, stores } = fixed;
-        let mut options = Self { by, direction, shown: Shown::Members, offset: 0, limit: -1 };
+    fn read(args: Args<'_>, from: usize, fixed: ImpliedOptions) -> Result<Self, Error> {
+        let ImpliedOptions { by, direction, stores } = fixed;
+        let mut options = Self { by, direction, shown: ReplyFormat::Members, offset: 0, limit: -1 };
         let mut i = from;
         while i < args.len() {
             if !stores && args.is(i, "WITHSCORES") {
-                options.shown = Shown::Scores;
+                options.shown = ReplyFormat::Scores;
             } else if args.is(i, "LIMIT") && i + 2 < args.len() {
                 (options.offset, options.limit) = (args.int(i + 1)?, args.int(i + 2)?);
                 i += 2;
@@ -111,8 +111,8 @@ impl Options {
     }
 }
 
-impl<'a> Asked<'a> {
-    fn read(args: Args<'a>, fixed: Fixed) -> Result<Self, Error> {
+impl<'a> RangeQuery<'a> {
+    fn read(args: Args<'a>, fixed: ImpliedOptions) -> Result<Self, Error> {
         let first = if fixed.stores { 3 } else { 2 };
         let options = Options::read(args, first + 2, fixed)?;
         let by = options.by.unwrap_or(By::Rank);
@@ -122,7 +122,7 @@ impl<'a> Asked<'a> {
                 "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if options.shown == Shown::Scores && by == By::Lex {
+        if options.shown == ReplyFormat::Scores && by == By::Lex {
             return Err(Error::err("syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
         let (low, high) = match (by, direction) {
@@ -142,7 +142,7 @@ impl<'a> Asked<'a> {
     fn ranks(&self, zset: View<'_>) -> (usize, usize) {
         let (begin, end) = match &self.ends {
             Ends::Ranks(start, stop) => {
-                let (begin, end) = between(zset.len(), *start, *stop);
+                let (begin, end) = resolve_range(zset.len(), *start, *stop);
                 return match self.direction {
                     Direction::Forward => (begin, end),
                     Direction::Reverse => (zset.len() - end, zset.len() - begin),
@@ -161,8 +161,8 @@ impl<'a> Asked<'a> {
     }
 }
 
-fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, fixed: Fixed) -> Outcome {
-    let asked = Asked::read(args, fixed)?;
+fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, fixed: ImpliedOptions) -> Outcome {
+    let asked = RangeQuery::read(args, fixed)?;
     let Some(zset) = typed::zset(ctx.data.read(args.key(0)))? else {
         ctx.out.array(0);
         return Ok(());
@@ -174,7 +174,7 @@ fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, fixed: Fixed) -> Outcome {
         Direction::Forward => range.for_each(|one| element(ctx.out, one, asked.shown)),
         Direction::Reverse => range.rev().for_each(|one| element(ctx.out, one, asked.shown)),
     }
-    debug_assert!(asked.by != By::Lex || asked.shown == Shown::Members);
+    debug_assert!(asked.by != By::Lex || asked.shown == ReplyFormat::Members);
     Ok(())
 }
 
@@ -210,7 +210,7 @@ pub(super) fn zrevrangebylex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outco
 
 /// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
 pub(super) fn zrangestore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    let asked = Asked::read(args, ZRANGESTORE)?;
+    let asked = RangeQuery::read(args, ZRANGESTORE)?;
     let elements: Vec<(Box<[u8]>, Score)> = match typed::zset(ctx.data.read(args.key(1)))? {
         Some(zset) => {
             let (first, end) = asked.ranks(zset);

@@ -135,7 +135,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "zrangebylex",
-        instead: Some(("6.2.0", "`ZRANGE key min max BYLEX`")),
+        deprecated: Some(("6.2.0", "`ZRANGE key min max BYLEX`")),
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
@@ -157,7 +157,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "zrangebyscore",
-        instead: Some(("6.2.0", "`ZRANGE key min max BYSCORE`")),
+        deprecated: Some(("6.2.0", "`ZRANGE key min max BYSCORE`")),
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
@@ -205,7 +205,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "zrevrange",
-        instead: Some(("6.2.0", "`ZRANGE key start stop REV`")),
+        deprecated: Some(("6.2.0", "`ZRANGE key start stop REV`")),
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
@@ -225,7 +225,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "zrevrangebylex",
-        instead: Some(("6.2.0", "`ZRANGE key max min BYLEX REV`")),
+        deprecated: Some(("6.2.0", "`ZRANGE key max min BYLEX REV`")),
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
@@ -247,7 +247,7 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "zrevrangebyscore",
-        instead: Some(("6.2.0", "`ZRANGE key max min BYSCORE REV`")),
+        deprecated: Some(("6.2.0", "`ZRANGE key max min BYSCORE REV`")),
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,

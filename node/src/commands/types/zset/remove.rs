@@ -2,7 +2,7 @@
 
 use super::bounds::{ByLex, ByScore};
 use crate::commands::framework::work::Value;
-use crate::commands::types::list::between;
+use crate::commands::types::list::resolve_range;
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
@@ -27,7 +27,7 @@ pub(super) fn zrem(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 /// `ZREMRANGEBYRANK key start stop`
 pub(super) fn zremrangebyrank(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, stop) = (args.int(2)?, args.int(3)?);
-    remove(ctx, args.key(0), "zremrangebyrank", |zset| between(zset.len(), start, stop))
+    remove(ctx, args.key(0), "zremrangebyrank", |zset| resolve_range(zset.len(), start, stop))
 }
 
 /// `ZREMRANGEBYSCORE key min max`

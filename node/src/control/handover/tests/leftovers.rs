@@ -9,9 +9,9 @@ use capstan_proto::topology::SlotVersion;
 /// Stores a key under the slot version `stored`. Returns what a client reads after the node learns that the
 /// slot has left and returned.
 async fn read_again(rules: Rules, stored: SlotVersion) -> String {
-    let mut scene = Scene::under(rules).await;
+    let mut scene = Fixture::under(rules).await;
     let (core, slot, shard) = (scene.core.clone(), Slot::of_key(KEY.as_bytes()), scene.shard());
-    assert_eq!(say(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
+    assert_eq!(run_command(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
     core.engine.lanes.lock(core.engine.lanes.of(slot)).set_version(slot, stored);
     let (slots, version) = (SlotRange { first: slot, last: slot }, SlotVersion { released: 1, acquired: 2 });
     scene.topology.level = Level::SIXTH;
@@ -19,11 +19,11 @@ async fn read_again(rules: Rules, stored: SlotVersion) -> String {
     scene.topology.set(Row::Shard(ShardRow { epoch: shard.epoch.next(), ..shard }));
     scene.install().await;
     scene.grant();
-    say(&core, &format!("GET {KEY}\n")).expect("served")
+    run_command(&core, &format!("GET {KEY}\n")).expect("served")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_that_a_move_has_left_do_not_come_back_with_their_slot() {
+async fn keys_left_by_a_migration_do_not_return_with_their_slot() {
     assert_eq!(read_again(Rules::ALL, SlotVersion::default()).await, "$-1\r\n");
     for kept in [SlotVersion { released: 1, acquired: 0 }, SlotVersion::IMPORTED] {
         assert_eq!(read_again(Rules::ALL, kept).await, "$1\r\n1\r\n", "{kept:?}");

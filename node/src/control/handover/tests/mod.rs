@@ -11,9 +11,9 @@ use crate::control::client::MetaGroup;
 use crate::control::install;
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
-use crate::dispatch::{self, Ran, Scratch, Step};
+use crate::dispatch::{self, RunSummary, Scratch, Step};
 use crate::log::{Follower, FollowerOut};
-use crate::persistence::identity::Folder;
+use crate::persistence::identity::DataDir;
 use crate::resp::Reply;
 use crate::view::lease::{Grant, StreamNumber};
 use crate::view::samples::{cluster, node};
@@ -29,15 +29,15 @@ fn life_of(byte: u8) -> Incarnation {
 }
 
 /// A shard with node 1 as its primary and node 4 as its replica. The test supplies the later cluster states.
-struct Scene {
+struct Fixture {
     core: Arc<NodeCore>,
-    life: Arc<Life>,
+    life: Arc<IncarnationContext>,
     states: watch::Sender<Arc<Topology>>,
     topology: Topology,
     tasks: tokio::task::JoinSet<()>,
 }
 
-impl Scene {
+impl Fixture {
     async fn new() -> Self {
         let mut scene = Self::before_hand_overs().await;
         scene.tasks.spawn(run(scene.life.clone()));
@@ -58,9 +58,9 @@ impl Scene {
             let group = MetaGroup::new(&core.engine.env, &Secret::default(), "127.0.0.1:1");
             Arc::new(group.expect("an address"))
         };
-        let folder = Folder::open(&core.engine.env, "").expect("no folder");
+        let folder = DataDir::open(&core.engine.env, "").expect("no folder");
         let life =
-            Arc::new(Life::new(core.control.clone(), (node(1), life_of(1)), (group(), group()), folder));
+            Arc::new(IncarnationContext::new(core.control.clone(), (node(1), life_of(1)), (group(), group()), folder));
         let (states, installed) = watch::channel(Arc::new(Topology::default()));
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(install::run(life.clone(), installed));
@@ -113,14 +113,14 @@ impl Scene {
 }
 
 /// Runs a client command. Returns its reply, or the step at which it has to wait.
-fn say(core: &NodeCore, line: &str) -> Result<String, Step> {
+fn run_command(core: &NodeCore, line: &str) -> Result<String, Step> {
     let mut session = Session { authenticated: true, ..Session::default() };
     let mut input = Input::default();
-    input.room()[..line.len()].copy_from_slice(line.as_bytes());
+    input.free_space()[..line.len()].copy_from_slice(line.as_bytes());
     input.filled(line.len());
     let mut out = Reply::over(Vec::new(), session.resp);
     loop {
-        let mut ran = Ran::default();
+        let mut ran = RunSummary::default();
         let step = Scratch::with(|scratch| {
             dispatch::run(core, &mut session, &mut input, &mut out, scratch, &mut ran)
         });
@@ -129,7 +129,7 @@ fn say(core: &NodeCore, line: &str) -> Result<String, Step> {
             // The lane's access has just changed, or the lane is locked. Retry, as a connection would.
             Step::Busy(_) => std::thread::yield_now(),
             // After several retries, a connection waits for the lane on a blocking thread.
-            Step::Long(call) => _ = call.run(core, &mut session, &mut out).map_err(|_| Step::Held)?,
+            Step::Long(call) => _ = call.run(core, &mut session, &mut out).map_err(|_| Step::Paused)?,
             step => return Err(step),
         }
     }
@@ -148,21 +148,21 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clients_find_the_new_primary() {
-    let mut scene = Scene::new().await;
+async fn handover_waits_for_the_candidate_and_redirects_paused_clients() {
+    let mut scene = Fixture::new().await;
     let core = scene.core.clone();
     let (follower, log) = (scene.follow(), core.engine.log.clone());
-    assert_eq!(say(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
+    assert_eq!(run_command(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
-    assert!(matches!(say(&core, &format!("SET {KEY} 2\n")), Err(Step::Held)));
+    assert!(matches!(run_command(&core, &format!("SET {KEY} 2\n")), Err(Step::Paused)));
     until("what was executed is sealed", || log.is_sent(2)).await;
     let last = log.last();
     follower.acked(last.batch.0 - 1, 0);
     tokio::task::yield_now().await;
-    assert!(scene.serves() && core.engine.report.told().handed_over.is_none(), "the candidate lacks a batch");
+    assert!(scene.serves() && core.engine.report.snapshot().handed_over.is_none(), "the candidate lacks a batch");
     follower.acked(last.batch.0, 0);
-    until("handed over", || core.engine.report.told().handed_over.is_some()).await;
-    assert_eq!(core.engine.report.told().handed_over, Some(HandedOver { attempt: ATTEMPT, position: last }));
+    until("handed over", || core.engine.report.snapshot().handed_over.is_some()).await;
+    assert_eq!(core.engine.report.snapshot().handed_over, Some(HandedOver { attempt: ATTEMPT, position: last }));
     // The lease is released, and no grant that was in flight restores it (rule `commit-ends-attempt`).
     assert!(!scene.serves());
     scene.grant();
@@ -170,7 +170,7 @@ async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clien
 
     let waiting = tokio::spawn({
         let core = core.clone();
-        async move { core.engine.hold.passed(&*core.engine.env.clock).await }
+        async move { core.engine.hold.changed(&*core.engine.env.clock).await }
     });
     let promoted = ShardRow {
         primary: node(4),
@@ -183,112 +183,112 @@ async fn a_shard_is_handed_over_once_the_candidate_has_everything_and_held_clien
     scene.topology.set(Row::Shard(promoted));
     scene.install().await;
     // The new primary may not know of its promotion yet, and would redirect clients back.
-    assert!(!waiting.is_finished() && matches!(say(&core, &format!("SET {KEY} 2\n")), Err(Step::Held)));
+    assert!(!waiting.is_finished() && matches!(run_command(&core, &format!("SET {KEY} 2\n")), Err(Step::Paused)));
     until("released once the new primary has answered", || {
         core.replication.with_link(|link| link.up = true);
         waiting.is_finished()
     })
     .await;
-    let moved = say(&core, &format!("SET {KEY} 2\n")).expect("an answer");
+    let moved = run_command(&core, &format!("SET {KEY} 2\n")).expect("an answer");
     assert!(moved.starts_with("-MOVED ") && moved.ends_with(":7004\r\n"), "{moved}");
-    until("reported", || core.engine.report.told().held.is_some()).await;
-    let told = core.engine.report.told();
-    assert_eq!((told.handed_over, told.held.map(|held| held.attempt)), (None, Some(ATTEMPT)));
+    until("reported", || core.engine.report.snapshot().last_pause.is_some()).await;
+    let told = core.engine.report.snapshot();
+    assert_eq!((told.handed_over, told.last_pause.map(|held| held.attempt)), (None, Some(ATTEMPT)));
     assert!(follower.has_ended() && log.last() == last, "nothing was executed since");
     scene.tasks.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attempt_that_ends_without_a_promotion_gives_the_clients_back_once_the_lease_is_back() {
-    let mut scene = Scene::new().await;
+async fn aborted_attempt_resumes_clients_once_the_lease_is_back() {
+    let mut scene = Fixture::new().await;
     let core = scene.core.clone();
     let follower = scene.follow();
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     follower.acked(core.engine.log.last().batch.0, 0);
-    until("handed over", || core.engine.report.told().handed_over.is_some()).await;
+    until("handed over", || core.engine.report.snapshot().handed_over.is_some()).await;
     scene.set_phase(ShardPhase::Steady).await;
     assert!(
-        matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)),
+        matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)),
         "no lease yet, and no error for it"
     );
     scene.grant();
-    until("released", || core.engine.hold.patience(core.engine.now()) == Patience::NoHold).await;
-    assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
-    assert!(core.engine.report.told().handed_over.is_none() && !follower.has_ended());
+    until("released", || core.engine.hold.action(core.engine.now()) == PauseAction::NotPaused).await;
+    assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
+    assert!(core.engine.report.snapshot().handed_over.is_none() && !follower.has_ended());
     scene.tasks.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attempt_that_is_over_before_its_hand_over_has_begun_gives_the_clients_back() {
-    let mut scene = Scene::before_hand_overs().await;
+async fn attempt_that_ends_before_its_handover_starts_resumes_clients() {
+    let mut scene = Fixture::before_hand_overs().await;
     let core = scene.core.clone();
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
-    assert!(matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)));
+    assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
     scene.set_phase(ShardPhase::Steady).await;
     scene.tasks.spawn(run(scene.life.clone()));
-    until("released", || core.engine.hold.patience(core.engine.now()) == Patience::NoHold).await;
-    assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
+    until("released", || core.engine.hold.action(core.engine.now()) == PauseAction::NotPaused).await;
+    assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
     scene.tasks.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attempt_that_begins_while_the_last_one_still_awaits_its_lease_keeps_the_clients_held() {
-    let mut scene = Scene::new().await;
+async fn new_attempt_before_the_lease_is_back_keeps_clients_paused() {
+    let mut scene = Fixture::new().await;
     let core = scene.core.clone();
     let follower = scene.follow();
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     follower.acked(core.engine.log.last().batch.0, 0);
-    until("handed over", || core.engine.report.told().handed_over.is_some()).await;
+    until("handed over", || core.engine.report.snapshot().handed_over.is_some()).await;
     scene.set_phase(ShardPhase::Steady).await;
-    until("its end is seen", || core.engine.report.told().handed_over.is_none()).await;
+    until("its end is seen", || core.engine.report.snapshot().handed_over.is_none()).await;
     let next = AttemptId(ATTEMPT.0 + 1);
     scene.set_phase(ShardPhase::Planned { attempt: next, candidate: node(4) }).await;
     scene.grant();
     until("the next one is handed over", || {
-        core.engine.report.told().handed_over.is_some_and(|over| over.attempt == next)
+        core.engine.report.snapshot().handed_over.is_some_and(|over| over.attempt == next)
     })
     .await;
-    assert_eq!(core.engine.hold.patience(core.engine.now()), Patience::Wait);
-    assert!(matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)));
+    assert_eq!(core.engine.hold.action(core.engine.now()), PauseAction::Wait);
+    assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
     scene.tasks.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_a_new_primary_wait_for_its_first_lease() {
-    let mut scene = Scene::new().await;
+    let mut scene = Fixture::new().await;
     let core = scene.core.clone();
-    assert_eq!(say(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
+    assert_eq!(run_command(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
     let again = ShardRow { epoch: ShardEpoch(2), ..scene.shard() };
     scene.topology.set(Row::Shard(again));
     scene.install().await;
-    assert!(!scene.serves() && matches!(say(&core, &format!("GET {KEY}\n")), Err(Step::Held)));
+    assert!(!scene.serves() && matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
     scene.grant();
-    assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
+    assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
     // Clients do not wait after a lease has expired, because the next grant may take arbitrarily long.
     scene.life.with_lease(|lease, _| lease.give_up());
-    let down = say(&core, &format!("GET {KEY}\n")).expect("an answer");
+    let down = run_command(&core, &format!("GET {KEY}\n")).expect("an answer");
     assert_eq!(down, "-CLUSTERDOWN The cluster is down\r\n");
     scene.tasks.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attempt_whose_candidate_never_catches_up_keeps_the_lease_and_ends_when_the_state_says_so() {
-    let mut scene = Scene::new().await;
+async fn lagging_candidate_leaves_the_lease_held_until_the_abort_is_committed() {
+    let mut scene = Fixture::new().await;
     let core = scene.core.clone();
     let _follower = scene.follow();
-    assert_eq!(say(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
+    assert_eq!(run_command(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
     scene.topology.set(Row::Setting { name: HOLD_LIMIT.into(), value: "1".into() });
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     until("the limit has passed", || {
-        core.engine.hold.patience(core.engine.now()) == Patience::Over(Until::HandedOver(ATTEMPT))
+        core.engine.hold.action(core.engine.now()) == PauseAction::TimedOut(PauseUntil::HandedOver(ATTEMPT))
     })
     .await;
-    let answer = say(&core, &format!("SET {KEY} 2\n")).expect("an answer");
+    let answer = run_command(&core, &format!("SET {KEY} 2\n")).expect("an answer");
     assert!(answer.starts_with("-TRYAGAIN"), "{answer}");
-    assert!(scene.serves() && core.engine.report.told().handed_over.is_none());
+    assert!(scene.serves() && core.engine.report.snapshot().handed_over.is_none());
     // The pause outlasts the limit, because only the committed state ends it (rule `commit-ends-attempt`).
     scene.set_phase(ShardPhase::Steady).await;
-    until("released", || core.engine.hold.patience(core.engine.now()) == Patience::NoHold).await;
-    assert_eq!(say(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
+    until("released", || core.engine.hold.action(core.engine.now()) == PauseAction::NotPaused).await;
+    assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
     scene.tasks.shutdown().await;
 }

@@ -19,14 +19,14 @@ enum Stall {
 
 /// Returns what the client reads when its worker stalls at `stall`.
 async fn reply_of_a_slow_worker(stall: Stall) -> String {
-    let mut scene = Scene::new().await;
+    let mut scene = Fixture::new().await;
     let (core, follower) = (scene.core.clone(), scene.follow());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("a connection");
     let socket = Arc::new(listener.accept().await.expect("a connection").0);
     socket.writable().await.expect("a connection");
     let now = core.engine.now();
-    let place = core.clients.enter(socket, 0, 1, now).expect("room");
+    let place = core.clients.register(socket, 0, 1, now).expect("room");
     let outbox = place.client().outbox().expect("it has a socket").clone();
 
     if stall == Stall::AfterAWait {
@@ -35,7 +35,7 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
         outbox.begin_turn();
     }
     let stamp = Stamp { batch: 0, under_lease: true, tenure: core.engine.serving.tenure(now) };
-    let reply = say(&core, &format!("INCR {KEY}\n")).expect("served").into_bytes();
+    let reply = run_command(&core, &format!("INCR {KEY}\n")).expect("served").into_bytes();
     if stall == Stall::BeforeItParks {
         // This test's runtime never makes the thread flush its buffered replies.
         flush::gather_on_this_thread();
@@ -55,7 +55,7 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
             _ => outbox.end_turn(&core.engine, reply, stamp),
         };
     }
-    until("handed over", || core.engine.report.told().handed_over.is_some()).await;
+    until("handed over", || core.engine.report.snapshot().handed_over.is_some()).await;
     drop((place, outbox));
     flush::suspend();
     let mut read = String::new();

@@ -26,7 +26,7 @@ fn seen(lanes: &Lanes) -> Data<'_> {
 }
 
 #[test]
-fn a_primary_removes_what_has_expired_and_a_replica_only_says_that_it_is_missing() {
+fn a_primary_removes_an_expired_key_and_a_replica_only_hides_it() {
     for (access, stays) in [(Access::Mine, false), (Access::Replica, true)] {
         let (lanes, brief) = expired(access);
         assert!(seen(&lanes).read(brief).is_none());
@@ -35,7 +35,7 @@ fn a_primary_removes_what_has_expired_and_a_replica_only_says_that_it_is_missing
 }
 
 #[test]
-fn what_has_expired_counts_as_expired_although_another_value_takes_its_place() {
+fn an_expired_key_counts_as_expired_when_it_is_overwritten() {
     for len in [10, 20_000] {
         let (lanes, brief) = expired(Access::Mine);
         let other = key(&lanes, b"{t}other");
@@ -51,7 +51,7 @@ fn what_has_expired_counts_as_expired_although_another_value_takes_its_place() {
 }
 
 #[test]
-fn the_end_of_a_watched_key_is_a_change_unless_it_had_expired_before() {
+fn expiry_dirties_a_watched_key_unless_it_expired_before_the_watch() {
     // Use a replica, because a primary would remove the key before it is watched.
     let (lanes, brief) = expired(Access::Replica);
     for (watched_at, changed) in [(4, true), (6, false)] {

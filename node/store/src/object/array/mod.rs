@@ -212,7 +212,7 @@ impl Collection for Array {
         if let Value::Array(array) = value { Some(array) } else { None }
     }
 
-    fn makes(change: Change<'_>) -> bool {
+    fn creates(change: Change<'_>) -> bool {
         matches!(change, Change::Set { .. } | Change::Insert { .. })
     }
 
@@ -225,7 +225,7 @@ impl Collection for Array {
         array.apply(change)
     }
 
-    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+    fn wrap<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
         effect::Change::Array(change)
     }
 }

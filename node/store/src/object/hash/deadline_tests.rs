@@ -80,14 +80,14 @@ proptest! {
                 1 | 2 => Change::Expire { field, at },
                 _ => Change::set(field, value, at),
             };
-            let was_packed = hash.inside().is_some();
+            let was_packed = hash.inline_value().is_some();
             prop_assert_eq!(change(&mut hash, next), on_model(&mut model, next));
             let earliest = model.values().filter_map(|(_, at)| *at).min();
             prop_assert_eq!([view(&hash).earliest(), crate::field_expiry::earliest(&hash)], [earliest; 2]);
             prop_assert_eq!(view(&hash).is_empty(), model.is_empty());
             let fits = model.len() <= 128 && model.values().all(|(value, _)| value.len() <= 64);
-            prop_assert_eq!(hash.inside().is_some(), was_packed && fits);
-            if step % 32 == 0 || was_packed != hash.inside().is_some() {
+            prop_assert_eq!(hash.inline_value().is_some(), was_packed && fits);
+            if step % 32 == 0 || was_packed != hash.inline_value().is_some() {
                 compare(view(&hash), &model, UnixMs(now));
             }
         }

@@ -57,7 +57,7 @@ struct Timers {
 impl Timers {
     /// Inserts the timer of the [`MOVING`] pair into the heap, sifting from the unused position `hole`.
     fn settle(&mut self, table: &mut Table<Pair>, mut hole: usize, timer: Timer) {
-        while let Some(next) = self.in_the_way(hole, timer.at) {
+        while let Some(next) = self.next_to_sift(hole, timer.at) {
             self.put(table, self.heap[next], next as u32, hole);
             hole = next;
         }
@@ -65,7 +65,7 @@ impl Timers {
     }
 
     /// Returns the parent or child that must move into `hole` before the deadline `at` can be placed, if any.
-    fn in_the_way(&self, hole: usize, at: UnixMs) -> Option<usize> {
+    fn next_to_sift(&self, hole: usize, at: UnixMs) -> Option<usize> {
         let parent = hole.checked_sub(1).map(|before| before / 2).filter(|up| self.heap[*up].at > at);
         parent.or_else(|| {
             let children = 2 * hole + 1..self.heap.len().min(2 * hole + 3);

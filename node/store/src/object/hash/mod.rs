@@ -86,7 +86,7 @@ impl Collection for Hash {
     }
 
     #[inline]
-    fn makes(change: Change<'_>) -> bool {
+    fn creates(change: Change<'_>) -> bool {
         match change {
             Change::Set { .. } | Change::SetExpiring { .. } => true,
             Change::Expire { .. } | Change::Delete { .. } => false,
@@ -107,7 +107,7 @@ impl Collection for Hash {
     }
 
     #[inline]
-    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+    fn wrap<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
         effect::Change::Hash(change)
     }
 }
@@ -132,7 +132,7 @@ fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
     if let Some(Object::Hash(large)) = entry.object_mut() {
         return large.set(field, value, None);
     }
-    let View::Small(packed) = View::packed(entry.inside().unwrap_or_default()) else {
+    let View::Small(packed) = View::packed(entry.inline_value().unwrap_or_default()) else {
         return set_timed(entry, hasher, field, value, None);
     };
     let fits = field.len() <= PACKED_TEXT_MAX && value.len() <= PACKED_TEXT_MAX;
@@ -161,7 +161,7 @@ fn set_timed(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8], at:
 
 /// Returns the hash in table form, converting a packed hash first.
 fn enlarged<'e>(entry: &'e mut Entry, hasher: &Hasher) -> Option<&'e mut Large> {
-    if let Some(bytes) = entry.inside() {
+    if let Some(bytes) = entry.inline_value() {
         let (small, mut large) = (View::packed(bytes), Large::new(hasher));
         if small.has_had_deadlines() {
             large.note_deadlines();
@@ -178,7 +178,7 @@ fn expire(entry: &mut Entry, field: &[u8], at: Option<UnixMs>) -> Done {
     if let Some(Object::Hash(large)) = entry.object_mut() {
         return large.expire(field, at);
     }
-    if let View::Small(packed) = View::packed(entry.inside().unwrap_or_default()) {
+    if let View::Small(packed) = View::packed(entry.inline_value().unwrap_or_default()) {
         if at.is_none() || find(packed, field).is_err() {
             return Done::Nothing;
         }
@@ -190,7 +190,7 @@ fn expire(entry: &mut Entry, field: &[u8], at: Option<UnixMs>) -> Done {
 fn delete(entry: &mut Entry, field: &[u8]) -> Done {
     let was_there = if let Some(Object::Hash(large)) = entry.object_mut() {
         large.delete(field)
-    } else if let View::Small(packed) = View::packed(entry.inside().unwrap_or_default()) {
+    } else if let View::Small(packed) = View::packed(entry.inline_value().unwrap_or_default()) {
         let found = find(packed, field).ok();
         if let Some((value_at, next)) = found {
             let at = value_at - field.len() - Head::of(field.len()).bytes().len();

@@ -106,12 +106,12 @@ impl<'a> Timed<'a> {
 
 #[inline]
 fn of(entry: &Entry) -> Option<Timed<'_>> {
-    Timed::new(entry.inside()?)
+    Timed::new(entry.inline_value()?)
 }
 
 /// Converts a hash from the plain packed form to this one. Does nothing to other forms.
 pub(super) fn convert(entry: &mut Entry) {
-    let Some(plain) = entry.inside().filter(|bytes| Timed::new(bytes).is_none()) else { return };
+    let Some(plain) = entry.inline_value().filter(|bytes| Timed::new(bytes).is_none()) else { return };
     let mut bytes = Vec::with_capacity(FIELDS_AT + plain.len() + PACKED_ELEMENTS_MAX);
     bytes.extend_from_slice(&head(None));
     for (field, value) in View::Small(Packed::new(plain)).iter() {

@@ -12,7 +12,7 @@ use super::{Change, End};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The source of list ids. Ids are only compared for equality, so their order does not matter.
-static LISTS: AtomicU64 = AtomicU64::new(0);
+static NEXT_LIST_ID: AtomicU64 = AtomicU64::new(0);
 
 /// Wrapping counters of a list's changes. The arrays are `[left, right]`.
 #[derive(Debug, Clone, Copy)]
@@ -28,14 +28,14 @@ pub(crate) struct ChangeCounters {
 
 /// The number of invalid elements that follow the valid prefix of a copy.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Spoilt {
+pub(crate) enum InvalidTail {
     Exactly(u32),
     AtMost(usize),
 }
 
 impl Default for ChangeCounters {
     fn default() -> Self {
-        Self { list: LISTS.fetch_add(1, Relaxed), pushed: [0; 2], popped: [0; 2], inserted: 0, removed: 0 }
+        Self { list: NEXT_LIST_ID.fetch_add(1, Relaxed), pushed: [0; 2], popped: [0; 2], inserted: 0, removed: 0 }
     }
 }
 
@@ -57,13 +57,13 @@ impl ChangeCounters {
 
     /// For a copy that had the first `copied` elements at `then`, returns how many elements are valid now and
     /// how many invalid ones follow. Returns `None` if the copy cannot be continued.
-    pub(crate) fn since(self, then: Self, copied: usize) -> Option<(usize, Spoilt)> {
+    pub(crate) fn since(self, then: Self, copied: usize) -> Option<(usize, InvalidTail)> {
         let pushed = [0, 1].map(|end| self.pushed[end].wrapping_sub(then.pushed[end]));
         let popped = [0, 1].map(|end| self.popped[end].wrapping_sub(then.popped[end]) as usize);
         let removed = self.removed.wrapping_sub(then.removed) as usize;
         let spoilt = match removed + self.inserted.wrapping_sub(then.inserted) as usize {
-            0 => Spoilt::Exactly(pushed[1]),
-            in_the_middle => Spoilt::AtMost(pushed[1] as usize + in_the_middle),
+            0 => InvalidTail::Exactly(pushed[1]),
+            in_the_middle => InvalidTail::AtMost(pushed[1] as usize + in_the_middle),
         };
         // At least one element must have stayed. Otherwise changes at one end may have reached the other.
         let stayed = copied.checked_sub(popped[0] + popped[1] + removed).filter(|stayed| *stayed > 0)?;

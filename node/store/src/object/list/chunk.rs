@@ -19,7 +19,7 @@ pub(super) struct Chunk {
 }
 
 /// The size of the element count in bytes.
-const COUNT: usize = size_of::<u32>();
+const COUNT_BYTES: usize = size_of::<u32>();
 
 /// Returns the number of bytes in the LEB128 encoding of `len`.
 const fn width(len: usize) -> usize {
@@ -73,12 +73,12 @@ impl Chunk {
     /// Returns the encoded size of the elements in bytes.
     #[must_use]
     pub(super) const fn size(&self) -> usize {
-        if self.is_bare { span(self.bytes.len()) } else { self.bytes.len().saturating_sub(COUNT) }
+        if self.is_bare { span(self.bytes.len()) } else { self.bytes.len().saturating_sub(COUNT_BYTES) }
     }
 
     /// Returns the encoded elements. The chunk must not be bare.
     fn data(&self) -> &[u8] {
-        self.bytes.get(COUNT..).unwrap_or_default()
+        self.bytes.get(COUNT_BYTES..).unwrap_or_default()
     }
 
     /// Returns the bytes allocated for the buffer.
@@ -196,7 +196,7 @@ impl Chunk {
         }
         let len: usize = parts.iter().map(|part| part.len()).sum();
         if old.len() != len {
-            self.bytes.drain(COUNT + at..COUNT + next);
+            self.bytes.drain(COUNT_BYTES + at..COUNT_BYTES + next);
             self.open(at, span(len));
         }
         self.write(at, len, parts);
@@ -214,7 +214,7 @@ impl Chunk {
             removed += 1;
         }
         if removed > 0 {
-            self.bytes.drain(COUNT + at..COUNT + end);
+            self.bytes.drain(COUNT_BYTES + at..COUNT_BYTES + end);
             self.set_len(self.len() - removed);
             self.shrink();
         }
@@ -235,7 +235,7 @@ impl Chunk {
             rest.grow(self.size() - at);
             rest.bytes.extend_from_slice(&self.data()[at..]);
             rest.set_len(count);
-            self.bytes.truncate(COUNT + at);
+            self.bytes.truncate(COUNT_BYTES + at);
             self.set_len(self.len() - count);
             self.shrink();
         }
@@ -261,12 +261,12 @@ impl Chunk {
 
     /// Reserves `more` bytes for elements, and adds the element count if the buffer is empty.
     fn grow(&mut self, more: usize) {
-        let wanted = COUNT + self.size() + more;
+        let wanted = COUNT_BYTES + self.size() + more;
         if wanted > self.bytes.capacity() {
             self.bytes.reserve_exact(class(wanted) - self.bytes.len());
         }
         if self.bytes.is_empty() {
-            self.bytes.extend_from_slice(&[0; COUNT]);
+            self.bytes.extend_from_slice(&[0; COUNT_BYTES]);
         }
     }
 
@@ -275,7 +275,7 @@ impl Chunk {
         self.grow(room);
         let old = self.bytes.len();
         self.bytes.resize(old + room, 0);
-        self.bytes.copy_within(COUNT + at..old, COUNT + at + room);
+        self.bytes.copy_within(COUNT_BYTES + at..old, COUNT_BYTES + at + room);
     }
 
     /// Writes an element into a gap of exactly its encoded size.
@@ -286,7 +286,7 @@ impl Chunk {
             *byte = (rest & 0x7f) as u8 | if i + 1 < width { 0x80 } else { 0 };
             rest >>= 7;
         }
-        let at = COUNT + at;
+        let at = COUNT_BYTES + at;
         self.bytes[at..at + width].copy_from_slice(&head[..width]);
         let mut to = at + width;
         for part in parts {

@@ -21,7 +21,7 @@ pub struct Chunks {
     /// Whether the list has outgrown one chunk and not shrunk back. Determines OBJECT ENCODING.
     is_long: bool,
     /// Counts changes, for a copy in progress.
-    pub(crate) wear: ChangeCounters,
+    pub(crate) changes: ChangeCounters,
 }
 
 impl Chunks {
@@ -87,7 +87,7 @@ impl Chunks {
     pub(super) fn change(&mut self, change: Change<'_>) -> Done {
         let before = self.len;
         let mut done = Done::Nothing;
-        self.wear.note(change);
+        self.changes.note(change);
         match change {
             Change::Push { end, value } => self.push(end, value),
             Change::Pop { end, count } => self.pop(end, count as usize),

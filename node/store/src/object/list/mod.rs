@@ -12,7 +12,7 @@ use crate::raw::Entry;
 mod chunk;
 mod chunks;
 
-pub(crate) use change_counters::{ChangeCounters, Spoilt};
+pub(crate) use change_counters::{ChangeCounters, InvalidTail};
 pub use chunks::Chunks;
 
 /// A list of up to this many bytes is packed into its entry, where a push may move all elements.
@@ -20,11 +20,11 @@ const SMALL_BYTES: usize = 512;
 /// A list of up to this many bytes also stays packed while it has at most [`FEW_ELEMENTS`] elements: it is as
 /// fast to scan, and chunks are three pointers away.
 const FEW_BYTES: usize = 2048;
-const FEW: usize = 64;
+const FEW_ELEMENTS: usize = 64;
 /// The elements are counted each time the list has grown by this many bytes, not on every push.
-const COUNTED_EVERY: usize = 256;
+const COUNT_INTERVAL_BYTES: usize = 256;
 /// A large list is packed again when it shrinks to this many bytes.
-const BACK_BYTES: usize = SMALL_BYTES / 2;
+const REPACK_BYTES: usize = SMALL_BYTES / 2;
 
 /// An end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,7 @@ pub enum View<'a> {
 
 /// Returns whether a list built by pushing `elements` one by one is certain to stay packed.
 pub(super) fn stays_small(elements: Packed<'_>) -> bool {
-    elements.size() <= SMALL_BYTES || elements.size() <= FEW_BYTES && elements.len() <= FEW
+    elements.size() <= SMALL_BYTES || elements.size() <= FEW_BYTES && elements.len() <= FEW_ELEMENTS
 }
 
 impl Collection for List {
@@ -94,7 +94,7 @@ impl Collection for List {
     }
 
     #[inline]
-    fn makes(change: Change<'_>) -> bool {
+    fn creates(change: Change<'_>) -> bool {
         match change {
             Change::Push { .. } | Change::Insert { .. } => true,
             Change::Pop { .. } | Change::Set { .. } | Change::Remove { .. } => false,
@@ -105,8 +105,8 @@ impl Collection for List {
     fn change(entry: &mut Entry, _: &Hasher, change: Change<'_>) -> Done {
         if let Some(Object::List(chunks)) = entry.object_mut() {
             let done = chunks.change(change);
-            if let Some(bytes) = chunks.packed(BACK_BYTES) {
-                entry.succeed_with(Entry::packed(
+            if let Some(bytes) = chunks.packed(REPACK_BYTES) {
+                entry.replace_with(Entry::packed(
                     entry.db(),
                     entry.key(),
                     Kind::List,
@@ -122,11 +122,11 @@ impl Collection for List {
             }
             Change::Pop { .. } | Change::Remove { .. } => 0,
         };
-        let packed = Packed::new(entry.inside().unwrap_or_default());
+        let packed = Packed::new(entry.inline_value().unwrap_or_default());
         let size = packed.size() + Head::of(more).bytes().len() + more;
-        let grows = more > 0 || Self::makes(change);
-        let is_due = size.div_ceil(COUNTED_EVERY) > packed.size().div_ceil(COUNTED_EVERY);
-        if grows && size > SMALL_BYTES && (size > FEW_BYTES || is_due && packed.len() >= FEW) {
+        let grows = more > 0 || Self::creates(change);
+        let is_due = size.div_ceil(COUNT_INTERVAL_BYTES) > packed.size().div_ceil(COUNT_INTERVAL_BYTES);
+        if grows && size > SMALL_BYTES && (size > FEW_BYTES || is_due && packed.len() >= FEW_ELEMENTS) {
             let mut chunks = Chunks::of(packed.iter());
             let done = chunks.change(change);
             entry.enlarge(Object::List(chunks));
@@ -136,13 +136,13 @@ impl Collection for List {
     }
 
     #[inline]
-    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+    fn wrap<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
         effect::Change::List(change)
     }
 }
 
 fn change_small(entry: &mut Entry, change: Change<'_>) -> Done {
-    let packed = Packed::new(entry.inside().unwrap_or_default());
+    let packed = Packed::new(entry.inline_value().unwrap_or_default());
     match change {
         Change::Push { end, value } => {
             let at = if end == End::Left { 0 } else { packed.size() };
@@ -196,7 +196,7 @@ impl<'a> View<'a> {
 
     /// Returns an upper bound on the number of elements without a scan. Each element takes at least one byte.
     #[must_use]
-    pub const fn most(self) -> usize {
+    pub const fn len_upper_bound(self) -> usize {
         match self {
             Self::Small(packed) => packed.size(),
             Self::Large(chunks) => chunks.len(),

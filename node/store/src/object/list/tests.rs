@@ -117,7 +117,7 @@ proptest! {
 }
 
 #[test]
-fn a_list_leaves_its_entry_when_it_is_long_to_walk_or_much_to_move() {
+fn a_list_is_chunked_when_it_has_many_elements_or_many_bytes() {
     let leaves_at = |len: usize| {
         let mut list = empty();
         (1..1000).find(|_| {
@@ -125,7 +125,7 @@ fn a_list_leaves_its_entry_when_it_is_long_to_walk_or_much_to_move() {
             list.object().is_some()
         })
     };
-    assert_eq!([0, 15, 99].map(leaves_at), [SMALL_BYTES + 1, FEW + 1, FEW_BYTES / 100 + 1].map(Some));
+    assert_eq!([0, 15, 99].map(leaves_at), [SMALL_BYTES + 1, FEW_ELEMENTS + 1, FEW_BYTES / 100 + 1].map(Some));
 }
 
 #[test]

@@ -92,7 +92,7 @@ impl Collection for Set {
     }
 
     #[inline]
-    fn makes(change: Change<'_>) -> bool {
+    fn creates(change: Change<'_>) -> bool {
         match change {
             Change::Add { .. } => true,
             Change::Remove { .. } => false,
@@ -109,7 +109,7 @@ impl Collection for Set {
     }
 
     #[inline]
-    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+    fn wrap<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
         effect::Change::Set(change)
     }
 }
@@ -131,7 +131,7 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
     if let Some(Object::Set(table)) = entry.object_mut() {
         return table.get(member).is_none() && table.put(member.into()).is_none();
     }
-    let set = View::small(entry.inside().unwrap_or_default());
+    let set = View::small(entry.inline_value().unwrap_or_default());
     match set {
         View::Integers(integers) => {
             let Some(value) = parse_int(member) else {
@@ -146,7 +146,7 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
             if let Some((bytes, width)) = integers.narrow(value) {
                 entry.splice(integers.place(index).0, 0, &[&bytes[..width]]);
             } else {
-                let (all, old) = (integers.widened(index, value), entry.inside().map_or(0, <[u8]>::len));
+                let (all, old) = (integers.widened(index, value), entry.inline_value().map_or(0, <[u8]>::len));
                 entry.splice(0, old, &[&all]);
             }
             true
@@ -169,7 +169,7 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
 
 /// Converts a set from the integer form to one that can hold the non-integer `member`.
 fn admit_text(entry: &mut Entry, hasher: &Hasher, member: &[u8]) {
-    let bytes = entry.inside().unwrap_or_default();
+    let bytes = entry.inline_value().unwrap_or_default();
     let set = View::small(bytes);
     if set.len() >= PACKED_ELEMENTS_MAX || member.len() > PACKED_TEXT_MAX {
         return enlarge(entry, hasher);
@@ -181,7 +181,7 @@ fn admit_text(entry: &mut Entry, hasher: &Hasher, member: &[u8]) {
 
 fn enlarge(entry: &mut Entry, hasher: &Hasher) {
     let mut table = Table::new(hasher.clone());
-    for member in View::small(entry.inside().unwrap_or_default()).iter() {
+    for member in View::small(entry.inline_value().unwrap_or_default()).iter() {
         table.put((*member).into());
     }
     entry.enlarge(Object::Set(table));
@@ -192,7 +192,7 @@ fn remove(entry: &mut Entry, member: &[u8]) -> bool {
     if let Some(Object::Set(table)) = entry.object_mut() {
         return table.take(member).is_some();
     }
-    let found = match View::small(entry.inside().unwrap_or_default()) {
+    let found = match View::small(entry.inline_value().unwrap_or_default()) {
         View::Integers(integers) => {
             let index = parse_int(member).and_then(|value| integers.find(value).ok());
             index.map(|index| integers.place(index))

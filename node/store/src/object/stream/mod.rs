@@ -240,7 +240,7 @@ impl Collection for Stream {
         if let Value::Stream(stream) = value { Some(stream) } else { None }
     }
 
-    fn makes(change: Change<'_>) -> bool {
+    fn creates(change: Change<'_>) -> bool {
         matches!(change, Change::Add { .. } | Change::Counters(_))
     }
 
@@ -258,7 +258,7 @@ impl Collection for Stream {
         if stream.apply(change) { Done::Changed } else { Done::Nothing }
     }
 
-    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+    fn wrap<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
         effect::Change::Stream(change)
     }
 }

@@ -98,7 +98,7 @@ impl Collection for Zset {
     }
 
     #[inline]
-    fn makes(change: Change<'_>) -> bool {
+    fn creates(change: Change<'_>) -> bool {
         match change {
             Change::Set { .. } => true,
             Change::Remove { .. } => false,
@@ -114,7 +114,7 @@ impl Collection for Zset {
     }
 
     #[inline]
-    fn named<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
+    fn wrap<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
         effect::Change::Zset(change)
     }
 }
@@ -136,7 +136,7 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
     if let Some(Object::Zset(large)) = entry.object_mut() {
         return large.set(member, score);
     }
-    let packed = Packed::new(entry.inside().unwrap_or_default());
+    let packed = Packed::new(entry.inline_value().unwrap_or_default());
     let (mut at, mut members, mut place, mut old) = (0, 0, None, None);
     while let Some((bytes, next)) = packed.read(at) {
         let there = unpacked(bytes);
@@ -168,7 +168,7 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
     };
     // Shift the elements between the old and the new position. The entry is not reallocated unless the
     // encoded score changes its length.
-    let (bytes, len) = (entry.inside_mut().unwrap_or_default(), next - at);
+    let (bytes, len) = (entry.inline_value_mut().unwrap_or_default(), next - at);
     let (between, to, place) =
         if place > at { (next..place, at, place - len) } else { (place..at, place + len, place) };
     bytes.copy_within(between, to);
@@ -180,7 +180,7 @@ fn remove(entry: &mut Entry, member: &[u8]) -> Done {
     let was_there = if let Some(Object::Zset(large)) = entry.object_mut() {
         large.remove(member)
     } else {
-        let found = find(Packed::new(entry.inside().unwrap_or_default()), member);
+        let found = find(Packed::new(entry.inline_value().unwrap_or_default()), member);
         if let Some((_, at, next)) = found {
             entry.splice(at, next - at, &[]);
         }

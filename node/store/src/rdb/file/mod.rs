@@ -6,30 +6,30 @@
 mod read;
 mod write;
 
-pub use read::{Found, Reading, Trouble, read, stated};
-pub use write::Writing;
+pub use read::{RdbItem, RdbReader, RdbFileError, read, aux_field};
+pub use write::RdbWriter;
 
 /// The magic strings. Redis follows its magic with four version digits, and Valkey 9 and later with three.
 const REDIS: &[u8] = b"REDIS";
 const VALKEY: &[u8] = b"VALKEY";
 /// The length of the magic string and the version together.
-const HEAD: usize = 9;
+const HEADER_BYTES: usize = 9;
 
 /// Valkey only: the name and the slots of a slot import in progress. Redis uses this byte for
 /// [`super::form::KEY_METADATA`].
 const SLOT_IMPORT: u8 = 243;
 /// Slot statistics: three numbers.
-const SLOT: u8 = 244;
+const SLOT_INFO: u8 = 244;
 /// The source of a function library.
 pub(super) const FUNCTIONS: u8 = 245;
 /// A module's auxiliary data, which belongs to no key.
-const MODULE_ASIDE: u8 = 247;
+const MODULE_AUX: u8 = 247;
 /// The idle time of the next key, in seconds.
 const IDLE: u8 = 248;
 /// The access frequency of the next key.
 const FREQUENCY: u8 = 249;
 /// An auxiliary field: a name and a value.
-const ABOUT: u8 = 250;
+const AUX: u8 = 250;
 /// The number of keys in the database, and the number of keys with an expiry.
 const SIZES: u8 = 251;
 /// The expiry time of the next key, in milliseconds.

@@ -1,26 +1,26 @@
 //! Writes an RDB file incrementally, so that the caller need not hold all of it in memory.
 
-use super::{ABOUT, DATABASE, END, EXPIRES, REDIS};
+use super::{AUX, DATABASE, END, EXPIRES, REDIS};
 use crate::Entry;
 use crate::rdb::{VERSION, crc64, encode, functions, output, stream};
 
 /// An incremental writer of an RDB file.
 #[derive(Debug)]
-pub struct Writing {
+pub struct RdbWriter {
     out: Vec<u8>,
     /// The checksum of all bytes that `take` has returned.
     sum: u64,
     db: Option<u8>,
 }
 
-impl Writing {
+impl RdbWriter {
     /// Starts a file with these auxiliary fields, each a name and a value.
     #[must_use]
     pub fn new(about: &[(&str, &str)]) -> Self {
         let mut out = REDIS.to_vec();
         out.extend_from_slice(format!("{VERSION:04}").as_bytes());
         for (name, fact) in about {
-            out.push(ABOUT);
+            out.push(AUX);
             output::text(&mut out, name.as_bytes());
             output::text(&mut out, fact.as_bytes());
         }
@@ -41,7 +41,7 @@ impl Writing {
             output::number(out, entry.db().into());
         }
         if let Some(field) = stream::activity::field(entry) {
-            out.push(ABOUT);
+            out.push(AUX);
             out.extend(field);
         }
         if let Some(at) = entry.expires() {

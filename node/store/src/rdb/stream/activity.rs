@@ -9,7 +9,7 @@ use super::{NONE, oldest_form};
 use crate::Entry;
 use crate::object::Object;
 use crate::object::stream::{Activity, Change};
-use crate::rdb::{Fault, form, output};
+use crate::rdb::{FormatError, form, output};
 
 /// The name of the auxiliary field.
 pub(in crate::rdb) const FIELD: &[u8] = b"capstan-active-times";
@@ -27,9 +27,9 @@ pub(in crate::rdb) fn field(entry: &Entry) -> Option<Vec<u8>> {
 }
 
 /// Sets the active times of a stream's consumers from `times`, the field's value.
-pub(in crate::rdb) fn restore(entry: &mut Entry, times: &[u8]) -> Result<(), Fault> {
-    const UNFIT: Fault = Fault::Corrupt("the active times do not match the consumers of a stream");
-    let Some(Object::Stream(stream)) = entry.object_mut() else { return Err(UNFIT) };
+pub(in crate::rdb) fn restore(entry: &mut Entry, times: &[u8]) -> Result<(), FormatError> {
+    const MISMATCH: FormatError = FormatError::Corrupt("the active times do not match the consumers of a stream");
+    let Some(Object::Stream(stream)) = entry.object_mut() else { return Err(MISMATCH) };
     let groups: Vec<Vec<u8>> = stream.groups().map(|(name, _)| name.to_vec()).collect();
     let (times, rest) = times.as_chunks::<8>();
     let mut times = times.iter().map(|time| u64::from_le_bytes(*time));
@@ -37,9 +37,9 @@ pub(in crate::rdb) fn restore(entry: &mut Entry, times: &[u8]) -> Result<(), Fau
         let consumers = stream.group(group).into_iter().flat_map(|group| group.consumers());
         let consumers: Vec<_> = consumers.map(|(name, it)| (name.to_vec(), it.activity.seen)).collect();
         for (name, seen) in &consumers {
-            let active = Some(times.next().ok_or(UNFIT)?).filter(|time| *time != NONE);
+            let active = Some(times.next().ok_or(MISMATCH)?).filter(|time| *time != NONE);
             stream.apply(Change::Consumer { group, name, activity: Activity { seen: *seen, active } });
         }
     }
-    if times.next().is_none() && rest.is_empty() { Ok(()) } else { Err(UNFIT) }
+    if times.next().is_none() && rest.is_empty() { Ok(()) } else { Err(MISMATCH) }
 }

@@ -7,7 +7,7 @@ use crate::object::stream::{
 };
 use crate::rdb::input::Input;
 use crate::rdb::listpack::{self, Item, Items};
-use crate::rdb::{Fault, form};
+use crate::rdb::{FormatError, form};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -20,10 +20,10 @@ const SHARED_NAMES_MAX: usize = 4096;
 /// by the digits of its integers.
 const EXPANSION_UNSHARED_MAX: usize = 4;
 
-const BAD_NODE: Fault = Fault::Corrupt("corrupt stream node");
+const BAD_NODE: FormatError = FormatError::Corrupt("corrupt stream node");
 
 /// Decodes a stream in any of its five forms.
-pub(in crate::rdb) fn read(form: u8, input: &mut Input<'_>) -> Result<Stream, Fault> {
+pub(in crate::rdb) fn read(form: u8, input: &mut Input<'_>) -> Result<Stream, FormatError> {
     let (mut stream, mut highest) = (Stream::default(), Id::MIN);
     for _ in 0..input.count()? {
         let first = Id::of_raw(RawId::try_from(&*input.text()?).map_err(|_| BAD_NODE)?);
@@ -37,7 +37,7 @@ pub(in crate::rdb) fn read(form: u8, input: &mut Input<'_>) -> Result<Stream, Fa
         (counters.max_deleted, counters.added) = (id(input)?, input.number()?);
     }
     if len != stream.entries.len() as u64 || last < highest {
-        return Err(Fault::Corrupt("the length or the last ID of a stream does not match its entries"));
+        return Err(FormatError::Corrupt("the length or the last ID of a stream does not match its entries"));
     }
     stream.apply(Change::Counters(counters));
     for _ in 0..input.count()? {
@@ -49,19 +49,19 @@ pub(in crate::rdb) fn read(form: u8, input: &mut Input<'_>) -> Result<Stream, Fa
     Ok(stream)
 }
 
-fn id(input: &mut Input<'_>) -> Result<Id, Fault> {
+fn id(input: &mut Input<'_>) -> Result<Id, FormatError> {
     Ok(Id { ms: input.number()?, seq: input.number()? })
 }
 
-fn time(input: &mut Input<'_>) -> Result<u64, Fault> {
+fn time(input: &mut Input<'_>) -> Result<u64, FormatError> {
     input.array().map(u64::from_le_bytes)
 }
 
-fn item<'a>(items: &mut Items<'a>) -> Result<Item<'a>, Fault> {
+fn item<'a>(items: &mut Items<'a>) -> Result<Item<'a>, FormatError> {
     items.next().ok_or(BAD_NODE)?
 }
 
-fn integer(items: &mut Items<'_>) -> Result<i64, Fault> {
+fn integer(items: &mut Items<'_>) -> Result<i64, FormatError> {
     match item(items)? {
         Item::Integer(value) => Ok(value),
         Item::Text(_) => Err(BAD_NODE),
@@ -69,11 +69,11 @@ fn integer(items: &mut Items<'_>) -> Result<i64, Fault> {
 }
 
 /// Reads a count of following listpack items. The caller must not allocate for items before reading them.
-fn count(items: &mut Items<'_>) -> Result<usize, Fault> {
+fn count(items: &mut Items<'_>) -> Result<usize, FormatError> {
     u32::try_from(integer(items)?).map(|count| count as usize).map_err(|_| BAD_NODE)
 }
 
-fn node(stream: &mut Stream, first: Id, bytes: &[u8], highest: &mut Id) -> Result<(), Fault> {
+fn node(stream: &mut Stream, first: Id, bytes: &[u8], highest: &mut Id) -> Result<(), FormatError> {
     let items = &mut listpack::open(bytes)?;
     let (live, deleted) = (count(items)?, count(items)?);
     let names = (0..count(items)?).map(|_| item(items)).collect::<Result<Vec<_>, _>>()?;
@@ -101,10 +101,10 @@ fn node(stream: &mut Stream, first: Id, bytes: &[u8], highest: &mut Id) -> Resul
             return Err(BAD_NODE);
         }
         allowed =
-            allowed.checked_sub(buffer.len()).ok_or(Fault::Corrupt("a node of a stream expands too far"))?;
+            allowed.checked_sub(buffer.len()).ok_or(FormatError::Corrupt("a node of a stream expands too far"))?;
         if flags & DELETED == 0 {
             if std::mem::replace(highest, id) >= id {
-                return Err(Fault::Corrupt("the IDs of a stream are out of order"));
+                return Err(FormatError::Corrupt("the IDs of a stream are out of order"));
             }
             stream.apply(Change::Add { id, added: 0, fields: Fields::new(&buffer).ok_or(BAD_NODE)? });
         }
@@ -112,29 +112,29 @@ fn node(stream: &mut Stream, first: Id, bytes: &[u8], highest: &mut Id) -> Resul
     if items.next().is_some() || stream.entries.len() - before != live { Err(BAD_NODE) } else { Ok(()) }
 }
 
-fn name<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, Fault> {
-    const LONG: Fault =
-        Fault::Corrupt("a group, a consumer or a producer of a stream has a name of over 1024 bytes");
+fn name<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, FormatError> {
+    const LONG: FormatError =
+        FormatError::Corrupt("a group, a consumer or a producer of a stream has a name of over 1024 bytes");
     Some(input.text()?).filter(|name| name.len() <= NAME_MAX).ok_or(LONG)
 }
 
-fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), Fault> {
-    const TWICE: Fault = Fault::Corrupt("duplicate group, consumer or pending entry in a stream");
-    const NO_OWNER: Fault = Fault::Corrupt("the pending entries of a group do not match those of its consumers");
+fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), FormatError> {
+    const DUPLICATE: FormatError = FormatError::Corrupt("duplicate group, consumer or pending entry in a stream");
+    const NO_OWNER: FormatError = FormatError::Corrupt("the pending entries of a group do not match those of its consumers");
     let (group, last) = (&*name(input)?, id(input)?);
     let read = match form {
         form::STREAM_1 => stream.added_up_to(last),
         _ => Some(input.number()?).filter(|read| *read != NONE),
     };
     if stream.group(group).is_some() {
-        return Err(TWICE);
+        return Err(DUPLICATE);
     }
     stream.apply(Change::Group { group, progress: Progress { last, read } });
     let mut unowned = BTreeMap::<RawId, Delivery>::new();
     for _ in 0..input.count()? {
         let id = input.array()?;
         if unowned.insert(id, Delivery { time: time(input)?, count: input.number()? }).is_some() {
-            return Err(TWICE);
+            return Err(DUPLICATE);
         }
     }
     for _ in 0..input.count()? {
@@ -142,7 +142,7 @@ fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), Fau
         let active =
             if form >= form::STREAM_3 { Some(time(input)?).filter(|at| *at != NONE) } else { Some(seen) };
         if stream.group(group).is_some_and(|group| group.consumer(name).is_some()) {
-            return Err(TWICE);
+            return Err(DUPLICATE);
         }
         stream.apply(Change::Consumer { group, name, activity: Activity { seen, active } });
         for _ in 0..input.count()? {
@@ -159,19 +159,19 @@ fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), Fau
     if unowned.is_empty() { Ok(()) } else { Err(NO_OWNER) }
 }
 
-fn producers(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), Fault> {
+fn producers(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), FormatError> {
     let (seconds, tokens_max) = (input.number()?, input.number()?);
     if !(1..=Idempotency::SECONDS_MAX).contains(&seconds)
         || !(1..=Idempotency::TOKENS_MAX).contains(&tokens_max)
     {
-        return Err(Fault::Corrupt("the idempotency settings of a stream are out of range"));
+        return Err(FormatError::Corrupt("the idempotency settings of a stream are out of range"));
     }
     for _ in 0..input.count()? {
         let producer = &*name(input)?;
         for _ in 0..input.count()? {
             let (token, id) = (&*input.text()?, id(input)?);
             if stream.producers().get(producer).is_some_and(|producer| producer.get(token).is_some()) {
-                return Err(Fault::Corrupt("duplicate idempotent ID in a stream"));
+                return Err(FormatError::Corrupt("duplicate idempotent ID in a stream"));
             }
             stream.apply(Change::Token { producer, token, id: Some(id) });
         }

@@ -6,10 +6,10 @@ use crate::hash::Hasher;
 use crate::object::stream::tests::{content, dice, random_stream};
 use crate::object::stream::{Activity, Change, Delivery, Id, Idempotency, Progress, Stream};
 use crate::object::{Object, Value};
-use crate::rdb::decode::Place;
+use crate::rdb::decode::TargetKey;
 use crate::rdb::input::Input;
-use crate::rdb::listpack::Packing;
-use crate::rdb::{Fault, file, form, output, payload};
+use crate::rdb::listpack::ListpackBuilder;
+use crate::rdb::{FormatError, file, form, output, payload};
 use proptest::prelude::RngExt;
 
 fn written(stream: &Stream) -> (u8, Vec<u8>) {
@@ -39,7 +39,7 @@ fn check_if_accepted(form: u8, bytes: &[u8]) {
 }
 
 #[test]
-fn a_stream_comes_back_whole_and_a_damaged_one_is_refused_or_consistent() {
+fn stream_round_trips_and_a_damaged_one_is_rejected_or_consistent() {
     let mut dice = dice();
     for changes in (0..60).chain([500, 3000]) {
         let stream = ranked_from_zero(random_stream(&mut dice, changes));
@@ -49,7 +49,7 @@ fn a_stream_comes_back_whole_and_a_damaged_one_is_refused_or_consistent() {
         assert!(input.rest().is_empty());
         for _ in 0..if changes < 60 { 30 } else { 2 } {
             let (mut damaged, at) = (bytes.clone(), dice.random_range(0..bytes.len()));
-            assert_eq!(read(form, &mut Input::new(&bytes[..at])).err(), Some(Fault::Short));
+            assert_eq!(read(form, &mut Input::new(&bytes[..at])).err(), Some(FormatError::Truncated));
             damaged[at] = dice.random();
             check_if_accepted(form, &damaged);
         }
@@ -72,7 +72,7 @@ fn a_stream_is_written_in_the_oldest_form_that_holds_it() {
 }
 
 #[test]
-fn the_active_times_of_a_stream_of_type_19_come_back_from_a_payload_and_from_a_file() {
+fn active_times_of_type_19_round_trip_in_payloads_and_files() {
     let (mut stream, hasher) = (Stream::default(), Hasher::seeded(1));
     for (group, name, active) in [(b"g", b"b", Some(3)), (b"g", b"a", None), (b"f", b"c", Some(9))] {
         stream.apply(Change::Group { group, progress: Progress::default() });
@@ -81,21 +81,21 @@ fn the_active_times_of_a_stream_of_type_19_come_back_from_a_payload_and_from_a_f
     let entry = Entry::large(0, b"key", Object::Stream(Box::new(stream.clone())), None);
     let is_same =
         |back: &Entry| matches!(Value::of(back), Value::Stream(it) if content(it) == content(&stream));
-    let (bytes, place) = (payload::write(&entry), Place { db: 0, key: b"key", hasher: &hasher });
+    let (bytes, place) = (payload::write(&entry), TargetKey { db: 0, key: b"key", hasher: &hasher });
     assert_eq!((bytes[0], bytes[bytes.len() - 10]), (19, 10));
     assert!(is_same(&payload::read(&bytes, place).expect("it is read")));
-    let (mut writing, mut same) = (file::Writing::new(&[]), 0);
+    let (mut writing, mut same) = (file::RdbWriter::new(&[]), 0);
     writing.key(&entry);
-    let count = |found: file::Found<'_>| {
-        same += usize::from(matches!(found, file::Found::Key(back) if is_same(&back)))
+    let count = |found: file::RdbItem<'_>| {
+        same += usize::from(matches!(found, file::RdbItem::Key(back) if is_same(&back)))
     };
     file::read(&writing.finish(), &hasher, count).expect("it is read");
     assert_eq!(same, 1);
 }
 
 /// Decodes a stream of type 15 with one node, whose first ID is 1-0.
-fn with_node(items: &str, len: u8, last_ms: u8, groups: &[u8]) -> Result<usize, Fault> {
-    let (mut bytes, mut packing) = (vec![1], Packing::default());
+fn with_node(items: &str, len: u8, last_ms: u8, groups: &[u8]) -> Result<usize, FormatError> {
+    let (mut bytes, mut packing) = (vec![1], ListpackBuilder::default());
     items.split(' ').for_each(|item| packing.push(item.as_bytes()));
     output::plain(&mut bytes, &Id { ms: 1, seq: 0 }.raw());
     output::plain(&mut bytes, &packing.finish());
@@ -111,7 +111,7 @@ fn a_payload_whose_names_would_flood_the_log_is_refused() {
         stream.apply(Change::Group { group, progress: Progress::default() });
         stream.apply(Change::Deliver { group, owner: Some(b"c"), delivery: Delivery::default(), ids: &ids });
         let bytes = payload::write(&Entry::large(0, b"key", Object::Stream(Box::new(stream)), None));
-        assert_eq!(payload::read(&bytes, Place { db: 0, key: b"key", hasher: &hasher }).is_ok(), is_taken);
+        assert_eq!(payload::read(&bytes, TargetKey { db: 0, key: b"key", hasher: &hasher }).is_ok(), is_taken);
     }
 }
 
@@ -119,7 +119,7 @@ fn a_payload_whose_names_would_flood_the_log_is_refused() {
 fn a_stream_that_contradicts_itself_is_refused() {
     let sound = "2 1 1 f 0 2 0 0 v 4 3 1 0 v 4 0 2 0 1 g w 6";
     assert_eq!(with_node(sound, 2, 3, &[0]), Ok(2));
-    let is_corrupt = |outcome| matches!(outcome, Err(Fault::Corrupt(_)));
+    let is_corrupt = |outcome| matches!(outcome, Err(FormatError::Corrupt(_)));
     assert!(is_corrupt(with_node(sound, 3, 3, &[0])), "another length");
     assert!(is_corrupt(with_node(sound, 2, 2, &[0])), "an entry above the last ID");
     let bomb = format!("0 4000 1 {} 0{}", "n".repeat(50_000), " 3 0 0 v 4".repeat(4000));
@@ -161,7 +161,7 @@ fn long_names_are_not_shared_by_many_entries() {
         with_node(&format!("{count} 0 1 {} 0{entries}", "n".repeat(50_000)), count, 2, &[0])
     };
     assert_eq!(node(1), Ok(1));
-    assert!(matches!(node(60), Err(Fault::Corrupt(_))));
+    assert!(matches!(node(60), Err(FormatError::Corrupt(_))));
 }
 
 #[test]

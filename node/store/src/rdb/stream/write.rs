@@ -2,7 +2,7 @@
 
 use super::{NONE, SAME_NAMES};
 use crate::object::stream::{Group, Id, Producers, Record, Stream};
-use crate::rdb::listpack::Packing;
+use crate::rdb::listpack::ListpackBuilder;
 use crate::rdb::{form, output};
 
 /// Returns the oldest form, starting with that of Redis 7.0, that can represent `stream` with the help of
@@ -49,7 +49,7 @@ fn raw_ids(out: &mut Vec<u8>, ids: impl ExactSizeIterator<Item = Id>) {
 fn node<'a>(records: impl Iterator<Item = Record<'a>> + Clone, out: &mut Vec<u8>) {
     let Some(first) = records.clone().next() else { return };
     let names: Vec<&[u8]> = first.texts().step_by(2).collect();
-    let mut packing = Packing::default();
+    let mut packing = ListpackBuilder::default();
     [records.clone().count(), 0, names.len()]
         .into_iter()
         .for_each(|count| packing.push_integer(count as i64));

@@ -6,7 +6,7 @@
 
 use crate::admin::peer::{Frame, Peer, Reply, Request, wire};
 use crate::admin::view::View;
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::output::Ended;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardId};
 use capstan_proto::topology::ShardRow;
@@ -21,7 +21,7 @@ impl Lineage {
     }
 
     /// Returns the leading `frames` that continue this log after `batch` without a gap.
-    fn behind(&self, mut batch: u64, frames: impl Iterator<Item = Frame>) -> Vec<Frame> {
+    fn frames_after(&self, mut batch: u64, frames: impl Iterator<Item = Frame>) -> Vec<Frame> {
         let follows = |frame: &Frame| {
             batch = batch.saturating_add(1);
             self.position(batch) == Some(frame.position())
@@ -31,7 +31,7 @@ impl Lineage {
 }
 
 pub(super) struct Fetch<'a> {
-    ask: &'a Ask,
+    ask: &'a AdminOptions,
     view: &'a View,
     shard: ShardId,
     lineage: &'a Lineage,
@@ -43,7 +43,7 @@ pub(super) struct Fetch<'a> {
 }
 
 impl<'a> Fetch<'a> {
-    pub(super) fn new(ask: &'a Ask, view: &'a View, shard: &ShardRow, lineage: &'a Lineage) -> Self {
+    pub(super) fn new(ask: &'a AdminOptions, view: &'a View, shard: &ShardRow, lineage: &'a Lineage) -> Self {
         let mut nodes =
             Vec::from_iter(view.topology.nodes.values().filter(|row| !row.dead).map(|row| row.id));
         nodes.sort_by_key(|node| (*node != shard.primary, !shard.replicas.contains(node)));
@@ -52,14 +52,14 @@ impl<'a> Fetch<'a> {
 
     /// Returns some frames that directly follow `batch`. If no node has them, the error holds the next batch
     /// after which the log is available again, if there is one.
-    pub(super) async fn behind(&mut self, batch: u64) -> Result<Vec<Frame>, Option<u64>> {
+    pub(super) async fn frames_after(&mut self, batch: u64) -> Result<Vec<Frame>, Option<u64>> {
         let first = self.lineage.0.first().and_then(|start| start.batch.0.checked_sub(1));
         let next = self.lineage.position(batch.saturating_add(1)).ok_or(first)?;
         let mut later = Vec::new();
         for node in self.nodes.clone() {
-            match self.of(node, next).await {
+            match self.request_log(node, next).await {
                 Ok(reply) => {
-                    let frames = self.lineage.behind(batch, wire::frames(reply.load));
+                    let frames = self.lineage.frames_after(batch, wire::frames(reply.payload));
                     if !frames.is_empty() {
                         self.nodes.sort_by_key(|other| *other != node);
                         return Ok(frames);
@@ -75,7 +75,7 @@ impl<'a> Fetch<'a> {
         Err(later.into_iter().min())
     }
 
-    async fn of(&self, node: NodeId, next: Position) -> Result<Reply, Ended> {
+    async fn request_log(&self, node: NodeId, next: Position) -> Result<Reply, Ended> {
         Peer::of(self.ask, self.view, node).await?.call(&Request::Log(self.shard, next)).await
     }
 }
@@ -86,11 +86,11 @@ mod tests {
     use capstan_proto::ids::ShardEpoch;
 
     #[test]
-    fn neither_a_tail_that_was_given_up_is_taken_nor_what_lies_behind_a_hole() {
+    fn discarded_tails_and_frames_after_a_gap_are_ignored() {
         let at = |(epoch, batch)| Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) };
         let lineage = Lineage(vec![at((1, 1)), at((3, 6))]);
         let taken =
-            |frames: [_; 3]| lineage.behind(3, frames.map(at).map(Frame::epoch_opened).into_iter()).len();
+            |frames: [_; 3]| lineage.frames_after(3, frames.map(at).map(Frame::epoch_opened).into_iter()).len();
         assert_eq!(taken([(1, 4), (1, 5), (3, 6)]), 3);
         assert_eq!(taken([(1, 4), (1, 5), (1, 6)]), 2);
         assert_eq!(taken([(1, 4), (2, 5), (3, 6)]), 1);

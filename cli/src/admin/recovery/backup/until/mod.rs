@@ -13,7 +13,7 @@ use super::directory::{self, Draft, Reader};
 use super::manifest::{Data, Manifest, Shard, Tally, Until};
 use crate::admin::peer::{LogRecord, Peer, Request, each_record};
 use crate::admin::view::View;
-use crate::args::options::Ask;
+use crate::args::options::AdminOptions;
 use crate::args::recovery::RestoreArgs;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
@@ -29,7 +29,7 @@ use timeline::Timeline;
 /// A warning is printed if a primary's clock differs from this machine's by more than this.
 const SKEW_MAX_MS: u64 = 500;
 /// Maximum number of missing slot ranges listed in an error.
-const NAMED_MAX: usize = 8;
+const LISTED_RANGES_MAX: usize = 8;
 /// The target size of a block. A block ends with the frame that reaches this size.
 const BLOCK_BYTES: usize = 4 << 20;
 
@@ -39,23 +39,23 @@ pub(super) async fn backup(
     args: &RestoreArgs,
     until: UnixMs,
     view: &View,
-    ask: &Ask,
+    ask: &AdminOptions,
 ) -> Result<PathBuf, Ended> {
     let (base, time) = (directory::manifest(&args.dir)?, output::time(until.0));
     let into = args.into.clone().unwrap_or_else(|| args.dir.join(format!("until-{}", time.replace(':', ""))));
     if !directory::manifest(&into).is_ok_and(|made| made.taken == time && made.group == base.group) {
-        let making = Making { ask, view, dir: &args.dir, base: &base, until };
-        making
+        let builder = BackupBuilder { ask, view, dir: &args.dir, base: &base, until };
+        builder
             .make(&into)
             .await
             .map_err(|ended| Ended::refused(format!("nothing was changed: {}", ended.why())))?;
     }
-    StatusLines::new(ask.json).say(&format!("the backup of {time} is in {}", into.display()));
+    StatusLines::new(ask.json).print(&format!("the backup of {time} is in {}", into.display()));
     Ok(into)
 }
 
-struct Making<'a> {
-    ask: &'a Ask,
+struct BackupBuilder<'a> {
+    ask: &'a AdminOptions,
     view: &'a View,
     dir: &'a Path,
     base: &'a Manifest,
@@ -73,8 +73,8 @@ struct Log<'a> {
     timeline: Timeline,
 }
 
-impl<'a> Making<'a> {
-    fn obstacle(&self) -> Option<String> {
+impl<'a> BackupBuilder<'a> {
+    fn refusal_reason(&self) -> Option<String> {
         let (base, topology) = (self.base, &self.view.topology);
         if base.keys().is_none() || base.until.is_some() {
             return Some("--until needs a backup with keys that `capstan backup create` made".to_owned());
@@ -100,35 +100,35 @@ impl<'a> Making<'a> {
     }
 
     async fn make(&self, into: &Path) -> Result<(), Ended> {
-        self.obstacle().map_or(Ok(()), |why| Err(Ended::refused(why)))?;
-        let (mut logs, mut troubles) = (Vec::new(), Vec::new());
+        self.refusal_reason().map_or(Ok(()), |why| Err(Ended::refused(why)))?;
+        let (mut logs, mut errors) = (Vec::new(), Vec::new());
         for shard in self.view.shards() {
             let file = self.base.shards.iter().find(|it| it.id == shard.id.to_string());
             let file = file.and_then(|it| Some((it.number, it.data.as_ref()?)));
             let timeline = Timeline::new(self.until, 0, Slot::all().collect());
             let mut log = Log { shard, file, lineage: Lineage(Vec::new()), from: 0, timeline };
             // A failure matters only if the shard had slots at the target time.
-            troubles.extend(
-                self.follow(&mut log)
+            errors.extend(
+                self.scan_log(&mut log)
                     .await
                     .err()
                     .map(|ended| format!("shard {}: {}", shard.number, ended.why())),
             );
             logs.push(log);
         }
-        let shares = self.share(&logs, &troubles)?;
+        let shares = self.assign_slots(&logs, &errors)?;
         let complete =
-            logs.iter().filter(|log| log.timeline.reaches()).map(|log| log.timeline.complete).min();
+            logs.iter().filter(|log| log.timeline.covers_target()).map(|log| log.timeline.complete).min();
         let until =
             Until { from: self.base.taken.clone(), complete: output::time(complete.unwrap_or_default().0) };
         let mut manifest = Manifest { until: Some(until), ..Manifest::of(self.view, self.until) };
         manifest.shards.iter_mut().zip(shares).for_each(|(shard, slots)| shard.slots = slots);
-        let givers = Vec::from_iter(
+        let sources = Vec::from_iter(
             manifest.shards.iter_mut().zip(&logs).filter(|(shard, _)| !shard.slots.is_empty()),
         );
         let mut draft = Draft::begin(into)?;
-        draft.open(givers.iter().map(|(shard, _)| shard.number))?;
-        for (place, (shard, log)) in givers.into_iter().enumerate() {
+        draft.open(sources.iter().map(|(shard, _)| shard.number))?;
+        for (place, (shard, log)) in sources.into_iter().enumerate() {
             let (file, stamp) = (self.write(log, shard, (&mut draft, place)).await?, &log.timeline.stamp);
             shard.data = Some(Data {
                 position: stamp.position.to_string(),
@@ -142,7 +142,7 @@ impl<'a> Making<'a> {
 
     /// Runs the first pass over a log, up to the target time. It starts at the backup's cut, or at the oldest
     /// retained batch if the shard had no slots in the backup.
-    async fn follow(&self, log: &mut Log<'a>) -> Result<(), Ended> {
+    async fn scan_log(&self, log: &mut Log<'a>) -> Result<(), Ended> {
         log.lineage = self.lineage(log.shard).await?;
         if let Some((_, Data { position, .. })) = log.file {
             let cut =
@@ -155,8 +155,8 @@ impl<'a> Making<'a> {
         let (mut fetch, mut batch) = (Fetch::new(self.ask, self.view, log.shard, &log.lineage), log.from);
         let taken = self.taken().0;
         let mut meter = Meter::new("of a WAL read", self.until.0.saturating_sub(taken), self.ask.json);
-        while !log.timeline.is_over {
-            match fetch.behind(batch).await {
+        while !log.timeline.is_finished {
+            match fetch.frames_after(batch).await {
                 Ok(frames) => {
                     for frame in frames {
                         batch = frame.number();
@@ -164,7 +164,7 @@ impl<'a> Making<'a> {
                             .map_err(Ended::refused)?;
                     }
                 }
-                Err(_) if log.timeline.reaches() => break,
+                Err(_) if log.timeline.covers_target() => break,
                 Err(Some(later)) if log.file.is_none() => {
                     log.timeline.skip(later);
                     (log.from, batch) = (later, later);
@@ -174,10 +174,10 @@ impl<'a> Making<'a> {
             meter.at(log.timeline.stamp.time.0.saturating_sub(taken));
         }
         if log.file.is_none() {
-            log.from = log.from.max(log.timeline.bare);
+            log.from = log.from.max(log.timeline.last_empty);
         }
         log.timeline
-            .reaches()
+            .covers_target()
             .then_some(())
             .ok_or_else(|| Ended::refused("it did not serve then, kept no WAL, or its clock has jumped"))
     }
@@ -209,18 +209,18 @@ impl<'a> Making<'a> {
 
     /// Returns the slots to take from each log. If some slots are not covered, the error explains why and
     /// suggests a time that can be restored.
-    fn share(&self, logs: &[Log<'_>], troubles: &[String]) -> Result<Vec<Vec<SlotRange>>, Ended> {
+    fn assign_slots(&self, logs: &[Log<'_>], errors: &[String]) -> Result<Vec<Vec<SlotRange>>, Ended> {
         let (timelines, needed) =
             (Vec::from_iter(logs.iter().map(|log| &log.timeline)), self.slots_of_base());
-        timeline::share(&timelines, &needed).map_err(|lacking| {
-            let mut named = Vec::from_iter(lacking.iter().take(NAMED_MAX).map(SlotRange::to_string));
-            named.extend((lacking.len() > NAMED_MAX).then(|| "and more".to_owned()));
-            let why = match troubles.is_empty() {
+        timeline::assign_slots(&timelines, &needed).map_err(|lacking| {
+            let mut named = Vec::from_iter(lacking.iter().take(LISTED_RANGES_MAX).map(SlotRange::to_string));
+            named.extend((lacking.len() > LISTED_RANGES_MAX).then(|| "and more".to_owned()));
+            let why = match errors.is_empty() {
                 true => {
                     "they were open or being migrated, their shard is gone, or the WAL of their migration is gone"
                         .to_owned()
                 }
-                false => troubles.join("; "),
+                false => errors.join("; "),
             };
             let instead = match timeline::latest(&timelines, &needed).filter(|time| *time >= self.taken()) {
                 Some(time) => {
@@ -240,10 +240,10 @@ impl<'a> Making<'a> {
         shard: &Shard,
         (draft, place): (&mut Draft, usize),
     ) -> Result<Tally, Ended> {
-        let (mut is_given, mut block) = (vec![false; usize::from(SLOTS)], Vec::new());
-        shard.slots.iter().flat_map(SlotRange::slots).for_each(|slot| is_given[slot.index()] = true);
+        let (mut is_included, mut block) = (vec![false; usize::from(SLOTS)], Vec::new());
+        shard.slots.iter().flat_map(SlotRange::slots).for_each(|slot| is_included[slot.index()] = true);
         let add = |block: &mut Vec<u8>, slot: Slot, effect: &[u8]| {
-            block.extend_from_slice(if is_given[slot.index()] { effect } else { &[] });
+            block.extend_from_slice(if is_included[slot.index()] { effect } else { &[] });
         };
         if let Some((number, data)) = log.file {
             let mut reader = Reader::of(self.dir, number, data).await?;
@@ -255,7 +255,7 @@ impl<'a> Making<'a> {
         let mut fetch = Fetch::new(self.ask, self.view, log.shard, &log.lineage);
         let mut meter = Meter::new("of a WAL copied", last.saturating_sub(batch), self.ask.json);
         while batch < last {
-            let frames = fetch.behind(batch).await.map_err(|_| missing(&fetch, batch))?;
+            let frames = fetch.frames_after(batch).await.map_err(|_| missing(&fetch, batch))?;
             for frame in frames.iter().take_while(|frame| frame.number() <= last) {
                 batch = frame.number();
                 let read = each_record(frame, &mut |told| match told {

@@ -28,7 +28,7 @@ pub(super) struct Timeline {
     unknown: BTreeSet<Slot>,
     /// The last batch that emptied one of the `unknown` slots, or the batch after which reading began. Stamps
     /// for earlier positions are ignored.
-    learnt: u64,
+    known_since: u64,
     /// The last batch that changed anything.
     changed: u64,
     spans: Vec<Span>,
@@ -38,38 +38,38 @@ pub(super) struct Timeline {
     /// Every write acknowledged before this time is in the log up to `stamp`.
     pub(super) complete: UnixMs,
     /// The last batch after which the shard had no slots or parts of slots.
-    pub(super) bare: u64,
+    pub(super) last_empty: u64,
     /// Whether the log has been read up to the target time.
-    pub(super) is_over: bool,
+    pub(super) is_finished: bool,
 }
 
 impl Timeline {
     /// Creates a timeline for a log that is read starting after `batch`.
     pub(super) fn new(until: UnixMs, batch: u64, unknown: BTreeSet<Slot>) -> Self {
         let (spans, stamp, complete, is_over) = Default::default();
-        Self { until, unknown, learnt: batch, changed: batch, spans, stamp, complete, bare: 0, is_over }
+        Self { until, unknown, known_since: batch, changed: batch, spans, stamp, complete, last_empty: 0, is_finished: is_over }
     }
 
     /// Records a gap in the log that ends with `batch`.
     pub(super) fn skip(&mut self, batch: u64) {
-        (self.unknown, self.learnt, self.changed) = (Slot::all().collect(), batch, batch);
+        (self.unknown, self.known_since, self.changed) = (Slot::all().collect(), batch, batch);
         self.stamp = Stamp::default();
     }
 
-    pub(super) fn note(&mut self, batch: u64, told: LogRecord<'_>) {
-        match told {
+    pub(super) fn note(&mut self, batch: u64, record: LogRecord<'_>) {
+        match record {
             LogRecord::Emptied(slot, _) if self.unknown.remove(&slot) => {
-                (self.learnt, self.changed) = (batch, batch)
+                (self.known_since, self.changed) = (batch, batch)
             }
             LogRecord::Emptied(..) | LogRecord::Changed(..) => self.changed = batch,
-            LogRecord::Stamp(stamp) if !self.is_over && stamp.position.batch.0 >= self.learnt => {
-                self.stamped(stamp)
+            LogRecord::Stamp(stamp) if !self.is_finished && stamp.position.batch.0 >= self.known_since => {
+                self.add_stamp(stamp)
             }
             LogRecord::Stamp(_) => {}
         }
     }
 
-    fn stamped(&mut self, mut next: Stamp) {
+    fn add_stamp(&mut self, mut next: Stamp) {
         if next.is_bare {
             self.unknown.clear();
         }
@@ -79,18 +79,18 @@ impl Timeline {
         let time = next.time.clamp(before, self.until);
         let is_same = self.changed <= self.stamp.position.batch.0 && next.slots == self.stamp.slots;
         let is_near = next.time.0.saturating_sub(self.stamp.time.0) <= GAP_MAX_MS;
-        let goes_on = self.stamp != Stamp::default() && is_near;
-        self.spans.last_mut().filter(|_| goes_on).into_iter().for_each(|span| span.to = time);
-        self.is_over = time == self.until;
-        if self.is_over {
+        let is_contiguous = self.stamp != Stamp::default() && is_near;
+        self.spans.last_mut().filter(|_| is_contiguous).into_iter().for_each(|span| span.to = time);
+        self.is_finished = time == self.until;
+        if self.is_finished {
             self.complete = if is_same { time } else { self.complete };
             return;
         }
         if next.is_bare {
-            self.bare = next.position.batch.0;
+            self.last_empty = next.position.batch.0;
         }
         let to = UnixMs(time.0 + 1);
-        match self.spans.last_mut().filter(|span| goes_on && span.slots == next.slots) {
+        match self.spans.last_mut().filter(|span| is_contiguous && span.slots == next.slots) {
             Some(span) => span.to = to,
             None => self.spans.push(Span { from: time, to, slots: next.slots.clone() }),
         }
@@ -103,18 +103,18 @@ impl Timeline {
     }
 
     /// Returns whether `stamp` is valid for the target time.
-    pub(super) fn reaches(&self) -> bool {
+    pub(super) fn covers_target(&self) -> bool {
         self.slots_at(self.until).is_some() && self.stamp != Stamp::default()
     }
 }
 
 /// Returns the slots to take from each log, or as an error the `needed` slots that no log has. If two logs
 /// have a slot, the one with the newer cluster state wins, because it received the slot from the other.
-pub(super) fn share(
+pub(super) fn assign_slots(
     timelines: &[&Timeline],
     needed: &BTreeSet<Slot>,
 ) -> Result<Vec<Vec<SlotRange>>, Vec<SlotRange>> {
-    let mut order = Vec::from_iter(timelines.iter().enumerate().filter(|(_, timeline)| timeline.reaches()));
+    let mut order = Vec::from_iter(timelines.iter().enumerate().filter(|(_, timeline)| timeline.covers_target()));
     order.sort_by_key(|(_, timeline)| Reverse(timeline.stamp.version));
     let (mut shares, mut given) = (vec![Vec::new(); timelines.len()], BTreeSet::new());
     for (place, timeline) in order {
@@ -168,13 +168,13 @@ mod tests {
         }));
         let (timelines, needed) = (Vec::from_iter(&timelines), BTreeSet::from([slot]));
         let shares =
-            share(&timelines, &needed).map_err(|_| latest(&timelines, &needed).map(|time| time.0))?;
+            assign_slots(&timelines, &needed).map_err(|_| latest(&timelines, &needed).map(|time| time.0))?;
         let place = shares.iter().position(|share| !share.is_empty()).expect("somebody gives it");
         Ok((place, timelines[place].stamp.position.batch.0))
     }
 
     #[test]
-    fn nothing_is_taken_from_behind_the_first_stamp_that_has_reached_the_time() {
+    fn log_is_ignored_from_the_first_stamp_at_the_target_time() {
         assert_eq!(restored(200, &["w +100 w +200 w +300"]), Ok((0, 1)));
         assert_eq!(restored(201, &["w +100 w +200 w +300"]), Ok((0, 3)));
         assert_eq!(restored(250, &["w +100 w +300 w +200 +400"]), Ok((0, 1)), "a clock was set back");
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_no_stamp_stands_for_is_refused_with_one_that_is_not() {
+    fn uncovered_time_is_refused_with_the_latest_covered_time() {
         assert_eq!(restored(50, &["w +100"]), Err(None));
         for log in ["w +100", "w +100 w +9000", "w +100 ? +200 +9000", "w +100 -101 -8000 +9000"] {
             assert_eq!(restored(5000, &[log]), Err(Some(101)), "{log}");
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_comes_from_its_newest_owner_if_that_log_has_it_from_its_beginning() {
+    fn slot_comes_from_its_newest_owner_if_that_log_has_all_of_it() {
         let source = "w +100 -300 e -900";
         assert_eq!(restored(150, &[source, "? e w +200 +900"]), Ok((0, 1)));
         assert_eq!(restored(250, &[source, "? e w +200 +900"]), Ok((1, 3)));

@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of single-slot reassignments: four per slot. Each one improves the balance, so the loop
 /// also ends without this limit.
-const CHANGES_MAX: usize = 65_536;
+const REASSIGNMENTS_MAX: usize = 65_536;
 
 /// A shard's weight and slots, as input to balancing.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Holder {
+pub(super) struct ShardLoad {
     /// The shard's weight relative to the others. With 0 it must end up with no slots.
     pub(super) weight: u32,
     /// The shard's slots in ascending order, each with its load.
@@ -28,46 +28,46 @@ pub(super) type Moves = BTreeMap<(usize, usize), BTreeSet<Slot>>;
 
 /// A shard's working state while slots are reassigned.
 #[derive(Default)]
-struct Hand {
-    holder: Holder,
+struct Bucket {
+    shard: ShardLoad,
     share: i128,
     /// The load above `share`; negative if the shard is below its share.
-    over: i128,
+    excess: i128,
 }
 
-impl Hand {
+impl Bucket {
     fn is_near(&self, percent: f64) -> bool {
-        match self.holder.weight {
-            0 => self.holder.slots.is_empty(),
-            _ => self.over.abs() as f64 <= self.share as f64 * percent / 100.0,
+        match self.shard.weight {
+            0 => self.shard.slots.is_empty(),
+            _ => self.excess.abs() as f64 <= self.share as f64 * percent / 100.0,
         }
     }
 
     fn take(&mut self, from: &mut Self, (slot, load): (Slot, u64)) {
-        from.over -= i128::from(load);
-        self.over += i128::from(load);
-        self.holder.slots.push((slot, load));
+        from.excess -= i128::from(load);
+        self.excess += i128::from(load);
+        self.shard.slots.push((slot, load));
     }
 }
 
 /// Returns the moves that balance `shards`. There are none if every shard is within `percent` percent of its
 /// share, or if all weights are 0.
-pub(super) fn moves(holders: &[Holder], percent: f64) -> Moves {
-    let mut hands = hands(holders);
-    let near = |hands: &[Hand]| hands.iter().all(|hand| hand.is_near(percent));
-    if near(&hands) {
+pub(super) fn moves(shards: &[ShardLoad], percent: f64) -> Moves {
+    let mut buckets = initial_buckets(shards);
+    let near = |hands: &[Bucket]| hands.iter().all(|hand| hand.is_near(percent));
+    if near(&buckets) {
         return Moves::new();
     }
-    for giver in fullest_first(&hands) {
-        give(&mut hands, giver);
+    for giver in fullest_first(&buckets) {
+        distribute_excess(&mut buckets, giver);
     }
-    for _ in 0..CHANGES_MAX {
-        if near(&hands) || change_hands(&mut hands).is_none() {
+    for _ in 0..REASSIGNMENTS_MAX {
+        if near(&buckets) || reassign_one(&mut buckets).is_none() {
             break;
         }
     }
-    let (before, mut moves) = (places(holders.iter()), Moves::new());
-    for ((slot, from), (_, to)) in before.into_iter().zip(places(hands.iter().map(|hand| &hand.holder))) {
+    let (before, mut moves) = (owner_indexes(shards.iter()), Moves::new());
+    for ((slot, from), (_, to)) in before.into_iter().zip(owner_indexes(buckets.iter().map(|hand| &hand.shard))) {
         if from != to {
             moves.entry((from, to)).or_default().insert(slot);
         }
@@ -75,7 +75,7 @@ pub(super) fn moves(holders: &[Holder], percent: f64) -> Moves {
     moves
 }
 
-fn places<'h>(holders: impl Iterator<Item = &'h Holder>) -> BTreeMap<Slot, usize> {
+fn owner_indexes<'h>(holders: impl Iterator<Item = &'h ShardLoad>) -> BTreeMap<Slot, usize> {
     holders
         .enumerate()
         .flat_map(|(at, holder)| holder.slots.iter().map(move |(slot, _)| (*slot, at)))
@@ -84,66 +84,66 @@ fn places<'h>(holders: impl Iterator<Item = &'h Holder>) -> BTreeMap<Slot, usize
 
 /// Computes each shard's share. Shares are rounded down, and the remainder goes to the fullest shards,
 /// starting with those that then need no move at all.
-fn hands(holders: &[Holder]) -> Vec<Hand> {
-    let load = |holder: &Holder| holder.slots.iter().map(|(_, load)| i128::from(*load)).sum::<i128>();
-    let total: i128 = holders.iter().map(load).sum();
-    let weights = holders.iter().map(|holder| i128::from(holder.weight)).sum::<i128>().max(1);
-    let hand = |holder: &Holder| {
+fn initial_buckets(shards: &[ShardLoad]) -> Vec<Bucket> {
+    let load = |holder: &ShardLoad| holder.slots.iter().map(|(_, load)| i128::from(*load)).sum::<i128>();
+    let total: i128 = shards.iter().map(load).sum();
+    let weights = shards.iter().map(|holder| i128::from(holder.weight)).sum::<i128>().max(1);
+    let hand = |holder: &ShardLoad| {
         let share = total * i128::from(holder.weight) / weights;
-        Hand { holder: holder.clone(), share, over: load(holder) - share }
+        Bucket { shard: holder.clone(), share, excess: load(holder) - share }
     };
-    let mut hands: Vec<Hand> = holders.iter().map(hand).collect();
-    let mut left: i128 = hands.iter().map(|hand| hand.over).sum();
-    let mut order = fullest_first(&hands);
-    order.sort_by_key(|at| hands[*at].over != 1);
+    let mut buckets: Vec<Bucket> = shards.iter().map(hand).collect();
+    let mut left: i128 = buckets.iter().map(|hand| hand.excess).sum();
+    let mut order = fullest_first(&buckets);
+    order.sort_by_key(|at| buckets[*at].excess != 1);
     for at in order {
-        let hand = &mut hands[at];
-        if left > 0 && total * i128::from(hand.holder.weight) % weights != 0 {
-            (hand.share, hand.over, left) = (hand.share + 1, hand.over - 1, left - 1);
+        let hand = &mut buckets[at];
+        if left > 0 && total * i128::from(hand.shard.weight) % weights != 0 {
+            (hand.share, hand.excess, left) = (hand.share + 1, hand.excess - 1, left - 1);
         }
     }
-    hands
+    buckets
 }
 
-fn fullest_first(hands: &[Hand]) -> Vec<usize> {
-    let mut order: Vec<usize> = (0..hands.len()).collect();
-    order.sort_by_key(|at| Reverse(hands[*at].over));
+fn fullest_first(buckets: &[Bucket]) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..buckets.len()).collect();
+    order.sort_by_key(|at| Reverse(buckets[*at].excess));
     order
 }
 
-fn neediest(hands: &[Hand]) -> Option<usize> {
-    (0..hands.len()).filter(|at| hands[*at].holder.weight > 0).min_by_key(|at| hands[*at].over)
+fn neediest(buckets: &[Bucket]) -> Option<usize> {
+    (0..buckets.len()).filter(|at| buckets[*at].shard.weight > 0).min_by_key(|at| buckets[*at].excess)
 }
 
 /// Distributes the excess of the shard at index `at`, starting with the shards that are furthest below their
 /// share.
-fn give(hands: &mut [Hand], at: usize) {
-    let mut giver = std::mem::take(&mut hands[at]);
-    for taker in fullest_first(hands).into_iter().rev() {
-        if giver.over > 0 && hands[taker].over < 0 {
-            fill(&mut giver, &mut hands[taker]);
+fn distribute_excess(buckets: &mut [Bucket], at: usize) {
+    let mut giver = std::mem::take(&mut buckets[at]);
+    for taker in fullest_first(buckets).into_iter().rev() {
+        if giver.excess > 0 && buckets[taker].excess < 0 {
+            fill(&mut giver, &mut buckets[taker]);
         }
     }
-    while giver.holder.weight == 0
-        && let Some(taker) = neediest(hands)
-        && let Some(slot) = giver.holder.slots.pop()
+    while giver.shard.weight == 0
+        && let Some(taker) = neediest(buckets)
+        && let Some(slot) = giver.shard.slots.pop()
     {
-        hands[taker].take(&mut giver, slot);
+        buckets[taker].take(&mut giver, slot);
     }
-    hands[at] = giver;
+    buckets[at] = giver;
 }
 
 /// Moves to `taker` the slots that fit both its deficit and the excess of `giver`. Empty slots between two
 /// moved slots move too, which costs nothing and keeps the range contiguous.
-fn fill(giver: &mut Hand, taker: &mut Hand) {
+fn fill(giver: &mut Bucket, taker: &mut Bucket) {
     let (mut kept, mut empty, mut in_run) = (Vec::new(), Vec::new(), false);
-    while let Some(slot @ (_, load)) = giver.holder.slots.pop() {
+    while let Some(slot @ (_, load)) = giver.shard.slots.pop() {
         if load == 0 {
             empty.push(slot);
             continue;
         }
-        let fits = i128::from(load) <= giver.over.min(-taker.over);
-        let place = if fits && in_run { &mut taker.holder.slots } else { &mut kept };
+        let fits = i128::from(load) <= giver.excess.min(-taker.excess);
+        let place = if fits && in_run { &mut taker.shard.slots } else { &mut kept };
         place.append(&mut empty);
         match fits {
             true => taker.take(giver, slot),
@@ -151,20 +151,20 @@ fn fill(giver: &mut Hand, taker: &mut Hand) {
         }
         in_run = fits;
     }
-    giver.holder.slots = kept.into_iter().chain(empty).rev().collect();
+    giver.shard.slots = kept.into_iter().chain(empty).rev().collect();
 }
 
 /// Gives the shard that is furthest below its share one slot whose load is less than the difference in excess
 /// between the two shards. Returns `None` if there is no such slot.
-fn change_hands(hands: &mut [Hand]) -> Option<()> {
-    let taker = neediest(hands)?;
-    let (giver, at) = fullest_first(hands).into_iter().find_map(|giver| {
-        let helps = 1..hands[giver].over - hands[taker].over;
-        let at = hands[giver].holder.slots.iter().rposition(|(_, load)| helps.contains(&i128::from(*load)));
+fn reassign_one(buckets: &mut [Bucket]) -> Option<()> {
+    let taker = neediest(buckets)?;
+    let (giver, at) = fullest_first(buckets).into_iter().find_map(|giver| {
+        let helps = 1..buckets[giver].excess - buckets[taker].excess;
+        let at = buckets[giver].shard.slots.iter().rposition(|(_, load)| helps.contains(&i128::from(*load)));
         Some((giver, at?))
     })?;
-    let [giver, taker] = hands.get_disjoint_mut([giver, taker]).ok()?;
-    let slot = giver.holder.slots.remove(at);
+    let [giver, taker] = buckets.get_disjoint_mut([giver, taker]).ok()?;
+    let slot = giver.shard.slots.remove(at);
     taker.take(giver, slot);
     Some(())
 }

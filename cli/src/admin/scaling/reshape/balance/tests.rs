@@ -1,25 +1,25 @@
 //! Properties of balancing that hold for any loads and weights.
 
-use super::{Holder, Moves, moves};
+use super::{ShardLoad, Moves, moves};
 use capstan_proto::slot::{Slot, SlotRange};
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, prop_oneof, proptest};
 
-fn holders(all: Vec<(u32, Vec<u64>)>) -> Vec<Holder> {
+fn holders(all: Vec<(u32, Vec<u64>)>) -> Vec<ShardLoad> {
     let mut slots = Slot::all();
     let holder = |(weight, loads): (u32, Vec<u64>)| {
         let slots = loads.into_iter().map(|load| (slots.next().expect("a slot"), load));
-        Holder { weight, slots: slots.collect() }
+        ShardLoad { weight, slots: slots.collect() }
     };
     all.into_iter().map(holder).collect()
 }
 
-fn any(load: impl Strategy<Value = u64>) -> impl Strategy<Value = Vec<Holder>> {
+fn any(load: impl Strategy<Value = u64>) -> impl Strategy<Value = Vec<ShardLoad>> {
     let all = vec((0..4u32, vec(load, 0..40)), 1..7).prop_map(holders);
     all.prop_filter("somebody has a weight", |all| all.iter().any(|holder| holder.weight > 0))
 }
 
-fn after(before: &[Holder], moves: &Moves) -> Vec<Holder> {
+fn after(before: &[ShardLoad], moves: &Moves) -> Vec<ShardLoad> {
     let mut after = before.to_vec();
     for ((from, to), slots) in moves {
         for slot in slots {
@@ -31,11 +31,11 @@ fn after(before: &[Holder], moves: &Moves) -> Vec<Holder> {
     after
 }
 
-fn load(holder: &Holder) -> f64 {
+fn load(holder: &ShardLoad) -> f64 {
     holder.slots.iter().map(|(_, load)| *load as f64).sum()
 }
 
-fn share(all: &[Holder], holder: &Holder) -> f64 {
+fn share(all: &[ShardLoad], holder: &ShardLoad) -> f64 {
     let weights: u32 = all.iter().map(|holder| holder.weight).sum();
     all.iter().map(load).sum::<f64>() * f64::from(holder.weight) / f64::from(weights)
 }
@@ -65,7 +65,7 @@ proptest! {
         before in any(prop_oneof![10 => Just(0), 30 => 1..20u64, 1 => 100..5000u64]),
     ) {
         let after = after(&before, &moves(&before, 0.0));
-        let count = |all: &[Holder]| all.iter().map(|holder| holder.slots.len()).sum::<usize>();
+        let count = |all: &[ShardLoad]| all.iter().map(|holder| holder.slots.len()).sum::<usize>();
         assert_eq!(count(&after), count(&before));
         let heaviest = before.iter().flat_map(|holder| &holder.slots).map(|(_, load)| *load).max();
         for holder in &after {
@@ -76,7 +76,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_within_the_threshold_is_left_alone() {
+fn imbalance_within_the_threshold_causes_no_moves() {
     let all = holders(vec![(1, vec![1; 102]), (1, vec![1; 98])]);
     assert_eq!(moves(&all, 2.0), Moves::new());
     assert_eq!(moves(&all, 1.0)[&(0, 1)].len(), 2);
@@ -89,14 +89,14 @@ fn empty_slots_do_not_cut_a_run_into_pieces() {
 }
 
 #[test]
-fn beside_a_slot_that_outweighs_all_the_others_share_the_rest() {
+fn remaining_slots_are_balanced_around_one_dominant_slot() {
     let before = holders(vec![(1, vec![10_000]), (1, vec![1; 100]), (1, Vec::new())]);
     let loads: Vec<f64> = after(&before, &moves(&before, 2.0)).iter().map(load).collect();
     assert!(loads[0] == 10_000.0 && (loads[1] - loads[2]).abs() <= 2.0, "{loads:?}");
 }
 
 #[test]
-fn a_plan_that_was_interrupted_goes_on_with_its_other_moves_and_no_more() {
+fn interrupted_plan_resumes_with_only_its_remaining_moves() {
     let before = holders(vec![(1, vec![1; 50]), (1, vec![1; 50]), (1, Vec::new())]);
     let mut plan = moves(&before, 2.0);
     let done = plan.pop_first().into_iter().collect();

@@ -6,7 +6,7 @@
 //! waiting for a stalled replica until its removal is committed.
 
 use crate::log::follower::FollowerStatus;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch};
 use capstan_proto::in_sync::{InSyncSet, Member};
 use capstan_proto::rules::{Rule, Rules};
@@ -15,14 +15,14 @@ use capstan_proto::topology::Topology;
 use std::time::Duration;
 
 /// A longer gap between two reviews means that this process was suspended.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
+const SUSPEND_THRESHOLD: Duration = Duration::from_millis(250);
 /// The longest sampling period for "nearly caught up": a replica qualifies if it has the batch that was
 /// newest one or two periods ago. Clients may wait that long when it joins.
-const NEAR_MAX: Duration = Duration::from_millis(250);
+const CATCH_UP_PERIOD_MAX: Duration = Duration::from_millis(250);
 
 /// The parts of the cluster state that the primary of a strict shard needs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Orders {
+pub struct StrictParams {
     epoch: ShardEpoch,
     set: InSyncSet,
     /// The running replicas, each with whether the cluster state records it as in sync.
@@ -31,7 +31,7 @@ pub struct Orders {
     stall_limit: Duration,
 }
 
-impl Orders {
+impl StrictParams {
     /// Returns `None` unless this incarnation is the primary of a strict shard.
     #[must_use]
     pub fn of(topology: &Topology, node: NodeId, incarnation: Incarnation) -> Option<Self> {
@@ -70,13 +70,13 @@ struct Awaited {
     /// The newest batch that the replica has acknowledged in this epoch; 0 before its first acknowledgement.
     acked: u64,
     /// A batch that the replica has not acknowledged, and since when it has been outstanding.
-    owes: Option<(u64, Boot)>,
+    outstanding: Option<(u64, BootInstant)>,
     is_stalled: bool,
 }
 
 impl Awaited {
     const fn new(member: Member, stage: Stage, acked: u64) -> Self {
-        Self { member, stage, acked, owes: None, is_stalled: false }
+        Self { member, stage, acked, outstanding: None, is_stalled: false }
     }
 }
 
@@ -84,14 +84,14 @@ impl Awaited {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Tracker {
     rules: Rules,
-    orders: Option<Orders>,
+    params: Option<StrictParams>,
     awaited: Vec<Awaited>,
     proposal: Option<InSyncSet>,
-    last_look: Boot,
+    last_review: BootInstant,
     /// A replica that has acknowledged this batch has nearly caught up.
     near: u64,
     /// The next value of `near`, and the time at which that batch was the newest.
-    next_near: Option<(u64, Boot)>,
+    next_near: Option<(u64, BootInstant)>,
 }
 
 impl Tracker {
@@ -100,18 +100,18 @@ impl Tracker {
     pub fn new(rules: Rules) -> Self {
         Self {
             rules,
-            orders: None,
+            params: None,
             awaited: Vec::new(),
             proposal: None,
-            last_look: Boot::default(),
+            last_review: BootInstant::default(),
             near: 0,
             next_near: None,
         }
     }
 
     /// Applies a new cluster state. Call [`Self::review`] before reading any result.
-    pub fn follow(&mut self, orders: Option<Orders>) {
-        let before = self.orders.take();
+    pub fn follow(&mut self, orders: Option<StrictParams>) {
+        let before = self.params.take();
         if before.as_ref().map(|it| it.epoch) != orders.as_ref().map(|it| it.epoch) {
             *self = Self::new(self.rules);
         }
@@ -129,12 +129,12 @@ impl Tracker {
                 None => self.awaited.push(Awaited::new(*member, Stage::Bound, 0)),
             }
         }
-        self.orders = Some(orders);
+        self.params = Some(orders);
     }
 
     /// Records that a replica has acknowledged `batch` on a connection of `epoch` (I5).
     pub fn acked(&mut self, epoch: ShardEpoch, member: Member, batch: u64) {
-        if self.orders.as_ref().is_some_and(|orders| orders.epoch == epoch)
+        if self.params.as_ref().is_some_and(|orders| orders.epoch == epoch)
             && let Some(known) = self.awaited.iter_mut().find(|it| it.member == member)
         {
             known.acked = known.acked.max(batch);
@@ -143,15 +143,15 @@ impl Tracker {
 
     /// Decides which replicas join or leave the set. `newest` is the newest batch that a reply may depend on,
     /// and must be read after the result of the previous review took effect.
-    pub fn look(&mut self, followers: &[FollowerStatus], newest: u64, now: Boot) {
-        let Some(orders) = self.orders.take() else { return };
-        let looked = std::mem::replace(&mut self.last_look, now);
+    pub fn review(&mut self, followers: &[FollowerStatus], newest: u64, now: BootInstant) {
+        let Some(orders) = self.params.take() else { return };
+        let looked = std::mem::replace(&mut self.last_review, now);
         // A primary that was suspended has not read its replicas' acknowledgements yet, so it must not blame
         // them.
-        let was_paused = now.since(looked) > PAUSE_MIN;
+        let was_paused = now.since(looked) > SUSPEND_THRESHOLD;
         for it in &mut self.awaited {
-            let owed = it.owes.filter(|(batch, _)| it.acked < *batch && !was_paused);
-            it.owes = owed.or((it.acked < newest).then_some((newest, now)));
+            let owed = it.outstanding.filter(|(batch, _)| it.acked < *batch && !was_paused);
+            it.outstanding = owed.or((it.acked < newest).then_some((newest, now)));
             it.is_stalled = owed.is_some_and(|(_, since)| now.since(since) >= orders.stall_limit)
                 || !orders.is_running(it.member);
             if let Some((batch, _)) = owed.filter(|_| it.is_stalled) {
@@ -163,10 +163,10 @@ impl Tracker {
             }
         }
         self.awaited.retain(|it| it.stage == Stage::Bound || !it.is_stalled);
-        let near = self.near(newest, now, (orders.stall_limit / 4).min(NEAR_MAX));
+        let near = self.near(newest, now, (orders.stall_limit / 4).min(CATCH_UP_PERIOD_MAX));
         for follower in followers {
-            let member = Member { node: follower.who, incarnation: follower.incarnation };
-            let is_near = follower.is_level && follower.acked >= near.max(1);
+            let member = Member { node: follower.node, incarnation: follower.incarnation };
+            let is_near = follower.is_streaming && follower.acked >= near.max(1);
             match self.awaited.iter_mut().find(|it| it.member == member) {
                 // Its acknowledgement may have arrived just before it was added to `awaited`.
                 Some(known) => known.acked = known.acked.max(follower.acked),
@@ -177,12 +177,12 @@ impl Tracker {
             }
         }
         self.propose(&orders);
-        self.orders = Some(orders);
+        self.params = Some(orders);
     }
 
     /// Returns the batch that a replica must have before the primary waits for it. This lags behind `newest`,
     /// which a distant replica or one with a slow disk never reaches under steady writes.
-    fn near(&mut self, newest: u64, now: Boot, period: Duration) -> u64 {
+    fn near(&mut self, newest: u64, now: BootInstant, period: Duration) -> u64 {
         let Some((batch, since)) = self.next_near else {
             // When a shard becomes strict, its current followers qualify immediately, so that no write is
             // refused.
@@ -195,7 +195,7 @@ impl Tracker {
         self.near
     }
 
-    fn propose(&mut self, orders: &Orders) {
+    fn propose(&mut self, orders: &StrictParams) {
         for it in &mut self.awaited {
             if matches!(it.stage, Stage::Joining(batch) if it.acked >= batch)
                 && orders.replicas.contains(&(it.member, true))
@@ -215,14 +215,14 @@ impl Tracker {
     /// Returns whether this node is the primary of a strict shard.
     #[must_use]
     pub const fn is_strict(&self) -> bool {
-        self.orders.is_some()
+        self.params.is_some()
     }
 
     /// Returns the newest batch that all awaited replicas have acknowledged. Replies up to that batch may be
     /// sent.
     #[must_use]
     pub fn gate(&self) -> u64 {
-        let Some(orders) = self.orders.as_ref().filter(|_| self.rules.on(Rule::RepliesWaitForInSync)) else {
+        let Some(orders) = self.params.as_ref().filter(|_| self.rules.on(Rule::RepliesWaitForInSync)) else {
             return u64::MAX;
         };
         let counts = |it: &&Awaited| {
@@ -235,7 +235,7 @@ impl Tracker {
     /// Whether a write that passes the gate is on fewer replicas than `min-in-sync`.
     #[must_use]
     pub fn is_short(&self) -> bool {
-        self.orders.as_ref().is_some_and(|orders| self.awaited.len() < orders.min)
+        self.params.as_ref().is_some_and(|orders| self.awaited.len() < orders.min)
     }
 
     /// Returns whether fewer than `min-in-sync` awaited replicas are healthy, in which case new writes are
@@ -243,13 +243,13 @@ impl Tracker {
     #[must_use]
     pub fn refuses_writes(&self) -> bool {
         let healthy = self.awaited.iter().filter(|it| !it.is_stalled).count();
-        self.orders.as_ref().is_some_and(|orders| healthy < orders.min)
+        self.params.as_ref().is_some_and(|orders| healthy < orders.min)
     }
 
     /// Returns this primary's epoch and the proposed set, whose `revision` is the one that it should replace.
     #[must_use]
     pub fn proposal(&self) -> Option<(ShardEpoch, InSyncSet)> {
-        Some((self.orders.as_ref()?.epoch, self.proposal.clone()?))
+        Some((self.params.as_ref()?.epoch, self.proposal.clone()?))
     }
 }
 

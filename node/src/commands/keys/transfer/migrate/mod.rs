@@ -20,17 +20,17 @@
 //! * The command is inside EXEC. It is rejected, because lanes must not be held while waiting for another
 //!   server.
 
-mod journey;
+mod job;
 mod part;
 #[cfg(test)]
 mod tests;
 
-use crate::clients::answer::{IfLeft, Later};
+use crate::clients::answer::{OnDisconnect, DeferredReply};
 use crate::clients::outgoing::Address;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
 use crate::resp::Error;
-use journey::Journey;
+use job::MigrateJob;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,14 +40,14 @@ const KEY: usize = 3;
 /// The index of the first option.
 const OPTIONS: usize = 6;
 /// The timeout for each step with the target if the command's timeout is not positive.
-const PATIENCE: Duration = Duration::from_secs(1);
-const PATIENCE_MAX_MS: u64 = 24 * 60 * 60 * 1000;
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
+const TIMEOUT_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 /// The parsed arguments of MIGRATE.
-pub(super) struct Order {
+pub(super) struct MigrateArgs {
     to: Arc<Address>,
     /// The timeout for each step with the target.
-    patience: Duration,
+    timeout: Duration,
     /// COPY: keep the keys on this node.
     copy: bool,
     /// REPLACE: overwrite existing keys on the target.
@@ -88,7 +88,7 @@ pub(super) fn secrets(args: Args<'_>) -> Vec<usize> {
     options(args).flat_map(|at| at + 1..at + 1 + values(args, at)).collect()
 }
 
-impl Order {
+impl MigrateArgs {
     fn read(args: Args<'_>) -> Result<Self, Error> {
         let (mut copy, mut replace) = (false, false);
         let (mut user, mut password) = (None, None);
@@ -110,9 +110,9 @@ impl Order {
                 return Err(Error::err(text));
             }
         }
-        let patience = match u64::try_from(args.int(5)?) {
-            Err(_) | Ok(0) => PATIENCE,
-            Ok(ms) => Duration::from_millis(ms.min(PATIENCE_MAX_MS)),
+        let timeout = match u64::try_from(args.int(5)?) {
+            Err(_) | Ok(0) => TIMEOUT_DEFAULT,
+            Ok(ms) => Duration::from_millis(ms.min(TIMEOUT_MS_MAX)),
         };
         let to = Address {
             host: String::from_utf8_lossy(args.at(1)).into_owned(),
@@ -121,21 +121,21 @@ impl Order {
             db: args.int(4)?,
             login: password.map(|password| user.into_iter().chain([password]).map(Into::into).collect()),
         };
-        Ok(Self { to: Arc::new(to), patience, copy, replace })
+        Ok(Self { to: Arc::new(to), timeout, copy, replace })
     }
 }
 
 /// `MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key ...]`
 pub(super) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let order = Order::read(args)?;
+    let order = MigrateArgs::read(args)?;
     let there: Vec<Key<'_>> = args.keys().filter(|key| ctx.data.read(*key).is_some()).collect();
     if there.is_empty() {
         ctx.out.simple("NOKEY");
         return Ok(());
     }
     let core = ctx.core.me.upgrade().filter(|_| ctx.within.may_wait()).ok_or(Error::NotInMulti)?;
-    let mut journey = Journey::begin(core, order, &mut ctx.data, &there);
+    let mut journey = MigrateJob::begin(core, order, &mut ctx.data, &there);
     let first = journey.next_part(&mut ctx.data);
-    ctx.session.later = Some(Later::new(IfLeft::GoesOn, journey.run(first)));
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, journey.run(first)));
     Ok(())
 }

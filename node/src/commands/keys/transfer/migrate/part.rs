@@ -5,14 +5,14 @@ use crate::resp::{Reply, Resp};
 
 /// A part is full at this many bytes. A single larger value exceeds the limit, but is held in memory only
 /// once.
-const BYTES: usize = 1 << 20;
+const PART_BYTES_MAX: usize = 1 << 20;
 /// A part is full at this many keys, because the target's replies are not read while a part is being sent.
-const KEYS: usize = 1024;
+const PART_KEYS_MAX: usize = 1024;
 /// A value of at least this many bytes is sent from its own buffer, without being copied.
-const APART: usize = 64 * 1024;
+const LARGE_VALUE_BYTES: usize = 64 * 1024;
 
 /// A serialized key.
-struct Parcel {
+struct DumpedKey {
     key: Box<[u8]>,
     /// The time to live in milliseconds, or 0 for no expiry.
     ttl: u64,
@@ -23,7 +23,7 @@ struct Parcel {
 /// Keys that are sent together.
 #[derive(Default)]
 pub(super) struct Part {
-    parcels: Vec<Parcel>,
+    dumped: Vec<DumpedKey>,
     /// The index of each key among the command's keys.
     numbers: Vec<usize>,
     bytes: usize,
@@ -42,30 +42,30 @@ impl Part {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= BYTES || self.numbers.len() >= KEYS
+        self.bytes >= PART_BYTES_MAX || self.numbers.len() >= PART_KEYS_MAX
     }
 
     /// Returns whether packing the part would take too long for an I/O worker.
     pub(super) const fn is_heavy(&self) -> bool {
-        self.bytes >= APART
+        self.bytes >= LARGE_VALUE_BYTES
     }
 
     pub(super) fn add(&mut self, number: usize, key: &[u8], ttl: u64, payload: Vec<u8>) {
         self.bytes += key.len() + payload.len();
         self.numbers.push(number);
-        self.parcels.push(Parcel { key: key.into(), ttl, payload });
+        self.dumped.push(DumpedKey { key: key.into(), ttl, payload });
     }
 
     pub(super) fn pack(self, command: &str, replace: bool) -> Packed {
         let mut pieces = Vec::new();
         let mut out = Reply::over(Vec::new(), Resp::Two);
-        for Parcel { key, ttl, mut payload } in self.parcels {
+        for DumpedKey { key, ttl, mut payload } in self.dumped {
             payload::seal(&mut payload);
             out.array(if replace { 5 } else { 4 });
             out.bulk(command.as_bytes());
             out.bulk(&key);
             out.bulk(ttl.to_string().as_bytes());
-            if payload.len() < APART {
+            if payload.len() < LARGE_VALUE_BYTES {
                 out.bulk(&payload);
             } else {
                 out.raw(format!("${}\r\n", payload.len()).as_bytes());

@@ -2,10 +2,10 @@
 
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::framework::session::Session;
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
-use crate::dispatch::{Ran, Scratch, Step, run};
+use crate::dispatch::{RunSummary, Scratch, Step, run};
 use crate::resp::{Reply, Resp};
 use crate::store::{Change, Effect};
 use capstan_proto::slot::Slot;
@@ -16,23 +16,23 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 /// The mock server's response to a command.
-enum Act {
-    Say(&'static str),
-    Silence,
+enum MockResponse {
+    Reply(&'static str),
+    Ignore,
     Close,
 }
 
-const OK: Act = Act::Say("+OK");
+const OK: MockResponse = MockResponse::Reply("+OK");
 
 /// A mock target server.
 struct Peer {
     port: u16,
     /// The commands received, one per line and without payloads. `(new)` marks a new connection.
-    heard: Arc<Mutex<Vec<String>>>,
+    received: Arc<Mutex<Vec<String>>>,
 }
 
 impl Peer {
-    async fn start(act: impl Fn(&str) -> Act + Send + Sync + 'static) -> Self {
+    async fn start(act: impl Fn(&str) -> MockResponse + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("bound").port();
         let heard = Arc::new(Mutex::new(Vec::new()));
@@ -43,18 +43,18 @@ impl Peer {
                 tokio::spawn(serve(stream, act.clone(), notes.clone()));
             }
         });
-        Self { port, heard }
+        Self { port, received: heard }
     }
 
     /// Returns the commands received since the previous call.
-    fn heard(&self) -> Vec<String> {
-        std::mem::take(&mut self.heard.lock())
+    fn take_received(&self) -> Vec<String> {
+        std::mem::take(&mut self.received.lock())
     }
 }
 
 async fn serve(
     stream: TcpStream,
-    act: Arc<impl Fn(&str) -> Act + Send + Sync>,
+    act: Arc<impl Fn(&str) -> MockResponse + Send + Sync>,
     notes: Arc<Mutex<Vec<String>>>,
 ) {
     let mut stream = BufReader::new(stream);
@@ -62,9 +62,9 @@ async fn serve(
         let line = words.join(" ");
         notes.lock().push(line.clone());
         match act(&line) {
-            Act::Say(text) => stream.write_all(format!("{text}\r\n").as_bytes()).await.expect("it reads"),
-            Act::Silence => std::future::pending().await,
-            Act::Close => return,
+            MockResponse::Reply(text) => stream.write_all(format!("{text}\r\n").as_bytes()).await.expect("it reads"),
+            MockResponse::Ignore => std::future::pending().await,
+            MockResponse::Close => return,
         }
     }
 }
@@ -93,8 +93,8 @@ async fn number(stream: &mut BufReader<TcpStream>) -> io::Result<usize> {
 }
 
 /// Runs a command and waits for its deferred reply.
-async fn answer(desk: &mut Desk, line: &str) -> String {
-    let said = desk.say(line);
+async fn answer(desk: &mut TestNode, line: &str) -> String {
+    let said = desk.run_line(line);
     let Some(later) = desk.session.later.take() else { return said.trim_end_matches("\\r\\n").to_owned() };
     match later.answer.await.reply {
         Ok(reply) => String::from_utf8(reply.expect("a reply")).expect("text").trim_end().to_owned(),
@@ -106,10 +106,10 @@ async fn answer(desk: &mut Desk, line: &str) -> String {
 fn attempt(core: &NodeCore, line: &str) -> Result<String, Step> {
     let mut session = Session { authenticated: true, ..Session::default() };
     let (mut input, mut out) = (Input::default(), Reply::over(Vec::new(), Resp::Two));
-    input.room()[..line.len()].copy_from_slice(line.as_bytes());
+    input.free_space()[..line.len()].copy_from_slice(line.as_bytes());
     input.filled(line.len());
     let step =
-        Scratch::with(|scratch| run(core, &mut session, &mut input, &mut out, scratch, &mut Ran::default()));
+        Scratch::with(|scratch| run(core, &mut session, &mut input, &mut out, scratch, &mut RunSummary::default()));
     match step {
         Step::Drained => Ok(String::from_utf8_lossy(out.bytes()).trim_end().to_owned()),
         step => Err(step),
@@ -119,9 +119,9 @@ fn attempt(core: &NodeCore, line: &str) -> Result<String, Step> {
 #[tokio::test]
 async fn keys_are_restored_there_and_removed_here_over_one_connection() {
     let peer = Peer::start(|_| OK).await;
-    let mut desk = Desk::new();
+    let mut desk = TestNode::new();
     for line in ["SET a text", "SET b text EX 5", "SET c text", "SET d text"] {
-        desk.say(line);
+        desk.run_line(line);
     }
     let to = format!("MIGRATE 127.0.0.1 {}", peer.port);
     assert_eq!(answer(&mut desk, &format!("{to} a 3 1000")).await, "+OK");
@@ -136,72 +136,72 @@ async fn keys_are_restored_there_and_removed_here_over_one_connection() {
         "RESTORE c 0 <16> REPLACE",
         "RESTORE d 0 <16>",
     ];
-    assert_eq!(peer.heard(), heard);
-    assert_eq!(desk.say("KEYS *"), "*1\\r\\n$1\\r\\nd\\r\\n");
+    assert_eq!(peer.take_received(), heard);
+    assert_eq!(desk.run_line("KEYS *"), "*1\\r\\n$1\\r\\nd\\r\\n");
     // Different credentials, or a different database, need a separate connection.
     assert_eq!(answer(&mut desk, &format!("{to} d 3 1000 COPY AUTH x AUTH2 me secret")).await, "+OK");
     assert_eq!(answer(&mut desk, &format!("{to} d 4 1000")).await, "+OK");
     let heard =
         ["(new)", "AUTH me secret", "SELECT 3", "RESTORE d 0 <16>", "(new)", "SELECT 4", "RESTORE d 0 <16>"];
-    assert_eq!(peer.heard(), heard);
+    assert_eq!(peer.take_received(), heard);
 }
 
 #[tokio::test]
-async fn what_the_target_refuses_stays_and_the_rest_goes() {
+async fn keys_rejected_by_the_target_stay_and_the_rest_move() {
     let peer = Peer::start(|line| match line {
-        _ if line.starts_with("RESTORE b") => Act::Say("-BUSYKEY Target key name already exists."),
-        _ if line.starts_with("RESTORE c") => Act::Say("-ERR another"),
-        "SELECT 7" => Act::Say("-ERR DB index is out of range"),
+        _ if line.starts_with("RESTORE b") => MockResponse::Reply("-BUSYKEY Target key name already exists."),
+        _ if line.starts_with("RESTORE c") => MockResponse::Reply("-ERR another"),
+        "SELECT 7" => MockResponse::Reply("-ERR DB index is out of range"),
         _ => OK,
     })
     .await;
-    let mut desk = Desk::new();
-    desk.say("MSET a 1 b 2 c 3 d 4");
+    let mut desk = TestNode::new();
+    desk.run_line("MSET a 1 b 2 c 3 d 4");
     let to = format!("MIGRATE 127.0.0.1 {}", peer.port);
     let busy = "-ERR Target instance replied with error: BUSYKEY Target key name already exists.";
     assert_eq!(answer(&mut desk, &format!("{to} '' 0 1000 KEYS a b c d")).await, busy);
-    assert_eq!(desk.say("EXISTS a d"), ":0\\r\\n");
-    assert_eq!(desk.say("EXISTS b c"), ":2\\r\\n");
+    assert_eq!(desk.run_line("EXISTS a d"), ":0\\r\\n");
+    assert_eq!(desk.run_line("EXISTS b c"), ":2\\r\\n");
     let refused = "-ERR Target instance replied with error: ERR DB index is out of range";
     assert_eq!(answer(&mut desk, &format!("{to} b 7 1000")).await, refused);
-    assert_eq!(desk.say("EXISTS b"), ":1\\r\\n");
+    assert_eq!(desk.run_line("EXISTS b"), ":1\\r\\n");
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_goes_when_the_target_ends_or_falls_silent_in_the_middle() {
-    for (act, name) in [((|| Act::Close) as fn() -> Act, "closes"), (|| Act::Silence, "is silent")] {
+async fn acknowledged_keys_are_deleted_when_the_target_fails_midway() {
+    for (act, name) in [((|| MockResponse::Close) as fn() -> MockResponse, "closes"), (|| MockResponse::Ignore, "is silent")] {
         let peer = Peer::start(move |line| if line.starts_with("RESTORE b") { act() } else { OK }).await;
-        let mut desk = Desk::new();
-        desk.say("MSET a 1 b 2 c 3");
+        let mut desk = TestNode::new();
+        desk.run_line("MSET a 1 b 2 c 3");
         let line = format!("MIGRATE 127.0.0.1 {} '' 0 2000 KEYS a b c", peer.port);
         let reading = "-IOERR error or timeout reading to target instance";
         assert_eq!(answer(&mut desk, &line).await, reading, "{name}");
-        assert_eq!(desk.say("EXISTS a"), ":0\\r\\n", "{name}");
-        assert_eq!(desk.say("EXISTS b c"), ":2\\r\\n", "{name}");
+        assert_eq!(desk.run_line("EXISTS a"), ":0\\r\\n", "{name}");
+        assert_eq!(desk.run_line("EXISTS b c"), ":2\\r\\n", "{name}");
         assert_eq!(desk.core.targets.count(), 0, "{name}");
     }
 }
 
 #[tokio::test]
-async fn a_write_waits_for_a_key_under_way_and_a_read_does_not() {
-    let peer = Peer::start(|line| if line.starts_with("RESTORE b") { Act::Silence } else { OK }).await;
-    let mut desk = Desk::new();
-    desk.say("MSET a 1 b 2 c 3");
-    assert_eq!(desk.say(&format!("MIGRATE 127.0.0.1 {} a 0 60000", peer.port)), "");
+async fn write_waits_for_a_migrating_key_and_read_does_not() {
+    let peer = Peer::start(|line| if line.starts_with("RESTORE b") { MockResponse::Ignore } else { OK }).await;
+    let mut desk = TestNode::new();
+    desk.run_line("MSET a 1 b 2 c 3");
+    assert_eq!(desk.run_line(&format!("MIGRATE 127.0.0.1 {} a 0 60000", peer.port)), "");
     let core = desk.core.clone();
     assert_eq!(attempt(&core, "GET a\n").ok().as_deref(), Some("$1\r\n1"));
     assert_eq!(attempt(&core, "SET c 4\n").ok().as_deref(), Some("+OK"));
     let Err(Step::Moving(way)) = attempt(&core, "SET a 2\n") else { panic!("it waits") };
     let later = desk.session.later.take().expect("under way");
     let clock = core.engine.env.clock.clone();
-    let waiting = tokio::spawn(async move { way.passed(&*clock).await });
+    let waiting = tokio::spawn(async move { way.wait(&*clock).await });
     later.answer.await.reply.expect("moved");
     waiting.await.expect("told");
     assert_eq!(attempt(&core, "SET a 2 XX\n").ok().as_deref(), Some("$-1"), "it is gone, and nobody waits");
     // A write waits at most for the command's timeout. After that the key stays, whatever the target does.
-    assert_eq!(desk.say(&format!("MIGRATE 127.0.0.1 {} b 0 1", peer.port)), "");
+    assert_eq!(desk.run_line(&format!("MIGRATE 127.0.0.1 {} b 0 1", peer.port)), "");
     if let Err(Step::Moving(way)) = attempt(&core, "SET b 3\n") {
-        way.passed(&*core.engine.env.clock).await;
+        way.wait(&*core.engine.env.clock).await;
         while attempt(&core, "SET b 3\n").is_err() {
             tokio::task::yield_now().await;
         }
@@ -211,8 +211,8 @@ async fn a_write_waits_for_a_key_under_way_and_a_read_does_not() {
 }
 
 #[tokio::test]
-async fn a_key_that_was_changed_all_the_same_is_never_removed() {
-    let mut desk = Desk::new();
+async fn key_changed_during_migration_is_never_removed() {
+    let mut desk = TestNode::new();
     let core = desk.core.clone();
     let changing = move |line: &str| {
         if let Some(key) = line.strip_prefix("RESTORE ").and_then(|line| line.split(' ').next()) {
@@ -230,63 +230,63 @@ async fn a_key_that_was_changed_all_the_same_is_never_removed() {
         OK
     };
     let peer = Peer::start(changing).await;
-    desk.say("MSET changed old other old");
-    desk.say("SET expired old PX 1");
+    desk.run_line("MSET changed old other old");
+    desk.run_line("SET expired old PX 1");
     let to = format!("MIGRATE 127.0.0.1 {}", peer.port);
     let said = answer(&mut desk, &format!("{to} '' 0 1000 KEYS changed other")).await;
     assert!(said.starts_with("-ERR a key was changed while it was sent"), "{said}");
-    assert_eq!(desk.say("MGET changed other"), "*2\\r\\n$3\\r\\nnew\\r\\n$-1\\r\\n");
+    assert_eq!(desk.run_line("MGET changed other"), "*2\\r\\n$3\\r\\nnew\\r\\n$-1\\r\\n");
     assert_eq!(answer(&mut desk, &format!("{to} expired 0 1000")).await, "+OK", "it is gone anyway");
 }
 
 #[tokio::test]
-async fn a_connection_that_was_closed_while_nobody_used_it_is_replaced() {
+async fn closed_idle_connection_is_replaced() {
     let restored = Arc::new(Mutex::new(0));
     let peer = Peer::start(move |line| {
         let mut restored = restored.lock();
         *restored += usize::from(line.starts_with("RESTORE"));
         // Close the connection at the second RESTORE, as if it had timed out while idle.
-        if *restored == 2 && line.starts_with("RESTORE") { Act::Close } else { OK }
+        if *restored == 2 && line.starts_with("RESTORE") { MockResponse::Close } else { OK }
     })
     .await;
-    let mut desk = Desk::new();
-    desk.say("MSET a 1 b 2");
+    let mut desk = TestNode::new();
+    desk.run_line("MSET a 1 b 2");
     for key in ["a", "b"] {
         let line = format!("MIGRATE 127.0.0.1 {} {key} 0 1000", peer.port);
         assert_eq!(answer(&mut desk, &line).await, "+OK");
     }
-    assert_eq!(peer.heard().iter().filter(|line| *line == "(new)").count(), 2);
-    assert_eq!(desk.say("DBSIZE"), ":0\\r\\n");
+    assert_eq!(peer.take_received().iter().filter(|line| *line == "(new)").count(), 2);
+    assert_eq!(desk.run_line("DBSIZE"), ":0\\r\\n");
 }
 
 #[tokio::test]
 async fn many_keys_and_large_ones_go_in_parts() {
     let peer = Peer::start(|_| OK).await;
-    let mut desk = Desk::new();
+    let mut desk = TestNode::new();
     let large = vec![b'x'; 3 << 20];
     desk.run(&[b"SET", b"large", &large]);
     let keys: Vec<String> = (0..2500).map(|i| format!("key{i}")).collect();
     for key in &keys {
-        desk.say(&format!("SET {key} v"));
+        desk.run_line(&format!("SET {key} v"));
     }
     let line = format!("MIGRATE 127.0.0.1 {} '' 0 5000 KEYS large {}", peer.port, keys.join(" "));
     assert_eq!(answer(&mut desk, &line).await, "+OK");
-    assert_eq!(desk.say("DBSIZE"), ":0\\r\\n");
-    let heard = peer.heard();
+    assert_eq!(desk.run_line("DBSIZE"), ":0\\r\\n");
+    let heard = peer.take_received();
     assert_eq!(heard.len(), 2 + 1 + keys.len());
     // The payload is the uncompressed string plus its type, length, version and checksum.
     assert_eq!(heard[2], format!("RESTORE large 0 <{}>", large.len() + 1 + 5 + 10));
 }
 
 #[tokio::test]
-async fn nothing_is_sent_within_exec_or_where_nobody_listens() {
-    let mut desk = Desk::new();
-    desk.say("SET a 1");
+async fn migrate_fails_inside_exec_or_without_a_listener() {
+    let mut desk = TestNode::new();
+    desk.run_line("SET a 1");
     let writing = "-IOERR error or timeout writing to target instance";
     assert_eq!(answer(&mut desk, "MIGRATE 127.0.0.1 1 a 0 1000").await, writing);
     desk.within = Within::Exec;
     let refused = "-ERR Command not allowed inside a transaction";
     assert_eq!(answer(&mut desk, "MIGRATE 127.0.0.1 1 a 0 1000").await, refused);
     assert_eq!(answer(&mut desk, "MIGRATE 127.0.0.1 1 b 0 1000").await, "+NOKEY");
-    assert_eq!(desk.say("EXISTS a"), ":1\\r\\n");
+    assert_eq!(desk.run_line("EXISTS a"), ":1\\r\\n");
 }

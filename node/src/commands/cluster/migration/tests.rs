@@ -2,7 +2,7 @@
 
 use super::super::change::tests::on;
 use super::{redis, valkey};
-use crate::commands::test_harness::Desk;
+use crate::commands::test_harness::TestNode;
 use crate::view::samples::{moving, node, seen_by, unassign};
 
 const ARITY: &str = "wrong number of arguments for 'cluster|migration' command";
@@ -14,7 +14,7 @@ fn refused(byte: u8, line: &str) -> String {
     unassign(&mut topology, 300);
     let line = (1..5).fold(line.to_owned(), |line, n| line.replace(&format!("#{n}"), &node(n).to_string()));
     let error =
-        on(&Desk::new().core, &seen_by(byte, topology), &line, |asked| match asked.args.is(1, "MIGRATION") {
+        on(&TestNode::new().core, &seen_by(byte, topology), &line, |asked| match asked.args.is(1, "MIGRATION") {
             true => redis::import(asked.view, asked.args).err(),
             false => valkey::exports(asked.view, asked.args).err(),
         });
@@ -22,7 +22,7 @@ fn refused(byte: u8, line: &str) -> String {
 }
 
 #[test]
-fn an_import_is_refused_in_redis_words() {
+fn import_errors_match_redis() {
     for (byte, slots, text) in [
         (2, "1 2 3", ARITY),
         (2, "1 16384", "Invalid or out of range slot"),
@@ -40,7 +40,7 @@ fn an_import_is_refused_in_redis_words() {
 }
 
 #[test]
-fn an_export_is_refused_in_valkeys_words() {
+fn export_errors_match_valkey() {
     for (byte, rest, text) in [
         (2, "1 2", "syntax error"),
         (2, "1 2 NODE", "syntax error"),
@@ -66,8 +66,8 @@ fn an_export_is_refused_in_valkeys_words() {
 }
 
 #[test]
-fn without_a_move_there_is_nothing_to_show_or_to_cancel() {
-    let mut desk = Desk::new();
+fn status_and_cancel_find_nothing_when_no_migration_exists() {
+    let mut desk = TestNode::new();
     for (words, told) in [
         ("migration status all", "*0"),
         ("migration status id x", "*0"),
@@ -78,6 +78,6 @@ fn without_a_move_there_is_nothing_to_show_or_to_cancel() {
         ("getslotmigrations", "*0"),
         ("cancelslotmigrations", "-ERR No migrations ongoing"),
     ] {
-        assert!(desk.say(&format!("cluster {words}")).starts_with(told), "{words}");
+        assert!(desk.run_line(&format!("cluster {words}")).starts_with(told), "{words}");
     }
 }

@@ -1,16 +1,16 @@
 //! Valkey's CLUSTER MIGRATESLOTS, CANCELSLOTMIGRATIONS and GETSLOTMIGRATIONS. A migration is started and
 //! cancelled on the primary that owns the slots.
 
-use super::super::{named, slots};
+use super::super::{node_by_id, slots};
 use super::Field::{Number, Text};
-use super::{begin, cancel, cancellable, is_replica, later, listed, name, show, show_all, trouble};
+use super::{begin, cancel, cancellable, is_replica, later, format_ranges, name, show, show_all, error_text};
 use crate::commands::{Args, Ctx, Outcome};
-use crate::control::admin::{AdminError, Verb};
+use crate::control::admin::{AdminError, MetaRequest};
 use crate::control::propose::Proposer;
 use crate::engine::Engine;
 use crate::resp::{Error, Reply};
 use crate::view::View;
-use crate::view::moves::{Cause, Fate, Move, Side};
+use crate::view::moves::{Cause, MoveState, Move, Side};
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ pub(in crate::commands::cluster) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -
 }
 
 /// Starts each migration with a separate commit. If one is refused, cancels those already started.
-async fn begin_all(admin: &Proposer, verbs: Vec<Verb>) -> Result<(), AdminError> {
+async fn begin_all(admin: &Proposer, verbs: Vec<MetaRequest>) -> Result<(), AdminError> {
     let mut begun = Vec::new();
     for verb in verbs {
         match begin(admin, verb).await {
@@ -40,7 +40,7 @@ async fn begin_all(admin: &Proposer, verbs: Vec<Verb>) -> Result<(), AdminError>
     Ok(())
 }
 
-pub(super) fn exports(view: &View, args: Args<'_>) -> Result<Vec<Verb>, Error> {
+pub(super) fn exports(view: &View, args: Args<'_>) -> Result<Vec<MetaRequest>, Error> {
     if is_replica(view) {
         return Err(Error::err("Slot migration can only be used on primary nodes."));
     }
@@ -56,7 +56,7 @@ pub(super) fn exports(view: &View, args: Args<'_>) -> Result<Vec<Verb>, Error> {
             return Err(Error::err("Slot ranges in migrations overlap"));
         }
         let node = args.get(at + 1).filter(|_| args.is(at, "NODE")).ok_or(Error::Syntax)?;
-        verbs.push(Verb::Move { slots: SlotRange::of(&slots), from, to: target(view, node)? });
+        verbs.push(MetaRequest::Move { slots: SlotRange::of(&slots), from, to: target(view, node)? });
         at += 2;
     }
     Ok(verbs)
@@ -80,7 +80,7 @@ fn ranges(args: Args<'_>, at: &mut usize) -> Result<BTreeSet<Slot>, Error> {
         let run = SlotRange { first, last };
         let twice = run.slots().find(|slot| !all.insert(*slot));
         if let Some(before) = twice.and_then(|slot| runs.iter().find(|before| before.has(slot))) {
-            let before = listed(&[*before]);
+            let before = format_ranges(&[*before]);
             return Err(Error::err(format!(
                 "Slot range {first}-{last} overlaps with previous range {before}."
             )));
@@ -103,7 +103,7 @@ fn source(view: &View, slots: &BTreeSet<Slot>) -> Result<ShardId, Error> {
 }
 
 fn target(view: &View, id: &[u8]) -> Result<ShardId, Error> {
-    let row = named(view, id).map_err(|_| {
+    let row = node_by_id(view, id).map_err(|_| {
         let what = if id.len() == 40 { "Unknown" } else { "Invalid" };
         Error::err(format!("{what} node name: {}", String::from_utf8_lossy(&id[..id.len().min(128)])))
     })?;
@@ -117,7 +117,7 @@ fn target(view: &View, id: &[u8]) -> Result<ShardId, Error> {
 /// `CLUSTER CANCELSLOTMIGRATIONS`
 pub(in crate::commands::cluster) fn cancel_all(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     const NONE: &str = "No migrations ongoing";
-    let moves = cancellable(&ctx.core.engine, |it| it.side == Side::Gives);
+    let moves = cancellable(&ctx.core.engine, |it| it.side == Side::Source);
     if moves.is_empty() {
         return Err(Error::err(NONE));
     }
@@ -138,26 +138,26 @@ fn job(core: &Engine, out: &mut Reply, shown: &Move) {
     let [source, target] = shown.primaries.map(|node| node.to_string());
     let [begun, changed] = [shown.begun, shown.ended.unwrap_or(shown.begun)].map(|at| (at.0 / 1000) as i64);
     let (operation, under_way) = match shown.side {
-        Side::Gives => ("EXPORT", "snapshotting"),
-        Side::Takes => ("IMPORT", "receiving-snapshot"),
+        Side::Source => ("EXPORT", "snapshotting"),
+        Side::Target => ("IMPORT", "receiving-snapshot"),
     };
-    let state = match shown.fate {
-        Fate::UnderWay => under_way,
-        Fate::Arrived => "success",
-        Fate::Undone if matches!(shown.cause, Some(Cause::Failed(_))) => "failed",
-        Fate::Undone => "cancelled",
+    let state = match shown.state {
+        MoveState::Running => under_way,
+        MoveState::Completed => "success",
+        MoveState::Aborted if matches!(shown.cause, Some(Cause::Failed(_))) => "failed",
+        MoveState::Aborted => "cancelled",
     };
     let fields = [
         ("name", Text(&name(shown.migration.id))),
         ("operation", Text(operation)),
-        ("slot_ranges", Text(&listed(&shown.migration.slots))),
+        ("slot_ranges", Text(&format_ranges(&shown.migration.slots))),
         ("target_node", Text(&target)),
         ("source_node", Text(&source)),
         ("create_time", Number(begun)),
         ("last_update_time", Number(changed)),
         ("last_ack_time", Number(changed)),
         ("state", Text(state)),
-        ("message", Text(&trouble(core, shown))),
+        ("message", Text(&error_text(core, shown))),
         // Capstan neither forks nor keeps a buffer for a migration.
         ("cow_size", Number(0)),
         ("remaining_repl_size", Number(0)),

@@ -3,7 +3,7 @@
 
 use super::Engine;
 use crate::config::Key;
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::GroupId;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::Topology;
@@ -32,7 +32,7 @@ impl Adoption {
 
 /// Why an adoption failed.
 #[derive(Debug, thiserror::Error)]
-pub enum NotAdopted {
+pub enum AdoptionError {
     /// The directory cannot be written, or the list of servers is malformed.
     #[error(transparent)]
     Failed(#[from] Box<dyn std::error::Error + Send + Sync>),
@@ -41,21 +41,21 @@ pub enum NotAdopted {
     NoControl,
 }
 
-type Order = (Adoption, oneshot::Sender<Result<(), NotAdopted>>);
+type AdoptionRequest = (Adoption, oneshot::Sender<Result<(), AdoptionError>>);
 
 /// The node's binding to a meta group, shared by the peer port and the control layer.
 #[derive(Debug, Default)]
-pub struct Allegiance {
+pub struct GroupBinding {
     /// The group that has adopted this node, if one has.
     pub adopter: watch::Sender<Option<GroupId>>,
     /// The channel for adoption requests, set once the control layer runs.
-    pub orders: OnceLock<mpsc::Sender<Order>>,
+    pub requests: OnceLock<mpsc::Sender<AdoptionRequest>>,
     /// The newest cluster state from the watch stream. Unset until this incarnation has registered.
     pub seen: OnceLock<watch::Receiver<Arc<Topology>>>,
     leases_end: AtomicU64,
 }
 
-impl Allegiance {
+impl GroupBinding {
     /// Returns the group that last adopted this node.
     pub fn adopter(&self) -> Option<GroupId> {
         *self.adopter.borrow()
@@ -63,26 +63,26 @@ impl Allegiance {
 
     /// Returns the latest time at which any node's lease may expire, based on the lease durations that this
     /// incarnation has seen (rule `delay-shorter-lease`).
-    pub(crate) fn leases_end(&self) -> Boot {
-        Boot(self.leases_end.load(Relaxed))
+    pub(crate) fn leases_end(&self) -> BootInstant {
+        BootInstant(self.leases_end.load(Relaxed))
     }
 
     /// Records that a lease granted to some node may last until `until`.
-    pub fn leases_may_last(&self, until: Boot) {
+    pub fn extend_leases_end(&self, until: BootInstant) {
         self.leases_end.fetch_max(until.0, Relaxed);
     }
 
     /// Builds the request field that restricts a request to the meta group `group`.
-    pub fn obeys(&self, group: GroupId) -> v1::Obeyed {
+    pub fn expected_group(&self, group: GroupId) -> v1::Obeyed {
         v1::Obeyed { group: group.0.to_vec().into(), adopted: self.adopter().is_some() }
     }
 }
 
 /// Binds this node to `group`, for this and all later incarnations.
-pub(crate) async fn obey(core: &Engine, group: GroupId, servers: String) -> Result<(), NotAdopted> {
+pub(crate) async fn switch_group(core: &Engine, group: GroupId, servers: String) -> Result<(), AdoptionError> {
     let adoption = Adoption { group, servers, instead_of: core.config.text(Key::Meta).to_string() };
-    let orders = core.allegiance.orders.get().ok_or(NotAdopted::NoControl)?;
+    let orders = core.group_binding.requests.get().ok_or(AdoptionError::NoControl)?;
     let (done, outcome) = oneshot::channel();
-    orders.send((adoption, done)).await.map_err(|_| NotAdopted::NoControl)?;
-    outcome.await.unwrap_or(Err(NotAdopted::NoControl))
+    orders.send((adoption, done)).await.map_err(|_| AdoptionError::NoControl)?;
+    outcome.await.unwrap_or(Err(AdoptionError::NoControl))
 }

@@ -3,26 +3,26 @@
 //! A stalled disk returns no error. It is recognized by its lack of progress: writes are pending, and none
 //! has completed since the previous poll.
 
-use super::journal::Work;
-use capstan_proto::env::Boot;
+use super::journal::WriteProgress;
+use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
 /// The disk's progress as of the previous poll.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Hang {
-    ended: u64,
-    since: Option<Boot>,
+pub(super) struct StallDetector {
+    completed: u64,
+    since: Option<BootInstant>,
 }
 
-impl Hang {
+impl StallDetector {
     /// Records the journal's progress, and returns how long writes have been pending without any completing.
-    pub(super) fn look(&mut self, work: Work, now: Boot) -> Duration {
-        if work.open == 0 {
+    pub(super) fn poll(&mut self, work: WriteProgress, now: BootInstant) -> Duration {
+        if work.pending == 0 {
             self.since = None;
-        } else if self.since.is_none() || work.ended != self.ended {
+        } else if self.since.is_none() || work.completed != self.completed {
             self.since = Some(now);
         }
-        self.ended = work.ended;
+        self.completed = work.completed;
         self.since.map_or(Duration::ZERO, |since| now.since(since))
     }
 }
@@ -32,10 +32,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_hangs_while_something_waits_and_nothing_is_answered() {
-        let mut hang = Hang::default();
+    fn disk_is_stalled_while_writes_are_pending_and_none_completes() {
+        let mut hang = StallDetector::default();
         let mut look =
-            |open, ended, ms: u64| hang.look(Work { open, ended }, Boot(ms * 1_000_000)).as_millis();
+            |open, ended, ms: u64| hang.poll(WriteProgress { pending: open, completed: ended }, BootInstant(ms * 1_000_000)).as_millis();
         assert_eq!((look(0, 0, 0), look(0, 0, 900)), (0, 0), "nothing to do");
         assert_eq!((look(2, 0, 1000), look(3, 0, 1700)), (0, 700));
         assert_eq!((look(2, 1, 1800), look(2, 5, 1900)), (0, 0), "it is busy, and moves");

@@ -15,77 +15,77 @@ use crate::commands::framework::Flags;
 use crate::commands::framework::lookup::Command;
 use crate::core::NodeCore;
 use crate::resp::{Reply, Resp};
-use crate::view::notices::{Board, Heard};
-use capstan_proto::env::{Boot, Clock};
+use crate::view::notices::{Board, NoticeCursor};
+use capstan_proto::env::{BootInstant, Clock};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// Name prefixes of the client libraries that pool idle connections.
-const POOLING: [&str; 3] = ["redis-py", "go-redis", "jedis"];
+const POOLING_LIBRARIES: [&str; 3] = ["redis-py", "go-redis", "jedis"];
 /// Name prefixes of the client libraries that any notification would harm.
-const SPARED: [&str; 1] = ["node-redis"];
+const EXCLUDED_LIBRARIES: [&str; 1] = ["node-redis"];
 /// How long to wait for the library's name. Libraries enable notifications before they send their name.
-const NAMED_WITHIN: Duration = Duration::from_secs(1);
+const LIBRARY_NAME_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of times that a client is notified without sending a command. It may not be reading, so
 /// further notifications wait for its next command.
 const UNANSWERED_MAX: u32 = 128;
 
 /// When a client may be sent notifications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reads {
+enum NotifyWhen {
     /// At any time. Pushes to an idle client wait until `from`, in case its library name arrives and changes
     /// the mode.
-    Always { from: Boot },
+    Always { from: BootInstant },
     /// Only just before a reply.
-    Replies,
+    BeforeReplies,
     Never,
 }
 
 /// The state of a connection that has enabled maintenance notifications.
-pub struct Listening {
+pub struct NoticeSubscription {
     clock: Arc<dyn Clock>,
     board: watch::Receiver<Board>,
-    heard: Heard,
-    reads: Reads,
+    sent: NoticeCursor,
+    when: NotifyWhen,
     unanswered: u32,
     /// Whether the replies to the pipeline that enabled notifications have yet to be sent.
     is_new: bool,
 }
 
-impl std::fmt::Debug for Listening {
+impl std::fmt::Debug for NoticeSubscription {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NoticeSubscription").field("when", &self.reads).finish_non_exhaustive()
+        f.debug_struct("NoticeSubscription").field("when", &self.when).finish_non_exhaustive()
     }
 }
 
-impl Listening {
+impl NoticeSubscription {
     /// Subscribes to notifications. The client is also notified of migrations and failovers that are already
     /// in progress.
     pub(crate) fn new(core: &NodeCore, is_tls: bool) -> Self {
         let mut board = core.control.notices.subscribe();
         board.mark_changed();
-        let mut heard = board.borrow().newcomer();
-        heard.is_tls = is_tls;
-        let reads = Reads::Always { from: core.now().after(NAMED_WITHIN) };
-        Self { clock: Arc::clone(&core.engine.env.clock), board, heard, reads, unanswered: 0, is_new: true }
+        let mut sent = board.borrow().new_cursor();
+        sent.is_tls = is_tls;
+        let reads = NotifyWhen::Always { from: core.now().after(LIBRARY_NAME_WAIT) };
+        Self { clock: Arc::clone(&core.engine.env.clock), board, sent, when: reads, unanswered: 0, is_new: true }
     }
 
     /// Chooses when to notify the client from the name of its library. An empty `name` changes nothing.
-    pub(crate) fn library_is(&mut self, name: &str) {
-        if SPARED.iter().any(|spared| name.starts_with(spared)) {
-            self.reads = Reads::Never;
-        } else if POOLING.iter().any(|pooling| name.starts_with(pooling)) {
-            self.reads = Reads::Replies;
+    pub(crate) fn set_library(&mut self, name: &str) {
+        if EXCLUDED_LIBRARIES.iter().any(|spared| name.starts_with(spared)) {
+            self.when = NotifyWhen::Never;
+        } else if POOLING_LIBRARIES.iter().any(|pooling| name.starts_with(pooling)) {
+            self.when = NotifyWhen::BeforeReplies;
         } else if !name.is_empty() {
-            self.reads = Reads::Always { from: Boot::default() };
+            self.when = NotifyWhen::Always { from: BootInstant::default() };
         }
     }
 
     /// Waits until there may be new notifications for an idle client, and returns them as encoded pushes.
     /// Cancel safe.
-    pub(crate) async fn unasked(&mut self) -> Vec<u8> {
-        let Reads::Always { from } = self.reads else { return std::future::pending().await };
+    pub(crate) async fn idle_pushes(&mut self) -> Vec<u8> {
+        let NotifyWhen::Always { from } = self.when else { return std::future::pending().await };
         if self.unanswered >= UNANSWERED_MAX || self.board.changed().await.is_err() {
             return std::future::pending().await;
         }
@@ -100,10 +100,10 @@ impl Listening {
 
     /// Returns the pushes to send before the replies to a pipeline, if any. `last_command` is the id of the
     /// pipeline's last command.
-    pub(crate) fn ahead_of(&mut self, last_command: Option<Command>, is_held: bool) -> Option<Vec<u8>> {
+    pub(crate) fn pushes_before_replies(&mut self, last_command: Option<Command>, is_held: bool) -> Option<Vec<u8>> {
         self.unanswered = 0;
         // The first replies may include the one to HELLO 3, which no push may precede.
-        if std::mem::take(&mut self.is_new) || self.reads == Reads::Never {
+        if std::mem::take(&mut self.is_new) || self.when == NotifyWhen::Never {
             return None;
         }
         if !is_held && !self.board.has_changed().ok()? {
@@ -115,9 +115,9 @@ impl Listening {
 
     fn pushes(&mut self, is_held: bool) -> Vec<u8> {
         let (board, mut out) = (self.board.borrow_and_update(), Reply::over(Vec::new(), Resp::Three));
-        board.tell_ends(&mut self.heard, &mut out);
-        if self.reads != Reads::Replies || is_held {
-            board.tell_beginnings(&mut self.heard, &mut out);
+        board.write_ends(&mut self.sent, &mut out);
+        if self.when != NotifyWhen::BeforeReplies || is_held {
+            board.write_starts(&mut self.sent, &mut out);
         }
         out.into_bytes()
     }
@@ -126,61 +126,61 @@ impl Listening {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::test_harness::Desk;
+    use crate::commands::test_harness::TestNode;
     use crate::view::samples::{arrived, moving};
     use crate::view::samples::{cluster, seen_by};
 
-    fn listening(library: &str) -> (Arc<NodeCore>, Listening) {
-        let core = Arc::clone(&Desk::new().core);
-        let mut listening = Listening::new(&core, false);
-        listening.library_is(library);
+    fn listening(library: &str) -> (Arc<NodeCore>, NoticeSubscription) {
+        let core = Arc::clone(&TestNode::new().core);
+        let mut listening = NoticeSubscription::new(&core, false);
+        listening.set_library(library);
         assert_eq!(ahead(&mut listening, b"client", false), "");
         (core, listening)
     }
 
-    fn ahead(listening: &mut Listening, command: &[u8], is_held: bool) -> String {
+    fn ahead(listening: &mut NoticeSubscription, command: &[u8], is_held: bool) -> String {
         let command = crate::commands::table().command(command);
-        String::from_utf8_lossy(&listening.ahead_of(command, is_held).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&listening.pushes_before_replies(command, is_held).unwrap_or_default()).into_owned()
     }
 
-    async fn is_told(listening: &mut Listening) -> bool {
-        let unasked = tokio::task::unconstrained(listening.unasked());
+    async fn is_notified(listening: &mut NoticeSubscription) -> bool {
+        let unasked = tokio::task::unconstrained(listening.idle_pushes());
         tokio::time::timeout(Duration::ZERO, unasked).await.is_ok()
     }
 
     #[tokio::test]
-    async fn a_pool_hears_of_a_beginning_while_it_is_held_and_of_the_end_with_a_reply_about_data() {
+    async fn pool_gets_start_notice_while_paused_and_end_notice_with_a_data_reply() {
         let (core, mut pool) = listening("go-redis(,go1.26)");
         let [before, during, after] = [cluster(), moving(1), arrived()].map(|state| seen_by(1, state));
         core.control.notices.send_if_modified(|board| board.follow(&before, &during));
         assert_eq!(ahead(&mut pool, b"blpop", false), "");
         assert!(ahead(&mut pool, b"get", true).contains("SMIGRATING"));
         core.control.notices.send_if_modified(|board| board.follow(&during, &after));
-        assert!(!is_told(&mut pool).await);
+        assert!(!is_notified(&mut pool).await);
         assert_eq!(ahead(&mut pool, b"cluster", false), "");
         assert!(ahead(&mut pool, b"get", false).contains("SMIGRATED"));
     }
 
     #[tokio::test]
-    async fn node_redis_is_told_nothing() {
+    async fn node_redis_gets_no_notifications() {
         let (core, mut spared) = listening("node-redis(tag)");
         let [before, during, after] = [cluster(), moving(1), arrived()].map(|state| seen_by(1, state));
         for (from, to) in [(&before, &during), (&during, &after)] {
             core.control.notices.send_if_modified(|board| board.follow(from, to));
-            assert!(!is_told(&mut spared).await);
+            assert!(!is_notified(&mut spared).await);
             assert_eq!(ahead(&mut spared, b"get", true), "");
         }
     }
 
     #[tokio::test]
-    async fn pushes_do_not_pile_up_for_a_client_that_is_silent() {
+    async fn pushes_do_not_pile_up_for_an_idle_client() {
         let (core, mut silent) = listening("Lettuce");
         let [before, after] = [cluster(), arrived()].map(|state| seen_by(1, state));
         for told in 0..=UNANSWERED_MAX {
             core.control.notices.send_if_modified(|board| board.follow(&before, &after));
-            assert_eq!(is_told(&mut silent).await, told < UNANSWERED_MAX);
+            assert_eq!(is_notified(&mut silent).await, told < UNANSWERED_MAX);
         }
         ahead(&mut silent, b"ping", false);
-        assert!(is_told(&mut silent).await);
+        assert!(is_notified(&mut silent).await);
     }
 }

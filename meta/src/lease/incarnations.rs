@@ -7,19 +7,19 @@
 //! the check until the outcome is known (rules `stop-granting-first` and `death-needs-proof`).
 
 use super::{Holder, LeaseTable};
-use capstan_proto::env::Boot;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
 use std::time::Duration;
 
 impl LeaseTable {
     /// Returns the time until the last lease that this incarnation may hold expires.
     #[must_use]
-    pub fn left_of_life(
+    pub fn remaining_lease(
         &self,
         node: NodeId,
         incarnation: Incarnation,
         ttl_max: Duration,
-        now: Boot,
+        now: BootInstant,
     ) -> Duration {
         self.left(|holder| holder.node == node && holder.incarnation == incarnation, ttl_max, now)
     }
@@ -27,14 +27,14 @@ impl LeaseTable {
     /// Stops granting to an incarnation in every role, including roles that it takes later (rule
     /// `stop-granting-first`). If it may still hold a lease, returns the remaining time instead. Each
     /// successful call must be matched by a call to [`LeaseTable::resume_incarnation`].
-    pub fn stop_life(
+    pub fn stop_incarnation(
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
         ttl_max: Duration,
-        now: Boot,
+        now: BootInstant,
     ) -> Result<(), Duration> {
-        let left = self.left_of_life(node, incarnation, ttl_max, now);
+        let left = self.remaining_lease(node, incarnation, ttl_max, now);
         if !left.is_zero() {
             return Err(left);
         }
@@ -44,7 +44,7 @@ impl LeaseTable {
 
     /// Ends one stop of an incarnation, whose proposal was settled and applied by version `after`. If the
     /// incarnation is still current and no other stop remains, it may get grants again.
-    pub fn life_stays(&mut self, node: NodeId, incarnation: Incarnation, after: Version) {
+    pub fn resume_incarnation(&mut self, node: NodeId, incarnation: Incarnation, after: Version) {
         self.floor = self.floor.max(after);
         if let Some(count) = self.leaving.get_mut(&(node, incarnation)) {
             *count -= 1;
@@ -62,7 +62,7 @@ impl LeaseTable {
     }
 
     /// Removes the leases of an incarnation whose exit has been proved (rule `death-needs-proof`).
-    pub fn life_ended(&mut self, node: NodeId, incarnation: Incarnation) {
+    pub fn incarnation_exited(&mut self, node: NodeId, incarnation: Incarnation) {
         let holders = self.leases_of(node).map(|(holder, _)| *holder);
         for ended in holders.filter(|holder| holder.incarnation == incarnation).collect::<Vec<_>>() {
             self.leases.remove(&ended);
@@ -71,7 +71,7 @@ impl LeaseTable {
 
     /// Returns the leases of all incarnations of `node`. This is a range scan, because holders sort by node
     /// first.
-    pub(super) fn leases_of(&self, node: NodeId) -> impl Iterator<Item = (&Holder, &Boot)> {
+    pub(super) fn leases_of(&self, node: NodeId) -> impl Iterator<Item = (&Holder, &BootInstant)> {
         let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
         let lowest = Holder { node, incarnation, shard: ShardId([0; 20]), epoch: ShardEpoch(0) };
         self.leases.range(lowest..).take_while(move |(holder, _)| holder.node == node)

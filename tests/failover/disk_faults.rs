@@ -1,9 +1,9 @@
 //! Tests of full, read-only, failing, slow or hung disks under load. Reads continue, and a replica with a
 //! working disk takes over. If there is none, writes get an error with the reason. Recovery is automatic.
 
-use crate::cluster::{Asked, Cluster, now};
+use crate::cluster::{ClusterAdmin, Cluster, now};
 use crate::device::apart;
-use crate::load::{Load, REPLY_WITHIN};
+use crate::load::{Load, REPLY_TIMEOUT};
 use crate::pauses::address;
 use crate::returns::fill;
 use crate::talk::{Talk, ask};
@@ -13,7 +13,7 @@ use capstan_tests::dev::Shape;
 use capstan_tests::wire::Wire;
 use std::time::Duration;
 
-const TOLD: Disks = Disks::Ailing("everysec");
+const INJECTED: Disks = Disks::Faulty("everysec");
 const REAL: Disks = Disks::Devices("everysec");
 
 fn ails(cluster: &Wired, port: u16, how: &str) {
@@ -32,13 +32,13 @@ fn races(port: u16) {
     assert_eq!(ask(port, &format!("CONFIG SET disk-patience {patience} disk-timeout 3600000")), "+OK");
 }
 
-fn says(cluster: &impl Asked, verb: &[&str], what: &str) {
+fn says(cluster: &impl ClusterAdmin, verb: &[&str], what: &str) {
     cluster.wait(what, || cluster.printed(verb).contains(what));
 }
 
 /// Whether a write is answered like this. One that is caught with a worker is not waited for.
 fn write_gets(port: u16, reply: &str) -> bool {
-    let mut client = Wire::with_timeout(address(port), REPLY_WITHIN).expect("it listens");
+    let mut client = Wire::with_timeout(address(port), REPLY_TIMEOUT).expect("it listens");
     client.tell("INCR written").is_ok_and(|got| got.starts_with(reply))
 }
 
@@ -92,28 +92,28 @@ fn both_disks_are(disks: Disks, how: &str) {
 }
 
 #[test]
-fn a_full_disk_hands_its_shard_over_and_the_last_one_refuses_writes_until_there_is_room() {
-    both_disks_are(TOLD, "full");
+fn full_disk_hands_over_and_the_last_one_refuses_writes_until_freed() {
+    both_disks_are(INJECTED, "full");
 }
 
 #[test]
 fn a_disk_that_is_read_only_hands_its_shard_over() {
-    both_disks_are(TOLD, "read-only");
+    both_disks_are(INJECTED, "read-only");
 }
 
 #[test]
 fn a_disk_that_fails_hands_its_shard_over() {
-    both_disks_are(TOLD, "failing");
+    both_disks_are(INJECTED, "failing");
 }
 
 #[test]
 fn a_disk_that_hangs_hands_its_shard_over() {
-    both_disks_are(TOLD, "hung");
+    both_disks_are(INJECTED, "hung");
 }
 
 #[test]
 fn a_slow_disk_is_no_reason_for_a_failover() {
-    under_load(TOLD, |cluster, load| {
+    under_load(INJECTED, |cluster, load| {
         let before = cluster.shard(1);
         assert_eq!(ask(before.primary, "CONFIG SET disk-patience 3000"), "+OK");
         ails(cluster, before.primary, "slow");
@@ -127,8 +127,8 @@ fn a_slow_disk_is_no_reason_for_a_failover() {
 }
 
 #[test]
-fn a_file_system_that_freezes_under_a_worker_hands_its_shard_over_and_reads_go_on() {
-    both_disks_are(TOLD, "frozen");
+fn frozen_file_system_hands_its_shard_over_and_reads_continue() {
+    both_disks_are(INJECTED, "frozen");
 }
 
 #[test]
@@ -140,8 +140,8 @@ fn on_real_devices_a_freeze_is_survived_and_a_node_starts_without_room() {
 }
 
 #[test]
-fn a_hiccup_of_all_disks_brings_neither_a_failover_nor_an_error_and_holds_no_transaction_that_reads() {
-    let cluster = Wired::on(Disks::Ailing("always"), 1, 1, Links::Direct);
+fn brief_stall_of_all_disks_causes_no_failover_error_or_blocked_read() {
+    let cluster = Wired::on(Disks::Faulty("always"), 1, 1, Links::Direct);
     if !cluster.can_ail() {
         return;
     }
@@ -168,8 +168,8 @@ fn a_hiccup_of_all_disks_brings_neither_a_failover_nor_an_error_and_holds_no_tra
 }
 
 #[test]
-fn slots_move_to_a_shard_whose_replica_has_a_sick_disk() {
-    let cluster = Wired::on(TOLD, 2, 1, Links::Direct);
+fn slots_move_to_a_shard_whose_replica_has_a_failed_disk() {
+    let cluster = Wired::on(INJECTED, 2, 1, Links::Direct);
     if cluster.can_ail() {
         let (from, to) = (cluster.shard(1), cluster.shard(2));
         assert_eq!(ask(from.primary, &format!("SET {} moved", crate::talk::key_in(0))), "+OK");
@@ -199,11 +199,11 @@ fn starts_without_room(disks: Disks) {
 
 #[test]
 fn a_node_starts_on_a_full_disk_and_serves_reads() {
-    starts_without_room(TOLD);
+    starts_without_room(INJECTED);
 }
 
 #[test]
-fn dev_goes_on_without_a_node_whose_data_is_damaged_and_status_says_what_is() {
+fn dev_runs_on_when_a_node_has_damaged_data_and_status_reports_it() {
     let mut cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 1 });
     let shard = cluster.shard(1);
     fill(&shard, "old", 200);

@@ -2,14 +2,14 @@
 
 use super::committed::{Committed, life, registration};
 use super::step::{Failover, Step};
-use super::world::{B, Hold, Leader, Process, Proposed, SHARD, Story, TTL, World};
+use super::world::{B, Hold, Leader, Process, Proposed, SHARD, Scenario, TTL, World};
 use capstan_meta::lease::{Heartbeat, Holder, NodeStatus, Read, StreamId, Verdict};
-use capstan_meta::planner::{self, Asked, Decision, Promotion, Said, View};
+use capstan_meta::planner::{self, PositionQuery, Decision, Promotion, LastHeartbeat, View};
 use capstan_meta::state::{Body, Consent, Fence, LeaseOver, Promote};
 use capstan_node::control::handover::outcome::{self, AttemptOutcome};
 use capstan_node::view::lease::{Grant, Lead, StreamNumber};
-use capstan_node::view::role::Duty;
-use capstan_proto::env::Boot;
+use capstan_node::view::role::ShardRole;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, Position};
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::{Addresses, Topology};
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 impl Leader {
     /// What `controller/leader_state.rs` does before each look.
-    fn tidy(&mut self, topology: &Topology, now: Boot) {
+    fn tidy(&mut self, topology: &Topology, now: BootInstant) {
         let shard = &topology.shards[&SHARD];
         let holder = planner::holder(shard);
         self.asked.retain(|_, asked| asked.old == holder);
@@ -28,11 +28,11 @@ impl Leader {
         }
         let primary = &topology.nodes[&shard.primary];
         if primary.dead || primary.incarnation.counter > shard.incarnation.counter {
-            self.table.life_ended(shard.primary, shard.incarnation);
+            self.table.incarnation_exited(shard.primary, shard.incarnation);
         }
     }
 
-    fn is_over(&self, now: Boot) -> bool {
+    fn is_over(&self, now: BootInstant) -> bool {
         let lasts = self.table.held().get(&SHARD).is_some_and(|until| *until > now);
         self.table.grace_left(TTL, now).is_zero() && !lasts
     }
@@ -50,8 +50,8 @@ impl World {
         process.knows = self.state;
         let lead = Lead::of(topology, process.node, process.incarnation);
         // As `install.rs` begins to take a state over.
-        let duty = Duty::of(topology, process.node, process.incarnation);
-        process.lease.attempt_is(duty.attempt().map(|attempt| attempt.id));
+        let duty = ShardRole::of(topology, process.node, process.incarnation);
+        process.lease.set_attempt(duty.attempt().map(|attempt| attempt.id));
         process.lease.reach(topology.version, lead);
     }
 
@@ -62,7 +62,7 @@ impl World {
         let state = committed.state(process.knows);
         let topology = state.topology();
         // As `install.rs` ends.
-        let duty = Duty::of(topology, process.node, process.incarnation);
+        let duty = ShardRole::of(topology, process.node, process.incarnation);
         let lead = duty.lead();
         process.lease.in_force(topology.version);
         process.lease.settled(topology.version);
@@ -71,9 +71,9 @@ impl World {
         process.hold = match process.hold {
             None => begun,
             Some(hold) => match outcome::of(hold.attempt, hold.lead, &duty) {
-                AttemptOutcome::Stands => Some(hold),
-                AttemptOutcome::Followed => begun,
-                AttemptOutcome::Kept | AttemptOutcome::LeadsAnew | AttemptOutcome::Left => None,
+                AttemptOutcome::InProgress => Some(hold),
+                AttemptOutcome::Superseded => begun,
+                AttemptOutcome::Aborted | AttemptOutcome::PrimaryAgain | AttemptOutcome::Demoted => None,
             },
         };
     }
@@ -83,9 +83,9 @@ impl World {
         let process = &mut self.processes[number];
         // A replica that has a copy goes on from it as soon as it knows its primary (`intake.rs`).
         let known = committed.state(process.in_force);
-        let whole_of = match Duty::of(known.topology(), process.node, process.incarnation) {
-            Duty::Replica(source) => process.has_copy.then_some((source.shard, source.epoch)),
-            Duty::Primary { .. } | Duty::Nothing => None,
+        let whole_of = match ShardRole::of(known.topology(), process.node, process.incarnation) {
+            ShardRole::Replica(source) => process.has_copy.then_some((source.shard, source.epoch)),
+            ShardRole::Primary { .. } | ShardRole::Nothing => None,
         };
         process.beats += 1;
         let claim = process.lease.claim().map(|lead| (lead.shard, lead.epoch));
@@ -99,11 +99,11 @@ impl World {
         };
         let handed = process.hold.filter(|hold| hold.handed_over);
         let handed_over = handed.map(|hold| (hold.attempt.id, Position::default()));
-        let said = Said { claim, handed_over, whole_of, ..nothing_new(process.incarnation, now) };
+        let said = LastHeartbeat { claim, handed_over, synced_with: whole_of, ..nothing_new(process.incarnation, now) };
         let node = process.node;
         let leader = self.leader();
         leader.heard += 1;
-        leader.said.insert(node, Said { number: leader.heard, ..said });
+        leader.reports.insert(node, LastHeartbeat { number: leader.heard, ..said });
         leader.table.arrived(heartbeat, now);
     }
 }
@@ -118,12 +118,12 @@ impl Failover {
             }
             Step::Learn { process } => {
                 world.learn(process, &self.committed);
-                if self.bounds.story != Story::Attempts {
+                if self.bounds.scenario != Scenario::Attempts {
                     world.put_in_force(process, &self.committed);
                 }
             }
             Step::PutInForce { process } => world.put_in_force(process, &self.committed),
-            Step::Look => self.look(world),
+            Step::RunPlanner => self.look(world),
             Step::Commit => {
                 let pending = world.leader().pending.take()?;
                 self.commit(world, pending);
@@ -164,7 +164,7 @@ impl Failover {
             Step::Replicate => self.replicate(world),
             Step::Begin => self.begin(world)?,
             Step::HandOver { process } => self.hand_over(world, process)?,
-            Step::LetGo { process } => {
+            Step::ResumeClients { process } => {
                 let since = world.processes[process].hold?.since;
                 let by_time = !self.bounds.node.on(Rule::AttemptEndsByCommit) && since < world.time;
                 by_time.then(|| world.processes[process].hold = None)?;
@@ -220,16 +220,16 @@ impl Failover {
         // Nobody is spared for being young: that would only hide schedules.
         let (busy, over, young) = (one(leader.pending.is_some()), one(leader.is_over(now)), one(false));
         // That a next life has no disk is known without one of its few heartbeats: `restarts.rs` is about that.
-        let (mut said, primary) = (leader.said.clone(), &topology.nodes[&topology.shards[&SHARD].primary]);
+        let (mut said, primary) = (leader.reports.clone(), &topology.nodes[&topology.shards[&SHARD].primary]);
         if !primary.whole {
             said.insert(primary.id, nothing_new(primary.incarnation, now));
         }
         let decisions = planner::plan(&View {
             topology,
-            said: &said,
+            heartbeats: &said,
             busy: &busy,
-            over: &over,
-            young: &young,
+            lease_expired: &over,
+            newly_promoted: &young,
             asked: &leader.asked,
             attempts: &leader.attempts,
             migrations: &BTreeMap::new(),
@@ -254,20 +254,20 @@ impl Failover {
         match decision {
             Decision::Ask { old, fence, .. } => {
                 if stop(leader, old, fence) {
-                    leader.asked.insert(SHARD, Asked { old, at: now, after: leader.heard });
+                    leader.asked.insert(SHARD, PositionQuery { old, at: now, after: leader.heard });
                 }
             }
-            Decision::GiveUp(old) => {
+            Decision::ResumeGranting(old) => {
                 leader.asked.remove(&SHARD);
                 leader.table.resume(old, version);
             }
-            Decision::Stop(old) => leader.table.stop_ended(old),
+            Decision::StopGranting(old) => leader.table.stop_ended(old),
             Decision::Promote(promotion) => {
                 if stop(leader, promotion.old, promotion.fence) {
                     leader.pending = Some(proposed(leader.id, &promotion));
                 }
             }
-            Decision::Attempt { body, .. } | Decision::News { body, .. } => {
+            Decision::Attempt { body, .. } | Decision::Record { body, .. } => {
                 self.tell(world, &body);
             }
             // No slot moves here.
@@ -282,7 +282,7 @@ impl Failover {
         let body = promote(&proposed);
         let Some(next) = self.committed.apply(world.state, (proposed.by, under), &body) else { return };
         world.state = next;
-        world.loss_said |= proposed.empty;
+        world.loss_reported |= proposed.empty;
         world.planned = proposed.attempt.is_some();
     }
 
@@ -304,7 +304,7 @@ impl Failover {
             let leader = world.leader();
             let old = present.incarnation;
             let led = topology.led_by(node).filter(|shard| shard.incarnation == old);
-            if !leader.table.left_of_life(node, old, TTL, now).is_zero() {
+            if !leader.table.remaining_lease(node, old, TTL, now).is_zero() {
                 return None;
             }
             if let Some(shard) = led {
@@ -344,7 +344,7 @@ impl Failover {
         let follows = |other: &&Process| other.node == hold.attempt.candidate && other.runs;
         let acked = world.processes.iter().filter(follows).map(|other| u64::from(other.writes)).max();
         let process = &mut world.processes[number];
-        outcome::may_give_up(hold.attempt, acked, u64::from(process.writes)).then_some(())?;
+        outcome::may_release_lease(hold.attempt, acked, u64::from(process.writes)).then_some(())?;
         // Without rule `commit-ends-attempt` it keeps its lease, since its clients wait.
         if self.bounds.node.on(Rule::AttemptEndsByCommit) {
             process.lease.hand_over(hold.attempt.id).then_some(())?;
@@ -355,8 +355,8 @@ impl Failover {
 }
 
 /// A heartbeat that only shows a life.
-pub(crate) fn nothing_new(incarnation: Incarnation, received: Boot) -> Said {
-    Said {
+pub(crate) fn nothing_new(incarnation: Incarnation, received: BootInstant) -> LastHeartbeat {
+    LastHeartbeat {
         incarnation,
         received,
         number: 0,
@@ -364,15 +364,15 @@ pub(crate) fn nothing_new(incarnation: Incarnation, received: Boot) -> Said {
         claim: None,
         position: None,
         handed_over: None,
-        whole_of: None,
+        synced_with: None,
         wants_handover: false,
         busy: Duration::ZERO,
         link_down: Duration::ZERO,
         first_served: None,
-        held: None,
-        let_go: Vec::new(),
-        broken: Vec::new(),
-        taken_in: Vec::new(),
+        client_pause: None,
+        stopped_serving: Vec::new(),
+        broken_links: Vec::new(),
+        imports: Vec::new(),
         disk: None,
         outrun_by: Vec::new(),
         disconnected: Vec::new(),

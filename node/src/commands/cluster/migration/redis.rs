@@ -2,13 +2,13 @@
 
 use super::super::slots;
 use super::Field::{Number, Text};
-use super::{begin, cancel, cancellable, is_replica, later, listed, name, show, show_all, trouble};
+use super::{begin, cancel, cancellable, is_replica, later, format_ranges, name, show, show_all, error_text};
 use crate::commands::{Args, Ctx, Outcome};
-use crate::control::admin::Verb;
+use crate::control::admin::MetaRequest;
 use crate::engine::Engine;
 use crate::resp::{Error, Reply};
 use crate::view::View;
-use crate::view::moves::{Fate, Move, Side};
+use crate::view::moves::{MoveState, Move, Side};
 use capstan_proto::slot::SlotRange;
 
 /// `CLUSTER MIGRATION IMPORT start-slot end-slot [...] | CANCEL <ID id | ALL> | STATUS <ID id | ALL>`
@@ -42,11 +42,11 @@ fn wrong_arity() -> Error {
     Error::WrongArity("cluster|migration".into())
 }
 
-pub(super) fn import(view: &View, args: Args<'_>) -> Result<Verb, Error> {
+pub(super) fn import(view: &View, args: Args<'_>) -> Result<MetaRequest, Error> {
     if args.len().is_multiple_of(2) {
         return Err(wrong_arity());
     }
-    let named = slots::each_once(&slots::ranges(args, 3)?, |_| Ok(()))?;
+    let named = slots::distinct_slots(&slots::ranges(args, 3)?, |_| Ok(()))?;
     if is_replica(view) {
         return Err(Error::err("slot migration not allowed on replica."));
     }
@@ -66,37 +66,37 @@ pub(super) fn import(view: &View, args: Args<'_>) -> Result<Verb, Error> {
     let (slots, moving) = (SlotRange::of(&named), slots::moving(view));
     match slots.iter().find(|run| moving.range(run.first..=run.last).next().is_some()) {
         Some(run) => {
-            Err(Error::err(format!("overlapping import exists for slot range: {}", listed(&[*run]))))
+            Err(Error::err(format!("overlapping import exists for slot range: {}", format_ranges(&[*run]))))
         }
-        None => Ok(Verb::Move { slots, from, to }),
+        None => Ok(MetaRequest::Move { slots, from, to }),
     }
 }
 
 fn status(core: &Engine, out: &mut Reply, shown: &Move) {
     let [source, target] = shown.primaries.map(|node| node.to_string());
     let (operation, under_way) = match shown.side {
-        Side::Gives => ("migrate", "send-bulk-and-stream"),
-        Side::Takes => ("import", "accumulate-buffer"),
+        Side::Source => ("migrate", "send-bulk-and-stream"),
+        Side::Target => ("import", "accumulate-buffer"),
     };
-    let state = match shown.fate {
-        Fate::UnderWay => under_way,
-        Fate::Arrived => "completed",
+    let state = match shown.state {
+        MoveState::Running => under_way,
+        MoveState::Completed => "completed",
         // Never report "failed": Redis retries failed migrations, so tools would keep waiting.
-        Fate::Undone => "canceled",
+        MoveState::Aborted => "canceled",
     };
     let fields = [
         ("id", Text(&name(shown.migration.id))),
-        ("slots", Text(&listed(&shown.migration.slots))),
+        ("slots", Text(&format_ranges(&shown.migration.slots))),
         ("source", Text(&source)),
         ("dest", Text(&target)),
         ("operation", Text(operation)),
         ("state", Text(state)),
-        ("last_error", Text(&trouble(core, shown))),
+        ("last_error", Text(&error_text(core, shown))),
         ("retries", Number(0)),
         ("create_time", Number(shown.begun.0 as i64)),
         ("start_time", Number(shown.begun.0 as i64)),
         ("end_time", Number(shown.ended.map_or(-1, |ended| ended.0 as i64))),
-        ("write_pause_ms", Number(shown.hold.as_millis() as i64)),
+        ("write_pause_ms", Number(shown.paused_for.as_millis() as i64)),
     ];
     show(out, &fields);
 }

@@ -94,7 +94,7 @@ fn rebalance_simulates_goes_by_weights_and_fills_and_empties_a_primary() {
 }
 
 #[test]
-fn add_node_takes_in_a_primary_a_replica_where_one_is_missing_and_one_of_a_named_primary() {
+fn add_node_adds_a_primary_or_a_replica_of_a_chosen_or_named_one() {
     on(6, |cluster| {
         let primary = cluster.grow("");
         assert_eq!(own_line(primary)[2], "myself,master");
@@ -108,7 +108,7 @@ fn add_node_takes_in_a_primary_a_replica_where_one_is_missing_and_one_of_a_named
 }
 
 #[test]
-fn del_node_lets_go_whoever_has_no_slots_and_he_can_come_back_at_once() {
+fn del_node_removes_a_node_without_slots_and_it_can_rejoin() {
     on(8, |cluster| {
         let remove = |at: SocketAddr| {
             let node = id(at);

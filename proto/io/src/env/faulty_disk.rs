@@ -7,7 +7,7 @@
 
 use super::disk::{Disk, FolderLock, RealDisk, Store};
 use super::files::{File, Files, RealFiles};
-use super::{Boot, Clock, RealClock};
+use super::{BootInstant, Clock, RealClock};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -18,14 +18,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-const SLOW: Duration = Duration::from_millis(50);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const SLOW_CALL_DELAY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long writes still succeed, as if into the page cache, after a sync has started to hang.
-const CACHED: Duration = Duration::from_millis(100);
+const WRITE_CACHE_WINDOW: Duration = Duration::from_millis(100);
 /// The file that records synced lengths, as lines of `LENGTH DIR/FILE`, and one [`POWER_CUT_LINE`] per power
 /// cut.
-const NOTES: &str = "syncs";
-const CUT: &str = "the power was cut";
+const SYNC_LOG: &str = "syncs";
+const POWER_CUT_LINE: &str = "the power was cut";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Call {
@@ -36,42 +36,42 @@ enum Call {
 
 /// The real disk, with faults injected as a control file specifies.
 #[derive(Debug, Clone)]
-pub struct AilingDisk {
-    told_by: PathBuf,
-    hangs_since: Arc<Mutex<Option<Boot>>>,
+pub struct FaultInjectingDisk {
+    control_file: PathBuf,
+    hangs_since: Arc<Mutex<Option<BootInstant>>>,
 }
 
 /// Returns the server's data directory, given a file in one of its subdirectories.
-fn home(path: &Path) -> &Path {
+fn data_dir_of(path: &Path) -> &Path {
     path.ancestors().nth(2).unwrap_or(path)
 }
 
-fn note(home: &Path, line: &str) -> io::Result<()> {
-    let mut notes = fs::OpenOptions::new().append(true).create(true).open(home.join(NOTES))?;
+fn append_to_sync_log(data_dir: &Path, line: &str) -> io::Result<()> {
+    let mut notes = fs::OpenOptions::new().append(true).create(true).open(data_dir.join(SYNC_LOG))?;
     notes.write_all(format!("{line}\n").as_bytes())
 }
 
-impl AilingDisk {
+impl FaultInjectingDisk {
     /// Creates a disk whose faults are controlled by `file`. A relative path is resolved against the server's
     /// data directory.
     #[must_use]
-    pub fn told_by(file: PathBuf) -> Self {
-        Self { told_by: file, hangs_since: Arc::default() }
+    pub fn controlled_by(file: PathBuf) -> Self {
+        Self { control_file: file, hangs_since: Arc::default() }
     }
 
-    fn suffer(&self, call: Call, path: &Path) -> io::Result<()> {
+    fn inject_fault(&self, call: Call, path: &Path) -> io::Result<()> {
         loop {
             let now = RealClock.boot();
-            match fs::read_to_string(home(path).join(&self.told_by)).unwrap_or_default().trim() {
+            match fs::read_to_string(data_dir_of(path).join(&self.control_file)).unwrap_or_default().trim() {
                 "full" if call == Call::Write => return Err(Errno::NOSPC.into()),
                 "read-only" if call != Call::Sync => return Err(Errno::ROFS.into()),
                 "failing" => return Err(Errno::IO.into()),
                 "slow" => {
-                    std::thread::park_timeout(SLOW);
+                    std::thread::park_timeout(SLOW_CALL_DELAY);
                     return Ok(());
                 }
                 "hung" if call == Call::Sync => _ = self.hangs_since.lock().get_or_insert(now),
-                "hung" if self.hangs_since.lock().is_none_or(|since| now.since(since) < CACHED) => {
+                "hung" if self.hangs_since.lock().is_none_or(|since| now.since(since) < WRITE_CACHE_WINDOW) => {
                     return Ok(());
                 }
                 "hung" | "frozen" => {}
@@ -80,17 +80,17 @@ impl AilingDisk {
                     return Ok(());
                 }
             }
-            std::thread::park_timeout(LOOK_EVERY);
+            std::thread::park_timeout(POLL_INTERVAL);
         }
     }
 
     fn wrap(&self, file: Arc<dyn File>, path: &Path) -> Arc<dyn File> {
-        Arc::new(AilingFile { disk: self.clone(), file, path: path.into(), end: AtomicU64::new(u64::MAX) })
+        Arc::new(FaultInjectingFile { disk: self.clone(), file, path: path.into(), end: AtomicU64::new(u64::MAX) })
     }
 }
 
-struct AilingFile {
-    disk: AilingDisk,
+struct FaultInjectingFile {
+    disk: FaultInjectingDisk,
     file: Arc<dyn File>,
     path: PathBuf,
     /// The end offset of the last write. Files are written sequentially.
@@ -98,40 +98,40 @@ struct AilingFile {
 }
 
 /// Records that the file is synced up to offset `end`.
-fn note_synced(path: &Path, end: u64) -> io::Result<()> {
-    note(home(path), &format!("{end} {}", path.strip_prefix(home(path)).unwrap_or(path).display()))
+fn record_synced(path: &Path, end: u64) -> io::Result<()> {
+    append_to_sync_log(data_dir_of(path), &format!("{end} {}", path.strip_prefix(data_dir_of(path)).unwrap_or(path).display()))
 }
 
-impl File for AilingFile {
+impl File for FaultInjectingFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.file.read_at(buffer, offset)
     }
 
     fn write_some(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
-        self.disk.suffer(Call::Write, &self.path)?;
+        self.disk.inject_fault(Call::Write, &self.path)?;
         self.file.write_some(parts, offset).inspect(|taken| self.end.store(offset + *taken as u64, SeqCst))
     }
 
     fn sync(&self) -> io::Result<()> {
         let end = self.end.load(SeqCst);
-        self.disk.suffer(Call::Sync, &self.path)?;
+        self.disk.inject_fault(Call::Sync, &self.path)?;
         self.file.sync()?;
-        note_synced(&self.path, end)
+        record_synced(&self.path, end)
     }
 }
 
-impl Files for AilingDisk {
+impl Files for FaultInjectingDisk {
     fn read(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         Ok(self.wrap(RealFiles.read(path)?, path))
     }
 
     fn write(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.suffer(Call::Name, path)?;
+        self.inject_fault(Call::Name, path)?;
         // A name that is not in the sync log belongs to a recycled file, so none of its contents count as
         // synced.
-        let notes = fs::read_to_string(home(path).join(NOTES)).unwrap_or_default();
+        let notes = fs::read_to_string(data_dir_of(path).join(SYNC_LOG)).unwrap_or_default();
         if !path.exists() || !notes.contains(&*path.file_name().unwrap_or_default().to_string_lossy()) {
-            note_synced(path, 0)?;
+            record_synced(path, 0)?;
         }
         Ok(self.wrap(RealFiles.write(path)?, path))
     }
@@ -141,27 +141,27 @@ impl Files for AilingDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.suffer(Call::Name, from)?;
+        self.inject_fault(Call::Name, from)?;
         RealFiles.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.suffer(Call::Name, path)?;
+        self.inject_fault(Call::Name, path)?;
         RealFiles.remove(path)
     }
 
     fn sync_folder(&self, dir: &Path) -> io::Result<()> {
-        self.suffer(Call::Sync, &dir.join("any"))?;
+        self.inject_fault(Call::Sync, &dir.join("any"))?;
         RealFiles.sync_folder(dir)
     }
 
     fn boot(&self, dir: &Path) -> Option<String> {
-        let cuts = fs::read_to_string(dir.with_file_name(NOTES)).unwrap_or_default().matches(CUT).count();
+        let cuts = fs::read_to_string(dir.with_file_name(SYNC_LOG)).unwrap_or_default().matches(POWER_CUT_LINE).count();
         Some(format!("{} {cuts}", RealFiles.boot(dir)?))
     }
 }
 
-impl Disk for AilingDisk {
+impl Disk for FaultInjectingDisk {
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
         RealDisk.open_store(dir)
     }
@@ -171,7 +171,7 @@ impl Disk for AilingDisk {
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        if fs::read_to_string(path.with_file_name(&self.told_by)).is_ok_and(|how| how.trim() == "full") {
+        if fs::read_to_string(path.with_file_name(&self.control_file)).is_ok_and(|how| how.trim() == "full") {
             return Err(Errno::NOSPC.into());
         }
         RealDisk.replace(path, bytes)
@@ -197,14 +197,14 @@ impl Disk for AilingDisk {
 /// Simulates a power cut for a killed server that ran on a [`FaultInjectingDisk`]. The unsynced part of each
 /// file is truncated, zeroed or overwritten with stale bytes.
 pub fn cut_power(dir: &Path, seed: u64) -> io::Result<()> {
-    let notes = fs::read_to_string(dir.join(NOTES)).unwrap_or_default();
+    let notes = fs::read_to_string(dir.join(SYNC_LOG)).unwrap_or_default();
     let rows = notes.lines().filter_map(|line| line.split_once(' '));
     let synced: BTreeMap<&str, usize> =
         rows.filter_map(|(end, name)| Some((name, end.parse().ok()?))).collect();
     // Keep only the last entry for each file, so that the log stays short over many power cuts.
     let kept = synced.iter().filter(|(name, _)| dir.join(name).exists());
     let kept: String = kept.map(|(name, end)| format!("{end} {name}\n")).collect();
-    fs::write(dir.join(NOTES), kept + &format!("{CUT}\n").repeat(notes.matches(CUT).count()))?;
+    fs::write(dir.join(SYNC_LOG), kept + &format!("{POWER_CUT_LINE}\n").repeat(notes.matches(POWER_CUT_LINE).count()))?;
     for ((name, end), way) in synced.into_iter().zip(seed % 3..) {
         let mut bytes = RealDisk.read(&dir.join(name))?.unwrap_or_default();
         let Some(lost @ 1..) = bytes.len().checked_sub(end) else { continue };
@@ -215,5 +215,5 @@ pub fn cut_power(dir: &Path, seed: u64) -> io::Result<()> {
         }
         fs::write(dir.join(name), bytes)?;
     }
-    note(dir, CUT)
+    append_to_sync_log(dir, POWER_CUT_LINE)
 }

@@ -8,28 +8,28 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-const AT_ONCE: usize = 8;
+const CONCURRENT_LOOKUPS_MAX: usize = 8;
 
 /// Limits the number of concurrent lookups.
-pub(super) struct Names(Arc<Semaphore>);
+pub(super) struct Resolver(Arc<Semaphore>);
 
-impl Default for Names {
+impl Default for Resolver {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(AT_ONCE)))
+        Self(Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)))
     }
 }
 
-impl Names {
+impl Resolver {
     /// Resolves `host`. A numeric address needs no lookup, and so no permit.
     pub(super) async fn addresses(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
         let name = (host.to_owned(), port);
-        self.in_turn(move || name.to_socket_addrs().map(Iterator::collect)).await?
+        self.with_permit(move || name.to_socket_addrs().map(Iterator::collect)).await?
     }
 
-    async fn in_turn<T: Send + 'static>(
+    async fn with_permit<T: Send + 'static>(
         &self,
         look_up: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
@@ -48,15 +48,15 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn look_ups_that_hang_take_a_few_threads_however_many_commands_give_up() {
-        let (names, mut hanging) = (Names::default(), Vec::new());
-        for _ in 0..3 * AT_ONCE {
+    async fn hanging_lookups_occupy_a_bounded_number_of_threads() {
+        let (names, mut hanging) = (Resolver::default(), Vec::new());
+        for _ in 0..3 * CONCURRENT_LOOKUPS_MAX {
             let (answer, asked) = std::sync::mpsc::channel::<()>();
-            assert!(tokio::time::timeout(Duration::ZERO, names.in_turn(move || asked.recv())).await.is_err());
+            assert!(tokio::time::timeout(Duration::ZERO, names.with_permit(move || asked.recv())).await.is_err());
             hanging.push(answer);
         }
         assert!(names.addresses("::1", 1).await.is_ok());
-        assert_eq!(hanging.iter().filter(|answer| answer.send(()).is_ok()).count(), AT_ONCE);
-        assert!(names.in_turn(|| ()).await.is_ok(), "their places are free again");
+        assert_eq!(hanging.iter().filter(|answer| answer.send(()).is_ok()).count(), CONCURRENT_LOOKUPS_MAX);
+        assert!(names.with_permit(|| ()).await.is_ok(), "their places are free again");
     }
 }

@@ -1,20 +1,20 @@
 //! One running MIGRATE: reads the keys, sends them, and deletes those that have not changed since they were
 //! read.
 
-use super::Order;
+use super::MigrateArgs;
 use super::part::{Packed, Part};
 use crate::clients::answer::Answer;
-use crate::clients::outgoing::{Target, Trouble, refusal};
-use crate::commands::framework::invoke::relock::{self, Stopped};
+use crate::clients::outgoing::{Target, TargetIoError, refusal};
+use crate::commands::framework::invoke::relock::{self, ResumeError};
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::engine::outbox::Stamp;
 use crate::key::Key;
 use crate::rdb::payload;
 use crate::resp::Error;
-use crate::store::deferred_cleanup::{Interest, Left};
+use crate::store::deferred_cleanup::{Interest, StaleInterest};
 use crate::store::events::Class;
-use crate::store::moving::Way;
+use crate::store::moving::KeyTransfer;
 use crate::store::watch::Watched;
 use crate::store::{Access, Change, Data};
 use capstan_proto::env::UnixMs;
@@ -30,10 +30,10 @@ const NOT_OURS: &str =
 const CRASHED: &str = "internal error: keys that were sent may also still be on this node";
 
 /// Dropping a job with more keys than this takes too long for an I/O worker.
-const MANY: usize = 1024;
+const INLINE_DROP_KEYS_MAX: usize = 1024;
 
 /// A key that is being migrated.
-struct Traveller {
+struct MigratingKey {
     key: Box<[u8]>,
     slot: Slot,
     hash: u64,
@@ -44,21 +44,21 @@ struct Traveller {
     arrived: bool,
 }
 
-impl Traveller {
+impl MigratingKey {
     fn key(&self) -> Key<'_> {
         Key { bytes: &self.key, slot: self.slot, hash: self.hash }
     }
 }
 
 /// The state of one MIGRATE command. Dropping it releases the writers that wait for its keys.
-pub(super) struct Journey {
+pub(super) struct MigrateJob {
     core: Arc<NodeCore>,
-    order: Order,
+    order: MigrateArgs,
     db: u8,
-    way: Arc<Way>,
+    way: Arc<KeyTransfer>,
     /// The keys' slots, with this node's access to each when the command started.
     slots: Vec<(Slot, Access)>,
-    travellers: Vec<Traveller>,
+    migrating_keys: Vec<MigratingKey>,
     /// The number of keys read so far.
     read: usize,
     /// The first error, if any.
@@ -66,29 +66,29 @@ pub(super) struct Journey {
 }
 
 /// Maximum time that a write to a migrating key waits, whatever the command's timeout.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const WRITER_WAIT_MAX: Duration = Duration::from_secs(10);
 
-impl Drop for Journey {
+impl Drop for MigrateJob {
     fn drop(&mut self) {
         self.way.end();
         let lanes = self.core.lanes();
-        for Traveller { key, slot, watched, .. } in &mut self.travellers {
+        for MigratingKey { key, slot, watched, .. } in &mut self.migrating_keys {
             lanes.unwatch(watched);
             let (key, what) = (std::mem::take(key), Interest::Moved(self.way.clone()));
-            lanes.leave(lanes.of(*slot), Left { db: self.db, key, what });
+            lanes.leave(lanes.of(*slot), StaleInterest { db: self.db, key, interest: what });
         }
     }
 }
 
-impl Journey {
+impl MigrateJob {
     /// Starts to migrate `keys`. They must exist, and their lanes must be held.
     pub(super) fn begin(
         core: Arc<NodeCore>,
-        order: Order,
+        order: MigrateArgs,
         data: &mut Data<'_>,
         keys: &[Key<'_>],
     ) -> Box<Self> {
-        let way = Way::new(core.now().after(order.patience.min(WAIT_MAX)));
+        let way = KeyTransfer::new(core.now().after(order.timeout.min(WRITER_WAIT_MAX)));
         let mut slots = BTreeMap::new();
         for key in keys {
             let lane = data.lane(key.slot);
@@ -97,7 +97,7 @@ impl Journey {
                 lane.moving.add(key.hash, &way);
             }
         }
-        let traveller = |key: &Key<'_>| Traveller {
+        let traveller = |key: &Key<'_>| MigratingKey {
             key: key.bytes.into(),
             slot: key.slot,
             hash: key.hash,
@@ -105,19 +105,19 @@ impl Journey {
             watched: Watched::default(),
             arrived: false,
         };
-        let (db, travellers) = (data.db(), keys.iter().map(traveller).collect());
+        let (db, migrating_keys) = (data.db(), keys.iter().map(traveller).collect());
         let slots = slots.into_iter().collect();
-        Box::new(Self { core, order, db, way, slots, travellers, read: 0, failure: None })
+        Box::new(Self { core, order, db, way, slots, migrating_keys, read: 0, failure: None })
     }
 
     /// Reads the next keys into a part. Their lanes must be held.
     pub(super) fn next_part(&mut self, data: &mut Data<'_>) -> Part {
         let (mut part, now) = (Part::default(), data.now());
-        while let Some(traveller) = self.travellers.get_mut(self.read).filter(|_| !part.is_full()) {
+        while let Some(traveller) = self.migrating_keys.get_mut(self.read).filter(|_| !part.is_full()) {
             let number = self.read;
             self.read += 1;
             let Some(entry) = data.peek(traveller.key()) else { continue };
-            let (expires, value) = (entry.expires(), payload::draft(entry));
+            let (expires, value) = (entry.expires(), payload::write_unsealed(entry));
             let ttl = expires.map_or(0, |at| at.0.saturating_sub(now.0).max(1));
             part.add(number, &traveller.key, ttl, value);
             traveller.expires = expires;
@@ -133,7 +133,7 @@ impl Journey {
     /// expiring. The lanes must be held.
     fn remove(&mut self, data: &mut Data<'_>) -> bool {
         let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
-        for traveller in self.travellers.iter().filter(|traveller| traveller.arrived) {
+        for traveller in self.migrating_keys.iter().filter(|traveller| traveller.arrived) {
             let is_there = data.peek(traveller.key()).is_some();
             if !traveller.watched.is_dirty() {
                 unchanged.push(traveller);
@@ -153,10 +153,10 @@ impl Journey {
 
     /// Runs the migration, starting with the part that has already been read, and returns the reply.
     pub(super) async fn run(self: Box<Self>, first: Part) -> Answer {
-        match self.travel(first).await {
+        match self.transfer(first).await {
             Some((mut journey, stamp)) => {
                 let reply = journey.failure.take().map_or(Ok(Some(b"+OK\r\n".to_vec())), Err);
-                if journey.travellers.len() > MANY {
+                if journey.migrating_keys.len() > INLINE_DROP_KEYS_MAX {
                     tokio::task::spawn_blocking(move || drop(journey));
                 }
                 Answer { reply, stamp }
@@ -167,24 +167,24 @@ impl Journey {
 
     /// Sends all parts and deletes the keys. Returns `None` if a thread panicked, in which case the keys
     /// remain.
-    async fn travel(mut self: Box<Self>, mut part: Part) -> Option<(Box<Self>, Stamp)> {
+    async fn transfer(mut self: Box<Self>, mut part: Part) -> Option<(Box<Self>, Stamp)> {
         let mut target = None;
         while !part.is_empty() {
             if let Err(error) = self.send(&mut target, part).await {
                 self.fail(error);
                 break;
             }
-            if self.read == self.travellers.len() {
+            if self.read == self.migrating_keys.len() {
                 break;
             }
             let next;
-            (self, next) = self.go_on(Self::next_part).await?;
+            (self, next) = self.with_lanes(Self::next_part).await?;
             part = next.map(|(part, _)| part).unwrap_or_default();
         }
-        let mut removes = !self.order.copy && self.travellers.iter().any(|traveller| traveller.arrived);
+        let mut removes = !self.order.copy && self.migrating_keys.iter().any(|traveller| traveller.arrived);
         // Make the target sync first. Otherwise the deletion could be durable here before the keys are
         // durable there.
-        if removes && self.core.engine.log.journal().is_on() {
+        if removes && self.core.engine.log.wal().is_on() {
             if let Some(to) = &mut target
                 && let Err(error) = to.sync().await
             {
@@ -198,14 +198,14 @@ impl Journey {
         }
         if !removes && self.core.engine.log.in_sync().is_of_strict_shard() {
             // Any reply other than NOKEY reveals that a key existed, so it counts as a read (I8).
-            let (journey, looked) = self.go_on(|_, _| ()).await?;
+            let (journey, looked) = self.with_lanes(|_, _| ()).await?;
             return Some((journey, looked.map(|((), stamp)| stamp).unwrap_or_default()));
         }
         if !removes {
             return Some((self, Stamp::default()));
         }
         let removed;
-        (self, removed) = self.go_on(Self::remove).await?;
+        (self, removed) = self.with_lanes(Self::remove).await?;
         let (all, stamp) = removed.unwrap_or((true, Stamp::default()));
         if !all {
             self.fail(Error::err(CHANGED));
@@ -231,7 +231,7 @@ impl Journey {
         } else {
             part.pack(command, replace)
         };
-        let (core, order) = (self.core.clone(), (self.order.to.clone(), self.order.patience));
+        let (core, order) = (self.core.clone(), (self.order.to.clone(), self.order.timeout));
         let connect = || Target::connect((&core.engine, &core.targets, &core.clients), &order.0, order.1);
         let mut target = match to.take().or_else(|| core.targets.take(&order.0, order.1)) {
             Some(target) => target,
@@ -248,7 +248,7 @@ impl Journey {
         Ok(())
     }
 
-    async fn exchange(&mut self, target: &mut Target, packed: &Packed) -> Result<(), Trouble> {
+    async fn exchange(&mut self, target: &mut Target, packed: &Packed) -> Result<(), TargetIoError> {
         for piece in &packed.pieces {
             target.write(piece).await?;
         }
@@ -256,7 +256,7 @@ impl Journey {
             let line = target.line().await?;
             if let Some(refusal) = refusal(&line) {
                 self.fail(refusal);
-            } else if let Some(traveller) = self.travellers.get_mut(*number) {
+            } else if let Some(traveller) = self.migrating_keys.get_mut(*number) {
                 traveller.arrived = true;
             }
         }
@@ -265,14 +265,14 @@ impl Journey {
 
     /// Locks the keys' lanes again and calls `act`. The inner option is `None` if this node no longer serves
     /// the keys, and the outer one if the thread panicked.
-    async fn go_on<T: Send + 'static>(
+    async fn with_lanes<T: Send + 'static>(
         mut self: Box<Self>,
         act: fn(&mut Self, &mut Data<'_>) -> T,
     ) -> Option<(Box<Self>, Option<(T, Stamp)>)> {
         loop {
             let under_lanes = move || {
                 let (core, slots) = (self.core.clone(), std::mem::take(&mut self.slots));
-                let done = relock::go_on(&core, self.db, &slots, |data| act(&mut self, data));
+                let done = relock::resume(&core, self.db, &slots, |data| act(&mut self, data));
                 self.slots = slots;
                 (self, done)
             };
@@ -280,11 +280,11 @@ impl Journey {
             (self, done) = tokio::task::spawn_blocking(under_lanes).await.ok()?;
             match done {
                 Ok(done) => return Some((self, Some(done))),
-                Err(Stopped::ForNow) => {
+                Err(ResumeError::Retry) => {
                     let core = self.core.clone();
-                    core.engine.hold.passed(&*core.engine.env.clock).await;
+                    core.engine.hold.changed(&*core.engine.env.clock).await;
                 }
-                Err(Stopped::ForGood) => {
+                Err(ResumeError::NotServed) => {
                     self.fail(Error::err(NOT_OURS));
                     return Some((self, None));
                 }

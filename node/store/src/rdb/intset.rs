@@ -1,18 +1,18 @@
 //! Intsets: the width in bytes, the count, and the integers in ascending order, all little-endian.
 
-use super::Fault;
+use super::FormatError;
 use super::input::Input;
 
 /// Calls `visit` with each integer of the intset in `bytes`.
-pub(super) fn each(bytes: &[u8], mut show: impl FnMut(i64) -> Result<(), Fault>) -> Result<(), Fault> {
+pub(super) fn each(bytes: &[u8], mut visit: impl FnMut(i64) -> Result<(), FormatError>) -> Result<(), FormatError> {
     let mut input = Input::new(bytes);
     let width = u32::from_le_bytes(input.array()?);
     let count = u32::from_le_bytes(input.array()?) as usize;
     if !matches!(width, 2 | 4 | 8) || Some(input.rest().len()) != count.checked_mul(width as usize) {
-        return Err(Fault::Corrupt("corrupt intset"));
+        return Err(FormatError::Corrupt("corrupt intset"));
     }
     for _ in 0..count {
-        show(match width {
+        visit(match width {
             2 => i16::from_le_bytes(input.array()?).into(),
             4 => i32::from_le_bytes(input.array()?).into(),
             _ => i64::from_le_bytes(input.array()?),

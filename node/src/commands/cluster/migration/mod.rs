@@ -8,22 +8,22 @@ pub(super) mod redis;
 pub(super) mod valkey;
 
 use super::super::{Ctx, Outcome};
-use super::change::way_to_meta;
-use crate::clients::answer::{Answer, IfLeft, Later};
-use crate::control::admin::{AdminError, Done, Verb};
+use super::change::meta_proposer;
+use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
+use crate::control::admin::{AdminError, Done, MetaRequest};
 use crate::control::propose::Proposer;
 use crate::engine::Engine;
 use crate::resp::Reply;
 use crate::view::View;
 use crate::view::lease::Lead;
-use crate::view::moves::{Cause, Fate, Move};
+use crate::view::moves::{Cause, MoveState, Move};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::slot::SlotRange;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a status command waits for the history before it replies without it.
-const HISTORY_WITHIN: Duration = Duration::from_secs(1);
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Formats a migration id as the 40 hex digits that tools expect: the first 24 digits of the source shard's
 /// id, then the attempt number.
@@ -32,7 +32,7 @@ fn name(id: MigrationId) -> String {
 }
 
 /// Formats slot ranges as `first-last`, even a range of a single slot.
-fn listed(slots: &[SlotRange]) -> String {
+fn format_ranges(slots: &[SlotRange]) -> String {
     slots.iter().map(|run| format!("{}-{}", run.first, run.last)).collect::<Vec<_>>().join(" ")
 }
 
@@ -42,19 +42,19 @@ fn is_replica(view: &View) -> bool {
 
 /// Returns the error message of a migration, as far as this node knows it, or an empty string if there is
 /// none.
-fn trouble(core: &Engine, shown: &Move) -> String {
-    match shown.fate {
-        Fate::Arrived => String::new(),
-        Fate::Undone => match &shown.cause {
+fn error_text(core: &Engine, shown: &Move) -> String {
+    match shown.state {
+        MoveState::Completed => String::new(),
+        MoveState::Aborted => match &shown.cause {
             Some(Cause::Failed(why)) => format!("failed, the slots stay where they were: {why}"),
             Some(Cause::Cancelled(why)) => format!("the slots stay where they were: {why}"),
             Some(Cause::Forgotten) | None => {
                 "the slots stay where they were: `capstan history` says why".to_owned()
             }
         },
-        Fate::UnderWay => {
+        MoveState::Running => {
             let lead = core.view_now().shard().map(|shard| Lead { shard: shard.id, epoch: shard.epoch });
-            let import = core.report.taken_in(lead).into_iter().find(|(id, _)| *id == shown.migration.id);
+            let import = core.report.imports(lead).into_iter().find(|(id, _)| *id == shown.migration.id);
             import.map(|(_, taken)| taken.trouble).unwrap_or_default()
         }
     }
@@ -84,8 +84,8 @@ fn show_all(
     wanted: impl Fn(&Move) -> bool,
     each: fn(&Engine, &mut Reply, &Move),
 ) -> Outcome {
-    let mut moves = ctx.core.engine.moves().such(wanted);
-    let is_unexplained = |it: &Move| it.fate == Fate::Undone && it.cause.is_none();
+    let mut moves = ctx.core.engine.moves().matching(wanted);
+    let is_unexplained = |it: &Move| it.state == MoveState::Aborted && it.cause.is_none();
     let write = move |core: &Engine, out: &mut Reply, moves: &[Move]| {
         out.array(moves.len());
         moves.iter().for_each(|shown| each(core, out, shown));
@@ -102,11 +102,11 @@ fn show_all(
                 let id = undone.migration.id;
                 if is_unexplained(undone) {
                     let cause = Cause::of(id, &admin.history(id.source).await);
-                    core.engine.moves().explain(id, undone.cause.insert(cause).clone());
+                    core.engine.moves().set_cause(id, undone.cause.insert(cause).clone());
                 }
             }
         };
-        let _ = tokio::time::timeout(HISTORY_WITHIN, explained).await;
+        let _ = tokio::time::timeout(HISTORY_TIMEOUT, explained).await;
         let mut out = Reply::over(Vec::new(), resp);
         write(&core.engine, &mut out, &moves);
         Ok(String::from_utf8_lossy(out.bytes()).into_owned())
@@ -119,18 +119,18 @@ fn later<F>(ctx: &mut Ctx<'_>, verb: &'static str, asking: impl FnOnce(Arc<Propo
 where
     F: Future<Output = Result<String, AdminError>> + Send + 'static,
 {
-    let asked = asking(way_to_meta(ctx.core, verb)?);
-    ctx.session.later = Some(Later::new(IfLeft::GoesOn, async move {
+    let asked = asking(meta_proposer(ctx.core, verb)?);
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, async move {
         let reply = asked.await.map_err(|error| error.reply(&format!("CLUSTER {verb}")));
         Answer::without_data(reply.map(|reply| Some(reply.into_bytes())))
     }));
     Ok(())
 }
 
-async fn begin(admin: &Proposer, verb: Verb) -> Result<MigrationId, AdminError> {
+async fn begin(admin: &Proposer, verb: MetaRequest) -> Result<MigrationId, AdminError> {
     match admin.change(verb).await? {
         Done::Begun(id) => Ok(id),
-        Done::AsAsked | Done::Epoch { .. } => {
+        Done::Applied | Done::Epoch { .. } => {
             Err(AdminError::Unknown("the meta group did not report which migration was started".to_owned()))
         }
     }
@@ -140,7 +140,7 @@ async fn begin(admin: &Proposer, verb: Verb) -> Result<MigrationId, AdminError> 
 /// cancel any.
 fn cancellable(core: &Engine, wanted: impl Fn(&Move) -> bool) -> Vec<MigrationId> {
     let leads = !is_replica(&core.view_now());
-    let moves = core.moves().such(|it| leads && it.fate == Fate::UnderWay && wanted(it));
+    let moves = core.moves().matching(|it| leads && it.state == MoveState::Running && wanted(it));
     moves.iter().map(|it| it.migration.id).collect()
 }
 
@@ -148,7 +148,7 @@ fn cancellable(core: &Engine, wanted: impl Fn(&Move) -> bool) -> Vec<MigrationId
 async fn cancel(admin: &Proposer, moves: &[MigrationId]) -> Result<usize, AdminError> {
     let mut cancelled = 0;
     for id in moves {
-        match admin.change(Verb::Cancel(*id)).await {
+        match admin.change(MetaRequest::Cancel(*id)).await {
             Ok(_) => cancelled += 1,
             Err(AdminError::Rejected { .. }) => {}
             Err(error @ (AdminError::Outdated | AdminError::Unreachable(_) | AdminError::Unknown(_))) => {

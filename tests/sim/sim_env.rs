@@ -2,7 +2,7 @@
 //! randomness, and a disk that can move between machines.
 
 use capstan_proto::env::{
-    Boot, BoxFuture, Clock, Disk, Env, Files, FolderLock, Listener, MemDisk, MemFiles, Net, Random, Store,
+    BootInstant, BoxFuture, Clock, Disk, Env, Files, FolderLock, Listener, MemDisk, MemFiles, Net, Random, Store,
     Stream, UnixMs,
 };
 use capstan_proto::rules::Rules;
@@ -46,10 +46,10 @@ struct SimClock {
 }
 
 impl Clock for SimClock {
-    fn boot(&self) -> Boot {
+    fn boot(&self) -> BootInstant {
         let now = i128::from(self.now.nanos());
         let shown = now + now * i128::from(self.drift_ppm) / 1_000_000;
-        Boot(self.begin + u64::try_from(shown).unwrap_or(0))
+        BootInstant(self.begin + u64::try_from(shown).unwrap_or(0))
     }
 
     fn wall(&self) -> UnixMs {

@@ -10,7 +10,7 @@
 //! `control/handover/`, `control/life.rs`), and migrations begin and end pauses of slots
 //! (`engine/slot_handoff.rs`).
 
-use capstan_proto::env::{Boot, Clock};
+use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::ids::AttemptId;
 use capstan_proto::migration::MigrationId;
 use capstan_proto::slot::{Slot, SlotRange};
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 /// The event that ends a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Until {
+pub enum PauseUntil {
     /// This planned failover has ended, and clients can be redirected. The end of an earlier attempt does not
     /// end the pause.
     HandedOver(AttemptId),
@@ -35,70 +35,70 @@ pub enum Until {
 
 /// A pause that is in effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct On {
-    since: Boot,
+struct ActivePause {
+    since: BootInstant,
     /// Commands wait no later than this.
-    limit: Boot,
-    until: Until,
+    limit: BootInstant,
+    until: PauseUntil,
 }
 
-impl On {
-    fn patience(self, now: Boot) -> Patience {
-        if now < self.limit { Patience::Wait } else { Patience::Over(self.until) }
+impl ActivePause {
+    fn action(self, now: BootInstant) -> PauseAction {
+        if now < self.limit { PauseAction::Wait } else { PauseAction::TimedOut(self.until) }
     }
 }
 
 /// All pauses that are in effect.
 #[derive(Debug, Default)]
-struct Holds {
-    whole: Option<On>,
+struct ActivePauses {
+    node_wide: Option<ActivePause>,
     /// The pauses of specific slots. Their number is bounded by the cluster's migrations.
-    slots: Vec<(On, Arc<[SlotRange]>)>,
+    slots: Vec<(ActivePause, Arc<[SlotRange]>)>,
 }
 
 /// Tracks which of this node's slots are paused.
 #[derive(Debug, Default)]
-pub struct Hold {
-    on: watch::Sender<Holds>,
+pub struct SlotPauses {
+    active: watch::Sender<ActivePauses>,
 }
 
 /// What a command on a paused slot should do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
+pub enum PauseAction {
     /// Wait for the pause to end, then retry.
     Wait,
     /// The time limit of the pause has passed.
-    Over(Until),
+    TimedOut(PauseUntil),
     /// No pause applies.
-    NoHold,
+    NotPaused,
 }
 
-impl Patience {
+impl PauseAction {
     /// Combines the actions for two pauses. Waiting takes precedence.
     fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Wait, _) | (_, Self::Wait) => Self::Wait,
-            (Self::Over(until), _) | (Self::NoHold, Self::Over(until)) => Self::Over(until),
-            (Self::NoHold, Self::NoHold) => Self::NoHold,
+            (Self::TimedOut(until), _) | (Self::NotPaused, Self::TimedOut(until)) => Self::TimedOut(until),
+            (Self::NotPaused, Self::NotPaused) => Self::NotPaused,
         }
     }
 }
 
-impl Hold {
+impl SlotPauses {
     /// Pauses the whole node. If it is already paused, that pause continues with the new reason and limit.
-    pub fn begin(&self, now: Boot, limit: Duration, until: Until) {
-        self.on.send_modify(|on| {
-            let since = on.whole.map_or(now, |on| on.since);
-            on.whole = Some(On { since, limit: now.after(limit), until });
+    pub fn begin(&self, now: BootInstant, limit: Duration, until: PauseUntil) {
+        self.active.send_modify(|on| {
+            let since = on.node_wide.map_or(now, |on| on.since);
+            on.node_wide = Some(ActivePause { since, limit: now.after(limit), until });
         });
     }
 
     /// Pauses `slots`, unless a pause with the same `until` is already in effect.
-    pub fn begin_slots(&self, now: Boot, limit: Duration, until: Until, slots: Arc<[SlotRange]>) {
-        self.on.send_if_modified(|on| {
+    pub fn begin_slots(&self, now: BootInstant, limit: Duration, until: PauseUntil, slots: Arc<[SlotRange]>) {
+        self.active.send_if_modified(|on| {
             let fresh = on.slots.iter().all(|(on, _)| on.until != until);
             if fresh {
-                on.slots.push((On { since: now, limit: now.after(limit), until }, slots));
+                on.slots.push((ActivePause { since: now, limit: now.after(limit), until }, slots));
             }
             fresh
         });
@@ -106,12 +106,12 @@ impl Hold {
 
     /// Ends the pause that waits for `reached`, and wakes its commands. Returns when that pause began, or
     /// `None` if there was none.
-    pub fn end(&self, reached: Until) -> Option<Boot> {
+    pub fn end(&self, reached: PauseUntil) -> Option<BootInstant> {
         let mut since = None;
-        self.on.send_if_modified(|on| {
-            since = on.whole.filter(|on| on.until == reached).map(|on| on.since);
+        self.active.send_if_modified(|on| {
+            since = on.node_wide.filter(|on| on.until == reached).map(|on| on.since);
             if since.is_some() {
-                on.whole = None;
+                on.node_wide = None;
             } else if let Some(at) = on.slots.iter().position(|(on, _)| on.until == reached) {
                 since = Some(on.slots.swap_remove(at).0.since);
             }
@@ -122,49 +122,49 @@ impl Hold {
 
     /// Returns what a command should do, considering only the node-wide pause.
     #[must_use]
-    pub fn patience(&self, now: Boot) -> Patience {
-        self.on.borrow().whole.map_or(Patience::NoHold, |on| on.patience(now))
+    pub fn action(&self, now: BootInstant) -> PauseAction {
+        self.active.borrow().node_wide.map_or(PauseAction::NotPaused, |on| on.action(now))
     }
 
     /// Returns what a command on `slot` should do. `None` stands for a command on all slots.
     #[must_use]
-    pub fn patience_at(&self, now: Boot, slot: Option<Slot>) -> Patience {
-        let on = self.on.borrow();
+    pub fn action_for_slot(&self, now: BootInstant, slot: Option<Slot>) -> PauseAction {
+        let on = self.active.borrow();
         let concerns =
             |slots: &[SlotRange]| slot.is_none_or(|slot| slots.iter().any(|range| range.has(slot)));
         let held = on.slots.iter().filter(|(_, slots)| concerns(slots)).map(|(on, _)| on);
-        let all = on.whole.iter().chain(held);
-        all.fold(Patience::NoHold, |patience, on| patience.and(on.patience(now)))
+        let all = on.node_wide.iter().chain(held);
+        all.fold(PauseAction::NotPaused, |patience, on| patience.and(on.action(now)))
     }
 
     /// Returns whether `slot` is paused because its keys are being gathered.
     #[must_use]
     pub fn gathers(&self, slot: Slot) -> bool {
-        let on = self.on.borrow();
-        let mut gathered = on.slots.iter().filter(|(on, _)| matches!(on.until, Until::Gathered(_)));
+        let on = self.active.borrow();
+        let mut gathered = on.slots.iter().filter(|(on, _)| matches!(on.until, PauseUntil::Gathered(_)));
         gathered.any(|(_, slots)| slots.iter().any(|range| range.has(slot)))
     }
 
     /// Returns the migrations for which slots are paused.
     #[must_use]
     pub fn migrations(&self) -> Vec<MigrationId> {
-        let on = self.on.borrow();
+        let on = self.active.borrow();
         let held = on.slots.iter().filter_map(|(on, _)| match on.until {
-            Until::Migrated(id) => Some(id),
-            Until::HandedOver(_) | Until::FirstLease | Until::Gathered(_) => None,
+            PauseUntil::Migrated(id) => Some(id),
+            PauseUntil::HandedOver(_) | PauseUntil::FirstLease | PauseUntil::Gathered(_) => None,
         });
         held.collect()
     }
 
     /// Waits until a pause begins, ends or reaches its time limit. Returns immediately if no pause is within
     /// its limit.
-    pub async fn passed(&self, clock: &dyn Clock) {
-        let mut on = self.on.subscribe();
+    pub async fn changed(&self, clock: &dyn Clock) {
+        let mut on = self.active.subscribe();
         loop {
             let now = clock.boot();
             let next = {
                 let on = on.borrow_and_update();
-                let limits = on.whole.iter().chain(on.slots.iter().map(|(on, _)| on)).map(|on| on.limit);
+                let limits = on.node_wide.iter().chain(on.slots.iter().map(|(on, _)| on)).map(|on| on.limit);
                 limits.filter(|limit| *limit > now).min()
             };
             let Some(next) = next else { return };
@@ -179,17 +179,17 @@ impl Hold {
 
 #[cfg(test)]
 mod tests {
-    use super::Until::FirstLease;
+    use super::PauseUntil::FirstLease;
     use super::*;
     use capstan_proto::env::UnixMs;
     use std::sync::Arc;
 
-    const HANDED_OVER: Until = Until::HandedOver(AttemptId(1));
+    const HANDED_OVER: PauseUntil = PauseUntil::HandedOver(AttemptId(1));
 
-    struct At(Boot);
+    struct At(BootInstant);
 
     impl Clock for At {
-        fn boot(&self) -> Boot {
+        fn boot(&self) -> BootInstant {
             self.0
         }
 
@@ -199,66 +199,66 @@ mod tests {
     }
 
     #[test]
-    fn a_command_waits_up_to_the_limit_and_is_sent_away_after_it_for_as_long_as_the_hold_is_on() {
-        let hold = Hold::default();
-        assert_eq!(hold.patience(Boot(0)), Patience::NoHold);
-        hold.begin(Boot(10), Duration::from_nanos(5), HANDED_OVER);
+    fn command_waits_until_the_limit_and_then_fails_while_the_pause_lasts() {
+        let hold = SlotPauses::default();
+        assert_eq!(hold.action(BootInstant(0)), PauseAction::NotPaused);
+        hold.begin(BootInstant(10), Duration::from_nanos(5), HANDED_OVER);
         assert_eq!(
-            (hold.patience(Boot(14)), hold.patience(Boot(15))),
-            (Patience::Wait, Patience::Over(HANDED_OVER))
+            (hold.action(BootInstant(14)), hold.action(BootInstant(15))),
+            (PauseAction::Wait, PauseAction::TimedOut(HANDED_OVER))
         );
-        assert_eq!(hold.patience(Boot(u64::MAX)), Patience::Over(HANDED_OVER), "no timer ends it (14)");
+        assert_eq!(hold.action(BootInstant(u64::MAX)), PauseAction::TimedOut(HANDED_OVER), "no timer ends it (14)");
         // A second attempt follows immediately. The pause still counts from the first attempt, whose end no
         // longer releases clients.
-        let next = Until::HandedOver(AttemptId(2));
-        hold.begin(Boot(20), Duration::from_nanos(5), next);
-        assert_eq!((hold.end(HANDED_OVER), hold.patience(Boot(24))), (None, Patience::Wait));
-        assert_eq!((hold.end(next), hold.patience(Boot(24))), (Some(Boot(10)), Patience::NoHold));
+        let next = PauseUntil::HandedOver(AttemptId(2));
+        hold.begin(BootInstant(20), Duration::from_nanos(5), next);
+        assert_eq!((hold.end(HANDED_OVER), hold.action(BootInstant(24))), (None, PauseAction::Wait));
+        assert_eq!((hold.end(next), hold.action(BootInstant(24))), (Some(BootInstant(10)), PauseAction::NotPaused));
     }
 
     #[test]
-    fn a_hold_ends_by_what_it_waits_for_and_by_nothing_else() {
-        let hold = Hold::default();
-        hold.begin(Boot(10), Duration::from_nanos(5), FirstLease);
-        assert_eq!((hold.end(HANDED_OVER), hold.patience(Boot(14))), (None, Patience::Wait));
-        assert_eq!(hold.patience(Boot(15)), Patience::Over(FirstLease));
-        assert_eq!((hold.end(FirstLease), hold.patience(Boot(14))), (Some(Boot(10)), Patience::NoHold));
+    fn pause_ends_only_with_its_own_event() {
+        let hold = SlotPauses::default();
+        hold.begin(BootInstant(10), Duration::from_nanos(5), FirstLease);
+        assert_eq!((hold.end(HANDED_OVER), hold.action(BootInstant(14))), (None, PauseAction::Wait));
+        assert_eq!(hold.action(BootInstant(15)), PauseAction::TimedOut(FirstLease));
+        assert_eq!((hold.end(FirstLease), hold.action(BootInstant(14))), (Some(BootInstant(10)), PauseAction::NotPaused));
     }
 
     #[test]
-    fn slots_are_held_apart_from_each_other_and_from_the_whole_node() {
-        let (hold, now) = (Hold::default(), Boot(10));
+    fn slot_pauses_are_independent_of_each_other_and_of_the_node_wide_pause() {
+        let (hold, now) = (SlotPauses::default(), BootInstant(10));
         let [low, high] = [5, 9].map(|n| Slot::new(n).expect("a slot"));
         let moved = |attempt| {
             let source = capstan_proto::ids::ShardId([1; 20]);
-            Until::Migrated(MigrationId { source, attempt: AttemptId(attempt) })
+            PauseUntil::Migrated(MigrationId { source, attempt: AttemptId(attempt) })
         };
         let only = |slot| Arc::from([SlotRange { first: slot, last: slot }]);
         hold.begin_slots(now, Duration::from_nanos(5), moved(1), only(low));
         hold.begin_slots(now, Duration::from_nanos(9), moved(2), only(high));
-        let at = |now, slot| hold.patience_at(Boot(now), slot);
-        assert_eq!(hold.patience(now), Patience::NoHold, "the node as a whole");
-        assert_eq!((at(14, Some(low)), at(15, Some(low))), (Patience::Wait, Patience::Over(moved(1))));
-        assert_eq!((at(15, Some(high)), at(15, None)), (Patience::Wait, Patience::Wait));
-        assert_eq!(at(15, Slot::new(7)), Patience::NoHold);
-        assert_eq!((hold.end(moved(2)), at(15, Some(high))), (Some(now), Patience::NoHold));
+        let at = |now, slot| hold.action_for_slot(BootInstant(now), slot);
+        assert_eq!(hold.action(now), PauseAction::NotPaused, "the node as a whole");
+        assert_eq!((at(14, Some(low)), at(15, Some(low))), (PauseAction::Wait, PauseAction::TimedOut(moved(1))));
+        assert_eq!((at(15, Some(high)), at(15, None)), (PauseAction::Wait, PauseAction::Wait));
+        assert_eq!(at(15, Slot::new(7)), PauseAction::NotPaused);
+        assert_eq!((hold.end(moved(2)), at(15, Some(high))), (Some(now), PauseAction::NotPaused));
         assert_eq!(hold.migrations().len(), 1);
     }
 
     #[tokio::test]
-    async fn whoever_waits_goes_on_when_the_hold_ends_or_its_limit_has_passed() {
-        let hold = Arc::new(Hold::default());
-        hold.passed(&At(Boot(0))).await;
-        hold.begin(Boot(0), Duration::from_secs(3600), HANDED_OVER);
+    async fn waiter_resumes_when_the_pause_ends_or_reaches_its_limit() {
+        let hold = Arc::new(SlotPauses::default());
+        hold.changed(&At(BootInstant(0))).await;
+        hold.begin(BootInstant(0), Duration::from_secs(3600), HANDED_OVER);
         let waiting = tokio::spawn({
             let hold = hold.clone();
-            async move { hold.passed(&At(Boot(0))).await }
+            async move { hold.changed(&At(BootInstant(0))).await }
         });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
         hold.end(HANDED_OVER);
         waiting.await.expect("told");
-        hold.begin(Boot(0), Duration::from_secs(1), FirstLease);
-        hold.passed(&At(Boot(2_000_000_000))).await;
+        hold.begin(BootInstant(0), Duration::from_secs(1), FirstLease);
+        hold.changed(&At(BootInstant(2_000_000_000))).await;
     }
 }
