@@ -23,7 +23,7 @@ pub(crate) struct Pair {
     pub(crate) primary: Server,
     pub(crate) replica: Server,
     keeper: Keeper,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 /// What restarts a killed process.
@@ -37,23 +37,23 @@ enum Keeper {
 impl Pair {
     /// Starts one and waits until the replica follows.
     pub(crate) fn start(kind: &Kind) -> io::Result<Self> {
-        let folder = tempfile::tempdir()?;
+        let dir = tempfile::tempdir()?;
         let (addresses, lines, mut keeper) = match kind {
             Kind::CapstanEmulated { .. } => {
                 return Err(io::Error::other("a node alone has no replica: leave --emulated away"));
             }
             Kind::CapstanCluster { binary, meta } => {
                 let port = kind.free_base()?;
-                let process = Process::start(kind.command(port, folder.path(), 1), folder.path())?;
+                let process = Process::start(kind.command(port, dir.path(), 1), dir.path())?;
                 let line = process.line();
                 let meta =
                     Vec::from_iter((0..*meta).map(|at| local(port + META_OFFSET + at).to_string())).join(",");
-                let secret = Some(folder.path().join("dev/secret"));
+                let secret = Some(dir.path().join("dev/secret"));
                 let admin = capstan_tests::admin::Admin { binary: binary.clone(), meta, secret };
                 ([port, port + 1].map(local), [line.clone(), line], Keeper::Dev(process, admin))
             }
             Kind::Redis { .. } => {
-                let (addresses, processes) = redis(kind, folder.path())?;
+                let (addresses, processes) = redis(kind, dir.path())?;
                 (addresses, [processes[0].line(), processes[1].line()], Keeper::Bench(processes))
             }
         };
@@ -65,7 +65,7 @@ impl Pair {
         };
         let (primary, replica) = (server(usize::from(!first_leads))?, server(usize::from(first_leads))?);
         primary.admin()?.ok(&["FLUSHALL"])?;
-        let pair = Self { primary, replica, keeper, _folder: folder };
+        let pair = Self { primary, replica, keeper, _dir: dir };
         pair.level()?;
         Ok(pair)
     }
@@ -163,11 +163,11 @@ fn standing(addresses: [SocketAddr; 2]) -> io::Result<bool> {
 }
 
 /// Two servers of Redis: the first has all slots, the second is told to follow it.
-fn redis(kind: &Kind, folder: &Path) -> io::Result<([SocketAddr; 2], [Process; 2])> {
+fn redis(kind: &Kind, dir: &Path) -> io::Result<([SocketAddr; 2], [Process; 2])> {
     let start = |name: &str| -> io::Result<(SocketAddr, Process)> {
-        let (port, folder) = (kind.free_base()?, folder.join(name));
-        std::fs::create_dir(&folder)?;
-        Ok((local(port), Process::start(kind.command(port, &folder, 0), &folder)?))
+        let (port, dir) = (kind.free_base()?, dir.join(name));
+        std::fs::create_dir(&dir)?;
+        Ok((local(port), Process::start(kind.command(port, &dir, 0), &dir)?))
     };
     let (first, mut primary) = start("primary")?;
     let mut admin = primary.await_ready(READY_TIMEOUT, || {

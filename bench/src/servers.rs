@@ -68,7 +68,7 @@ pub(crate) struct Running {
     pub(crate) server: Server,
     // Declared before the directory, so that the process stops before the directory is removed.
     process: Process,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Running {
@@ -160,9 +160,9 @@ impl Kind {
 
     /// The same with settings that both kinds of servers know.
     pub(crate) fn start_with(&self, settings: &[(&str, &str)]) -> io::Result<Running> {
-        let folder = tempfile::tempdir()?;
+        let dir = tempfile::tempdir()?;
         let port = self.free_base()?;
-        let mut command = self.command(port, folder.path(), 0);
+        let mut command = self.command(port, dir.path(), 0);
         if let Self::Redis { .. } = self {
             command
                 .extend(settings.iter().flat_map(|(name, value)| [format!("--{name}"), (*value).to_owned()]));
@@ -173,7 +173,7 @@ impl Kind {
                 .map(|(name, value)| format!("CAPSTAN_{}={value}", name.to_uppercase().replace('-', "_")));
             command.splice(..0, ["env".to_owned()].into_iter().chain(variables));
         }
-        let mut process = Process::start(command, folder.path())?;
+        let mut process = Process::start(command, dir.path())?;
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let mut assigned = matches!(self, Self::CapstanCluster { .. } | Self::CapstanEmulated { .. });
         process.await_ready(READY_TIMEOUT, || {
@@ -187,7 +187,7 @@ impl Kind {
         let mut admin = Admin::connect(address)?;
         admin.ok(&["FLUSHALL"])?;
         let server = Server { name: self.name(), address, pid: admin.pid()?, command: process.line() };
-        Ok(Running { server, process, _folder: folder })
+        Ok(Running { server, process, _dir: dir })
     }
 }
 

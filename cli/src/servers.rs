@@ -266,7 +266,7 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
         ended.map_err(|why| match why {
             MetaError::Config(_) | MetaError::Open(_) => Ended::usage(why),
             MetaError::InUse(_)
-            | MetaError::Folder { .. }
+            | MetaError::Dir { .. }
             | MetaError::Listen { .. }
             | MetaError::Stopped(_)
             | MetaError::Removed => Ended::refused(why),

@@ -101,7 +101,7 @@ fn a_new_cluster_accepts_a_stream_as_soon_as_it_is_ready() {
 }
 
 #[test]
-fn a_second_start_on_the_same_folder_is_the_same_cluster() {
+fn a_second_start_on_the_same_dir_is_the_same_cluster() {
     let mut dev = start();
     let pick = |list: Value, fields: &[&str]| -> Vec<Vec<Value>> {
         let rows = list.as_array().expect("a list").clone();
@@ -118,7 +118,7 @@ fn a_second_start_on_the_same_folder_is_the_same_cluster() {
         shards.iter().filter_map(|shard| shard["config_epoch"].as_u64()).collect()
     };
     let (before, epochs_before) = (same(&dev), epochs(&dev));
-    let (code, _, said) = run(capstan(&["dev", "--dir"]).arg(dev.folder()));
+    let (code, _, said) = run(capstan(&["dev", "--dir"]).arg(dev.dir()));
     assert!(code == 1 && said.contains("another `capstan dev` runs in this directory"), "{said}");
 
     let children = dev.serving();

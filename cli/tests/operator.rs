@@ -171,14 +171,14 @@ fn rolling_restart_restarts_every_process_and_keeps_the_data() {
     servers.json(&[&["create", "--replicas", "1", "--yes"][..], &names].concat());
     assert_eq!(servers.set("hello", "world"), "+OK");
 
-    let lives = |servers: &Servers| -> Vec<u64> {
+    let incarnations = |servers: &Servers| -> Vec<u64> {
         list(&servers.json(&["nodes"])).iter().filter_map(|node| node["incarnation"].as_u64()).collect()
     };
-    assert_eq!(lives(&servers), [1; 4]);
+    assert_eq!(incarnations(&servers), [1; 4]);
     let restarted = servers.json(&["rolling-restart", "--yes"]);
     assert_eq!(list(&restarted).len(), 7, "{restarted}");
     assert!(text(&restarted[0]["process"]).starts_with("meta server"), "{restarted}");
-    assert_eq!(lives(&servers), [2; 4]);
+    assert_eq!(incarnations(&servers), [2; 4]);
     assert!(servers.all_run(), "a process was replaced, not restarted");
     assert_eq!(servers.get("hello"), "world");
     servers.wait("all is well", |all| all.verb(&["status", "--check"]).0 == 0);

@@ -15,22 +15,22 @@ struct Node {
     /// Kills the supervisor on timeout, and the worker with it, so that reading the log or waiting cannot
     /// hang.
     _deadline: Deadline,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Node {
     /// Starts a node from a shell that runs the commands in `first` beforehand.
     fn start(first: &str) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a folder");
         // Under `nohup` this test inherits an ignored SIGHUP, which a shell cannot undo.
         let mut command = utility("env");
         command.args(["--default-signal=HUP", "sh"]);
         command.args(["-c", &format!("{first} exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_capstan")]);
         command.args(["node", "--port", "0", "--bind", "127.0.0.1", "--meta", "127.0.0.1:1", "--dir"]);
-        command.arg(folder.path()).env_remove("CAPSTAN_SECRET_FILE").process_group(0);
+        command.arg(dir.path()).env_remove("CAPSTAN_SECRET_FILE").process_group(0);
         let mut supervisor = Process::spawn(command.stderr(Stdio::piped())).expect("the binary runs");
         let log = BufReader::new(supervisor.child.stderr.take().expect("a pipe"));
-        let mut node = Self { _deadline: Deadline::of(&supervisor.child), supervisor, log, _folder: folder };
+        let mut node = Self { _deadline: Deadline::of(&supervisor.child), supervisor, log, _dir: dir };
         node.expect_log("listening for peers");
         node
     }

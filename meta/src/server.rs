@@ -16,7 +16,7 @@ use crate::raft::{LoadedRecords, Identity, Links, LogStore, Machine, MetaRaft, S
 use crate::services::{AdminService, Gate, HealthService, NodesService, RaftService, WatchService};
 use crate::state::{Body, Command};
 use capstan_proto::auth::{Secret, Service};
-use capstan_proto::env::{Env, FolderLock, Listener, Store};
+use capstan_proto::env::{Env, DirLock, Listener, Store};
 use capstan_proto::ids::{GroupId, RequestId};
 use capstan_proto::rpc::door::Authenticator;
 use capstan_proto::rpc::transport::{MESSAGE_MAX, PING_EVERY, PING_TIMEOUT, incoming, is_loopback};
@@ -82,7 +82,7 @@ pub enum MetaError {
     InUse(PathBuf),
     /// The data directory, or the store in it, cannot be used.
     #[error("{dir}: {error}", dir = .dir.display())]
-    Folder {
+    Dir {
         dir: PathBuf,
         error: io::Error,
     },
@@ -172,12 +172,12 @@ fn checked(mut config: MetaConfig) -> Result<MetaConfig, MetaError> {
     }
 }
 
-async fn open(env: &Env, config: &MetaConfig) -> Result<(Arc<dyn FolderLock>, Opened), MetaError> {
-    let folder = |error| MetaError::Folder { dir: config.dir.clone(), error };
+async fn open(env: &Env, config: &MetaConfig) -> Result<(Arc<dyn DirLock>, Opened), MetaError> {
+    let dir_error = |error| MetaError::Dir { dir: config.dir.clone(), error };
     let dir = config.dir.clone();
-    let lock = env.on_disk(move |disk| disk.lock_folder(&dir)).await.map_err(|error| match error.kind() {
+    let lock = env.on_disk(move |disk| disk.lock_dir(&dir)).await.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => MetaError::InUse(config.dir.clone()),
-        _ => folder(error),
+        _ => dir_error(error),
     })?;
     let dir = config.dir.join("store");
     let opening = env.on_disk(move |disk| {
@@ -186,12 +186,12 @@ async fn open(env: &Env, config: &MetaConfig) -> Result<(Arc<dyn FolderLock>, Op
         let LoadedRecords { identity, snapshot } = found;
         Ok((store, log, identity, Machine::open(snapshot.as_deref())?))
     });
-    let (store, log, identity, machine) = opening.await.map_err(folder)?;
+    let (store, log, identity, machine) = opening.await.map_err(dir_error)?;
     let identity = match identity {
         Some(identity) => identity,
         None => {
             let fresh = Identity { store: StoreToken::generate(&*env.random), member_id: None };
-            log.save_identity(fresh).await.map_err(folder)?;
+            log.save_identity(fresh).await.map_err(dir_error)?;
             fresh
         }
     };
@@ -284,13 +284,13 @@ async fn run_member(
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), MetaError> {
     tokio::pin!(stop);
-    let folder = |error| MetaError::Folder { dir: config.dir.clone(), error };
+    let dir = |error| MetaError::Dir { dir: config.dir.clone(), error };
     let identity = host.identity().await;
     let seat = match identity.member_id {
         Some(id) if !host.log.is_pristine() => Admission { id, founders: None },
         _ => tokio::select! {
             biased;
-            seat = bootstrap::wait_for_admission(host, config.id, &config.peers) => seat.map_err(folder)?,
+            seat = bootstrap::wait_for_admission(host, config.id, &config.peers) => seat.map_err(dir)?,
             () = &mut stop => return Ok(()),
         },
     };

@@ -100,7 +100,7 @@ impl DevCluster {
     /// The process that serves on each port, as `DIR/pids` has it now.
     #[must_use]
     pub fn serving(&self) -> BTreeMap<u16, u32> {
-        pids_by_port(&self.folder().join("pids"))
+        pids_by_port(&self.dir().join("pids"))
     }
 
     /// The process that serves on this port.
@@ -112,13 +112,13 @@ impl DevCluster {
     /// The supervisor of each data node, as `DIR/supervisors` has it now.
     #[must_use]
     pub fn supervisors(&self) -> BTreeMap<u16, u32> {
-        pids_by_port(&self.folder().join("supervisors"))
+        pids_by_port(&self.dir().join("supervisors"))
     }
 
     /// What a server has logged: `node-PORT`, `meta-ID`.
     #[must_use]
     pub fn log(&self, name: &str) -> String {
-        std::fs::read_to_string(self.folder().join(format!("logs/{name}.log"))).unwrap_or_default()
+        std::fs::read_to_string(self.dir().join(format!("logs/{name}.log"))).unwrap_or_default()
     }
 
     /// The client ports of the data nodes.
@@ -147,14 +147,14 @@ impl DevCluster {
 
     /// The directory of the cluster.
     #[must_use]
-    pub fn folder(&self) -> PathBuf {
+    pub fn dir(&self) -> PathBuf {
         self.root.path().join("cluster")
     }
 
     /// The file with the cluster secret that `capstan dev` made.
     #[must_use]
     pub fn secret_file(&self) -> PathBuf {
-        self.folder().join("secret")
+        self.dir().join("secret")
     }
 
     /// What `capstan dev` has printed since its last start.
@@ -167,7 +167,7 @@ impl DevCluster {
 impl Drop for DevCluster {
     fn drop(&mut self) {
         show_logs_on_failure(self.root.path());
-        show_logs_on_failure(&self.folder().join("logs"));
+        show_logs_on_failure(&self.dir().join("logs"));
     }
 }
 

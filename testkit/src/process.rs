@@ -234,7 +234,7 @@ impl Server {
 
     /// The directory of its log and data.
     #[must_use]
-    pub fn folder(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 

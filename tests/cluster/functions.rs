@@ -127,7 +127,7 @@ fn imported_libraries_join_those_of_the_cluster_and_replace_none() {
     let at = cluster.nodes()[0];
     assert_eq!(call(at, &["FUNCTION", "LOAD", &source("a", 1)]), "a");
     cluster.stop().expect("it stops");
-    let dir = cluster.folder().join(format!("node-{}", at.port()));
+    let dir = cluster.dir().join(format!("node-{}", at.port()));
     let file = ["a", "b"].map(|name| encode(&["FUNCTION", "LOAD", &source(name, 2)])).concat();
     std::fs::write(dir.join("appendonly.aof"), file).expect("a file");
     cluster.restart().expect("it starts");
@@ -147,11 +147,11 @@ fn a_member_without_a_log_offers_the_libraries_of_another_servers_dump_once() {
     assert_eq!(call(other.address(), &["FUNCTION", "LOAD", &source("a", 1)]), "a");
     assert_eq!(ask(other.address(), "SAVE"), "+OK");
     let (at, dir) = (local(free_port().expect("a port")), fleet.path("member"));
-    let mut live = |appendonly: &str, life: &dyn Fn()| {
+    let mut live = |appendonly: &str, incarnation: &dyn Fn()| {
         let mut node =
             capstan(&["node", "--port", &at.port().to_string(), "--meta", &fleet.meta_admin().meta]);
         fleet.start("member", node.args(["--appendonly", appendonly, "--save", ""]));
-        life();
+        incarnation();
         assert!(fleet.take("member").stop(Signal::INT).success());
     };
     let answers =

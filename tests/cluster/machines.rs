@@ -232,12 +232,12 @@ fn beyond_loopback_a_machine_needs_a_secret_and_a_password() {
 }
 
 #[test]
-fn the_folder_of_a_machine_is_not_started_at_another_address() {
+fn the_dir_of_a_machine_is_not_started_at_another_address() {
     let machines = Machines::new();
-    let folder = machines.path("capstan-machine");
-    std::fs::create_dir(&folder).expect("a folder");
+    let dir = machines.path("capstan-machine");
+    std::fs::create_dir(&dir).expect("a folder");
     for (name, text) in [("formed", ""), ("address", "127.0.0.9:7050")] {
-        std::fs::write(folder.join(name), text).expect("a file");
+        std::fs::write(dir.join(name), text).expect("a file");
     }
     let mut command = Command::new(machines.path("capstan"));
     command.args(["machine", "127.0.0.1,127.0.0.2,127.0.0.3", "--bind=127.0.0.1"]);

@@ -251,7 +251,7 @@ fn two_of_three_are_killed_and_come_back() {
 }
 
 #[test]
-fn a_member_that_lost_its_folder_is_replaced_and_one_is_added_and_removed() {
+fn a_member_that_lost_its_dir_is_replaced_and_one_is_added_and_removed() {
     let mut group = start_meta_group();
     let stream = Stream::start(&Operator::of(&group));
     stream.goes_on(3);
@@ -307,7 +307,7 @@ fn the_whole_group_is_restarted_in_order_and_by_kill_9() {
 }
 
 #[test]
-fn a_second_process_on_the_same_folder_is_refused() {
+fn a_second_process_on_the_same_dir_is_refused() {
     let (group, port) = (start_meta_group(), free_port().expect("a free port"));
     let mut second = capstan(&["meta", "--port", &port.to_string(), "--dir"]);
     second.arg(group.path(&meta_name(leader_id(&group)))).arg("--secret-file").arg(group.path("secret"));

@@ -198,10 +198,10 @@ fn passwords_and_tokens_never_leak_and_backups_include_users() {
     seen.extend(cluster.serving().into_values().map(command_line));
     assert!(!has_secret(&seen), "{seen}");
 
-    let backup = cluster.folder().join("backup").display().to_string();
+    let backup = cluster.dir().join("backup").display().to_string();
     admin(&cluster, &["backup", "create", &backup]);
     let mut with_hash = 0;
-    for path in files_below(&cluster.folder()) {
+    for path in files_below(&cluster.dir()) {
         let (Ok(bytes), Ok(facts)) = (std::fs::read(&path), path.metadata()) else { continue };
         let text = String::from_utf8_lossy(&bytes);
         assert!(!has_secret(&text), "{}", path.display());

@@ -147,7 +147,7 @@ fn arrays_travel_in_payloads_and_files_in_both_directions() {
     assert!(ours == wanted);
     for name in ["appendonlydir", "dump.rdb"] {
         let dir = tempfile::tempdir().expect("a directory");
-        copy(&redis.folder().join(name), &dir.path().join(name));
+        copy(&redis.dir().join(name), &dir.path().join(name));
         let loaded = capstan_node_in(dir.path(), &DEBUGGING).expect(name);
         assert!(content(&loaded) == wanted, "{name}");
         assert_eq!(ask(loaded.address(), "SAVE"), "+OK");

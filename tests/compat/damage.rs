@@ -180,8 +180,8 @@ fn of_adoption(top: &Path, damage: Damage) -> String {
 /// One node of a cluster for each damage.
 fn of_cluster_state() -> Vec<String> {
     let mut cluster = DevCluster::start(Shape { shards: 4, replicas: 0, meta: 1 }, &[]).expect("a cluster");
-    let (nodes, folder) = (cluster.nodes(), cluster.folder());
-    let path = |port: u16| folder.join(format!("node-{port}/cluster-state"));
+    let (nodes, dir) = (cluster.nodes(), cluster.dir());
+    let path = |port: u16| dir.join(format!("node-{port}/cluster-state"));
     for at in &nodes {
         let mut keys = 0..;
         assert!(wait_until(LIMIT, || ask(*at, &format!("SET {:?} 1", keys.next())) == "+OK"));
@@ -197,7 +197,7 @@ fn of_cluster_state() -> Vec<String> {
 }
 
 #[test]
-fn each_start_on_a_damaged_folder_ends_as_documented() {
+fn each_start_on_a_damaged_dir_ends_as_documented() {
     let top = tempfile::tempdir().expect("a folder");
     prepare(top.path());
     let page = include_str!("../../docs/operations/damaged-files.md");

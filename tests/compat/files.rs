@@ -85,8 +85,8 @@ fn redis_starts_with_the_file_that_redis_cli_has_fetched_from_us() {
         return;
     };
     let keys = fill(&pair);
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("backup.rdb");
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("backup.rdb");
     let fetched = Command::new(cli)
         .args(["-p", &pair.capstan_address().port().to_string(), "--rdb"])
         .arg(&file)
@@ -94,9 +94,9 @@ fn redis_starts_with_the_file_that_redis_cli_has_fetched_from_us() {
         .expect("redis-cli runs");
     assert!(fetched.status.success(), "{}", String::from_utf8_lossy(&fetched.stderr));
     let file = file.display().to_string();
-    let (folder, name) = file.rsplit_once('/').expect("a folder");
+    let (dir, name) = file.rsplit_once('/').expect("a folder");
     let server =
-        redis_server(&program, &["--enable-debug-command", "yes", "--dir", folder, "--dbfilename", name]);
+        redis_server(&program, &["--enable-debug-command", "yes", "--dir", dir, "--dbfilename", name]);
     let server = server.expect("redis-server starts with the file");
     let mut restored = server.connect().expect("it accepts");
     let (mut redis, _) = pair.apart();

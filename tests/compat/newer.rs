@@ -67,7 +67,7 @@ fn tell(server: &Server, lines: &str) {
 
 /// A node that starts with a copy of a server's file or directory.
 fn node_with(server: &Server, name: &str, dir: &Path, flags: &[&str]) -> std::io::Result<Server> {
-    copy(&server.folder().join(name), &dir.join(name));
+    copy(&server.dir().join(name), &dir.join(name));
     capstan_node_in(dir, flags)
 }
 

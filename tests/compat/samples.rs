@@ -27,9 +27,9 @@ fn files_of_other_servers_are_read_as_they_were_meant() {
     }
 }
 
-fn check_directory(folder: &Path) {
+fn check_directory(dir: &Path) {
     let (mut read, mut compared) = (0, 0);
-    for file in std::fs::read_dir(folder).expect("a folder") {
+    for file in std::fs::read_dir(dir).expect("a folder") {
         let path = file.expect("a file").path();
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
         if path.extension().is_none_or(|extension| extension == "json" || extension == "md") {

@@ -130,14 +130,14 @@ fn a_node_without_a_log_comes_back_with_its_last_dump() {
     let dir = tempfile::tempdir().expect("a folder");
     let start =
         |save| capstan_node_in(dir.path(), &["--save", save, "--dbfilename", "mine.rdb"]).expect("it starts");
-    let lives = [
+    let incarnations = [
         ("", "INCR n; SAVE; INCR n; SHUTDOWN", ":1;+OK;:2;"),
         ("", "INCR n; SHUTDOWN SAVE", ":2;"),
         ("9000 1", "INCR n; SHUTDOWN NOSAVE", ":3;"),
         ("9000 1", "INCR n; SHUTDOWN", ":3;"),
         ("9000 1", "INCR n; SHUTDOWN FORCE", ":4;"),
     ];
-    for (save, lines, replies) in lives {
+    for (save, lines, replies) in incarnations {
         let mut node = start(save);
         assert_eq!(ask(node.address(), lines), replies);
         assert!(node.ends_well(), "{}", node.output());
@@ -240,7 +240,7 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
     );
     assert!(wait_until(LIMIT, || primaries.iter().all(|at| ask(*at, "FLUSHALL; WAIT 1 1000") == "+OK;:1")));
     capstan.stop().expect("it stops");
-    let folder = |at: &SocketAddr| capstan.folder().join(format!("node-{}", at.port()));
+    let dir = |at: &SocketAddr| capstan.dir().join(format!("node-{}", at.port()));
     let mut wanted = BTreeMap::new();
     for (number, at) in primaries.iter().enumerate() {
         let redis = redis_server(&program, &LOGGED).expect("a Redis");
@@ -248,7 +248,7 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
         ask(redis.address(), &format!("MSET{pairs}; RPUSH {{everywhere}}{number} a b"));
         rewrite(redis.address());
         wanted.extend(content(redis.address(), 0));
-        copy(&redis.folder().join("appendonlydir"), &folder(at).join("appendonlydir"));
+        copy(&redis.dir().join("appendonlydir"), &dir(at).join("appendonlydir"));
     }
     capstan.restart().expect("it starts");
     assert!(wait_until(LIMIT, || primaries.iter().all(|at| ask(*at, "CLUSTER NODES").contains("-<-"))));

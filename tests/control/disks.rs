@@ -1,7 +1,7 @@
 //! Tests of hung disks. They return no error, and nothing may wait for them.
 
 use super::harness::{LIMIT, Metas, Node, until};
-use super::leases::{folder, primary_under};
+use super::leases::{dir, primary_under};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::rules::Rules;
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
@@ -49,7 +49,7 @@ pub(crate) async fn slowest_write(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_meta_leaders_disk_hangs_for_three_leases_and_no_client_notices() {
-    let (metas, dir) = (Metas::start(3), folder());
+    let (metas, dir) = (Metas::start(3), dir());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     let mut client = node.client().await;
     let (sick, disk) = metas.disk_of_leader().await;
@@ -71,7 +71,7 @@ async fn the_meta_leaders_disk_hangs_for_three_leases_and_no_client_notices() {
 /// Like a partitioned server, the lagging one keeps answering but learns of no new changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_watching_a_lagging_meta_server_gets_updates_from_another() {
-    let (mut metas, dir) = (Metas::start(3), folder());
+    let (mut metas, dir) = (Metas::start(3), dir());
     let disk = metas.name_the_leader_last().await;
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     disk.stop();

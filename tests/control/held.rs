@@ -2,7 +2,7 @@
 //! transaction that needs the meta group. Also tests what a stopping node waits for.
 
 use super::harness::{LIMIT, Metas, Node, eventually, free_port, until};
-use super::leases::{folder, primary_in, primary_under};
+use super::leases::{dir, primary_in, primary_under};
 use capstan_node::config::load;
 use capstan_node::control::admin::{AdminError, MetaRequest};
 use capstan_node::persistence::identity::{DataDir, DataDirError};
@@ -52,7 +52,7 @@ fn confirmed(said: &v1::HeartbeatRequest) -> Version {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lane_held_beyond_a_lease_delays_only_the_confirmation() {
-    let (metas, dir) = (Metas::start(1), folder());
+    let (metas, dir) = (Metas::start(1), dir());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     let (let_go, held) = mpsc::channel::<()>();
     let (taken, is_taken) = oneshot::channel();
@@ -77,7 +77,7 @@ async fn lane_held_beyond_a_lease_delays_only_the_confirmation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hung_disk_is_reported_and_blocks_neither_lease_nor_new_versions() {
-    let (metas, dir) = (Metas::start(1), folder());
+    let (metas, dir) = (Metas::start(1), dir());
     let disk = HangSwitch::default();
     let env = Env { disk: Arc::new(HangingDisk(disk.clone())), ..Env::real() };
     let node = primary_in(env, &metas, &dir).await;
@@ -96,7 +96,7 @@ async fn hung_disk_is_reported_and_blocks_neither_lease_nor_new_versions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_reports_its_data_clients_and_activity_to_the_meta_group() {
-    let (metas, dir) = (Metas::start(1), folder());
+    let (metas, dir) = (Metas::start(1), dir());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     let mut client = node.client().await;
     says(&mut client, "SET a 1\r\n", "+OK\r\n").await;
@@ -118,7 +118,7 @@ async fn says(client: &mut TcpStream, command: &str, reply: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_cannot_ask_the_whole_cluster_for_a_setting_and_a_client_can() {
-    let (metas, dir) = (Metas::start(1), folder());
+    let (metas, dir) = (Metas::start(1), dir());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     let mut client = node.client().await;
     let set = format!("CONFIG SET {SETTING} no\r\n");
@@ -137,8 +137,8 @@ async fn a_transaction_cannot_ask_the_whole_cluster_for_a_setting_and_a_client_c
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_folder_of_a_node_stays_locked_until_its_last_client_is_done() {
-    let (metas, dir) = (Metas::start(1), folder());
+async fn the_dir_of_a_node_stays_locked_until_its_last_client_is_done() {
+    let (metas, dir) = (Metas::start(1), dir());
     let path = dir.path().join("node").to_string_lossy().into_owned();
     let flags = [
         ("port", free_port().to_string()),

@@ -2,7 +2,7 @@
 //! changes that concern other nodes.
 
 use super::harness::{Metas, Node, eventually, free_port, until};
-use super::leases::{folder, long_lease, primary_under};
+use super::leases::{dir, long_lease, primary_under};
 use capstan_node::control::client::MetaGroup;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{BoxFuture, Env, Listener, Net, RealNet, Stream};
@@ -38,7 +38,7 @@ async fn leaderless(dir: &tempfile::TempDir) -> (Child, String) {
 #[tokio::test]
 async fn a_thousand_silent_sockets_keep_nobody_out() {
     RealNet::raise_descriptors().expect("up to the hard limit");
-    let dir = folder();
+    let dir = dir();
     let (server, address) = leaderless(&dir).await;
     let process = format!("/proc/{}", server.id().expect("it runs"));
     let limits = std::fs::read_to_string(format!("{process}/limits")).expect("Linux");
@@ -76,7 +76,7 @@ impl Net for Counted {
 
 #[tokio::test]
 async fn a_meta_server_that_knows_no_leader_is_asked_again_on_the_same_connection() {
-    let (dir, net) = (folder(), Arc::new(Counted::default()));
+    let (dir, net) = (dir(), Arc::new(Counted::default()));
     let (_server, address) = leaderless(&dir).await;
     let env = Env { net: net.clone(), ..Env::real() };
     let group = MetaGroup::new(&env, &Secret::NONE, &address).expect("an address");
@@ -100,7 +100,7 @@ async fn until_confirmed(metas: &Metas, node: &Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_is_about_others_is_confirmed_without_a_lane_being_taken() {
-    let (metas, dir) = (Metas::start(1), folder());
+    let (metas, dir) = (Metas::start(1), dir());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     // A lease that expired on a busy machine would change the shard's row.
     long_lease(&metas, &node).await;

@@ -34,13 +34,13 @@ pub(crate) async fn long_lease(metas: &Metas, primary: &Node) {
     until("the lease is long", || primary.core.engine.serving.until() > primary.now().after(5 * LIMIT)).await;
 }
 
-pub(crate) fn folder() -> tempfile::TempDir {
+pub(crate) fn dir() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary folder")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_gets_its_lease_when_it_has_joined() {
-    let (metas, dir) = (Metas::start(1), folder());
+    let (metas, dir) = (Metas::start(1), dir());
     let node = Node::start(&metas, dir.path().join("node"));
     let id = node.registered().await;
     assert!(!node.serves(), "nothing is served before there is a shard");
@@ -53,7 +53,7 @@ async fn a_node_gets_its_lease_when_it_has_joined() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn traffic_goes_on_while_the_meta_leader_is_replaced() {
-    let (mut metas, dir) = (Metas::start(3), folder());
+    let (mut metas, dir) = (Metas::start(3), dir());
     let node = primary(&metas, &dir).await;
     let old = metas.stop_leader().await;
     let stopped = node.now();
@@ -71,7 +71,7 @@ async fn traffic_goes_on_while_the_meta_leader_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_serves_out_its_lease_when_all_metas_stop_and_then_recovers() {
-    let (mut metas, dir) = (Metas::start(1), folder());
+    let (mut metas, dir) = (Metas::start(1), dir());
     let node = primary(&metas, &dir).await;
     tokio::task::block_in_place(|| metas.stop_all());
     let granted = node.core.engine.serving.until();
@@ -95,7 +95,7 @@ async fn node_serves_out_its_lease_when_all_metas_stop_and_then_recovers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_restarted_in_place_serves_a_new_epoch_with_no_lease_wait() {
-    let (metas, dir) = (Metas::start(1), folder());
+    let (metas, dir) = (Metas::start(1), dir());
     let node = primary(&metas, &dir).await;
     let (id, shard) = (node.registered().await, node.core.engine.topology().shards.clone());
     long_lease(&metas, &node).await;
@@ -114,7 +114,7 @@ async fn primary_restarted_in_place_serves_a_new_epoch_with_no_lease_wait() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copied_directory_waits_while_the_original_node_runs() {
-    let (metas, dir) = (Metas::start(1), folder());
+    let (metas, dir) = (Metas::start(1), dir());
     let node = primary(&metas, &dir).await;
     let copy = dir.path().join("copy");
     std::fs::create_dir(&copy).expect("fresh");
@@ -136,7 +136,7 @@ async fn copied_directory_waits_while_the_original_node_runs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_setting_of_the_cluster_is_in_force_here_when_its_sender_gets_the_answer() {
-    let (metas, dir) = (Metas::start(1), folder());
+    let (metas, dir) = (Metas::start(1), dir());
     let node = primary(&metas, &dir).await;
     let admin = node.core.control.admin.get().expect("registered").clone();
     let ttl = |value: &str| MetaRequest::SetSetting { name: "cluster-node-timeout", value: value.to_owned() };

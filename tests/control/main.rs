@@ -13,5 +13,5 @@ mod held;
 mod herds;
 mod leases;
 mod levels;
-mod lives;
+mod incarnations;
 mod replies;

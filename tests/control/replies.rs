@@ -4,7 +4,7 @@
 //! a transaction outlasts the lease under which it began.
 
 use super::harness::{Metas, Node, until};
-use super::leases::{folder, primary_under};
+use super::leases::{dir, primary_under};
 use capstan_node::config::load;
 use capstan_node::connection::accept;
 use capstan_node::core::NodeCore;
@@ -144,7 +144,7 @@ const DURATION_FACTOR: u128 = 6;
 /// Everything that a client hears which sends, in the last part of a real lease of real meta servers that were stopped,
 /// a transaction that takes longer than the lease. Also says whether the transaction was executed.
 async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String, usize, bool) {
-    let (mut metas, dir) = (Metas::start(1), folder());
+    let (mut metas, dir) = (Metas::start(1), dir());
     let node = primary_under(rules, &metas, &dir).await;
     let mut client = node.client().await;
     let each = long_takes(&node, &mut client).await;

@@ -40,11 +40,11 @@ fn an_array_survives_a_slot_move_a_full_sync_a_failover_a_restart_and_a_restore(
     cluster.done(&["move-slots", "1", "2", "0"]);
     cluster.wait("the target has all of it", || [primary, replica].iter().all(|it| content(*it) == wanted));
 
-    let (life, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
+    let (incarnation, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
     pause(worker);
-    std::fs::remove_dir_all(cluster.0.folder().join(format!("node-{replica}/data"))).expect("its data");
+    std::fs::remove_dir_all(cluster.0.dir().join(format!("node-{replica}/data"))).expect("its data");
     signal(worker, Signal::KILL);
-    cluster.wait_for_restart(replica, life);
+    cluster.wait_for_restart(replica, incarnation);
     work(primary, 10);
     cluster.wait_until_whole();
     cluster.wait("the replica has all of it", || content(replica) == content(primary));
@@ -64,7 +64,7 @@ fn an_array_survives_a_slot_move_a_full_sync_a_failover_a_restart_and_a_restore(
     });
 
     let (backup, primary) =
-        (cluster.0.folder().join("backup").display().to_string(), cluster.shard(2).primary);
+        (cluster.0.dir().join("backup").display().to_string(), cluster.shard(2).primary);
     cluster.wait("a backup is made", || cluster.succeeds(&["backup", "create", &backup]));
     work(primary, 30);
     cluster.done(&["backup", "restore", &backup, "--replace", "--yes"]);

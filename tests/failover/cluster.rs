@@ -292,7 +292,7 @@ impl Cluster {
 
     /// Asserts I4 by what the nodes wrote down, and returns how much that was.
     pub(crate) fn nobody_served_twice(&self) -> usize {
-        check_traces(&self.0.folder().join("logs"))
+        check_traces(&self.0.dir().join("logs"))
     }
 }
 
@@ -316,7 +316,7 @@ impl ClusterAdmin for Cluster {
     }
 
     fn logs(&self) -> String {
-        self.0.output() + &log_tails(&self.0.folder().join("logs"))
+        self.0.output() + &log_tails(&self.0.dir().join("logs"))
     }
 }
 

@@ -43,7 +43,7 @@ fn kill_with_its_data(cluster: &Cluster, port: u16) {
     let worker = cluster.worker(port);
     pause(worker);
     // A young life may not have made the folder yet.
-    let _ = std::fs::remove_dir_all(cluster.0.folder().join(format!("node-{port}/data")));
+    let _ = std::fs::remove_dir_all(cluster.0.dir().join(format!("node-{port}/data")));
     signal(worker, Signal::KILL);
 }
 
@@ -55,9 +55,9 @@ fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
     let load = Load::patient(&cluster.0.nodes(), CLIENTS);
     let replica = shard.replicas[0];
     for _ in 0..5 {
-        let (life, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
+        let (incarnation, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
         kill_with_its_data(&cluster, replica);
-        cluster.wait_for_restart(replica, life);
+        cluster.wait_for_restart(replica, incarnation);
         // Its copy has begun, or is about to.
         cluster.wait("the next process is listed", || cluster.worker(replica) != worker);
     }
@@ -82,9 +82,9 @@ fn a_primary_that_is_told_to_end_while_its_only_replica_is_copied_loses_nothing(
     let shard = cluster.shard(1);
     fill(shard.primary);
     let (replica, wanted) = (shard.replicas[0], keys(shard.primary));
-    let life = cluster.node(replica).incarnation;
+    let incarnation = cluster.node(replica).incarnation;
     kill_with_its_data(&cluster, replica);
-    cluster.wait_for_restart(replica, life);
+    cluster.wait_for_restart(replica, incarnation);
     // With the answer the primary knows of that life, too: for a dead replica it would not wait.
     assert_eq!(ask(shard.primary, "CONFIG SET hold-limit 5000"), "+OK");
     signal(cluster.worker(shard.primary), Signal::TERM);
@@ -103,7 +103,7 @@ fn a_cluster_that_is_stopped_and_started_is_the_same_and_says_what_is_lost() {
     cluster.wait("the history can tell a stop from a crash", || cluster.history().iter().any(is_raised));
     cluster.0.stop().expect("it stops");
     for port in [before[1].primary, before[1].replicas[0]] {
-        std::fs::remove_dir_all(cluster.0.folder().join(format!("node-{port}/data"))).expect("it kept a log");
+        std::fs::remove_dir_all(cluster.0.dir().join(format!("node-{port}/data"))).expect("it kept a log");
     }
     cluster.0.restart().expect("it starts again");
     let same = |shards: &[Shard]| -> Vec<_> {

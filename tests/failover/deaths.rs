@@ -78,17 +78,17 @@ fn a_primary_killed_with_its_supervisor_is_proved_dead_by_its_restart() {
 fn second(cluster: &Cluster, dir: &Path) -> Process {
     let port = free_port().expect("a free port").to_string();
     let mut command = cluster.0.admin.command(&["node", "--bind", "127.0.0.1", "--port", &port]);
-    Process::logged(command.arg("--dir").arg(dir), cluster.0.folder().join("second.log")).expect("it starts")
+    Process::logged(command.arg("--dir").arg(dir), cluster.0.dir().join("second.log")).expect("it starts")
 }
 
 #[test]
-fn a_second_process_on_a_folder_is_refused_and_changes_nothing() {
+fn a_second_process_on_a_dir_is_refused_and_changes_nothing() {
     let cluster = Cluster::start(DEFAULT);
     let shard = cluster.shard(1);
     // The leader may raise a new cluster's feature level in the meantime.
     let decided = || cluster.history().iter().filter(|event| !event.what.starts_with("raised the")).count();
     let (events, worker) = (decided(), cluster.worker(shard.primary));
-    let dir = cluster.0.folder().join(format!("node-{}", shard.primary));
+    let dir = cluster.0.dir().join(format!("node-{}", shard.primary));
     let mut second = second(&cluster, &dir);
     let (code, said) = (second.wait().code(), second.output());
     assert_eq!(code, Some(1), "{said}");
@@ -98,15 +98,15 @@ fn a_second_process_on_a_folder_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_copied_folder_started_elsewhere_proves_nobody_dead() {
+fn a_copied_dir_started_elsewhere_proves_nobody_dead() {
     let cluster = Cluster::with_short_lease(DEFAULT);
     let load = Load::patient(&cluster.0.nodes(), 4);
     let shard = cluster.shard(1);
     let node = cluster.node(shard.primary);
-    let copy = cluster.0.folder().join("copy");
+    let copy = cluster.0.dir().join("copy");
     std::fs::create_dir(&copy).expect("room");
     for file in ["identity", "cluster-state"] {
-        let from = cluster.0.folder().join(format!("node-{}", shard.primary)).join(file);
+        let from = cluster.0.dir().join(format!("node-{}", shard.primary)).join(file);
         std::fs::copy(from, copy.join(file)).expect("room");
     }
     let mut copied = second(&cluster, &copy);

@@ -44,10 +44,10 @@ fn run(script: &str, path: &Path) {
 }
 
 /// Whoever starts from now on finds that the machine has booted.
-pub(crate) fn reboot(folder: &Path) {
+pub(crate) fn reboot(dir: &Path) {
     run(
         r#"cd /proc/sys/kernel/random; umount -l boot_id 2>/dev/null || :; cat uuid >"$0/boot"; mount --bind "$0/boot" boot_id"#,
-        folder,
+        dir,
     );
 }
 

@@ -208,7 +208,7 @@ fn dev_runs_on_when_a_node_has_damaged_data_and_status_reports_it() {
     let shard = cluster.shard(1);
     fill(&shard, "old", 200);
     cluster.0.stop().expect("it stops");
-    let data = cluster.0.folder().join(format!("node-{}/data", shard.replicas[0]));
+    let data = cluster.0.dir().join(format!("node-{}/data", shard.replicas[0]));
     std::fs::write(data.join("manifest"), "something else").expect("room");
     cluster.0.restart().expect("it gets ready");
     says(&cluster, &["status"], "cannot start: the data is damaged");

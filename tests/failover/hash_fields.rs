@@ -59,11 +59,11 @@ fn deadlines_survive_a_full_sync_a_failover_and_a_restart() {
     let mut cluster = started(Shape { shards: 1, replicas: 1, meta: 1 });
     let before = cluster.shard(1);
     let (primary, replica) = (before.primary, before.replicas[0]);
-    let (life, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
+    let (incarnation, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
     pause(worker);
-    std::fs::remove_dir_all(cluster.0.folder().join(format!("node-{replica}/data"))).expect("its data");
+    std::fs::remove_dir_all(cluster.0.dir().join(format!("node-{replica}/data"))).expect("its data");
     signal(worker, Signal::KILL);
-    cluster.wait_for_restart(replica, life);
+    cluster.wait_for_restart(replica, incarnation);
     fill(primary, 1500..1550);
     cluster.wait_until_whole();
     let wanted = deadlines(primary);
@@ -93,7 +93,7 @@ fn deadlines_survive_a_slot_move_and_a_restore() {
     cluster.done(&["move-slots", "1", "2", "0"]);
     cluster.wait("the target has all of them", || deadlines(target) == wanted);
 
-    let backup = cluster.0.folder().join("backup").display().to_string();
+    let backup = cluster.0.dir().join("backup").display().to_string();
     cluster.wait("a backup is made", || cluster.succeeds(&["backup", "create", &backup]));
     assert_eq!(ask(target, &format!("DEL {KEY}")), ":1");
     cluster.done(&["backup", "restore", &backup, "--replace", "--yes"]);

@@ -220,12 +220,12 @@ impl Matrix {
 
 /// SIGKILL for a worker; returns when its next life is on record.
 fn kill(cluster: &Wired, port: u16) {
-    let (worker, life) = (cluster.worker(port), cluster.node(port).incarnation);
+    let (worker, incarnation) = (cluster.worker(port), cluster.node(port).incarnation);
     signal(worker, Signal::KILL);
     cluster.wait("the worker has ended", || !alive(worker));
     cluster.cuts.mend();
     cluster.wait_for_worker_other_than(port, worker);
-    cluster.wait_for_restart(port, life);
+    cluster.wait_for_restart(port, incarnation);
 }
 
 /// Asserts that a write is lost only with a primary that has served its key and was replaced, and none by the move.

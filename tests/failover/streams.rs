@@ -64,11 +64,11 @@ fn a_stream_and_its_groups_survive_a_full_sync_a_failover_and_a_restart() {
     let mut cluster = started(Shape { shards: 1, replicas: 1, meta: 1 });
     let before = cluster.shard(1);
     let (primary, replica) = (before.primary, before.replicas[0]);
-    let (life, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
+    let (incarnation, worker) = (cluster.node(replica).incarnation, cluster.worker(replica));
     pause(worker);
-    std::fs::remove_dir_all(cluster.0.folder().join(format!("node-{replica}/data"))).expect("its data");
+    std::fs::remove_dir_all(cluster.0.dir().join(format!("node-{replica}/data"))).expect("its data");
     signal(worker, Signal::KILL);
-    cluster.wait_for_restart(replica, life);
+    cluster.wait_for_restart(replica, incarnation);
     work(primary, 2000, 10);
     cluster.wait_until_whole();
     cluster.wait("the replica has all of it", || content(replica) == content(primary));
@@ -107,7 +107,7 @@ fn a_stream_and_its_groups_survive_a_slot_move_and_a_restore() {
     assert!(consumer.hear().starts_with("-MOVED 0"));
     cluster.wait("the target has all of it", || content(target) == wanted);
 
-    let backup = cluster.0.folder().join("backup").display().to_string();
+    let backup = cluster.0.dir().join("backup").display().to_string();
     cluster.wait("a backup is made", || cluster.succeeds(&["backup", "create", &backup]));
     work(target, 2000, 10);
     assert_eq!(ask(target, &format!("DEL {EMPTY}")), ":1");

@@ -200,8 +200,8 @@ impl World {
 
     /// The supervisor on a machine has the meta group told of the end, once it reaches it.
     fn bear_witness(&mut self, ms: u64, machine: &str) {
-        let Some((node, life)) = self.stage.life(machine) else { return };
-        let death = Death { node, token: life.token, registered: true, exit: None };
+        let Some((node, incarnation)) = self.stage.incarnation(machine) else { return };
+        let death = Death { node, token: incarnation.token, registered: true, exit: None };
         let at = self.cut_off_until.get(machine).copied().unwrap_or(0).max(ms + 1);
         self.later(at, DriverAction::ReportDeath(death));
         // The same word once more, when the next life may have taken the place of this one.

@@ -55,7 +55,7 @@ pub(crate) struct Opening<'a> {
     /// The name of the new primary's process.
     pub(crate) by: &'a str,
     /// The new primary's node id and incarnation.
-    pub(crate) life: ProcessId,
+    pub(crate) incarnation: ProcessId,
     /// Whether the new primary has had a complete copy in this incarnation.
     pub(crate) had_full_copy: bool,
     /// The last batch of the new primary's log.
@@ -81,7 +81,7 @@ impl Ledger {
         if opening.epoch <= shard.epoch {
             return None;
         }
-        let held = shard.held.get(&opening.life).copied().unwrap_or(0);
+        let held = shard.held.get(&opening.incarnation).copied().unwrap_or(0);
         let (mut missing, mut lost) = (Vec::new(), 0);
         for (key, written) in &shard.written {
             let there = opening.contents.get(key).copied().unwrap_or(0);
@@ -145,9 +145,9 @@ impl Ledger {
     }
 
     /// A replica must have everything up to a batch.
-    pub(crate) fn holds(&mut self, shard: ShardId, epoch: ShardEpoch, life: ProcessId, batch: u64) {
+    pub(crate) fn holds(&mut self, shard: ShardId, epoch: ShardEpoch, incarnation: ProcessId, batch: u64) {
         if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.epoch == epoch) {
-            let held = shard.held.entry(life).or_default();
+            let held = shard.held.entry(incarnation).or_default();
             *held = (*held).max(batch);
         }
     }
@@ -165,7 +165,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId([1; 20]);
 
-    fn life(byte: u8) -> ProcessId {
+    fn incarnation(byte: u8) -> ProcessId {
         (NodeId([byte; 20]), Incarnation { counter: 1, token: SpawnToken([byte; 16]) })
     }
 
@@ -176,7 +176,7 @@ mod tests {
             number: 1,
             epoch: ShardEpoch(epoch),
             by: "n",
-            life: life(byte),
+            incarnation: incarnation(byte),
             had_full_copy: true,
             batch: 9,
             contents: &contents,
@@ -192,7 +192,7 @@ mod tests {
                 ledger.wrote(SHARD, ShardEpoch(1), key, (serial, batch));
                 ledger.acknowledged(SHARD, ShardEpoch(1), key, serial);
             }
-            ledger.holds(SHARD, ShardEpoch(1), life(2), held);
+            ledger.holds(SHARD, ShardEpoch(1), incarnation(2), held);
             assert_eq!(open(&mut ledger, 2, 2, &[("a", 5)]).is_some(), complains);
             assert_eq!((ledger.opened.len(), ledger.opened[0].lost), (1, 1));
         }
@@ -202,7 +202,7 @@ mod tests {
     fn what_a_new_primary_began_with_must_be_at_the_next() {
         let mut ledger = Ledger::default();
         assert_eq!(open(&mut ledger, 1, 1, &[("a", 3)]), None);
-        ledger.holds(SHARD, ShardEpoch(1), life(2), 9);
+        ledger.holds(SHARD, ShardEpoch(1), incarnation(2), 9);
         assert!(open(&mut ledger, 2, 2, &[]).is_some());
         assert_eq!(open(&mut ledger, 2, 3, &[]), None, "an epoch is opened once");
     }

@@ -146,7 +146,7 @@ fn every_choice_on_the_control_path_is_biased() {
         .ancestors()
         .nth(2)
         .expect("tests/sim lies in the workspace");
-    let folders = [
+    let dirs = [
         "proto/src",
         "proto/base/src",
         "proto/io/src",
@@ -158,7 +158,7 @@ fn every_choice_on_the_control_path_is_biased() {
         "node/engine/src/log",
         "node/engine/src/migration",
     ];
-    let mut open: Vec<_> = folders.map(|dir| top.join(dir)).to_vec();
+    let mut open: Vec<_> = dirs.map(|dir| top.join(dir)).to_vec();
     let (mut looked_at, mut drawn) = (0, Vec::new());
     while let Some(path) = open.pop() {
         if path.is_dir() {

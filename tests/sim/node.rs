@@ -54,11 +54,11 @@ pub(crate) async fn live(
     node: usize,
     settings: &Settings,
     env: Env,
-    life: u64,
+    incarnation: u64,
 ) -> String {
     let ended = match start(machine, node, settings, &env).await {
         Ok((core, mut tasks)) => {
-            stage.started(machine, node, &format!("{machine}#{life}"), &core);
+            stage.started(machine, node, &format!("{machine}#{incarnation}"), &core);
             let config = ControlConfig { secret: secret(), ..ControlConfig::default() };
             let users = stage.shared.lock().users.clone();
             let clients = async {

@@ -45,7 +45,7 @@ impl Process {
     }
 
     /// Who it is, once it is registered.
-    pub(crate) fn life(&self) -> Option<ProcessId> {
+    pub(crate) fn incarnation(&self) -> Option<ProcessId> {
         let view = self.core.engine.view();
         Some((view.me(), view.incarnation()?))
     }
@@ -85,7 +85,7 @@ impl Process {
             number: shard.number,
             epoch: shard.epoch,
             by: &self.name,
-            life: (view.me(), view.incarnation()?),
+            incarnation: (view.me(), view.incarnation()?),
             had_full_copy: was_whole || self.core.engine.report.snapshot().synced_with.is_some(),
             batch: self.core.engine.log.last().batch.0,
             contents: &contents,
@@ -108,16 +108,16 @@ impl Process {
     ) {
         let Some((shard, epoch)) = self.leads() else { return };
         for follower in self.core.engine.log.followers() {
-            let life = (follower.node, follower.incarnation);
-            ledger.holds(shard, epoch, life, follower.acked);
-            let sent = self.sent.entry(life).or_default();
-            if !follower.is_streaming || disturbed(&life) {
+            let incarnation = (follower.node, follower.incarnation);
+            ledger.holds(shard, epoch, incarnation, follower.acked);
+            let sent = self.sent.entry(incarnation).or_default();
+            if !follower.is_streaming || disturbed(&incarnation) {
                 sent.clear();
                 continue;
             }
             sent.push_back((now_ms, follower.sent));
             while let Some((_, batch)) = sent.pop_front_if(|(at, _)| *at + DELIVERY_MS_MAX <= now_ms) {
-                ledger.holds(shard, epoch, life, batch);
+                ledger.holds(shard, epoch, incarnation, batch);
             }
         }
     }

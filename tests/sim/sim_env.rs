@@ -2,7 +2,7 @@
 //! randomness, and a disk that can move between machines.
 
 use capstan_proto::env::{
-    BootInstant, BoxFuture, Clock, Disk, Env, Files, FolderLock, Listener, MemDisk, MemFiles, Net, Random, Store,
+    BootInstant, BoxFuture, Clock, Disk, Env, Files, DirLock, Listener, MemDisk, MemFiles, Net, Random, Store,
     Stream, UnixMs,
 };
 use capstan_proto::rules::Rules;
@@ -135,8 +135,8 @@ impl Disk for SimDisk {
         self.disk.replace(path, bytes)
     }
 
-    fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
-        self.disk.lock_folder(dir)
+    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
+        self.disk.lock_dir(dir)
     }
 
     fn files(&self) -> Option<Arc<dyn Files>> {
@@ -161,8 +161,8 @@ pub(crate) struct Machine {
 impl Machine {
     /// What a process on this machine touches the world through; `life` counts the processes, each of which draws
     /// other numbers.
-    pub(crate) fn env(&self, now: &Now, disk: &MemDisk, life: u64, rules: Rules) -> Env {
-        self.env_with_files(now, (disk, None), life, rules)
+    pub(crate) fn env(&self, now: &Now, disk: &MemDisk, incarnation: u64, rules: Rules) -> Env {
+        self.env_with_files(now, (disk, None), incarnation, rules)
     }
 
     /// The same with large files, for a data node's log and checkpoints.
@@ -170,11 +170,11 @@ impl Machine {
         &self,
         now: &Now,
         (disk, files): (&MemDisk, Option<MemFiles>),
-        life: u64,
+        incarnation: u64,
         rules: Rules,
     ) -> Env {
         let begin = 1_000_000_000 * (1 + self.seed % 1_000_000);
-        let random = SmallRng::seed_from_u64(self.seed ^ life.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let random = SmallRng::seed_from_u64(self.seed ^ incarnation.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         Env {
             net: Arc::new(SimNet),
             disk: Arc::new(SimDisk {

@@ -158,8 +158,8 @@ impl Stage {
     }
 
     /// The life that runs on a machine, once it is registered.
-    pub(crate) fn life(&self, machine: &str) -> Option<ProcessId> {
-        self.shared.lock().processes.get(machine)?.life()
+    pub(crate) fn incarnation(&self, machine: &str) -> Option<ProcessId> {
+        self.shared.lock().processes.get(machine)?.incarnation()
     }
 
     /// The name of the process on a machine.
@@ -243,8 +243,8 @@ impl Stage {
         let now_ms = self.now.millis();
         let mut shared = self.shared.lock();
         let Shared { processes, checks, ledger, logs, disturbed, .. } = &mut *shared;
-        let lives: BTreeMap<ProcessId, usize> =
-            processes.values().filter_map(|process| Some((process.life()?, process.node))).collect();
+        let incarnations: BTreeMap<ProcessId, usize> =
+            processes.values().filter_map(|process| Some((process.incarnation()?, process.node))).collect();
         for process in processes.values_mut() {
             if let Some(topology) = process.fresh_state() {
                 checks.version(&process.name, &topology);
@@ -252,8 +252,8 @@ impl Stage {
             checks.broken.extend(process.look(ledger));
             process.look_whole();
             let own = disturbed[process.node];
-            process.look_followers(now_ms, ledger, |life| {
-                let theirs = lives.get(life).map_or(u64::MAX, |node| disturbed[*node]);
+            process.look_followers(now_ms, ledger, |incarnation| {
+                let theirs = incarnations.get(incarnation).map_or(u64::MAX, |node| disturbed[*node]);
                 own.max(theirs) > now_ms
             });
             checks.broken.extend(process.look_log(logs));
@@ -365,7 +365,7 @@ impl Shared {
     /// The process of a node, in the life that the cluster knows.
     pub(crate) fn process_of(&self, node: NodeId) -> Option<&Process> {
         let row = self.checks.newest()?.nodes.get(&node)?;
-        self.processes.values().find(|process| process.life() == Some((node, row.incarnation)))
+        self.processes.values().find(|process| process.incarnation() == Some((node, row.incarnation)))
     }
 }
 

@@ -126,14 +126,14 @@ pub(crate) fn add_meta(
     let stage = stage.clone();
     let peers: Vec<Peer> = (0..of).map(|at| Peer { id: at as u64 + 1, address: meta_address(at) }).collect();
     let name = machine.name.clone();
-    let lives = Arc::new(Mutex::new(0u64));
+    let incarnations = Arc::new(Mutex::new(0u64));
     sim.host(name.clone(), move || {
-        let life = {
-            let mut lives = lives.lock();
-            *lives += 1;
-            *lives
+        let incarnation = {
+            let mut incarnations = incarnations.lock();
+            *incarnations += 1;
+            *incarnations
         };
-        let env = machine.env(&stage.now, &disk, life, rules);
+        let env = machine.env(&stage.now, &disk, incarnation, rules);
         let config = MetaConfig {
             id: meta as u64 + 1,
             listen: meta_address(meta),
@@ -224,21 +224,21 @@ impl World {
     fn add_node(&mut self, node: usize, machine: Machine, rules: Rules) {
         let (stage, disk, homes) =
             (self.stage.clone(), self.node_disks[node].clone(), Arc::clone(&self.homes));
-        let lives = Arc::new(Mutex::new(0u64));
+        let incarnations = Arc::new(Mutex::new(0u64));
         let name = machine.name.clone();
         self.sim.host(name.clone(), move || {
-            let life = {
-                let mut lives = lives.lock();
-                *lives += 1;
-                *lives
+            let incarnation = {
+                let mut incarnations = incarnations.lock();
+                *incarnations += 1;
+                *incarnations
             };
-            let env = machine.env(&stage.now, &disk, life, rules);
+            let env = machine.env(&stage.now, &disk, incarnation, rules);
             let at_home = homes.lock()[node] == name;
             let (stage, name) = (stage.clone(), name.clone());
             async move {
                 if at_home {
                     let settings = [("meta", metas().join(",")), ("appendonly", "no".to_owned())];
-                    live(&stage, &name, node, &settings, env, life).await;
+                    live(&stage, &name, node, &settings, env, incarnation).await;
                 }
                 // The machine stays, without a process.
                 std::future::pending::<()>().await;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Folders whose files are named in documents as `folder/…`.
-const FOLDERS: [&str; 11] = [
+const DIRS: [&str; 11] = [
     "proto/",
     "meta/",
     "node/",
@@ -22,19 +22,19 @@ const FOLDERS: [&str; 11] = [
 /// Relative links, and paths in back-quotes, that lead nowhere.
 pub(crate) fn dead_links(top: &Path, path: &str, text: &str) -> Vec<String> {
     let mut dead = Vec::new();
-    let folder = top.join(path).parent().map(Path::to_owned).unwrap_or_default();
+    let dir = top.join(path).parent().map(Path::to_owned).unwrap_or_default();
     for (i, line) in outside_fences(text) {
         for target in line.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let target = target.split('#').next().unwrap_or_default();
             let elsewhere = target.is_empty() || target.contains("://") || target.starts_with("mailto:");
-            if !elsewhere && !folder.join(target).exists() {
+            if !elsewhere && !dir.join(target).exists() {
                 dead.push(format!("{path}:{}: no such file: {target}", i + 1));
             }
         }
         for code in line.split('`').skip(1).step_by(2) {
             let code = code.split(['#', ':']).next().unwrap_or_default();
             let named =
-                FOLDERS.iter().any(|f| code.starts_with(f)) && !code.contains([' ', '*', '<', '{', '…', ',']);
+                DIRS.iter().any(|f| code.starts_with(f)) && !code.contains([' ', '*', '<', '{', '…', ',']);
             if named && !top.join(code).exists() {
                 dead.push(format!("{path}:{}: no such file: {code}", i + 1));
             }

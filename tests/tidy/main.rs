@@ -186,7 +186,7 @@ fn only_the_env_reads_clocks_and_draws_random_numbers() {
 }
 
 #[test]
-fn unsafe_code_lives_in_one_module_and_every_other_crate_forbids_it() {
+fn unsafe_code_incarnations_in_one_module_and_every_other_crate_forbids_it() {
     let mut breaches = Vec::new();
     for source in sources() {
         let may = source.path.strip_prefix(UNSAFE_MODULE).is_some_and(|rest| rest.starts_with(['.', '/']));

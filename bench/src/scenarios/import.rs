@@ -101,7 +101,7 @@ impl Bench<'_> {
         let mut command = Command::new(self.capstan);
         command
             .args([verb, &source.to_string(), &target.nodes()[0].to_string()])
-            .current_dir(target.folder());
+            .current_dir(target.dir());
         command
     }
 

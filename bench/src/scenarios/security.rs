@@ -56,8 +56,8 @@ impl Plan<'_> {
 
     /// Capstan is a standalone node here: `capstan dev --tls` has no plain port through which to load it.
     fn tls(&self, configurations: &mut Vec<Configuration>) -> io::Result<Vec<Row>> {
-        let folder = tempfile::tempdir()?;
-        let dir = folder.path().join("tls");
+        let temp_dir = tempfile::tempdir()?;
+        let dir = temp_dir.path().join("tls");
         let client = certificates(self.binary, &dir)?;
         let [cert, key, ca] =
             ["server.crt", "server.key", "ca.crt"].map(|name| dir.join(name).display().to_string());

@@ -39,7 +39,7 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     if let Some(silent) = view.unreachable_for(node) {
         return unknown(&format!("has sent no heartbeat {silent}"));
     }
-    let Some(report) = view.reports.get(&node).filter(|report| report.life == Some(row.incarnation)) else {
+    let Some(report) = view.reports.get(&node).filter(|report| report.incarnation == Some(row.incarnation)) else {
         return unknown("has sent no heartbeat since its start");
     };
     // A node installs its first cluster state only after loading, with or without a WAL, and reads the version before it counts.
@@ -65,9 +65,9 @@ pub(super) async fn wait_for_key_counts(
     loop {
         let waited = RealClock.boot().since(began);
         let has_ended = |node: &NodeId| {
-            let life = view.reports.get(node).and_then(|report| report.life);
+            let incarnation = view.reports.get(node).and_then(|report| report.incarnation);
             let has_failed =
-                |row: &NodeRow| view.unreadable(*node).is_some() && life == Some(row.incarnation);
+                |row: &NodeRow| view.unreadable(*node).is_some() && incarnation == Some(row.incarnation);
             view.topology.nodes.get(node).is_some_and(|row| row.dead || has_failed(row))
         };
         let awaits_level =
@@ -205,7 +205,7 @@ pub(super) fn unassigned(view: &View, nodes: impl IntoIterator<Item = NodeId>) -
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::admin::fixtures::{REPLICA, SHARD, free, life, node, well};
+    use crate::admin::fixtures::{REPLICA, SHARD, free, incarnation, node, well};
     use crate::admin::view::Report;
     use capstan_proto::ids::ShardEpoch;
     use capstan_proto::rpc::v1;
@@ -217,7 +217,7 @@ pub(crate) mod tests {
     pub(crate) fn loaded(keys: u64) -> Report {
         let (version, health) =
             (Version { generation: 1, index: 1 }, v1::Health { keys, ..Default::default() });
-        Report { life: Some(life(1)), version, health, ..Report::default() }
+        Report { incarnation: Some(incarnation(1)), version, health, ..Report::default() }
     }
 
     fn with(report: Report) -> View {
@@ -233,7 +233,7 @@ pub(crate) mod tests {
         assert_eq!(own_keys(&with(loaded(7)), NEW), Ok(7));
         for (report, why) in [
             (Report { version: Version::default(), ..loaded(0) }, "still loading"),
-            (Report { life: Some(life(9)), ..loaded(0) }, "since its start"),
+            (Report { incarnation: Some(incarnation(9)), ..loaded(0) }, "since its start"),
             (Report { heartbeat_age_ms: 4000, ..loaded(0) }, "no heartbeat for"),
             (Report { synced_with: Some((SHARD, ShardEpoch(1))), ..loaded(7) }, "not caught up"),
         ] {

@@ -9,7 +9,7 @@ pub(super) const PRIMARY: NodeId = NodeId([1; 20]);
 pub(super) const REPLICA: NodeId = NodeId([2; 20]);
 pub(super) const SHARD: ShardId = ShardId([9; 20]);
 
-pub(super) fn life(counter: u64) -> Incarnation {
+pub(super) fn incarnation(counter: u64) -> Incarnation {
     Incarnation { counter, token: SpawnToken([counter as u8; 16]) }
 }
 
@@ -17,7 +17,7 @@ pub(super) fn life(counter: u64) -> Incarnation {
 pub(super) fn free(id: NodeId, ip: &str, port: u16) -> NodeRow {
     NodeRow {
         id,
-        incarnation: life(1),
+        incarnation: incarnation(1),
         place: ProcessPlace::default(),
         addresses: Addresses { ip: ip.to_owned(), port, ..Addresses::default() },
         shard: None,
@@ -34,7 +34,7 @@ pub(super) fn well() -> View {
     let mut view = View::default();
     for (id, port) in [(PRIMARY, 7001), (REPLICA, 7002)] {
         view.topology.set(Row::Node(NodeRow { shard: Some(SHARD), ..free(id, "127.0.0.1", port) }));
-        view.reports.insert(id, Report { life: Some(life(1)), ..Report::default() });
+        view.reports.insert(id, Report { incarnation: Some(incarnation(1)), ..Report::default() });
     }
     view.reports.entry(PRIMARY).or_default().lease_left_ms = 4000;
     view.reports.entry(REPLICA).or_default().synced_with = Some((SHARD, ShardEpoch(1)));
@@ -42,7 +42,7 @@ pub(super) fn well() -> View {
         id: SHARD,
         number: 1,
         primary: PRIMARY,
-        incarnation: life(1),
+        incarnation: incarnation(1),
         epoch: ShardEpoch(1),
         config_epoch: ConfigEpoch(1),
         replicas: vec![REPLICA],

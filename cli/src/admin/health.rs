@@ -52,7 +52,7 @@ pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (ServedSlots, V
 /// unreachable.
 fn wal_status<'v>(view: &'v View, row: &NodeRow) -> Option<&'v v1::DiskLog> {
     let is_reachable = !row.dead && view.unreachable_for(row.id).is_none();
-    view.reports.get(&row.id).filter(|report| is_reachable && report.life == Some(row.incarnation))?.disk.as_ref()
+    view.reports.get(&row.id).filter(|report| is_reachable && report.incarnation == Some(row.incarnation))?.disk.as_ref()
 }
 
 pub(super) fn disk_finding(view: &View, row: &NodeRow) -> Option<Finding> {
@@ -82,7 +82,7 @@ fn has_shard_wal(view: &View, row: &NodeRow) -> bool {
 
 /// Returns whether the node's current incarnation is reachable and has finished loading from disk.
 fn has_loaded(view: &View, row: &NodeRow) -> bool {
-    let report = view.reports.get(&row.id).filter(|report| report.life == Some(row.incarnation));
+    let report = view.reports.get(&row.id).filter(|report| report.incarnation == Some(row.incarnation));
     !row.dead
         && view.unreachable_for(row.id).is_none()
         && report.is_some_and(|report| report.disk.as_ref().is_none_or(|disk| !disk.loading))

@@ -115,7 +115,7 @@ pub(super) fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::fixtures::{REPLICA, SHARD, life, node, well};
+    use crate::admin::fixtures::{REPLICA, SHARD, incarnation, node, well};
     use capstan_proto::in_sync::Member;
     use capstan_proto::topology::Row;
 
@@ -126,13 +126,13 @@ mod tests {
         assert_eq!((kind(&view), summary(&view)), (None, None));
         let safety = &mut view.topology.shards.get_mut(&SHARD).expect("there").safety;
         safety.own = Some(WriteSafety::Strict);
-        safety.in_sync.members.push(Member { node: REPLICA, incarnation: life(1) });
+        safety.in_sync.members.push(Member { node: REPLICA, incarnation: incarnation(1) });
         assert_eq!(kind(&view), None);
         assert_eq!(
             summary(&view).expect("a line"),
             "strict in 1 of 1 shards, 1 of 1 replicas in sync, min-in-sync 1"
         );
-        node(&mut view, REPLICA).incarnation = life(2);
+        node(&mut view, REPLICA).incarnation = incarnation(2);
         assert_eq!(kind(&view), Some("too-few-in-sync"));
         view.topology.set(Row::Setting { name: "min-in-sync".into(), value: "0".into() });
         assert_eq!(kind(&view), Some("not-in-sync"));

@@ -249,7 +249,7 @@ fn free_runs(view: &View, of: SlotRun) -> Vec<SlotRun> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::admin::fixtures::{free, life};
+    use crate::admin::fixtures::{free, incarnation};
     use crate::admin::view::Report;
     use capstan_proto::ids::{AttemptId, ConfigEpoch, ShardEpoch};
     use capstan_proto::topology::{Row, ShardPhase};
@@ -284,7 +284,7 @@ pub(super) mod tests {
                     id,
                     number,
                     primary: node,
-                    incarnation: life(1),
+                    incarnation: incarnation(1),
                     epoch: ShardEpoch(1),
                     config_epoch: ConfigEpoch(1),
                     replicas: Vec::new(),

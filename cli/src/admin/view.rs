@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(crate) struct Report {
     pub(crate) heartbeat_age_ms: u64,
     /// The incarnation that sent the heartbeat. A later one may already be registered.
-    pub(crate) life: Option<Incarnation>,
+    pub(crate) incarnation: Option<Incarnation>,
     /// The time left on its lease, or 0 if it has none.
     pub(crate) lease_left_ms: u64,
     pub(crate) refused_why: String,
@@ -111,7 +111,7 @@ impl View {
             let whole_of = ShardId::from_slice(&last.whole_of).ok();
             let report = Report {
                 heartbeat_age_ms: report.heartbeat_age_ms,
-                life: last.incarnation.and_then(|life| life.try_into().ok()),
+                incarnation: last.incarnation.and_then(|incarnation| incarnation.try_into().ok()),
                 lease_left_ms: report.lease_left_ms,
                 refused_why: report.refused_why,
                 version,

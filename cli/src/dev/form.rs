@@ -227,7 +227,7 @@ mod tests {
         let layout = Layout::generate(&Env::real(), LayoutRequest::default()).expect("possible");
         let (mut view, first) = (View::default(), NodeId([7000u16 as u8; 20]));
         register(&mut view, 7000);
-        view.reports.insert(first, Report { life: Some(INCARNATION), ..Report::default() });
+        view.reports.insert(first, Report { incarnation: Some(INCARNATION), ..Report::default() });
         assert!(matches!(next(&layout, &view), Ok(Step::AwaitReport(_))));
         view.reports.insert(first, admission::tests::loaded(3));
         assert!(next(&layout, &view).is_err_and(|why| why.contains("it has 3 keys")));

@@ -15,7 +15,7 @@ pub(crate) use metrics::MetricsPorts;
 use crate::notify;
 use crate::output::{self, Ended};
 use crate::supervisor::{Signals, StopRequest};
-use capstan_proto::env::{Env, FolderLock};
+use capstan_proto::env::{Env, DirLock};
 use children::{ChildProcesses, Phase};
 use std::convert::Infallible;
 use std::io;
@@ -54,7 +54,7 @@ pub(crate) struct Keeper {
     pub(crate) env: Env,
     pub(crate) dir: PathBuf,
     extent: Extent,
-    _lock: Arc<dyn FolderLock>,
+    _lock: Arc<dyn DirLock>,
 }
 
 impl Server {
@@ -78,7 +78,7 @@ impl Keeper {
         };
         std::fs::create_dir_all(dir.join("logs")).map_err(failed)?;
         let dir = std::fs::canonicalize(dir).map_err(failed)?;
-        let _lock = env.disk.lock_folder(&dir).map_err(failed)?;
+        let _lock = env.disk.lock_dir(&dir).map_err(failed)?;
         Ok(Self { env, dir, extent, _lock })
     }
 

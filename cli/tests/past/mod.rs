@@ -80,10 +80,10 @@ fn rolling_restart_waits_for_another_and_keeps_its_plan_after_a_crash() {
     let topology = servers.json(&["topology"]);
     let restart = |more| ["rolling-restart", "--since", text(&topology["time"]), more];
     let (primary, replica) = (members(&topology, 1, "primary")[0], members(&topology, 1, "replica")[0]);
-    let life = |all: &Servers, address| node(&all.json(&["nodes"]), address)["incarnation"].clone();
+    let incarnation = |all: &Servers, address| node(&all.json(&["nodes"]), address)["incarnation"].clone();
     servers.kill_worker(replica);
     servers.wait("its next life is well", |all| {
-        life(all, replica) == 2 && all.verb(&["status", "--check"]).0 == 0
+        incarnation(all, replica) == 2 && all.verb(&["status", "--check"]).0 == 0
     });
 
     let named =
@@ -100,6 +100,6 @@ fn rolling_restart_waits_for_another_and_keeps_its_plan_after_a_crash() {
     shown[1..].iter().for_each(|process| assert!(first.line_with(" -> ").contains(process)));
     first.line_with("3 processes were restarted");
     second.line_with("0 processes were restarted");
-    assert_eq!([life(&servers, primary), life(&servers, replica)], [2, 3]);
+    assert_eq!([incarnation(&servers, primary), incarnation(&servers, replica)], [2, 3]);
     assert_eq!(servers.get("hello"), "world");
 }

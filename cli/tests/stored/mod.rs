@@ -95,8 +95,8 @@ fn backed_up(servers: &Servers, load: &Load, dir: &str) -> [Counts; 2] {
 
 #[test]
 fn backup_under_load_restores_consistently_into_three_or_five_shards() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (dir, old) = (folder.path().display(), formed(6, 1));
+    let temp_dir = tempfile::tempdir().expect("a folder");
+    let (dir, old) = (temp_dir.path().display(), formed(6, 1));
     run(&old, "settings set hold-limit 5000");
     fill(&mut client(&old));
     let load = Load::start(&addresses(&old)[0]);
@@ -139,10 +139,10 @@ fn backup_under_load_restores_consistently_into_three_or_five_shards() {
 
 #[test]
 fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() {
-    let (folder, servers) = (tempfile::tempdir().expect("a folder"), started(1));
+    let (temp_dir, servers) = (tempfile::tempdir().expect("a folder"), started(1));
     run(&servers, "backup restore tests/stored/version-1 --yes");
     assert_eq!([servers.get("text"), client(&servers).ask("HGET hash field")], ["kept", "value"]);
-    let dir = folder.path().display();
+    let dir = temp_dir.path().display();
     run(&servers, &format!("backup create {dir}"));
     servers.set("text", "newer");
     let is_found = |file: &str| {
@@ -151,7 +151,7 @@ fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() 
     };
     let write = |path: &Path, bytes: &[u8]| std::fs::write(path, bytes).expect("a file");
     for file in ["manifest", "shard-1"] {
-        let path = folder.path().join(file);
+        let path = temp_dir.path().join(file);
         let whole = std::fs::read(&path).expect("a file");
         for at in [0, 7, whole.len() / 2, whole.len() - 1] {
             write(&path, &[&whole[..at], &[whole[at] ^ 1], &whole[at + 1..]].concat());
@@ -161,14 +161,14 @@ fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() 
         }
         write(&path, &whole);
     }
-    std::fs::rename(folder.path().join("manifest"), folder.path().join("unfinished")).expect("a file");
+    std::fs::rename(temp_dir.path().join("manifest"), temp_dir.path().join("unfinished")).expect("a file");
     is_found("unfinished");
     assert_eq!(servers.get("text"), "newer");
 }
 
 #[test]
 fn restore_waits_for_replica_disks_and_verify_finds_a_difference() {
-    let (folder, servers) = (tempfile::tempdir().expect("a folder"), started(2));
+    let (dir, servers) = (tempfile::tempdir().expect("a folder"), started(2));
     run(&servers, "backup restore tests/stored/version-1 --yes");
     let holds = |file: &Path, text: &[u8]| {
         std::fs::read(file).ok()?.windows(text.len()).position(|there| there == text)
@@ -177,7 +177,7 @@ fn restore_waits_for_replica_disks_and_verify_finds_a_difference() {
         assert!(servers.files(&node, "").iter().any(|file| holds(file, b"textkept").is_some()), "{node}");
     }
     let [nodes] =
-        members(&run(&servers, &format!("backup create {} --topology-only", folder.path().display())));
+        members(&run(&servers, &format!("backup create {} --topology-only", dir.path().display())));
     servers.set("foo", "sound");
     run(&servers, "verify");
 

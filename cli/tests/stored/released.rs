@@ -238,8 +238,8 @@ fn imported_keys_outlast_moves_and_closed_slots_and_repair_brings_them_home() {
 
 #[test]
 fn a_backup_warns_of_unexplained_keys_and_a_restore_leaves_none_behind() {
-    let (mut shards, folder) = (Shards::of(&[0, 1]), tempfile::tempdir().expect("a folder"));
-    let (dir, backup) = (shards.dir(2), folder.path().display().to_string());
+    let (mut shards, temp_dir) = (Shards::of(&[0, 1]), tempfile::tempdir().expect("a folder"));
+    let (dir, backup) = (shards.dir(2), temp_dir.path().display().to_string());
     shards.stop(2);
     let sets = keys().iter().flat_map(|key| encode(&["SET", key, "1"])).collect::<Vec<u8>>();
     std::fs::write(dir.join("appendonly.aof"), sets).expect("a file");

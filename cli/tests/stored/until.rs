@@ -68,8 +68,8 @@ fn checkpoints(servers: &Servers, nodes: &[String]) {
 
 #[test]
 fn point_in_time_restore_spans_failovers_restarts_and_slot_moves() {
-    let (folder, mut servers) = (tempfile::tempdir().expect("a folder"), formed(4, 1));
-    let (dir, nodes) = (&folder.path().display().to_string(), addresses(&servers));
+    let (temp_dir, mut servers) = (tempfile::tempdir().expect("a folder"), formed(4, 1));
+    let (dir, nodes) = (&temp_dir.path().display().to_string(), addresses(&servers));
     let restore = |time: &str| format!("backup restore {dir} --replace --yes --until {time}");
     run(&servers, "settings set cluster-allow-replica-migration no");
     run(&servers, "settings set log-retention 3600");

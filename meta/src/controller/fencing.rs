@@ -57,22 +57,22 @@ impl Controller {
         self.with_leader(self.raft.leads()?, |leader, now| heartbeat_age(leader, (node, incarnation), now))?
     }
 
-    fn try_fence_under(&self, mine: LeaderId, (node, life): (NodeId, Incarnation)) -> Option<FenceResult> {
+    fn try_fence_under(&self, mine: LeaderId, (node, incarnation): (NodeId, Incarnation)) -> Option<FenceResult> {
         self.with_leader(mine, |leader_state, now| {
             if !leader_state.ready {
                 return wait(RETRY_DELAY, "the meta leader was only just elected".to_owned());
             }
-            if is_being_promoted(leader_state, node, life) {
-                return wait(RETRY_DELAY, format!("incarnation {life} is being promoted"));
+            if is_being_promoted(leader_state, node, incarnation) {
+                return wait(RETRY_DELAY, format!("incarnation {incarnation} is being promoted"));
             }
             let ttl_max = self.ttl_max(&self.raft.state());
-            if let Err(left) = leader_state.table.stop_incarnation(node, life, ttl_max, now) {
+            if let Err(left) = leader_state.table.stop_incarnation(node, incarnation, ttl_max, now) {
                 return wait(
                     left,
-                    format!("incarnation {life} may hold a lease for {} ms", left.as_millis()),
+                    format!("incarnation {incarnation} may hold a lease for {} ms", left.as_millis()),
                 );
             }
-            let evidence = match heartbeat_age(leader_state, (node, life), now) {
+            let evidence = match heartbeat_age(leader_state, (node, incarnation), now) {
                 Some(ago) => {
                     format!(
                         "its last heartbeat came {} ms before, and its lease has expired",
@@ -89,7 +89,7 @@ impl Controller {
     /// incarnation may get grants again.
     pub(crate) async fn propose_end(
         &self,
-        (node, life): (NodeId, Incarnation),
+        (node, incarnation): (NodeId, Incarnation),
         leader: LeaderId,
         command: Command,
     ) -> Result<Outcome, ProposeError> {
@@ -115,15 +115,15 @@ impl Controller {
                 // The outcome has been applied, so the current state includes it (rule
                 // `stop-granting-first`).
                 let version = controller.raft.state().version();
-                controller.with_leader(leader, |leader_state, _| leader_state.table.resume_incarnation(node, life, version));
+                controller.with_leader(leader, |leader_state, _| leader_state.table.resume_incarnation(node, incarnation, version));
             }
         });
         told.await.unwrap_or(Err(ProposeError::Stopping))
     }
 }
 
-fn heartbeat_age(leader: &LeaderState, (node, life): (NodeId, Incarnation), now: BootInstant) -> Option<Duration> {
-    let said = leader.heartbeats.get(&node).filter(|said| said.incarnation == life)?;
+fn heartbeat_age(leader: &LeaderState, (node, incarnation): (NodeId, Incarnation), now: BootInstant) -> Option<Duration> {
+    let said = leader.heartbeats.get(&node).filter(|said| said.incarnation == incarnation)?;
     Some(now.since(said.received))
 }
 

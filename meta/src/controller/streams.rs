@@ -46,7 +46,7 @@ pub type HeartbeatReplies = Pin<Box<dyn Stream<Item = Reply> + Send>>;
 pub type Heartbeats = Pin<Box<dyn Stream<Item = Result<v1::HeartbeatRequest, Status>> + Send>>;
 
 struct OpenStream {
-    life: Option<(NodeId, Incarnation)>,
+    incarnation: Option<(NodeId, Incarnation)>,
     replies: mpsc::Sender<Reply>,
     /// Dropping this stops the stream's reader task.
     _reader: oneshot::Sender<()>,
@@ -68,19 +68,19 @@ impl Streams {
         }
         self.last_id += 1;
         let stream = StreamId(self.last_id);
-        self.open.insert(stream, OpenStream { life: None, replies, _reader: reader });
+        self.open.insert(stream, OpenStream { incarnation: None, replies, _reader: reader });
         Some(stream)
     }
 
     /// Binds `stream` to an incarnation, and closes that incarnation's previous stream. Returns `false` if
     /// the stream is closed or bound to another incarnation.
-    fn bind(&mut self, stream: StreamId, life: (NodeId, Incarnation)) -> bool {
+    fn bind(&mut self, stream: StreamId, incarnation: (NodeId, Incarnation)) -> bool {
         let Some(open) = self.open.get_mut(&stream) else { return false };
-        match open.life {
-            Some(known) => known == life,
+        match open.incarnation {
+            Some(known) => known == incarnation,
             None => {
-                open.life = Some(life);
-                if let Some(earlier) = self.by_incarnation.insert(life, stream) {
+                open.incarnation = Some(incarnation);
+                if let Some(earlier) = self.by_incarnation.insert(incarnation, stream) {
                     self.open.remove(&earlier);
                 }
                 true
@@ -100,7 +100,7 @@ impl Streams {
     /// so its node is sending heartbeats anyway.
     fn ask(&mut self, nodes: &BTreeSet<NodeId>, ask: &v1::HeartbeatReply) {
         for open in self.open.values() {
-            if open.life.is_some_and(|(node, _)| nodes.contains(&node)) {
+            if open.incarnation.is_some_and(|(node, _)| nodes.contains(&node)) {
                 let _ = open.replies.try_send(Ok(ask.clone()));
             }
         }
@@ -109,15 +109,15 @@ impl Streams {
     /// Sends a restart request to the incarnation with this token. Returns whether the request was queued.
     fn renew(&self, token: SpawnToken, renew: &v1::HeartbeatReply) -> bool {
         let mut theirs =
-            self.open.values().filter(|open| open.life.is_some_and(|(_, own)| own.token == token));
+            self.open.values().filter(|open| open.incarnation.is_some_and(|(_, own)| own.token == token));
         theirs.any(|open| open.replies.try_send(Ok(renew.clone())).is_ok())
     }
 
     /// Closes a stream, first sending the error `why` if there is one.
     pub(super) fn close(&mut self, stream: StreamId, why: Option<Status>) {
         let Some(open) = self.open.remove(&stream) else { return };
-        if let Some(life) = open.life {
-            self.by_incarnation.remove(&life);
+        if let Some(incarnation) = open.incarnation {
+            self.by_incarnation.remove(&incarnation);
         }
         if let Some(why) = why {
             // If the queue is full, the stream is closed without the error.
@@ -456,14 +456,14 @@ mod tests {
         };
         let (first, _answers, mut closed) = open();
         let (second, _others, _closed) = open();
-        let life = |counter| {
+        let incarnation = |counter| {
             let token = capstan_proto::ids::SpawnToken([counter as u8; 16]);
             (NodeId([1; 20]), Incarnation { counter, token })
         };
-        assert!(streams.bind(first, life(1)) && streams.bind(first, life(1)));
-        assert!(!streams.bind(first, life(2)));
-        assert!(streams.bind(second, life(1)));
-        assert!(!streams.bind(first, life(1)));
+        assert!(streams.bind(first, incarnation(1)) && streams.bind(first, incarnation(1)));
+        assert!(!streams.bind(first, incarnation(2)));
+        assert!(streams.bind(second, incarnation(1)));
+        assert!(!streams.bind(first, incarnation(1)));
         assert!(closed.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Closed));
     }
 }

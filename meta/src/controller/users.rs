@@ -50,7 +50,7 @@ impl UserLeases {
 
     /// Returns the registered nodes that have not reported `version` or a later one.
     fn behind(&self, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
-        let has = |life| self.last_heartbeat.get(&life).is_some_and(|(_, reported)| *reported >= version);
+        let has = |incarnation| self.last_heartbeat.get(&incarnation).is_some_and(|(_, reported)| *reported >= version);
         topology.nodes.values().filter(|node| !has((node.id, node.incarnation))).map(|node| node.id).collect()
     }
 
@@ -144,12 +144,12 @@ mod tests {
 
     #[test]
     fn node_is_awaited_until_it_confirms_or_its_user_lease_expires() {
-        let life = |n| (NodeId([n; 20]), Incarnation { counter: 1, token: SpawnToken([n; 16]) });
+        let incarnation = |n| (NodeId([n; 20]), Incarnation { counter: 1, token: SpawnToken([n; 16]) });
         let (at, version) = (|s: u64| BootInstant(s * 1_000_000_000), |index| Version { generation: 0, index });
         let (mut leases, ttl) = (UserLeases::default(), Duration::from_secs(5));
-        leases.record(life(1), version(1), ttl, at(8));
-        leases.record(life(2), version(1), ttl, at(11));
-        leases.record(life(3), version(2), ttl, at(11));
+        leases.record(incarnation(1), version(1), ttl, at(8));
+        leases.record(incarnation(2), version(1), ttl, at(11));
+        leases.record(incarnation(3), version(2), ttl, at(11));
         let awaited = |now| leases.trusting(&Topology::default(), (version(2), at(10)), ttl, at(now)).len();
         assert_eq!([13, 14, 15, 16].map(awaited), [2, 1, 1, 0]);
     }

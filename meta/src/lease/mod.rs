@@ -376,7 +376,7 @@ impl LeaseTable {
                 .is_some_and(|s| s.incarnation == incarnation && s.leads == Some((shard, incarnation, epoch)))
         };
         self.stopped.retain(leads);
-        self.leaving.retain(|(node, life), _| status_of(*node).is_some_and(|s| s.incarnation == *life));
+        self.leaving.retain(|(node, current), _| status_of(*node).is_some_and(|s| s.incarnation == *current));
     }
 
     /// Returns how long the leader counts a lease: longer than the node, to allow for different clock rates

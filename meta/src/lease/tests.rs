@@ -14,12 +14,12 @@ fn ms(ms: u64) -> BootInstant {
     BootInstant(ms * 1_000_000)
 }
 
-fn life(counter: u64) -> Incarnation {
+fn incarnation(counter: u64) -> Incarnation {
     Incarnation { counter, token: SpawnToken([counter as u8; 16]) }
 }
 
 fn holder(counter: u64, epoch: u64) -> Holder {
-    Holder { node: NODE, incarnation: life(counter), shard: SHARD, epoch: ShardEpoch(epoch) }
+    Holder { node: NODE, incarnation: incarnation(counter), shard: SHARD, epoch: ShardEpoch(epoch) }
 }
 
 fn version(index: u64) -> Version {
@@ -40,7 +40,7 @@ fn beat(sequence: u64, counter: u64, epoch: u64) -> Heartbeat {
         stream: STREAM,
         sequence,
         node: NODE,
-        incarnation: life(counter),
+        incarnation: incarnation(counter),
         claim: Some((SHARD, ShardEpoch(epoch))),
         confirmed: version(1),
     }
@@ -49,9 +49,9 @@ fn beat(sequence: u64, counter: u64, epoch: u64) -> Heartbeat {
 fn primary(counter: u64, epoch: u64) -> impl Fn(NodeId) -> Option<NodeStatus> {
     move |node| {
         (node == NODE).then_some(NodeStatus {
-            incarnation: life(counter),
+            incarnation: incarnation(counter),
             dead: false,
-            leads: Some((SHARD, life(counter), ShardEpoch(epoch))),
+            leads: Some((SHARD, incarnation(counter), ShardEpoch(epoch))),
         })
     }
 }
@@ -166,8 +166,8 @@ fn invalid_claims_are_refused_with_a_reason() {
         let round = table.start_round().expect("one waits");
         table.round_confirmed(round, read(1, TTL), |_| Some(standing), ms(10_000))[0].verdict
     };
-    let of = |counter, dead, leads| NodeStatus { incarnation: life(counter), dead, leads };
-    let leads = |counter, epoch| Some((SHARD, life(counter), ShardEpoch(epoch)));
+    let of = |counter, dead, leads| NodeStatus { incarnation: incarnation(counter), dead, leads };
+    let leads = |counter, epoch| Some((SHARD, incarnation(counter), ShardEpoch(epoch)));
     let refused = |why| Verdict::Refused(why);
     assert_eq!(asks(1, 1, of(2, false, leads(2, 2))), refused(Refusal::OldIncarnation(2)));
     assert_eq!(asks(1, 1, of(1, true, leads(1, 1))), refused(Refusal::Dead));
@@ -251,11 +251,11 @@ fn a_closed_stream_is_not_waited_for() {
 fn proved_exit_ends_only_that_incarnations_lease() {
     let mut table = table();
     ask(&mut table, 1, ms(10_000));
-    assert!(!table.remaining_lease(NODE, life(1), TTL, ms(10_000)).is_zero());
-    table.incarnation_exited(OTHER, life(1));
-    table.incarnation_exited(NODE, life(2));
+    assert!(!table.remaining_lease(NODE, incarnation(1), TTL, ms(10_000)).is_zero());
+    table.incarnation_exited(OTHER, incarnation(1));
+    table.incarnation_exited(NODE, incarnation(2));
     assert!(!table.remaining_shard_lease(SHARD, TTL, ms(10_000)).is_zero());
-    table.incarnation_exited(NODE, life(1));
+    table.incarnation_exited(NODE, incarnation(1));
     assert!(table.remaining_shard_lease(SHARD, TTL, ms(10_000)).is_zero());
 }
 
@@ -269,11 +269,11 @@ fn confirmed_version_is_per_incarnation_and_only_grows() {
     };
     confirm(&mut table, 1, 1, 5);
     confirm(&mut table, 2, 1, 4);
-    assert_eq!(table.confirmed(NODE, life(1)), version(5));
-    assert_eq!(table.confirmed(NODE, life(2)), Version::default());
+    assert_eq!(table.confirmed(NODE, incarnation(1)), version(5));
+    assert_eq!(table.confirmed(NODE, incarnation(2)), Version::default());
     confirm(&mut table, 3, 2, 2);
-    assert_eq!(table.confirmed(NODE, life(2)), version(2));
-    assert_eq!(table.confirmed(NODE, life(1)), Version::default());
+    assert_eq!(table.confirmed(NODE, incarnation(2)), version(2));
+    assert_eq!(table.confirmed(NODE, incarnation(1)), Version::default());
 }
 
 #[test]
@@ -296,24 +296,24 @@ fn expired_leases_and_obsolete_stops_are_removed() {
 fn incarnation_being_replaced_gets_no_lease_in_a_new_role() {
     let mut table = table();
     assert_eq!(
-        table.stop_incarnation(NODE, life(1), TTL, ms(1000)),
+        table.stop_incarnation(NODE, incarnation(1), TTL, ms(1000)),
         Err(Duration::from_millis(4050)),
         "new-leader-waits"
     );
-    assert_eq!(table.stop_incarnation(NODE, life(1), TTL, ms(6000)), Ok(()));
+    assert_eq!(table.stop_incarnation(NODE, incarnation(1), TTL, ms(6000)), Ok(()));
     assert_eq!(ask(&mut table, 1, ms(6010)), Verdict::Refused(Refusal::Stopped), "it is promoted now");
     // The registration was rejected, so the incarnation gets grants again.
-    table.resume_incarnation(NODE, life(1), version(1));
+    table.resume_incarnation(NODE, incarnation(1), version(1));
     assert!(matches!(ask(&mut table, 2, ms(6020)), Verdict::Granted(_)));
-    assert_eq!(table.stop_incarnation(NODE, life(1), TTL, ms(6030)), Err(Duration::from_millis(5040)));
+    assert_eq!(table.stop_incarnation(NODE, incarnation(1), TTL, ms(6030)), Err(Duration::from_millis(5040)));
 }
 
 #[test]
 fn incarnation_stays_stopped_until_all_its_proposals_are_settled() {
     let mut table = table();
-    (0..2).for_each(|_| assert_eq!(table.stop_incarnation(NODE, life(1), TTL, ms(6000)), Ok(())));
-    table.resume_incarnation(NODE, life(1), version(1));
+    (0..2).for_each(|_| assert_eq!(table.stop_incarnation(NODE, incarnation(1), TTL, ms(6000)), Ok(())));
+    table.resume_incarnation(NODE, incarnation(1), version(1));
     assert_eq!(ask(&mut table, 1, ms(6010)), Verdict::Refused(Refusal::Stopped));
-    table.resume_incarnation(NODE, life(1), version(1));
+    table.resume_incarnation(NODE, incarnation(1), version(1));
     assert!(matches!(ask(&mut table, 2, ms(6020)), Verdict::Granted(_)));
 }

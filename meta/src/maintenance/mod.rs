@@ -89,8 +89,8 @@ impl Census<'_> {
         let stands = |row: &NodeRow| {
             let (reads, silence) = match heard.get(&row.id) {
                 // The level of an earlier incarnation does not apply to the current one.
-                Some((life, reads, ago)) => {
-                    (Some(*reads).filter(|_| *life == row.incarnation && !row.dead), *ago)
+                Some((incarnation, reads, ago)) => {
+                    (Some(*reads).filter(|_| *incarnation == row.incarnation && !row.dead), *ago)
                 }
                 None => (None, self.listening),
             };
@@ -128,9 +128,9 @@ impl Census<'_> {
     fn last_heartbeats(&self) -> BTreeMap<NodeId, (Incarnation, Level, Duration)> {
         let read = |report: &v1::NodeReport| {
             let last = report.last.as_ref()?;
-            let life = Incarnation::try_from(last.incarnation.clone()?).ok()?;
+            let incarnation = Incarnation::try_from(last.incarnation.clone()?).ok()?;
             let ago = Duration::from_millis(report.heartbeat_age_ms).min(self.listening);
-            Some((NodeId::from_slice(&report.node).ok()?, (life, Level::announced(last.level), ago)))
+            Some((NodeId::from_slice(&report.node).ok()?, (incarnation, Level::announced(last.level), ago)))
         };
         self.reports.iter().filter_map(read).collect()
     }
@@ -263,7 +263,7 @@ mod tests {
     use capstan_proto::ids::{MetaId, ShardId, SpawnToken};
     use capstan_proto::topology::{Addresses, ProcessPlace, Row};
 
-    fn life(counter: u64) -> Incarnation {
+    fn incarnation(counter: u64) -> Incarnation {
         Incarnation { counter, token: SpawnToken([counter as u8; 16]) }
     }
 
@@ -276,7 +276,7 @@ mod tests {
     fn row(number: usize, shard: Option<ShardId>, dead: bool) -> Row {
         Row::Node(NodeRow {
             id: id(number),
-            incarnation: life(2),
+            incarnation: incarnation(2),
             place: ProcessPlace::default(),
             addresses: Addresses { ip: "::1".into(), port: number as u16, ..Addresses::default() },
             shard,
@@ -312,7 +312,7 @@ mod tests {
         };
         // Node 1 is new, 2 is old, 3 was new in an earlier incarnation, and 4 has exited and may restart with
         // any release.
-        let reports = [report(1, life(2), 2, now), report(2, life(2), 0, now), report(3, life(1), 2, now)];
+        let reports = [report(1, incarnation(2), 2, now), report(2, incarnation(2), 0, now), report(3, incarnation(1), 2, now)];
         let waits = behind(&reports, now, &[]);
         assert_eq!(
             waits,
@@ -323,7 +323,7 @@ mod tests {
             ]
         );
         // Nodes that have been unreachable for long, whether or not they ever sent a heartbeat.
-        let reports = [report(1, life(2), 2, now), report(2, life(2), 0, ABANDONED_AFTER), report(3, life(2), 2, now)];
+        let reports = [report(1, incarnation(2), 2, now), report(2, incarnation(2), 0, ABANDONED_AFTER), report(3, incarnation(2), 2, now)];
         assert_eq!(behind(&reports, ABANDONED_AFTER, &[]), [""; 0]);
         let server = |id, level, reachable| v1::Member { id, level, reachable, ..v1::Member::default() };
         let waits = behind(&reports, ABANDONED_AFTER, &[server(1, 2, true), server(2, 0, true), server(3, 0, false)]);
@@ -341,7 +341,7 @@ mod tests {
         };
         topology.set(member(1, true, false));
         topology.set(member(2, false, false));
-        let reports = [report(1, life(2), 1, ABANDONED_AFTER), report(2, life(2), 1, ABANDONED_AFTER)];
+        let reports = [report(1, incarnation(2), 1, ABANDONED_AFTER), report(2, incarnation(2), 1, ABANDONED_AFTER)];
         let census = Census { topology: &topology, reports: &reports, listening: ABANDONED_AFTER };
         let waits = census.behind(Level::NEWEST, &[]);
         assert!(
@@ -376,7 +376,7 @@ mod tests {
         let mut topology = Topology::default();
         (0..NODES_MAX).for_each(|number| topology.set(row(number, None, false)));
         // All nodes sent a heartbeat just before the pause, except those that never sent one to this leader.
-        let reports: Vec<_> = (9..NODES_MAX).map(|number| report(number, life(2), 1, pause)).collect();
+        let reports: Vec<_> = (9..NODES_MAX).map(|number| report(number, incarnation(2), 1, pause)).collect();
         let census = Census { topology: &topology, reports: &reports, listening };
         assert_eq!(census.behind(Level::SECOND, &[]).len(), NODES_MAX, "the level would leave them behind");
         assert_eq!(census.evictable(), []);
@@ -394,7 +394,7 @@ mod tests {
     #[test]
     fn nearly_full_table_evicts_only_dead_or_abandoned_spare_nodes() {
         let mut topology = Topology::default();
-        let alive: Vec<_> = (0..NODES_MAX - 1).map(|n| report(n, life(2), 2, Duration::ZERO)).collect();
+        let alive: Vec<_> = (0..NODES_MAX - 1).map(|n| report(n, incarnation(2), 2, Duration::ZERO)).collect();
         (0..NODES_MAX - 1)
             .for_each(|n| topology.set(row(n, Some(ShardId([1; 20])).filter(|_| n < 9), n < 12)));
         let census = Census { topology: &topology, reports: &alive, listening: ABANDONED_AFTER };

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_in_its_promoted_life_is_left_alone() {
+    fn a_primary_in_its_promoted_incarnation_is_left_alone() {
         assert_eq!(alone(1).plan(), []);
     }
 

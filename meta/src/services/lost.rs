@@ -35,13 +35,13 @@ pub(super) async fn declare(
     let Some(row) = state.topology().nodes.get(&node) else {
         return Ok(reply(&Outcome::Rejected(Rejection::UnknownNode { node }), false, state.version()));
     };
-    let life = row.incarnation;
+    let incarnation = row.incarnation;
     let drain = Body::Drain { node, what: Draining::Begins };
     if row.dead {
         // The node is already dead, but a promotion may still be waiting for its disk.
         let leader =
             raft.leads().ok_or_else(|| Status::unavailable("this server is no longer the meta leader"))?;
-        let lost = command(other, Some(leader), Body::Dead { node, token: life.token });
+        let lost = command(other, Some(leader), Body::Dead { node, token: incarnation.token });
         let lost = raft.submit(lost).await.map_err(|error| propose_status(&error))?;
         if let Outcome::Rejected(_) = lost.outcome {
             return Ok(reply(&lost.outcome, false, raft.state().version()));
@@ -49,7 +49,7 @@ pub(super) async fn declare(
         let drained = raft.submit(command(request, None, drain)).await.map_err(|error| propose_status(&error))?;
         return Ok(reply(&drained.outcome, drained.repeated, raft.state().version()));
     }
-    if let Some(ago) = controller.heartbeat_age(node, life).filter(|ago| *ago < ALIVE_WINDOW) {
+    if let Some(ago) = controller.heartbeat_age(node, incarnation).filter(|ago| *ago < ALIVE_WINDOW) {
         let ago = ago.as_millis();
         return Ok(no(
             "ALIVE",
@@ -58,17 +58,17 @@ pub(super) async fn declare(
             ),
         ));
     }
-    let leader = match controller.try_fence(node, life) {
+    let leader = match controller.try_fence(node, incarnation) {
         FenceResult::Wait { why, .. } => return Ok(no("MUSTWAIT", format!("node {node}: {why}"))),
         FenceResult::Fenced { leader, .. } => leader,
     };
     // Use one log entry, so that the node is never seen as dead but not drained.
     let both = vec![
         command(other, None, drain),
-        command(request, Some(leader), Body::Dead { node, token: life.token }),
+        command(request, Some(leader), Body::Dead { node, token: incarnation.token }),
     ];
     let both = command(other, Some(leader), Body::Batch(both));
     let outcome =
-        controller.propose_end((node, life), leader, both).await.map_err(|error| propose_status(&error))?;
+        controller.propose_end((node, incarnation), leader, both).await.map_err(|error| propose_status(&error))?;
     Ok(reply(&own_outcome(raft, outcome)?, false, raft.state().version()))
 }

@@ -104,12 +104,12 @@ impl NodesService {
         let mut waited_for: Option<(Incarnation, LeaderId)> = None;
         let waits = self.0.env.rules.on(Rule::DeathNeedsProof);
         if let Some(present) = to_wait_for(&register, present, state.version()).filter(|_| waits) {
-            let life = present.incarnation;
-            match seated.controller.try_fence(register.node, life) {
+            let incarnation = present.incarnation;
+            match seated.controller.try_fence(register.node, incarnation) {
                 FenceResult::Wait { at_least, why } => return Ok(wait(raft, at_least, why)),
                 FenceResult::Fenced { leader, evidence } => {
-                    register.lease_over = Some(LeaseOver { incarnation: life, evidence });
-                    waited_for = Some((life, leader));
+                    register.lease_over = Some(LeaseOver { incarnation: incarnation, evidence });
+                    waited_for = Some((incarnation, leader));
                 }
             }
         }
@@ -125,7 +125,7 @@ impl NodesService {
             body: Body::Register(register),
         };
         let answer = match waited_for {
-            Some((life, leader)) => seated.controller.propose_end((node, life), leader, command).await,
+            Some((incarnation, leader)) => seated.controller.propose_end((node, incarnation), leader, command).await,
             None => raft.propose(command).await,
         };
         reply(raft, node, answer.map_err(|error| propose_status(&error))?)
@@ -226,11 +226,11 @@ mod tests {
 
     #[test]
     fn invalid_registration_does_not_stop_the_current_lease() {
-        let life = |counter| Incarnation { counter, token: SpawnToken([counter as u8; 16]) };
+        let incarnation = |counter| Incarnation { counter, token: SpawnToken([counter as u8; 16]) };
         let (node, addresses, software) = (NodeId([1; 20]), Addresses::default(), String::new());
         let present = NodeRow {
             id: node,
-            incarnation: life(2),
+            incarnation: incarnation(2),
             // On another host, so that only the expiry of its lease can prove that it has stopped.
             place: ProcessPlace { machine: "far away".to_owned(), ..ProcessPlace::default() },
             addresses: addresses.clone(),
@@ -243,9 +243,9 @@ mod tests {
         };
         let (token, place) = (SpawnToken([9; 16]), ProcessPlace::default());
         let mut register =
-            Register { node, token, last: Some(life(2)), place, addresses, software, lease_over: None };
+            Register { node, token, last: Some(incarnation(2)), place, addresses, software, lease_over: None };
         assert_eq!(to_wait_for(&register, Some(&present), Version::default()), Some(&present));
-        for last in [None, Some(life(1)), Some(life(3))] {
+        for last in [None, Some(incarnation(1)), Some(incarnation(3))] {
             register.last = last;
             assert_eq!(to_wait_for(&register, Some(&present), Version::default()), None, "{last:?}");
         }

@@ -12,8 +12,8 @@ use tonic::Status;
 /// Returns why an operator may not restart this incarnation now, or `None` if it is safe. Without a WAL, the
 /// restart could destroy the last copy of a shard. The CLI fails a primary over first, but other gRPC clients
 /// may not.
-fn why_needed(topology: &Topology, life: &[u8]) -> Option<String> {
-    let node = topology.nodes.values().find(|node| node.incarnation.token.0[..] == *life)?;
+fn why_needed(topology: &Topology, incarnation: &[u8]) -> Option<String> {
+    let node = topology.nodes.values().find(|node| node.incarnation.token.0[..] == *incarnation)?;
     let shard = topology.shards.get(&node.shard?).filter(|shard| !topology.runs_of(shard.id).is_empty())?;
     let number = shard.number;
     if shard.primary == node.id {
@@ -30,8 +30,8 @@ pub(super) async fn renew(
 ) -> Result<v1::RenewReply, Status> {
     let GroupMember { raft, controller } = host.in_group()?;
     raft.read_index().await.map_err(super::read_status)?;
-    if let (Some(Process::Life(life)), false) = (&request.process, is_owner)
-        && let Some(not_now) = why_needed(raft.state().topology(), life)
+    if let (Some(Process::Life(incarnation)), false) = (&request.process, is_owner)
+        && let Some(not_now) = why_needed(raft.state().topology(), incarnation)
     {
         return Ok(v1::RenewReply { not_now });
     }
@@ -48,11 +48,11 @@ pub(super) async fn renew(
         return Ok(v1::RenewReply { not_now });
     }
     match process {
-        Process::Life(life) => {
-            let life =
-                SpawnToken::from_slice(&life).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+        Process::Life(incarnation) => {
+            let incarnation =
+                SpawnToken::from_slice(&incarnation).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
             tracing::info!(author = run.author, "restarting a data node");
-            if !controller.renew(life) {
+            if !controller.renew(incarnation) {
                 // Fail now. A deferred request could reach the node long after the caller's checks.
                 return Ok(v1::RenewReply {
                     not_now: "the node is not connected to the meta leader".to_owned(),

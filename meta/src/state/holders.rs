@@ -9,7 +9,7 @@ use super::change::{Change, EventText};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
-use super::{FOLDER_LOST, State};
+use super::{DIR_LOST, State};
 use capstan_proto::holding::{DiskLog, Holding};
 use capstan_proto::ids::{NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
@@ -22,7 +22,7 @@ use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
 pub fn is_declared_lost(topology: &Topology, row: &NodeRow) -> bool {
     row.dead
         && topology.drained.contains(&row.id)
-        && (topology.level < Level::FIFTH || row.place.folder == FOLDER_LOST)
+        && (topology.level < Level::FIFTH || row.place.folder == DIR_LOST)
 }
 
 /// Returns whether a member that is not declared lost may have a copy of its shard, in memory or on disk.

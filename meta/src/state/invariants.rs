@@ -80,7 +80,7 @@ pub enum InvariantViolation {
     /// A node's incarnation counter did not increase, or a dead incarnation became alive again (rule
     /// `death-needs-proof`).
     #[error("node {0} went back in its incarnations")]
-    LifeNotGrown(NodeId),
+    IncarnationNotGrown(NodeId),
     /// The version, a config epoch or a shard's last attempt decreased.
     #[error("{0} went back")]
     WentBack(&'static str),
@@ -116,12 +116,12 @@ pub fn check(before: &State, after: &State) -> Result<(), InvariantViolation> {
             }
             return Err(InvariantViolation::Vanished(format!("node {id}")));
         };
-        let (was_life, now_life) = (was.incarnation, now.incarnation);
-        if now_life != was_life && now_life.counter <= was_life.counter {
-            return Err(InvariantViolation::LifeNotGrown(*id));
+        let (was_incarnation, now_incarnation) = (was.incarnation, now.incarnation);
+        if now_incarnation != was_incarnation && now_incarnation.counter <= was_incarnation.counter {
+            return Err(InvariantViolation::IncarnationNotGrown(*id));
         }
-        if now_life == was_life && was.dead && !now.dead {
-            return Err(InvariantViolation::LifeNotGrown(*id));
+        if now_incarnation == was_incarnation && was.dead && !now.dead {
+            return Err(InvariantViolation::IncarnationNotGrown(*id));
         }
     }
     let left = |slot: &Slot| old.owner(*slot).is_some() && old.owner(*slot) != new.owner(*slot);

@@ -120,8 +120,8 @@ fn in_sync(change: v1::InSyncChange) -> Result<Body, BadMessage> {
     Ok(Body::Update { node: NodeId::from_slice(&change.node)?, incarnation: read_incarnation(change.incarnation)?, what })
 }
 
-fn read_incarnation(life: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
-    life.ok_or(BadMessage::Missing("incarnation"))?.try_into()
+fn read_incarnation(incarnation: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
+    incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()
 }
 
 /// Returns the protobuf form of `body` and the feature level needed to read it, or `None` if it has no such

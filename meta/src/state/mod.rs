@@ -80,7 +80,7 @@ use touched::GrantVersions;
 pub const NODES_MAX: usize = 2000;
 /// The directory id recorded for an incarnation that was declared lost (from feature level 5 on). No
 /// promotion waits for its data.
-pub(crate) const FOLDER_LOST: (u64, u64) = (0, u64::MAX);
+pub(crate) const DIR_LOST: (u64, u64) = (0, u64::MAX);
 /// The maximum number of shards in a cluster.
 pub const SHARDS_MAX: usize = 1000;
 /// The maximum number of replicas in a shard.

@@ -112,10 +112,10 @@ pub(super) fn end(state: &State, shard: ShardId, attempt: AttemptId, why: &str) 
 /// If the restarted node is the candidate of an attempt, returns that attempt and the shard's row with the
 /// attempt aborted. The candidate was chosen for the data of its previous incarnation, which the new one may
 /// lack.
-pub(super) fn end_of_candidate(state: &State, next_life: &NodeRow) -> Option<(AttemptId, ShardRow)> {
-    let shard = state.topology.shards.get(&next_life.shard?)?;
+pub(super) fn end_of_candidate(state: &State, next_incarnation: &NodeRow) -> Option<(AttemptId, ShardRow)> {
+    let shard = state.topology.shards.get(&next_incarnation.shard?)?;
     let (attempt, candidate) = shard.phase.planned()?;
-    let ends = state.topology.level >= Level::THIRD && candidate == next_life.id;
+    let ends = state.topology.level >= Level::THIRD && candidate == next_incarnation.id;
     ends.then(|| (attempt, ShardRow { phase: ShardPhase::Steady, ..shard.clone() }))
 }
 

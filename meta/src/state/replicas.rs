@@ -126,14 +126,14 @@ fn replicas_to_keep(topology: &Topology, shard: &ShardRow) -> u64 {
 
 impl From<&ReplicaMove> for v1::ReplicaMove {
     fn from(what: &ReplicaMove) -> Self {
-        let lives = |all: &[SpawnToken]| all.iter().map(|life| life.0.to_vec().into()).collect();
+        let incarnations = |all: &[SpawnToken]| all.iter().map(|incarnation| incarnation.0.to_vec().into()).collect();
         Self {
             node: what.node.0.to_vec().into(),
             from: what.from.0.to_vec().into(),
             expected_epoch: what.expected_epoch.0,
-            following: lives(&what.following),
+            following: incarnations(&what.following),
             to: what.to.0.to_vec().into(),
-            absent: lives(&what.absent),
+            absent: incarnations(&what.absent),
             alone_ms: what.alone_ms,
         }
     }
@@ -143,16 +143,16 @@ impl TryFrom<v1::ReplicaMove> for ReplicaMove {
     type Error = BadMessage;
 
     fn try_from(read: v1::ReplicaMove) -> Result<Self, BadMessage> {
-        let lives = |all: &[Bytes]| {
-            all.iter().map(|life| SpawnToken::from_slice(life)).collect::<Result<Vec<_>, _>>()
+        let incarnations = |all: &[Bytes]| {
+            all.iter().map(|incarnation| SpawnToken::from_slice(incarnation)).collect::<Result<Vec<_>, _>>()
         };
         Ok(Self {
             node: NodeId::from_slice(&read.node)?,
             from: ShardId::from_slice(&read.from)?,
             expected_epoch: ShardEpoch(read.expected_epoch),
-            following: lives(&read.following)?,
+            following: incarnations(&read.following)?,
             to: ShardId::from_slice(&read.to)?,
-            absent: lives(&read.absent)?,
+            absent: incarnations(&read.absent)?,
             alone_ms: read.alone_ms,
         })
     }

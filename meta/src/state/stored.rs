@@ -187,8 +187,8 @@ fn read_finished(finished: v1::FinishedRequest) -> Result<FinishedRequest, BadMe
             Err(Rejection::InWords { code, text, redis: (!redis.is_empty()).then_some(redis) })
         }
         Wire::Founded(group) => Ok(Done::Founded { group: GroupId::from_slice(&group)? }),
-        Wire::Registered(life) => Ok(Done::Registered { incarnation: life.try_into()? }),
-        Wire::Dead(life) => Ok(Done::Dead { incarnation: life.try_into()? }),
+        Wire::Registered(incarnation) => Ok(Done::Registered { incarnation: incarnation.try_into()? }),
+        Wire::Dead(incarnation) => Ok(Done::Dead { incarnation: incarnation.try_into()? }),
         Wire::Updated(v1::Nothing {}) => Ok(Done::Updated),
         Wire::Joined(v1::JoinedShard { shard, epoch }) => {
             Ok(Done::Joined { shard: ShardId::from_slice(&shard)?, epoch: ShardEpoch(epoch) })

@@ -4,7 +4,7 @@
 use crate::asker::{Answer, TestClient, Consistency, NO_ANSWER};
 use crate::cut::{isolate, relay_between};
 use crate::servers::{Server, group, unstarted_group};
-use capstan_proto::env::{Disk, Env, Fault, FaultyStore, FolderLock, MemDisk, Store};
+use capstan_proto::env::{Disk, Env, Fault, FaultyStore, DirLock, MemDisk, Store};
 use capstan_proto::ids::RequestId;
 use std::io;
 use std::path::Path;
@@ -222,8 +222,8 @@ impl Disk for FaultyDisk {
         self.disk.replace(path, bytes)
     }
 
-    fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
-        self.disk.lock_folder(dir)
+    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
+        self.disk.lock_dir(dir)
     }
 }
 

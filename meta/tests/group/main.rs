@@ -72,7 +72,7 @@ async fn a_whole_group_on_sled_restarts_complete_after_a_stop() {
     };
     let mut servers: Vec<Server> = peers.iter().zip(&dirs).map(make).collect();
     let mut ids = Vec::new();
-    for _life in 0..3 {
+    for _incarnation in 0..3 {
         servers.iter_mut().for_each(Server::start);
         let mut asker = TestClient::of(&servers);
         for n in 0..400 {

@@ -99,7 +99,7 @@ async fn a_server_that_lost_its_dir_rejoins_only_under_a_new_id() {
     let lost = if leader == 3 { 2 } else { 3 };
     let server = servers.iter_mut().find(|server| server.config.id == lost).expect("it was there");
     server.kill();
-    server.lose_folder();
+    server.lose_dir();
     server.start();
     server.listens().await;
     done(&mut asker).await;

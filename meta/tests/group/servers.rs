@@ -123,9 +123,9 @@ impl Server {
     }
 
     /// Simulates the loss of the data directory.
-    pub(crate) fn lose_folder(&mut self) {
+    pub(crate) fn lose_dir(&mut self) {
         assert!(self.running.is_none(), "kill it first");
-        self.disk.as_ref().expect("a disk in memory").lose_folder(&self.config.dir);
+        self.disk.as_ref().expect("a disk in memory").lose_dir(&self.config.dir);
     }
 }
 

@@ -7,7 +7,7 @@
 
 use super::client::{BadList, MetaGroup};
 use super::heartbeat;
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use super::supervised::{Supervised, WorkerMessage};
 use super::watch::run as follow;
 use crate::config::Key;
@@ -32,7 +32,7 @@ pub fn servers(env: &Env, dir: &Path, meta: &str) -> Option<String> {
 /// The parts of the node that an adoption updates.
 pub(super) struct AdoptionHandler<'a> {
     pub(super) core: &'a Control,
-    pub(super) folder: DataDir,
+    pub(super) dir: DataDir,
     pub(super) groups: [Arc<MetaGroup>; 3],
     pub(super) supervisor: Option<&'a Supervised>,
 }
@@ -62,8 +62,8 @@ impl AdoptionHandler<'_> {
 
     async fn adopt(&self, adoption: Adoption) -> Result<(), AdoptionError> {
         self.groups[0].parse_list(&adoption.servers).map_err(Box::from)?;
-        let (folder, kept) = (self.folder.clone(), adoption.clone());
-        let keeping = Offload::of(&self.core.engine.env).run(move || folder.save_adoption(&kept));
+        let (dir, kept) = (self.dir.clone(), adoption.clone());
+        let keeping = Offload::of(&self.core.engine.env).run(move || dir.save_adoption(&kept));
         keeping.await.ok_or(AdoptionError::NoControl)?.map_err(Box::from)?;
         Ok(self.apply(&adoption).map_err(Box::from)?)
     }
@@ -72,27 +72,27 @@ impl AdoptionHandler<'_> {
 /// Runs the watch and the heartbeats: first with the group that registered this incarnation, and then with
 /// each group that adopts the node.
 pub(super) async fn run_watch_and_heartbeats(
-    life: Arc<IncarnationContext>,
+    incarnation: Arc<IncarnationContext>,
     registrar: GroupId,
     mut known: Topology,
     states: watch::Sender<Arc<Topology>>,
 ) {
-    let mut adopter = life.core.engine.group_binding.adopter.subscribe();
-    life.core.engine.group_binding.seen.get_or_init(|| states.subscribe());
+    let mut adopter = incarnation.core.engine.group_binding.adopter.subscribe();
+    incarnation.core.engine.group_binding.seen.get_or_init(|| states.subscribe());
     loop {
         let group = adopter.borrow_and_update().unwrap_or(registrar);
         // Use separate tasks, so that a busy watch does not delay heartbeats.
         let mut tasks = tokio::task::JoinSet::new();
-        tasks.spawn(until_adopted(adopter.clone(), follow(Arc::clone(&life), group, known, states.clone())));
+        tasks.spawn(until_adopted(adopter.clone(), follow(Arc::clone(&incarnation), group, known, states.clone())));
         tasks.spawn(until_adopted(
             adopter.clone(),
-            heartbeat::run(Arc::clone(&life), group, states.subscribe()),
+            heartbeat::run(Arc::clone(&incarnation), group, states.subscribe()),
         ));
         tasks.join_next().await;
         if !adopter.has_changed().unwrap_or_default() {
             return;
         }
-        life.with_lease(|lease, _| lease.give_up());
+        incarnation.with_lease(|lease, _| lease.give_up());
         known = Topology::clone(&states.borrow());
     }
 }

@@ -10,7 +10,7 @@
 //! hand-over does not finish in time, the node stops as if it had been killed, and loses nothing that was
 //! replicated.
 
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use crate::replication::status::SessionPhase;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
@@ -40,25 +40,25 @@ pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(65);
 const _: () = assert!(SHUTDOWN_TIMEOUT.as_millis() > WAIT_MAX.as_millis() + LINGER_MAX.as_millis());
 
 /// Waits for a shutdown request, and then until the shard is handed over or further waiting is pointless.
-pub(crate) async fn hand_over_on_shutdown(life: &IncarnationContext) {
-    let mut in_force = life.in_force.subscribe();
-    life.core.engine.stopping.requested().await;
-    let clock = &life.core.engine.env.clock;
+pub(crate) async fn hand_over_on_shutdown(incarnation: &IncarnationContext) {
+    let mut in_force = incarnation.in_force.subscribe();
+    incarnation.core.engine.stopping.requested().await;
+    let clock = &incarnation.core.engine.env.clock;
     let begun = clock.boot();
     let (mut asked, mut ready_since, mut logged) = (false, begun, None);
     let why = loop {
-        let topology = life.core.engine.topology_snapshot();
+        let topology = incarnation.core.engine.topology_snapshot();
         // Act only on a state that is in force in every lane. Paused commands are answered by then.
         let installed = *in_force.borrow_and_update() >= topology.version;
         let now = clock.boot();
-        if installed && topology.led_by(life.node).is_none() {
+        if installed && topology.led_by(incarnation.node).is_none() {
             break "this node is not a primary";
         }
-        let successor = find_successor(&topology, life.node, &served(life));
+        let successor = find_successor(&topology, incarnation.node, &served(incarnation));
         if installed && successor == Successor::Missing {
             break "no replica is running";
         }
-        let obstacle = obstacle(life, successor, hold_limit(&topology), now);
+        let obstacle = obstacle(incarnation, successor, hold_limit(&topology), now);
         if obstacle.is_some() {
             ready_since = now;
         }
@@ -69,13 +69,13 @@ pub(crate) async fn hand_over_on_shutdown(life: &IncarnationContext) {
             logged = obstacle;
             obstacle.into_iter().for_each(|why| tracing::info!(why, "the handover is delayed"));
         }
-        if obstacle.is_none() && now.since(life.last_leader_reply().max(begun)) > META_UNREACHABLE_AFTER {
+        if obstacle.is_none() && now.since(incarnation.last_leader_reply().max(begun)) > META_UNREACHABLE_AFTER {
             break "the meta group is unreachable";
         }
         if !asked {
             asked = true;
             tracing::info!("asking the meta group for a failover before stopping");
-            life.report.set_wants_handover(true);
+            incarnation.report.set_wants_handover(true);
         }
         tokio::select! {
             biased;
@@ -88,27 +88,27 @@ pub(crate) async fn hand_over_on_shutdown(life: &IncarnationContext) {
     tracing::info!(why, asked, took_ms, "the handover has ended");
     // In a rolling restart, a primary hands over just before it is asked to stop, so its clients have not
     // moved yet either.
-    let has_led = asked || life.handing_over.load(Ordering::SeqCst) != 0;
-    if has_led && life.core.engine.topology().led_by(life.node).is_none() {
-        linger(life).await;
+    let has_led = asked || incarnation.handing_over.load(Ordering::SeqCst) != 0;
+    if has_led && incarnation.core.engine.topology().led_by(incarnation.node).is_none() {
+        linger(incarnation).await;
     }
 }
 
 /// Returns the replication state of each replica. A full sync counts as running until it is on the replica's
 /// disk, because the replica acknowledges nothing before that.
-fn served(life: &IncarnationContext) -> BTreeMap<NodeId, SessionPhase> {
-    let mut served = life.core.services.replication.served();
-    let silent = life.core.engine.log.followers().into_iter().filter(|follower| follower.acked == 0);
+fn served(incarnation: &IncarnationContext) -> BTreeMap<NodeId, SessionPhase> {
+    let mut served = incarnation.core.services.replication.served();
+    let silent = incarnation.core.engine.log.followers().into_iter().filter(|follower| follower.acked == 0);
     served.extend(silent.map(|follower| (follower.node, SessionPhase::Copying)));
     served
 }
 
 /// Keeps redirecting clients until they stop sending commands. If a connection closes with a command in
 /// flight, its client cannot know whether the command ran.
-async fn linger(life: &IncarnationContext) {
-    let (clock, processed) = (&life.core.engine.env.clock, &life.core.engine.stats.processed);
+async fn linger(incarnation: &IncarnationContext) {
+    let (clock, processed) = (&incarnation.core.engine.env.clock, &incarnation.core.engine.stats.processed);
     // Paused commands are answered when the pause ends.
-    life.core.engine.hold.changed(&**clock).await;
+    incarnation.core.engine.hold.changed(&**clock).await;
     let begun = clock.boot();
     let (mut count, mut quiet_since) = (processed.load(Ordering::Relaxed), begun);
     while clock.boot().since(quiet_since) < QUIET_PERIOD && clock.boot().since(begun) < LINGER_MAX {
@@ -125,8 +125,8 @@ fn hold_limit(topology: &Topology) -> Duration {
 }
 
 /// Returns the reason why the meta group cannot start a failover yet, if there is one.
-fn obstacle(life: &IncarnationContext, successor: Successor, hold_limit: Duration, now: BootInstant) -> Option<&'static str> {
-    let busy = life.core.busy.longest(now).is_some_and(|(_, lasting)| lasting > busy_max(hold_limit));
+fn obstacle(incarnation: &IncarnationContext, successor: Successor, hold_limit: Duration, now: BootInstant) -> Option<&'static str> {
+    let busy = incarnation.core.busy.longest(now).is_some_and(|(_, lasting)| lasting > busy_max(hold_limit));
     match successor {
         Successor::InFullSync => Some("the only replica is in a full sync"),
         Successor::Missing | Successor::Available if busy => Some("a long command is running"),
@@ -165,12 +165,12 @@ mod tests {
     use capstan_proto::topology::{Addresses, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow};
 
     const SHARD: ShardId = ShardId([9; 20]);
-    const LIFE: Incarnation = Incarnation { counter: 1, token: SpawnToken([1; 16]) };
+    const INCARNATION: Incarnation = Incarnation { counter: 1, token: SpawnToken([1; 16]) };
 
     fn topology(dead: bool) -> Topology {
         let row = |id, dead| NodeRow {
             id: NodeId([id; 20]),
-            incarnation: LIFE,
+            incarnation: INCARNATION,
             place: ProcessPlace::default(),
             addresses: Addresses::default(),
             shard: Some(SHARD),
@@ -187,7 +187,7 @@ mod tests {
             id: SHARD,
             number: 1,
             primary: NodeId([1; 20]),
-            incarnation: LIFE,
+            incarnation: INCARNATION,
             epoch: ShardEpoch(1),
             config_epoch: ConfigEpoch(1),
             replicas: vec![NodeId([2; 20])],

@@ -7,7 +7,7 @@
 
 use super::backoff::{Backoff, jittered};
 use super::lag::Lag;
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use super::on_disk;
 use crate::engine::addresses;
 use crate::view::lease::{Grant, Lead, StreamNumber, GrantOutcome};
@@ -39,23 +39,23 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const UNANSWERED_MAX: u32 = 3;
 
 /// Sends heartbeats until the incarnation ends. `seen` is the newest cluster state from the watch.
-pub(crate) async fn run(life: Arc<IncarnationContext>, group: GroupId, seen: watch::Receiver<Arc<Topology>>) {
+pub(crate) async fn run(incarnation: Arc<IncarnationContext>, group: GroupId, seen: watch::Receiver<Arc<Topology>>) {
     let mut number = 0;
     let mut backoff = Backoff::starting_at(RETRY_DELAY);
     loop {
         number += 1;
-        let heard = life.last_leader_reply();
-        let why = match open(&life).await {
-            Ok(opened) => Stream::new((&life, &seen), group, StreamNumber(number), opened).run().await,
+        let heard = incarnation.last_leader_reply();
+        let why = match open(&incarnation).await {
+            Ok(opened) => Stream::new((&incarnation, &seen), group, StreamNumber(number), opened).run().await,
             Err(why) => why,
         };
         tracing::debug!(why, "the heartbeat stream has ended: reconnecting");
-        *life.heartbeat_error.lock() = format!("no meta leader is reachable ({why})");
-        if life.last_leader_reply() != heard {
+        *incarnation.heartbeat_error.lock() = format!("no meta leader is reachable ({why})");
+        if incarnation.last_leader_reply() != heard {
             backoff.reset();
         }
-        let (nodes, chance) = (seen.borrow().nodes.len(), life.core.engine.env.random.u64());
-        let pause = match life.group.knows_leader() {
+        let (nodes, chance) = (seen.borrow().nodes.len(), incarnation.core.engine.env.random.u64());
+        let pause = match incarnation.group.knows_leader() {
             true => jittered(RETRY_DELAY, chance),
             false => backoff.pause(nodes, chance),
         };
@@ -69,18 +69,18 @@ struct Opened {
     down: Streaming<v1::HeartbeatReply>,
 }
 
-async fn open(life: &IncarnationContext) -> Result<Opened, String> {
-    let (address, channel) = life.group.pick().map_err(|error| error.to_string())?;
+async fn open(incarnation: &IncarnationContext) -> Result<Opened, String> {
+    let (address, channel) = incarnation.group.pick().map_err(|error| error.to_string())?;
     let (up, requests) = mpsc::channel(QUEUE_LEN_MAX);
     let mut client = NodesClient::new(channel);
     match tokio::time::timeout(OPEN_TIMEOUT, client.heartbeat(ReceiverStream::new(requests))).await {
         Ok(Ok(down)) => Ok(Opened { address, up, down: down.into_inner() }),
         Ok(Err(status)) => {
-            life.group.failed(&address, &status);
+            incarnation.group.failed(&address, &status);
             Err(format!("{address}: {}", redirect::reason(&status)))
         }
         Err(_) => {
-            life.group.mark_unreachable(&address);
+            incarnation.group.mark_unreachable(&address);
             Err(format!("{address} does not answer"))
         }
     }
@@ -88,7 +88,7 @@ async fn open(life: &IncarnationContext) -> Result<Opened, String> {
 
 /// A heartbeat stream to one meta server.
 struct Stream<'a> {
-    life: &'a IncarnationContext,
+    incarnation: &'a IncarnationContext,
     seen: &'a watch::Receiver<Arc<Topology>>,
     group: GroupId,
     number: StreamNumber,
@@ -105,7 +105,7 @@ struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     fn new(
-        (life, seen): (&'a IncarnationContext, &'a watch::Receiver<Arc<Topology>>),
+        (incarnation, seen): (&'a IncarnationContext, &'a watch::Receiver<Arc<Topology>>),
         group: GroupId,
         number: StreamNumber,
         opened: Opened,
@@ -113,7 +113,7 @@ impl<'a> Stream<'a> {
         let Opened { address, up, down } = opened;
         let lag = Lag::default();
         Self {
-            life,
+            incarnation,
             seen,
             group,
             number,
@@ -135,15 +135,15 @@ impl<'a> Stream<'a> {
             tokio::select! {
                 biased;
                 () = &mut next => due = true,
-                () = self.life.heartbeat_now.notified() => {}
-                () = self.life.report.until_urgent() => {}
+                () = self.incarnation.heartbeat_now.notified() => {}
+                () = self.incarnation.report.until_urgent() => {}
                 reply = self.down.message() => {
                     match reply {
                         // The leader requests this node's status, so send a heartbeat immediately.
                         Ok(Some(reply)) if reply.ask => {
-                            if reply.renew[..] == self.life.id.token.0 {
+                            if reply.renew[..] == self.incarnation.id.token.0 {
                                 tracing::info!("restarting for a rolling restart");
-                                self.life.core.engine.stopping.request_restart();
+                                self.incarnation.core.engine.stopping.request_restart();
                             }
                         }
                         Ok(Some(reply)) => {
@@ -151,11 +151,11 @@ impl<'a> Stream<'a> {
                             continue;
                         }
                         Ok(None) => {
-                            self.life.group.mark_unreachable(&self.address);
+                            self.incarnation.group.mark_unreachable(&self.address);
                             return format!("{} ended the stream", self.address);
                         }
                         Err(status) => {
-                            self.life.group.failed(&self.address, &status);
+                            self.incarnation.group.failed(&self.address, &status);
                             return format!("{}: {}", self.address, redirect::reason(&status));
                         }
                     }
@@ -163,7 +163,7 @@ impl<'a> Stream<'a> {
             }
             let sent = self.send();
             if due && (self.unanswered >= UNANSWERED_MAX || !sent) {
-                self.life.group.mark_unreachable(&self.address);
+                self.incarnation.group.mark_unreachable(&self.address);
                 return format!("{} does not answer heartbeats", self.address);
             }
             if !due {
@@ -172,7 +172,7 @@ impl<'a> Stream<'a> {
             // Count only periodic heartbeats, which leave time for a response. Changes can trigger several
             // heartbeats in quick succession.
             self.unanswered += 1;
-            let ttl_ms = u64::try_from(self.life.ttl().as_millis()).unwrap_or(u64::MAX);
+            let ttl_ms = u64::try_from(self.incarnation.ttl().as_millis()).unwrap_or(u64::MAX);
             let pause = Duration::from_millis(heartbeat_every_ms(ttl_ms));
             next = Box::pin(tokio::time::sleep(pause));
         }
@@ -180,25 +180,25 @@ impl<'a> Stream<'a> {
 
     /// Queues a heartbeat. Returns `false` if the queue is full or closed.
     fn send(&mut self) -> bool {
-        let life = self.life;
-        let fresh = addresses::announced(&life.core.engine);
-        if **life.addresses.load() != fresh {
-            life.addresses.store(Arc::new(fresh));
+        let incarnation = self.incarnation;
+        let fresh = addresses::announced(&incarnation.core.engine);
+        if **incarnation.addresses.load() != fresh {
+            incarnation.addresses.store(Arc::new(fresh));
         }
         let Ok(place) = self.up.try_reserve() else { return false };
-        life.check_batcher_health();
+        incarnation.check_batcher_health();
         // Assign the sequence number and record the send time before the heartbeat is sent (rule
         // `leader-counts-longer`).
-        let (sequence, reached, confirmed, claim) = life.with_lease(|lease, now| {
+        let (sequence, reached, confirmed, claim) = incarnation.with_lease(|lease, now| {
             let sequence = lease.send(self.number, now);
             (sequence, lease.reached(), lease.confirmed(), lease.claim())
         });
-        self.sent.record(sequence, life.core.engine.now());
-        let copies = life.report.copies();
+        self.sent.record(sequence, incarnation.core.engine.now());
+        let copies = incarnation.report.copies();
         if copies != self.full_syncs.0 {
             self.full_syncs = (copies, sequence);
         }
-        let core = &life.core;
+        let core = &incarnation.core;
         let busy = core.busy.longest(core.engine.now());
         let (command, lasting) = busy.unwrap_or_default();
         let health = v1::Health {
@@ -209,13 +209,13 @@ impl<'a> Stream<'a> {
             keys: core.engine.lanes.by_database().iter().map(|held| held.keys).sum(),
             clients: core.clients.count().into(),
             admin_port: core.engine.config.admin_port().map_or(0, u32::from),
-            lives_ms: core.engine.now().since(life.program_started).as_millis().max(1) as u64,
-            link_down_ms: link_down(life, claim).as_millis() as u64,
-            disk_ms: life.cache_write.elapsed(&*core.engine.env.clock).as_millis() as u64,
+            lives_ms: core.engine.now().since(incarnation.program_started).as_millis().max(1) as u64,
+            link_down_ms: link_down(incarnation, claim).as_millis() as u64,
+            disk_ms: incarnation.cache_write.elapsed(&*core.engine.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.engine.config, &self.seen.borrow()),
             wall_ms: core.engine.wall_time().0,
             lag_ms: core.services.replication.log_lag_ms(core.engine.now()),
-            password_tag: Some(password_tag(life)),
+            password_tag: Some(password_tag(incarnation)),
             certificate_expires_ms: core
                 .engine
                 .env
@@ -227,34 +227,34 @@ impl<'a> Stream<'a> {
         };
         place.send(v1::HeartbeatRequest {
             sequence,
-            node: Bytes::copy_from_slice(&life.node.0),
-            incarnation: Some((&life.id).into()),
+            node: Bytes::copy_from_slice(&incarnation.node.0),
+            incarnation: Some((&incarnation.id).into()),
             version: Some((&reached).into()),
             confirmed: Some((&confirmed).into()),
-            role: role(life, claim),
+            role: role(incarnation, claim),
             shard: claim.map(|lead| Bytes::copy_from_slice(&lead.shard.0)).unwrap_or_default(),
             epoch: claim.map(|lead| lead.epoch.0).unwrap_or_default(),
             health: Some(health),
-            addresses: Some((&**life.addresses.load()).into()),
+            addresses: Some((&**incarnation.addresses.load()).into()),
             level: Level::NEWEST.0,
             obeys: Some(core.engine.group_binding.expected_group(self.group)),
-            ..status_fields(life, claim)
+            ..status_fields(incarnation, claim)
         });
         true
     }
 
     fn handle_reply(&mut self, reply: v1::HeartbeatReply) {
         self.unanswered = 0;
-        self.life.record_leader_reply();
-        self.life.core.engine.view().note_offsets(&reply.offsets);
-        self.life.group.set_leader(&self.address);
-        self.life.set_ttl(reply.ttl_ms.clamp(LEASE_TTL_FLOOR_MS, LEASE_TTL_CEILING_MS));
-        *self.life.heartbeat_error.lock() = match reply.refused_why.as_str() {
+        self.incarnation.record_leader_reply();
+        self.incarnation.core.engine.view().note_offsets(&reply.offsets);
+        self.incarnation.group.set_leader(&self.address);
+        self.incarnation.set_ttl(reply.ttl_ms.clamp(LEASE_TTL_FLOOR_MS, LEASE_TTL_CEILING_MS));
+        *self.incarnation.heartbeat_error.lock() = match reply.refused_why.as_str() {
             "" => String::new(),
             why => format!("the meta leader refuses a lease: {why}"),
         };
         let newest = reply.version.and_then(|version| Version::try_from(version).ok());
-        self.sent.on_reply(self.life, reply.sequence, newest);
+        self.sent.on_reply(self.incarnation, reply.sequence, newest);
         let grant = match reply.grant.map(grant).transpose() {
             Ok(grant) => grant,
             Err(error) => {
@@ -263,10 +263,10 @@ impl<'a> Stream<'a> {
             }
         };
         let number = self.number;
-        let (worth, heard, now) = self.life.with_lease(|lease, now| {
+        let (worth, heard, now) = self.incarnation.with_lease(|lease, now| {
             (lease.answered(number, reply.sequence, grant, now), lease.last_contact(), now)
         });
-        heard.into_iter().for_each(|sent| self.life.core.engine.log.record_grant(sent));
+        heard.into_iter().for_each(|sent| self.incarnation.core.engine.log.record_grant(sent));
         if matches!(worth, Some(GrantOutcome::Unsolicited | GrantOutcome::NotOurs | GrantOutcome::Expired | GrantOutcome::GivenUp)) {
             tracing::debug!(
                 sequence = reply.sequence,
@@ -275,35 +275,35 @@ impl<'a> Stream<'a> {
         }
         let newest = newest.or(grant.map(|grant| grant.version));
         if reply.sequence >= self.full_syncs.1
-            && newest.is_some_and(|newest| *self.life.in_force.borrow() >= newest)
+            && newest.is_some_and(|newest| *self.incarnation.in_force.borrow() >= newest)
         {
-            self.life.report.set_current_after(self.full_syncs.0);
+            self.incarnation.report.set_current_after(self.full_syncs.0);
         }
         let seen = self.seen.borrow().version;
         if self.lag.check(seen, newest.unwrap_or_default(), now) {
-            self.life.watch_lagging.send_replace(());
+            self.incarnation.watch_lagging.send_replace(());
         }
     }
 }
 
 /// Returns a tag that lets `capstan check` compare `requirepass` between nodes without revealing it.
-fn password_tag(life: &IncarnationContext) -> u32 {
-    let password = life.core.engine.config.text(crate::config::Key::Requirepass);
-    if password.is_empty() { 0 } else { life.secret.tag_of(password.as_bytes()) }
+fn password_tag(incarnation: &IncarnationContext) -> u32 {
+    let password = incarnation.core.engine.config.text(crate::config::Key::Requirepass);
+    if password.is_empty() { 0 } else { incarnation.secret.tag_of(password.as_bytes()) }
 }
 
 /// Returns the status fields of a heartbeat. The time of the first served command is included only for the
 /// epoch in `claim`.
-fn status_fields(life: &IncarnationContext, claim: Option<Lead>) -> v1::HeartbeatRequest {
-    let report = &life.core.engine.report;
-    let (told, disk) = (report.snapshot(), on_disk::disk_log_report(life));
-    let position = Some(life.core.engine.log.last()).filter(|last| *last != Position::default());
-    let now = life.core.engine.now();
+fn status_fields(incarnation: &IncarnationContext, claim: Option<Lead>) -> v1::HeartbeatRequest {
+    let report = &incarnation.core.engine.report;
+    let (told, disk) = (report.snapshot(), on_disk::disk_log_report(incarnation));
+    let position = Some(incarnation.core.engine.log.last()).filter(|last| *last != Position::default());
+    let now = incarnation.core.engine.now();
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let first = told.first_served.filter(|(epoch, _)| claim.is_some_and(|lead| lead.epoch == *epoch));
     v1::HeartbeatRequest {
         disk,
-        set_aside: crate::persistence::aside::heartbeat_status(&life.core.services.disk),
+        set_aside: crate::persistence::aside::heartbeat_status(&incarnation.core.services.disk),
         position: position.as_ref().map(Into::into),
         handed_over: told
             .handed_over
@@ -324,9 +324,9 @@ fn status_fields(life: &IncarnationContext, claim: Option<Lead>) -> v1::Heartbea
             .map(|(id, keys)| v1::LetGo { id: Some((&id).into()), keys, broken: report.is_broken(id, claim) })
             .collect(),
         taken_in: report.imports(claim).into_iter().map(taken_in).collect(),
-        in_sync: super::in_sync::current_proposal(life),
+        in_sync: super::in_sync::current_proposal(incarnation),
         unexplained: report.unexplained(claim),
-        users: Some((&*life.users_persisted.lock()).into()),
+        users: Some((&*incarnation.users_persisted.lock()).into()),
         ..v1::HeartbeatRequest::default()
     }
 }
@@ -351,20 +351,20 @@ fn taken_in((id, taken): (MigrationId, ImportProgress)) -> v1::TakenIn {
 
 /// Returns how long a replica's link to its primary has been down. On a primary, this clears the time of the
 /// last disconnection, which would be misleading after a later demotion.
-fn link_down(life: &IncarnationContext, claim: Option<Lead>) -> Duration {
-    let now = life.core.engine.now();
-    life.core.services.replication.with_link(|link| {
+fn link_down(incarnation: &IncarnationContext, claim: Option<Lead>) -> Duration {
+    let now = incarnation.core.engine.now();
+    incarnation.core.services.replication.with_link(|link| {
         link.down_since = link.down_since.filter(|_| claim.is_none());
         link.down_since.filter(|_| !link.up).map_or(Duration::ZERO, |since| now.since(since))
     })
 }
 
-fn role(life: &IncarnationContext, claim: Option<Lead>) -> u32 {
-    let topology = life.core.engine.topology();
-    let member = topology.nodes.get(&life.node).is_some_and(|node| node.shard.is_some());
+fn role(incarnation: &IncarnationContext, claim: Option<Lead>) -> u32 {
+    let topology = incarnation.core.engine.topology();
+    let member = topology.nodes.get(&incarnation.node).is_some_and(|node| node.shard.is_some());
     match claim {
         Some(_) => 1,
-        None if member && topology.led_by(life.node).is_none() => 2,
+        None if member && topology.led_by(incarnation.node).is_none() => 2,
         None => 0,
     }
 }

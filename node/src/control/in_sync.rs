@@ -1,7 +1,7 @@
 //! Periodically reviews the in-sync set of a primary in strict mode, and sends each new proposal in an
 //! immediate heartbeat (rule `wait-before-proposing`).
 
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use capstan_proto::rpc::v1;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use std::time::Duration;
 const REVIEW_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Reviews the in-sync set until the incarnation ends.
-pub(crate) async fn run(life: Arc<IncarnationContext>) {
-    let (log, mut in_force, mut proposed) = (&life.core.engine.log, life.in_force.subscribe(), None);
+pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
+    let (log, mut in_force, mut proposed) = (&incarnation.core.engine.log, incarnation.in_force.subscribe(), None);
     loop {
         if !log.in_sync().is_strict() {
             if in_force.changed().await.is_err() {
@@ -22,7 +22,7 @@ pub(crate) async fn run(life: Arc<IncarnationContext>) {
         log.review_in_sync();
         let proposal = log.in_sync().proposal();
         if proposal.is_some() && proposal != proposed {
-            life.heartbeat_now.notify_one();
+            incarnation.heartbeat_now.notify_one();
         }
         proposed = proposal;
         tokio::time::sleep(REVIEW_INTERVAL).await;
@@ -30,7 +30,7 @@ pub(crate) async fn run(life: Arc<IncarnationContext>) {
 }
 
 /// Returns the current proposal for a heartbeat, if there is one.
-pub(super) fn current_proposal(life: &IncarnationContext) -> Option<v1::InSyncProposal> {
-    let (epoch, set) = life.core.engine.log.in_sync().proposal()?;
+pub(super) fn current_proposal(incarnation: &IncarnationContext) -> Option<v1::InSyncProposal> {
+    let (epoch, set) = incarnation.core.engine.log.in_sync().proposal()?;
     Some(v1::InSyncProposal { epoch: epoch.0, set: Some((&set).into()) })
 }

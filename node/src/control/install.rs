@@ -9,7 +9,7 @@
 //! Blocking work runs off the control path's thread, so that it does not delay heartbeats. A state that does
 //! not change this node's [`LocalView`] is only published to clients.
 
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use crate::clients::blocking::{self, ReleaseReason};
 use crate::control::Control;
 use crate::engine::slot_handoff;
@@ -48,25 +48,25 @@ fn follow_settings(core: &Control, topology: &Topology) {
 }
 
 /// Installs the states from the watch one at a time, skipping to the newest. Returns when the watch ends.
-pub(crate) async fn run(life: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
-    let mut installer = Installer { life: Arc::clone(&life), receiver: None, log: None, local_view: None };
-    let mut loaded_of = life.core.services.disk.recovered().and_then(|recovered| recovered.shard);
+pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
+    let mut installer = Installer { incarnation: Arc::clone(&incarnation), receiver: None, log: None, local_view: None };
+    let mut loaded_of = incarnation.core.services.disk.recovered().and_then(|recovered| recovered.shard);
     while states.changed().await.is_ok() {
-        let topology = super::settings::next_state(&life, &mut states).await;
+        let topology = super::settings::next_state(&incarnation, &mut states).await;
         // The node may have left its shard while it was down. Ignore a state that does not list this
         // incarnation yet, because it may be older than the data on disk.
-        let own = topology.nodes.get(&life.node).filter(|row| row.incarnation == life.id);
+        let own = topology.nodes.get(&incarnation.node).filter(|row| row.incarnation == incarnation.id);
         if own.is_some_and(|row| loaded_of.take().is_some_and(|shard| row.shard != Some(shard))) {
             installer.run_step(&topology, Step::Leave(DataOnLeave::Dropped)).await;
         }
         let version = topology.version;
         // Update the libraries before a heartbeat reports this version, because FUNCTION LOAD replies on that
         // report.
-        life.core.engine.libraries.follow(&topology, life.node);
-        let duty = ShardRole::of(&topology, life.node, life.id);
-        let before = *life.duty.borrow();
+        incarnation.core.engine.libraries.follow(&topology, incarnation.node);
+        let duty = ShardRole::of(&topology, incarnation.node, incarnation.id);
+        let before = *incarnation.duty.borrow();
         let lead = duty.lead();
-        let is_new_lead = life.with_lease(|lease, _| {
+        let is_new_lead = incarnation.with_lease(|lease, _| {
             let before = lease.lead();
             lease.set_attempt(duty.attempt().map(|attempt| attempt.id));
             lease.reach(version, lead);
@@ -75,34 +75,34 @@ pub(crate) async fn run(life: Arc<IncarnationContext>, mut states: watch::Receiv
         log_role(&topology, &before, &duty);
         if is_new_lead {
             lead.iter().for_each(|lead| {
-                life.report.epoch_begins(lead.epoch);
-                life.core.engine.set_log_shard(lead.shard);
+                incarnation.report.epoch_begins(lead.epoch);
+                incarnation.core.engine.set_log_shard(lead.shard);
             });
         }
-        slot_handoff::begin(&life.core.engine, &topology, life.node);
-        life.core.promoting.store(is_new_lead && lead.is_some(), SeqCst);
+        slot_handoff::begin(&incarnation.core.engine, &topology, incarnation.node);
+        incarnation.core.promoting.store(is_new_lead && lead.is_some(), SeqCst);
         let is_installed = installer.run_steps(&topology, &role::steps(&before, &duty)).await;
-        life.core.promoting.store(false, SeqCst);
+        incarnation.core.promoting.store(false, SeqCst);
         if !is_installed {
             // A partly installed state does not count as in force, so the lease is left to expire.
             tracing::error!(%version, "cannot install the cluster state");
             continue;
         }
-        life.core.engine.lanes.tagging().raise_level(topology.level);
-        life.with_lease(|lease, _| lease.in_force(version));
-        life.duty.send_replace(duty);
-        slot_handoff::end(&life.core.engine, &topology);
-        life.core.engine.moves().follow(&life.core.engine.view());
-        life.unrecorded.lock().follow(&topology, topology.nodes.get(&life.node).and_then(|node| node.shard));
+        incarnation.core.engine.lanes.tagging().raise_level(topology.level);
+        incarnation.with_lease(|lease, _| lease.in_force(version));
+        incarnation.duty.send_replace(duty);
+        slot_handoff::end(&incarnation.core.engine, &topology);
+        incarnation.core.engine.moves().follow(&incarnation.core.engine.view());
+        incarnation.unrecorded.lock().follow(&topology, topology.nodes.get(&incarnation.node).and_then(|node| node.shard));
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
-        let unseen = over.filter(|attempt| attempt.id.0 != life.handing_over.load(SeqCst));
+        let unseen = over.filter(|attempt| attempt.id.0 != incarnation.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {
             // The attempt ended before its hand-over started, so nothing else would resume its clients.
-            life.core.engine.hold.end(PauseUntil::HandedOver(attempt.id));
+            incarnation.core.engine.hold.end(PauseUntil::HandedOver(attempt.id));
         }
-        life.in_force.send_replace(version);
+        incarnation.in_force.send_replace(version);
         if is_new_lead {
-            life.heartbeat_now.notify_one();
+            incarnation.heartbeat_now.notify_one();
         }
     }
 }
@@ -126,24 +126,24 @@ fn log_role(topology: &Topology, before: &ShardRole, duty: &ShardRole) {
 /// Confirms each version to the meta group once all commands admitted before it have finished (rule
 /// `check-under-lane-lock`). Clients blocked on keys in slots that have moved away are released only then,
 /// when no more can block on those slots.
-pub(crate) async fn settle(life: Arc<IncarnationContext>) {
-    let mut in_force = life.in_force.subscribe();
+pub(crate) async fn settle(incarnation: Arc<IncarnationContext>) {
+    let mut in_force = incarnation.in_force.subscribe();
     let mut taken = Version::default();
     while in_force.changed().await.is_ok() {
         let version = *in_force.borrow_and_update();
-        if *life.last_view_change.lock() <= taken {
-            life.with_lease(|lease, _| lease.settled(version));
+        if *incarnation.last_view_change.lock() <= taken {
+            incarnation.with_lease(|lease, _| lease.settled(version));
             continue;
         }
-        let core = Arc::clone(&life.core);
-        let settled = life.offload.run(move || {
+        let core = Arc::clone(&incarnation.core);
+        let settled = incarnation.offload.run(move || {
             slot_handoff::settle(&core.engine);
             blocking::release_all(&core.engine, &core.blocking, ReleaseReason::SlotsLeft);
         });
         if settled.await.is_some() {
             taken = version;
-            life.with_lease(|lease, _| lease.settled(version));
-            life.heartbeat_now.notify_one();
+            incarnation.with_lease(|lease, _| lease.settled(version));
+            incarnation.heartbeat_now.notify_one();
         }
     }
 }
@@ -163,7 +163,7 @@ fn leave(core: &Control, data: DataOnLeave) {
 
 /// The state and the tasks that persist between installs.
 struct Installer {
-    life: Arc<IncarnationContext>,
+    incarnation: Arc<IncarnationContext>,
     receiver: Option<Receiver>,
     /// The task that turns the log on or off while this node keeps serving.
     log: Option<tokio::task::JoinHandle<()>>,
@@ -184,8 +184,8 @@ impl Installer {
 
     /// Runs one step of a role change. Returns `false` if it fails.
     async fn run_step(&mut self, topology: &Arc<Topology>, step: Step) -> bool {
-        let life = Arc::clone(&self.life);
-        let core = Arc::clone(&life.core);
+        let incarnation = Arc::clone(&self.incarnation);
+        let core = Arc::clone(&incarnation.core);
         let done = match step {
             Step::StopReceiver => {
                 if let Some(receiver) = self.receiver.take() {
@@ -201,19 +201,19 @@ impl Installer {
             }
             Step::OpenEpoch(epoch) => {
                 self.wait_for_log_change().await;
-                if let Some(shard) = topology.led_by(life.node) {
+                if let Some(shard) = topology.led_by(incarnation.node) {
                     core.engine.log.wal().set_shard(shard.id);
                     core.services.disk.aside.record_primary(shard.id, epoch);
                 }
-                life.offload.run(move || core.engine.log.open_epoch(epoch)).await
+                incarnation.offload.run(move || core.engine.log.open_epoch(epoch)).await
             }
             Step::SetRecording(wanted) => {
                 self.wait_for_log_change().await;
-                life.offload.run(move || core.engine.log.begin(wanted)).await
+                incarnation.offload.run(move || core.engine.log.begin(wanted)).await
             }
             Step::SetRecordingInBackground(wanted) => {
                 let before = self.log.take();
-                self.log = life.offload.start(before, move || core.engine.log.set_wanted(wanted));
+                self.log = incarnation.offload.start(before, move || core.engine.log.set_wanted(wanted));
                 Some(())
             }
             Step::Pause(attempt) => {
@@ -228,7 +228,7 @@ impl Installer {
             Step::UpdateLanes => self.publish(topology).await,
             Step::StepDown => {
                 self.wait_for_log_change().await;
-                let closed = life.offload.run(move || {
+                let closed = incarnation.offload.run(move || {
                     // Wait for running commands, so that the log contains everything that was executed.
                     core.engine.lanes.settle_access();
                     core.engine.log.step_down();
@@ -238,7 +238,7 @@ impl Installer {
             }
             Step::Leave(data) => {
                 replaced::before_leaving(&core.services.replication, topology, data).await;
-                life.offload.run(move || leave(&core, data)).await
+                incarnation.offload.run(move || leave(&core, data)).await
             }
         };
         done.is_some()
@@ -246,16 +246,16 @@ impl Installer {
 
     /// Publishes `topology` to clients and lanes. Returns `None` if the offloaded call fails.
     async fn publish(&mut self, topology: &Arc<Topology>) -> Option<()> {
-        let (life, core) = (&self.life, Arc::clone(&self.life.core));
-        let (incarnation, now) = (Some(life.id), core.engine.wall_time());
+        let (context, core) = (&self.incarnation, Arc::clone(&self.incarnation.core));
+        let (incarnation, now) = (Some(context.id), core.engine.wall_time());
         let shown = core.engine.view_snapshot();
-        let view = shown.next(Arc::clone(topology), life.node, incarnation, ViewSource::Live, now);
-        core.engine.log.set_successors(role::successors(topology, life.node));
+        let view = shown.next(Arc::clone(topology), context.node, incarnation, ViewSource::Live, now);
+        core.engine.log.set_successors(role::successors(topology, context.node));
         core.engine
             .log
             .in_sync()
             .set_of_strict_shard(view.shard().is_some_and(|shard| topology.is_strict(shard)));
-        core.engine.log.follow_in_sync(StrictParams::of(topology, life.node, life.id));
+        core.engine.log.follow_in_sync(StrictParams::of(topology, context.node, context.id));
         let (before, local_view) = (self.local_view.take(), LocalView::of(&view));
         if local_view.is_some() && local_view == before {
             if shown.topology().settings != topology.settings {
@@ -263,10 +263,10 @@ impl Installer {
             }
             core.engine.publish_view(view);
         } else {
-            *life.last_view_change.lock() = topology.version;
-            life.offload.run(move || publish_view(&core, view)).await?;
+            *context.last_view_change.lock() = topology.version;
+            context.offload.run(move || publish_view(&core, view)).await?;
         }
-        life.core.notices.send_if_modified(|board| board.follow(&shown, &life.core.engine.view()));
+        context.core.notices.send_if_modified(|board| board.follow(&shown, &context.core.engine.view()));
         self.local_view = local_view;
         Some(())
     }
@@ -281,11 +281,11 @@ impl Installer {
 }
 
 /// Starts and stops this node's slot imports to match the cluster state, until the incarnation ends.
-pub(crate) async fn import_slots(life: Arc<IncarnationContext>) {
-    let mut in_force = life.in_force.subscribe();
+pub(crate) async fn import_slots(incarnation: Arc<IncarnationContext>) {
+    let mut in_force = incarnation.in_force.subscribe();
     let mut imports = Imports::default();
     loop {
-        imports.follow(&life.core.services.migrations, life.duty.borrow().lead());
+        imports.follow(&incarnation.core.services.migrations, incarnation.duty.borrow().lead());
         if in_force.changed().await.is_err() {
             return;
         }

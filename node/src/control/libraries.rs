@@ -4,7 +4,7 @@
 //! with one of the cluster is kept in a file: an import never replaces what the cluster has.
 
 use super::admin::{AdminError, MetaRequest};
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use crate::persistence::libraries;
 use capstan_proto::level::Level;
 use capstan_proto::library::{Libraries, Library, LibraryChange, Policy, Scope};
@@ -15,26 +15,26 @@ use std::time::Duration;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Proposes the imported libraries, if there are any. Never returns.
-pub(crate) async fn run(life: Arc<IncarnationContext>) {
-    let pending = libraries::pending(&life.core.services.disk);
+pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
+    let pending = libraries::pending(&incarnation.core.services.disk);
     if !pending.is_empty() {
-        propose_pending(&life, &pending).await;
+        propose_pending(&incarnation, &pending).await;
     }
     std::future::pending().await
 }
 
-async fn propose_pending(life: &IncarnationContext, pending: &Libraries) {
+async fn propose_pending(incarnation: &IncarnationContext, pending: &Libraries) {
     let is_ready = || {
-        let topology = life.core.engine.topology();
+        let topology = incarnation.core.engine.topology();
         topology.level >= Level::SIXTH
-            && topology.nodes.get(&life.node).is_some_and(|row| row.shard.is_some())
+            && topology.nodes.get(&incarnation.node).is_some_and(|row| row.shard.is_some())
     };
-    let mut in_force = life.in_force.subscribe();
+    let mut in_force = incarnation.in_force.subscribe();
     // This cannot fail: `incarnation` owns the sender.
     let _ = in_force.wait_for(|_| is_ready()).await;
     let mut refused = Libraries::default();
     for library in pending.iter() {
-        if let Err(why) = propose(life, library).await {
+        if let Err(why) = propose(incarnation, library).await {
             tracing::warn!(
                 library = library.name,
                 why,
@@ -43,8 +43,8 @@ async fn propose_pending(life: &IncarnationContext, pending: &Libraries) {
             refused.put(Arc::clone(library));
         }
     }
-    let (disk, added) = (Arc::clone(&life.core.services.disk), pending.len() - refused.len());
-    match life.offload.run(move || libraries::clear_pending(&disk, &refused)).await {
+    let (disk, added) = (Arc::clone(&incarnation.core.services.disk), pending.len() - refused.len());
+    match incarnation.offload.run(move || libraries::clear_pending(&disk, &refused)).await {
         Some(Ok(None)) => {
             tracing::info!(libraries = added, "the cluster has the imported function libraries")
         }
@@ -60,11 +60,11 @@ async fn propose_pending(life: &IncarnationContext, pending: &Libraries) {
 
 /// Proposes `library`, retrying until the meta group accepts or rejects it. The error is the reason for the
 /// rejection.
-async fn propose(life: &IncarnationContext, library: &Arc<Library>) -> Result<(), String> {
+async fn propose(incarnation: &IncarnationContext, library: &Arc<Library>) -> Result<(), String> {
     let change = LibraryChange::Load { libraries: vec![Arc::clone(library)], policy: Policy::Append };
     Libraries::default().after(&change, Scope::Cluster).map_err(|conflict| conflict.to_string())?;
     loop {
-        if let Some(admin) = life.core.admin.get() {
+        if let Some(admin) = incarnation.core.admin.get() {
             match admin.change(MetaRequest::Libraries(change.clone())).await {
                 Ok(_) => return Ok(()),
                 Err(AdminError::Rejected { why, redis: Some(_) }) => return Err(why),

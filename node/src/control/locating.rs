@@ -5,7 +5,7 @@
 
 use super::admin::AdminError;
 use super::client::MetaGroup;
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use super::meeting::{reports, running_at};
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
@@ -18,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Finds the running node on `host` that has `port` as its client port or, failing that, as its admin port.
 pub(super) async fn find(
-    life: &IncarnationContext,
+    incarnation: &IncarnationContext,
     group: &MetaGroup,
     host: &str,
     port: u16,
@@ -26,7 +26,7 @@ pub(super) async fn find(
     let looking = async {
         let ips: Vec<IpAddr> = match host.trim_matches(['[', ']']).parse() {
             Ok(ip) => vec![ip],
-            Err(_) => life
+            Err(_) => incarnation
                 .core
                 .engine
                 .env
@@ -38,13 +38,13 @@ pub(super) async fn find(
                 .collect(),
         };
         while !ips.is_empty() {
-            if let Some(node) = running_at(life, group, &ips, port).await {
+            if let Some(node) = running_at(incarnation, group, &ips, port).await {
                 return Some(node);
             }
             for node in with_admin_port(group, port).await.unwrap_or_default() {
-                let client_port = life.core.engine.topology().nodes.get(&node).map(|row| row.addresses.port);
+                let client_port = incarnation.core.engine.topology().nodes.get(&node).map(|row| row.addresses.port);
                 if let Some(client_port) = client_port
-                    && running_at(life, group, &ips, client_port).await == Some(node)
+                    && running_at(incarnation, group, &ips, client_port).await == Some(node)
                 {
                     return Some(node);
                 }

@@ -6,7 +6,7 @@
 
 use super::admin::AdminError;
 use super::client::MetaGroup;
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient};
 use capstan_proto::slot::Slot;
@@ -21,15 +21,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Finds the node that clients reach at `ip` and `port`.
 pub(super) async fn find_node(
-    life: &IncarnationContext,
+    incarnation: &IncarnationContext,
     group: &MetaGroup,
     ip: IpAddr,
     port: u16,
 ) -> Result<NodeId, AdminError> {
-    let mut in_force = life.in_force.subscribe();
+    let mut in_force = incarnation.in_force.subscribe();
     let looking = async {
         loop {
-            if let Some(peer) = running_at(life, group, &[ip], port).await {
+            if let Some(peer) = running_at(incarnation, group, &[ip], port).await {
                 return peer;
             }
             // This cannot fail: `incarnation` owns the sender.
@@ -47,12 +47,12 @@ pub(super) async fn find_node(
 /// Rejects CLUSTER MEET if this node or `peer` would join with keys but no slots, because none of those keys
 /// would be served. A node for which the meta leader has no heartbeat is admitted: it becomes a primary,
 /// which erases nothing.
-pub(super) async fn reject_if_not_empty(life: &IncarnationContext, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
-    let topology = life.core.engine.topology_snapshot();
+pub(super) async fn reject_if_not_empty(incarnation: &IncarnationContext, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
+    let topology = incarnation.core.engine.topology_snapshot();
     let joins_without_slots = |row: &&NodeRow| {
         row.shard.is_none() && topology.staged.get(&row.id).is_none_or(|staged| staged.slots.is_empty())
     };
-    let both = [life.node, peer].map(|node| topology.nodes.get(&node));
+    let both = [incarnation.node, peer].map(|node| topology.nodes.get(&node));
     let Some(row) = both.into_iter().flatten().find(joins_without_slots) else { return Ok(()) };
     if Slot::all().all(|slot| topology.owner(slot).is_none()) {
         return Ok(());
@@ -105,14 +105,14 @@ pub(super) async fn reports(group: &MetaGroup) -> Option<Vec<v1::NodeReport>> {
 ///
 /// Several nodes can match: after a power loss the old node is not reported dead, and a new one may announce
 /// the same address. The node with the most recent heartbeat is then chosen.
-pub(super) async fn running_at(life: &IncarnationContext, group: &MetaGroup, ips: &[IpAddr], port: u16) -> Option<NodeId> {
-    let topology = life.core.engine.topology_snapshot();
+pub(super) async fn running_at(incarnation: &IncarnationContext, group: &MetaGroup, ips: &[IpAddr], port: u16) -> Option<NodeId> {
+    let topology = incarnation.core.engine.topology_snapshot();
     let mut there: Vec<&NodeRow> =
-        ips.iter().flat_map(|ip| announcing(&topology, life.node, *ip, port)).collect();
+        ips.iter().flat_map(|ip| announcing(&topology, incarnation.node, *ip, port)).collect();
     if there.is_empty() {
         for row in topology.nodes.values().filter(|row| row.addresses.has_port(port) && !row.dead) {
             for ip in ips {
-                if is_also_at(life, row, SocketAddr::new(*ip, port)).await {
+                if is_also_at(incarnation, row, SocketAddr::new(*ip, port)).await {
                     there.push(row);
                 }
             }
@@ -137,8 +137,8 @@ fn most_recently_seen(rows: &[&NodeRow], reports: &[v1::NodeReport]) -> Option<N
 /// Returns whether the node in `row`, which announces a different address, is also reachable at `at`. That is
 /// the case if it announces a host name that resolves to `at`, or if one of the two addresses is loopback and
 /// the other belongs to this host.
-async fn is_also_at(life: &IncarnationContext, row: &NodeRow, at: SocketAddr) -> bool {
-    let net = &life.core.engine.env.net;
+async fn is_also_at(incarnation: &IncarnationContext, row: &NodeRow, at: SocketAddr) -> bool {
+    let net = &incarnation.core.engine.env.net;
     let is_here = |ip: IpAddr| ip.is_loopback() || net.source_for(SocketAddr::new(ip, at.port())) == Some(ip);
     let is_same_host =
         |ip: IpAddr| ip.is_loopback() != at.ip().is_loopback() && is_here(ip) && is_here(at.ip());

@@ -28,7 +28,7 @@ mod in_sync;
 pub(crate) mod install;
 pub(crate) mod lag;
 mod libraries;
-pub(crate) mod life;
+pub(crate) mod incarnation;
 mod locating;
 mod meeting;
 mod on_disk;
@@ -59,7 +59,7 @@ use capstan_proto::auth::Secret;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
 use capstan_proto::topology::{NodeRow, ProcessPlace, Row, Topology};
 use client::{BadList, MetaGroup};
-use life::IncarnationContext;
+use incarnation::IncarnationContext;
 use propose::Proposer;
 use register::{Registration, RegisterError};
 use std::io;
@@ -76,7 +76,7 @@ pub struct ControlConfig {
     pub supervisor: Option<Arc<Supervised>>,
     /// Receives the locked data directory. The owner must drop it last, because releasing the lock signals
     /// that nothing runs in the directory any more (rule `death-needs-proof`).
-    pub folder: Arc<OnceLock<DataDir>>,
+    pub dir: Arc<OnceLock<DataDir>>,
 }
 
 /// An error that stops the control path, and with it the node.
@@ -84,7 +84,7 @@ pub struct ControlConfig {
 pub enum ControlError {
     /// The data directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] DataDirError),
+    Dir(#[from] DataDirError),
     /// The data on disk cannot be loaded.
     #[error(transparent)]
     Disk(#[from] crate::log::wal::error::DiskError),
@@ -152,9 +152,9 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
     let list = core.engine.config.text(Key::Meta);
     let group = |list: &str| MetaGroup::new(&core.engine.env, &config.secret, list).map(Arc::new);
     let groups = [group(&list)?, group(&list)?, group(&list)?];
-    let ((folder, identity, known, place), adopted) = open(&core).await?;
+    let ((dir, identity, known, place), adopted) = open(&core).await?;
     // A data directory has only one control path, so this is not set yet.
-    let _ = config.folder.set(folder.clone());
+    let _ = config.dir.set(dir.clone());
     // The id is set only once. A second control path with another id on this core would be a second node in
     // one process.
     let node = core.engine.set_id(identity.node);
@@ -164,13 +164,13 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
     let last_incarnation = identity.last.map(|last| last.counter);
     tracing::info!(id = %node, group = identity.group.map(tracing::field::display), last_incarnation, "opened the data directory");
     let supervisor = config.supervisor.as_deref();
-    let ties = AdoptionHandler { core: &core, folder: folder.clone(), groups: groups.clone(), supervisor };
+    let ties = AdoptionHandler { core: &core, dir: dir.clone(), groups: groups.clone(), supervisor };
     adopted.iter().try_for_each(|adoption| ties.apply(adoption))?;
     tokio::select! {
         biased;
         () = ties.run() => Err(ControlError::TaskStopped("adoptions")),
         ended = load(&core) => ended,
-        ended = run_incarnation(Arc::clone(&core), &config, groups, (folder, identity, known, place)) => ended,
+        ended = run_incarnation(Arc::clone(&core), &config, groups, (dir, identity, known, place)) => ended,
     }
 }
 
@@ -198,7 +198,7 @@ async fn run_incarnation(
     core: Arc<Control>,
     config: &ControlConfig,
     [leader, any, admin]: [Arc<MetaGroup>; 3],
-    (folder, mut identity, known, place): Opened,
+    (dir, mut identity, known, place): Opened,
 ) -> Result<(), ControlError> {
     let node = identity.node;
     let supervisor = config.supervisor.as_deref();
@@ -208,7 +208,7 @@ async fn run_incarnation(
     // or become registered later.
     tell(WorkerMessage::Node(node));
     let offload = Offload::of(&core.engine.env);
-    let applicant = Registration { core: &core, group: &leader, folder: &folder, place, token, offload };
+    let applicant = Registration { core: &core, group: &leader, dir: &dir, place, token, offload };
     let incarnation = match applicant.register(&mut identity).await {
         Err(RegisterError::Stopped) => return Ok(()),
         registered => registered?,
@@ -216,51 +216,51 @@ async fn run_incarnation(
     let Some(obeyed) = identity.group else { return Err(ControlError::TaskStopped("group")) };
     tracing::info!(incarnation = incarnation.counter, group = %obeyed, "registered with the meta group");
 
-    let mut life = IncarnationContext::new(Arc::clone(&core), (node, incarnation), (leader, any), folder);
-    life.program_started = supervisor.and_then(Supervised::started_at).unwrap_or(core.engine.started());
-    life.secret = config.secret.clone();
-    let life = Arc::new(life);
+    let mut context = IncarnationContext::new(Arc::clone(&core), (node, incarnation), (leader, any), dir);
+    context.program_started = supervisor.and_then(Supervised::started_at).unwrap_or(core.engine.started());
+    context.secret = config.secret.clone();
+    let context = Arc::new(context);
     // If the node runs twice in one process, the first proposer is kept. Both connect to the same group.
-    let _ = core.admin.set(Arc::new(Proposer::new(&life, admin)));
+    let _ = core.admin.set(Arc::new(Proposer::new(&context, admin)));
     let (states, installed) = tokio::sync::watch::channel(Arc::new(Topology::default()));
     let (seen, kept) = (states.subscribe(), states.subscribe());
     let mut tasks = Tasks::default();
-    tasks.start("users", users::run(Arc::clone(&life), states.subscribe()));
-    tasks.start("watch or heartbeats", adoption::run_watch_and_heartbeats(Arc::clone(&life), obeyed, known, states));
+    tasks.start("users", users::run(Arc::clone(&context), states.subscribe()));
+    tasks.start("watch or heartbeats", adoption::run_watch_and_heartbeats(Arc::clone(&context), obeyed, known, states));
     core.services.disk.until_open().await;
     // Report this only once the disk is open, because a start that fails on the disk's contents would fail
     // again after a restart.
     tell(WorkerMessage::Registered);
-    tasks.start("log on disk", on_disk::run(Arc::clone(&life)));
-    tasks.start("install", install::run(Arc::clone(&life), installed));
-    tasks.start("lanes", install::settle(Arc::clone(&life)));
-    tasks.start("disk", topology_cache::run(Arc::clone(&life), kept));
-    tasks.start("hand-overs", handover::run(Arc::clone(&life)));
-    tasks.start("imports", install::import_slots(Arc::clone(&life)));
-    tasks.start("imported libraries", libraries::run(Arc::clone(&life)));
-    tasks.start("unexplained keys", unexplained::run(Arc::clone(&life)));
-    let in_force = || life.in_force.subscribe();
-    tasks.start("stamps", crate::backup::stamps::run(core.engine.clone(), in_force(), life.duty.subscribe()));
+    tasks.start("log on disk", on_disk::run(Arc::clone(&context)));
+    tasks.start("install", install::run(Arc::clone(&context), installed));
+    tasks.start("lanes", install::settle(Arc::clone(&context)));
+    tasks.start("disk", topology_cache::run(Arc::clone(&context), kept));
+    tasks.start("hand-overs", handover::run(Arc::clone(&context)));
+    tasks.start("imports", install::import_slots(Arc::clone(&context)));
+    tasks.start("imported libraries", libraries::run(Arc::clone(&context)));
+    tasks.start("unexplained keys", unexplained::run(Arc::clone(&context)));
+    let in_force = || context.in_force.subscribe();
+    tasks.start("stamps", crate::backup::stamps::run(core.engine.clone(), in_force(), context.duty.subscribe()));
     let retention =
         crate::persistence::retention::run(core.services.disk.clone(), in_force(), (node, incarnation));
     tasks.start("kept log", retention);
-    tasks.start("in-sync set", in_sync::run(Arc::clone(&life)));
-    tasks.start("silence", silence::run(Arc::clone(&life)));
+    tasks.start("in-sync set", in_sync::run(Arc::clone(&context)));
+    tasks.start("silence", silence::run(Arc::clone(&context)));
     let result = tokio::select! {
         biased;
         () = core.engine.stopping.begun() => Ok(()),
-        () = graceful_shutdown::hand_over_on_shutdown(&life) => {
+        () = graceful_shutdown::hand_over_on_shutdown(&context) => {
             core.engine.stopping.begin();
             Ok(())
         }
-        over = until_incarnation_ends(&life, obeyed, seen) => Err(over),
+        over = until_incarnation_ends(&context, obeyed, seen) => Err(over),
         lost = tasks.first_end() => Err(ControlError::TaskStopped(lost)),
     };
     tasks.stop();
     if result.is_err() || core.engine.stopping.is_orphaned() {
         // Stop serving under this incarnation at once. In an orderly shutdown, the node keeps its lease until
         // it exits.
-        life.with_lease(|lease, _| lease.give_up());
+        context.with_lease(|lease, _| lease.give_up());
     }
     result
 }
@@ -271,10 +271,10 @@ async fn run_incarnation(
 async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), ControlError> {
     let (of_disk, dir) = (Arc::clone(core), core.engine.config.text(Key::Dir));
     let opened = Offload::of(&core.engine.env).run(move || {
-        let folder = DataDir::open(&of_disk.engine.env, &dir)?;
-        let (identity, adopted) = (folder.identity()?, folder.adoption()?);
+        let data_dir = DataDir::open(&of_disk.engine.env, &dir)?;
+        let (identity, adopted) = (data_dir.identity()?, data_dir.adoption()?);
         // This is only a cache. If it is unreadable, the state is fetched again.
-        let saved = folder.cluster_state().unwrap_or_else(|error| {
+        let saved = data_dir.cluster_state().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the cached cluster state: fetching it from the meta group");
             None
         });
@@ -282,14 +282,14 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         let (known, complete) = saved.map(|saved| (saved.topology, saved.complete)).unwrap_or_default();
         let checked = of_disk.acl.check_saved(&known.users, identity.group.is_none() && adopted.is_none());
         checked.map_err(|error| DataDirError::Io { path: dir.as_str().into(), error })?;
-        let place = folder.place();
+        let place = data_dir.place();
         let now = of_disk.engine.wall_time();
         let shown = with_own_row(known.clone(), &of_disk, identity.node);
         of_disk.engine.libraries.follow(&known, identity.node);
         install::publish_view(&of_disk, View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now));
         // A state written by another release is shown to clients, but is fetched again in full.
         let known = if complete { known } else { Topology::default() };
-        Ok::<_, DataDirError>(((folder, identity, known, place), adopted))
+        Ok::<_, DataDirError>(((data_dir, identity, known, place), adopted))
     });
     Ok(opened.await.ok_or(ControlError::TaskStopped("disk"))??)
 }
@@ -324,15 +324,15 @@ fn random_token(core: &Control) -> SpawnToken {
 /// as dead, or comes from an adopting group that does not know it. This is final, and only a new incarnation
 /// can register.
 async fn until_incarnation_ends(
-    life: &IncarnationContext,
+    incarnation: &IncarnationContext,
     registrar: GroupId,
     mut states: tokio::sync::watch::Receiver<Arc<Topology>>,
 ) -> ControlError {
-    let (node, ours) = (life.node, life.id);
+    let (node, ours) = (incarnation.node, incarnation.id);
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let is_adopters = state.group.is_some_and(|group| group != registrar)
-            && state.group == life.core.engine.group_binding.adopter();
+            && state.group == incarnation.core.engine.group_binding.adopter();
         let present = state.nodes.get(&node).map(|row| (row.incarnation, row.dead));
         match present {
             Some((theirs, _)) if theirs.counter > ours.counter => {

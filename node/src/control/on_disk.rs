@@ -1,7 +1,7 @@
 //! Builds the part of a heartbeat that describes this node's WAL: whether it is loaded, which shard it
 //! belongs to, whether it accepts writes, and how far a replica may lag and still be promoted at once.
 
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use crate::config::Key;
 use bytes::Bytes;
 use capstan_proto::ids::{NodeId, Position};
@@ -59,8 +59,8 @@ fn truncate_error(why: Option<&String>) -> String {
 ///
 /// Call this before reading the log position, so that a node that reports loading as finished also reports
 /// the position that it loaded.
-pub(super) fn disk_log_report(life: &IncarnationContext) -> Option<v1::DiskLog> {
-    let (core, journal) = (&life.core, life.core.engine.log.wal());
+pub(super) fn disk_log_report(incarnation: &IncarnationContext) -> Option<v1::DiskLog> {
+    let (core, journal) = (&incarnation.core, incarnation.core.engine.log.wal());
     if !core.services.disk.is_open() {
         let loading = v1::DiskLog {
             loading: true,
@@ -77,35 +77,35 @@ pub(super) fn disk_log_report(life: &IncarnationContext) -> Option<v1::DiskLog> 
     Some(v1::DiskLog {
         stale: core.services.disk.recovered().is_some_and(|recovered| recovered.stale),
         basing: journal.gate() == 0,
-        astray: down.is_some_and(|down| down > ASTRAY_AFTER_LEASES * life.ttl()),
+        astray: down.is_some_and(|down| down > ASTRAY_AFTER_LEASES * incarnation.ttl()),
         loading: false,
         shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
         intact: core.services.disk.recovered().is_some_and(|recovered| recovered.complete),
         trouble: truncate_error(journal.disk_failure().as_ref()),
-        near: life.log_growth.lock().oldest_batch_within(grown, core.engine.topology().setting_number(FAILOVER_MAX_LOSS)),
+        near: incarnation.log_growth.lock().oldest_batch_within(grown, core.engine.topology().setting_number(FAILOVER_MAX_LOSS)),
         outrun_by: outrun_by.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect(),
         was_outrun: outrun_at.is_some_and(|at| core.engine.now().since(at) < SUSPECT_FOR),
-        disconnected: disconnected(life, grown.0),
+        disconnected: disconnected(incarnation, grown.0),
     })
 }
 
-fn disconnected(life: &IncarnationContext, last: Position) -> Vec<Bytes> {
-    let (topology, followers) = (life.core.engine.topology(), life.core.engine.log.followers());
+fn disconnected(incarnation: &IncarnationContext, last: Position) -> Vec<Bytes> {
+    let (topology, followers) = (incarnation.core.engine.topology(), incarnation.core.engine.log.followers());
     let last_ack = |node: &NodeId| {
         let of_node = followers.iter().filter(|follower| follower.node == *node);
         (*node, of_node.filter_map(|it| Some((it.last_ack?, it.acked.max(it.applied)))).max())
     };
-    let replicas = topology.led_by(life.node).into_iter().flat_map(|shard| &shard.replicas).map(last_ack);
-    let found = life.disconnected.lock().update(replicas, last, (life.core.engine.now(), life.ttl()));
+    let replicas = topology.led_by(incarnation.node).into_iter().flat_map(|shard| &shard.replicas).map(last_ack);
+    let found = incarnation.disconnected.lock().update(replicas, last, (incarnation.core.engine.now(), incarnation.ttl()));
     found.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect()
 }
 
 /// Triggers a heartbeat when loading ends, and whenever the disk's health changes.
-pub(super) async fn run(life: Arc<IncarnationContext>) {
-    let mut health = life.core.engine.log.wal().health();
+pub(super) async fn run(incarnation: Arc<IncarnationContext>) {
+    let mut health = incarnation.core.engine.log.wal().health();
     health.mark_changed();
     while health.changed().await.is_ok() {
-        life.heartbeat_now.notify_one();
+        incarnation.heartbeat_now.notify_one();
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A node that is not a primary logs the loss of the meta group in the same way. This module only logs.
 
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::ShardEpoch;
 use std::time::Duration;
@@ -57,24 +57,24 @@ impl Outages {
     }
 
     /// Checks the node's state, and logs the start or end of an outage.
-    pub(super) fn check(&mut self, life: &IncarnationContext, now: BootInstant) {
-        let (lead, holds, is_stalled) = life.read_lease(|lease| {
+    pub(super) fn check(&mut self, incarnation: &IncarnationContext, now: BootInstant) {
+        let (lead, holds, is_stalled) = incarnation.read_lease(|lease| {
             (
                 lease.lead().filter(|_| lease.handed_over().is_none()),
                 lease.holds(now),
                 lease.claim().is_none(),
             )
         });
-        let (core, view) = (&life.core, life.core.engine.view());
+        let (core, view) = (&incarnation.core, incarnation.core.engine.view());
         let cause = match lead {
-            None => (now.since(life.last_leader_reply().max(life.registered)) > life.ttl()).then_some(Cause::NoMetaGroup),
+            None => (now.since(incarnation.last_leader_reply().max(incarnation.registered)) > incarnation.ttl()).then_some(Cause::NoMetaGroup),
             Some(_) if !holds => Some(Cause::NoLease),
             Some(_) if !view.is_up() && view.coverage().assigned > 0 => Some(Cause::ClusterDown),
             Some(_) => core.engine.log.lacks_replicas().then_some(Cause::TooFewReplicas),
         };
         let Some(event) = self.next(lead.map(|lead| lead.epoch), cause, now) else { return };
         let shard = lead.map(|lead| view.topology().shard_name(lead.shard)).unwrap_or_default();
-        let why = match life.heartbeat_error.lock().as_str() {
+        let why = match incarnation.heartbeat_error.lock().as_str() {
             _ if lead.is_some() && is_stalled => "the replication log has stalled".to_owned(),
             "" => "no heartbeat was answered in time".to_owned(),
             why => why.to_owned(),

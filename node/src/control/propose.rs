@@ -7,7 +7,7 @@
 
 use super::admin::{AdminError, Done, FailoverKind, MetaRequest};
 use super::client::MetaGroup;
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use super::meeting;
 use crate::control::Control;
 use bytes::Bytes;
@@ -38,7 +38,7 @@ const NOT_OWNER: &str = "NOTOWNER";
 /// weak. Once the control tasks have ended, changes fail.
 #[derive(Debug)]
 pub struct Proposer {
-    life: Weak<IncarnationContext>,
+    incarnation: Weak<IncarnationContext>,
     node: NodeId,
     group: Arc<MetaGroup>,
 }
@@ -47,38 +47,38 @@ impl Proposer {
     /// Creates a proposer for a registered incarnation. `group` is a separate client, with its own choice of
     /// meta server.
     #[must_use]
-    pub fn new(life: &Arc<IncarnationContext>, group: Arc<MetaGroup>) -> Self {
-        Self { life: Arc::downgrade(life), node: life.node, group }
+    pub fn new(incarnation: &Arc<IncarnationContext>, group: Arc<MetaGroup>) -> Self {
+        Self { incarnation: Arc::downgrade(incarnation), node: incarnation.node, group }
     }
 
-    fn life(&self) -> Result<Arc<IncarnationContext>, AdminError> {
-        self.life.upgrade().ok_or_else(|| AdminError::Unreachable("this node is stopping".to_owned()))
+    fn incarnation(&self) -> Result<Arc<IncarnationContext>, AdminError> {
+        self.incarnation.upgrade().ok_or_else(|| AdminError::Unreachable("this node is stopping".to_owned()))
     }
 
     /// Returns the node's control handle, or an error if the node is stopping.
     pub fn core(&self) -> Result<Arc<Control>, AdminError> {
-        self.life().map(|life| Arc::clone(&life.core))
+        self.incarnation().map(|incarnation| Arc::clone(&incarnation.core))
     }
 
     /// Proposes a change, and returns once it is committed and in force on this node.
     pub async fn change(&self, verb: MetaRequest) -> Result<Done, AdminError> {
-        let life = self.life()?;
+        let incarnation = self.incarnation()?;
         let mut sent = Sent::Never;
         let asking = async {
-            let wire = self.encode_verb(&life, verb.clone()).await?;
-            let began = life.core.engine.now();
+            let wire = self.encode_verb(&incarnation, verb.clone()).await?;
+            let began = incarnation.core.engine.now();
             loop {
-                let reply = self.ask(request(&life, wire.clone()), &mut sent).await?;
-                let is_early = life.core.engine.now().since(began) < FEATURE_LEVEL_WAIT;
+                let reply = self.ask(request(&incarnation, wire.clone()), &mut sent).await?;
+                let is_early = incarnation.core.engine.now().since(began) < FEATURE_LEVEL_WAIT;
                 if reply.rejected_code == LEVEL_TOO_LOW && is_early {
                     tokio::time::sleep(RETRY_DELAY).await;
                 } else {
-                    return await_in_force(&life, reply, &verb).await;
+                    return await_in_force(&incarnation, reply, &verb).await;
                 }
             }
         };
         // The meta leader waits one TTL for a node that has not confirmed a change to the ACL users.
-        let limit = if matches!(verb, MetaRequest::Users(_)) { CHANGE_TIMEOUT + 2 * life.ttl() } else { CHANGE_TIMEOUT };
+        let limit = if matches!(verb, MetaRequest::Users(_)) { CHANGE_TIMEOUT + 2 * incarnation.ttl() } else { CHANGE_TIMEOUT };
         let asked = tokio::time::timeout(limit, asking).await;
         match asked {
             Ok(done) => done,
@@ -91,8 +91,8 @@ impl Proposer {
 
     /// Finds the running node on `host` that has `port` as its client port or admin port.
     pub(crate) async fn locate(&self, host: &str, port: u16) -> Result<NodeId, AdminError> {
-        let life = self.life()?;
-        super::locating::find(&life, &self.group, host, port).await
+        let incarnation = self.incarnation()?;
+        super::locating::find(&incarnation, &self.group, host, port).await
     }
 
     /// Fetches the history of `shard`, retrying until a meta leader replies.
@@ -139,7 +139,7 @@ impl Proposer {
     }
 
     /// Converts `verb` to its wire form, with this node as the requester.
-    async fn encode_verb(&self, life: &IncarnationContext, verb: MetaRequest) -> Result<v1::verb::Verb, AdminError> {
+    async fn encode_verb(&self, incarnation: &IncarnationContext, verb: MetaRequest) -> Result<v1::verb::Verb, AdminError> {
         use v1::verb::Verb as Wire;
         let (me, bytes) = (Bytes::copy_from_slice(&self.node.0), |id: &[u8; 20]| Bytes::copy_from_slice(id));
         let migration = |slots, source, target, way| {
@@ -164,9 +164,9 @@ impl Proposer {
             }
             MetaRequest::Ask { node, ask } => Wire::Asked(v1::Asked { node: bytes(&node.0), ask: Some(ask) }),
             MetaRequest::Meet { ip, port } => {
-                let peer = meeting::find_node(life, &self.group, ip, port).await?;
-                meeting::reject_if_not_empty(life, &self.group, peer).await?;
-                let [new_shard, peers_new_shard] = [(); 2].map(|()| bytes(&fresh_shard(&life.core).0));
+                let peer = meeting::find_node(incarnation, &self.group, ip, port).await?;
+                meeting::reject_if_not_empty(incarnation, &self.group, peer).await?;
+                let [new_shard, peers_new_shard] = [(); 2].map(|()| bytes(&fresh_shard(&incarnation.core).0));
                 let met = v1::Met { peer: bytes(&peer.0), new_shard, peers_new_shard };
                 Wire::Asked(v1::Asked { node: me, ask: Some(v1::asked::Ask::Meet(met)) })
             }
@@ -180,14 +180,14 @@ impl Proposer {
 }
 
 /// Builds a request with a new random id, by which the meta group recognizes retries.
-fn request(life: &IncarnationContext, verb: v1::verb::Verb) -> v1::ProposeRequest {
+fn request(incarnation: &IncarnationContext, verb: v1::verb::Verb) -> v1::ProposeRequest {
     let mut id = [0; 16];
-    life.core.engine.env.random.fill(&mut id);
-    let group = life.core.engine.group_binding.adopter().or(life.core.engine.topology().group);
+    incarnation.core.engine.env.random.fill(&mut id);
+    let group = incarnation.core.engine.group_binding.adopter().or(incarnation.core.engine.topology().group);
     v1::ProposeRequest {
         request_id: Bytes::copy_from_slice(&id),
-        author: format!("node {}", life.node),
-        obeys: group.map(|group| life.core.engine.group_binding.expected_group(group)),
+        author: format!("node {}", incarnation.node),
+        obeys: group.map(|group| incarnation.core.engine.group_binding.expected_group(group)),
         verb: Some(v1::Verb { verb: Some(verb) }),
     }
 }
@@ -202,20 +202,20 @@ pub(crate) fn fresh_shard(core: &Control) -> ShardId {
 
 /// Converts `reply` to a result. For a committed change, first waits until it is in force on this node, so
 /// that the client's next command sees it.
-async fn await_in_force(life: &IncarnationContext, reply: v1::ProposeReply, verb: &MetaRequest) -> Result<Done, AdminError> {
+async fn await_in_force(incarnation: &IncarnationContext, reply: v1::ProposeReply, verb: &MetaRequest) -> Result<Done, AdminError> {
     let deleted = delslots_ranges(verb).filter(|_| reply.rejected_code == NOT_OWNER);
     if !reply.done && deleted.is_none() {
         return Err(rejected(reply));
     }
     let version = reply.version.and_then(|version| Version::try_from(version).ok()).unwrap_or_default();
-    let mut in_force = life.in_force.subscribe();
+    let mut in_force = incarnation.in_force.subscribe();
     // This cannot fail: `incarnation` owns the sender.
     let _ = in_force.wait_for(|reached| *reached >= version).await;
     if let Some(runs) = deleted {
         // DELSLOTS succeeds if the slots had already left before this node learned of it: removing another
         // shard's slots changes nothing.
-        let topology = life.core.engine.topology();
-        let here = topology.led_by(life.node).map(|shard| shard.id);
+        let topology = incarnation.core.engine.topology();
+        let here = topology.led_by(incarnation.node).map(|shard| shard.id);
         let have_left = runs.iter().flat_map(SlotRange::slots).all(|slot| topology.owner(slot) != here);
         return if have_left { Ok(Done::Applied) } else { Err(rejected(reply)) };
     }
@@ -225,7 +225,7 @@ async fn await_in_force(life: &IncarnationContext, reply: v1::ProposeReply, verb
         }
         Some(Reported::MigrationBegun(id)) => {
             let unreadable = |error| AdminError::Unknown(format!("the answer cannot be read: {error}"));
-            migration_result(life, id.try_into().map_err(unreadable)?, verb).await
+            migration_result(incarnation, id.try_into().map_err(unreadable)?, verb).await
         }
         Some(_) | None => Ok(Done::Applied),
     }
@@ -239,7 +239,7 @@ fn delslots_ranges(verb: &MetaRequest) -> Option<Vec<SlotRange>> {
 
 /// Returns the result of `verb`, which has started migration `id`. Except for `Verb::Move`, waits until the
 /// migration has ended.
-async fn migration_result(life: &IncarnationContext, id: MigrationId, verb: &MetaRequest) -> Result<Done, AdminError> {
+async fn migration_result(incarnation: &IncarnationContext, id: MigrationId, verb: &MetaRequest) -> Result<Done, AdminError> {
     let (slots, owner, refusal) = match verb {
         MetaRequest::Move { .. } => return Ok(Done::Begun(id)),
         MetaRequest::Take { slots, to, from: _ } => (&slots[..], Some(*to), None),
@@ -254,22 +254,22 @@ async fn migration_result(life: &IncarnationContext, id: MigrationId, verb: &Met
         | MetaRequest::Cancel(_)
         | MetaRequest::Failover { .. } => (&[][..], None, None),
     };
-    let state = await_migration_end(life, id).await;
+    let state = await_migration_end(incarnation, id).await;
     if slots.first().is_none_or(|run| state.owner(run.first) == owner) {
         return Ok(Done::Applied);
     }
     let why = format!("migration {id} was undone: see `capstan history`");
     Err(AdminError::Rejected {
         why,
-        redis: refusal.filter(|_| life.core.engine.has_keys()).map(str::to_owned),
+        redis: refusal.filter(|_| incarnation.core.engine.has_keys()).map(str::to_owned),
     })
 }
 
 /// Waits until a cluster state without migration `id` is in force on this node, and returns that state.
-async fn await_migration_end(life: &IncarnationContext, id: MigrationId) -> Arc<Topology> {
-    let mut in_force = life.in_force.subscribe();
+async fn await_migration_end(incarnation: &IncarnationContext, id: MigrationId) -> Arc<Topology> {
+    let mut in_force = incarnation.in_force.subscribe();
     loop {
-        let state = life.core.engine.topology_snapshot();
+        let state = incarnation.core.engine.topology_snapshot();
         if !state.migrations.contains_key(&id) && *in_force.borrow_and_update() >= state.version {
             return state;
         }

@@ -36,7 +36,7 @@ const REQUESTED_DELAY_MAX: Duration = Duration::from_secs(10);
 pub enum RegisterError {
     /// The identity could not be written to the data directory.
     #[error(transparent)]
-    Folder(#[from] DataDirError),
+    Dir(#[from] DataDirError),
     /// Another meta group answers at these addresses (rule `one-meta-group`).
     #[error(
         "the meta servers belong to group {theirs}, but this node belongs to group {ours}: give it its own group's --meta, or an empty --dir"
@@ -77,7 +77,7 @@ pub(crate) struct Registration<'a> {
     /// The client of the meta group.
     pub group: &'a MetaGroup,
     /// The data directory.
-    pub folder: &'a DataDir,
+    pub dir: &'a DataDir,
     /// Where this process runs.
     pub place: ProcessPlace,
     /// The random token of this incarnation, chosen by the supervisor if there is one.
@@ -240,8 +240,8 @@ impl Registration<'_> {
     }
 
     async fn save_identity(&self, identity: &Identity) -> Result<(), RegisterError> {
-        let (folder, identity) = (self.folder.clone(), identity.clone());
-        let kept = self.offload.run(move || folder.save_identity(&identity)).await;
+        let (dir, identity) = (self.dir.clone(), identity.clone());
+        let kept = self.offload.run(move || dir.save_identity(&identity)).await;
         kept.ok_or(RegisterError::Stopped)?.map_err(RegisterError::from)
     }
 }

@@ -4,7 +4,7 @@
 //! been set. The
 //! node warns about the others.
 
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use crate::config::Config;
 use crate::view::lease::Lead;
 use capstan_proto::env::BootInstant;
@@ -33,14 +33,14 @@ pub(super) fn differing(config: &Config, topology: &Topology) -> Vec<v1::Setting
 ///
 /// The first primary of a new shard waits for its settings to be adopted, so that it does not acknowledge its
 /// first writes under weaker rules than it was configured with, such as `min-replicas-to-write`.
-pub(super) async fn next_state(life: &IncarnationContext, states: &mut watch::Receiver<Arc<Topology>>) -> Arc<Topology> {
+pub(super) async fn next_state(incarnation: &IncarnationContext, states: &mut watch::Receiver<Arc<Topology>>) -> Arc<Topology> {
     let is_decided = |state: &Arc<Topology>| {
-        differing(&life.core.engine.config, state).iter().all(|own| state.settings.contains_key(&own.name))
+        differing(&incarnation.core.engine.config, state).iter().all(|own| state.settings.contains_key(&own.name))
     };
     let state = Arc::clone(&states.borrow_and_update());
     let founds =
-        Lead::of(&state, life.node, life.id).is_some_and(|lead| lead.epoch == ShardEpoch(1));
-    if !founds || life.duty.borrow().lead().is_some() || is_decided(&state) {
+        Lead::of(&state, incarnation.node, incarnation.id).is_some_and(|lead| lead.epoch == ShardEpoch(1));
+    if !founds || incarnation.duty.borrow().lead().is_some() || is_decided(&state) {
         return state;
     }
     // During an upgrade no setting is adopted yet. The node then serves without them after the timeout.
@@ -56,10 +56,10 @@ pub(super) struct Conflicts {
 
 impl Conflicts {
     /// Compares the configuration with the current cluster state, and logs new conflicts.
-    pub(super) fn check(&mut self, life: &IncarnationContext, now: BootInstant) {
-        let topology = life.core.engine.topology();
+    pub(super) fn check(&mut self, incarnation: &IncarnationContext, now: BootInstant) {
+        let topology = incarnation.core.engine.topology();
         let is_upgrading =
-            topology.level < Level::SIXTH && now.since(life.core.engine.started()) >= FEATURE_LEVEL_WAIT;
+            topology.level < Level::SIXTH && now.since(incarnation.core.engine.started()) >= FEATURE_LEVEL_WAIT;
         let warning = |v1::Setting { name, value }| match topology.settings.get(&name) {
             Some(set) => Some(format!(
                 "{name} is {value} in this node's configuration, but the cluster's value {set} applies: \
@@ -73,7 +73,7 @@ impl Conflicts {
             }),
         };
         let warnings: Vec<String> =
-            differing(&life.core.engine.config, &topology).into_iter().filter_map(warning).collect();
+            differing(&incarnation.core.engine.config, &topology).into_iter().filter_map(warning).collect();
         for warning in warnings.iter().filter(|warning| !self.warned.contains(warning)) {
             tracing::warn!("{warning}");
         }

@@ -5,7 +5,7 @@
 //! `log/contact.rs` defines isolation and decides which replies wait. The same timer also logs outages and
 //! unused settings.
 
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use super::outage::Outages;
 use super::settings::Conflicts;
 use crate::log::contact::ISOLATION_TIMEOUT;
@@ -26,22 +26,22 @@ const _: () = assert!(
 );
 
 /// Runs the periodic checks. Never returns.
-pub(crate) async fn run(life: Arc<IncarnationContext>) {
-    let (core, mut last_heartbeat) = (&life.core, BootInstant::default());
+pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
+    let (core, mut last_heartbeat) = (&incarnation.core, BootInstant::default());
     let (mut outages, mut conflicts) = (Outages::default(), Conflicts::default());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (now, contact) = (core.engine.now(), core.engine.log.contact());
         if contact.replicas_silent_for(now) >= UNRESPONSIVE_AFTER && now.since(last_heartbeat) >= FAST_HEARTBEAT_INTERVAL {
             last_heartbeat = now;
-            life.heartbeat_now.notify_one();
+            incarnation.heartbeat_now.notify_one();
         }
         if (contact.is_lost() || core.engine.log.in_sync().is_strict()) && !core.engine.serving.covers(now) {
             core.engine.releases.sweep(&core.engine);
         }
-        outages.check(&life, now);
-        if life.in_force.borrow().index > 0 {
-            conflicts.check(&life, now);
+        outages.check(&incarnation, now);
+        if incarnation.in_force.borrow().index > 0 {
+            conflicts.check(&incarnation, now);
         }
     }
 }

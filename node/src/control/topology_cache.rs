@@ -5,7 +5,7 @@
 //! state is written, and less often the larger it is. Heartbeats report a stalled write.
 
 use super::backoff::jittered;
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::topology::Topology;
 use std::sync::Arc;
@@ -38,18 +38,18 @@ impl WriteTimer {
 }
 
 /// Writes the newest state in `states` to disk after each change, until the channel closes.
-pub(crate) async fn run(life: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
+pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
     while states.changed().await.is_ok() {
         let size = |state: &Topology| state.nodes.len() + state.open.len() / OPEN_SLOTS_PER_NODE;
         let further = size(&states.borrow()).saturating_sub(SMALL_CLUSTER_NODES) as u32;
         if further > 0 {
-            tokio::time::sleep(jittered(WAIT_PER_NODE * further, life.core.engine.env.random.u64())).await;
+            tokio::time::sleep(jittered(WAIT_PER_NODE * further, incarnation.core.engine.env.random.u64())).await;
         }
         let topology = Arc::clone(&states.borrow_and_update());
-        let folder = life.folder.clone();
-        life.cache_write.0.store(life.core.engine.now().0.max(1), Relaxed);
-        let kept = life.offload.run(move || folder.save_cluster_state(&topology)).await;
-        life.cache_write.0.store(0, Relaxed);
+        let dir = incarnation.dir.clone();
+        incarnation.cache_write.0.store(incarnation.core.engine.now().0.max(1), Relaxed);
+        let kept = incarnation.offload.run(move || dir.save_cluster_state(&topology)).await;
+        incarnation.cache_write.0.store(0, Relaxed);
         if let Some(Err(error)) = kept {
             // The cache is only for the next start, so the node continues and tries again with the next
             // state.

@@ -6,7 +6,7 @@
 //! only open slots. Nothing else depends on that mark.
 
 use super::admin::MetaRequest;
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use crate::control::Control;
 use crate::migration::release::{self, is_explained};
 use crate::replication::snapshot::with_lane;
@@ -34,9 +34,9 @@ const SLOT_RANGES_MAX: usize = 64;
 type Counts = BTreeMap<Slot, u64>;
 
 /// Updates the count after every change of the cluster state while this node is a primary. Never returns.
-pub(crate) async fn run(life: Arc<IncarnationContext>) {
-    let mut in_force = life.in_force.subscribe();
-    let mut counter = Counter { life: &life, last: None, found: Counts::new(), to_open: BTreeSet::new() };
+pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
+    let mut in_force = incarnation.in_force.subscribe();
+    let mut counter = Counter { incarnation: &incarnation, last: None, found: Counts::new(), to_open: BTreeSet::new() };
     loop {
         let version = *in_force.borrow_and_update();
         let again = counter.check(version).await;
@@ -49,7 +49,7 @@ pub(crate) async fn run(life: Arc<IncarnationContext>) {
 }
 
 struct Counter<'a> {
-    life: &'a IncarnationContext,
+    incarnation: &'a IncarnationContext,
     /// The lead under which the keys were last counted, and the last version that had changed the view by
     /// then. The version is `None` when a recount is due.
     last: Option<(Lead, Option<Version>)>,
@@ -63,21 +63,21 @@ impl Counter<'_> {
     /// Updates the report of unexplained keys for `version`. Returns the longest time to wait before the next
     /// check.
     async fn check(&mut self, version: Version) -> Duration {
-        let (life, core) = (self.life, &self.life.core);
-        let Some(lead) = life.duty.borrow().lead() else {
+        let (incarnation, core) = (self.incarnation, &self.incarnation.core);
+        let Some(lead) = incarnation.duty.borrow().lead() else {
             self.last = None;
             return RECOUNT_WITHOUT_KEYS;
         };
-        let ended = life.unrecorded.lock().ended(&core.engine.topology(), lead.shard);
+        let ended = incarnation.unrecorded.lock().ended(&core.engine.topology(), lead.shard);
         // This is spawned because the control thread must never lock a lane.
         if !ended.is_empty() {
             let freed = core.engine.spawn(release::free(Arc::clone(&core.engine), lead, ended.clone())).await;
             let Ok(Some(())) = freed else { return Duration::ZERO };
-            life.unrecorded.lock().freed(&core.engine.topology(), lead.shard, &ended);
+            incarnation.unrecorded.lock().freed(&core.engine.topology(), lead.shard, &ended);
         }
         // A later version is recorded in `last_view_change` before it is in force, and this count may not
         // reflect it yet.
-        let affected = Some(version.min(*life.last_view_change.lock()));
+        let affected = Some(version.min(*incarnation.last_view_change.lock()));
         if self.last != Some((lead, affected)) {
             let Ok(found) = core.engine.spawn(count(Arc::clone(core), lead.shard)).await else {
                 return RECOUNT_WITH_KEYS;
@@ -94,7 +94,7 @@ impl Counter<'_> {
         core.engine.report.set_unexplained(lead, report(version, &elsewhere));
         let can_open = |slot: &Slot| elsewhere.contains_key(slot) && topology.migration_of(*slot).is_none();
         let slots: BTreeSet<Slot> = self.to_open.iter().copied().filter(can_open).collect();
-        if !slots.is_empty() && topology.level >= Level::FIFTH && open(life, &slots).await {
+        if !slots.is_empty() && topology.level >= Level::FIFTH && open(incarnation, &slots).await {
             self.to_open = &self.to_open - &slots;
         }
         if self.found.is_empty() { RECOUNT_WITHOUT_KEYS } else { RECOUNT_WITH_KEYS }
@@ -134,10 +134,10 @@ fn report(version: Version, found: &Counts) -> v1::Unexplained {
 }
 
 /// Asks the meta group to open `slots` as importing on this node. Returns whether that succeeded.
-async fn open(life: &IncarnationContext, slots: &BTreeSet<Slot>) -> bool {
-    let Some(admin) = life.core.admin.get() else { return false };
+async fn open(incarnation: &IncarnationContext, slots: &BTreeSet<Slot>) -> bool {
+    let Some(admin) = incarnation.core.admin.get() else { return false };
     let ask = Ask::Keep(v1::SlotRuns { runs: SlotRange::of(slots).iter().map(Into::into).collect() });
-    let opened = admin.change(MetaRequest::Ask { node: life.node, ask }).await;
+    let opened = admin.change(MetaRequest::Ask { node: incarnation.node, ask }).await;
     match &opened {
         Ok(_) => tracing::warn!(
             slots = slots.len(),

@@ -5,7 +5,7 @@
 //! waiting for a lane.
 
 use super::admin::{AdminError, MetaRequest};
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use crate::acl::user::User;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
@@ -37,40 +37,40 @@ impl SentHeartbeats {
 
     /// Handles the reply to heartbeat `sequence`. It confirms the users of `version` for one TTL from the
     /// time that the heartbeat was sent.
-    pub(super) fn on_reply(&self, life: &IncarnationContext, sequence: u64, version: Option<Version>) {
+    pub(super) fn on_reply(&self, incarnation: &IncarnationContext, sequence: u64, version: Option<Version>) {
         if let Some(((_, sent), version)) = self.0.iter().find(|(number, _)| *number == sequence).zip(version)
         {
-            life.core.acl.confirm(version, sent.after(life.ttl()));
+            incarnation.core.acl.confirm(version, sent.after(incarnation.ttl()));
         }
     }
 }
 
 /// Runs until the watch ends.
-pub(super) async fn run(life: Arc<IncarnationContext>, states: watch::Receiver<Arc<Topology>>) {
+pub(super) async fn run(incarnation: Arc<IncarnationContext>, states: watch::Receiver<Arc<Topology>>) {
     let (in_force, followed) = watch::channel(Arc::default());
     tokio::select! {
         biased;
-        () = follow(&life, states, in_force) => {}
-        () = persist(&life, followed.clone()) => {}
-        () = offer(&life, followed) => {}
+        () = follow(&incarnation, states, in_force) => {}
+        () = persist(&incarnation, followed.clone()) => {}
+        () = offer(&incarnation, followed) => {}
     }
 }
 
 async fn follow(
-    life: &IncarnationContext,
+    incarnation: &IncarnationContext,
     mut states: watch::Receiver<Arc<Topology>>,
     in_force: watch::Sender<Arc<Topology>>,
 ) {
     while states.changed().await.is_ok() {
         let state = Arc::clone(&states.borrow_and_update());
-        let (acl, next) = (Arc::clone(&life.core.acl), Arc::clone(&state));
+        let (acl, next) = (Arc::clone(&incarnation.core.acl), Arc::clone(&state));
         if acl.differs_from(&state.users) {
-            life.offload.run(move || acl.follow(&next.users, next.version)).await;
+            incarnation.offload.run(move || acl.follow(&next.users, next.version)).await;
         } else {
             acl.follow(&state.users, state.version);
         }
         // The cached state may be older than the users on disk.
-        if !life.core.acl.differs_from(&state.users) {
+        if !incarnation.core.acl.differs_from(&state.users) {
             in_force.send_replace(state);
         }
     }
@@ -78,13 +78,13 @@ async fn follow(
 
 /// Writes the users in force to disk, and only then lets heartbeats report them. A stalled disk does not
 /// delay their taking effect on this node.
-async fn persist(life: &IncarnationContext, mut followed: watch::Receiver<Arc<Topology>>) {
+async fn persist(incarnation: &IncarnationContext, mut followed: watch::Receiver<Arc<Topology>>) {
     let (mut kept, mut has_failed) = (Users::default(), false);
     while followed.changed().await.is_ok() {
         let state = Arc::clone(&followed.borrow_and_update());
         if state.users != kept {
-            let (acl, next) = (Arc::clone(&life.core.acl), Arc::clone(&state));
-            let Some(written) = life.offload.run(move || acl.save(&next.users, next.version)).await else {
+            let (acl, next) = (Arc::clone(&incarnation.core.acl), Arc::clone(&state));
+            let Some(written) = incarnation.offload.run(move || acl.save(&next.users, next.version)).await else {
                 continue;
             };
             if let Err(error) = written {
@@ -96,19 +96,19 @@ async fn persist(life: &IncarnationContext, mut followed: watch::Receiver<Arc<To
                 continue;
             }
             (kept, has_failed) = (state.users.clone(), false);
-            life.heartbeat_now.notify_one();
+            incarnation.heartbeat_now.notify_one();
         }
-        *life.users_persisted.lock() = state.version;
+        *incarnation.users_persisted.lock() = state.version;
     }
 }
 
 /// Proposes the configured users to the cluster once this node is a member of a shard, so that a spare node
 /// cannot alter a live cluster. Never returns.
-async fn offer(life: &IncarnationContext, mut followed: watch::Receiver<Arc<Topology>>) {
-    let acl = &life.core.acl;
+async fn offer(incarnation: &IncarnationContext, mut followed: watch::Receiver<Arc<Topology>>) {
+    let acl = &incarnation.core.acl;
     let Some(configured) = acl.configured.get() else { return std::future::pending().await };
     let is_due = |state: &Arc<Topology>| {
-        let is_member = state.nodes.get(&life.node).is_some_and(|row| row.shard.is_some());
+        let is_member = state.nodes.get(&incarnation.node).is_some_and(|row| row.shard.is_some());
         state.users.stage() == Stage::InUse || is_member && state.level >= Level::SIXTH
     };
     let mut has_warned = false;
@@ -125,7 +125,7 @@ async fn offer(life: &IncarnationContext, mut followed: watch::Receiver<Arc<Topo
             }
             break;
         }
-        let offered = match (table.change_to(&table.users, &acl.catalog), life.core.admin.get()) {
+        let offered = match (table.change_to(&table.users, &acl.catalog), incarnation.core.admin.get()) {
             (Ok(change), Some(admin)) if !change.edits.is_empty() => {
                 admin.change(MetaRequest::Users(change)).await.map(drop)
             }

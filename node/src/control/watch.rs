@@ -7,7 +7,7 @@
 //! state of another meta group is rejected (rule `one-meta-group`). `install.rs` puts each state into effect.
 
 use super::backoff::Backoff;
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use bytes::Bytes;
 use capstan_proto::ids::{GroupId, Version};
 use capstan_proto::level::Level;
@@ -79,7 +79,7 @@ pub fn apply_event(
 
 /// Publishes each new cluster state to `states`, resuming from `known`. Returns only if this binary can no
 /// longer read the state.
-pub async fn run(life: Arc<IncarnationContext>, group: GroupId, known: Topology, states: watch::Sender<Arc<Topology>>) {
+pub async fn run(incarnation: Arc<IncarnationContext>, group: GroupId, known: Topology, states: watch::Sender<Arc<Topology>>) {
     let mut copy = known;
     let mut resume = copy.version > Version::default();
     if resume {
@@ -87,14 +87,14 @@ pub async fn run(life: Arc<IncarnationContext>, group: GroupId, known: Topology,
     }
     let mut backoff = Backoff::starting_at(RETRY_DELAY);
     loop {
-        scatter_if_large(&life, &copy);
+        scatter_if_large(&incarnation, &copy);
         let before = copy.version;
         // One group's changes cannot be applied to another group's state.
         let from = (resume && copy.group == Some(group)).then_some(copy.version);
-        match open(&life, group, from).await {
+        match open(&incarnation, group, from).await {
             Ok((address, events)) => {
-                life.watch_group.keep_only(&address);
-                match follow_stream(&life, &address, events, group, &mut copy, &states).await {
+                incarnation.watch_group.keep_only(&address);
+                match follow_stream(&incarnation, &address, events, group, &mut copy, &states).await {
                     Next::Resume => resume = true,
                     Next::Reload => resume = false,
                     // Returning stops the node, which also ends its lease.
@@ -106,35 +106,35 @@ pub async fn run(life: Arc<IncarnationContext>, group: GroupId, known: Topology,
         if copy.version > before {
             backoff.reset();
         }
-        tokio::time::sleep(backoff.pause(copy.nodes.len(), life.core.engine.env.random.u64())).await;
+        tokio::time::sleep(backoff.pause(copy.nodes.len(), incarnation.core.engine.env.random.u64())).await;
     }
 }
 
 /// Picks a random meta server the first time that the cluster is seen to be large. Returns `true` if it did.
-fn scatter_if_large(life: &IncarnationContext, copy: &Topology) -> bool {
-    copy.nodes.len() > SMALL_CLUSTER_NODES && life.watch_group.randomize()
+fn scatter_if_large(incarnation: &IncarnationContext, copy: &Topology) -> bool {
+    copy.nodes.len() > SMALL_CLUSTER_NODES && incarnation.watch_group.randomize()
 }
 
 async fn open(
-    life: &IncarnationContext,
+    incarnation: &IncarnationContext,
     group: GroupId,
     from: Option<Version>,
 ) -> Result<(String, Streaming<v1::WatchEvent>), String> {
-    let (address, channel) = life.watch_group.pick().map_err(|error| error.to_string())?;
+    let (address, channel) = incarnation.watch_group.pick().map_err(|error| error.to_string())?;
     let mut client =
         WatchClient::new(channel).max_decoding_message_size(capstan_proto::rpc::transport::MESSAGE_MAX);
-    let node = Bytes::copy_from_slice(&life.node.0);
-    let obeys = Some(life.core.engine.group_binding.expected_group(group));
+    let node = Bytes::copy_from_slice(&incarnation.node.0);
+    let obeys = Some(incarnation.core.engine.group_binding.expected_group(group));
     let request =
         v1::WatchRequest { from: from.as_ref().map(Into::into), node, level: Level::NEWEST.0, obeys };
     match tokio::time::timeout(OPEN_TIMEOUT, client.watch(request)).await {
         Ok(Ok(events)) => Ok((address, events.into_inner())),
         Ok(Err(status)) => {
-            life.watch_group.failed(&address, &status);
+            incarnation.watch_group.failed(&address, &status);
             Err(format!("{address}: {}", redirect::reason(&status)))
         }
         Err(_) => {
-            life.watch_group.mark_unreachable(&address);
+            incarnation.watch_group.mark_unreachable(&address);
             Err(format!("{address} does not answer"))
         }
     }
@@ -151,21 +151,21 @@ enum Next {
 }
 
 async fn follow_stream(
-    life: &IncarnationContext,
+    incarnation: &IncarnationContext,
     address: &str,
     mut events: Streaming<v1::WatchEvent>,
     group: GroupId,
     copy: &mut Topology,
     states: &watch::Sender<Arc<Topology>>,
 ) -> Next {
-    let mut rewatch = life.watch_lagging.subscribe();
+    let mut rewatch = incarnation.watch_lagging.subscribe();
     loop {
         let event = tokio::select! {
             biased;
             // This cannot fail: `incarnation` owns the sender.
             _ = rewatch.changed() => {
                 tracing::warn!(address, version = %copy.version, "this meta server's cluster state lags behind: switching to another");
-                life.watch_group.mark_unreachable(address);
+                incarnation.watch_group.mark_unreachable(address);
                 return Next::Resume;
             }
             event = events.message() => event,
@@ -174,7 +174,7 @@ async fn follow_stream(
             Ok(Some(event)) => event,
             Ok(None) => return Next::Resume,
             Err(status) => {
-                life.watch_group.failed(address, &status);
+                incarnation.watch_group.failed(address, &status);
                 tracing::debug!(
                     address,
                     why = redirect::reason(&status),
@@ -187,7 +187,7 @@ async fn follow_stream(
             Ok(Some(next)) => {
                 *copy = next;
                 states.send_replace(Arc::new(copy.clone()));
-                if scatter_if_large(life, copy) {
+                if scatter_if_large(incarnation, copy) {
                     return Next::Resume;
                 }
             }
@@ -198,7 +198,7 @@ async fn follow_stream(
             }
             Err(error @ (WatchError::Bad(_) | WatchError::OtherGroup { .. })) => {
                 tracing::error!(address, %error, "cannot apply the received cluster state");
-                life.watch_group.mark_unreachable(address);
+                incarnation.watch_group.mark_unreachable(address);
                 return Next::Reload;
             }
         }

@@ -92,7 +92,7 @@ pub struct Server {
     control: ControlConfig,
     /// The data directory of a standalone node, locked until the node has stopped. In a cluster the control
     /// path opens the directory.
-    folder: Option<DataDir>,
+    dir: Option<DataDir>,
     observer: fn(ServiceState),
     /// Open until the node has stopped.
     _metrics: Option<Endpoint>,
@@ -126,10 +126,10 @@ impl Server {
         if let Some(trace) = config.trace {
             let _ = core.trace.set(trace);
         }
-        let folder = standalone.map(|(folder, id)| {
+        let dir = standalone.map(|(dir, id)| {
             // This cannot fail: no other code can have set the id yet.
             core.engine.set_id(id);
-            folder
+            dir
         });
         for listener in &listeners {
             if let Ok(address) = listener.local_addr() {
@@ -152,9 +152,9 @@ impl Server {
             Mode::Emulated => Vec::new(),
         };
         let supervisor = config.supervisor.map(Arc::new);
-        let control = ControlConfig { secret, supervisor, folder: Arc::default() };
+        let control = ControlConfig { secret, supervisor, dir: Arc::default() };
         let _metrics = monitor::start(&core).await?;
-        Ok(Self { core, listeners, admin, peers, control, folder, observer: |_| {}, _metrics })
+        Ok(Self { core, listeners, admin, peers, control, dir, observer: |_| {}, _metrics })
     }
 
     /// Sets a function that is called with each change of the node's state. It must not block. A supervisor
@@ -213,7 +213,7 @@ impl Server {
         // replica.
         let batcher = tokio::spawn(tokio::task::unconstrained(run_batcher(core.engine.clone())));
         let supervisor = self.control.supervisor.clone();
-        let cluster_dir = self.control.folder.clone();
+        let cluster_dir = self.control.dir.clone();
         let control = control(core.clone(), self.control);
         tokio::pin!(control);
         let report = |state| report(self.observer, supervisor.as_deref(), state);
@@ -242,16 +242,16 @@ impl Server {
         let closed = crate::persistence::close(&core.disk).await;
         if closed.is_busy {
             // A disk operation may still change the directory, so it stays locked until the process exits.
-            std::mem::forget((self.folder.clone(), cluster_dir.clone()));
+            std::mem::forget((self.dir.clone(), cluster_dir.clone()));
         }
         let saved = save_on_shutdown(&core).await;
         if let Some(script) = long::kill_all(&core) {
             tracing::warn!(script, "a script is still running: none of its writes are kept");
-            std::mem::forget((self.folder.clone(), cluster_dir.clone()));
+            std::mem::forget((self.dir.clone(), cluster_dir.clone()));
         }
         // Unlock the directory last: a free lock proves that this node executes nothing any more (rule
         // `death-needs-proof`).
-        drop((self.folder, cluster_dir));
+        drop((self.dir, cluster_dir));
         tracing::info!("stopped");
         ended.and(saved.and(closed.result()).map_err(NodeError::Ended))
     }
@@ -373,16 +373,16 @@ async fn stop_when_orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
 async fn open_standalone(env: &Env, settings: &Config) -> Result<(DataDir, NodeId), NodeError> {
     let (env, dir) = (env.clone(), settings.text(Key::Dir));
     let opened = tokio::task::spawn_blocking(move || {
-        let folder = DataDir::open(&env, &dir)?;
-        let identity = folder.identity()?;
+        let data_dir = DataDir::open(&env, &dir)?;
+        let identity = data_dir.identity()?;
         // A cluster node must not start standalone: it would serve all slots without their data, and give its
         // clients wrong replies. A node that has registered but never seen a shard may become standalone
         // again, because it may hold databases that a cluster cannot load.
         let is_standalone = identity.group.is_none()
-            || folder.cluster_state()?.is_none_or(|saved| saved.topology.shards.is_empty())
+            || data_dir.cluster_state()?.is_none_or(|saved| saved.topology.shards.is_empty())
                 && crate::persistence::standalone::has_no_shard_wal(&env, std::path::Path::new(&*dir));
         match is_standalone {
-            true => Ok((folder, identity.node)),
+            true => Ok((data_dir, identity.node)),
             false => Err(NodeError::DirBelongsToCluster(dir.as_ref().clone())),
         }
     });

@@ -200,7 +200,7 @@ fn moved_wal_is_rewritten_and_detected_as_stale_when_put_back() {
     assert_eq!(found(), ("2".into(), Some((true, false))));
     rename("data", "third");
     rename("first", "data");
-    for _life in 0..2 {
+    for _incarnation in 0..2 {
         assert_eq!(found(), ("1".into(), Some((false, true))));
     }
 }

@@ -365,8 +365,8 @@ fn a_node_that_cannot_start_says_why() {
     use capstan_node::server::{NodeConfig, Server};
     use capstan_proto::env::Env;
     let dir = tempfile::tempdir().expect("a folder");
-    let folder = dir.path().to_str().expect("utf-8");
-    let node = Node::start(&[("dir", folder)]);
+    let directory = dir.path().to_str().expect("utf-8");
+    let node = Node::start(&[("dir", directory)]);
     let port = node.address.port().to_string();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let fails = |flags: &[(&str, &str)]| {
@@ -375,7 +375,7 @@ fn a_node_that_cannot_start_says_why() {
         started.err().expect("refused").to_string()
     };
     assert!(fails(&[("port", &port)]).contains("is in use: another server listens there"));
-    assert!(fails(&[("dir", folder)]).contains("in use by another process"));
+    assert!(fails(&[("dir", directory)]).contains("in use by another process"));
     assert!(fails(&[("bind", "192.0.2.1"), ("requirepass", "x")]).contains("is not an address of this host"));
     assert!(fails(&[("bind", "no.such.host.invalid"), ("requirepass", "x")]).contains("cannot be resolved"));
 }

@@ -85,8 +85,8 @@ fn import_and_back_up(cluster: &Cluster, server: &Path) {
     assert_eq!(ask(source.address(), "DBSIZE"), ":0");
     keys.iter().for_each(|key| assert_eq!(value(cluster.owners[0], key), *key));
 
-    let folder = tempfile::tempdir().expect("a directory");
-    let path = folder.path().display().to_string();
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().display().to_string();
     cluster.does("backup", &path, "[OK] Backup created");
     let mut saved = Vec::new();
     for file in std::fs::read_dir(&path).expect("it is there") {

@@ -164,7 +164,7 @@ fn dev_with_tls_keeps_large_values_through_a_slot_move_and_a_crash() {
     }
     let cluster =
         DevCluster::start(Shape { shards: 2, replicas: 1, meta: 1 }, &["--tls"]).expect("it starts");
-    let certs = Certs(cluster.folder().join("tls"));
+    let certs = Certs(cluster.dir().join("tls"));
     let ports: Vec<u16> = cluster.nodes().iter().map(|at| at.port()).collect();
     let key = key_in(0);
     let owner = || ports.iter().copied().find(|port| certs.ask(*port, &format!("EXISTS {key}")) == "1");

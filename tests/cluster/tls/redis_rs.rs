@@ -17,7 +17,7 @@ fn redis_rs_works_as_a_restricted_user_through_a_failover_and_slot_moves() {
     }
     let cluster =
         DevCluster::start(Shape { shards: 2, replicas: 1, meta: 1 }, &["--tls"]).expect("a cluster");
-    let (certs, nodes) = (Certs(cluster.folder().join("tls")), cluster.nodes());
+    let (certs, nodes) = (Certs(cluster.dir().join("tls")), cluster.nodes());
     for node in &nodes {
         assert_eq!(certs.ask(node.port(), "CONFIG SET tls-auth-clients yes"), "OK");
     }

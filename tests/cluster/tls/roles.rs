@@ -30,8 +30,8 @@ struct Site {
 impl Site {
     fn start(shards: u16, replicas: u16) -> Self {
         let cluster = DevCluster::start(Shape { shards, replicas, meta: 3 }, &["--tls"]).expect("it starts");
-        let certs = Certs(cluster.folder().join("tls"));
-        let ada = Certs::make(cluster.folder().join("ada"), &["--ca", &certs.file(""), "--admin", "ada"]);
+        let certs = Certs(cluster.dir().join("tls"));
+        let ada = Certs::make(cluster.dir().join("ada"), &["--ca", &certs.file(""), "--admin", "ada"]);
         let site = Self { cluster, certs, ada };
         for role in ROLES {
             site.does("secret", &format!("access create-token {role} --role {role} -o {}", site.file(role)));
@@ -54,7 +54,7 @@ impl Site {
     }
 
     fn file(&self, token: &str) -> String {
-        self.cluster.folder().join(format!("{token}.token")).display().to_string()
+        self.cluster.dir().join(format!("{token}.token")).display().to_string()
     }
 
     fn token(&self, name: &str) -> String {
@@ -182,11 +182,11 @@ async fn restart_a_primary(site: &Site) {
         let mut admin = AdminClient::new(site.channel(server));
         let asked = v1::StateRequest { linearizable: true };
         let Ok(state) = admin.state(with_token(&token, asked)).await else { continue };
-        let life = state.into_inner().rows.into_iter().find_map(|row| match row.row {
+        let incarnation = state.into_inner().rows.into_iter().find_map(|row| match row.row {
             Some(Row::Shard(shard)) => shard.incarnation,
             _ => None,
         });
-        let process = Some(v1::renew_request::Process::Life(life.expect("a primary").token));
+        let process = Some(v1::renew_request::Process::Life(incarnation.expect("a primary").token));
         let asked = v1::RenewRequest { process, ..Default::default() };
         if let Ok(reply) = admin.renew(with_token(&token, asked)).await {
             return assert_says(&reply.get_ref().not_now, "fail it over first");
@@ -266,7 +266,7 @@ fn each_role_may_do_its_part_and_no_more_and_the_history_names_it() {
         site.is_refused("operator", line, "needs the role owner");
     }
     site.is_refused("ada", "meta members remove 3 --yes", "needs the role owner");
-    let backup = format!("backup create {}", site.cluster.folder().join("backup").display());
+    let backup = format!("backup create {}", site.cluster.dir().join("backup").display());
     ["owner", "ada"].iter().for_each(|who| site.is_refused(who, &backup, "need the cluster secret"));
     in_time(restart_a_primary(&site));
     in_time(send_large_requests(&site));

@@ -53,7 +53,7 @@ fn interrupted_import(source: &Server, target: &Server) -> Job {
     set_all(target, 1, "own");
     let job = Job::new(source.address(), target.address());
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/live_import/state-0.2.0");
-    let state = job.folder.path().join("state");
+    let state = job.dir.path().join("state");
     std::fs::create_dir(&state).expect("a directory");
     std::fs::copy(stored.join("owned"), state.join("owned")).expect("a copy");
     let checkpoint = std::fs::read_to_string(stored.join("state.json")).expect("a checkpoint");
@@ -94,7 +94,7 @@ fn a_hash_of_release_0_2_0_alone_deletes_and_overwrites_nothing() {
     }
     assert!(run(&target, "ACL LIST").contains("+set"));
 
-    let listed = || std::fs::read_to_string(job.folder.path().join("state/unconfirmed")).expect("a list");
+    let listed = || std::fs::read_to_string(job.dir.path().join("state/unconfirmed")).expect("a list");
     let line = listed().lines().find_map(|line| line.strip_prefix("ambiguous 1 ").map(str::to_owned));
     let stranger = line.expect("a key whose hash collides");
     run(&target, "DEL 101");
@@ -128,7 +128,7 @@ fn a_source_that_has_restarted_empty_is_refused_before_the_conversion() {
     for _ in 0..2 {
         job.refused(&RESUME, "lacks 99 of 100 imported keys");
         assert_eq!(count(&target, 0, "imported"), 100);
-        assert!(!job.folder.path().join("state/unconfirmed").exists());
+        assert!(!job.dir.path().join("state/unconfirmed").exists());
     }
     set_all(&source, 0, "imported");
     job.import(&RESUME);
@@ -167,7 +167,7 @@ fn a_cutover_is_refused_until_the_keys_that_the_source_has_deleted_are_settled()
     assert!(!run(&source, "INFO commandstats").contains("client|pause"));
     run(&target, "UNLINK 101");
     job.refused(&cutover, "no longer has (1 in all)");
-    let path = job.folder.path().join("state/unconfirmed");
+    let path = job.dir.path().join("state/unconfirmed");
     let rest = std::fs::read_to_string(&path).expect("a list").replace("gone 0 \"102\"\n", "");
     assert!(rest.contains("ambiguous 1"), "{rest}");
     std::fs::write(&path, rest).expect("it is written");

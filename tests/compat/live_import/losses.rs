@@ -127,7 +127,7 @@ fn the_target_keeps_the_keys_that_a_new_source_lacks() {
     let mut job = Job::new(first.address(), target.address());
     job.import(&["--once", "--state", "state"]);
     // The state now looks as if the second server had taken the first one's address.
-    let (path, address) = (job.folder.path().join("state/state.json"), second.address().to_string());
+    let (path, address) = (job.dir.path().join("state/state.json"), second.address().to_string());
     let state = std::fs::read_to_string(&path).expect("a checkpoint");
     let state = state.replace(&format!("{:?}", job.sides[0]), &format!("{address:?}"));
     std::fs::write(&path, state).expect("it is written");

@@ -49,7 +49,7 @@ fn ask(address: SocketAddr, line: &str) -> String {
 /// A source, a target, and the working directory of the commands.
 struct Job {
     sides: [String; 2],
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     runs: Cell<usize>,
     /// Timeout for one command.
     limit: Duration,
@@ -60,19 +60,19 @@ struct Running(Process, Duration);
 
 impl Job {
     fn new(source: SocketAddr, target: SocketAddr) -> Self {
-        let (sides, folder) =
+        let (sides, dir) =
             ([source, target].map(|it| it.to_string()), tempfile::tempdir().expect("a folder"));
-        Self { sides, folder, runs: Cell::new(0), limit: LIMIT }
+        Self { sides, dir, runs: Cell::new(0), limit: LIMIT }
     }
 
     fn command(&self, verb: &str, args: &[&str]) -> Command {
         let mut command = capstan(&[verb, &self.sides[0], &self.sides[1], "--json"]);
-        command.args(args).current_dir(&self.folder);
+        command.args(args).current_dir(&self.dir);
         command
     }
 
     fn spawn(&self, command: &mut Command) -> Running {
-        let log = self.folder.path().join(format!("{}.log", self.runs.replace(self.runs.get() + 1)));
+        let log = self.dir.path().join(format!("{}.log", self.runs.replace(self.runs.get() + 1)));
         Running(Process::logged(command, log).expect("it starts"), self.limit)
     }
 

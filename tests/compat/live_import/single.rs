@@ -86,7 +86,7 @@ impl Job {
         let before = run(target, "INFO keyspace");
         assert_eq!(self.start(&["--dry-run"]).event("plan", "")["source_keys"], 3);
         assert_eq!(
-            (run(target, "INFO keyspace"), self.folder.path().join("capstan-import").exists()),
+            (run(target, "INFO keyspace"), self.dir.path().join("capstan-import").exists()),
             (before, false)
         );
     }
@@ -199,7 +199,7 @@ fn a_user_without_psync_gets_one_pass_of_scan_and_no_password_is_printed() {
     let target = node();
     run(&source, "MSET user:1 a user:2 b other c; ACL SETUSER reader on >hunter2 ~* +@all -psync -sync");
     let job = Job::new(source.address(), target.address());
-    std::fs::write(job.folder.path().join("password"), "hunter2\r\n").expect("a file");
+    std::fs::write(job.dir.path().join("password"), "hunter2\r\n").expect("a file");
     let args = ["--source-user", "reader", "--source-password-file", "password", "--match", "user:*"];
     job.refused(&[&args[..], &["--cutover"]].concat(), "a cutover needs PSYNC");
     job.refused(&[&args[..], &["--method", "psync"]].concat(), "allow PSYNC");
@@ -226,8 +226,8 @@ fn a_user_without_psync_gets_one_pass_of_scan_and_no_password_is_printed() {
 
 #[test]
 fn a_source_with_tls_is_verified() {
-    let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port().expect("a port").to_string());
-    let file = |name: &str| folder.path().join("certs").join(name).display().to_string();
+    let (dir, port) = (tempfile::tempdir().expect("a folder"), free_port().expect("a port").to_string());
+    let file = |name: &str| dir.path().join("certs").join(name).display().to_string();
     let (code, _, errors) = admin::run(&mut capstan(&["certs", &file("")]));
     assert_eq!(code, 0, "{errors}");
     let [ca, cert, key] = ["ca.crt", "server.crt", "server.key"].map(file);

@@ -31,7 +31,7 @@ pub(super) struct Committed {
 }
 
 /// A life, as its supervisor names it: the node's first byte and the counter.
-pub(super) fn life(node: NodeId, counter: u64) -> Incarnation {
+pub(super) fn nth_incarnation(node: NodeId, counter: u64) -> Incarnation {
     let mut token = [counter as u8; 16];
     token[0] = node.0[0];
     Incarnation { counter, token: SpawnToken(token) }
@@ -50,8 +50,8 @@ pub(super) fn place(node: NodeId, copied: bool) -> ProcessPlace {
 pub(super) fn registration(node: NodeId, counter: u64, copied: bool) -> Register {
     Register {
         node,
-        token: life(node, counter).token,
-        last: (counter > 1).then(|| life(node, counter - 1)),
+        token: nth_incarnation(node, counter).token,
+        last: (counter > 1).then(|| nth_incarnation(node, counter - 1)),
         place: place(node, copied),
         addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
         software: String::new(),
@@ -85,7 +85,7 @@ impl Committed {
             Body::Register(registration(B, 1, false)),
             Body::Join { node: A, role: JoinRole::Primary { new_shard: SHARD } },
             Body::Join { node: B, role: JoinRole::Replica { shard: SHARD } },
-            Body::Update { node: B, incarnation: life(B, 1), what: whole },
+            Body::Update { node: B, incarnation: nth_incarnation(B, 1), what: whole },
         ];
         for (index, body) in (1..).zip(bodies.into_iter().chain(more)) {
             let applied = state.apply(index, LEADER, &command(index, LEADER, body));

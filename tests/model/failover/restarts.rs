@@ -4,7 +4,7 @@
 //! longer than every bounded wait. Leases are covered by other explorations: here a lease ends when its
 //! holder dies.
 
-use super::committed::{Committed, Id, life, registration};
+use super::committed::{Committed, Id, nth_incarnation, registration};
 use super::transitions::nothing_new;
 use super::world::{A, B, LEADER, SHARD};
 use crate::explore;
@@ -42,7 +42,7 @@ enum Phase {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Member {
-    life: u64,
+    incarnation: u64,
     phase: Phase,
     /// The position of the member's log, and the number of acknowledged writes in it.
     log: (Position, u8),
@@ -96,15 +96,15 @@ impl Restarts {
         let next = Position { epoch, batch: member.log.0.batch.next() };
         match member.phase {
             Phase::Down => {
-                (member.life, member.phase) = (member.life + 1, Phase::Loading);
-                self.tell(world, &Body::Register(registration(NODES[at], member.life, false)))?;
+                (member.incarnation, member.phase) = (member.incarnation + 1, Phase::Loading);
+                self.tell(world, &Body::Register(registration(NODES[at], member.incarnation, false)))?;
             }
             Phase::Loading => member.phase = Phase::Ready,
             Phase::Leads if world.acknowledged < self.bounds.writes && world.kills < self.bounds.kills => {
                 (member.log, world.acknowledged) = ((next, member.log.1 + 1), world.acknowledged + 1);
             }
             Phase::Leads => return None,
-            _ if incarnation == life(NODES[at], member.life) => {
+            _ if incarnation == nth_incarnation(NODES[at], member.incarnation) => {
                 (member.phase, member.log.0) = (Phase::Leads, next)
             }
             _ if other.phase == Phase::Leads => {
@@ -117,7 +117,7 @@ impl Restarts {
     }
 
     fn beat(&self, world: &mut World, at: usize) {
-        let Member { life: counter, phase, log: (position, _) } = world.members[at];
+        let Member { incarnation: counter, phase, log: (position, _) } = world.members[at];
         let loading = phase == Phase::Loading && !self.bounds.hides_loading;
         let said = LastHeartbeat {
             // All that counts is whether it came after the question.
@@ -125,7 +125,7 @@ impl Restarts {
             position: Some(position).filter(|it| phase != Phase::Loading && *it != Position::default()),
             synced_with: if let Phase::Follows(epoch) = phase { Some((SHARD, epoch)) } else { None },
             disk: Some(Disk { loading, of: Some(SHARD), intact: true, ..Disk::default() }),
-            ..nothing_new(life(NODES[at], counter), world.now)
+            ..nothing_new(nth_incarnation(NODES[at], counter), world.now)
         };
         world.said.insert(NODES[at], said);
     }
@@ -194,7 +194,7 @@ impl Model for Restarts {
             self.committed.first_and(Some(Body::Raise { level: Level::FIFTH, evidence: String::new() }));
         let first = Position { epoch: ShardEpoch(1), batch: BatchNumber(1) };
         let members = [Phase::Leads, Phase::Follows(first.epoch)].map(|phase| Member {
-            life: 1,
+            incarnation: 1,
             phase,
             log: (first, 0),
         });
@@ -239,7 +239,7 @@ impl Model for Restarts {
             Step::Time => world.now.0 += MINUTE_NS,
             Step::RunPlanner => self.look(&mut world)?,
             Step::Dead(at) => {
-                let token = life(NODES[at], world.members[at].life).token;
+                let token = nth_incarnation(NODES[at], world.members[at].incarnation).token;
                 self.tell(&mut world, &Body::Dead { node: NODES[at], token })?;
             }
             Step::Wipe(at) => (world.members[at].log, world.wiped) = (Default::default(), true),

@@ -14,7 +14,7 @@ fn deaths() -> Bounds {
         beats: 2,
         leaders: 1,
         deaths: 1,
-        lives: 1,
+        incarnations: 1,
         writes: 0,
         attempts: 0,
         meta: Rules::ALL,
@@ -23,11 +23,11 @@ fn deaths() -> Bounds {
 }
 
 fn elections() -> Bounds {
-    Bounds { leaders: 2, lives: 0, ..deaths() }
+    Bounds { leaders: 2, incarnations: 0, ..deaths() }
 }
 
 fn attempts() -> Bounds {
-    Bounds { scenario: Scenario::Attempts, time: 2, lives: 0, writes: 1, attempts: 1, ..deaths() }
+    Bounds { scenario: Scenario::Attempts, time: 2, incarnations: 0, writes: 1, attempts: 1, ..deaths() }
 }
 
 fn holds(name: &str, bounds: Bounds) {
@@ -81,7 +81,7 @@ fn without_stop_granting_first_a_grant_follows_the_failover_decision() {
     breaks(
         "stop-granting-first off",
         "I4",
-        without(Rule::StopGrantingFirst, Bounds { lives: 0, deaths: 0, ..deaths() }),
+        without(Rule::StopGrantingFirst, Bounds { incarnations: 0, deaths: 0, ..deaths() }),
     );
 }
 

@@ -93,7 +93,7 @@ impl Failover {
         if !process.runs {
             steps.push(Step::Dead { process: number });
         }
-        if newest && world.processes.len() < 2 + self.bounds.lives {
+        if newest && world.processes.len() < 2 + self.bounds.incarnations {
             if !process.runs {
                 steps.push(Step::Restart { process: number });
             }
@@ -195,7 +195,7 @@ impl Model for Failover {
                 served_by(world, 1)
             }));
         }
-        if self.bounds.scenario == Scenario::Deaths && self.bounds.lives > 0 {
+        if self.bounds.scenario == Scenario::Deaths && self.bounds.incarnations > 0 {
             properties.push(Property::sometimes("a next life serves", |_: &Self, world: &World| {
                 served_by(world, 2)
             }));

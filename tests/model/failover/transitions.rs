@@ -1,6 +1,6 @@
 //! The effect of each step. Every decision is a call into the product's code.
 
-use super::committed::{Committed, life, registration};
+use super::committed::{Committed, nth_incarnation, registration};
 use super::step::{Failover, Step};
 use super::world::{B, Hold, Leader, Process, Proposed, SHARD, Scenario, TTL, World};
 use capstan_meta::lease::{Heartbeat, Holder, NodeStatus, Read, StreamId, Verdict};
@@ -151,7 +151,7 @@ impl Failover {
             }
             Step::DeadLate { process } => {
                 let Process { node, incarnation, .. } = world.processes[process];
-                let before = life(node, incarnation.counter - 1);
+                let before = nth_incarnation(node, incarnation.counter - 1);
                 self.tell(world, &Body::Dead { node, token: before.token })?;
             }
             Step::Restart { process } => self.spawn(world, process, false),

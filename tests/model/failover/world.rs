@@ -3,7 +3,7 @@
 //! It defines which processes *could* execute a command right now, and the properties to check. State changes
 //! are in `step.rs` and `transitions.rs`.
 
-use super::committed::{Committed, Id, life};
+use super::committed::{Committed, Id, nth_incarnation};
 use capstan_meta::lease::{Holder, LeaseTable};
 use capstan_meta::planner::{PositionQuery, LastHeartbeat};
 use capstan_meta::state::Fence;
@@ -44,7 +44,7 @@ pub(super) struct Bounds {
     /// Maximum number of process exits.
     pub(super) deaths: u8,
     /// Maximum number of incarnations after the first two.
-    pub(super) lives: usize,
+    pub(super) incarnations: usize,
     pub(super) writes: u8,
     /// Maximum number of planned failovers that an operator starts.
     pub(super) attempts: u8,
@@ -155,7 +155,7 @@ pub(super) struct World {
 
 impl Process {
     pub(super) fn new(node: NodeId, counter: u64, copied: bool, (knows, rules): (Id, Rules)) -> Self {
-        let incarnation = life(node, counter);
+        let incarnation = nth_incarnation(node, counter);
         Self {
             node,
             incarnation,

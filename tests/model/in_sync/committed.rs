@@ -68,8 +68,8 @@ impl Proposal {
     fn body(&self) -> Body {
         let update = |by: Member, what| Body::Update { node: by.node, incarnation: by.incarnation, what };
         match self.clone() {
-            Self::Register(life) => Body::Register(registration(life)),
-            Self::Dead(life) => Body::Dead { node: life.node, token: life.incarnation.token },
+            Self::Register(incarnation) => Body::Register(registration(incarnation)),
+            Self::Dead(incarnation) => Body::Dead { node: incarnation.node, token: incarnation.incarnation.token },
             Self::Whole(by, epoch) => update(by, NodeUpdate::Whole { shard: SHARD, epoch }),
             Self::InSync(by, epoch, set) => update(by, NodeUpdate::InSync { shard: SHARD, epoch, set }),
             Self::Promote(candidate, epoch, position, ground) => promote(candidate, epoch, position, ground),
@@ -110,14 +110,14 @@ fn promote(candidate: Member, expected_epoch: ShardEpoch, position: Position, gr
     })
 }
 
-fn registration(life: Member) -> Register {
-    let (at, counter) = (index(life.node), life.incarnation.counter);
-    let folder = (1, at as u64 + 1);
+fn registration(incarnation: Member) -> Register {
+    let (at, counter) = (index(incarnation.node), incarnation.incarnation.counter);
+    let dir = (1, at as u64 + 1);
     Register {
-        node: life.node,
-        token: life.incarnation.token,
+        node: incarnation.node,
+        token: incarnation.incarnation.token,
         last: (counter > 1).then(|| member(at, counter - 1).incarnation),
-        place: ProcessPlace { machine: "one".into(), boot: "boot".into(), pid_namespace: 1, folder },
+        place: ProcessPlace { machine: "one".into(), boot: "boot".into(), pid_namespace: 1, folder: dir },
         addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
         software: String::new(),
         lease_over: None,

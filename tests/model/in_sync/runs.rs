@@ -14,10 +14,10 @@ fn shard(model: &InSync, world: &World) -> ShardRow {
 }
 
 /// Whether a write of the first primary was acknowledged, and a node in such a life leads in a later epoch.
-fn has_survived(world: &World, life: u64) -> bool {
+fn has_survived(world: &World, incarnation: u64) -> bool {
     let leads_later = |role| matches!(role, Role::Leads(epoch) if epoch > ShardEpoch(1));
     world.acknowledged.iter().any(|batch| batch.is_write && batch.epoch == 1)
-        && world.nodes.iter().any(|node| node.life == life && leads_later(node.role))
+        && world.nodes.iter().any(|node| node.incarnation == incarnation && leads_later(node.role))
 }
 
 pub(super) fn properties(bounds: &Bounds) -> Vec<Property<InSync>> {
@@ -51,13 +51,13 @@ fn consequence(fault: Fault) -> Property<InSync> {
         }),
         Fault::HandOver => Property::sometimes("the old primary stays in the set", |model, world: &World| {
             let shard = shard(model, world);
-            shard.safety.in_sync.members.contains(&world.life(0))
+            shard.safety.in_sync.members.contains(&world.incarnation(0))
                 && world.nodes[0].role == Role::Leads(ShardEpoch(1))
         }),
         Fault::Leave => Property::sometimes("a replica has returned empty", |model, world: &World| {
             let replica = &world.nodes[1];
-            (replica.life, replica.log.len()) == (1, 0)
-                && shard(model, world).replicas.contains(&world.life(1).node)
+            (replica.incarnation, replica.log.len()) == (1, 0)
+                && shard(model, world).replicas.contains(&world.incarnation(1).node)
         }),
         Fault::Switch => Property::sometimes("it is strict for the second time", |_, world: &World| {
             world.was_async && !world.acknowledged.is_empty()

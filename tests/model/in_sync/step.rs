@@ -122,25 +122,25 @@ impl InSync {
     fn replicate(&self, world: &mut World, at: usize) -> Option<()> {
         let Role::Follows(to, epoch) = world.nodes[at].role else { return None };
         let source = (world.nodes[to].role == Role::Leads(epoch)).then(|| world.nodes[to].log.clone())?;
-        let (life, replica) = (world.life(at), &mut world.nodes[at]);
+        let (incarnation, replica) = (world.incarnation(at), &mut world.nodes[at]);
         let goes_on = !replica.log.is_empty() && source.starts_with(&replica.log);
         let taken = &source[..if goes_on { source.len().min(replica.log.len() + 1) } else { source.len() }];
         replica.is_in_doubt &= replica.log == taken;
         replica.log = taken.to_vec();
-        replica.ack = Some(Ack { to, epoch, life: replica.life, batch: taken.len() as u64 });
+        replica.ack = Some(Ack { to, epoch, incarnation: replica.incarnation, batch: taken.len() as u64 });
         if taken.len() == source.len() {
             replica.synced_epoch = Some(epoch);
-            self.commit(world, Proposal::Whole(life, epoch));
+            self.commit(world, Proposal::Whole(incarnation, epoch));
         }
         if self.bounds.late_acks { Some(()) } else { Self::acknowledge(world, at) }
     }
 
     fn acknowledge(world: &mut World, at: usize) -> Option<()> {
-        let Ack { to, epoch, life, batch } = world.nodes[at].ack.take()?;
+        let Ack { to, epoch, incarnation, batch } = world.nodes[at].ack.take()?;
         let primary = &mut world.nodes[to];
-        primary.tracker.acked(epoch, member(at, life), batch);
+        primary.tracker.acked(epoch, member(at, incarnation), batch);
         if primary.role == Role::Leads(epoch) {
-            primary.followers[at] = Some((life, batch));
+            primary.followers[at] = Some((incarnation, batch));
         }
         Some(())
     }
@@ -148,8 +148,8 @@ impl InSync {
     fn look(world: &mut World, at: usize) {
         let primary = &mut world.nodes[at];
         let status = |(at, heard): (usize, &Option<(u64, u64)>)| {
-            let (life, acked) = (*heard)?;
-            let Member { node: who, incarnation } = member(at, life);
+            let (current, acked) = (*heard)?;
+            let Member { node: who, incarnation } = member(at, current);
             Some(FollowerStatus {
                 node: who,
                 incarnation,
@@ -166,9 +166,9 @@ impl InSync {
     }
 
     fn see(world: &mut World, topology: &Topology, at: usize) {
-        let (life, shard, seer) = (world.life(at), &topology.shards[&SHARD], &mut world.nodes[at]);
-        let leads = (shard.primary, shard.incarnation) == (life.node, life.incarnation);
-        let role = match (leads, shard.replicas.contains(&life.node)) {
+        let (incarnation, shard, seer) = (world.incarnation(at), &topology.shards[&SHARD], &mut world.nodes[at]);
+        let leads = (shard.primary, shard.incarnation) == (incarnation.node, incarnation.incarnation);
+        let role = match (leads, shard.replicas.contains(&incarnation.node)) {
             (true, _) => Role::Leads(shard.epoch),
             (false, true) => Role::Follows(index(shard.primary), shard.epoch),
             (false, false) => Role::Idle,
@@ -178,11 +178,11 @@ impl InSync {
             seer.log.extend(leads.then_some(Batch { epoch: shard.epoch.0 as u8, is_write: false }));
             seer.is_in_doubt &= !leads;
         }
-        if topology.nodes[&life.node].shard.is_none() {
+        if topology.nodes[&incarnation.node].shard.is_none() {
             (seer.log, seer.synced_epoch) = (Vec::new(), None);
         }
         seer.attempt = shard.phase.planned().filter(|_| leads).map(|(attempt, to)| (attempt, index(to)));
-        seer.tracker.follow(StrictParams::of(topology, life.node, life.incarnation));
+        seer.tracker.follow(StrictParams::of(topology, incarnation.node, incarnation.incarnation));
         Self::look(world, at);
     }
 
@@ -190,7 +190,7 @@ impl InSync {
         let shard = &topology.shards[&SHARD];
         let old = planner::holder(shard);
         let is_heard = |at: &usize| {
-            world.nodes[*at].role != Role::Down && world.life(*at).incarnation != old.incarnation
+            world.nodes[*at].role != Role::Down && world.incarnation(*at).incarnation != old.incarnation
         };
         silent.is_none_or(|at| is_heard(&at)).then_some(())?;
         let says = |at: usize| {
@@ -201,7 +201,7 @@ impl InSync {
                 position,
                 synced_with: whole_of.map(|epoch| (SHARD, epoch)),
                 disk: Some(Disk { of: position.map(|_| SHARD), intact, ..Disk::default() }),
-                ..nothing_new(world.life(at).incarnation, LONG_AFTER)
+                ..nothing_new(world.incarnation(at).incarnation, LONG_AFTER)
             };
             (node(at), said)
         };
@@ -255,11 +255,11 @@ impl InSync {
             SurvivingData::Synced => log.truncate(log.iter().rposition(|it| !it.is_write).map_or(0, |at| at + 1)),
             SurvivingData::Nothing => log.clear(),
         }
-        let (life, ack, is_in_doubt) = (dying.life, dying.ack, dying.is_in_doubt || left != SurvivingData::All);
-        *dying = Node { life, role: Role::Down, log, is_in_doubt, ack, ..Node::new(self.bounds.rules) };
+        let (incarnation, ack, is_in_doubt) = (dying.incarnation, dying.ack, dying.is_in_doubt || left != SurvivingData::All);
+        *dying = Node { incarnation, role: Role::Down, log, is_in_doubt, ack, ..Node::new(self.bounds.rules) };
         world.write_off(topology);
         if left == SurvivingData::All {
-            self.commit(world, Proposal::Dead(member(at, life)));
+            self.commit(world, Proposal::Dead(member(at, incarnation)));
         }
     }
 
@@ -274,7 +274,7 @@ impl InSync {
             Step::See(at) => Self::see(world, topology, at),
             Step::Propose(at, when) => {
                 let (epoch, set) = world.nodes[at].tracker.proposal()?;
-                self.send(world, Proposal::InSync(world.life(at), epoch, set), when)?;
+                self.send(world, Proposal::InSync(world.incarnation(at), epoch, set), when)?;
             }
             Step::CommitLate => {
                 let wish = world.late.take()?;
@@ -291,8 +291,8 @@ impl InSync {
             Step::Die(at, left) => self.die(world, topology, at, left),
             Step::Restart(at) => {
                 let back = &mut world.nodes[at];
-                (back.life, back.role, back.was_intact) = (back.life + 1, Role::Idle, !back.is_in_doubt);
-                self.commit(world, Proposal::Register(world.life(at))).expect("it holds the directory's lock");
+                (back.incarnation, back.role, back.was_intact) = (back.incarnation + 1, Role::Idle, !back.is_in_doubt);
+                self.commit(world, Proposal::Register(world.incarnation(at))).expect("it holds the directory's lock");
             }
             Step::Leave(at) => {
                 self.commit(world, Proposal::Leave(node(at)))?;

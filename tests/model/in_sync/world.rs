@@ -63,7 +63,7 @@ pub(super) enum Role {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Node {
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) role: Role,
     /// The node's log: in memory while it runs, and on disk while it is down.
     pub(super) log: Vec<Batch>,
@@ -87,14 +87,14 @@ pub(super) struct Node {
 pub(super) struct Ack {
     pub(super) to: usize,
     pub(super) epoch: ShardEpoch,
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) batch: u64,
 }
 
 impl Node {
     pub(super) fn new(rules: Rules) -> Self {
         Self {
-            life: 1,
+            incarnation: 1,
             role: Role::Idle,
             log: Vec::new(),
             is_in_doubt: false,
@@ -130,8 +130,8 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn life(&self, at: usize) -> Member {
-        member(at, self.nodes[at].life)
+    pub(super) fn incarnation(&self, at: usize) -> Member {
+        member(at, self.nodes[at].incarnation)
     }
 
     /// Whether the primary and every member of the in-sync set hold these batches. One whose life has ended, or whose disk has
@@ -139,9 +139,9 @@ impl World {
     pub(super) fn is_kept(&self, topology: &Topology, batches: &[Batch]) -> bool {
         let shard = &topology.shards[&SHARD];
         let primary = Member { node: shard.primary, incarnation: shard.incarnation };
-        shard.safety.in_sync.members.iter().chain([&primary]).all(|life| {
-            let (at, holder) = (index(life.node), &self.nodes[index(life.node)]);
-            let has_ended = self.life(at) != *life || holder.role == Role::Down && holder.is_in_doubt;
+        shard.safety.in_sync.members.iter().chain([&primary]).all(|incarnation| {
+            let (at, holder) = (index(incarnation.node), &self.nodes[index(incarnation.node)]);
+            let has_ended = self.incarnation(at) != *incarnation || holder.role == Role::Down && holder.is_in_doubt;
             has_ended || holder.log.starts_with(batches)
         })
     }

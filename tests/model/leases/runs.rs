@@ -17,7 +17,7 @@ fn promote() -> Bounds {
         rounds: 2,
         commits: 2,
         leaders: 2,
-        second_life: false,
+        second_incarnation: false,
         slow_lanes: false,
         flag_honoured: true,
         rechecks_flag: true,
@@ -27,8 +27,8 @@ fn promote() -> Bounds {
     }
 }
 
-fn next_life() -> Bounds {
-    Bounds { second_life: true, leaders: 1, commits: 3, big: 2, arrivals: 1, ..promote() }
+fn next_incarnation() -> Bounds {
+    Bounds { second_incarnation: true, leaders: 1, commits: 3, big: 2, arrivals: 1, ..promote() }
 }
 
 fn one_leader() -> Bounds {
@@ -66,8 +66,8 @@ fn one_server_at_a_time_while_a_shard_is_promoted_away_and_back() {
 }
 
 #[test]
-fn one_server_at_a_time_while_the_next_life_of_the_primary_registers() {
-    holds("next life", next_life());
+fn one_server_at_a_time_while_the_next_incarnation_of_the_primary_registers() {
+    holds("next life", next_incarnation());
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! loses it with the leader.
 
 use super::world::{
-    A, B, Beat, Bounds, Command, Owner, Reply, Rows, SHARD, Scenario, TTL, World, life, stream, version,
+    A, B, Beat, Bounds, Command, Owner, Reply, Rows, SHARD, Scenario, TTL, World, incarnation, stream, version,
 };
 use capstan_meta::lease::{Heartbeat, Read, Verdict};
 use capstan_node::view::lease::{Grant, Lead};
@@ -57,7 +57,7 @@ pub(super) enum Step {
     },
     /// With `proof`, A's process exits and its next incarnation starts in the same directory. Otherwise a
     /// copy starts while it keeps running.
-    SecondLife {
+    SecondIncarnation {
         proof: bool,
     },
     Propose {
@@ -90,12 +90,12 @@ impl Leases {
             },
             Scenario::Promote => {
                 let mut next = Vec::new();
-                if world.processes.len() > 2 && rows.life_of_a == 1 {
+                if world.processes.len() > 2 && rows.incarnation_of_a == 1 {
                     next.push(Command::Register(2));
                 }
-                for (to, life) in [(A, rows.registered(A)), (B, life(1))] {
-                    if (to, life) != (rows.primary, rows.promoted) {
-                        next.push(Command::Promote { to, life, expected: rows.epoch });
+                for (to, incarnation) in [(A, rows.registered(A)), (B, incarnation(1))] {
+                    if (to, incarnation) != (rows.primary, rows.promoted) {
+                        next.push(Command::Promote { to, incarnation, expected: rows.epoch });
                     }
                 }
                 next
@@ -107,7 +107,7 @@ impl Leases {
     fn permitted(&self, world: &mut World, leader: usize, command: Command) -> bool {
         let now = world.now_of_leaders();
         let rows = world.rows().clone();
-        let first_life_ended = !world.processes[0].runs;
+        let first_incarnation_ended = !world.processes[0].runs;
         let table = &mut world.leaders[leader].table;
         match command {
             Command::Revoke => true,
@@ -118,7 +118,7 @@ impl Leases {
                     || table.stop(rows.holder(), TTL, now).is_ok()
             }
             // Proved by the folder's lock (rule `death-needs-proof`), or the old life's lease is over wherever it leads.
-            Command::Register(_) if first_life_ended => true,
+            Command::Register(_) if first_incarnation_ended => true,
             Command::Register(_) if rows.primary != A => true,
             Command::Register(_) => table.stop(rows.holder(), TTL, now).is_ok(),
             // A life that is not the registered one is over: that is what its registration waited for (rule `death-needs-proof`).
@@ -136,12 +136,12 @@ impl Leases {
         let mut rows = old.clone();
         let fits = match command {
             Command::Register(counter) => {
-                rows.life_of_a = counter;
-                counter == old.life_of_a + 1
+                rows.incarnation_of_a = counter;
+                counter == old.incarnation_of_a + 1
             }
-            Command::Promote { to, life, expected } => {
-                rows = Rows { primary: to, promoted: life, epoch: expected.next(), ..rows };
-                old.epoch == expected && old.registered(to) == life
+            Command::Promote { to, incarnation, expected } => {
+                rows = Rows { primary: to, promoted: incarnation, epoch: expected.next(), ..rows };
+                old.epoch == expected && old.registered(to) == incarnation
             }
             Command::Revoke => {
                 rows.owner = Owner::Revoked;
@@ -270,8 +270,8 @@ impl Model for Leases {
         if world.tiny < self.bounds.tiny {
             steps.push(Step::TinyTime);
         }
-        if self.bounds.second_life && world.processes.len() == 2 {
-            steps.extend([Step::SecondLife { proof: true }, Step::SecondLife { proof: false }]);
+        if self.bounds.second_incarnation && world.processes.len() == 2 {
+            steps.extend([Step::SecondIncarnation { proof: true }, Step::SecondIncarnation { proof: false }]);
         }
         self.steps_of_processes(world, steps);
         self.steps_of_leaders(world, steps);
@@ -325,7 +325,7 @@ impl Model for Leases {
             Step::Run { process } => world.processes[process].running = true,
             Step::TakeLane { process } => world.processes[process].taken = true,
             Step::Admit { process } => world.processes[process].admitted = true,
-            Step::SecondLife { proof } => {
+            Step::SecondIncarnation { proof } => {
                 world.processes[0].runs = !proof;
                 world.spawn(&self.bounds);
             }
@@ -355,7 +355,7 @@ impl Model for Leases {
         properties.push(Property::sometimes("the other node serves", |model: &Self, world: &World| {
             world.serves(&model.bounds, 1)
         }));
-        if self.bounds.second_life {
+        if self.bounds.second_incarnation {
             properties.push(Property::sometimes("the next life serves", |model: &Self, world: &World| {
                 world.serves(&model.bounds, 2)
             }));

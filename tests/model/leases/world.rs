@@ -24,7 +24,7 @@ pub(super) const SHARD: ShardId = ShardId([1; 20]);
 /// B's shard in the *take* scenario.
 pub(super) const OTHER: ShardId = ShardId([2; 20]);
 
-pub(super) fn life(counter: u64) -> Incarnation {
+pub(super) fn incarnation(counter: u64) -> Incarnation {
     Incarnation { counter, token: SpawnToken([counter as u8; 16]) }
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Bounds {
     pub(super) rounds: u8,
     pub(super) commits: usize,
     pub(super) leaders: usize,
-    pub(super) second_life: bool,
+    pub(super) second_incarnation: bool,
     /// Whether there is a delay between a version taking effect and every lane having been locked. Commands
     /// run meanwhile.
     pub(super) slow_lanes: bool,
@@ -78,7 +78,7 @@ pub(super) enum Owner {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Rows {
     /// The registered incarnation of A. B keeps its first incarnation.
-    pub(super) life_of_a: u64,
+    pub(super) incarnation_of_a: u64,
     pub(super) primary: NodeId,
     pub(super) promoted: Incarnation,
     pub(super) epoch: ShardEpoch,
@@ -87,7 +87,7 @@ pub(super) struct Rows {
 
 impl Rows {
     pub(super) fn registered(&self, node: NodeId) -> Incarnation {
-        life(if node == A { self.life_of_a } else { 1 })
+        incarnation(if node == A { self.incarnation_of_a } else { 1 })
     }
 
     pub(super) fn holder(&self) -> Holder {
@@ -95,7 +95,7 @@ impl Rows {
     }
 
     pub(super) fn standing(&self, story: Scenario, node: NodeId) -> NodeStatus {
-        let other = (story == Scenario::Take && node == B).then_some((OTHER, life(1), ShardEpoch(1)));
+        let other = (story == Scenario::Take && node == B).then_some((OTHER, incarnation(1), ShardEpoch(1)));
         let leads = (self.primary == node).then_some((SHARD, self.promoted, self.epoch)).or(other);
         NodeStatus { incarnation: self.registered(node), dead: false, leads }
     }
@@ -115,7 +115,7 @@ pub(super) enum Command {
     Register(u64),
     Promote {
         to: NodeId,
-        life: Incarnation,
+        incarnation: Incarnation,
         expected: ShardEpoch,
     },
     Revoke,
@@ -193,7 +193,7 @@ pub(super) fn stream(from: usize, to: usize) -> (StreamId, StreamNumber) {
 
 impl Process {
     fn new(node: NodeId, counter: u64, rules: Rules) -> Self {
-        let incarnation = life(counter);
+        let incarnation = incarnation(counter);
         Self {
             node,
             incarnation,
@@ -211,7 +211,7 @@ impl Process {
 impl World {
     pub(super) fn start(bounds: &Bounds) -> Self {
         let rows =
-            Rows { life_of_a: 1, primary: A, promoted: life(1), epoch: ShardEpoch(1), owner: Owner::Shard };
+            Rows { incarnation_of_a: 1, primary: A, promoted: incarnation(1), epoch: ShardEpoch(1), owner: Owner::Shard };
         let mut processes = vec![Process::new(A, 1, bounds.node), Process::new(B, 1, bounds.node)];
         for process in &mut processes {
             let lead = rows.lead(bounds.scenario, process.node, process.incarnation);

@@ -21,7 +21,7 @@ pub(super) const fn node(shard: usize, member: usize) -> NodeId {
     NodeId([(10 * (shard + 1) + member) as u8; 20])
 }
 
-pub(super) fn life(node: NodeId) -> Incarnation {
+pub(super) fn incarnation(node: NodeId) -> Incarnation {
     Incarnation { counter: 1, token: SpawnToken([node.0[0]; 16]) }
 }
 
@@ -65,7 +65,7 @@ impl Committed {
             bodies.extend(members.map(|node| {
                 Body::Register(Register {
                     node,
-                    token: life(node).token,
+                    token: incarnation(node).token,
                     last: None,
                     place: ProcessPlace::default(),
                     addresses: Addresses { port: 7000, ..Addresses::default() },
@@ -77,7 +77,7 @@ impl Committed {
             bodies.push(Body::Join { node: primary, role: JoinRole::Primary { new_shard: id } });
             bodies.push(Body::Join { node: replica, role: JoinRole::Replica { shard: id } });
             let what = NodeUpdate::Whole { shard: id, epoch: ShardEpoch(1) };
-            bodies.push(Body::Update { node: replica, incarnation: life(replica), what });
+            bodies.push(Body::Update { node: replica, incarnation: incarnation(replica), what });
         }
         let ranges = vec![SlotRange { first: slot(), last: slot() }];
         bodies.push(Body::AddSlots { shard: SHARDS[0], ranges });

@@ -1,6 +1,6 @@
 //! The steps that are possible in each state of the model.
 
-use super::committed::{Committed, Id, SHARDS, life, slot};
+use super::committed::{Committed, Id, SHARDS, incarnation, slot};
 use super::world::{Bounds, Import, World, led, under_way};
 use capstan_meta::planner::migrations::MigrationTimes;
 use capstan_meta::planner::{self, Decision, View};
@@ -188,7 +188,7 @@ impl Migrations {
         let promote = Promote {
             shard: row.id,
             candidate,
-            incarnation: life(candidate),
+            incarnation: incarnation(candidate),
             expected_epoch: row.epoch,
             position: Position { epoch: ShardEpoch(9), batch: BatchNumber(9) },
             fence: Fence::LeaseOver,

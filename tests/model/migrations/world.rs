@@ -1,6 +1,6 @@
 //! The model's state.
 
-use super::committed::{Committed, Id, SHARDS, life, node, slot};
+use super::committed::{Committed, Id, SHARDS, incarnation, node, slot};
 use capstan_meta::planner::LastHeartbeat;
 use capstan_meta::planner::migrations::ImportReport;
 use capstan_proto::env::BootInstant;
@@ -106,7 +106,7 @@ impl Process {
             disconnected: Vec::new(),
             in_sync: None,
             reached: None,
-            incarnation: life(self.node),
+            incarnation: incarnation(self.node),
             received: BootInstant(0),
             number: 0,
             addresses: Addresses { port: 7000, ..Addresses::default() },

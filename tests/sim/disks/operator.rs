@@ -173,16 +173,16 @@ impl Operator {
         for _ in 0..REPAIR_POLLS_MAX {
             let (state, reports) = self.state().await;
             let Some(shard) = state.shards.get(&SHARD) else { return };
-            let lives = |row: &&NodeRow| !row.dead && last_heartbeat(&reports, row).is_some();
+            let incarnations = |row: &&NodeRow| !row.dead && last_heartbeat(&reports, row).is_some();
             let replicas = || shard.replicas.iter().filter_map(|id| state.nodes.get(id));
             let is_lost = |row: &&NodeRow| disks::is_declared_lost(&state, row);
-            let primary = state.nodes.get(&shard.primary).filter(lives);
+            let primary = state.nodes.get(&shard.primary).filter(incarnations);
             let is_led = primary.is_some_and(|row| row.incarnation == shard.incarnation);
             let no_copy = disks::has_no_copy(&state, shard, self.env.rules, |row| {
                 let has_nothing = |disk: &v1::DiskLog| !disk.loading && disk.shard != SHARD.0[..];
                 last_heartbeat(&reports, row).is_some_and(|said| said.disk.as_ref().is_none_or(has_nothing))
             });
-            if no_copy && let Some(heir) = replicas().find(lives) {
+            if no_copy && let Some(heir) = replicas().find(incarnations) {
                 self.shared.lock().judge.repair_candidate = Some(heir.id);
                 let forced =
                     v1::FailoverVerb { shard: wire(SHARD.0), candidate: Some(wire(heir.id.0)), kind: 1 };
@@ -190,7 +190,7 @@ impl Operator {
                     return;
                 }
             } else if no_copy || (is_led && replicas().all(|row| is_lost(&row))) {
-                match state.nodes.values().filter(lives).find(|row| row.shard.is_none()) {
+                match state.nodes.values().filter(incarnations).find(|row| row.shard.is_none()) {
                     Some(free) => {
                         let follow = v1::ReplicateVerb { node: wire(free.id.0), shard: wire(SHARD.0) };
                         self.request("add a replica", Verb::Replicate(follow)).await;

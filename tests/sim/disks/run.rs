@@ -44,7 +44,7 @@ struct Node {
     core: Option<Arc<NodeCore>>,
     /// The node id stored on its disk.
     id: Option<NodeId>,
-    life: Option<ProcessId>,
+    incarnation: Option<ProcessId>,
     /// The log position and cluster state version at which the node's keys were last read.
     seen: Option<(Position, Version)>,
     /// Writes whose replies have not been released yet.
@@ -210,7 +210,7 @@ impl Run {
         let (state, history) = (primary.engine.topology(), &self.world.shared.lock().judge.history);
         let members = state.nodes.values().filter(|row| row.shard == Some(SHARD));
         members.filter(|row| !self.destroyed.contains(&row.id)).find_map(|row| {
-            let node = self.nodes.iter().find(|node| node.life == Some((row.id, row.incarnation)));
+            let node = self.nodes.iter().find(|node| node.incarnation == Some((row.id, row.incarnation)));
             let Some(core) = node.and_then(|node| node.core.as_ref()).filter(|_| row.whole) else {
                 return Some(format!("{} has no complete copy", row.id));
             };
@@ -271,7 +271,7 @@ impl Run {
     }
 
     fn stopped(&mut self, node: usize, how: Stop) {
-        let Node { id, life, .. } = std::mem::take(&mut self.nodes[node]);
+        let Node { id, incarnation, .. } = std::mem::take(&mut self.nodes[node]);
         self.nodes[node] = Node { was_started: true, id, ..Node::default() };
         match how {
             Stop::Worker | Stop::Process | Stop::Sigterm => self.world.kill(node),
@@ -281,8 +281,8 @@ impl Run {
             self.world.shared.lock().judge.stopped(id, how, self.world.ms);
         }
         let is_heard = self.world.hosts[node].cut_from_meta_until <= self.world.ms;
-        if let Some((node, life)) = life.filter(|_| is_heard && matches!(how, Stop::Worker | Stop::Sigterm)) {
-            self.world.stage.tell(Death { node, token: life.token, registered: true, exit: None });
+        if let Some((node, incarnation)) = incarnation.filter(|_| is_heard && matches!(how, Stop::Worker | Stop::Sigterm)) {
+            self.world.stage.tell(Death { node, token: incarnation.token, registered: true, exit: None });
         }
         if how == Stop::DiskLost {
             self.world.replace_disk(node);
@@ -347,14 +347,14 @@ impl Run {
     fn look_at_process(&mut self, at: usize) -> Result<(), String> {
         let (node, host, stage) = (&mut self.nodes[at], &self.world.hosts[at], &self.world.stage);
         let (name, judge) = (&host.machine.name, &mut self.world.shared.lock().judge);
-        if node.is_up && node.life.is_none() {
-            node.life = stage.life(name);
+        if node.is_up && node.incarnation.is_none() {
+            node.incarnation = stage.incarnation(name);
             node.core = stage.core(name).filter(|core| core.disk.is_open());
             if let Some(id) = node.core.as_ref().and_then(|core| core.engine.id()) {
                 node.id = Some(*id);
                 judge.started(*id, name, host.log);
             }
-            node.life = node.life.filter(|_| node.core.is_some());
+            node.incarnation = node.incarnation.filter(|_| node.core.is_some());
         }
         let (Some(core), Some(id)) = (&node.core, node.id) else { return Ok(()) };
         for (write, stamp) in
@@ -401,7 +401,7 @@ impl Run {
         if node.seen.replace((last, state.version)) == Some((last, state.version)) {
             return Ok(());
         }
-        let row = state.nodes.get(&id).filter(|row| node.life == Some((id, row.incarnation)));
+        let row = state.nodes.get(&id).filter(|row| node.incarnation == Some((id, row.incarnation)));
         if row.is_some_and(|row| row.whole && !row.dead && row.shard.is_some())
             && state.version > member.given_up_at
         {

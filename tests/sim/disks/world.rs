@@ -191,15 +191,15 @@ fn add_node(
         ("lanes", "2".to_owned()),
         ("auto-aof-rewrite-min-size", setup.checkpoint_size.to_owned()),
     ];
-    let (stage, machine, disk, lives) =
+    let (stage, machine, disk, incarnations) =
         (stage.clone(), host.machine.clone(), Rc::clone(&host.disk), Cell::new(0));
     sim.host(host.machine.name.as_str(), move || {
-        let life = lives.replace(lives.get() + 1);
+        let incarnation = incarnations.replace(incarnations.get() + 1);
         let (small, large) = disk.borrow().clone();
-        let env = machine.env_with_files(&stage.now, (&small, Some(large)), life, rules);
+        let env = machine.env_with_files(&stage.now, (&small, Some(large)), incarnation, rules);
         let (stage, name, settings) = (stage.clone(), machine.name.clone(), settings.clone());
         async move {
-            live(&stage, &name, node, &settings, env, life).await;
+            live(&stage, &name, node, &settings, env, incarnation).await;
             std::future::pending().await
         }
     });

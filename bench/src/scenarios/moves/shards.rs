@@ -69,12 +69,12 @@ impl Shards {
     fn redis(kind: &Kind, cli: PathBuf) -> io::Result<Self> {
         let mut running = Vec::new();
         let [first, second] = [["0", "8191"], ["8192", "16383"]].map(|[first, last]| {
-            let (folder, port) = (tempfile::tempdir()?, kind.free_base()?);
-            let mut process = Process::start(kind.command(port, folder.path(), 0), folder.path())?;
+            let (dir, port) = (tempfile::tempdir()?, kind.free_base()?);
+            let mut process = Process::start(kind.command(port, dir.path(), 0), dir.path())?;
             let line = process.line();
             let server = process
                 .await_ready(READY_TIMEOUT, || server(kind, ([127, 0, 0, 1], port).into(), line.clone()))?;
-            running.push((process, folder));
+            running.push((process, dir));
             server.admin()?.ok(&["CLUSTER", "ADDSLOTSRANGE", first, last]).map(|()| server)
         });
         let servers = [first?, second?];

@@ -70,12 +70,12 @@ pub(super) struct Crowd {
     questions: ChildStdin,
     answers: BufReader<ChildStdout>,
     /// The id and spawn token of each node, in address order.
-    pub(super) lives: Vec<(NodeId, SpawnToken)>,
+    pub(super) incarnations: Vec<(NodeId, SpawnToken)>,
 }
 
 impl Crowd {
     /// Returns when all are registered.
-    pub(super) fn start(members: Members, metas: &str, folder: &Path) -> io::Result<Self> {
+    pub(super) fn start(members: Members, metas: &str, dir: &Path) -> io::Result<Self> {
         let mut child = Command::new(std::env::current_exe()?)
             .args([
                 "crowd",
@@ -84,14 +84,14 @@ impl Crowd {
                 &members.count.to_string(),
             ])
             .env("CAPSTAN_META", metas)
-            .current_dir(folder)
+            .current_dir(dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
         let pipes = child.stdin.take().zip(child.stdout.take().map(BufReader::new));
         let (questions, answers) = pipes.ok_or_else(|| io::Error::other("a child without pipes"))?;
-        let mut crowd = Self { child, questions, answers, lives: Vec::new() };
-        crowd.lives = serde_json::from_str(&crowd.answer()?)?;
+        let mut crowd = Self { child, questions, answers, incarnations: Vec::new() };
+        crowd.incarnations = serde_json::from_str(&crowd.answer()?)?;
         Ok(crowd)
     }
 
@@ -139,8 +139,8 @@ pub(crate) fn live(members: Members) -> io::Result<()> {
     let cores = cores.collect::<io::Result<Vec<_>>>()?;
     until(&cores, Wanted::Registered)?;
     let views = cores.iter().map(|core| core.engine.view());
-    let lives: Vec<_> = views.filter_map(|view| Some((view.me(), view.incarnation()?.token))).collect();
-    println!("{}", serde_json::to_string(&lives)?);
+    let incarnations: Vec<_> = views.filter_map(|view| Some((view.me(), view.incarnation()?.token))).collect();
+    println!("{}", serde_json::to_string(&incarnations)?);
     for question in io::stdin().lines() {
         until(&cores, serde_json::from_str(&question?)?)?;
         println!("they are");

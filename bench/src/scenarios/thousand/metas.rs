@@ -39,12 +39,12 @@ pub(super) struct LeaderInfo {
 }
 
 impl Metas {
-    pub(super) fn start(binary: &Path, folder: &Path) -> io::Result<Self> {
+    pub(super) fn start(binary: &Path, dir: &Path) -> io::Result<Self> {
         let ports = (0..SERVERS).map(|_| free_port()).collect::<io::Result<Vec<u16>>>()?;
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let peers: Vec<String> = (1..).zip(&addresses).map(|(id, at)| format!("{id}@{at}")).collect();
         let start = |(id, port): (u64, u16)| {
-            let own = folder.join(format!("meta-{id}"));
+            let own = dir.join(format!("meta-{id}"));
             std::fs::create_dir(&own)?;
             let words = format!("meta --id {id} --port {port} --dir data --peers {}", peers.join(","));
             let program = std::iter::once(binary.display().to_string());
@@ -101,9 +101,9 @@ impl Metas {
     }
 
     /// As so many supervisors do: each tells every server at once, on connections of its own. Waits for none of them.
-    pub(super) fn tell_deaths(&self, lives: &[(NodeId, SpawnToken)]) -> io::Result<()> {
+    pub(super) fn tell_deaths(&self, incarnations: &[(NodeId, SpawnToken)]) -> io::Result<()> {
         let _within = self.runtime.enter();
-        for (node, token) in lives {
+        for (node, token) in incarnations {
             for address in self.list.split(',') {
                 let channel =
                     transport::channel(&Env::real(), &Secret::NONE, address).map_err(io::Error::other)?;

@@ -70,8 +70,8 @@ struct Cluster {
 /// Fails if anything else has failed over than what was killed.
 pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
     RealNet::raise_descriptors()?;
-    let (folder, began) = (tempfile::tempdir()?, RealClock.boot());
-    let metas = Metas::start(binary, folder.path())?;
+    let (dir, began) = (tempfile::tempdir()?, RealClock.boot());
+    let metas = Metas::start(binary, dir.path())?;
     try_until(READY_TIMEOUT, "the meta group was not ready", || {
         let is_raised = metas.led()?.topology.level == Level::NEWEST;
         is_raised.then_some(()).ok_or_else(|| io::Error::other("its feature level is not this program's"))
@@ -79,7 +79,7 @@ pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io:
     let (list, port, count) = (metas.list.clone(), free_port()?, plan.nodes / 4);
     let net = 1 + (RealRandom.u64() % 250) as u8;
     let crowd = |at: u8| {
-        Crowd::start(Members { first: Ipv4Addr::new(127, net, 4 * at, 1), port, count }, &list, folder.path())
+        Crowd::start(Members { first: Ipv4Addr::new(127, net, 4 * at, 1), port, count }, &list, dir.path())
     };
     let half = |at| io::Result::Ok(Half { primaries: crowd(at)?, replicas: crowd(at + 1)? });
     let mut cluster = Cluster { halves: [half(0)?, half(2)?], metas };
@@ -90,7 +90,7 @@ pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io:
 
     cluster.halves[0].primaries.kill()?;
     let proved = RealClock.boot();
-    cluster.metas.tell_deaths(&cluster.halves[0].primaries.lives)?;
+    cluster.metas.tell_deaths(&cluster.halves[0].primaries.incarnations)?;
     rows.push(cluster.replaced(0, proved, "with proof", REPLACED_S_MAX)?);
 
     // They come back as replicas: the second blow hits as large a cluster.
@@ -113,7 +113,7 @@ impl Cluster {
     /// The primary and the replica that each shard begins with. A shard has the id of that primary.
     fn pairs(&self) -> Vec<(Bytes, Bytes)> {
         let bytes = |node: &NodeId| Bytes::copy_from_slice(&node.0);
-        let pairs = self.halves.iter().flat_map(|half| half.primaries.lives.iter().zip(&half.replicas.lives));
+        let pairs = self.halves.iter().flat_map(|half| half.primaries.incarnations.iter().zip(&half.replicas.incarnations));
         pairs.map(|((primary, _), (replica, _))| (bytes(primary), bytes(replica))).collect()
     }
 
@@ -181,7 +181,7 @@ impl Cluster {
     fn replaced(&mut self, half: usize, since: BootInstant, how: &str, bound: f64) -> io::Result<Row> {
         let heirs = &mut self.halves[half].replicas;
         heirs.until(Wanted::Serving)?;
-        Ok(row(&format!("{} replaced {how}", heirs.lives.len()), "s", seconds(since), bound))
+        Ok(row(&format!("{} replaced {how}", heirs.incarnations.len()), "s", seconds(since), bound))
     }
 }
 

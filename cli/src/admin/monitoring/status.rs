@@ -194,7 +194,7 @@ impl StatusReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, life, node, well};
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, incarnation, node, well};
     use crate::admin::view::Report as Heard;
     use capstan_proto::ids::{NodeId, ShardEpoch};
     use capstan_proto::topology::{NodeRow, Row};
@@ -251,7 +251,7 @@ mod tests {
     fn primary_without_a_lease_is_reported_with_the_reason() {
         let mut view = well();
         view.reports.entry(PRIMARY).or_default().lease_left_ms = 0;
-        node(&mut view, PRIMARY).incarnation = life(2);
+        node(&mut view, PRIMARY).incarnation = incarnation(2);
         let (state, problems) = state_and_problems(&view);
         assert!(state == "down" && problems.contains("came back empty"), "{problems}");
         view.reports.entry(PRIMARY).or_default().heartbeat_age_ms = 7000;

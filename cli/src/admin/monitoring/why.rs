@@ -48,7 +48,7 @@ enum Decision {
     /// The node registered this incarnation.
     Registered {
         node: NodeId,
-        life: u64,
+        incarnation: u64,
     },
     Exited {
         node: NodeId,
@@ -90,8 +90,8 @@ impl Decision {
                     && !what.starts_with(&format!("promoted node {node} "));
                 joined || succeeded
             }
-            Self::Registered { node, life } => {
-                what.starts_with(&format!("registered node {node} in life {life}/"))
+            Self::Registered { node, incarnation } => {
+                what.starts_with(&format!("registered node {node} in life {incarnation}/"))
             }
             Self::Exited { node } => after(&format!("node {node} ")).is_some_and(|rest| {
                 ["died", "stopped", "was declared lost"].iter().any(|it| rest.starts_with(it))
@@ -254,7 +254,7 @@ fn describe_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
 }
 
 fn describe_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
-    let (id, life, at) = (node.id, node.incarnation.counter, view.address(node.id));
+    let (id, incarnation, at) = (node.id, node.incarnation.counter, view.address(node.id));
     let mut decisions = Vec::new();
     if node.dead {
         decisions.push(Decision::Exited { node: id });
@@ -275,7 +275,7 @@ fn describe_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
         }
         (Role::Primary | Role::Replica | Role::Unassigned, _) => "member of no shard".to_owned(),
     };
-    decisions.push(Decision::Registered { node: id, life });
+    decisions.push(Decision::Registered { node: id, incarnation });
     let marks = match (node.dead, drained) {
         (true, true) => ", declared lost",
         (true, false) => ", dead",
@@ -283,7 +283,7 @@ fn describe_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
         (false, false) => "",
     };
     (
-        format!("node {at} ({}): {part}, in incarnation {life}{marks}", names::short(id))
+        format!("node {at} ({}): {part}, in incarnation {incarnation}{marks}", names::short(id))
             + &disk_problems(view, [&id]),
         decisions,
     )

@@ -3,7 +3,7 @@
 use super::super::Decision;
 use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
 use super::*;
-use crate::state::{Body, FOLDER_LOST, NodeUpdate};
+use crate::state::{Body, DIR_LOST, NodeUpdate};
 use capstan_proto::ids::NodeId;
 use capstan_proto::rules::Rules;
 
@@ -178,13 +178,13 @@ fn shard_has_no_copy_only_when_every_holder_is_lost_or_empty() {
     };
     assert!(!has_none(&scene, Rules::ALL, true), "the primary's disk is not given up");
     scene.topology.drained.insert(PRIMARY);
-    scene.node(PRIMARY).place.folder = FOLDER_LOST;
+    scene.node(PRIMARY).place.folder = DIR_LOST;
     assert!(has_none(&scene, Rules::ALL, true) && !has_none(&scene, Rules::ALL, false));
     scene.node(REPLICA).dead = true;
     scene.topology.drained.insert(REPLICA);
     assert!(!has_none(&scene, Rules::ALL, true), "it is stopped and drained, and its disk is there");
     assert!(has_none(&scene, Rules::ALL.without(Rule::HoldersAreAwaited), false));
-    scene.node(REPLICA).place.folder = FOLDER_LOST;
+    scene.node(REPLICA).place.folder = DIR_LOST;
     assert!(has_none(&scene, Rules::ALL, false));
 }
 
@@ -195,7 +195,7 @@ fn a_copy_of_unknown_age_waits_for_its_primary_until_that_is_declared_lost() {
     assert_eq!(scene.plan(), []);
     scene.topology.drained.insert(PRIMARY);
     assert_eq!(scene.plan(), [], "a drain gives up no disk");
-    scene.node(PRIMARY).place.folder = FOLDER_LOST;
+    scene.node(PRIMARY).place.folder = DIR_LOST;
     assert!(scene.promotion().why.contains("possible loss"));
     scene.shard().floor = Some(at(4, 10));
     scene.asked.clear();

@@ -3,7 +3,7 @@
 use super::super::Decision;
 use super::super::disks::Disk;
 use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
-use crate::state::FOLDER_LOST;
+use crate::state::DIR_LOST;
 use NodeCondition::{Crashed, CrashedTwice, Down, Lost, LostPower, Running};
 use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::NodeId;
@@ -34,7 +34,7 @@ fn set_condition(scene: &mut Scene, node: NodeId, fate: NodeCondition) {
             scene.node(node).dead = true;
             if matches!(fate, Lost) {
                 scene.topology.drained.insert(node);
-                scene.node(node).place.folder = FOLDER_LOST;
+                scene.node(node).place.folder = DIR_LOST;
             }
             return;
         }

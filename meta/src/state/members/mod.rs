@@ -12,7 +12,7 @@ use super::command::{LeaseOver, NodeUpdate, Register};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
-use super::{FOLDER_LOST, NODES_MAX, State, holders};
+use super::{DIR_LOST, NODES_MAX, State, holders};
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, ShardId, SpawnToken, Version};
 use capstan_proto::level::Level;
@@ -202,7 +202,7 @@ pub(super) fn dead(
     let done = Done::Dead { incarnation };
     let mut fresh = NodeRow { dead: true, ..row.clone() };
     if leader.is_some() && state.topology.level >= Level::FIFTH {
-        fresh.place.folder = FOLDER_LOST;
+        fresh.place.folder = DIR_LOST;
     }
     if fresh == *row {
         return Ok(Change::nothing(done));

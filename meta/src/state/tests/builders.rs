@@ -52,10 +52,10 @@ pub(super) fn range(first: u16, last: u16) -> SlotRange {
     SlotRange { first: at(first), last: at(last) }
 }
 
-pub(super) fn register(n: u8, life: u32, last: Option<Incarnation>) -> Register {
+pub(super) fn register(n: u8, incarnation: u32, last: Option<Incarnation>) -> Register {
     Register {
         node: node(n),
-        token: token(life),
+        token: token(incarnation),
         last,
         place: place(n),
         addresses: addresses(7000 + u16::from(n)),
@@ -125,7 +125,7 @@ impl Fixture {
         self.done(Body::Update { node: node(n), incarnation: row.incarnation, what });
     }
 
-    pub(super) fn life(&self, n: u8) -> Incarnation {
+    pub(super) fn incarnation(&self, n: u8) -> Incarnation {
         self.state.topology().nodes[&node(n)].incarnation
     }
 

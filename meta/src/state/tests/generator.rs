@@ -265,11 +265,11 @@ impl Generator {
         let planned = row.phase.planned().filter(|_| self.rng.gen_ratio(2, 3));
         let drawn = members.choose(&mut self.rng).copied().unwrap_or(row.primary);
         let candidate = planned.map_or(drawn, |(_, candidate)| candidate);
-        let life = seen.topology().nodes.get(&candidate).map(|row| row.incarnation);
+        let incarnation = seen.topology().nodes.get(&candidate).map(|row| row.incarnation);
         Body::Promote(Promote {
             shard: row.id,
             candidate,
-            incarnation: life.unwrap_or(row.incarnation),
+            incarnation: incarnation.unwrap_or(row.incarnation),
             expected_epoch: row.epoch,
             position: Position { epoch: row.epoch, batch: BatchNumber(self.rng.gen_range(0..9)) },
             fence: *[Fence::ProvenDead, Fence::LeaseOver, Fence::HandedOver]

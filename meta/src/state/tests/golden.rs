@@ -60,11 +60,11 @@ fn snapshots_match_the_golden_files_and_decode() {
 #[test]
 fn commands_with_addresses_match_the_golden_files() {
     let mut bench = Fixture::cluster();
-    let life = bench.life(1);
+    let incarnation = bench.incarnation(1);
     let new = NodeUpdate::Addresses(addresses(7100));
     let bodies = [
-        (1_u64, Body::Update { node: node(1), incarnation: life, what: new }),
-        (2, Body::Register(register(1, 9, Some(life)))),
+        (1_u64, Body::Update { node: node(1), incarnation: incarnation, what: new }),
+        (2, Body::Register(register(1, 9, Some(incarnation)))),
     ];
     for (name, level) in COMMANDS {
         let command = |(n, body)| Command {

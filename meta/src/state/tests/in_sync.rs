@@ -24,10 +24,10 @@ fn in_sync(bench: &Fixture) -> &InSyncSet {
 
 /// Returns a proposal by node `by` of `members` as the in-sync set of shard 1.
 fn proposal(bench: &Fixture, by: u8, members: &[u8]) -> Body {
-    let members = members.iter().map(|n| Member { node: node(*n), incarnation: bench.life(*n) }).collect();
+    let members = members.iter().map(|n| Member { node: node(*n), incarnation: bench.incarnation(*n) }).collect();
     let set = InSyncSet { revision: in_sync(bench).revision, members };
     let what = NodeUpdate::InSync { shard: shard(1), epoch: bench.epoch(1), set };
-    Body::Update { node: node(by), incarnation: bench.life(by), what }
+    Body::Update { node: node(by), incarnation: bench.incarnation(by), what }
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn only_the_primary_proposes_and_only_synced_replicas_join() {
         assert_eq!(bench.refused(proposal(&bench, by, members)).code(), code, "{by} proposes {members:?}");
     }
     bench.done(proposal(&bench, 1, &[2]));
-    assert_eq!(in_sync(&bench).incarnation_of(node(2)), Some(bench.life(2)));
+    assert_eq!(in_sync(&bench).incarnation_of(node(2)), Some(bench.incarnation(2)));
 }
 
 #[test]

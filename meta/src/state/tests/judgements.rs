@@ -60,8 +60,8 @@ fn only_an_operator_can_waive_a_surviving_copy_and_never_the_fence() {
     promote.consent = Consent::NoCopyLeft;
     let why = bench.refused(Body::Promote(promote.clone()));
     assert!(matches!(why, Rejection::CopyLeft { .. }), "{why}");
-    bench.done(Body::Dead { node: node(1), token: bench.life(1).token });
-    bench.done(Body::Dead { node: node(2), token: bench.life(2).token });
+    bench.done(Body::Dead { node: node(1), token: bench.incarnation(1).token });
+    bench.done(Body::Dead { node: node(2), token: bench.incarnation(2).token });
     promote.fence = Fence::ProvenDead;
     bench.done(Body::Promote(promote));
     assert_eq!(bench.state.topology().shards[&shard(1)].primary, node(3));
@@ -145,7 +145,7 @@ fn a_node_joins_once_and_a_primary_replicates_nobody() {
     assert_eq!(topology.shards[&shard(1)].replicas, [node(3)]);
     assert_eq!(topology.shards[&shard(2)].replicas, [node(2)]);
     assert!(!topology.nodes[&node(2)].whole, "whole says something of one shard");
-    bench.done(Body::Dead { node: node(5), token: bench.life(5).token });
+    bench.done(Body::Dead { node: node(5), token: bench.incarnation(5).token });
     assert!(matches!(bench.refused(join(5, 3)), Rejection::NodeDead { .. }));
 }
 
@@ -249,7 +249,7 @@ fn the_state_has_a_limit_on_everything_that_can_be_sent() {
 #[test]
 fn every_refusal_has_a_code_of_its_own_and_says_what_to_do() {
     use capstan_proto::ids::{ConfigEpoch, GroupId, Position, ShardEpoch};
-    let life = Fixture::cluster().life(1);
+    let incarnation = Fixture::cluster().incarnation(1);
     let (node, shard, slot) = (node(1), shard(1), Slot::new(5).expect("a slot"));
     let (epoch, attempt, text) = (ShardEpoch(1), AttemptId(1), "x".to_owned());
     let _ = ConfigEpoch(0);
@@ -265,10 +265,10 @@ fn every_refusal_has_a_code_of_its_own_and_says_what_to_do() {
         Rejection::Full { what: text.clone(), most: 1 },
         Rejection::UnknownNode { node },
         Rejection::UnknownShard { shard },
-        Rejection::StaleIncarnation { node, given: text.clone(), current: life },
-        Rejection::MustWait { node, current: life },
-        Rejection::NeverRegistered { node, given: life },
-        Rejection::NodeDead { node, incarnation: life },
+        Rejection::StaleIncarnation { node, given: text.clone(), current: incarnation },
+        Rejection::MustWait { node, current: incarnation },
+        Rejection::NeverRegistered { node, given: incarnation },
+        Rejection::NodeDead { node, incarnation: incarnation },
         Rejection::AlreadyMember { node, shard },
         Rejection::NotMember { node, shard },
         Rejection::ShardExists { shard },
@@ -278,7 +278,7 @@ fn every_refusal_has_a_code_of_its_own_and_says_what_to_do() {
         Rejection::BadSlots { first: 2, last: 1 },
         Rejection::NoSlots,
         Rejection::IsPrimary { node, shard },
-        Rejection::AlreadyPrimary { node, incarnation: life, shard },
+        Rejection::AlreadyPrimary { node, incarnation: incarnation, shard },
         Rejection::NotWhole { node, shard },
         Rejection::BelowFloor { node, shard, position: Position::default(), floor: Position::default() },
         Rejection::CopyLeft { holder: node, shard },

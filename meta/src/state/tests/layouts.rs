@@ -99,7 +99,7 @@ fn a_layout_with_an_unknown_node_or_a_move_from_a_dead_primary_is_refused_whole(
     let layout = moves_a_range(&mut bench);
     let unknown = bench.refused(declare(&[(&[1, 2, 3, 5], 8191), (&[9], 16383)])).to_string();
     assert!(unknown.contains("unknown node id"), "{unknown}");
-    bench.done(Body::Dead { node: node(1), token: bench.life(1).token });
+    bench.done(Body::Dead { node: node(1), token: bench.incarnation(1).token });
     let dead = bench.refused(layout).to_string();
     assert!(dead.contains("slot 4096 cannot move"), "{dead}");
 }

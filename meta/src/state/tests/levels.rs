@@ -15,7 +15,7 @@ fn raise() -> Body {
 #[test]
 fn what_the_first_release_cannot_read_is_refused_before_it_is_written() {
     let mut bench = Fixture::cluster();
-    let evict = Body::Evict { node: node(5), incarnation: bench.life(5), why: "silent".into() };
+    let evict = Body::Evict { node: node(5), incarnation: bench.incarnation(5), why: "silent".into() };
     let evict = bench.command(Some(LEADER), evict);
     let batch = bench.command(Some(LEADER), Body::Batch(vec![evict.clone()]));
     for early in [&evict, &batch] {
@@ -76,14 +76,14 @@ fn the_history_is_bounded_in_bytes_from_the_second_level_on() {
 fn an_evicted_node_comes_back_as_a_newcomer_and_a_member_is_never_evicted() {
     let mut bench = Fixture::cluster();
     bench.done(raise());
-    let life = bench.life(1);
-    let why = bench.refused(Body::Evict { node: node(1), incarnation: life, why: "silent".into() });
+    let incarnation = bench.incarnation(1);
+    let why = bench.refused(Body::Evict { node: node(1), incarnation: incarnation, why: "silent".into() });
     assert!(matches!(why, Rejection::AlreadyMember { .. }), "{why}");
-    let life = bench.life(5);
-    bench.done(Body::Evict { node: node(5), incarnation: life, why: "silent".into() });
+    let incarnation = bench.incarnation(5);
+    bench.done(Body::Evict { node: node(5), incarnation: incarnation, why: "silent".into() });
     assert!(!bench.state.topology().nodes.contains_key(&node(5)));
-    bench.done(Body::Register(register(5, 50, Some(life))));
-    assert_eq!(bench.life(5).counter, life.counter + 1);
+    bench.done(Body::Register(register(5, 50, Some(incarnation))));
+    assert_eq!(bench.incarnation(5).counter, incarnation.counter + 1);
 }
 
 /// A lease holder must have seen the changes that affect its shard, but no others (rule
@@ -96,10 +96,10 @@ fn a_change_advances_the_grant_version_of_affected_shards_only() {
     bench.done(Body::SetSetting { name: "cluster-node-timeout".into(), value: "3000".into() });
     bench.done(Body::Register(crate::state::Register {
         place: place(2),
-        ..register(2, 22, Some(bench.life(2)))
+        ..register(2, 22, Some(bench.incarnation(2)))
     }));
     assert_eq!(touched(&bench), before, "a setting, and the new life of a replica");
-    bench.done(Body::Register(register(1, 11, Some(bench.life(1)))));
+    bench.done(Body::Register(register(1, 11, Some(bench.incarnation(1)))));
     assert_eq!(touched(&bench), [bench.state.version(), before[1]], "the new life of a primary");
 
     // Moving slots affects both the source and the target shard, whichever command moves them.

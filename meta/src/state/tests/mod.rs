@@ -13,7 +13,7 @@ mod layout_runs;
 mod layouts;
 mod levels;
 mod libraries;
-mod lives;
+mod incarnations;
 mod moving;
 mod past;
 mod planned;

@@ -283,12 +283,12 @@ fn a_node_leaves_when_nobody_counts_on_it_and_forgetting_it_again_is_no_error() 
 #[test]
 fn the_last_copy_of_a_shard_cannot_be_forgotten_after_its_primary_died() {
     let mut bench = cluster();
-    bench.done(Body::Dead { node: node(1), token: bench.life(1).token });
+    bench.done(Body::Dead { node: node(1), token: bench.incarnation(1).token });
     let why = bench.refused(asks(4, ClusterRequest::Forget { node: node(2) }));
     assert_eq!(why.code(), "COPYLEFT", "{why}");
     // Node 3 has no complete copy, and the other replica is about to take over.
     bench.done(asks(4, ClusterRequest::Forget { node: node(3) }));
-    bench.done(Body::Dead { node: node(2), token: bench.life(2).token });
+    bench.done(Body::Dead { node: node(2), token: bench.incarnation(2).token });
     let why = bench.refused(asks(4, ClusterRequest::Forget { node: node(2) }));
     assert_eq!(why.code(), "COPYLEFT", "its disk still has the copy: {why}");
 }

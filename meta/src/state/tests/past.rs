@@ -31,6 +31,6 @@ fn a_node_that_was_forgotten_is_shown_with_all_that_went_with_it() {
     bench.raise_level();
     bench.done(Body::Drain { node: node(5), what: Draining::Begins });
     let before = bench.state.topology().clone();
-    bench.done(Body::Evict { node: node(5), incarnation: bench.life(5), why: "silent".into() });
+    bench.done(Body::Evict { node: node(5), incarnation: bench.incarnation(5), why: "silent".into() });
     assert_eq!(bench.state.topology_at(before.version), Ok(before));
 }

@@ -98,14 +98,14 @@ fn a_candidate_that_restarts_ends_its_attempt_and_is_not_promoted_empty() {
         let begin = begin(&bench, 2);
         bench.done(begin);
         let phase = |bench: &Fixture| bench.state.topology().shards[&shard(1)].phase.clone();
-        let next_life = |bench: &mut Fixture, n: u8| {
-            let last = bench.life(n);
+        let next_incarnation = |bench: &mut Fixture, n: u8| {
+            let last = bench.incarnation(n);
             bench.done(Body::Register(register(n, 70 + u32::from(n), Some(last))));
         };
         let under_way = phase(&bench);
-        next_life(&mut bench, 3);
+        next_incarnation(&mut bench, 3);
         assert_eq!(phase(&bench), under_way, "another replica restarts");
-        next_life(&mut bench, 2);
+        next_incarnation(&mut bench, 2);
         assert_eq!(phase(&bench) == ShardPhase::Steady, ends, "level {level}");
         assert_eq!(last_event(&bench).contains("ended failover 1 of shard 1"), ends, "level {level}");
         let empty = Promote {
@@ -120,14 +120,14 @@ fn a_candidate_that_restarts_ends_its_attempt_and_is_not_promoted_empty() {
 }
 
 #[test]
-fn a_drained_node_stays_drained_over_its_lives_and_is_no_planned_candidate() {
+fn a_drained_node_stays_drained_over_its_incarnations_and_is_no_planned_candidate() {
     let mut bench = Fixture::cluster();
     let drain = |what| Body::Drain { node: node(2), what };
     bench.done(drain(Draining::Begins));
     assert!(matches!(bench.refused(planned(&bench, 2)), Rejection::NodeDrained { .. }));
-    let life = bench.life(2);
-    bench.done(Body::Dead { node: node(2), token: life.token });
-    bench.done(Body::Register(register(2, 77, Some(life))));
+    let incarnation = bench.incarnation(2);
+    bench.done(Body::Dead { node: node(2), token: incarnation.token });
+    bench.done(Body::Register(register(2, 77, Some(incarnation))));
     assert!(bench.state.topology().drained.contains(&node(2)));
     let bytes = bench.state.encode().expect("plain data");
     assert_eq!(State::decode(&bytes), Ok(bench.state.clone()));

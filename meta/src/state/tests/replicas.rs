@@ -59,8 +59,8 @@ fn an_outdated_replica_migration_is_rejected() {
         super::moving::begins(range(0, 99)),
     ];
     meanwhile.extend((1..=3).map(|n| Body::Drain { node: node(n), what: Draining::Begins }));
-    meanwhile.extend((1..=4).map(|n| Body::Dead { node: node(n), token: bench.life(n).token }));
-    meanwhile.extend((1..=4).map(|n| Body::Register(register(n, 99, Some(bench.life(n))))));
+    meanwhile.extend((1..=4).map(|n| Body::Dead { node: node(n), token: bench.incarnation(n).token }));
+    meanwhile.extend((1..=4).map(|n| Body::Register(register(n, 99, Some(bench.incarnation(n))))));
     for body in meanwhile {
         let mut bench = Fixture { state: bench.state.clone(), index: bench.index };
         bench.done(body.clone());

@@ -67,7 +67,7 @@ fn a_node_registers_after_an_incarnation_that_only_the_lost_group_knew() {
     let restore = loses_its_group(&mut bench);
     bench.done(restore);
     bench.done(next);
-    assert_eq!(bench.life(2).counter, 3);
+    assert_eq!(bench.incarnation(2).counter, 3);
 }
 
 #[test]

@@ -56,7 +56,7 @@ enum Refusal {
     #[error("its log cannot be read: {0}")]
     Log(#[from] FrameError),
     #[error("its directory cannot be read: {0}")]
-    Folder(#[from] std::io::Error),
+    Dir(#[from] std::io::Error),
     #[error("it cannot read what it is sent: {0}")]
     Effect(#[from] DecodeError),
     #[error("the backup does not fit into maxmemory ({limit} bytes): raise maxmemory, or add shards")]

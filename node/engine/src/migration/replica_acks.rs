@@ -76,7 +76,7 @@ mod tests {
     async fn floor_waits_for_the_replica(topology: Topology) {
         let core = crate::services::Services::bare(Env::real(), Config::default());
         let shard = topology.led_by(node(1)).expect("it leads");
-        let (lead, life) =
+        let (lead, incarnation) =
             (Lead { shard: shard.id, epoch: shard.epoch }, topology.nodes[&node(4)].incarnation);
         core.engine.replace_topology(Arc::new(topology));
         core.engine.log.open_epoch(lead.epoch);
@@ -84,7 +84,7 @@ mod tests {
         core.engine.log.set_wanted(LogWanted::Yes);
         let (last, replica) = (
             core.engine.log.last(),
-            core.engine.log.follow(node(4), life, FollowerOut::new(tokio::io::sink())),
+            core.engine.log.follow(node(4), incarnation, FollowerOut::new(tokio::io::sink())),
         );
         assert_eq!(replica.start_streaming(last), Ok(true));
         for batch in [last.batch.0, 0] {

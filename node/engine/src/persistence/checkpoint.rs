@@ -11,7 +11,7 @@ use crate::engine::flush;
 use crate::engine::offload::Offload;
 use crate::log::wal::State;
 use crate::log::wal::error::Safeguard;
-use crate::log::wal::folder::WalDir;
+use crate::log::wal::dir::WalDir;
 use crate::log::wal::format::{Manifest, FileName};
 use crate::log::wal::watermarks::{StreamPhase, SEGMENT_BYTES};
 use crate::log::{Drained, Frame, Kind};
@@ -50,8 +50,8 @@ pub(super) enum CheckpointError {
 }
 
 /// Writes a checkpoint, commits its manifest, and deletes obsolete files. Only one call may run at a time.
-pub(super) async fn write(core: &Arc<Persistence>, folder: &WalDir) -> Result<Manifest, CheckpointError> {
-    let written = attempt(core, folder).await;
+pub(super) async fn write(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, CheckpointError> {
+    let written = attempt(core, dir).await;
     if matches!(written, Err(CheckpointError::Io(_))) {
         // If this was the stream's first checkpoint, the retry needs none of the WAL written so far.
         core.engine.log.wal().change(|State { watermarks: ledger, .. }| {
@@ -60,16 +60,16 @@ pub(super) async fn write(core: &Arc<Persistence>, folder: &WalDir) -> Result<Ma
     }
     // After a failure the disk may be full, so keep no spare segments.
     let spares_max = if written.is_ok() { SPARES_MAX } else { 0 };
-    let (of, folder) = (Arc::clone(core), folder.clone());
-    if let Err(error) = core.engine.env.on_disk(move |_| delete_obsolete(&of, &folder, spares_max)).await {
+    let (of, dir) = (Arc::clone(core), dir.clone());
+    if let Err(error) = core.engine.env.on_disk(move |_| delete_obsolete(&of, &dir, spares_max)).await {
         tracing::debug!(%error, "old files stay until the next checkpoint");
     }
     written
 }
 
-async fn attempt(core: &Arc<Persistence>, folder: &WalDir) -> Result<Manifest, CheckpointError> {
+async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, CheckpointError> {
     let (journal, checkpoint) = (core.engine.log.wal(), core.engine.env.random.u64());
-    let (files, path) = (Arc::clone(&folder.files), folder.path(FileName::Checkpoint(checkpoint)));
+    let (files, path) = (Arc::clone(&dir.files), dir.path(FileName::Checkpoint(checkpoint)));
     let of = Arc::clone(core);
     let file = monitored_io(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
     let start = journal.change(|State { watermarks: ledger, .. }| {
@@ -104,9 +104,9 @@ async fn attempt(core: &Arc<Persistence>, folder: &WalDir) -> Result<Manifest, C
         }
     });
     logged.await?;
-    let folder = folder.clone();
+    let dir = dir.clone();
     let (manifest, confirmed) =
-        monitored_io(core, move || folder.commit(&manifest).map(|()| (manifest, folder.confirm()))).await?;
+        monitored_io(core, move || dir.commit(&manifest).map(|()| (manifest, dir.confirm()))).await?;
     journal.change(|State { watermarks: ledger, .. }| {
         (ledger.current.stream == stream).then(|| ledger.current.needed.set_manifest(&manifest))
     });
@@ -138,10 +138,10 @@ async fn monitored_io<T: Send + 'static>(
 
 /// Deletes obsolete files, except for segments under retention and up to `spares_max` segments for reuse.
 /// Blocking.
-pub(super) fn delete_obsolete(core: &Persistence, folder: &WalDir, spares_max: usize) -> io::Result<()> {
+pub(super) fn delete_obsolete(core: &Persistence, dir: &WalDir, spares_max: usize) -> io::Result<()> {
     let state = &core.engine.log.wal().state;
-    let mut needless = folder.obsolete_files(|| state.lock().watermarks.current.stream)?;
-    super::retention::retain_obsolete(core, folder, &mut needless)?;
+    let mut needless = dir.obsolete_files(|| state.lock().watermarks.current.stream)?;
+    super::retention::retain_obsolete(core, dir, &mut needless)?;
     {
         let history = &mut state.lock().watermarks.current;
         let own = |first| FileName::Segment { stream: history.stream, first };
@@ -149,7 +149,7 @@ pub(super) fn delete_obsolete(core: &Persistence, folder: &WalDir, spares_max: u
         let spares = needless.extract_if(own, |_, len| (SEGMENT_BYTES..2 * SEGMENT_BYTES).contains(len));
         history.spares = spares.take(spares_max).map(|(name, _)| name).collect();
     }
-    needless.into_keys().try_for_each(|name| folder.files.remove(&folder.path(name)))
+    needless.into_keys().try_for_each(|name| dir.files.remove(&dir.path(name)))
 }
 
 struct CheckpointWriter<'a> {

@@ -5,7 +5,7 @@
 //! also records a durable position. That file is never fsynced, because an older position is still true.
 
 use crate::engine::Engine;
-use crate::log::wal::folder::WalDir;
+use crate::log::wal::dir::WalDir;
 use crate::log::wal::format::{self, FileName, PADDED_BYTES};
 use capstan_proto::ids::{BatchNumber, Position, ShardId};
 use std::convert::Infallible;
@@ -20,19 +20,19 @@ const NAME: &str = "reached";
 type Reached = (Option<ShardId>, Position);
 
 /// Returns the highest recorded durable position of the WAL of `shard`, if known. Blocking.
-pub(super) fn reached(folder: &WalDir, shard: Option<ShardId>) -> Option<Position> {
-    record(folder, 0, shard)
+pub(super) fn reached(dir: &WalDir, shard: Option<ShardId>) -> Option<Position> {
+    record(dir, 0, shard)
 }
 
 /// Like [`reached`], but only if the node had no keys at that position, which a second, identical record
 /// indicates. Blocking.
-pub(super) fn was_empty(folder: &WalDir, shard: ShardId) -> Option<Position> {
-    reached(folder, Some(shard)).filter(|first| record(folder, PADDED_BYTES as u64, Some(shard)) == Some(*first))
+pub(super) fn was_empty(dir: &WalDir, shard: ShardId) -> Option<Position> {
+    reached(dir, Some(shard)).filter(|first| record(dir, PADDED_BYTES as u64, Some(shard)) == Some(*first))
 }
 
-fn record(folder: &WalDir, offset: u64, shard: Option<ShardId>) -> Option<Position> {
+fn record(dir: &WalDir, offset: u64, shard: Option<ShardId>) -> Option<Position> {
     let mut bytes = [0; PADDED_BYTES];
-    folder.files.read(&folder.root.with_file_name(NAME)).ok()?.read_at(&mut bytes, offset).ok()?;
+    dir.files.read(&dir.root.with_file_name(NAME)).ok()?.read_at(&mut bytes, offset).ok()?;
     format::unpad::<Reached>(&bytes).filter(|reached| reached.0 == shard).map(|reached| reached.1)
 }
 
@@ -49,15 +49,15 @@ fn durable(core: &Engine) -> Option<(u64, Reached)> {
 }
 
 /// Fsyncs the sync mark, and records the current durable position.
-pub(super) async fn persist(core: &Engine, folder: &WalDir) -> io::Result<()> {
-    let (Some((_, reached)), folder) = (durable(core), folder.clone()) else { return Ok(()) };
+pub(super) async fn persist(core: &Engine, dir: &WalDir) -> io::Result<()> {
+    let (Some((_, reached)), dir) = (durable(core), dir.clone()) else { return Ok(()) };
     // A simulated node has no directory on the real file system.
     let is_real = !core.env.disk.inline();
     let is_empty = !core.has_keys() && core.log.last() == reached.1;
     let attest = move || {
-        folder.files.read(&folder.path(FileName::Mark))?.sync()?;
+        dir.files.read(&dir.path(FileName::Mark))?.sync()?;
         if is_real {
-            let path = folder.root.with_file_name(NAME);
+            let path = dir.root.with_file_name(NAME);
             let mut file =
                 std::fs::File::options().write(true).create(true).truncate(false).mode(0o640).open(path)?;
             let first = format::pad(&reached)?;
@@ -71,13 +71,13 @@ pub(super) async fn persist(core: &Engine, folder: &WalDir) -> io::Result<()> {
 
 /// Records the durable position whenever it has changed. Errors are ignored, because the WAL's own I/O
 /// detects a failed disk.
-pub(super) async fn run(core: &Engine, folder: &WalDir) -> Infallible {
+pub(super) async fn run(core: &Engine, dir: &WalDir) -> Infallible {
     let mut attested = None;
     loop {
         core.log.wal().until(|journal| journal.is_on().then_some(())).await;
         tokio::time::sleep(RECORD_INTERVAL).await;
         let now = durable(core);
-        if now != attested && persist(core, folder).await.is_ok() {
+        if now != attested && persist(core, dir).await.is_ok() {
             attested = now;
         }
     }

@@ -9,7 +9,7 @@
 use crate::engine::group_binding::Adoption;
 use crate::view::saved::{self, Saved};
 use capstan_proto::codec::{self, CodecError};
-use capstan_proto::env::{Env, FolderLock};
+use capstan_proto::env::{Env, DirLock};
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
 use capstan_proto::topology::{ProcessPlace, Topology};
 use serde::{Deserialize, Serialize};
@@ -108,7 +108,7 @@ pub enum DataDirError {
 pub struct DataDir {
     env: Env,
     dir: Option<PathBuf>,
-    lock: Option<Arc<dyn FolderLock>>,
+    lock: Option<Arc<dyn DirLock>>,
 }
 
 impl std::fmt::Debug for DataDir {
@@ -124,7 +124,7 @@ impl DataDir {
             return Ok(Self { env: env.clone(), dir: None, lock: None });
         }
         let dir = PathBuf::from(dir);
-        let lock = env.disk.lock_folder(&dir).map_err(|error| match error.kind() {
+        let lock = env.disk.lock_dir(&dir).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => DataDirError::InUse(dir.clone()),
             _ => DataDirError::Io { path: dir.clone(), error },
         })?;
@@ -280,20 +280,20 @@ mod tests {
     fn identity_survives_reopening_the_data_dir() {
         let env = env();
         let first = DataDir::open(&env, "/data").expect("free").identity().expect("fresh");
-        let folder = DataDir::open(&env, "/data").expect("free again");
-        assert_eq!(folder.identity().expect("kept").node, first.node);
+        let dir = DataDir::open(&env, "/data").expect("free again");
+        assert_eq!(dir.identity().expect("kept").node, first.node);
         let mut topology = Topology::default();
         topology.group = Some(GroupId([1; 16]));
-        folder.save_cluster_state(&topology).expect("written");
-        assert_eq!(folder.cluster_state().expect("whole").map(|saved| saved.topology), Some(topology));
+        dir.save_cluster_state(&topology).expect("written");
+        assert_eq!(dir.cluster_state().expect("whole").map(|saved| saved.topology), Some(topology));
     }
 
     #[test]
     fn unreadable_cached_cluster_state_is_ignored() {
         let env = env();
-        let folder = DataDir::open(&env, "/data").expect("free");
+        let dir = DataDir::open(&env, "/data").expect("free");
         let path = Path::new("/data/cluster-state");
-        folder.save_cluster_state(&Topology::default()).expect("written");
+        dir.save_cluster_state(&Topology::default()).expect("written");
         let whole = env.disk.read(path).expect("readable").expect("written");
         let newer = |version: u8| {
             let mut bytes = vec![version, 1, 2, 3];
@@ -302,12 +302,12 @@ mod tests {
         };
         for bytes in [whole[1..].to_vec(), Vec::new(), newer(2), newer(99)] {
             env.disk.replace(path, &bytes).expect("written");
-            assert_eq!(folder.cluster_state().expect("no error"), None, "{bytes:?}");
+            assert_eq!(dir.cluster_state().expect("no error"), None, "{bytes:?}");
         }
     }
 
     #[test]
-    fn a_folder_is_used_by_one_process_at_a_time() {
+    fn a_dir_is_used_by_one_process_at_a_time() {
         let env = env();
         let held = DataDir::open(&env, "/data").expect("free");
         assert!(matches!(DataDir::open(&env, "/data"), Err(DataDirError::InUse(_))));
@@ -317,8 +317,8 @@ mod tests {
     #[test]
     fn any_damage_to_the_identity_is_an_error_naming_the_file() {
         let env = env();
-        let folder = DataDir::open(&env, "/data").expect("free");
-        folder.identity().expect("fresh");
+        let dir = DataDir::open(&env, "/data").expect("free");
+        dir.identity().expect("fresh");
         let path = Path::new("/data/identity");
         let whole = env.disk.read(path).expect("readable").expect("written");
         let mut damaged: Vec<Vec<u8>> = (0..whole.len()).map(|length| whole[..length].to_vec()).collect();
@@ -329,29 +329,29 @@ mod tests {
         }));
         for bytes in damaged {
             env.disk.replace(path, &bytes).expect("written");
-            let error = folder.identity().expect_err("damaged");
+            let error = dir.identity().expect_err("damaged");
             assert!(error.to_string().contains("/data/identity is damaged"), "{error}");
         }
     }
 
     #[test]
     fn unconfirmed_registration_is_recognized_later() {
-        let life = |counter| Incarnation { counter, token: SpawnToken([counter as u8; 16]) };
+        let incarnation = |counter| Incarnation { counter, token: SpawnToken([counter as u8; 16]) };
         let mut identity = Identity::new(NodeId([1; 20]));
-        identity.registered(GroupId([1; 16]), life(1));
-        identity.attempt(life(2).token);
-        identity.attempt(life(3).token);
-        assert!(!identity.learn(life(9)), "a stranger's life");
-        assert_eq!(identity.last, Some(life(1)));
-        assert!(identity.learn(life(2)));
-        assert_eq!(identity.last, Some(life(2)));
+        identity.registered(GroupId([1; 16]), incarnation(1));
+        identity.attempt(incarnation(2).token);
+        identity.attempt(incarnation(3).token);
+        assert!(!identity.learn(incarnation(9)), "a stranger's life");
+        assert_eq!(identity.last, Some(incarnation(1)));
+        assert!(identity.learn(incarnation(2)));
+        assert_eq!(identity.last, Some(incarnation(2)));
         (10..200).for_each(|n| identity.attempt(SpawnToken([n; 16])));
         assert_eq!(identity.attempts.len(), ATTEMPTS_MAX);
     }
 
     #[test]
     fn place_without_a_data_dir_proves_nothing() {
-        let folder = DataDir::open(&env(), "").expect("no folder is fine");
-        assert!(!folder.place().proves_end_of(&folder.place()));
+        let dir = DataDir::open(&env(), "").expect("no folder is fine");
+        assert!(!dir.place().proves_end_of(&dir.place()));
     }
 }

@@ -40,8 +40,8 @@ fn inspect_dir(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
     let mut all = Vec::new();
     let mut report =
         |about: &str, verdict, text: String| all.push(Finding { about: about.to_owned(), verdict, text });
-    let folder = DataDir::unlocked(env, dir);
-    match folder.load_identity() {
+    let data_dir = DataDir::unlocked(env, dir);
+    match data_dir.load_identity() {
         Ok(Some(it)) => {
             let place = it.group.map_or("in no cluster".to_owned(), |group| format!("of group {group}"));
             report("identity", Verdict::Sound, format!("node {}, {place}", it.node));
@@ -52,12 +52,12 @@ fn inspect_dir(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
         Ok(None) => {}
         Err(why) => report("identity", Verdict::Damaged, why.to_string()),
     }
-    match folder.adoption() {
+    match data_dir.adoption() {
         Ok(Some(it)) => report("adoption", Verdict::Sound, format!("by group {} at {}", it.group, it.servers)),
         Ok(None) => {}
         Err(why) => report("adoption", Verdict::Damaged, why.to_string()),
     }
-    match folder.cluster_state() {
+    match data_dir.cluster_state() {
         Ok(Some(saved)) => {
             report("cluster-state", Verdict::Sound, format!("version {}", saved.topology.version))
         }
@@ -80,17 +80,17 @@ fn inspect_dir(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
 /// Inspects a data directory, an entry in one, or a Redis file or directory. Returns the findings and the
 /// directory to which their names are relative.
 pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
-    let (is_folder, path) = (path.metadata()?.is_dir(), std::path::absolute(path)?);
+    let (is_dir, path) = (path.metadata()?.is_dir(), std::path::absolute(path)?);
     let above = path.parent().unwrap_or(&path);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let within = if is_folder { sources::names(&path)? } else { BTreeSet::new() };
+    let within = if is_dir { sources::names(&path)? } else { BTreeSet::new() };
     let part = |dir: &Path, about: &str| {
         Ok((dir.to_owned(), inspect_dir(env, dir)?.into_iter().filter(|it| it.about == about).collect()))
     };
     // The files of a WAL, and the files in a Redis manifest, can only be checked together.
     match &*name {
         "data" if within.iter().any(|name| persistence::is_own_name(name)) => part(above, "data"),
-        _ if is_folder && !within.iter().any(|name| name.ends_with(".manifest")) => {
+        _ if is_dir && !within.iter().any(|name| name.ends_with(".manifest")) => {
             Ok((path.clone(), inspect_dir(env, &path)?))
         }
         "identity" | "adoption" | "cluster-state" | "users" | libraries::NAME => part(above, &name),

@@ -8,7 +8,7 @@ use super::{Persistence, aside, high_water_mark, watchdog};
 use crate::config::Key;
 use crate::engine::offload::Offload;
 use crate::engine::stopping::SHUTDOWN_GRACE;
-use crate::log::wal::folder::WalDir;
+use crate::log::wal::dir::WalDir;
 use crate::log::wal::watermarks::{StreamPhase, Watermarks, FsyncPolicy};
 use crate::log::wal::{Job, State, file_check};
 use capstan_proto::env::BootInstant;
@@ -79,16 +79,16 @@ impl Drop for StopThreadsOnDrop {
     }
 }
 
-pub(super) fn start(core: &Arc<Persistence>, folder: WalDir) {
+pub(super) fn start(core: &Arc<Persistence>, dir: WalDir) {
     let tended = StopThreadsOnDrop(Arc::clone(core));
     *core.maintenance_task.lock() = Some(core.engine.spawn(async move {
         tokio::select! {
             biased;
             never = run_disk_jobs(&tended.0) => match never {},
             never = monitor_disk(&tended.0) => match never {},
-            never = high_water_mark::run(&tended.0.engine, &folder) => match never {},
+            never = high_water_mark::run(&tended.0.engine, &dir) => match never {},
             never = aside::review_periodically(&tended.0) => match never {},
-            () = checkpoints(&tended.0, &folder) => {}
+            () = checkpoints(&tended.0, &dir) => {}
         }
         drop(tended);
     }));
@@ -324,11 +324,11 @@ fn is_due(ledger: &Watermarks, last: &Checkpoints, (percentage, size_min): (u64,
 }
 
 /// Writes checkpoints when they are due. At shutdown, makes all data durable and returns.
-async fn checkpoints(core: &Arc<Persistence>, folder: &WalDir) {
+async fn checkpoints(core: &Arc<Persistence>, dir: &WalDir) {
     let (journal, mut alarm) = (core.engine.log.wal(), core.engine.log.wal().alarm.subscribe());
     let check_files = || {
-        let (of, folder) = (Arc::clone(core), folder.clone());
-        Offload::of(&core.engine.env).run(move || file_check::verify(of.engine.log.wal(), &folder))
+        let (of, dir) = (Arc::clone(core), dir.clone());
+        Offload::of(&core.engine.env).run(move || file_check::verify(of.engine.log.wal(), &dir))
     };
     let mut called = core.engine.now();
     while !core.close_requested.swap(false, Relaxed) {
@@ -342,15 +342,15 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &WalDir) {
         );
         let last = *core.checkpoints.lock();
         if is_due(&journal.state.lock().watermarks, &last, limits, core.engine.now()) {
-            run_checkpoint(core, folder).await;
+            run_checkpoint(core, dir).await;
         } else {
             next_check(core, &mut alarm).await;
         }
     }
     check_files().await;
-    make_durable(core, folder).await;
+    make_durable(core, dir).await;
     // A failure is harmless, because the previous high-water mark is still valid.
-    let _ = high_water_mark::persist(&core.engine, folder).await;
+    let _ = high_water_mark::persist(&core.engine, dir).await;
 }
 
 /// Makes all data durable at shutdown: with an fsync, and with a checkpoint if there is none or the WAL is
@@ -358,14 +358,14 @@ async fn checkpoints(core: &Arc<Persistence>, folder: &WalDir) {
 ///
 /// The WAL history may end at any step, because the WAL is still being switched or an fsync fails. Memory
 /// then has the only copy, so this retries.
-pub(super) async fn make_durable(core: &Arc<Persistence>, folder: &WalDir) {
+pub(super) async fn make_durable(core: &Arc<Persistence>, dir: &WalDir) {
     let journal = core.engine.log.wal();
     for _ in 0..SHUTDOWN_ATTEMPTS_MAX {
         until_switched_on(core).await;
         let grown = journal.state.lock().watermarks.current.bytes_since_checkpoint;
         let is_long = grown > SHUTDOWN_CHECKPOINT_BYTES.max(core.checkpoints.lock().bytes);
         let is_due = journal.is_on() && (journal.durable().is_none() || is_long);
-        let has_failed = is_due && !run_checkpoint(core, folder).await;
+        let has_failed = is_due && !run_checkpoint(core, dir).await;
         journal.until(|journal| journal.state.lock().watermarks.is_settled().then_some(())).await;
         if has_failed || !is_wal_configured(core) || journal.durable().is_some() {
             return;
@@ -379,10 +379,10 @@ async fn until_switched_on(core: &Persistence) {
 }
 
 /// Writes a checkpoint and records the outcome. Returns `false` after an I/O error.
-async fn run_checkpoint(core: &Arc<Persistence>, folder: &WalDir) -> bool {
+async fn run_checkpoint(core: &Arc<Persistence>, wal_dir: &WalDir) -> bool {
     let (began, keys) = (core.engine.now(), core.engine.lanes.by_database().iter().map(|it| it.keys).sum());
     core.checkpoints.lock().under_way = Some(Progress::new(keys, began));
-    let written = checkpoint::write(core, folder).await;
+    let written = checkpoint::write(core, wal_dir).await;
     let (ended, mut last) = (core.engine.now(), *core.checkpoints.lock());
     let (took, has_failed) = (ended.since(began), matches!(written, Err(CheckpointError::Io(_))));
     match written {
@@ -395,7 +395,7 @@ async fn run_checkpoint(core: &Arc<Persistence>, folder: &WalDir) -> bool {
         Err(CheckpointError::Io(error)) => {
             last.failures = last.failures.saturating_add(1);
             if last.failures.is_power_of_two() {
-                tracing::warn!(%error, dir = %folder.root.display(), tries = last.failures, "no checkpoint was written");
+                tracing::warn!(%error, dir = %wal_dir.root.display(), tries = last.failures, "no checkpoint was written");
             }
             let mut state = core.engine.log.wal().state.lock();
             state.checkpointing.failure = (state.watermarks.phase == StreamPhase::AwaitingCheckpoint).then(|| error.to_string());

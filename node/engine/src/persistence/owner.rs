@@ -5,7 +5,7 @@
 
 use super::{Persistence, identity};
 use crate::config::Key;
-use crate::log::wal::folder::WalDir;
+use crate::log::wal::dir::WalDir;
 use capstan_proto::ids::ShardId;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ const POLLS_PER_LOG: u64 = 240;
 /// Returns the shard whose data is in the directory, if the identity file is missing. Read errors give
 /// `None`, because startup reports them later. Blocking.
 fn ownerless(core: &Persistence) -> Option<ShardId> {
-    let (folder, dir) =
+    let (wal_dir, dir) =
         (WalDir::of(&core.engine.env, &core.engine.config)?, core.engine.config.text(Key::Dir));
     let identity = identity::DataDir::unlocked(&core.engine.env, Path::new(&*dir)).load_identity().ok()?;
-    identity.is_none().then(|| folder.manifest(&folder.list().ok()?).ok()??.shard)?
+    identity.is_none().then(|| wal_dir.manifest(&wal_dir.list().ok()?).ok()??.shard)?
 }
 
 /// Returns when the node may start. Until then it changes no file, does not register, and answers clients with LOADING.

@@ -3,7 +3,7 @@
 
 use crate::log::Frame;
 use crate::log::wal::error::{Damage, DiskError};
-use crate::log::wal::folder::{WalDir, Listing};
+use crate::log::wal::dir::{WalDir, Listing};
 use crate::log::wal::format::{END_MARKER, FILE_HEADER_BYTES, FileName};
 use crate::store::frame::{FRAME_HEADER_BYTES, Head};
 use bytes::{Buf, Bytes};
@@ -28,14 +28,14 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn open(folder: &WalDir, listing: &Listing, name: FileName) -> Result<Self, DiskError> {
-        let len = *listing.get(&name).ok_or_else(|| folder.damage(name, "the file is missing"))?;
-        Self::at(folder, folder.path(name), name, len)
+    pub(super) fn open(dir: &WalDir, listing: &Listing, name: FileName) -> Result<Self, DiskError> {
+        let len = *listing.get(&name).ok_or_else(|| dir.damage(name, "the file is missing"))?;
+        Self::at(dir, dir.path(name), name, len)
     }
 
     /// Opens the file at `path`, which was written as `name` and may have been renamed since.
-    pub(super) fn at(folder: &WalDir, path: PathBuf, name: FileName, len: u64) -> Result<Self, DiskError> {
-        let file = folder.files.read(&path).map_err(|error| DiskError::Io { path: path.clone(), error })?;
+    pub(super) fn at(dir: &WalDir, path: PathBuf, name: FileName, len: u64) -> Result<Self, DiskError> {
+        let file = dir.files.read(&path).map_err(|error| DiskError::Io { path: path.clone(), error })?;
         let mut reader = Self { file, name, path, len, at: 0, next: 0, ahead: Bytes::new() };
         reader.fill(FILE_HEADER_BYTES)?;
         if !reader.ahead.starts_with(&name.header()) {

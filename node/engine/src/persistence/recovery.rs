@@ -11,7 +11,7 @@ use crate::log::Frame;
 use crate::log::ring::Ring;
 use crate::log::wal::error::{Safeguard, Damage, DiskError, LAST_RESORT};
 use crate::log::wal::file_check::NeededFiles;
-use crate::log::wal::folder::{WalDir, Listing};
+use crate::log::wal::dir::{WalDir, Listing};
 use crate::log::wal::format::{Manifest, SyncMark, FileName, Promise, CheckpointTotals};
 use crate::store::replay;
 use capstan_proto::env::RealFiles;
@@ -65,14 +65,14 @@ impl Recovered {
 /// Checks the checkpoint and WAL in the data directory `dir` as a start would, without changing them. Returns
 /// `None` if there is no data.
 pub fn verify(dir: &Path) -> Result<Option<Recovered>, DiskError> {
-    let Some(found) = StoredLog::in_folder(&WalDir::within(Arc::new(RealFiles), dir))? else { return Ok(None) };
+    let Some(found) = StoredLog::in_dir(&WalDir::within(Arc::new(RealFiles), dir))? else { return Ok(None) };
     let check = |frame: &Frame| replay::check(frame).map_err(|why| found.load_error(why));
     found.read(RecoveryMode::Strict, &mut found.ring(0), check).map(Some)
 }
 
 /// The checkpoint and WAL files in a directory that has a manifest.
 pub(super) struct StoredLog {
-    folder: WalDir,
+    dir: WalDir,
     listing: Listing,
     pub(crate) manifest: Manifest,
     mark: Option<SyncMark>,
@@ -83,22 +83,22 @@ pub(super) struct StoredLog {
 }
 
 impl StoredLog {
-    pub(super) fn in_folder(folder: &WalDir) -> Result<Option<Self>, DiskError> {
-        let listing = folder.list()?;
-        let Some(manifest) = folder.manifest(&listing)? else {
+    pub(super) fn in_dir(wal_dir: &WalDir) -> Result<Option<Self>, DiskError> {
+        let listing = wal_dir.list()?;
+        let Some(manifest) = wal_dir.manifest(&listing)? else {
             if !listing.is_empty() {
-                tracing::warn!(dir = %folder.root.display(), "no first checkpoint was ever finished here: there is no data");
+                tracing::warn!(dir = %wal_dir.root.display(), "no first checkpoint was ever finished here: there is no data");
             }
             return Ok(None);
         };
-        let mark = folder.read(&listing, FileName::Mark)?.and_then(|bytes| SyncMark::parse(&bytes));
+        let mark = wal_dir.read(&listing, FileName::Mark)?.and_then(|bytes| SyncMark::parse(&bytes));
         if mark.is_none() {
-            let path = folder.path(FileName::Mark);
+            let path = wal_dir.path(FileName::Mark);
             tracing::warn!(path = %path.display(), "missing or damaged: cannot verify that the end of the log is intact");
         }
         let mark = mark.filter(|mark| mark.stream == manifest.stream);
         Ok(Some(Self {
-            folder: folder.clone(),
+            dir: wal_dir.clone(),
             listing,
             manifest,
             mark,
@@ -108,7 +108,7 @@ impl StoredLog {
     }
 
     pub(super) fn load_error(&self, why: impl std::fmt::Display) -> DiskError {
-        DiskError::Refused(format!("the data in {} is not loaded: {why}", self.folder.root.display()))
+        DiskError::Refused(format!("the data in {} is not loaded: {why}", self.dir.root.display()))
     }
 
     fn segment(&self, first: u64) -> FileName {
@@ -135,7 +135,7 @@ impl StoredLog {
     pub(super) fn last(&self) -> u64 {
         let from = self.manifest.from.batch.0;
         let Some((&name, _)) = self.segments_after(from).last() else { return from };
-        let mut reader = Reader::open(&self.folder, &self.listing, name).ok();
+        let mut reader = Reader::open(&self.dir, &self.listing, name).ok();
         let last = std::iter::from_fn(|| reader.as_mut()?.next().ok()?).last();
         last.map_or(self.manifest.first_of(name).map_or(from, |first| first - 1), |frame| frame.number())
     }
@@ -156,7 +156,7 @@ impl StoredLog {
         let batch = BatchNumber(self.manifest.first_of(name)?.checked_sub(1)?);
         let epoch = starts.iter().rfind(|start| start.first <= batch).map(|start| start.epoch);
         ring.start_over(Position { epoch: epoch.unwrap_or_default(), batch }, starts);
-        let mut reader = Reader::open(&self.folder, &self.listing, name).ok()?;
+        let mut reader = Reader::open(&self.dir, &self.listing, name).ok()?;
         while ring.last() != self.manifest.from {
             ring.append(reader.next().ok()??).ok()?;
         }
@@ -172,7 +172,7 @@ impl StoredLog {
     ) -> Result<Recovered, DiskError> {
         let Manifest { shard, from, keys, .. } = self.manifest;
         let mut pieces =
-            Reader::open(&self.folder, &self.listing, FileName::Checkpoint(self.manifest.checkpoint))?;
+            Reader::open(&self.dir, &self.listing, FileName::Checkpoint(self.manifest.checkpoint))?;
         let (mut piece, mut tally, mut segment, mut bytes) = (pieces.next()?, CheckpointTotals::default(), None, 0);
         let cut = loop {
             while let Some(due) = piece.take_if(|piece| piece.number() <= ring.last().batch.0) {
@@ -197,9 +197,9 @@ impl StoredLog {
                 format!("its {} pieces do not match the {} in the manifest", tally.pieces, self.manifest.tally.pieces);
             return Err(pieces.damage(why).into());
         }
-        let boot = self.folder.files.boot(&self.folder.root);
+        let boot = self.dir.files.boot(&self.dir.root);
         let vouched = self.mark.as_ref().is_some_and(|mark| mark.covers_all_acked(boot.as_ref()));
-        let reached = high_water_mark::reached(&self.folder, shard).filter(|reached| *reached > position);
+        let reached = high_water_mark::reached(&self.dir, shard).filter(|reached| *reached > position);
         if let Some(reached) = reached {
             tracing::warn!(%position, %reached, "the log is shorter than it once was: it was cut, or is an older copy");
         }
@@ -217,7 +217,7 @@ impl StoredLog {
         // from that number on.
         let begins = self.listing.contains_key(&name);
         if begins {
-            *segment = Some(Reader::open(&self.folder, &self.listing, name)?);
+            *segment = Some(Reader::open(&self.dir, &self.listing, name)?);
         }
         if let Some(reader) = segment
             && let Some(batch) = reader.next()?
@@ -235,7 +235,7 @@ impl StoredLog {
         }
         Err(DiskError::from(match segment {
             Some(reader) => reader.damage(format!("the next batch is neither here nor in {name}")),
-            None => self.folder.damage(name, "the file is missing"),
+            None => self.dir.damage(name, "the file is missing"),
         }))
     }
 
@@ -257,14 +257,14 @@ impl StoredLog {
 
     /// Durably truncates the WAL after batch `last`, so that new batches can follow it.
     pub(super) fn truncate_after(&self, last: u64) -> io::Result<()> {
-        let (folder, files, is_loss) = (&self.folder, &self.folder.files, last < self.synced());
+        let (dir, files, is_loss) = (&self.dir, &self.dir.files, last < self.synced());
         for (name, part) in self.unsynced.take().into_iter().filter(|_| Safeguard::SyncInherited.is_enabled()) {
-            folder.write_again(name, part)?;
+            dir.write_again(name, part)?;
         }
-        for path in self.segments_after(last).map(|(name, _)| folder.path(*name)) {
+        for path in self.segments_after(last).map(|(name, _)| dir.path(*name)) {
             if is_loss { files.rename(&path, &path.with_extension("cut")) } else { files.remove(&path) }?;
         }
-        folder.sync()?;
+        dir.sync()?;
         if is_loss { self.mark_incomplete(last) } else { Ok(()) }
     }
 
@@ -272,7 +272,7 @@ impl StoredLog {
     /// after it.
     pub(super) fn mark_incomplete(&self, batch: u64) -> io::Result<()> {
         let mark = SyncMark { stream: self.manifest.stream, batch, promise: Promise::Nothing, boot: None };
-        let file = self.folder.files.write(&self.folder.path(FileName::Mark))?;
+        let file = self.dir.files.write(&self.dir.path(FileName::Mark))?;
         file.write_at(&mut [IoSlice::new(&mark.to_bytes()?)], 0)?;
         file.sync()
     }

@@ -7,7 +7,7 @@
 
 use super::Persistence;
 use super::reading::Reader;
-use crate::log::wal::folder::{WalDir, Listing};
+use crate::log::wal::dir::{WalDir, Listing};
 use crate::log::wal::format::FileName;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{Incarnation, NodeId, Version};
@@ -40,9 +40,9 @@ impl Segment {
         FileName::Segment { stream: self.stream, first: self.first }
     }
 
-    fn path(&self, folder: &WalDir) -> PathBuf {
-        let kept = |since: UnixMs| folder.root.join(format!("kept-{}-{}", since.0, self.name()));
-        self.since.map_or_else(|| folder.path(self.name()), kept)
+    fn path(&self, dir: &WalDir) -> PathBuf {
+        let kept = |since: UnixMs| dir.root.join(format!("kept-{}-{}", since.0, self.name()));
+        self.since.map_or_else(|| dir.path(self.name()), kept)
     }
 
     fn parse(name: &str, len: u64) -> Option<Self> {
@@ -55,15 +55,15 @@ impl Segment {
     }
 }
 
-fn label(folder: &WalDir, (stream, shard): (u64, ShardId)) -> PathBuf {
-    folder.root.join(format!("stream-{stream:016x}-{shard}"))
+fn label(dir: &WalDir, (stream, shard): (u64, ShardId)) -> PathBuf {
+    dir.root.join(format!("stream-{stream:016x}-{shard}"))
 }
 
 /// Returns all segments, sorted, and the shard of each labelled stream. Blocking.
-fn list(core: &Persistence, folder: &WalDir) -> io::Result<(Vec<Segment>, BTreeMap<u64, ShardId>)> {
+fn list(core: &Persistence, dir: &WalDir) -> io::Result<(Vec<Segment>, BTreeMap<u64, ShardId>)> {
     // A file that is renamed during the listing might appear under neither name.
     let _alone = core.retention_lock.lock();
-    let files = folder.files.list(&folder.root)?;
+    let files = dir.files.list(&dir.root)?;
     let mut segments = Vec::from_iter(files.iter().filter_map(|(name, len)| Segment::parse(name, *len)));
     segments.sort();
     let labels = files.iter().filter_map(|(name, _)| {
@@ -75,14 +75,14 @@ fn list(core: &Persistence, folder: &WalDir) -> io::Result<(Vec<Segment>, BTreeM
 
 /// Retains the segments in `obsolete` that belong to a labelled stream, and removes them from that list.
 /// Blocking.
-pub(super) fn retain_obsolete(core: &Persistence, folder: &WalDir, obsolete: &mut Listing) -> io::Result<()> {
-    let ((mut segments, labels), since) = (list(core, folder)?, Some(core.engine.wall_time()));
+pub(super) fn retain_obsolete(core: &Persistence, dir: &WalDir, obsolete: &mut Listing) -> io::Result<()> {
+    let ((mut segments, labels), since) = (list(core, dir)?, Some(core.engine.wall_time()));
     segments.retain(|it| {
         it.since.is_none() && labels.contains_key(&it.stream) && obsolete.contains_key(&it.name())
     });
     for segment in segments {
         let _alone = core.retention_lock.lock();
-        match folder.files.rename(&segment.path(folder), &Segment { since, ..segment }.path(folder)) {
+        match dir.files.rename(&segment.path(dir), &Segment { since, ..segment }.path(dir)) {
             Ok(()) => _ = obsolete.remove(&segment.name()),
             Err(error) => tracing::warn!(%error, segment = %segment.name(), "a part of the log is not kept"),
         }
@@ -118,17 +118,17 @@ impl Limits {
 
 /// Deletes the segments beyond the limits, and labels the stream that is being written. Blocking.
 fn enforce_limits(core: &Persistence, limits: Limits) -> io::Result<()> {
-    let Some(folder) = WalDir::of(&core.engine.env, &core.engine.config) else { return Ok(()) };
+    let Some(dir) = WalDir::of(&core.engine.env, &core.engine.config) else { return Ok(()) };
     let (journal, files, now, is_on) =
-        (core.engine.log.wal(), &folder.files, core.engine.wall_time(), limits.age_ms > 0);
+        (core.engine.log.wal(), &dir.files, core.engine.wall_time(), limits.age_ms > 0);
     let own = {
         let ledger = &journal.state.lock().watermarks;
         ledger.shard.filter(|_| is_on && journal.is_on()).map(|shard| (ledger.current.stream, shard))
     };
-    let (segments, labels) = list(core, &folder)?;
-    let surplus = limits.surplus(&segments, files.room(&folder.root).unwrap_or(u64::MAX), now);
+    let (segments, labels) = list(core, &dir)?;
+    let surplus = limits.surplus(&segments, files.room(&dir.root).unwrap_or(u64::MAX), now);
     // A segment that cannot be removed must not stop the other steps, so errors are returned at the end.
-    let removed = Vec::from_iter(surplus.iter().map(|segment| files.remove(&segment.path(&folder))));
+    let removed = Vec::from_iter(surplus.iter().map(|segment| files.remove(&segment.path(&dir))));
     if surplus.last().is_some_and(|segment| !limits.is_expired(segment, now)) {
         tracing::warn!(
             segments = surplus.len(),
@@ -136,11 +136,11 @@ fn enforce_limits(core: &Persistence, limits: Limits) -> io::Result<()> {
         );
     }
     if let Some(own) = own.filter(|(stream, _)| !labels.contains_key(stream)) {
-        files.write(&label(&folder, own)).and_then(|_| folder.sync())?;
+        files.write(&label(&dir, own)).and_then(|_| dir.sync())?;
     }
     let is_used =
         |it: &(u64, ShardId)| Some(*it) == own || is_on && segments.iter().any(|of| of.stream == it.0);
-    labels.into_iter().filter(|it| !is_used(it)).try_for_each(|it| files.remove(&label(&folder, it)))?;
+    labels.into_iter().filter(|it| !is_used(it)).try_for_each(|it| files.remove(&label(&dir, it)))?;
     removed.into_iter().collect()
 }
 
@@ -187,10 +187,10 @@ pub(crate) fn read(core: &Persistence, shard: ShardId, from: Position) -> io::Re
 }
 
 fn read_once(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(Vec<u8>, Option<u64>)> {
-    let Some(folder) = WalDir::of(&core.engine.env, &core.engine.config) else {
+    let Some(dir) = WalDir::of(&core.engine.env, &core.engine.config) else {
         return Ok((Vec::new(), None));
     };
-    let (mut segments, labels) = list(core, &folder)?;
+    let (mut segments, labels) = list(core, &dir)?;
     segments.retain(|segment| labels.get(&segment.stream) == Some(&shard));
     segments.sort_by_key(|segment| segment.first);
     let (before, behind) =
@@ -200,7 +200,7 @@ fn read_once(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(
     lasts.extend(before.iter().map(|segment| (segment.stream, segment)));
     let mut lasts = Vec::from_iter(lasts.into_values());
     lasts.sort_by_key(|segment| segment.first);
-    let open = |it: &Segment| Reader::at(&folder, it.path(&folder), it.name(), it.len).ok();
+    let open = |it: &Segment| Reader::at(&dir, it.path(&dir), it.name(), it.len).ok();
     let found = lasts.into_iter().rev().filter_map(open).find_map(|reader| frames(reader, from));
     Ok((found.unwrap_or_default(), behind.first().map(|segment| segment.first)))
 }

@@ -27,7 +27,7 @@ const FINAL_DUMP_STALL_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
     #[error("SAVE is not possible: this node has no data directory. Start it with --dir")]
-    NoFolder,
+    NoDir,
     #[error("SAVE is not possible: this node has not read its data yet")]
     Loading,
     /// Another dump is being written.
@@ -114,7 +114,7 @@ impl SavePermit {
     }
 
     fn with(core: &Persistence, alone: OwnedMutexGuard<()>) -> Result<Self, SaveError> {
-        let path = path(core).ok_or(SaveError::NoFolder)?;
+        let path = path(core).ok_or(SaveError::NoDir)?;
         let mut book = core.saves.state.lock();
         let shared = core.me.upgrade().filter(|_| book.saved.is_some()).ok_or(SaveError::Loading)?;
         let keys_in_all = core.engine.lanes.by_database().iter().map(|database| database.keys).sum();

@@ -13,7 +13,7 @@
 use super::Persistence;
 use super::aside::{self, Origin};
 use super::recovery::StoredLog;
-use crate::log::wal::folder::WalDir;
+use crate::log::wal::dir::WalDir;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering::Relaxed;
 type End = (u64, u64);
 
 fn end_on_disk(core: &Persistence) -> Option<End> {
-    let found = StoredLog::in_folder(&WalDir::of(&core.engine.env, &core.engine.config)?).transpose()?;
+    let found = StoredLog::in_dir(&WalDir::of(&core.engine.env, &core.engine.config)?).transpose()?;
     Some(found.map_or((0, 0), |found| (found.manifest.stream, found.last())))
 }
 

@@ -12,7 +12,7 @@ use crate::config::{Key, Mode};
 use crate::engine::offload::Offload;
 use crate::log::ring::Ring;
 use crate::log::wal::error::DiskError;
-use crate::log::wal::folder::WalDir;
+use crate::log::wal::dir::WalDir;
 use crate::log::wal::format::FileName;
 use crate::log::wal::watermarks::StreamPhase;
 use crate::log::{EpochStart, Frame};
@@ -34,12 +34,12 @@ const IMPORT_BATCHES: u64 = 1_000_000_000;
 /// Loads the data of the previous incarnation, and starts the WAL if it is configured. The data directory
 /// must be locked, and no command is served yet.
 pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
-    if let Some(folder) = WalDir::of(&core.engine.env, &core.engine.config) {
-        let (of, at) = (Arc::clone(core), folder.clone());
+    if let Some(dir) = WalDir::of(&core.engine.env, &core.engine.config) {
+        let (of, at) = (Arc::clone(core), dir.clone());
         let opened = Offload::of(&core.engine.env).run(move || open(&of, &at)).await;
         let failed = || DiskError::Refused("loading the data has failed".into());
         let (mut outcome, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
-        maintenance::start(core, folder);
+        maintenance::start(core, dir);
         if outcome.was_read && !core.engine.log.wal().until_durable(0).await {
             outcome.postpone(core);
         }
@@ -52,7 +52,7 @@ pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
 /// Returns whether an earlier incarnation has left a WAL in the data directory. Blocking.
 #[must_use]
 pub fn has_data(core: &Persistence) -> bool {
-    let listing = WalDir::of(&core.engine.env, &core.engine.config).and_then(|folder| folder.list().ok());
+    let listing = WalDir::of(&core.engine.env, &core.engine.config).and_then(|dir| dir.list().ok());
     listing.is_some_and(|listing| listing.contains_key(&FileName::Manifest))
 }
 
@@ -68,7 +68,7 @@ fn led_shard(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
 /// shutdown, and for Redis files in a shard that was empty.
 fn import_follows(
     core: &Persistence,
-    folder: &WalDir,
+    dir: &WalDir,
     outcome: &ImportOutcome,
     log: Option<&Recovered>,
 ) -> Option<Origin> {
@@ -77,7 +77,7 @@ fn import_follows(
         (Some(stamp), Some(_)) => stamp.origin().filter(|_| stamp.has("last")),
         (Some(_), None) => None,
         (None, Some(log)) => log.shard.filter(|_| log.complete).map(|shard| (shard, log.position)),
-        (None, None) => high_water_mark::was_empty(folder, shard).map(|position| (shard, position)),
+        (None, None) => high_water_mark::was_empty(dir, shard).map(|position| (shard, position)),
     };
     origin.filter(|(of, position)| (*of, position.epoch) == (shard, epoch))
 }
@@ -106,8 +106,8 @@ fn continue_epoch(core: &Persistence, outcome: &ImportOutcome) {
 
 /// Assigns a log position to imported data that replaces the recovered `log`. If the import follows no known
 /// position, it gets none, and every other copy is preferred to it.
-fn place_import(core: &Persistence, folder: &WalDir, outcome: &ImportOutcome, log: Option<Recovered>) {
-    let Some((shard, mut position)) = import_follows(core, folder, outcome, log.as_ref()) else {
+fn place_import(core: &Persistence, dir: &WalDir, outcome: &ImportOutcome, log: Option<Recovered>) {
+    let Some((shard, mut position)) = import_follows(core, dir, outcome, log.as_ref()) else {
         if led_shard(core).is_some() {
             tracing::warn!(
                 "the files are not known to be newer than the other copies of this shard: if one of those is promoted, \
@@ -138,13 +138,13 @@ fn place_import(core: &Persistence, folder: &WalDir, outcome: &ImportOutcome, lo
 }
 
 /// Recovers the WAL, imports other files if needed, and prepares the WAL for new batches. Blocking.
-pub(super) fn open(core: &Persistence, folder: &WalDir) -> Result<ImportOutcome, DiskError> {
+pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, DiskError> {
     let journal = core.engine.log.wal();
-    journal.prepare(folder, core.engine.env.random.u64());
+    journal.prepare(dir, core.engine.env.random.u64());
     maintenance::apply_settings(core);
     let is_wanted = maintenance::is_wal_configured(core);
     libraries::open(core)?;
-    let mut loaded = load(core, folder)?;
+    let mut loaded = load(core, dir)?;
     let own = match &loaded {
         Some((_, recovered)) if recovered.keys > 0 => WalContents::Keys,
         Some(_) => WalContents::Empty,
@@ -152,10 +152,10 @@ pub(super) fn open(core: &Persistence, folder: &WalDir) -> Result<ImportOutcome,
         None => WalContents::Off,
     };
     let is_stale = loaded.as_ref().is_some_and(|(_, recovered)| recovered.stale);
-    let outcome = import::read(core, own, &folder.root, if is_stale { LogEnd::Short } else { LogEnd::Intact })?;
+    let outcome = import::read(core, own, &dir.root, if is_stale { LogEnd::Short } else { LogEnd::Intact })?;
     led_shard(core).into_iter().for_each(|(shard, epoch)| core.aside.record_primary(shard, epoch));
     match (outcome.was_read, is_wanted) {
-        (true, true) => place_import(core, folder, &outcome, loaded.take().map(|(_, recovered)| recovered)),
+        (true, true) => place_import(core, dir, &outcome, loaded.take().map(|(_, recovered)| recovered)),
         (true, false) => continue_epoch(core, &outcome),
         (false, _) => {}
     }
@@ -194,19 +194,19 @@ pub(super) fn open(core: &Persistence, folder: &WalDir) -> Result<ImportOutcome,
         Some(_) | None => {}
     }
     // Files that cannot be removed now are removed after the next checkpoint.
-    let _ = checkpoint::delete_obsolete(core, folder, 0);
+    let _ = checkpoint::delete_obsolete(core, dir, 0);
     core.set_recovered(recovered, found.manifest.tally.bytes);
     Ok(outcome)
 }
 
 /// Loads the checkpoint and WAL into the lanes. Returns `None` if there are none, or if the WAL is off.
-fn load(core: &Persistence, folder: &WalDir) -> Result<Option<(StoredLog, Recovered)>, DiskError> {
+fn load(core: &Persistence, wal_dir: &WalDir) -> Result<Option<(StoredLog, Recovered)>, DiskError> {
     if !maintenance::is_wal_configured(core) {
         if has_data(core) {
             core.has_unread_wal.store(true, Relaxed);
-            let dir = folder.root.display();
+            let dir = wal_dir.root.display();
             tracing::warn!(%dir, "there is data here, which is not loaded: start with `--appendonly yes` to have it");
-            if let Ok(Some(found)) = StoredLog::in_folder(folder)
+            if let Ok(Some(found)) = StoredLog::in_dir(wal_dir)
                 && let Err(error) = found.mark_incomplete(found.synced())
             {
                 tracing::warn!(%dir, %error, "it could not be marked as stale");
@@ -214,7 +214,7 @@ fn load(core: &Persistence, folder: &WalDir) -> Result<Option<(StoredLog, Recove
         }
         return Ok(None);
     }
-    let Some(found) = StoredLog::in_folder(folder)? else { return Ok(None) };
+    let Some(found) = StoredLog::in_dir(wal_dir)? else { return Ok(None) };
     let began = core.engine.now();
     core.begin_loading(found.bytes());
     let mut ring =

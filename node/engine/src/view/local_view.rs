@@ -74,8 +74,8 @@ mod tests {
         let [before, after] = [&[], rows].map(|rows| {
             let mut topology = cluster();
             rows.iter().for_each(|row| topology.set(row.clone()));
-            let life = topology.nodes[&node(1)].incarnation;
-            View::new(Arc::new(topology), node(1), Some(life), ViewSource::Live, UnixMs(0))
+            let incarnation = topology.nodes[&node(1)].incarnation;
+            View::new(Arc::new(topology), node(1), Some(incarnation), ViewSource::Live, UnixMs(0))
         });
         let stay = LocalView::of(&before) == LocalView::of(&after);
         assert!(!stay || access_table(&before) == access_table(&after));

@@ -296,7 +296,7 @@ mod tests {
     use capstan_proto::ids::SpawnToken;
     use capstan_proto::topology::{NodeRow, Row};
 
-    fn life(byte: u8) -> Incarnation {
+    fn incarnation(byte: u8) -> Incarnation {
         Incarnation { counter: 1, token: SpawnToken([byte; 16]) }
     }
 
@@ -315,8 +315,8 @@ mod tests {
     #[test]
     fn role_is_derived_from_the_cluster_state() {
         let mut topology = cluster();
-        let led = |byte| Lead::of(&cluster(), node(byte), life(byte)).expect("leads");
-        let of = |topology: &Topology, byte| ShardRole::of(topology, node(byte), life(byte));
+        let led = |byte| Lead::of(&cluster(), node(byte), incarnation(byte)).expect("leads");
+        let of = |topology: &Topology, byte| ShardRole::of(topology, node(byte), incarnation(byte));
         assert_eq!(
             of(&topology, 1),
             ShardRole::Primary { lead: led(1), wanted: LogWanted::Yes, attempt: None },
@@ -330,7 +330,7 @@ mod tests {
         let follows = Source { shard: led(1).shard, primary: node(1), epoch: led(1).epoch };
         assert_eq!(of(&topology, 4), ShardRole::Replica(follows));
         assert_eq!(of(&topology, 5), ShardRole::Nothing, "no shard");
-        assert_eq!(ShardRole::of(&topology, node(1), life(7)), ShardRole::Nothing, "an earlier life leads");
+        assert_eq!(ShardRole::of(&topology, node(1), incarnation(7)), ShardRole::Nothing, "an earlier life leads");
 
         let mut shard = topology.shards[&led(1).shard].clone();
         shard.phase = ShardPhase::Planned { attempt: AttemptId(6), candidate: node(4) };

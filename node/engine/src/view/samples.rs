@@ -24,14 +24,14 @@ pub fn slot(number: u16) -> Slot {
     Slot::new(number).expect("below 16384")
 }
 
-pub fn life(byte: u8) -> Incarnation {
+pub fn incarnation(byte: u8) -> Incarnation {
     Incarnation { counter: 1, token: SpawnToken([byte; 16]) }
 }
 
 pub fn node_row(byte: u8, of: Option<ShardId>) -> NodeRow {
     NodeRow {
         id: node(byte),
-        incarnation: life(byte),
+        incarnation: incarnation(byte),
         place: ProcessPlace::default(),
         addresses: Addresses {
             ip: "10.0.0.1".into(),
@@ -55,7 +55,7 @@ pub fn shard_row(byte: u8, primary: u8, replicas: &[u8]) -> ShardRow {
         id: shard(byte),
         number: byte.into(),
         primary: node(primary),
-        incarnation: life(primary),
+        incarnation: incarnation(primary),
         epoch: ShardEpoch(1),
         config_epoch: ConfigEpoch(byte.into()),
         replicas: replicas.iter().map(|byte| node(*byte)).collect(),
@@ -99,7 +99,7 @@ pub fn set(topology: &mut Topology, name: &str, value: &str) {
 
 /// Returns the view of `topology` from the current incarnation of node `byte`.
 pub fn seen_by(byte: u8, topology: Topology) -> View {
-    View::new(Arc::new(topology), node(byte), Some(life(byte)), ViewSource::Live, UnixMs(1234))
+    View::new(Arc::new(topology), node(byte), Some(incarnation(byte)), ViewSource::Live, UnixMs(1234))
 }
 
 /// Returns the cluster while slot 200 is being copied from shard 1 to shard 2.

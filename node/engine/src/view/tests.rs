@@ -1,6 +1,6 @@
 //! Tests of the CLUSTER replies, byte for byte, and of a node's access to each slot.
 
-use super::samples::{change, cluster, life, node, seen_by, set, shard, slot, unassign};
+use super::samples::{change, cluster, incarnation, node, seen_by, set, shard, slot, unassign};
 use super::*;
 use capstan_proto::ids::{AttemptId, SpawnToken};
 use capstan_proto::slot::SlotRange;
@@ -333,7 +333,7 @@ fn a_shard_between_two_primaries_counts_as_covered() {
 
 #[test]
 fn a_state_that_was_read_from_disk_serves_nothing() {
-    let view = View::new(Arc::new(cluster()), node(1), Some(life(1)), ViewSource::Saved, UnixMs(0));
+    let view = View::new(Arc::new(cluster()), node(1), Some(incarnation(1)), ViewSource::Saved, UnixMs(0));
     assert!(!view.is_up());
     assert!(Slot::all().all(|slot| view.access(slot) != Access::Mine));
     assert!(view.nodes_text("").contains("100-8191"), "it still says whom to ask");

@@ -250,8 +250,8 @@ mod tests {
         log.open_epoch(ShardEpoch(epoch));
         log.set_wanted(LogWanted::Yes);
         take_logged();
-        let life = Incarnation { counter: 1, token: SpawnToken([0; 16]) };
-        log.follow(NodeId([1; 20]), life, FollowerOut::new(tokio::io::sink()))
+        let incarnation = Incarnation { counter: 1, token: SpawnToken([0; 16]) };
+        log.follow(NodeId([1; 20]), incarnation, FollowerOut::new(tokio::io::sink()))
     }
 
     #[tokio::test]

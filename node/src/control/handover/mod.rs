@@ -18,7 +18,7 @@
 
 pub mod outcome;
 
-use super::life::IncarnationContext;
+use super::incarnation::IncarnationContext;
 use crate::log::Log;
 use crate::view::slot_pause::{PauseAction, PauseUntil};
 use crate::view::report::{HandedOver, FailoverPause};
@@ -40,8 +40,8 @@ const NEW_PRIMARY_TIMEOUT: Duration = Duration::from_millis(500);
 const REPLY_WAIT_DIVISOR: u32 = 4;
 
 /// Runs a hand-over for each planned failover attempt, until the incarnation ends.
-pub async fn run(life: Arc<IncarnationContext>) {
-    let mut duty = life.duty.subscribe();
+pub async fn run(incarnation: Arc<IncarnationContext>) {
+    let mut duty = incarnation.duty.subscribe();
     loop {
         let Some(attempt) = duty.borrow_and_update().attempt() else {
             if duty.changed().await.is_err() {
@@ -49,21 +49,21 @@ pub async fn run(life: Arc<IncarnationContext>) {
             }
             continue;
         };
-        hand_over(&life, attempt, &mut duty).await;
+        hand_over(&incarnation, attempt, &mut duty).await;
     }
 }
 
 /// Runs one attempt, from the pause until clients resume or the next attempt begins.
-async fn hand_over(life: &Arc<IncarnationContext>, attempt: Attempt, duty: &mut watch::Receiver<ShardRole>) {
-    life.handing_over.store(attempt.id.0, SeqCst);
+async fn hand_over(incarnation: &Arc<IncarnationContext>, attempt: Attempt, duty: &mut watch::Receiver<ShardRole>) {
+    incarnation.handing_over.store(attempt.id.0, SeqCst);
     let lead = duty.borrow().lead();
-    tracing::info!(attempt = %attempt.id, candidate = %life.core.engine.topology().node_name(attempt.candidate), "clients are paused for a planned failover");
+    tracing::info!(attempt = %attempt.id, candidate = %incarnation.core.engine.topology().node_name(attempt.candidate), "clients are paused for a planned failover");
     let over = |duty: &ShardRole| outcome::of(attempt, lead, duty) != AttemptOutcome::InProgress;
     let gave_up = tokio::select! {
         biased;
         // This cannot fail, because the sender lasts as long as the incarnation.
         _ = duty.wait_for(over) => None,
-        position = release_lease(life, attempt) => position,
+        position = release_lease(incarnation, attempt) => position,
     };
     if let Some(position) = gave_up {
         let forced = attempt.catch_up == CatchUp::Skipped;
@@ -71,60 +71,60 @@ async fn hand_over(life: &Arc<IncarnationContext>, attempt: Attempt, duty: &mut 
     }
     let _ = duty.wait_for(over).await;
     if gave_up.is_some() {
-        life.core.engine.report.set_handed_over(None);
+        incarnation.core.engine.report.set_handed_over(None);
     }
     let end = outcome::of(attempt, lead, &duty.borrow_and_update());
     match end {
         AttemptOutcome::InProgress | AttemptOutcome::Superseded => return,
         AttemptOutcome::Aborted => {
-            life.heartbeat_now.notify_one();
-            let back = |life: &IncarnationContext| life.core.engine.serving.covers(life.core.engine.now());
-            wait_while_paused(life, |life| back(life) || life.duty.borrow().attempt().is_some()).await;
+            incarnation.heartbeat_now.notify_one();
+            let back = |incarnation: &IncarnationContext| incarnation.core.engine.serving.covers(incarnation.core.engine.now());
+            wait_while_paused(incarnation, |incarnation| back(incarnation) || incarnation.duty.borrow().attempt().is_some()).await;
         }
         AttemptOutcome::PrimaryAgain => {}
         AttemptOutcome::Demoted => {
-            let answered = wait_while_paused(life, |life| life.core.services.replication.link().up);
+            let answered = wait_while_paused(incarnation, |incarnation| incarnation.core.services.replication.link().up);
             let _ = tokio::time::timeout(NEW_PRIMARY_TIMEOUT, answered).await;
         }
     }
-    let Some(since) = life.core.engine.hold.end(PauseUntil::HandedOver(attempt.id)) else { return };
-    let hold = life.core.engine.now().since(since);
+    let Some(since) = incarnation.core.engine.hold.end(PauseUntil::HandedOver(attempt.id)) else { return };
+    let hold = incarnation.core.engine.now().since(since);
     let promoted = end != AttemptOutcome::Aborted;
     tracing::info!(attempt = %attempt.id, promoted, hold_us = hold.as_micros() as u64, "clients are resumed");
     if let Some(lead) = lead {
-        life.core.engine.report.set_last_pause(FailoverPause { shard: lead.shard, attempt: attempt.id, duration: hold });
+        incarnation.core.engine.report.set_last_pause(FailoverPause { shard: lead.shard, attempt: attempt.id, duration: hold });
     }
 }
 
 /// Seals the log, waits for the candidate, and releases the lease. Returns the log's final position. Returns
 /// `None` if the log could not be sealed, or if the lease already shows that the attempt has ended, which the
 /// lanes will see shortly.
-async fn release_lease(life: &Arc<IncarnationContext>, attempt: Attempt) -> Option<Position> {
-    let core = Arc::clone(&life.core);
-    let sealed = life.offload.run(move || {
+async fn release_lease(incarnation: &Arc<IncarnationContext>, attempt: Attempt) -> Option<Position> {
+    let core = Arc::clone(&incarnation.core);
+    let sealed = incarnation.offload.run(move || {
         core.engine.lanes.settle_access();
         core.engine.log.seal()
     });
     let position = sealed.await?;
-    let log = &life.core.engine.log;
+    let log = &incarnation.core.engine.log;
     log.until_acked(position.batch.0, |log| may_release_lease(log, attempt, position).then_some(())).await;
     if attempt.catch_up == CatchUp::Required {
         log.until(|log| (log.in_sync().gate() >= position.batch.0).then_some(())).await;
     }
     log.wal().until_passed(position.batch.0).await;
     // All batches that replies wait for have been sent. Send those replies while the lease is still held.
-    release_replies(life).await;
-    life.with_lease(|lease, _| lease.hand_over(attempt.id)).then_some(())?;
-    life.core.engine.report.set_handed_over(Some(HandedOver { attempt: attempt.id, position }));
-    life.heartbeat_now.notify_one();
+    release_replies(incarnation).await;
+    incarnation.with_lease(|lease, _| lease.hand_over(attempt.id)).then_some(())?;
+    incarnation.core.engine.report.set_handed_over(Some(HandedOver { attempt: attempt.id, position }));
+    incarnation.heartbeat_now.notify_one();
     Some(position)
 }
 
 /// Sends the replies of all executed commands. A worker may not have produced a reply yet, or may buffer it
 /// until it parks. A reply that misses the lease closes its connection (rule `reply-under-lease`), and most
 /// clients would then send the command again.
-async fn release_replies(life: &IncarnationContext) {
-    let core = &life.core;
+async fn release_replies(incarnation: &IncarnationContext) {
+    let core = &incarnation.core;
     let clients = core.clients.list();
     let outboxes = || clients.iter().filter_map(|client| client.outbox());
     let arrived = async {
@@ -153,9 +153,9 @@ fn may_release_lease(log: &Log, attempt: Attempt, position: Position) -> bool {
 }
 
 /// Waits until `can_resume` is true, but no longer than paused clients wait.
-async fn wait_while_paused(life: &IncarnationContext, can_resume: impl Fn(&IncarnationContext) -> bool) {
-    let core = &life.core;
-    while !can_resume(life) && core.engine.hold.action(core.engine.now()) == PauseAction::Wait {
+async fn wait_while_paused(incarnation: &IncarnationContext, can_resume: impl Fn(&IncarnationContext) -> bool) {
+    let core = &incarnation.core;
+    while !can_resume(incarnation) && core.engine.hold.action(core.engine.now()) == PauseAction::Wait {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::log::in_sync::StrictParams;
-use crate::view::samples::{cluster, life, node, seen_by, set, shard};
+use crate::view::samples::{cluster, incarnation, node, seen_by, set, shard};
 use capstan_proto::migration::{Mark, MigrationId};
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::Row;
@@ -40,7 +40,7 @@ fn source_serves_present_keys_and_redirects_missing_ones() {
 async fn strict_refusal_depends_on_the_lease_only_if_it_reveals_a_key() {
     let (mut bench, mut topology) = (open(), cluster());
     set(&mut topology, "write-safety", "strict");
-    bench.core.engine.log.follow_in_sync(StrictParams::of(&topology, node(1), life(1)));
+    bench.core.engine.log.follow_in_sync(StrictParams::of(&topology, node(1), incarnation(1)));
     let ask = |bench: &mut Bench, line: &str| {
         bench.arrive(line.as_bytes());
         let (reply, _, ran) = bench.run();

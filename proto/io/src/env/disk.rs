@@ -50,7 +50,7 @@ pub trait Store: Send + Sync + 'static {
 }
 
 /// A server's exclusive lock on its data directory. It is released on drop or when the process exits.
-pub trait FolderLock: Send + Sync + 'static {
+pub trait DirLock: Send + Sync + 'static {
     /// Returns the device and inode of the lock file, which are part of the proof of death (rule
     /// `death-needs-proof`).
     fn inode(&self) -> (u64, u64);
@@ -86,7 +86,7 @@ pub trait Disk: Send + Sync + 'static {
         Ok(())
     }
     /// Creates `dir` if necessary and locks it. Fails with `WouldBlock` if another process holds the lock.
-    fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>>;
+    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>>;
     /// Returns the interface for large files. With `None`, a data node does not persist its data.
     fn files(&self) -> Option<Arc<dyn Files>> {
         None
@@ -102,7 +102,7 @@ struct RealLock {
     inode: (u64, u64),
 }
 
-impl FolderLock for RealLock {
+impl DirLock for RealLock {
     fn inode(&self) -> (u64, u64) {
         self.inode
     }
@@ -183,7 +183,7 @@ impl Disk for RealDisk {
         dir.sync_all()
     }
 
-    fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
+    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
         std::fs::create_dir_all(dir)?;
         let path = dir.join("lock");
         loop {
@@ -240,17 +240,17 @@ mod tests {
     fn lock_id_is_stable_until_the_lock_file_is_recreated() {
         use std::os::unix::fs::MetadataExt;
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let first = RealDisk.lock_folder(dir.path()).expect("free");
-        assert!(RealDisk.lock_folder(dir.path()).is_err(), "it is held");
+        let first = RealDisk.lock_dir(dir.path()).expect("free");
+        assert!(RealDisk.lock_dir(dir.path()).is_err(), "it is held");
         let held = first.inode();
         drop(first);
-        let second = RealDisk.lock_folder(dir.path()).expect("free again");
+        let second = RealDisk.lock_dir(dir.path()).expect("free again");
         assert_eq!(second.inode(), held, "it proves that the first has ended");
         // The holder is still running, and someone removes the lock file to force a start.
         std::fs::remove_file(dir.path().join("lock")).expect("there");
-        let third = RealDisk.lock_folder(dir.path()).expect("nobody holds the fresh one");
+        let third = RealDisk.lock_dir(dir.path()).expect("nobody holds the fresh one");
         assert_ne!(third.inode(), second.inode(), "it would prove the end of a living process");
-        let folder = std::fs::metadata(dir.path()).expect("there");
-        assert_ne!(third.inode().0, folder.dev(), "what the first release told can never be equal");
+        let directory = std::fs::metadata(dir.path()).expect("there");
+        assert_ne!(third.inode().0, directory.dev(), "what the first release told can never be equal");
     }
 }

@@ -5,7 +5,7 @@
 //! (like a hung drive: syncs block, and soon writes do too) or `frozen` (every change and sync blocks at
 //! once). The synced length of each file is recorded in the server's data directory.
 
-use super::disk::{Disk, FolderLock, RealDisk, Store};
+use super::disk::{Disk, DirLock, RealDisk, Store};
 use super::files::{File, Files, RealFiles};
 use super::{BootInstant, Clock, RealClock};
 use parking_lot::Mutex;
@@ -150,9 +150,9 @@ impl Files for FaultInjectingDisk {
         RealFiles.remove(path)
     }
 
-    fn sync_folder(&self, dir: &Path) -> io::Result<()> {
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.inject_fault(Call::Sync, &dir.join("any"))?;
-        RealFiles.sync_folder(dir)
+        RealFiles.sync_dir(dir)
     }
 
     fn boot(&self, dir: &Path) -> Option<String> {
@@ -185,8 +185,8 @@ impl Disk for FaultInjectingDisk {
         RealDisk.exchange(path, bytes)
     }
 
-    fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
-        RealDisk.lock_folder(dir)
+    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
+        RealDisk.lock_dir(dir)
     }
 
     fn files(&self) -> Option<Arc<dyn Files>> {

@@ -1,6 +1,6 @@
 //! Stores that fail or hang on demand, to test how a server handles a broken disk.
 
-use super::disk::{Disk, FolderLock, Op, Pace, Pair, RealDisk, Store};
+use super::disk::{Disk, DirLock, Op, Pace, Pair, RealDisk, Store};
 use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -183,8 +183,8 @@ impl Disk for HangingDisk {
         RealDisk.replace(path, bytes)
     }
 
-    fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
-        RealDisk.lock_folder(dir)
+    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
+        RealDisk.lock_dir(dir)
     }
 }
 

@@ -57,7 +57,7 @@ pub trait Files: Send + Sync + 'static {
     /// Removes a file, if it exists.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes the entries of `dir` durable.
-    fn sync_folder(&self, dir: &Path) -> io::Result<()>;
+    fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Returns an id of the current boot and mount, or `None` if it is unknown. While the id stays the same,
     /// unsynced writes in `dir` have not been lost.
     fn boot(&self, dir: &Path) -> Option<String>;
@@ -124,7 +124,7 @@ impl Files for RealFiles {
         ignoring(io::ErrorKind::NotFound, fs::remove_file(path)).map(drop)
     }
 
-    fn sync_folder(&self, dir: &Path) -> io::Result<()> {
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         fs::File::open(dir)?.sync_all()
     }
 

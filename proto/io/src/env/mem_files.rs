@@ -187,7 +187,7 @@ impl Files for MemFiles {
         Ok(())
     }
 
-    fn sync_folder(&self, dir: &Path) -> io::Result<()> {
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let Medium { unsynced, durable, .. } = &mut *self.change()?;
         unsynced.extract_if(.., |naming| naming.is_in(dir)).for_each(|naming| naming.apply(durable));
         Ok(())

@@ -1,7 +1,7 @@
 //! An in-memory disk for tests and the simulation. Its files, locks and stores outlive the server that uses
 //! them, and its stores lose unflushed writes in a simulated power failure.
 
-use super::disk::{Disk, FolderLock, Op, Pace, Pair, Store};
+use super::disk::{Disk, DirLock, Op, Pace, Pair, Store};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -132,18 +132,18 @@ impl MemDisk {
 
     /// Simulates a power failure: every store loses its unflushed writes, and all locks are released.
     pub fn lose_power(&self) {
-        let mut folders = self.contents.lock();
-        folders.stores.values().for_each(MemStore::lose_unflushed);
-        folders.locked.clear();
+        let mut dirs = self.contents.lock();
+        dirs.stores.values().for_each(MemStore::lose_unflushed);
+        dirs.locked.clear();
     }
 
     /// Deletes `dir` and everything in it.
-    pub fn lose_folder(&self, dir: &Path) {
-        let mut folders = self.contents.lock();
-        folders.files.retain(|path, _| !path.starts_with(dir));
-        folders.stores.retain(|path, _| !path.starts_with(dir));
-        folders.locked.retain(|path, _| !path.starts_with(dir));
-        folders.inodes.retain(|path, _| !path.starts_with(dir));
+    pub fn lose_dir(&self, dir: &Path) {
+        let mut dirs = self.contents.lock();
+        dirs.files.retain(|path, _| !path.starts_with(dir));
+        dirs.stores.retain(|path, _| !path.starts_with(dir));
+        dirs.locked.retain(|path, _| !path.starts_with(dir));
+        dirs.inodes.retain(|path, _| !path.starts_with(dir));
     }
 }
 
@@ -154,7 +154,7 @@ struct MemLock {
     inode: (u64, u64),
 }
 
-impl FolderLock for MemLock {
+impl DirLock for MemLock {
     fn inode(&self) -> (u64, u64) {
         self.inode
     }
@@ -162,10 +162,10 @@ impl FolderLock for MemLock {
 
 impl Drop for MemLock {
     fn drop(&mut self) {
-        let mut folders = self.contents.lock();
+        let mut dirs = self.contents.lock();
         // After a power failure, another server may already hold the lock.
-        if folders.locked.get(&self.dir) == Some(&self.serial) {
-            folders.locked.remove(&self.dir);
+        if dirs.locked.get(&self.dir) == Some(&self.serial) {
+            dirs.locked.remove(&self.dir);
         }
     }
 }
@@ -177,8 +177,8 @@ impl Disk for MemDisk {
 
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
         let flush_takes = self.flush_takes;
-        let mut folders = self.contents.lock();
-        let store = folders.stores.entry(dir.to_owned()).or_insert_with(|| MemStore::with_flush(flush_takes));
+        let mut dirs = self.contents.lock();
+        let store = dirs.stores.entry(dir.to_owned()).or_insert_with(|| MemStore::with_flush(flush_takes));
         Ok(Arc::new(store.clone()))
     }
 
@@ -191,17 +191,17 @@ impl Disk for MemDisk {
         Ok(())
     }
 
-    fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn FolderLock>> {
-        let mut folders = self.contents.lock();
-        if folders.locked.contains_key(dir) {
+    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
+        let mut dirs = self.contents.lock();
+        if dirs.locked.contains_key(dir) {
             return Err(io::Error::new(io::ErrorKind::WouldBlock, "another server holds this directory"));
         }
-        folders.last_lock_serial += 1;
-        let taking = folders.last_lock_serial;
-        folders.locked.insert(dir.to_owned(), taking);
-        let next = folders.inodes.len() as u64 + 1;
-        let inode = (0, *folders.inodes.entry(dir.to_owned()).or_insert(next));
-        drop(folders);
+        dirs.last_lock_serial += 1;
+        let taking = dirs.last_lock_serial;
+        dirs.locked.insert(dir.to_owned(), taking);
+        let next = dirs.inodes.len() as u64 + 1;
+        let inode = (0, *dirs.inodes.entry(dir.to_owned()).or_insert(next));
+        drop(dirs);
         Ok(Arc::new(MemLock { contents: Arc::clone(&self.contents), dir: dir.to_owned(), serial: taking, inode }))
     }
 }
@@ -237,11 +237,11 @@ mod tests {
     fn dir_lock_is_exclusive_until_dropped() {
         let disk = MemDisk::default();
         let dir = Path::new("/meta-1");
-        let lock = disk.lock_folder(dir).expect("free");
-        let second = disk.lock_folder(dir).err().map(|e| e.kind());
+        let lock = disk.lock_dir(dir).expect("free");
+        let second = disk.lock_dir(dir).err().map(|e| e.kind());
         assert_eq!(second, Some(io::ErrorKind::WouldBlock));
         let inode = lock.inode();
         drop(lock);
-        assert_eq!(disk.lock_folder(dir).expect("free again").inode(), inode);
+        assert_eq!(disk.lock_dir(dir).expect("free again").inode(), inode);
     }
 }

@@ -26,7 +26,7 @@ mod sled_store_tests;
 pub use faulty_disk::{FaultInjectingDisk, cut_power};
 pub use capstan_base::time::{BootInstant, Clock, UnixMs};
 pub use clock::RealClock;
-pub use disk::{Disk, FolderLock, Op, Pace, Pair, RealDisk, Store};
+pub use disk::{Disk, DirLock, Op, Pace, Pair, RealDisk, Store};
 pub use faulty_store::{HangSwitch, Fault, FaultyStore, HangingDisk};
 pub use files::{File, Files, RealFiles};
 pub use mem_files::MemFiles;

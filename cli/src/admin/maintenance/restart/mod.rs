@@ -48,7 +48,7 @@ struct CurrentTurn {
     /// The software version before the restart.
     before: String,
     /// For a data node, the incarnation that must exit.
-    life: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
     began: BootInstant,
     /// When the request was last sent.
     requested_at: Option<BootInstant>,
@@ -205,8 +205,8 @@ impl Restart {
         current.requested_at = Some(now);
         let process = match current.turn {
             Turn::Server(id) => Process::Server(id),
-            Turn::Node(_) => match current.life {
-                Some(life) => Process::Life(life.token.0.to_vec().into()),
+            Turn::Node(_) => match current.incarnation {
+                Some(incarnation) => Process::Life(incarnation.token.0.to_vec().into()),
                 None => return Ok(()),
             },
             Turn::HandOver(shard) => {
@@ -273,18 +273,18 @@ fn version(view: &View, members: &v1::MembersReply, turn: &Turn) -> String {
 impl CurrentTurn {
     fn new(turn: Turn, view: &View, members: &v1::MembersReply, now: BootInstant) -> Self {
         let (name, before) = (name(view, &turn), version(view, members, &turn));
-        let life = match turn {
+        let incarnation = match turn {
             Turn::Node(node) => view.topology.nodes.get(&node).map(|row| row.incarnation),
             Turn::Server(_) | Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => None,
         };
-        Self { turn, name, before, life, began: now, requested_at: None }
+        Self { turn, name, before, incarnation, began: now, requested_at: None }
     }
 
     /// Returns whether the data node has a new incarnation that still runs the old binary, and so needs
     /// another turn.
     fn has_crashed(&self, view: &View, elapsed: Duration) -> bool {
         let mut to_come = order::nodes(view, elapsed).into_iter();
-        to_come.any(|row| self.turn == Turn::Node(row.id) && Some(row.incarnation) != self.life)
+        to_come.any(|row| self.turn == Turn::Node(row.id) && Some(row.incarnation) != self.incarnation)
     }
 
     /// Returns whether this turn is over: `next` is a different step, and a restarted data node is running
@@ -295,7 +295,7 @@ impl CurrentTurn {
                 .topology
                 .nodes
                 .get(&node)
-                .is_none_or(|row| !row.dead && Some(row.incarnation) != self.life),
+                .is_none_or(|row| !row.dead && Some(row.incarnation) != self.incarnation),
             Turn::Server(_) | Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => true,
         };
         is_back && self.turn != *next && !matches!(next, Turn::Wait(_))
@@ -340,17 +340,17 @@ fn show(planned: Vec<Planned>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::fixtures::{REPLICA, life, node, well};
+    use crate::admin::fixtures::{REPLICA, incarnation, node, well};
 
     #[test]
     fn worker_crash_does_not_count_as_a_restart() {
         let (mut view, elapsed) = (well(), Duration::from_secs(10));
         let current = CurrentTurn::new(Turn::Node(REPLICA), &view, &v1::MembersReply::default(), BootInstant(0));
         assert!(!current.has_crashed(&view, elapsed));
-        node(&mut view, REPLICA).incarnation = life(2);
+        node(&mut view, REPLICA).incarnation = incarnation(2);
         for (supervisor_uptime_ms, crashed) in [(60_000, true), (1000, false)] {
             let report = view.reports.entry(REPLICA).or_default();
-            (report.life, report.health.lives_ms) = (Some(life(2)), supervisor_uptime_ms);
+            (report.incarnation, report.health.lives_ms) = (Some(incarnation(2)), supervisor_uptime_ms);
             assert_eq!(current.has_crashed(&view, elapsed), crashed);
         }
     }

@@ -45,7 +45,7 @@ pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -
     if let Some(why) = view.shards().into_iter().find_map(|shard| shard_wait_reason(view, shard)) {
         return Ok(Turn::Wait(why));
     }
-    if let Some(node) = view.topology.nodes.values().find(|node| is_between_lives(view, node)) {
+    if let Some(node) = view.topology.nodes.values().find(|node| is_between_incarnations(view, node)) {
         return Ok(Turn::Wait(format!("{} is starting", view.address(node.id))));
     }
     Ok(nodes(view, elapsed).first().map_or(Turn::Done, |node| match view.topology.led_by(node.id) {
@@ -76,9 +76,9 @@ pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
 
 /// Returns whether the node's incarnation has just exited, and the next one has not yet reported whether it
 /// runs the new binary.
-fn is_between_lives(view: &View, node: &NodeRow) -> bool {
+fn is_between_incarnations(view: &View, node: &NodeRow) -> bool {
     let lately = view.reports.get(&node.id).filter(|report| report.heartbeat_age_ms < UNREACHABLE_AFTER_MS);
-    lately.is_some_and(|report| node.dead || report.life != Some(node.incarnation))
+    lately.is_some_and(|report| node.dead || report.incarnation != Some(node.incarnation))
 }
 
 /// Returns whether a process started before the rolling restart. An uptime of 0 comes from an older release
@@ -88,8 +88,8 @@ fn is_old(uptime_ms: u64, elapsed: Duration) -> bool {
 }
 
 fn needs_restart(view: &View, node: &NodeRow, elapsed: Duration) -> bool {
-    let of_this_life = |report: &&Report| !node.dead && report.life == Some(node.incarnation);
-    let report = view.reports.get(&node.id).filter(of_this_life);
+    let of_this_incarnation = |report: &&Report| !node.dead && report.incarnation == Some(node.incarnation);
+    let report = view.reports.get(&node.id).filter(of_this_incarnation);
     report.is_some_and(|report| {
         let uptime_ms = report.health.lives_ms;
         is_old(if uptime_ms == 0 { 0 } else { uptime_ms + report.heartbeat_age_ms }, elapsed)

@@ -109,11 +109,11 @@ impl Draft {
     fn seal(&mut self, manifest: &Manifest) -> io::Result<()> {
         self.manifest.write_all(manifest.write()?.as_bytes())?;
         self.manifest.sync_all()?;
-        let folder = fs::File::open(&self.dir)?;
-        folder.sync_all()?;
+        let dir = fs::File::open(&self.dir)?;
+        dir.sync_all()?;
         fs::rename(self.dir.join(UNFINISHED), self.dir.join(MANIFEST))?;
         self.files.clear();
-        folder.sync_all()?;
+        dir.sync_all()?;
         // Sync the parent too, because the directory may be new. Skip that if the parent is not readable.
         fs::File::open(self.dir.join("..")).map_or(Ok(()), |above| above.sync_all())
     }

@@ -239,13 +239,13 @@ fn planned_primary(plan: &Plan<'_>, of: ShardId) -> Option<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, life, node, well};
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, incarnation, node, well};
 
     #[test]
     fn reply_of_a_primary_is_void_after_it_restarts() {
         let mut after = well();
         assert!(is_same_primary(&well(), &after, PRIMARY));
-        node(&mut after, PRIMARY).incarnation = life(2);
+        node(&mut after, PRIMARY).incarnation = incarnation(2);
         assert!(!is_same_primary(&well(), &after, PRIMARY));
     }
 
@@ -264,7 +264,7 @@ mod tests {
     async fn restarted_primary_is_not_asked_for_key_counts() {
         let (mut view, slot) = (well(), Slot::new(5).expect("a slot"));
         view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([9; 20]) });
-        node(&mut view, PRIMARY).incarnation = life(9);
+        node(&mut view, PRIMARY).incarnation = incarnation(9);
         let why = search(&view, &Primaries::default()).await.expect_err("its replica has the keys");
         assert!(why.to_string().contains("has restarted"), "{why}");
     }

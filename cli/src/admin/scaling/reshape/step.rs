@@ -188,8 +188,8 @@ pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
 /// between the two are valid for its shard.
 pub(super) fn is_same_primary(before: &View, after: &View, primary: NodeId) -> bool {
     let term = |view: &View| {
-        let life = view.topology.nodes.get(&primary).map(|row| (row.incarnation, row.dead));
-        (life, view.topology.led_by(primary).map(|shard| (shard.id, shard.epoch)))
+        let incarnation = view.topology.nodes.get(&primary).map(|row| (row.incarnation, row.dead));
+        (incarnation, view.topology.led_by(primary).map(|shard| (shard.id, shard.epoch)))
     };
     term(before) == term(after)
 }

@@ -1,6 +1,6 @@
 //! Late duplicates of the meta leader's maintenance commands.
 
-use super::{Case, Expected, next_life};
+use super::{Case, Expected, next_incarnation};
 use crate::state::tests::builders::{node, register};
 use crate::state::tests::layouts::moves_a_range;
 use crate::state::tests::replicas::migrates;
@@ -17,12 +17,12 @@ pub(super) fn cases() -> Vec<Case> {
         case(
             "a raised level, after more changes",
             |_| Body::Raise { level: Level::SECOND, evidence: "3 meta servers".into() },
-            |bench| next_life(bench, 2),
+            |bench| next_incarnation(bench, 2),
             Expected::NoChange(Done::Updated),
         ),
         case(
             "an eviction, after the node has come back",
-            |bench| Body::Evict { node: node(5), incarnation: bench.life(5), why: "silent".into() },
+            |bench| Body::Evict { node: node(5), incarnation: bench.incarnation(5), why: "silent".into() },
             |bench| drop(bench.done(Body::Register(register(5, 77, None)))),
             Expected::Refused("STALEINCARNATION"),
         ),
@@ -59,13 +59,13 @@ pub(super) fn cases() -> Vec<Case> {
         case(
             "a layout, after more changes",
             moves_a_range,
-            |bench| next_life(bench, 2),
+            |bench| next_incarnation(bench, 2),
             Expected::NoChange(Done::Updated),
         ),
         case(
             "a restore, after more changes",
             loses_its_group,
-            |bench| next_life(bench, 2),
+            |bench| next_incarnation(bench, 2),
             Expected::Refused("NOTRESTORED"),
         ),
     ]
@@ -96,7 +96,7 @@ fn revocation() -> Case {
             bench.done(Body::Access(AccessChange::Grant(Credential::asked(ada.clone(), Role::Owner, None))));
             Body::Access(AccessChange::Revoke(ada))
         },
-        moves_on: |bench| next_life(bench, 2),
+        moves_on: |bench| next_incarnation(bench, 2),
         then: Expected::Refused("NOCREDENTIAL"),
     }
 }

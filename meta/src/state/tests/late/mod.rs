@@ -101,13 +101,13 @@ fn kind(body: &Body) -> &'static str {
     }
 }
 
-fn next_life(bench: &mut Fixture, n: u8) {
-    let last = bench.life(n);
+fn next_incarnation(bench: &mut Fixture, n: u8) {
+    let last = bench.incarnation(n);
     bench.done(Body::Register(register(n, 100 * last.counter as u32 + u32::from(n), Some(last))));
 }
 
 fn dies(bench: &Fixture, n: u8) -> Body {
-    Body::Dead { node: node(n), token: bench.life(n).token }
+    Body::Dead { node: node(n), token: bench.incarnation(n).token }
 }
 
 fn promoted(bench: &mut Fixture, n: u8) {
@@ -180,7 +180,7 @@ fn notes(what: NodeEvent) -> Body {
     Body::Note { shard: shard(1), node: node(1), what, evidence: "3 ms before".into() }
 }
 
-fn lives() -> Vec<Case> {
+fn incarnations() -> Vec<Case> {
     let case = |what, command, moves_on, then| Case { what, command, moves_on, then };
     vec![
         case(
@@ -190,19 +190,19 @@ fn lives() -> Vec<Case> {
                 bench.done(Body::Found { group: GroupId([7; 16]) });
                 Body::Register(register(1, 1, None))
             },
-            |bench| next_life(bench, 1),
+            |bench| next_incarnation(bench, 1),
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "a registration, after the life that followed",
-            |bench| Body::Register(register(1, 11, Some(bench.life(1)))),
-            |bench| next_life(bench, 1),
+            |bench| Body::Register(register(1, 11, Some(bench.incarnation(1)))),
+            |bench| next_incarnation(bench, 1),
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "a death, after the next life registered",
             |bench| dies(bench, 2),
-            |bench| next_life(bench, 2),
+            |bench| next_incarnation(bench, 2),
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
@@ -210,16 +210,16 @@ fn lives() -> Vec<Case> {
             |bench| {
                 let addresses = super::builders::addresses(7777);
                 let what = NodeUpdate::Addresses(addresses);
-                Body::Update { node: node(2), incarnation: bench.life(2), what }
+                Body::Update { node: node(2), incarnation: bench.incarnation(2), what }
             },
-            |bench| next_life(bench, 2),
+            |bench| next_incarnation(bench, 2),
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "a complete copy, after the next epoch of its shard",
             |bench| {
                 let what = NodeUpdate::Whole { shard: shard(1), epoch: bench.epoch(1) };
-                Body::Update { node: node(3), incarnation: bench.life(3), what }
+                Body::Update { node: node(3), incarnation: bench.incarnation(3), what }
             },
             |bench| promoted(bench, 2),
             Expected::Refused("STALEEPOCH"),
@@ -363,7 +363,7 @@ fn failovers() -> Vec<Case> {
 }
 
 fn cases() -> Vec<Case> {
-    [lives(), members(), failovers(), maintenance::cases(), moving::cases()].into_iter().flatten().collect()
+    [incarnations(), members(), failovers(), maintenance::cases(), moving::cases()].into_iter().flatten().collect()
 }
 
 /// Applies the case's command and its later changes. Returns the resulting state, the command and its
@@ -455,7 +455,7 @@ fn a_late_duplicate_of_a_batch_gets_the_first_answer_of_each_of_its_members() {
         other => panic!("no batch: {other:?}"),
     };
     assert!(outcomes(&first.outcome).iter().all(|outcome| matches!(outcome, Outcome::Done { .. })));
-    next_life(&mut bench, 1);
+    next_incarnation(&mut bench, 1);
     bench.mark_synced(1);
     promoted(&mut bench, 1);
     let before = bench.state.clone();
@@ -479,12 +479,12 @@ fn a_late_duplicate_of_a_batch_gets_the_first_answer_of_each_of_its_members() {
 }
 
 #[test]
-fn without_death_needs_proof_a_late_duplicate_of_a_death_ends_the_next_life() {
+fn without_death_needs_proof_a_late_duplicate_of_a_death_ends_the_next_incarnation() {
     let switches = Switches { rules: Rules::ALL.without(Rule::DeathNeedsProof), ..Switches::default() };
     let mut bench = Fixture::cluster();
     let dead = dies(&bench, 2);
     bench.done(dead.clone());
-    next_life(&mut bench, 2);
+    next_incarnation(&mut bench, 2);
     let late = bench.command(None, dead);
     let answer = bench.state.apply_with(switches, bench.index, LEADER, &late);
     assert!(matches!(answer.outcome, Outcome::Done { .. }), "{answer:?}");

@@ -151,20 +151,20 @@ impl Log {
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::view::samples::{cluster, life, node, set, shard};
+    use crate::view::samples::{cluster, incarnation, node, set, shard};
     use capstan_proto::env::Env;
 
     #[tokio::test]
     async fn early_ack_counts_but_ack_of_a_nonexistent_batch_does_not() {
         let (core, mut topology) =
             (crate::services::Services::bare(Env::real(), Config::default()), cluster());
-        let member = Member { node: node(4), incarnation: life(4) };
+        let member = Member { node: node(4), incarnation: incarnation(4) };
         set(&mut topology, "write-safety", "strict");
         let row = topology.shards.get_mut(&shard(1)).expect("it is there");
         row.safety.in_sync.members.push(member);
         let (log, epoch) = (&core.engine.log, row.epoch);
         log.open_epoch(epoch);
-        log.follow_in_sync(StrictParams::of(&topology, node(1), life(1)));
+        log.follow_in_sync(StrictParams::of(&topology, node(1), incarnation(1)));
         let closed = log.sent() + 1;
         core.engine.lanes.tagging().set_open(closed + 1);
         assert!(log.record_in_sync_ack(epoch, member, closed + 7));

@@ -6,7 +6,7 @@
 
 use super::Wal;
 use super::error::DiskError;
-use super::folder::WalDir;
+use super::dir::WalDir;
 use super::format::{FILE_HEADER_BYTES, Manifest, FileName};
 use crate::log::Frame;
 use crate::store::frame::FRAME_HEADER_BYTES;
@@ -32,8 +32,8 @@ impl ExpectedFile {
         Self { name, len, newest: None, earlier: None }
     }
 
-    fn is_intact(&self, folder: &WalDir) -> io::Result<bool> {
-        let file = folder.files.read(&folder.path(self.name))?;
+    fn is_intact(&self, dir: &WalDir) -> io::Result<bool> {
+        let file = dir.files.read(&dir.path(self.name))?;
         file.read_at(&mut [0], self.len.saturating_sub(1))?;
         let (mut header, mut head) = ([0; FILE_HEADER_BYTES], [0; FRAME_HEADER_BYTES]);
         for (at, written) in self.newest.iter().chain(&self.earlier) {
@@ -73,15 +73,15 @@ impl NeededFiles {
 
     /// Returns the first file that is missing or changed. Other I/O errors are ignored, and the next check
     /// retries.
-    fn missing(&self, folder: &WalDir, is_marked: bool) -> Option<FileName> {
-        let (manifest, listing) = (self.manifest.as_ref()?, folder.list().ok()?);
+    fn missing(&self, dir: &WalDir, is_marked: bool) -> Option<FileName> {
+        let (manifest, listing) = (self.manifest.as_ref()?, dir.list().ok()?);
         let checkpoint =
             ExpectedFile::new(FileName::Checkpoint(manifest.checkpoint), FILE_HEADER_BYTES as u64 + manifest.tally.bytes);
-        let is_gone = |entry: &&ExpectedFile| match entry.is_intact(folder) {
+        let is_gone = |entry: &&ExpectedFile| match entry.is_intact(dir) {
             Ok(answers) => !answers,
             Err(error) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof),
         };
-        Some(match folder.manifest(&listing) {
+        Some(match dir.manifest(&listing) {
             Err(DiskError::Io { .. } | DiskError::Refused(_)) => return None,
             Err(DiskError::Damaged { .. }) => FileName::Manifest,
             Ok(there) if there != self.manifest => FileName::Manifest,
@@ -93,15 +93,15 @@ impl NeededFiles {
 
 /// Returns whether all needed files are intact, and starts a new WAL stream if not. Must not run during a
 /// checkpoint. Blocking.
-pub(crate) fn verify(journal: &Wal, folder: &WalDir) -> bool {
+pub(crate) fn verify(journal: &Wal, dir: &WalDir) -> bool {
     let (stream, needed, is_marked) = {
         let ledger = &mut journal.state.lock().watermarks;
         let needed = ledger.current.needed.clone();
         ledger.current.needed.segments.iter_mut().for_each(|segment| segment.earlier = segment.newest);
         (ledger.current.stream, needed, ledger.is_marked())
     };
-    let Some(name) = needed.missing(folder, is_marked) else { return true };
-    tracing::error!(path = %folder.path(name).display(), "removed or replaced under this node: writes wait until all data is on disk again");
+    let Some(name) = needed.missing(dir, is_marked) else { return true };
+    tracing::error!(path = %dir.path(name).display(), "removed or replaced under this node: writes wait until all data is on disk again");
     journal.change(|state| {
         (state.watermarks.current.stream == stream).then(|| state.watermarks.restart_stream(state.watermarks.current.last))
     });

@@ -8,7 +8,7 @@
 
 pub mod error;
 pub(crate) mod file_check;
-pub(crate) mod folder;
+pub(crate) mod dir;
 pub(crate) mod format;
 mod segments;
 pub(crate) mod watermarks;
@@ -16,7 +16,7 @@ pub(crate) mod watermarks;
 use crate::log::Frame;
 use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::ids::{NodeId, Position, ShardId};
-use folder::WalDir;
+use dir::WalDir;
 use parking_lot::{Condvar, Mutex};
 use segments::{Appender, Syncer, Unsynced};
 use std::sync::Arc;
@@ -158,10 +158,10 @@ impl Wal {
     }
 
     /// Sets the directory to write to once the WAL is enabled. `stream` is a random seed for stream ids.
-    pub(crate) fn prepare(&self, folder: &WalDir, stream: u64) {
+    pub(crate) fn prepare(&self, dir: &WalDir, stream: u64) {
         let mut state = self.state.lock();
         (state.appender, state.syncer) =
-            (Some(Appender::new(folder.clone())), Some(Syncer::new(folder.clone())));
+            (Some(Appender::new(dir.clone())), Some(Syncer::new(dir.clone())));
         state.watermarks.next_stream = stream;
     }
 

@@ -2,7 +2,7 @@
 //! blocking; the decisions are in `watermarks.rs`.
 
 use super::error::Safeguard;
-use super::folder::WalDir;
+use super::dir::WalDir;
 use super::format::{END_MARKER, SyncMark, FileName};
 use super::watermarks::{SyncRound, Run, SEGMENT_BYTES};
 use capstan_proto::env::File;
@@ -17,7 +17,7 @@ static ZEROS: [u8; PREALLOC_STEP_BYTES / 16] = [0; _];
 
 /// Appends frames to the current segment.
 pub(crate) struct Appender {
-    folder: WalDir,
+    dir: WalDir,
     file: Option<Arc<dyn File>>,
     /// The offset after the last completely written frame.
     offset: u64,
@@ -26,19 +26,19 @@ pub(crate) struct Appender {
 }
 
 impl Appender {
-    pub(crate) const fn new(folder: WalDir) -> Self {
-        Self { folder, file: None, offset: 0, preallocated: 0 }
+    pub(crate) const fn new(dir: WalDir) -> Self {
+        Self { dir, file: None, offset: 0, preallocated: 0 }
     }
 
     /// Writes a run of frames and returns the file that it went to. After an error, the retry overwrites any
     /// partial data.
     pub(crate) fn append(&mut self, run: &Run) -> io::Result<Arc<dyn File>> {
         if let Some(name) = run.begins {
-            let (files, path) = (&self.folder.files, self.folder.path(name));
+            let (files, path) = (&self.dir.files, self.dir.path(name));
             if let Some(spare) = run.spare {
                 // Reusing a file's existing pages makes writes and fsyncs cheaper. If the rename fails, a new
                 // file works too.
-                let _ = files.rename(&self.folder.path(spare), &path);
+                let _ = files.rename(&self.dir.path(spare), &path);
             }
             (self.file, self.offset) = (Some(files.write(&path)?), 0);
             self.preallocated = run.spare.map_or(PREALLOC_STEP_BYTES as u64, |_| SEGMENT_BYTES);
@@ -87,32 +87,32 @@ impl Unsynced {
 
 /// Fsyncs segments and writes the sync mark.
 pub(crate) struct Syncer {
-    folder: WalDir,
+    dir: WalDir,
     boot: Option<String>,
     mark: Option<Arc<dyn File>>,
 }
 
 impl Syncer {
-    pub(crate) const fn new(folder: WalDir) -> Self {
-        Self { folder, boot: None, mark: None }
+    pub(crate) const fn new(dir: WalDir) -> Self {
+        Self { dir, boot: None, mark: None }
     }
 
     pub(crate) fn sync(&self, unsynced: Unsynced) -> io::Result<()> {
         unsynced.files.into_iter().try_for_each(|file| file.sync())?;
-        if unsynced.has_new_name && Safeguard::SyncNames.is_enabled() { self.folder.sync() } else { Ok(()) }
+        if unsynced.has_new_name && Safeguard::SyncNames.is_enabled() { self.dir.sync() } else { Ok(()) }
     }
 
     /// Writes the sync mark. If the write is lost, the older mark is still true, so the mark is fsynced only
     /// when its promise changes.
     pub(super) fn mark(&mut self, round: SyncRound) -> io::Result<()> {
         let Some((stream, batch, promise)) = round.mark else { return Ok(()) };
-        let WalDir { files, root: dir, .. } = &self.folder;
+        let WalDir { files, root: dir, .. } = &self.dir;
         if round.is_new_promise {
-            (self.mark, self.boot) = (Some(files.write(&self.folder.path(FileName::Mark))?), files.boot(dir));
+            (self.mark, self.boot) = (Some(files.write(&self.dir.path(FileName::Mark))?), files.boot(dir));
         }
         let file = self.mark.as_ref().ok_or(io::ErrorKind::NotFound)?;
         let bytes = SyncMark { stream, batch, promise, boot: self.boot.clone() }.to_bytes()?;
         file.write_at(&mut [IoSlice::new(&bytes)], 0)?;
-        if round.is_new_promise { file.sync().and_then(|()| self.folder.sync()) } else { Ok(()) }
+        if round.is_new_promise { file.sync().and_then(|()| self.dir.sync()) } else { Ok(()) }
     }
 }

@@ -4,7 +4,7 @@ use super::super::{Imports, release};
 use crate::engine::{run_batcher, slot_handoff};
 use crate::replication::Receiver;
 use crate::replication::tests::pair::{
-    Contents, CuttableNet, Dice, GROUP, config, contents_of, first_difference, life, node, until,
+    Contents, CuttableNet, Dice, GROUP, config, contents_of, first_difference, incarnation, node, until,
 };
 use crate::services::{Services, peer_port};
 use crate::store::effect::KeyChange;
@@ -106,7 +106,7 @@ impl Shards {
                 id: shard,
                 number: u32::from(primary),
                 primary: node(primary),
-                incarnation: life(primary),
+                incarnation: incarnation(primary),
                 epoch: ShardEpoch(1),
                 config_epoch: ConfigEpoch(1),
                 replicas,
@@ -140,7 +140,7 @@ impl Shards {
         };
         self.topology.set(Row::Node(NodeRow {
             id: node(byte),
-            incarnation: life(byte),
+            incarnation: incarnation(byte),
             place: ProcessPlace::default(),
             addresses,
             shard: Some(shard),
@@ -175,7 +175,7 @@ impl Shards {
     pub(super) async fn install_on(&mut self, byte: u8) {
         let topology = Arc::new(self.topology.clone());
         let each = self.nodes.get_mut(&byte).expect("it lives");
-        let duty = ShardRole::of(&topology, node(byte), life(byte));
+        let duty = ShardRole::of(&topology, node(byte), incarnation(byte));
         let before = std::mem::replace(&mut each.duty, duty);
         let follows = |duty: &ShardRole| match duty {
             ShardRole::Replica(source) => Some(*source),
@@ -188,7 +188,7 @@ impl Shards {
         }
         let (core, of) = (each.core.clone(), topology.clone());
         let installed = tokio::task::spawn_blocking(move || {
-            let view = View::new(of, node(byte), Some(life(byte)), ViewSource::Live, UnixMs(0));
+            let view = View::new(of, node(byte), Some(incarnation(byte)), ViewSource::Live, UnixMs(0));
             match duty {
                 ShardRole::Primary { lead, wanted, .. } if before.lead() != Some(lead) => {
                     core.engine.log.open_epoch(lead.epoch);
@@ -306,7 +306,7 @@ impl Shards {
         self.topology.set(Row::Node(NodeRow { dead: true, ..gone }));
         self.topology.set(Row::Shard(ShardRow {
             primary: node(heir),
-            incarnation: life(heir),
+            incarnation: incarnation(heir),
             epoch: row.epoch.next(),
             replicas: vec![node(old)],
             ..row

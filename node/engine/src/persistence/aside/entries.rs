@@ -142,8 +142,8 @@ impl Directory {
 
     /// Fsyncs `aside/` and its parent, so that the names of the entries are durable.
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.files.sync_folder(&self.dir.join(ASIDE))?;
-        self.files.sync_folder(&self.dir)
+        self.files.sync_dir(&self.dir.join(ASIDE))?;
+        self.files.sync_dir(&self.dir)
     }
 
     /// Returns the path of an entry.

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 const KEYS: u64 = 12;
-const LIVES: u64 = 10;
+const INCARNATIONS: u64 = 10;
 const POLICIES: [&str; 3] = ["always", "everysec", "no"];
 
 /// Returns a test key. Each slot has two.
@@ -177,16 +177,16 @@ impl NodeRun<'_> {
             core.engine.lanes.lock_long(self.machine.below(core.engine.lanes.count() as u64) as usize)
         });
         let mut taking = Box::pin(link.take(received));
-        let lives = loop {
+        let incarnations = loop {
             let taken = poll(taking.as_mut());
             drop(long.take());
             match taken {
-                Poll::Ready(lives) => break lives,
+                Poll::Ready(incarnations) => break incarnations,
                 Poll::Pending => self.take_piece(),
             }
         };
         drop(taking);
-        self.link = lives.then_some(link);
+        self.link = incarnations.then_some(link);
         if let Some(way) = self.sync_method.take_if(|_| core.engine.report.snapshot().synced_with.is_some()) {
             *self.sync_counts.entry(way).or_default() += 1;
         }
@@ -203,12 +203,12 @@ impl NodeRun<'_> {
         self.jobs.drain(..).for_each(|job| self.core.engine.log.wal().perform(job));
         self.machine.now.lock().0 += 1_000_000_000;
         self.machine.work(self.core);
-        let folder = self.machine.folder();
-        let _ = poll(pin!(high_water_mark::persist(&self.core.engine, &folder)));
+        let dir = self.machine.dir();
+        let _ = poll(pin!(high_water_mark::persist(&self.core.engine, &dir)));
         // A healthy disk must not be reported as failed.
         assert!(
             self.checkpoint.is_some()
-                || file_check::verify(self.core.engine.log.wal(), &folder)
+                || file_check::verify(self.core.engine.log.wal(), &dir)
                 || self.has_failed
                 || self.machine.files.fails()
         );
@@ -298,8 +298,8 @@ fn run(seed: u64, sync_counts: &mut SyncCounts) -> Result<(), String> {
     let (machine, mut due) = (Machine::new(seed), Position::default());
     let mut witness = Witness { data: [(due, Vec::new())].into(), epoch: 1, ..Witness::default() };
     let peer = &Machine::new(seed).start(&[("meta", "127.0.0.1:1"), ("appendonly", "no")]).expect("empty");
-    for life in 0..=LIVES {
-        let broken = |what: String| format!("SEED={seed}, life {life}: {what}");
+    for incarnation in 0..=INCARNATIONS {
+        let broken = |what: String| format!("SEED={seed}, life {incarnation}: {what}");
         let (policy, lanes) = (POLICIES[machine.below(3) as usize], (1 << machine.below(4)).to_string());
         machine.files.fail_after(Some(machine.below([6, 60, 200, 200][machine.below(4) as usize])));
         // Setting data aside needs a running runtime, so `aside.rs` tests that under power failures instead.
@@ -351,7 +351,7 @@ fn number(variable: &str) -> Option<u64> {
 fn recovery_after_any_crash_yields_a_log_prefix_with_all_promised_writes() {
     let (first, crashes) = (number("SEED").unwrap_or(0), number("CAPSTAN_CRASHES").unwrap_or(500));
     let mut ways = SyncCounts::new();
-    assert_eq!((first..first + crashes.div_ceil(LIVES)).try_for_each(|seed| run(seed, &mut ways)), Ok(()));
+    assert_eq!((first..first + crashes.div_ceil(INCARNATIONS)).try_for_each(|seed| run(seed, &mut ways)), Ok(()));
     println!("{ways:?}");
     assert!(ways.len() == 3 || crashes < 500);
 }

@@ -43,15 +43,15 @@ impl Machine {
     }
 
     fn all_files(&self) -> Vec<(FileName, Vec<u8>)> {
-        let (folder, listing) = (self.folder(), self.folder().list().expect("a folder"));
+        let (dir, listing) = (self.dir(), self.dir().list().expect("a folder"));
         listing
             .keys()
-            .map(|name| (*name, folder.read(&listing, *name).expect("read").expect("there")))
+            .map(|name| (*name, dir.read(&listing, *name).expect("read").expect("there")))
             .collect()
     }
 
     fn put(&self, name: FileName, bytes: &[u8]) {
-        let path = self.folder().path(name);
+        let path = self.dir().path(name);
         let file = self.files.remove(&path).and_then(|()| self.files.write(&path));
         file.and_then(|file| file.write_at(&mut [IoSlice::new(bytes)], 0)).expect("written");
     }
@@ -76,7 +76,7 @@ fn the_files_of_version_1_are_sound() {
 fn any_corruption_or_truncation_of_needed_data_names_the_file() {
     let machine = Machine::with_pinned_files();
     let read = || {
-        let found = StoredLog::in_folder(&machine.folder())?.expect("data");
+        let found = StoredLog::in_dir(&machine.dir())?.expect("data");
         found.read(RecoveryMode::Strict, &mut found.ring(0), |_| Ok(())).map(|found| found.position)
     };
     let last = read().expect("sound");
@@ -93,7 +93,7 @@ fn any_corruption_or_truncation_of_needed_data_names_the_file() {
                 match read() {
                     Ok(found) if at >= needed => assert_eq!(found, last),
                     Err(DiskError::Damaged { damage, .. }) if at < needed && damage.offset <= at as u64 => {
-                        assert_eq!(damage.path, machine.folder().path(name));
+                        assert_eq!(damage.path, machine.dir().path(name));
                     }
                     other => panic!("{name} at {at}: {other:?}"),
                 }
@@ -110,7 +110,7 @@ fn wal_with_a_missing_segment_is_truncated_only_with_consent_and_durably() {
     machine.checkpoint(&core);
     machine.write(&core, 12);
     let (middle, _) = machine.all_files().into_iter().nth_back(1).expect("three segments");
-    machine.files.remove(&machine.folder().path(middle)).expect("there");
+    machine.files.remove(&machine.dir().path(middle)).expect("there");
     let (before, refusal) = (machine.all_files(), machine.start(&[]).err().expect("damage").to_string());
     assert!(
         refusal.contains(&middle.to_string()) && refusal.contains("--recover truncate-tail"),
@@ -232,20 +232,20 @@ fn running_node_detects_and_replaces_a_removed_or_truncated_file() {
         let core = machine.start(&[ALWAYS]).expect("empty");
         machine.checkpoint(&core);
         machine.write(&core, 2);
-        let (core, folder) = (machine.start(&[ALWAYS]).expect("sound"), machine.folder());
+        let (core, dir) = (machine.start(&[ALWAYS]).expect("sound"), machine.dir());
         machine.write(&core, 6);
-        assert!(file_check::verify(core.engine.log.wal(), &folder));
+        assert!(file_check::verify(core.engine.log.wal(), &dir));
         let (name, bytes) = machine.all_files().remove(which);
         match is_cut && name != FileName::Mark {
             true => machine.put(name, &bytes[..bytes.len() / 2]),
-            false => machine.files.remove(&folder.path(name)).expect("there"),
+            false => machine.files.remove(&dir.path(name)).expect("there"),
         }
         assert!(
-            !file_check::verify(core.engine.log.wal(), &folder) && core.engine.log.wal().gate() == 0,
+            !file_check::verify(core.engine.log.wal(), &dir) && core.engine.log.wal().gate() == 0,
             "{name}"
         );
         machine.checkpoint(&core);
-        assert!(file_check::verify(core.engine.log.wal(), &folder));
+        assert!(file_check::verify(core.engine.log.wal(), &dir));
         assert_eq!(contents(&machine.start(&[]).expect("sound")), contents(&core));
     }
 }
@@ -259,7 +259,7 @@ fn segment_replaced_by_its_own_copy_is_detected_after_the_next_write() {
     let (name, bytes) = machine.all_files().pop().expect("a segment");
     machine.put(name, &[bytes, vec![0; 2000]].concat());
     machine.write(&core, 1);
-    assert!(!file_check::verify(core.engine.log.wal(), &machine.folder()));
+    assert!(!file_check::verify(core.engine.log.wal(), &machine.dir()));
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn damage_below_the_high_water_mark_is_not_taken_for_a_torn_tail() {
         let core = machine.start(&[ALWAYS]).expect("empty");
         machine.checkpoint(&core);
         machine.write(&core, 3);
-        assert!(poll(std::pin::pin!(high_water_mark::persist(&core.engine, &machine.folder()))).is_ready());
+        assert!(poll(std::pin::pin!(high_water_mark::persist(&core.engine, &machine.dir()))).is_ready());
         machine.files.cut_power(seed);
         let (name, bytes) = machine.all_files().pop().expect("a segment");
         machine.put(name, &bytes[..bytes.len() - 100]);
@@ -287,7 +287,7 @@ fn manifest_is_recognized_wherever_a_checkpoint_fails() {
         machine.files.fail_after(Some(calls));
         machine.checkpoint(&core);
         machine.files.fail_after(None);
-        assert!(file_check::verify(core.engine.log.wal(), &machine.folder()), "after {calls} calls");
+        assert!(file_check::verify(core.engine.log.wal(), &machine.dir()), "after {calls} calls");
     }
 }
 
@@ -314,13 +314,13 @@ fn dump_stamp_detects_a_wal_that_lacks_the_last_writes() {
 /// happens while the shutdown is waiting.
 fn assert_a_stop_keeps_everything(has_checkpoint: bool, events: &[fn(&Services)]) {
     let machine = Machine::new(1);
-    let (core, folder) = (machine.start(&[ALWAYS]).expect("started"), machine.folder());
+    let (core, dir) = (machine.start(&[ALWAYS]).expect("started"), machine.dir());
     if has_checkpoint {
         machine.checkpoint(&core);
     }
     set(&core, "key", b"value");
     core.engine.log.drain();
-    let mut stop = Box::pin(maintenance::make_durable(&core.disk, &folder));
+    let mut stop = Box::pin(maintenance::make_durable(&core.disk, &dir));
     for event in events {
         assert!(poll(stop.as_mut()).is_pending());
         event(&core);

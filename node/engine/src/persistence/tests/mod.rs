@@ -8,11 +8,11 @@ mod files;
 use super::{checkpoint, start};
 use crate::config::load::load;
 use crate::log::wal::error::{Safeguard, DiskError};
-use crate::log::wal::folder::WalDir;
+use crate::log::wal::dir::WalDir;
 use crate::replication::tests::pair::Dice;
 use crate::replication::tests::stepped::poll;
 use crate::services::Services;
-use capstan_proto::env::{BootInstant, Clock, Disk, Env, Files, FolderLock, MemFiles, Random, Store, UnixMs};
+use capstan_proto::env::{BootInstant, Clock, Disk, Env, Files, DirLock, MemFiles, Random, Store, UnixMs};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::io;
@@ -69,7 +69,7 @@ impl Disk for Machine {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn lock_folder(&self, _: &Path) -> io::Result<Arc<dyn FolderLock>> {
+    fn lock_dir(&self, _: &Path) -> io::Result<Arc<dyn DirLock>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -87,7 +87,7 @@ impl Machine {
         self.dice.lock().below(end)
     }
 
-    fn folder(&self) -> WalDir {
+    fn dir(&self) -> WalDir {
         WalDir::within(Arc::new(self.files.clone()), Path::new("/node"))
     }
 
@@ -97,7 +97,7 @@ impl Machine {
         let config = load(None, |_| None, flags.map(|(name, value)| (name.to_string(), value.to_string())));
         let env = Env { disk: self.clone(), clock: self.clone(), random: self.clone(), ..Env::real() };
         let core = Services::bare(env, config.expect("settings"));
-        start::open(&core.disk, &self.folder()).map(|_| core)
+        start::open(&core.disk, &self.dir()).map(|_| core)
     }
 
     /// Runs every disk job that is due.
@@ -107,8 +107,8 @@ impl Machine {
     }
 
     fn begin_checkpoint(&self, core: &Arc<Services>) -> RunningCheckpoint {
-        let (core, folder) = (Arc::clone(core), self.folder());
-        Box::pin(async move { drop(checkpoint::write(&core.disk, &folder).await) })
+        let (core, dir) = (Arc::clone(core), self.dir());
+        Box::pin(async move { drop(checkpoint::write(&core.disk, &dir).await) })
     }
 }
 

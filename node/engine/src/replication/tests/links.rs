@@ -274,7 +274,7 @@ fn hello() -> Hello {
         group: GROUP,
         shard: SHARD,
         node: node(2),
-        incarnation: life(2),
+        incarnation: incarnation(2),
         epoch: ShardEpoch(1),
         position: None,
         starts: Vec::new(),
@@ -285,16 +285,16 @@ fn hello() -> Hello {
 async fn only_the_primary_admits_and_only_current_replicas_of_its_shard() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     let seen_by = |byte: u8, topology| {
-        View::new(Arc::new(topology), node(byte), Some(life(byte)), ViewSource::Live, UnixMs(0))
+        View::new(Arc::new(topology), node(byte), Some(incarnation(byte)), ViewSource::Live, UnixMs(0))
     };
     let view = seen_by(1, shard.topology.clone());
     let good = admit(&hello(), &view);
     assert!(good.is_ok(), "{good:?}");
     let stranger = Hello { node: node(9), ..hello() };
     assert_eq!(admit(&stranger, &view), Err(Refusal::NoReplica));
-    let of_old = Hello { incarnation: life(3), ..hello() };
+    let of_old = Hello { incarnation: incarnation(3), ..hello() };
     assert_eq!(admit(&of_old, &view), Err(Refusal::NoReplica));
-    let primary_itself = Hello { node: node(1), incarnation: life(1), ..hello() };
+    let primary_itself = Hello { node: node(1), incarnation: incarnation(1), ..hello() };
     assert_eq!(admit(&primary_itself, &view), Err(Refusal::NoReplica));
     for epoch in [0, 2] {
         let other = Hello { epoch: ShardEpoch(epoch), ..hello() };
@@ -323,7 +323,7 @@ async fn a_primary_of_an_older_epoch_is_not_followed_and_its_replica_is_not_coun
     shard.until_synced(2, 3).await;
     // Node 2 refuses a replica that still knows only epoch 1.
     let view = shard.core(2).engine.view_snapshot();
-    let late = Hello { node: node(3), incarnation: life(3), ..hello() };
+    let late = Hello { node: node(3), incarnation: incarnation(3), ..hello() };
     assert_eq!(admit(&late, &view), Err(Refusal::OtherEpoch));
     until("the old primary has no followers", || shard.core(1).engine.log.followers().is_empty()).await;
     shard.stop().await;

@@ -34,7 +34,7 @@ pub(crate) fn node(byte: u8) -> NodeId {
     NodeId([byte; 20])
 }
 
-pub(crate) fn life(byte: u8) -> Incarnation {
+pub(crate) fn incarnation(byte: u8) -> Incarnation {
     Incarnation { counter: 1, token: SpawnToken([byte; 16]) }
 }
 
@@ -103,7 +103,7 @@ pub(super) fn row(byte: u8, peer_port: u16) -> Row {
     };
     Row::Node(NodeRow {
         id: node(byte),
-        incarnation: life(byte),
+        incarnation: incarnation(byte),
         place: ProcessPlace::default(),
         addresses,
         shard: Some(SHARD),
@@ -121,7 +121,7 @@ pub(super) fn led_by(byte: u8, epoch: u64, all: u8) -> Row {
         id: SHARD,
         number: 1,
         primary: node(byte),
-        incarnation: life(byte),
+        incarnation: incarnation(byte),
         epoch: ShardEpoch(epoch),
         config_epoch: ConfigEpoch(epoch),
         replicas: (1..=all).filter(|other| *other != byte).map(node).collect(),
@@ -212,7 +212,7 @@ impl Shard {
             core.engine.install(View::new(
                 topology,
                 node(other),
-                Some(life(other)),
+                Some(incarnation(other)),
                 ViewSource::Live,
                 UnixMs(0),
             ));

@@ -4,7 +4,7 @@
 use super::super::intake::Intake;
 use super::super::receiver::{LinkError, Target};
 use super::super::wire::{Hello, Inbox, Message, Received, Side};
-use super::pair::{GROUP, SHARD, led_by, life, node, row};
+use super::pair::{GROUP, SHARD, led_by, incarnation, node, row};
 use crate::log::LogWanted;
 use crate::services::{Services, peer_port};
 use crate::view::{View, ViewSource};
@@ -34,7 +34,7 @@ pub(crate) fn promote(core: &Services, epoch: u64) {
     core.engine.replace_view(Arc::new(View::new(
         core.engine.topology_snapshot(),
         node(1),
-        Some(life(1)),
+        Some(incarnation(1)),
         ViewSource::Live,
         UnixMs(0),
     )));
@@ -62,7 +62,7 @@ impl<'a> Link<'a> {
             group: GROUP,
             shard: SHARD,
             node: node(2),
-            incarnation: life(2),
+            incarnation: incarnation(2),
             epoch,
             position: Some(replica.engine.log.last()).filter(|last| *last != Position::default()),
             starts: replica.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect(),

@@ -12,7 +12,7 @@ fn ms(ms: u64) -> BootInstant {
     BootInstant(ms * 1_000_000)
 }
 
-fn life(counter: u64) -> Incarnation {
+fn incarnation(counter: u64) -> Incarnation {
     Incarnation { counter, token: SpawnToken([counter as u8; 16]) }
 }
 
@@ -25,12 +25,12 @@ fn version(index: u64) -> Version {
 }
 
 fn grant(epoch: u64, index: u64) -> Grant {
-    Grant { node: ME, incarnation: life(1), lead: lead(epoch), duration: TTL, version: version(index) }
+    Grant { node: ME, incarnation: incarnation(1), lead: lead(epoch), duration: TTL, version: version(index) }
 }
 
 /// Returns the lease state of a primary in epoch 1 with version 1 in force.
 fn primary() -> NodeLease {
-    let mut lease = NodeLease::new(ME, life(1), Rules::ALL);
+    let mut lease = NodeLease::new(ME, incarnation(1), Rules::ALL);
     lease.reach(version(1), Some(lead(1)));
     lease.in_force(version(1));
     lease.settled(version(1));
@@ -85,10 +85,10 @@ fn refusal_does_not_end_the_current_lease() {
 }
 
 #[test]
-fn a_grant_for_another_node_life_shard_or_epoch_is_not_ours() {
+fn a_grant_for_another_node_incarnation_shard_or_epoch_is_not_ours() {
     let foreign = [
         Grant { node: NodeId([2; 20]), ..grant(1, 1) },
-        Grant { incarnation: life(2), ..grant(1, 1) },
+        Grant { incarnation: incarnation(2), ..grant(1, 1) },
         Grant { lead: Lead { shard: ShardId([8; 20]), ..lead(1) }, ..grant(1, 1) },
         grant(2, 1),
         grant(0, 1),

@@ -24,14 +24,14 @@ use capstan_proto::topology::{Row, ShardPhase, ShardRow, Topology};
 
 const ATTEMPT: AttemptId = AttemptId(6);
 
-fn life_of(byte: u8) -> Incarnation {
+fn incarnation_of(byte: u8) -> Incarnation {
     Incarnation { counter: 1, token: SpawnToken([byte; 16]) }
 }
 
 /// A shard with node 1 as its primary and node 4 as its replica. The test supplies the later cluster states.
 struct Fixture {
     core: Arc<NodeCore>,
-    life: Arc<IncarnationContext>,
+    incarnation: Arc<IncarnationContext>,
     states: watch::Sender<Arc<Topology>>,
     topology: Topology,
     tasks: tokio::task::JoinSet<()>,
@@ -40,7 +40,7 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let mut scene = Self::before_hand_overs().await;
-        scene.tasks.spawn(run(scene.life.clone()));
+        scene.tasks.spawn(run(scene.incarnation.clone()));
         scene
     }
 
@@ -58,15 +58,15 @@ impl Fixture {
             let group = MetaGroup::new(&core.engine.env, &Secret::default(), "127.0.0.1:1");
             Arc::new(group.expect("an address"))
         };
-        let folder = DataDir::open(&core.engine.env, "").expect("no folder");
-        let life =
-            Arc::new(IncarnationContext::new(core.control.clone(), (node(1), life_of(1)), (group(), group()), folder));
+        let dir = DataDir::open(&core.engine.env, "").expect("no folder");
+        let incarnation =
+            Arc::new(IncarnationContext::new(core.control.clone(), (node(1), incarnation_of(1)), (group(), group()), dir));
         let (states, installed) = watch::channel(Arc::new(Topology::default()));
         let mut tasks = tokio::task::JoinSet::new();
-        tasks.spawn(install::run(life.clone(), installed));
+        tasks.spawn(install::run(incarnation.clone(), installed));
         let mut topology = cluster();
         topology.set(Row::Setting { name: HOLD_LIMIT.into(), value: "86400000".into() });
-        let mut scene = Self { core, life, states, topology, tasks };
+        let mut scene = Self { core, incarnation, states, topology, tasks };
         scene.install().await;
         scene.grant();
         scene
@@ -81,7 +81,7 @@ impl Fixture {
         self.topology.version.index += 1;
         let version = self.topology.version;
         self.states.send_replace(Arc::new(self.topology.clone()));
-        let mut in_force = self.life.in_force.subscribe();
+        let mut in_force = self.incarnation.in_force.subscribe();
         let _ = in_force.wait_for(|reached| *reached >= version).await.expect("installed");
     }
 
@@ -94,21 +94,21 @@ impl Fixture {
     /// Grants the lease, as a heartbeat response from the meta leader would.
     fn grant(&self) {
         let version: Version = self.topology.version;
-        self.life.with_lease(|lease, now| {
+        self.incarnation.with_lease(|lease, now| {
             let sequence = lease.send(StreamNumber(1), now);
             let lead = lease.lead().expect("leads");
             let duration = Duration::from_secs(3600);
-            let grant = Grant { node: node(1), incarnation: life_of(1), lead, duration, version };
+            let grant = Grant { node: node(1), incarnation: incarnation_of(1), lead, duration, version };
             lease.answered(StreamNumber(1), sequence, Some(grant), now);
         });
     }
 
     fn follow(&self) -> Follower {
-        self.life.core.engine.log.follow(node(4), life_of(4), FollowerOut::new(tokio::io::sink()))
+        self.incarnation.core.engine.log.follow(node(4), incarnation_of(4), FollowerOut::new(tokio::io::sink()))
     }
 
     fn serves(&self) -> bool {
-        self.life.core.engine.serving.covers(self.life.core.engine.now())
+        self.incarnation.core.engine.serving.covers(self.incarnation.core.engine.now())
     }
 }
 
@@ -174,7 +174,7 @@ async fn handover_waits_for_the_candidate_and_redirects_paused_clients() {
     });
     let promoted = ShardRow {
         primary: node(4),
-        incarnation: life_of(4),
+        incarnation: incarnation_of(4),
         epoch: ShardEpoch(2),
         replicas: vec![node(1)],
         phase: ShardPhase::Steady,
@@ -225,7 +225,7 @@ async fn attempt_that_ends_before_its_handover_starts_resumes_clients() {
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
     scene.set_phase(ShardPhase::Steady).await;
-    scene.tasks.spawn(run(scene.life.clone()));
+    scene.tasks.spawn(run(scene.incarnation.clone()));
     until("released", || core.engine.hold.action(core.engine.now()) == PauseAction::NotPaused).await;
     assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
     scene.tasks.shutdown().await;
@@ -265,7 +265,7 @@ async fn clients_of_a_new_primary_wait_for_its_first_lease() {
     scene.grant();
     assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
     // Clients do not wait after a lease has expired, because the next grant may take arbitrarily long.
-    scene.life.with_lease(|lease, _| lease.give_up());
+    scene.incarnation.with_lease(|lease, _| lease.give_up());
     let down = run_command(&core, &format!("GET {KEY}\n")).expect("an answer");
     assert_eq!(down, "-CLUSTERDOWN The cluster is down\r\n");
     scene.tasks.shutdown().await;

@@ -43,7 +43,7 @@ pub struct IncarnationContext {
     /// The client for the watch stream, which any meta server can serve.
     pub watch_group: Arc<MetaGroup>,
     /// The data directory.
-    pub folder: DataDir,
+    pub dir: DataDir,
     /// Runs blocking calls.
     pub offload: Offload,
     /// Notified to send a heartbeat at once.
@@ -98,7 +98,7 @@ impl IncarnationContext {
         core: Arc<Control>,
         (node, incarnation): (NodeId, Incarnation),
         (group, watch_group): (Arc<MetaGroup>, Arc<MetaGroup>),
-        folder: DataDir,
+        dir: DataDir,
     ) -> Self {
         let addresses = ArcSwap::from_pointee(addresses::announced(&core.engine));
         let context = Self {
@@ -107,7 +107,7 @@ impl IncarnationContext {
             program_started: core.engine.started(),
             group,
             watch_group,
-            folder,
+            dir,
             offload: Offload::of(&core.engine.env),
             heartbeat_now: Notify::new(),
             watch_lagging: watch::Sender::new(()),

@@ -28,14 +28,14 @@ fn registration(row: &NodeRow, token: SpawnToken, last: Option<&Incarnation>) ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_registration_of_an_older_incarnation_changes_nothing() {
     let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
-    let folder = dir.path().join("node");
-    let first = Node::start(&metas, folder.clone());
+    let directory = dir.path().join("node");
+    let first = Node::start(&metas, directory.clone());
     let id = first.registered().await;
     metas.give_all_slots(id).await;
     until("the first life serves", || first.serves() && first.owns(0)).await;
     let old = first.core.engine.topology().nodes[&id].clone();
     first.stop().await;
-    let second = Node::start(&metas, folder);
+    let second = Node::start(&metas, directory);
     second.registered().await;
     until("the second life serves", || second.serves() && second.owns(0)).await;
     // So that the leader has nothing of its own to write down meanwhile.
@@ -60,7 +60,7 @@ async fn late_registration_of_an_older_incarnation_changes_nothing() {
     ] {
         let reply = metas.register(&late).await;
         assert_eq!(reply.rejected_code, "STALEINCARNATION", "{reply:?}");
-        let present = reply.current.map(|life| Incarnation::try_from(life).expect("a life"));
+        let present = reply.current.map(|incarnation| Incarnation::try_from(incarnation).expect("a life"));
         assert_eq!(present, Some(before.nodes[&id].incarnation), "it is told who lives");
         assert!(!metas.dead(id, SpawnToken::from_slice(&late.token).expect("a token")).await.known);
     }
@@ -79,25 +79,25 @@ async fn late_registration_of_an_older_incarnation_changes_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn running_node_recorded_as_ended_exits_for_its_next_incarnation() {
     let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
-    let folder = dir.path().join("node");
-    let cut_off = Node::start(&metas, folder.clone());
+    let directory = dir.path().join("node");
+    let cut_off = Node::start(&metas, directory.clone());
     let id = cut_off.registered().await;
-    let life = cut_off.core.engine.topology().nodes[&id].incarnation;
-    assert!(metas.dead(id, life.token).await.known);
+    let incarnation = cut_off.core.engine.topology().nodes[&id].incarnation;
+    assert!(metas.dead(id, incarnation.token).await.known);
     let why = tokio::time::timeout(LIMIT, cut_off.ended()).await.expect("it ends by itself");
     assert!(
-        matches!(why, Err(ControlError::DeclaredLost { node, ours }) if (node, ours) == (id, life)),
+        matches!(why, Err(ControlError::DeclaredLost { node, ours }) if (node, ours) == (id, incarnation)),
         "{why:?}"
     );
     // A supervisor starts the next worker at once.
-    let next = Node::start(&metas, folder);
+    let next = Node::start(&metas, directory);
     until("the next life is registered", || {
         next.core
             .engine
             .topology()
             .nodes
             .get(&id)
-            .is_some_and(|row| !row.dead && row.incarnation.counter == life.counter + 1)
+            .is_some_and(|row| !row.dead && row.incarnation.counter == incarnation.counter + 1)
     })
     .await;
     next.stop().await;

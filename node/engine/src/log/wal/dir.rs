@@ -44,7 +44,7 @@ impl WalDir {
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.files.sync_folder(&self.root)
+        self.files.sync_dir(&self.root)
     }
 
     pub(crate) fn list(&self) -> Result<Listing, DiskError> {
@@ -99,7 +99,7 @@ impl WalDir {
         file.sync()?;
         // Directory entries reach the disk in any order, so first persist those that the manifest refers to.
         self.sync()?;
-        self.root.parent().map_or(Ok(()), |above| self.files.sync_folder(above))?;
+        self.root.parent().map_or(Ok(()), |above| self.files.sync_dir(above))?;
         let there = self.list().map_err(io::Error::other)?;
         self.files.rename(&next, &self.path(FileName::Manifest))?;
         *self.in_doubt.lock() = there;

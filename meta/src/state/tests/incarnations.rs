@@ -13,7 +13,7 @@ fn a_registration_sent_again_gets_the_same_incarnation() {
     let first = bench.done(Body::Register(register(1, 1, None)));
     let again = bench.done(Body::Register(register(1, 1, None)));
     assert_eq!(first, again);
-    assert_eq!(bench.life(1).counter, 1);
+    assert_eq!(bench.incarnation(1).counter, 1);
     assert_eq!(bench.state.history().len(), 2, "founding and one registration");
 }
 
@@ -21,9 +21,9 @@ fn a_registration_sent_again_gets_the_same_incarnation() {
 fn restart_in_the_same_dir_and_boot_proves_the_previous_exit() {
     let mut bench = Fixture::founded();
     bench.done(Body::Register(register(1, 1, None)));
-    let last = bench.life(1);
+    let last = bench.incarnation(1);
     bench.done(Body::Register(register(1, 2, Some(last))));
-    assert_eq!((bench.life(1).counter, bench.life(1).token), (2, token(2)));
+    assert_eq!((bench.incarnation(1).counter, bench.incarnation(1).token), (2, token(2)));
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn restart_elsewhere_waits_for_a_committed_death_or_lease_expiry() {
     let elsewhere = |last| Register { place: place(99), ..register(1, 2, Some(last)) };
     let mut bench = Fixture::founded();
     bench.done(Body::Register(register(1, 1, None)));
-    let last = bench.life(1);
+    let last = bench.incarnation(1);
     let why = bench.refused(Body::Register(elsewhere(last)));
     assert_eq!(why, Rejection::MustWait { node: node(1), current: last });
 
@@ -44,18 +44,18 @@ fn restart_elsewhere_waits_for_a_committed_death_or_lease_expiry() {
         "decision-names-leader: {outcome:?}"
     );
     bench.done(Body::Register(Register { lease_over: over, ..elsewhere(last) }));
-    assert_eq!(bench.life(1).counter, 2);
+    assert_eq!(bench.incarnation(1).counter, 2);
     let event = bench.state.history().iter().next_back().expect("an event");
     assert!(event.evidence.contains("silent for 6 s"), "{event:?}");
 
-    let last = bench.life(1);
+    let last = bench.incarnation(1);
     bench.done(Body::Dead { node: node(1), token: last.token });
     bench.done(Body::Register(Register { place: place(7), ..register(1, 3, Some(last)) }));
-    assert_eq!(bench.life(1).counter, 3);
+    assert_eq!(bench.incarnation(1).counter, 3);
 }
 
 #[test]
-fn after_a_reboot_or_on_a_machine_without_an_id_the_folder_proves_nothing() {
+fn after_a_reboot_or_on_a_machine_without_an_id_the_dir_proves_nothing() {
     for place in [
         ProcessPlace { boot: "boot-2".into(), ..place(1) },
         ProcessPlace { machine: String::new(), ..place(1) },
@@ -64,7 +64,7 @@ fn after_a_reboot_or_on_a_machine_without_an_id_the_folder_proves_nothing() {
     ] {
         let mut bench = Fixture::founded();
         bench.done(Body::Register(register(1, 1, None)));
-        let last = bench.life(1);
+        let last = bench.incarnation(1);
         let why = bench.refused(Body::Register(Register { place, ..register(1, 2, Some(last)) }));
         assert!(matches!(why, Rejection::MustWait { .. }), "{why}");
     }
@@ -73,7 +73,7 @@ fn after_a_reboot_or_on_a_machine_without_an_id_the_folder_proves_nothing() {
 #[test]
 fn stale_registration_is_rejected_and_proves_no_death() {
     let mut bench = Fixture::cluster();
-    let first = bench.life(4);
+    let first = bench.incarnation(4);
     bench.done(Body::Register(register(4, 40, Some(first))));
     let mut promote = super::builders::promotion(&bench.state, shard(2), node(4));
     promote.fence = Fence::ProvenDead;
@@ -90,7 +90,7 @@ fn stale_registration_is_rejected_and_proves_no_death() {
         register(4, 41, None),
         register(4, 41, Some(first)),
         Register { lease_over: over(first), ..register(4, 41, Some(first)) },
-        Register { lease_over: over(bench.life(4)), ..register(4, 41, Some(first)) },
+        Register { lease_over: over(bench.incarnation(4)), ..register(4, 41, Some(first)) },
     ];
     let switches = Switches { rules: Rules::ALL.without(Rule::DeathNeedsProof), ..Switches::default() };
     for registration in delayed {
@@ -109,10 +109,10 @@ fn stale_registration_is_rejected_and_proves_no_death() {
 }
 
 #[test]
-fn a_death_ends_only_the_life_that_it_names() {
+fn a_death_ends_only_the_incarnation_that_it_names() {
     let mut bench = Fixture::founded();
     bench.done(Body::Register(register(1, 1, None)));
-    let first = bench.life(1);
+    let first = bench.incarnation(1);
     bench.done(Body::Register(register(1, 2, Some(first))));
     let why = bench.refused(Body::Dead { node: node(1), token: first.token });
     assert!(matches!(why, Rejection::StaleIncarnation { .. }), "{why}");
@@ -127,7 +127,7 @@ fn a_death_ends_only_the_life_that_it_names() {
 fn a_node_from_another_group_is_rejected() {
     let mut bench = Fixture::founded();
     bench.done(Body::Register(register(1, 1, None)));
-    let foreign = bench.life(1);
+    let foreign = bench.incarnation(1);
     let why = bench.refused(Body::Register(register(2, 1, Some(foreign))));
     assert!(matches!(why, Rejection::NeverRegistered { .. }), "{why}");
 }
@@ -135,10 +135,10 @@ fn a_node_from_another_group_is_rejected() {
 #[test]
 fn restarted_primary_without_copies_needs_a_promotion_that_records_the_loss() {
     let mut bench = Fixture::cluster();
-    let last = bench.life(4);
+    let last = bench.incarnation(4);
     bench.done(Body::Register(register(4, 40, Some(last))));
     let row = bench.state.topology().shards[&shard(2)].clone();
-    assert_ne!(row.incarnation, bench.life(4), "the shard still belongs to the life that ended");
+    assert_ne!(row.incarnation, bench.incarnation(4), "the shard still belongs to the life that ended");
     assert!(!bench.state.topology().nodes[&node(4)].whole);
 
     let mut promote = super::builders::promotion(&bench.state, shard(2), node(4));
@@ -148,7 +148,7 @@ fn restarted_primary_without_copies_needs_a_promotion_that_records_the_loss() {
     promote.consent = Consent::NoCopyLeft;
     bench.done(Body::Promote(promote));
     let after = &bench.state.topology().shards[&shard(2)];
-    assert_eq!((after.epoch.0, after.incarnation), (row.epoch.0 + 1, bench.life(4)));
+    assert_eq!((after.epoch.0, after.incarnation), (row.epoch.0 + 1, bench.incarnation(4)));
     let event = bench.state.history().iter().next_back().expect("an event");
     assert!(event.what.contains("data lost"), "{event:?}");
 }
@@ -156,7 +156,7 @@ fn restarted_primary_without_copies_needs_a_promotion_that_records_the_loss() {
 #[test]
 fn restarted_replica_is_in_sync_only_after_reporting_its_shard_and_epoch() {
     let mut bench = Fixture::cluster();
-    let last = bench.life(2);
+    let last = bench.incarnation(2);
     bench.done(Body::Register(register(2, 20, Some(last))));
     assert!(!bench.state.topology().nodes[&node(2)].whole);
     let epoch = bench.epoch(1);
@@ -164,7 +164,7 @@ fn restarted_replica_is_in_sync_only_after_reporting_its_shard_and_epoch() {
     let whole = |shard, epoch| NodeUpdate::Whole { shard, epoch };
     let why = bench.refused(says(last, whole(shard(1), epoch)));
     assert!(matches!(why, Rejection::StaleIncarnation { .. }), "{why}");
-    let now = bench.life(2);
+    let now = bench.incarnation(2);
     let why = bench.refused(says(now, whole(shard(2), epoch)));
     assert!(matches!(why, Rejection::NotMember { .. }), "{why}");
     let why = bench.refused(says(now, whole(shard(1), epoch.next())));
@@ -194,7 +194,7 @@ fn history_distinguishes_an_observed_exit_from_a_declared_loss() {
         (Some(LEADER), "was declared lost", "its exit was not observed"),
     ] {
         let mut bench = Fixture::cluster();
-        let dead = bench.command(leader, Body::Dead { node: node(4), token: bench.life(4).token });
+        let dead = bench.command(leader, Body::Dead { node: node(4), token: bench.incarnation(4).token });
         assert!(matches!(bench.apply(&dead).outcome, Outcome::Done { .. }));
         let event = bench.state.history().iter().next_back().expect("an event");
         assert!(event.what.contains(what) && event.evidence.contains(evidence), "{event:?}");
@@ -209,7 +209,7 @@ fn the_history_tells_a_clean_stop_from_a_crash() {
     {
         let mut bench = Fixture::cluster();
         bench.raise_level();
-        let exited = Body::Exited { node: node(4), token: bench.life(4).token, exit: Exit { code, signal } };
+        let exited = Body::Exited { node: node(4), token: bench.incarnation(4).token, exit: Exit { code, signal } };
         let exited = bench.command(None, exited);
         bench.apply(&exited);
         let event = bench.state.history().iter().next_back().expect("an event");
